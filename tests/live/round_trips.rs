@@ -4,7 +4,10 @@ use std::time::Duration;
 
 use axum::{Router, body::Body, extract::Request, response::Response};
 use http_body_util::BodyExt;
-use tokio::{task::JoinHandle, time::sleep};
+use tokio::{
+    task::{JoinHandle, JoinSet},
+    time::sleep,
+};
 use tower::{ServiceExt, service_fn};
 use tower_singleflight::{Group, Key, Outcome, SingleflightLayer, backend::Redis, group::Source};
 
@@ -260,5 +263,32 @@ async fn waiting_replicas_ask_every_400_ms() {
     job.release();
     for calls in calls {
         assert_all(&answers(calls).await, "run 1");
+    }
+}
+
+/// Fails if each hit sends a command, or if a caller receives a purged record or that of another caller.
+#[tokio::test]
+async fn concurrent_hits_share_commands() {
+    let server = Server::start();
+    let (proxies, groups) = proxied(&server, 2, |group| group.ttl(LONG)).await;
+    let run = async |version: &'static str| {
+        let calls = (0..68).map(|n| {
+            let group = groups[0].clone();
+            async move { (n, group.run_strict(n, move || async move { Ok::<_, ()>(format!("{version} {n}")) }).await) }
+        });
+        calls.collect::<JoinSet<_>>().join_all().await
+    };
+    run("old").await;
+    let before = counts(&proxies);
+    for (n, value) in run("new").await {
+        assert_eq!(value.unwrap(), format!("old {n}"));
+    }
+    let commands = since(&before, &proxies).remove(0).1;
+    assert!(commands.split(' ').count() < 17, "{commands}");
+
+    proxies[0].drop_messages(true);
+    groups[1].purge_all().await.unwrap();
+    for (n, value) in run("new").await {
+        assert_eq!(value.unwrap(), format!("new {n}"));
     }
 }

@@ -57,11 +57,14 @@ mod subscription;
 mod pace;
 #[expect(clippy::disallowed_methods, reason = "the messages contain the time")]
 mod proofs;
+mod batched_reads;
 mod slot;
 mod server;
 #[expect(clippy::disallowed_methods, reason = "measures how long an operation has taken, and chooses random servers")]
 mod cluster;
 mod servers;
+#[expect(clippy::disallowed_methods, reason = "measures the age of records")]
+mod reads;
 #[expect(clippy::disallowed_methods, reason = "measures the age of records, and chooses a random owner for `put`")]
 mod operations;
 mod handle;

@@ -1,4 +1,4 @@
-//! The operations on one key. Each is one round trip to Redis.
+//! The scripts for one key. Each is one round trip to Redis.
 
 use std::time::Duration;
 
@@ -6,10 +6,10 @@ use redis::{Cmd, Value};
 use tokio::time::Instant;
 
 use super::{
-    connection::Connection,
     error::Failure,
     known_records::KnownRecord,
     names::hex,
+    reads::ATTEMPTS,
     record,
     reply::{body, number, number_or_zero},
     script::{self, Script, ScriptCall},
@@ -26,9 +26,6 @@ use crate::{
 /// The lifetime of an uploaded record that no script has stored.
 const UPLOAD_TTL: Duration = Duration::from_secs(30);
 
-/// The greatest number of attempts to read a record that is replaced at the same time.
-const ATTEMPTS: u32 = 3;
-
 /// A record as `begin.lua` saw it.
 struct SeenRecord {
     fence: Fence,
@@ -36,15 +33,6 @@ struct SeenRecord {
 }
 
 impl Server {
-    /// Reads a record that is known to be fresh, with a plain `GET` instead of a script.
-    pub(super) async fn get_known(&self, key: &Key, known: KnownRecord) -> Result<Option<Found>, Failure> {
-        let found = self.pace.observe(self.read_known(key, known)).await?;
-        if found.is_none() {
-            self.local.known.remove(key.digest());
-        }
-        Ok(found)
-    }
-
     /// Begins a flight for a random key whose slot is `owned`, and ends it.
     pub(super) async fn check(&self, owned: impl Fn(Slot) -> bool) -> Result<(), Failure> {
         self.connected().await?;
@@ -250,65 +238,6 @@ impl Server {
         if number(&reply, 0)? == 0 { Err(upload_lost()) } else { Ok(()) }
     }
 
-    pub(super) async fn get(&self, key: &Key) -> Result<Option<Found>, Failure> {
-        let name = self.local.names.record(key);
-        let connection = self.connection_for(key);
-        let mut lifetime = redis::cmd("PTTL");
-        lifetime.arg(&name);
-        let (purges, read_floor) = (&self.local.purges, self.read_floor(key));
-        let read = purges.read_with(&name);
-        for _ in 0..ATTEMPTS {
-            let signs = purges.signs();
-            // The lifetime is read first: a record that is replaced in between seems older than it is, never younger.
-            let (left, reply, floor) = match &read_floor {
-                None => {
-                    let [left, reply] = self.pace.observe(connection.reads([lifetime.clone(), read.clone()])).await?;
-                    (left, reply, Fence::NONE)
-                }
-                Some(read_floor) => {
-                    let reads = [lifetime.clone(), read.clone(), read_floor.clone()];
-                    let [left, reply, floor] = self.pace.observe(connection.reads(reads)).await?;
-                    (left, reply, floor_of(floor))
-                }
-            };
-            let record = purges.record_in(reply, signs);
-            let Value::Int(left @ 0..) = left else { return Ok(None) };
-            let left = Duration::from_millis(left.unsigned_abs());
-            let found = body(record).and_then(|body| record::decode(body)?.of(key));
-            let Some(found) = found.filter(|found| found.fence > floor) else { return Ok(None) };
-            // A remaining lifetime above the total one belongs to the record that was replaced.
-            if let Some(age) = found.lifetimes.keep.checked_sub(left) {
-                return Ok(Some(Found { age, ..found }));
-            }
-        }
-        Ok(None)
-    }
-
-    async fn read_known(&self, key: &Key, known: KnownRecord) -> Result<Option<Found>, Failure> {
-        let purges = &self.local.purges;
-        let (read, connection) = (purges.read_with(&self.local.names.record(key)), self.connection(known.size));
-        let signs = purges.signs();
-        let (reply, floor) = match self.read_floor(key) {
-            None => (connection.command(&read).await?, Fence::NONE),
-            Some(read_floor) => {
-                let [reply, floor] = connection.reads([read, read_floor]).await?;
-                (reply, floor_of(floor))
-            }
-        };
-        let found = body(purges.record_in(reply, signs)).and_then(|body| record::read(body, key, known.fence));
-        let found = found.filter(|found| found.fence > floor);
-        Ok(found.map(|found| Found { age: known.stored.elapsed(), ..found }))
-    }
-
-    /// Returns the command that reads the floor of a variant: records with a fence up to it are invalidated.
-    ///
-    /// It must follow the read of the record, so that an invalidation between the two is noticed.
-    fn read_floor(&self, key: &Key) -> Option<Cmd> {
-        let mut command = redis::cmd("HGET");
-        command.arg(self.local.names.family(key)?).arg("v");
-        Some(command)
-    }
-
     /// Decodes the record that the script saw, and remembers it. Returns `None` if `reply` is another record.
     fn remember(&self, key: &Key, reply: Value, seen: &SeenRecord, sent: Instant) -> Option<Found> {
         let bytes = body(reply)?;
@@ -359,20 +288,9 @@ impl Server {
         (self.local.names.record(key), self.local.names.state(key), self.local.names.family(key))
     }
 
-    /// Returns the connection on which the record of `key` is read.
-    fn connection_for(&self, key: &Key) -> &Connection {
-        self.connection(self.local.known.get(key.digest()).map_or(0, |known| known.size))
-    }
-
     fn state_retention(&self) -> String {
         micros(self.local.settings.state_retention)
     }
-}
-
-/// Returns the floor in a reply. Without a floor, all records of the variants are invalidated.
-fn floor_of(reply: Value) -> Fence {
-    let floor = body(reply).and_then(|digits| str::from_utf8(&digits).ok()?.parse().ok());
-    floor.map_or(Fence(u64::MAX), Fence)
 }
 
 fn seen(reply: &Value, index: usize) -> Result<SeenRecord, Failure> {

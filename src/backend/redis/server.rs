@@ -3,9 +3,9 @@
 use std::{fmt, sync::Arc};
 
 use super::{
-    background_task::BackgroundTask, breaker::BreakerLimits, connection::Connection, endpoint::Endpoint,
-    error::Failure, local::Local, managed_connection::ManagedConnection, pace::Pace, proofs::prove, reports::Reports,
-    server_clock::ServerClock, shared_breaker::SharedBreaker, subscription::Subscription,
+    background_task::BackgroundTask, batched_reads::BatchedReads, breaker::BreakerLimits, connection::Connection,
+    endpoint::Endpoint, error::Failure, local::Local, managed_connection::ManagedConnection, pace::Pace, proofs::prove,
+    reports::Reports, server_clock::ServerClock, shared_breaker::SharedBreaker, subscription::Subscription,
 };
 
 /// Bodies above this size use a separate connection, because a small reply behind a large one takes much longer.
@@ -22,6 +22,7 @@ pub(super) struct Server {
     pub(super) commands: Arc<Connection>,
     pub(super) bodies: Connection,
     pub(super) pace: Arc<Pace>,
+    pub(super) reads: Arc<BatchedReads>,
     _probe: Arc<BackgroundTask>,
     _proofs: Option<Arc<BackgroundTask>>,
 }
@@ -47,6 +48,7 @@ impl Server {
                 (Arc::clone(&pace), Arc::clone(&commands), endpoint.events.made.subscribe());
             BackgroundTask::spawn(async move { pace.probe(&commands, connected).await })
         };
+        let reads = Arc::new(BatchedReads::new(&commands, &pace, &local.purges));
         let reports = Reports::new(&local, Arc::clone(&commands));
         let subscription = Arc::new(Subscription::new(endpoint, &local, reports.clone()));
         let proofs = local.near.clone().map(|near| {
@@ -54,7 +56,7 @@ impl Server {
             Arc::new(BackgroundTask::spawn(prove(near, local.clone(), inbox, commands)))
         });
         let (clock, probe) = (Arc::default(), Arc::new(probe));
-        Self { local, clock, subscription, reports, commands, bodies, pace, _probe: probe, _proofs: proofs }
+        Self { local, clock, subscription, reports, commands, bodies, pace, reads, _probe: probe, _proofs: proofs }
     }
 
     /// Waits until the connections that each request needs are made.
