@@ -6,10 +6,10 @@ use http::{
     HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, Uri, Version,
     header::{CONNECTION, CONTENT_LENGTH, COOKIE, Entry, HOST, TE},
     request::Parts,
-    uri::{Authority, PathAndQuery, Scheme},
+    uri::{self, Authority, PathAndQuery, Scheme},
 };
 use hyper::body::{Body, Incoming};
-use tower::ServiceExt;
+use tower::Service;
 use tower_singleflight::middleware::{ResponseBody, Singleflight};
 
 use crate::{
@@ -39,34 +39,43 @@ impl Client {
 }
 
 /// Answers a request.
-pub async fn answer(
-    proxy: Proxy,
+pub fn answer(
+    proxy: &mut Proxy,
     client: &Client,
     request: Request<Incoming>,
-) -> Result<Response<ResponseBody<Forwarded>>, Infallible> {
+) -> impl Future<Output = Result<Response<ResponseBody<Forwarded>>, Infallible>> + use<> {
     let (mut head, body) = request.into_parts();
     let version = head.version;
-    match prepare(&mut head, client) {
-        Ok(()) => {
-            let mut response = proxy.oneshot(Request::from_parts(head, body)).await?;
-            // Not before the layer has decided about the response: `Connection` could otherwise hide a header from it.
-            hop::remove_connection_headers(response.headers_mut());
-            if response.status() == StatusCode::SWITCHING_PROTOCOLS {
-                websocket::add_headers(response.headers_mut());
+    // The layer is always ready. It answers a hit within `call`, without a clone of the inner service.
+    let response = prepare(&mut head, client).map(|()| Box::pin(proxy.call(Request::from_parts(head, body))));
+    async move {
+        match response {
+            Ok(response) => {
+                let mut response = response.await?;
+                finish(&mut response, version);
+                Ok(response)
             }
-            let has_length =
-                response.headers().contains_key(CONTENT_LENGTH) || response.body().size_hint().exact().is_some();
-            if version == Version::HTTP_10 && !has_length {
-                // Only the end of the connection ends such a body.
-                response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+            Err(status) => {
+                let mut response = Response::new(ResponseBody::default());
+                *response.status_mut() = status;
+                Ok(response)
             }
-            Ok(response)
         }
-        Err(status) => {
-            let mut response = Response::new(ResponseBody::default());
-            *response.status_mut() = status;
-            Ok(response)
-        }
+    }
+}
+
+/// Changes a response into the one that a client with this version receives.
+fn finish(response: &mut Response<ResponseBody<Forwarded>>, version: Version) {
+    // Not before the layer has decided about the response: `Connection` could otherwise hide a header from it.
+    hop::remove_connection_headers(response.headers_mut());
+    if response.status() == StatusCode::SWITCHING_PROTOCOLS {
+        websocket::add_headers(response.headers_mut());
+    }
+    let has_length =
+        || response.headers().contains_key(CONTENT_LENGTH) || response.body().size_hint().exact().is_some();
+    if version == Version::HTTP_10 && !has_length() {
+        // Only the end of the connection ends such a body.
+        response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
     }
 }
 
@@ -121,8 +130,9 @@ fn prepare(head: &mut Parts, client: &Client) -> Result<(), StatusCode> {
             headers.insert(HOST, authority.as_str().try_into().map_err(|_| StatusCode::BAD_REQUEST)?);
         }
         let path = head.uri.path_and_query().cloned().unwrap_or_else(|| PathAndQuery::from_static("/"));
-        let uri = Uri::builder().scheme(Scheme::HTTP).authority(authority).path_and_query(path);
-        head.uri = uri.build().map_err(|_| StatusCode::BAD_REQUEST)?;
+        let mut uri = uri::Parts::default();
+        (uri.scheme, uri.authority, uri.path_and_query) = (Some(Scheme::HTTP), Some(authority), Some(path));
+        head.uri = Uri::from_parts(uri).map_err(|_| StatusCode::BAD_REQUEST)?;
     }
     Ok(())
 }

@@ -2,28 +2,26 @@
 
 use http::{
     HeaderMap, HeaderName, HeaderValue, Version,
-    header::{CONNECTION, CONTENT_LENGTH, TE, TRANSFER_ENCODING, UPGRADE, VIA},
+    header::{CONNECTION, CONTENT_LENGTH, TRANSFER_ENCODING, VIA},
 };
 
 /// The name of this proxy in `Via`, `Cache-Status`, `Proxy-Status` and Redis.
 pub const NAME: &str = "reverse-proxy";
 
-static CONNECTION_HEADERS: [HeaderName; 6] = [
-    CONNECTION,
-    HeaderName::from_static("keep-alive"),
-    HeaderName::from_static("proxy-connection"),
-    TE,
-    TRANSFER_ENCODING,
-    UPGRADE,
-];
+fn is_of_connection(name: &HeaderName) -> bool {
+    matches!(name.as_str(), "connection" | "keep-alive" | "proxy-connection" | "te" | "transfer-encoding" | "upgrade")
+}
 
 /// Removes the headers about one connection, and those that `Connection` lists (RFC 9110, section 7.6.1).
 pub fn remove_connection_headers(headers: &mut HeaderMap) {
+    if !headers.keys().any(is_of_connection) {
+        return;
+    }
     let listed = elements(headers, &CONNECTION).filter_map(|name| HeaderName::from_bytes(name).ok());
     let mut removed: Vec<HeaderName> = listed.filter(|name| !is_end_to_end(name.as_str())).collect();
     // Beside `Transfer-Encoding`, `Content-Length` is invalid.
     removed.extend(headers.contains_key(TRANSFER_ENCODING).then_some(CONTENT_LENGTH));
-    retain(headers, |name| !CONNECTION_HEADERS.contains(name) && !removed.contains(name));
+    retain(headers, |name| !is_of_connection(name) && !removed.contains(name));
 }
 
 /// Returns whether a header is for the final recipient, so that `Connection` cannot remove it.

@@ -1,6 +1,6 @@
 //! Connections from clients, over HTTP/1 and HTTP/2.
 
-use std::{pin::pin, sync::Arc, time::Duration};
+use std::{cell::RefCell, pin::pin, time::Duration};
 
 use hyper::service::service_fn;
 use hyper_util::{
@@ -29,11 +29,8 @@ pub async fn serve(listener: TcpListener, proxy: Proxy, shutdown: impl Future<Ou
             continue;
         };
         let _ = stream.set_nodelay(true);
-        let (proxy, client) = (proxy.clone(), Arc::new(Client::new(client.ip())));
-        let service = service_fn(move |request| {
-            let (proxy, client) = (proxy.clone(), Arc::clone(&client));
-            async move { front::answer(proxy, &client, request).await }
-        });
+        let (proxy, client) = (RefCell::new(proxy.clone()), Client::new(client.ip()));
+        let service = service_fn(move |request| front::answer(&mut proxy.borrow_mut(), &client, request));
         let connection = http.serve_connection_with_upgrades(TokioIo::new(stream), service).into_owned();
         let connection = connections.watch(connection);
         // An error means that the client has disconnected, or that the upstream has not completed a response body.
