@@ -1,6 +1,8 @@
 //! The time of a request through the layer on `Memory`, compared with an older version of the crate. Both versions run in
 //! turns, so that both are subject to the same noise.
 
+mod memory;
+
 use std::{
     convert::Infallible,
     hint::black_box,
@@ -87,4 +89,12 @@ fn main() {
     println!("medians of {TURNS} turns of {REQUESTS} requests, including the time to create a request");
     compare(&runtime, "hit", &current, &baseline, cacheable);
     compare(&runtime, "bypass", &current, &baseline, private);
+    let current = current::SingleflightLayer::new(current::backend::Memory::new(), "cost").ttl(TTL);
+    let current = current.http_caching(current::HttpCaching::new()).layer(service_fn(handle));
+    let baseline = baseline::SingleflightLayer::new(baseline::backend::Memory::new(), "cost").ttl(TTL);
+    let baseline = baseline.http_caching(baseline::HttpCaching::new()).layer(service_fn(handle));
+    println!("with `http_caching`");
+    compare(&runtime, "hit", &current, &baseline, cacheable);
+    compare(&runtime, "bypass", &current, &baseline, private);
+    memory::compare(&runtime);
 }
