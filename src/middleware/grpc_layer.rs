@@ -8,7 +8,7 @@ use tower_layer::Layer;
 use super::{
     coalesce::context::Context,
     config::Config,
-    invalidate::Handle,
+    handle::Handle,
     layer::named,
     limits::Limits,
     request::{

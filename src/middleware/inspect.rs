@@ -19,7 +19,7 @@ use serde::Serialize;
 use super::{
     adapters::{route::Route, without_content::route},
     coalesce::context::Context,
-    invalidate::Handle,
+    handle::Handle,
     request::header_kind::is_forwarding,
     response::stored::StoredResponse,
 };

@@ -1,8 +1,7 @@
-//! Invalidation of cached responses, by requests and by the application.
+//! Invalidation of cached responses by requests.
 
 use std::{
     collections::HashSet,
-    fmt,
     panic::{AssertUnwindSafe, catch_unwind},
     pin::Pin,
     sync::{
@@ -34,140 +33,14 @@ use super::{
     outer_layers::offer_count,
     request::target::{is_from_client, set_uri},
     respond::with_outcome,
-    response::semantics::ResponseSemantics,
     tags::invalidated_tags,
 };
 use crate::{
-    backend::{BackendError, ErrorKind, Purge, Tag},
+    backend::Purge,
     key::Key,
     monitor::{Execution, ExecutionResult, in_current_span, invalidation},
     semantics::{grpc::message::is_grpc, tags::CACHE_GROUP_INVALIDATION},
 };
-
-/// Invalidates the cached responses of a layer.
-///
-/// Returned by [`SingleflightLayer::handle`](super::SingleflightLayer::handle). Another process, such as a background job,
-/// makes a layer with the same backend, name and key for it. Cloning is cheap.
-#[derive(Clone)]
-pub struct Handle(pub(super) Arc<Context>);
-
-impl Handle {
-    /// Invalidates the cached responses for a URI on all replicas, whatever their language, user or other part of the key.
-    ///
-    /// Write the URI as this service receives it, with its host and query: `https://shop.example/products/7`. Without the host, it needs a layer
-    /// that [ignores the host](super::RequestKey::ignore_host). The scheme and the port matter only for a layer around a client.
-    /// Requests in flight still receive their response, but later requests do not.
-    ///
-    /// # Errors
-    ///
-    /// If the URI is not valid or lacks its host.
-    ///
-    /// If Redis cannot be reached, clients may still receive the old responses. The invalidation is repeated in the background until
-    /// Redis has received it, or the process ends.
-    ///
-    /// # Panics
-    ///
-    /// Outside a tokio runtime.
-    ///
-    /// # Cancel safety
-    ///
-    /// If the future is dropped, the invalidation continues.
-    pub async fn invalidate<U>(&self, uri: U) -> Result<(), BackendError>
-    where
-        U: TryInto<Uri>,
-    {
-        let refuse = |reason: &str| Err(BackendError::new(ErrorKind::Config, format!("`invalidate` {reason}")));
-        if let ResponseSemantics::Grpc(_) = self.0.config.semantics {
-            return refuse("needs a layer for HTTP: use `purge_tag` for gRPC replies");
-        }
-        let Ok(uri) = uri.try_into() else { return refuse("needs a URI such as https://shop.example/products/7") };
-        let (mut head, ()) = Request::new(()).into_parts();
-        head.uri = uri;
-        let is_ascii = head.uri.path_and_query().is_some_and(|path| path.as_str().is_ascii());
-        if head.uri.path().is_empty() || !is_ascii {
-            return refuse("needs a URI as clients send it, with a path and percent-encoded: /stra%C3%9Fe");
-        }
-        let keys = &self.0.config.keys;
-        if head.uri.host().is_none() && keys.needs_host(&head) {
-            return refuse(
-                "needs a URI with a host, because the host is part of the key: https://shop.example/products/7",
-            );
-        }
-        invalidation("application");
-        // As a server sees the request, and as a client sends it.
-        let mut key_of = |version| {
-            head.version = version;
-            keys.primary_of(&head)
-        };
-        let (Some(server), Some(client)) = (key_of(Version::HTTP_2), key_of(Version::HTTP_11)) else {
-            return refuse("needs a URI without user information");
-        };
-        let engine = &self.0.engine;
-        let (server, client) = tokio::join!(engine.invalidate(&server), engine.invalidate(&client));
-        server.and(client)
-    }
-
-    /// Deletes all responses with a [tag](super::SingleflightLayer::tags), on all replicas and in all groups and layers of the
-    /// application. Responses that are in flight are not shared with later requests if they have the tag.
-    ///
-    /// It takes one exchange with Redis, for any number of responses.
-    ///
-    /// # Errors
-    ///
-    /// If Redis cannot be reached, as [`invalidate`](Self::invalidate).
-    ///
-    /// # Panics
-    ///
-    /// Outside a tokio runtime.
-    ///
-    /// # Cancel safety
-    ///
-    /// If the future is dropped, the deletion continues.
-    pub async fn purge_tag(&self, tag: impl AsRef<str>) -> Result<(), BackendError> {
-        self.purge_tags([tag]).await
-    }
-
-    /// Like [`purge_tag`](Self::purge_tag), for several tags in one step.
-    ///
-    /// # Errors
-    ///
-    /// If Redis cannot be reached, as [`invalidate`](Self::invalidate).
-    ///
-    /// # Panics
-    ///
-    /// Outside a tokio runtime.
-    ///
-    /// # Cancel safety
-    ///
-    /// If the future is dropped, the deletion continues.
-    pub async fn purge_tags(&self, tags: impl IntoIterator<Item: AsRef<str>>) -> Result<(), BackendError> {
-        let tags = tags.into_iter().map(|tag| Tag::new(tag.as_ref())).collect();
-        self.0.engine.purge(Purge::Tags(tags)).await
-    }
-
-    /// Deletes all responses and values of the application, on all replicas and in all groups and layers. Locks stay.
-    ///
-    /// # Errors
-    ///
-    /// If Redis cannot be reached, as [`invalidate`](Self::invalidate).
-    ///
-    /// # Panics
-    ///
-    /// Outside a tokio runtime.
-    ///
-    /// # Cancel safety
-    ///
-    /// If the future is dropped, the deletion continues.
-    pub async fn purge_all(&self) -> Result<(), BackendError> {
-        self.0.engine.purge(Purge::All).await
-    }
-}
-
-impl fmt::Debug for Handle {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Handle").finish_non_exhaustive()
-    }
-}
 
 /// The URI of a request that may change it.
 struct Target {

@@ -10,15 +10,11 @@ use super::inspect::Layers;
 use super::{
     coalesce::context::Context,
     config::Config,
-    invalidate::Handle,
+    handle::Handle,
     invalidation::Invalidation,
     limits::Limits,
     request::{body_key::BodyKey, identity::Identity, key::RequestKey},
-    response::{
-        cache_status::CacheStatus,
-        caching::{HttpCaching, Share},
-        semantics::ResponseSemantics,
-    },
+    response::{cache_status::CacheStatus, caching::Share, http_caching::HttpCaching, semantics::ResponseSemantics},
     service::{Http, HttpWithBody, Singleflight},
     tags::TagHeader,
 };

@@ -50,8 +50,9 @@ mod nested_flights;
 mod warm_up_request;
 #[expect(clippy::disallowed_methods, reason = "ages count from now, and dates need the wall clock")]
 mod coalesce;
-mod invalidate;
 mod adapters;
+mod handle;
+mod invalidate;
 mod response_future;
 #[expect(clippy::disallowed_methods, reason = "the timeout of a gRPC call counts from its arrival")]
 mod service;
@@ -69,13 +70,13 @@ pub mod fuzzing;
 pub use self::{
     body::{request_body::RequestBody, response_body::ResponseBody},
     grpc_layer::GrpcSingleflightLayer,
-    invalidate::Handle,
+    handle::Handle,
     invalidation::Invalidation,
     layer::SingleflightLayer,
     limits::{Limits, Overload},
     outcome::{BypassReason, Outcome},
     request::{body_key::BodyKey, identity::Identity, key::RequestKey},
-    response::caching::{HttpCaching, Share},
+    response::{caching::Share, http_caching::HttpCaching},
     response_future::ResponseFuture,
     service::{Grpc, Http, HttpWithBody, Singleflight},
     tags::TagHeader,

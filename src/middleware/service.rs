@@ -15,7 +15,7 @@ use tower::{BoxError, Service};
 use super::{
     adapters::{call, content, route::Route, without_content},
     body::{request_body::RequestBody, response_body::ResponseBody},
-    coalesce::{at_hand::answer_at_hand, call_alone, coalesce, context::Context, pending_request::Call},
+    coalesce::{at_hand::answer_at_hand, bypass::call_alone, coalesce, context::Context, pending_request::Call},
     invalidate::change,
     outcome::{BypassReason, Outcome},
     outer_layers::{is_led_as_grpc, is_led_as_http, offer_count, take_over},

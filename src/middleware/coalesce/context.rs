@@ -173,7 +173,7 @@ mod tests {
         backend::Memory,
         middleware::{
             limits::Limits,
-            response::{caching::HttpCaching, semantics::ResponseSemantics},
+            response::{http_caching::HttpCaching, semantics::ResponseSemantics},
         },
     };
 

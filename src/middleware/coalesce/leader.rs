@@ -8,9 +8,8 @@ use std::{
 
 use bytes::Bytes;
 use http::{
-    HeaderMap, Method, Request, Response, StatusCode,
+    Method, Request, Response, StatusCode,
     header::{CONTENT_LENGTH, DATE, TRANSFER_ENCODING},
-    request,
     response::Parts,
 };
 use http_body::Body;
@@ -18,15 +17,13 @@ use tokio::time::Instant;
 use tower::{BoxError, Service, ServiceExt};
 
 use super::{
-    context::Context,
     leader_answer::{LeaderAnswer, LeaderResponse, ResponseSender, send},
     pending_request::Call,
     revalidate::{Revalidation, cookies},
+    sharing::Leader,
 };
 use crate::{
-    backend::Tag,
     group::{Announce, Announcement, Start, UNKNOWN_FLIGHT, WorkResult},
-    key::Key,
     middleware::{
         body::{
             recorder::{PartialResponse, Recorded, RecordingStart, record},
@@ -38,35 +35,19 @@ use crate::{
         respond::replay,
         response::{
             cache_status::Forwarded,
-            caching::{Cacheability, cacheability, declared_length, refusal},
+            caching::{Cacheability, declared_length, refusal},
             selection::Selection,
             semantics::ResponseSemantics,
             stored::StoredResponse,
         },
-        tags::UnknownTags,
     },
-    monitor::{Execution, ExecutionResult, Target},
+    monitor::{Execution, ExecutionResult},
     semantics::{
         date,
-        freshness::{Freshness, RequestInfo, ResponseTime},
-        grpc::response::ResponseClass,
+        freshness::{Freshness, ResponseTime},
         status::is_stale_if_error,
     },
 };
-
-/// A request that leads.
-pub(super) struct Leader<'a> {
-    pub(super) context: &'a Context,
-    pub(super) key: &'a Key,
-    pub(super) method: Method,
-    pub(super) headers: &'a HeaderMap,
-    /// Only if the application sets tags.
-    pub(super) head: Option<request::Parts>,
-    pub(super) has_credentials: bool,
-    /// Other clients receive a stale response, which this request refreshes.
-    pub(super) refreshes: bool,
-    pub(super) target: Target,
-}
 
 impl Leader<'_> {
     pub(super) async fn lead<S, B, R>(
@@ -232,58 +213,6 @@ impl Leader<'_> {
         self.settle(recorded, stored, cacheability, replaces_cached)
     }
 
-    /// Decides what others receive of a response, now that its body has ended.
-    fn settle(
-        &self,
-        recorded: Recorded,
-        stored: StoredResponse,
-        cacheability: Cacheability,
-        replaces_cached: bool,
-    ) -> WorkResult<StoredResponse> {
-        let (data, trailers) = match recorded {
-            Recorded::Complete(whole) => whole,
-            Recorded::Broken => {
-                self.not_cached("truncated");
-                return WorkResult::Failed(None);
-            }
-            limited @ (Recorded::NoRoom | Recorded::OverLimit) => {
-                let is_large = matches!(limited, Recorded::OverLimit);
-                self.not_cached(if is_large { "too_large" } else { "no_room" });
-                return self.uncacheable(false);
-            }
-        };
-        self.context.monitor.response_bytes(data.len());
-        let config = &self.context.config;
-        let mut stored = stored;
-        match config.semantics.classify(&stored, &data, trailers.as_ref()) {
-            ResponseClass::Shareable => {}
-            ResponseClass::Negative => {
-                let freshness = stored.freshness().clone().limited_to(config.cache.negative_ttl());
-                stored = stored.with_freshness(freshness);
-            }
-            class => {
-                self.not_cached("grpc_status");
-                return self.uncacheable(replaces_cached && class != ResponseClass::Failed);
-            }
-        }
-        let stored = stored.with_body(data, trailers);
-        match cacheability {
-            // Clients must not receive the stale response any longer if its URI no longer exists.
-            Cacheability::Failed(_) if self.refreshes && stored.status().is_client_error() => self.uncacheable(true),
-            Cacheability::Failed(_) => WorkResult::Failed(Some(stored)),
-            Cacheability::WaitingOnly(_) => WorkResult::ForWaiters(stored),
-            _ => {
-                let freshness = stored.freshness().clone();
-                self.cache(stored, &freshness, Duration::ZERO)
-            }
-        }
-    }
-
-    /// Counts a response whose body is the reason why others do not receive it.
-    fn not_cached(&self, reason: &'static str) {
-        self.context.monitor.not_cached(&self.target, || (reason, None));
-    }
-
     /// Renews the cached response after a 304.
     async fn renew<R: Body<Data = Bytes>, E>(
         &self,
@@ -344,52 +273,6 @@ impl Leader<'_> {
             forwarded: Forwarded::Stale,
         })));
         WorkResult::Failed(Some(stored))
-    }
-
-    fn follows_headers(&self) -> bool {
-        self.context.config.cache.http.is_some()
-    }
-
-    /// Returns whether conditional headers apply: they have another meaning for other methods.
-    fn is_get_or_head(&self) -> bool {
-        matches!(self.method, Method::GET | Method::HEAD)
-    }
-
-    fn cacheability(&self, head: &Parts, time: ResponseTime) -> Cacheability {
-        // The application has declared other methods to be reads.
-        let method = if self.method == Method::HEAD { &Method::HEAD } else { &Method::GET };
-        let request = RequestInfo { method, headers: self.headers, has_credentials: self.has_credentials };
-        let mut cacheability = cacheability(&self.context.config.cache, request, head, time);
-        if !self.is_get_or_head()
-            && let Some(freshness) = cacheability.freshness_mut()
-        {
-            freshness.has_validator = false;
-        }
-        if let Some(freshness) = cacheability.freshness_mut() {
-            freshness.excluded_headers.extend(self.context.config.tags.removed_headers().cloned());
-        }
-        cacheability
-    }
-
-    /// Returns the tags of a response, and those of the response that it renews.
-    fn tags(&self, head: &Parts, renewed: &[Tag]) -> Result<Vec<Tag>, UnknownTags> {
-        self.context.config.tags.of(self.key, self.head.as_ref(), head, renewed)
-    }
-
-    fn cache(
-        &self,
-        value: StoredResponse,
-        freshness: &Freshness,
-        earlier_cost: Duration,
-    ) -> WorkResult<StoredResponse> {
-        let (fresh, stale) = (freshness.fresh_for(), freshness.stale_for());
-        let keep = self.context.kept_for(freshness).saturating_sub(fresh.saturating_add(stale));
-        WorkResult::Value { value, fresh, stale, keep, earlier_cost }
-    }
-
-    /// Returns the result for a response that other clients must not receive.
-    fn uncacheable(&self, evicts: bool) -> WorkResult<StoredResponse> {
-        WorkResult::Uncacheable { ttl: self.context.config.limits.uncacheable_ttl, evicts }
     }
 }
 

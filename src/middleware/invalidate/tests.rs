@@ -6,8 +6,11 @@ use tower::{Layer, ServiceBuilder, service_fn, util::BoxCloneService};
 
 use super::*;
 use crate::{
-    backend::{Backend, Begin, Begun, Completed, Fence, Found, Memory, Owner, ProcessState, Reason, Record, Renewed},
-    middleware::{Invalidation, Limits, SingleflightLayer},
+    backend::{
+        Backend, BackendError, Begin, Begun, Completed, ErrorKind, Fence, Found, Memory, Owner, ProcessState, Reason,
+        Record, Renewed,
+    },
+    middleware::{Handle, Invalidation, Limits, SingleflightLayer},
 };
 
 const URI: &str = "http://a.test/item/7";

@@ -4,4 +4,5 @@ pub(super) mod selection;
 pub(super) mod stored;
 pub(super) mod semantics;
 pub(super) mod cache_status;
+pub(super) mod http_caching;
 pub(super) mod caching;

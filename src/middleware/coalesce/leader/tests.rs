@@ -1,6 +1,6 @@
 use std::convert::Infallible;
 
-use http::{HeaderValue, header::AGE};
+use http::{HeaderMap, HeaderValue, header::AGE};
 use http_body::Frame;
 use http_body_util::{BodyExt, Full};
 use tokio::{sync::oneshot, time::Instant};
@@ -11,8 +11,10 @@ use crate::middleware::response::semantics::ResponseSemantics;
 use crate::{
     backend::Memory,
     group::Source,
+    key::Key,
     middleware::{
         body::test_body::{End, TestBody, trailers},
+        coalesce::context::Context,
         config::Config,
         limits::Limits,
         respond::shared,

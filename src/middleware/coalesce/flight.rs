@@ -1,0 +1,197 @@
+//! A request in the flight for one key.
+
+use std::{panic::resume_unwind, sync::Arc, time::SystemTime};
+
+use bytes::Bytes;
+use http::{HeaderMap, Request, Response};
+use http_body::Body;
+use tokio::{sync::oneshot, time::Instant};
+use tower::{BoxError, Service};
+
+use super::{
+    context::Context,
+    leader_answer::{LeaderAnswer, LeaderResponse, PendingResponse, ResponseSender},
+    pending_request::{Call, PendingRequest},
+    sharing::Leader,
+};
+use crate::middleware::{
+    body::{
+        buffer::BufferReader,
+        recorder::PartialResponse,
+        response_body::{Reader, ResponseBody},
+    },
+    nested_flights::flights,
+    outcome::{BypassReason, Outcome},
+    request::{conditions::RequestConditions, target::original_path},
+    respond::{confirm, shared, with_outcome},
+    response::stored::StoredResponse,
+    warm_up_request::WarmUpRequest,
+};
+use crate::{
+    group::{Answer, Options, Source, StoredValue, Work, WorkResult},
+    key::Key,
+    monitor::Request as MonitoredRequest,
+};
+
+/// One step of a request.
+pub(super) enum Step<S, B, R: Body, E> {
+    Reply(Response<ResponseBody<R>>),
+    /// An inner layer handles the request.
+    Delegated(PendingResponse<R, E>),
+    /// The shared response was selected by other headers. Its key is known now.
+    Retry(Box<Call<S, B>>),
+    Bypass(Box<Call<S, B>>, BypassReason),
+}
+
+/// Joins the flight for the variant that the request selects, or leads it.
+pub(super) async fn join_or_lead<S, B, R>(
+    context: &Arc<Context>,
+    base: &Key,
+    conditions: &RequestConditions,
+    call: Box<Call<S, B>>,
+    start: Instant,
+    monitored: &mut MonitoredRequest,
+) -> Result<Step<S, B, R, S::Error>, S::Error>
+where
+    S: Service<Request<B>, Response = Response<R>, Future: Send + 'static, Error: Send + 'static> + Send + 'static,
+    B: Send + 'static,
+    R: Body<Data = Bytes, Error: Into<BoxError> + Send + 'static> + Send + 'static,
+{
+    let config = &context.config;
+    let key = context.variant_of(base, call.request.headers());
+    // The engine shares stored responses only. The leader's client gets its own response, with its extensions and its stream,
+    // through this channel.
+    let (sender, mut receiver) = oneshot::channel::<LeaderAnswer<R, S::Error>>();
+    let own = |answer, outcome, monitored: &mut MonitoredRequest| {
+        let LeaderResponse { response, fresh, outcome: own, forwarded } = match answer {
+            LeaderAnswer::Response(response) => response?,
+            LeaderAnswer::Delegated(flight, response) => {
+                // The inner layer continues as soon as this flight has ended.
+                monitored.delegate();
+                drop(flight);
+                return Ok(Step::Delegated(response));
+            }
+        };
+        let outcome = own.unwrap_or(outcome);
+        let mut response = with_outcome(response, outcome, fresh, None);
+        if let Some(cache_status) = &config.cache_status {
+            cache_status.append(response.headers_mut(), outcome, fresh, forwarded);
+        }
+        Ok(Step::Reply(confirm(conditions, response, SystemTime::now)))
+    };
+    let within = flights(call.request.headers(), base);
+    let warm_up = WarmUpRequest::of(&call.request);
+    let pending = Arc::new(PendingRequest::new(call));
+    let mut work = lead(Arc::clone(context), key.clone(), Arc::clone(&pending), conditions.has_credentials, sender);
+    let mut options = Options { waited: start.elapsed(), within, ..config.limits.options.clone() };
+    if warm_up.is_some() {
+        (work, options) = WarmUpRequest::restrict(work, options);
+    }
+    let (answer, waiter) = context.engine.coalesce(key.clone(), work, &options).await;
+    let call = match answer {
+        Answer::Value(stored, source) => {
+            context.remember_variant(base, &key, &stored);
+            if let Some(warm_up) = &warm_up {
+                warm_up.shared(&stored);
+            }
+            if let (Source::Led | Source::Uncoordinated(_), Ok(response)) = (source, receiver.try_recv()) {
+                return own(response, source.into(), monitored);
+            }
+            if pending.headers(|headers| stored.serves(headers)) == Some(true) {
+                return Ok(Step::Reply(confirm(conditions, shared(config, stored, source), SystemTime::now)));
+            }
+            pending.reclaim()
+        }
+        Answer::Running(uncoordinated) => {
+            let outcome = uncoordinated.map_or(Outcome::Led, |reason| Outcome::Bypassed(reason.into()));
+            let response = receiver.await.expect("a leader sends its response before it announces it");
+            return match own(response, outcome, monitored)? {
+                Step::Reply(response) => Ok(Step::Reply(response.map(|body| body.with_waiter(waiter)))),
+                step => Ok(step),
+            };
+        }
+        Answer::Announced(partial) => {
+            let partial = partial.value.downcast::<PartialResponse>().expect("a leader announces nothing else");
+            context.remember_variant(base, &key, &partial.head);
+            let reader = BufferReader::follower(&partial.buffer);
+            // A body that has broken off is not worth following.
+            if !reader.is_stopped() && pending.headers(|headers| partial.head.serves(headers)) == Some(true) {
+                let head = partial.head.clone();
+                let response = shared::<R>(config, head.clone(), Source::JoinedHere);
+                let body = ResponseBody::recorded(reader, Reader::Follower(head)).with_waiter(waiter);
+                return Ok(Step::Reply(confirm(conditions, response.map(|_| body), SystemTime::now)));
+            }
+            pending.reclaim()
+        }
+        Answer::NotShared => match receiver.await {
+            Ok(answer) => {
+                if let (Some(warm_up), LeaderAnswer::Response(Ok(own))) = (&warm_up, &answer) {
+                    warm_up.not_shared(config, &own.response);
+                }
+                return own(answer, Outcome::Led, monitored);
+            }
+            // The leader has declined to refresh the variant of another request.
+            Err(_) => pending.reclaim(),
+        },
+        Answer::Panicked(panic) => resume_unwind(panic),
+        Answer::Outdated(_) => unreachable!("the engine joins again"),
+        Answer::Uncoordinated(_, reason) | Answer::Refused(reason) => {
+            // The response to a warm-up could not be stored.
+            if let Ok(response) = receiver.try_recv() {
+                return own(response, Outcome::Bypassed(reason.into()), monitored);
+            }
+            return Ok(Step::Bypass(pending.reclaim(), reason.into()));
+        }
+    };
+    Ok(Step::Retry(call))
+}
+
+/// Returns the work of a flight: sends the request if it leads.
+fn lead<S, B, R>(
+    context: Arc<Context>,
+    key: Key,
+    pending: Arc<PendingRequest<S, B>>,
+    has_credentials: bool,
+    sender: ResponseSender<R, S::Error>,
+) -> Work<StoredResponse>
+where
+    S: Service<Request<B>, Response = Response<R>, Future: Send + 'static, Error: Send + 'static> + Send + 'static,
+    B: Send + 'static,
+    R: Body<Data = Bytes, Error: Into<BoxError> + Send + 'static> + Send + 'static,
+{
+    Box::new(move |start| {
+        Box::pin(async move {
+            let is_foreign = |stored: &StoredValue<StoredResponse>| {
+                pending.headers(|headers: &HeaderMap| !stored.value.serves(headers)) == Some(true)
+            };
+            // The request selects another variant than the one to refresh. It continues with its own key.
+            if start.refreshes && start.previous.as_ref().is_some_and(is_foreign) {
+                return WorkResult::Declined;
+            }
+            let Some((call, headers)) = pending.send() else { return WorkResult::Declined };
+            #[cfg(feature = "admin")]
+            let host = crate::middleware::request::target::host_of(call.request.uri(), &headers);
+            let method = call.request.method().clone();
+            let (refreshes, head) = (start.refreshes, context.config.tags.copy_head(&call.request));
+            let mut execution = context.monitor.execution(|| original_path(&call.request), Some(&key));
+            let target = execution.target();
+            let leader = Leader {
+                context: &context,
+                key: &key,
+                method,
+                headers: &headers,
+                head,
+                has_credentials,
+                refreshes,
+                target,
+            };
+            let result = leader.lead(start, call, sender, &mut execution).await;
+            result.report(&mut execution);
+            #[cfg(feature = "admin")]
+            if let WorkResult::Value { value, .. } = &result {
+                context.known_variants.remember(host, &key, value.selection(), &headers);
+            }
+            result
+        })
+    })
+}

@@ -1,0 +1,101 @@
+//! The steps of a request: a look at the cache, the flights of its variants, and a bypass if they fail.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use http::{Request, Response};
+use http_body::Body;
+use tokio::time::Instant;
+use tower::{BoxError, Service};
+
+use super::{
+    bypass::{bypass, delegate},
+    context::Context,
+    flight::{Step, join_or_lead},
+    lookup::{Lookup, MAX_VARIANT_LOOKUPS, find_response, is_direct, lookup},
+    pending_request::Call,
+};
+use crate::middleware::{
+    body::response_body::ResponseBody, outcome::BypassReason, outer_layers::is_led_for,
+    request::conditions::RequestConditions, respond::refused, warm_up_request::WarmUpRequest,
+};
+use crate::{
+    key::Key,
+    monitor::{Request as MonitoredRequest, RequestOutcome},
+};
+
+/// Returns the response for a request with this key: a cached one, that of another request, or its own. It waits since `start`.
+pub(in crate::middleware) async fn coalesce<S, B, R>(
+    context: &Arc<Context>,
+    key: Key,
+    conditions: RequestConditions,
+    mut call: Box<Call<S, B>>,
+    start: Instant,
+    monitored: &mut MonitoredRequest,
+) -> Result<Response<ResponseBody<R>>, S::Error>
+where
+    S: Service<Request<B>, Response = Response<R>, Future: Send + 'static, Error: Send + 'static> + Send + 'static,
+    B: Send + 'static,
+    R: Body<Data = Bytes, Error: Into<BoxError> + Send + 'static> + Send + 'static,
+{
+    if is_led_for(call.request.extensions(), &key) {
+        // The same layer has counted it.
+        monitored.delegate();
+        return Box::pin(bypass(context, conditions, *call, BypassReason::Nested, monitored)).await;
+    }
+    if context.is_delegated(&key) {
+        monitored.delegate();
+        return Box::pin(delegate(conditions, *call)).await;
+    }
+    let base = if is_direct(context, &conditions, call.request.headers()) && !context.is_crowded() {
+        key
+    } else {
+        let base = match Box::pin(lookup(context, key, &conditions, call.request.headers())).await {
+            Lookup::Reply(response) => return Ok(response),
+            Lookup::Bypass(reason) if WarmUpRequest::of(&call.request).is_some() => {
+                monitored.set(|| RequestOutcome::Refused(reason.text()));
+                return Ok(refused(reason));
+            }
+            Lookup::Bypass(reason) => Err(reason),
+            Lookup::Coalesce(base) => Ok(base),
+        };
+        match base {
+            Ok(base) => base,
+            Err(reason) => return Box::pin(bypass(context, conditions, *call, reason, monitored)).await,
+        }
+    };
+    let mut lookups = 0..MAX_VARIANT_LOOKUPS;
+    while lookups.next().is_some() {
+        if context.is_delegated(&base) {
+            monitored.delegate();
+            return Box::pin(delegate(conditions, *call)).await;
+        }
+        let (bypassing, reason) = match join_or_lead(context, &base, &conditions, call, start, monitored).await? {
+            Step::Reply(response) => return Ok(response),
+            Step::Delegated(response) => return response.await,
+            Step::Retry(next) => {
+                call = next;
+                continue;
+            }
+            Step::Bypass(call, reason) => (call, reason),
+        };
+        call = bypassing;
+        if let Some(warm_up) = WarmUpRequest::of(&call.request) {
+            if Box::pin(warm_up.waits_after(reason)).await {
+                lookups = 0..MAX_VARIANT_LOOKUPS;
+                continue;
+            }
+            monitored.set(|| RequestOutcome::Refused(reason.text()));
+            return Ok(refused(reason));
+        }
+        if reason == BypassReason::Overloaded {
+            // A cached response needs no room.
+            let response = Box::pin(find_response(context, &base, &conditions, call.request.headers())).await;
+            if let Some(response) = response {
+                return Ok(response);
+            }
+        }
+        return Box::pin(bypass(context, conditions, *call, reason, monitored)).await;
+    }
+    Box::pin(bypass(context, conditions, *call, BypassReason::Variants, monitored)).await
+}

@@ -1,0 +1,111 @@
+//! Settings for responses whose headers decide how they are cached.
+
+use std::time::Duration;
+
+use http::HeaderName;
+
+use crate::semantics::headers::header_name;
+
+/// Caching by the response's headers, as in RFC 9111.
+///
+/// `Cache-Control`, `Expires` and `Age` then decide how long a response is cached. For reverse proxies and clients, whose
+/// responses come from other services.
+/// Set it with [`SingleflightLayer::http_caching`](super::super::SingleflightLayer::http_caching).
+///
+/// A response is shared, also with waiting requests, only if it declares a lifetime (`max-age`, `s-maxage` or `Expires`) or
+/// `public`, or has `Last-Modified`. Others may be for one client. An `ETag` shows nothing, because frameworks add it to every
+/// response. With a [TTL](super::super::SingleflightLayer::ttl), the layer caches them for that time. With
+/// [`Share::WaitingOnly`], it shares them and caches nothing.
+#[derive(Clone, Debug)]
+#[must_use]
+pub struct HttpCaching {
+    pub(crate) max_ttl: Duration,
+    pub(crate) max_stale: Duration,
+    pub(crate) revalidation_window: Duration,
+    pub(crate) targeted_headers: Vec<HeaderName>,
+    pub(crate) request_directives: bool,
+    pub(crate) heuristic_ttl: Duration,
+    pub(crate) caches_errors: bool,
+    pub(crate) normalizes: bool,
+}
+
+/// No response is served stale for longer than this.
+pub(crate) const DAY: Duration = Duration::from_secs(24 * 3600);
+
+impl Default for HttpCaching {
+    fn default() -> Self {
+        Self {
+            max_ttl: DAY,
+            max_stale: DAY,
+            revalidation_window: Duration::from_secs(3600),
+            targeted_headers: Vec::new(),
+            request_directives: false,
+            heuristic_ttl: Duration::ZERO,
+            caches_errors: false,
+            normalizes: false,
+        }
+    }
+}
+
+impl HttpCaching {
+    /// Returns the defaults.
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Limits the lifetime that a response declares. Default: one day.
+    pub fn max_ttl(self, max_ttl: Duration) -> Self {
+        Self { max_ttl, ..self }
+    }
+
+    /// Limits how long a response is served stale. Default: one day.
+    pub fn max_stale(self, max_stale: Duration) -> Self {
+        Self { max_stale, ..self }
+    }
+
+    /// Limits how long an expired response with `ETag` or `Last-Modified` is kept for revalidation. It is kept as long as it was
+    /// fresh, and for 10 s at least. Default: one hour.
+    ///
+    /// The next leader asks the inner service with `If-None-Match` or `If-Modified-Since`, and a 304 renews the cached response.
+    pub fn revalidation_window(self, revalidation_window: Duration) -> Self {
+        Self { revalidation_window, ..self }
+    }
+
+    /// Sets headers that replace `Cache-Control`, such as `CDN-Cache-Control` (RFC 9213), the most specific one first.
+    /// Default: none.
+    ///
+    /// # Panics
+    ///
+    /// If a name is not a valid header name.
+    pub fn targeted_headers<'a>(self, names: impl IntoIterator<Item = &'a str>) -> Self {
+        let name = |name| header_name("HttpCaching::targeted_headers", name);
+        Self { targeted_headers: names.into_iter().map(name).collect(), ..self }
+    }
+
+    /// Caches a response without a declared lifetime for a tenth of the time since its `Last-Modified`, up to `max`. Default: zero.
+    ///
+    /// Only for services whose pages may be old: a page that has not changed for a month is then cached for three days.
+    pub fn heuristic_ttl(self, max: Duration) -> Self {
+        Self { heuristic_ttl: max, ..self }
+    }
+
+    /// Caches errors that declare a lifetime, such as a 503 with `max-age`. Default: off.
+    ///
+    /// Only for services that declare no lifetime for errors which a client can cause: all clients would receive them.
+    pub fn cache_errors(self, cache_errors: bool) -> Self {
+        Self { caches_errors: cache_errors, ..self }
+    }
+
+    /// Changes request headers into their usual form, so that requests which mean the same receive the same response. Default: off.
+    ///
+    /// The lines of a header are joined, and white space is the same everywhere. `Accept-Language` and `Accept-Encoding` are sorted by
+    /// quality, and then by name. Only for services that read lists as in RFC 9110.
+    pub fn normalize_headers(self, normalize_headers: bool) -> Self {
+        Self { normalizes: normalize_headers, ..self }
+    }
+
+    /// Follows `Cache-Control` of requests, so that clients can force executions. Default: off.
+    pub fn request_directives(self, request_directives: bool) -> Self {
+        Self { request_directives, ..self }
+    }
+}
