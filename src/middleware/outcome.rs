@@ -80,6 +80,9 @@ pub enum BypassReason {
     Nested,
     /// A recent response for this key was uncacheable.
     Uncacheable,
+    /// The inner service must confirm the response for each request: see
+    /// [`HttpCaching::store_no_cache`](super::HttpCaching::store_no_cache).
+    NoCache,
     /// The responses for the URI vary on other headers each time (`Vary`).
     Variants,
     /// The request has waited for [`wait_timeout`](super::Limits::wait_timeout).
@@ -116,6 +119,7 @@ impl BypassReason {
             Self::NoKey => "no key",
             Self::Nested => "nested",
             Self::Uncacheable => "uncacheable",
+            Self::NoCache => "no-cache",
             Self::Variants => "variants",
             Self::WaitTimeout => "wait timeout",
             Self::BackendUnavailable => "backend unavailable",

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 use http::{
     HeaderValue, Response, StatusCode,
-    header::{AGE, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_RANGE, DATE, RETRY_AFTER},
+    header::{AGE, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_RANGE, DATE, RETRY_AFTER, SET_COOKIE},
 };
 use http_body::Body;
 
@@ -96,6 +96,13 @@ pub(super) fn refused<R: Body<Data = Bytes>>(reason: BypassReason) -> Response<R
     with_outcome(response, Outcome::Bypassed(reason), Duration::ZERO, None)
 }
 
+/// Returns 502 instead of a response that does not fit the condition or the range that the layer has sent.
+pub(super) fn bad_gateway<R: Body>() -> Response<ResponseBody<R>> {
+    let mut response = Response::new(ResponseBody::default());
+    *response.status_mut() = StatusCode::BAD_GATEWAY;
+    response
+}
+
 /// Returns the response for a request above a limit, or `None` if it bypasses.
 pub(super) fn overloaded<R: Body<Data = Bytes>>(
     config: &Config,
@@ -132,7 +139,8 @@ pub(super) fn confirm<R: Body<Data = Bytes>>(
         return response;
     }
     let mut headers = not_modified_headers(response.headers());
-    for name in [AGE, CACHE_STATUS] {
+    // Only the response to this client's own request has cookies.
+    for name in [AGE, CACHE_STATUS, SET_COOKIE] {
         headers.extend(response.headers().get_all(&name).iter().map(|line| (name.clone(), line.clone())));
     }
     *response.status_mut() = StatusCode::NOT_MODIFIED;

@@ -89,6 +89,12 @@ impl ResponseDirectives {
         self.must_revalidate || self.proxy_revalidate || self.s_maxage.is_some()
     }
 
+    /// Returns the directives that remain after "forwarding it for validation and receiving a successful response" (§5.2.2.4).
+    pub(crate) fn after_validation(&self) -> Self {
+        let no_cache = if self.no_cache == Scope::WholeResponse { Scope::Nothing } else { self.no_cache.clone() };
+        Self { no_cache, ..self.clone() }
+    }
+
     /// Returns the headers that other clients must not receive: the arguments of `private` and `no-cache`.
     pub(crate) fn excluded_headers(&self) -> impl Iterator<Item = &HeaderName> {
         [&self.private, &self.no_cache].into_iter().flat_map(Scope::headers)

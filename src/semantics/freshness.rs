@@ -80,6 +80,8 @@ pub(crate) struct Freshness {
     pub(crate) stale_if_error: Duration,
     /// The response must not be used when it is stale, even if the client accepts that.
     pub(crate) never_stale: bool,
+    /// The inner service must confirm the response for each request, also for a waiting one.
+    pub(crate) is_always_validated: bool,
     /// The response has a validator, so that a stale copy is still useful.
     pub(crate) has_validator: bool,
     /// Headers that other clients must not receive.
@@ -111,8 +113,8 @@ impl Freshness {
 
         let age = initial_age(response, time);
         let explicit_lifetime = explicit_lifetime(response, directives, time.received_at);
-        // "A cache MAY assign a heuristic expiration time when an explicit time is not specified" (§4.2.2). This one
-        // does not: the response answers waiting requests, and is then stale.
+        // "A cache MAY assign a heuristic expiration time when an explicit time is not specified" (§4.2.2). That is
+        // up to the caller: here the response answers waiting requests, and is then stale.
         let lifetime = explicit_lifetime.unwrap_or_default().min(age.saturating_add(limits.max_fresh));
         let never_stale = directives.never_stale();
         let stale_window = |window: Option<Duration>| match window {
@@ -129,8 +131,28 @@ impl Freshness {
             stale_while_revalidate,
             stale_if_error: stale_window(directives.stale_if_error),
             never_stale,
+            is_always_validated: false,
             has_validator: has_validator(&response.headers),
             excluded_headers: directives.excluded_headers().cloned().collect(),
+        })
+    }
+
+    /// Returns the freshness of a response that may be stored, but needs a validation for each use: it has `no-cache`, or has expired.
+    pub(crate) fn always_validated(
+        request: RequestInfo<'_>,
+        response: &Parts,
+        directives: &ResponseDirectives,
+        time: ResponseTime,
+    ) -> Option<Self> {
+        let limits = FreshnessLimits { max_fresh: Duration::ZERO, max_stale: Duration::ZERO };
+        let freshness = Self::of(request, response, &directives.after_validation(), limits, time).ok()?;
+        let is_no_cache = directives.no_cache == Scope::WholeResponse;
+        let never_stale = freshness.never_stale || is_no_cache;
+        let needs_validation = is_no_cache || !freshness.for_waiters;
+        (needs_validation && freshness.has_validator).then_some(Self {
+            is_always_validated: true,
+            never_stale,
+            ..freshness
         })
     }
 
@@ -170,7 +192,7 @@ impl Freshness {
     pub(crate) fn reuse(&self, time_in_cache: Duration, request: &RequestDirectives) -> Reuse {
         // "current_age = corrected_initial_age + resident_time" (§4.2.3)
         let age = self.age.saturating_add(time_in_cache);
-        if request.no_cache || request.max_age.is_some_and(|max_age| age > max_age) {
+        if self.is_always_validated || request.no_cache || request.max_age.is_some_and(|max_age| age > max_age) {
             return Reuse::IfValidated;
         }
         // "response_is_fresh = (freshness_lifetime > current_age)" (§4.2)
@@ -250,8 +272,8 @@ fn check_storable(
     if !is_explicit && !is_understood(response.status) {
         return Err(NotStorable::NotCacheable);
     }
-    // "The response MUST NOT be used to satisfy any other request without forwarding it for validation" (§5.2.2.4). It
-    // could be stored, but would be useless to waiting requests.
+    // "The response MUST NOT be used to satisfy any other request without forwarding it for validation" (§5.2.2.4).
+    // See `Freshness::always_validated`.
     if directives.no_cache == Scope::WholeResponse {
         return Err(NotStorable::NoCache);
     }

@@ -1,20 +1,25 @@
 //! Requests that are sent to the inner service without a flight.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
-use http::{Request, Response};
+use http::{Request, Response, StatusCode};
 use http_body::Body;
 use tokio::time::Instant;
 use tower::{Service, ServiceExt};
 
-use super::{context::Context, pending_request::Call};
+use super::{
+    context::Context,
+    pending_request::Call,
+    revalidate::{add_validators, cookies, renewed_head},
+};
 use crate::middleware::{
     body::response_body::ResponseBody,
     outcome::{BypassReason, Outcome, insert_outcome},
     outer_layers::offer_count,
     request::{classify::header_with_reason, conditions::RequestConditions},
-    respond::{overloaded, with_outcome},
+    respond::{bad_gateway, confirm, overloaded, replay, with_outcome},
+    response::{cache_status::Forwarded, stored::StoredResponse},
 };
 use crate::monitor::{ExecutionResult, Request as MonitoredRequest, RequestOutcome};
 
@@ -58,7 +63,7 @@ where
 pub(in crate::middleware) async fn call_alone<S, B, R>(
     context: &Context,
     inner: S,
-    mut request: Request<B>,
+    request: Request<B>,
     reason: BypassReason,
     monitored: &mut MonitoredRequest,
 ) -> Result<Response<ResponseBody<R>>, S::Error>
@@ -66,11 +71,58 @@ where
     S: Service<Request<B>, Response = Response<R>>,
     R: Body<Data = Bytes>,
 {
+    let response = send(context, inner, request, reason, monitored).await?.map(ResponseBody::untouched);
+    Ok(with_outcome(response, Outcome::Bypassed(reason), Duration::ZERO, context.config.cache_status.as_ref()))
+}
+
+/// Asks the inner service whether the response to another request is valid for this one.
+///
+/// "The response MUST NOT be used to satisfy any other request without forwarding it for validation" (RFC 9111 §5.2.2.4).
+pub(super) async fn validate<S, B, R>(
+    context: &Context,
+    conditions: &RequestConditions,
+    mut call: Box<Call<S, B>>,
+    stored: StoredResponse,
+    monitored: &mut MonitoredRequest,
+) -> Result<Response<ResponseBody<R>>, S::Error>
+where
+    S: Service<Request<B>, Response = Response<R>>,
+    R: Body<Data = Bytes>,
+{
+    let (reason, config) = (BypassReason::NoCache, &context.config);
+    let outcome = Outcome::Bypassed(reason);
+    let is_conditional = add_validators(&stored, call.request.headers_mut());
+    insert_outcome(&mut call.request, outcome);
+    let (head, body) = send(context, call.inner, call.request, reason, monitored).await?.into_parts();
+    let (mut response, forwarded) = if !is_conditional || head.status != StatusCode::NOT_MODIFIED {
+        (Response::from_parts(head, ResponseBody::untouched(body)), Forwarded::Stale)
+    } else if let Some(mut renewed) = renewed_head(&stored, &head, SystemTime::now()) {
+        renewed.headers.extend(cookies(&head));
+        (Response::from_parts(renewed, replay(config, stored, None).into_body()), Forwarded::Confirmed)
+    } else {
+        (bad_gateway(), Forwarded::Stale)
+    };
+    if let Some(cache_status) = &config.cache_status {
+        cache_status.append(response.headers_mut(), outcome, Duration::ZERO, forwarded);
+    }
+    Ok(confirm(conditions, with_outcome(response, outcome, Duration::ZERO, None), SystemTime::now))
+}
+
+/// Calls the inner service, and counts the call.
+async fn send<S, B, R>(
+    context: &Context,
+    inner: S,
+    mut request: Request<B>,
+    reason: BypassReason,
+    monitored: &mut MonitoredRequest,
+) -> Result<Response<R>, S::Error>
+where
+    S: Service<Request<B>, Response = Response<R>>,
+{
     monitored.set_header(|| header_with_reason(request.headers(), &context.config.identity, reason));
     let mut execution = monitored.call_alone(reason.text());
     offer_count(&mut request, &execution);
     let response = inner.oneshot(request).await;
     execution.set(ExecutionResult::of_bypass(&response));
-    let response = response?.map(ResponseBody::untouched);
-    Ok(with_outcome(response, Outcome::Bypassed(reason), Duration::ZERO, context.config.cache_status.as_ref()))
+    response
 }

@@ -143,7 +143,9 @@ impl Context {
     ///
     /// Revalidation saves only the body, so a response is kept for it as long as it was fresh, or for [`MIN_REVALIDATION`].
     pub(crate) fn kept_for(&self, freshness: &Freshness) -> Duration {
-        let revalidation = if freshness.has_validator && !freshness.fresh_for().is_zero() {
+        let revalidation = if freshness.is_always_validated {
+            self.config.cache.revalidation_window()
+        } else if freshness.has_validator && !freshness.fresh_for().is_zero() {
             self.config.cache.revalidation_window().min(freshness.fresh_for().max(MIN_REVALIDATION))
         } else {
             Duration::ZERO

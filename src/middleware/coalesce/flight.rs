@@ -40,6 +40,8 @@ pub(super) enum Step<S, B, R: Body, E> {
     Delegated(PendingResponse<R, E>),
     /// The shared response was selected by other headers. Its key is known now.
     Retry(Box<Call<S, B>>),
+    /// The inner service must confirm the shared response for this request.
+    Validate(Box<Call<S, B>>, StoredResponse),
     Bypass(Box<Call<S, B>>, BypassReason),
 }
 
@@ -98,6 +100,9 @@ where
                 return own(response, source.into(), monitored);
             }
             if pending.headers(|headers| stored.serves(headers)) == Some(true) {
+                if stored.freshness().is_always_validated {
+                    return Ok(Step::Validate(pending.reclaim(), stored));
+                }
                 return Ok(Step::Reply(confirm(conditions, shared(config, stored, source), SystemTime::now)));
             }
             pending.reclaim()

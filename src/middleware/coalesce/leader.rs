@@ -19,7 +19,7 @@ use tower::{BoxError, Service, ServiceExt};
 use super::{
     leader_answer::{LeaderAnswer, LeaderResponse, ResponseSender, send},
     pending_request::Call,
-    revalidate::{Revalidation, cookies},
+    revalidate::{Revalidation, cookies, renewed_head},
     sharing::Leader,
 };
 use crate::{
@@ -63,7 +63,11 @@ impl Leader<'_> {
         R: Body<Data = Bytes, Error: Into<BoxError> + Send> + Send + 'static,
     {
         let request = &mut call.request;
-        let mut cached = start.previous.and_then(|previous| Revalidation::new(previous, self.headers));
+        // Another layer with the same name may have stored it.
+        let stores_no_cache = self.context.config.cache.stores_no_cache();
+        let previous =
+            start.previous.filter(|previous| stores_no_cache || !previous.value.freshness().is_always_validated);
+        let mut cached = previous.and_then(|previous| Revalidation::new(previous, self.headers));
         let can_revalidate = self.is_get_or_head() && !self.context.config.cache.revalidation_window().is_zero();
         if can_revalidate && let Some(cached) = &mut cached {
             cached.add_conditions(request.headers_mut());
@@ -203,7 +207,9 @@ impl Leader<'_> {
                     // Without a declared length it is not known whether the response will be cached.
                     let fresh = if length.is_some() { freshness.fresh_for() } else { Duration::ZERO };
                     send(sender, head, body, fresh, forwarded);
-                    let can_follow = config.stream_followers && !matches!(cacheability, Cacheability::Failed(_));
+                    let can_follow = config.stream_followers
+                        && !freshness.is_always_validated
+                        && !matches!(cacheability, Cacheability::Failed(_));
                     let buffer = Arc::clone(recording.buffer());
                     let partial = || Announcement::new(PartialResponse { head: stored.clone(), buffer }, stored.tags());
                     announce(None);
@@ -221,7 +227,7 @@ impl Leader<'_> {
         time: ResponseTime,
         sender: ResponseSender<R, E>,
     ) -> WorkResult<StoredResponse> {
-        let Some(renewed) = cached.renewed(head, time.received_at) else {
+        let Some(renewed) = renewed_head(cached.stored(), head, time.received_at) else {
             // The 304 is about another response, and the inner service would repeat it.
             self.context.engine.invalidate_within_budget(self.key).await;
             return self.fail(StatusCode::BAD_GATEWAY, sender);

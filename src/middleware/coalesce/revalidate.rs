@@ -38,32 +38,12 @@ impl Revalidation {
 
     /// Asks the inner service with the request whether the cached response is still valid.
     pub(super) fn add_conditions(&mut self, request: &mut HeaderMap) {
-        for (has_validator, condition) in [(ETAG, IF_NONE_MATCH), (LAST_MODIFIED, IF_MODIFIED_SINCE)] {
-            if let Some(line) = single_line(self.cached.value.headers(), &has_validator) {
-                request.insert(condition, line.clone());
-                self.is_conditional = true;
-            }
-        }
+        self.is_conditional = add_validators(self.stored(), request);
     }
 
     /// Returns whether the inner service has answered that the cached response is still valid.
     pub(super) fn is_confirmed_by(&self, head: &Parts) -> bool {
         self.is_conditional && head.status == StatusCode::NOT_MODIFIED
-    }
-
-    /// Returns the head of the cached response, updated by a 304. `None` if the 304 is about another response.
-    pub(super) fn renewed(&self, head: &Parts, now: SystemTime) -> Option<Parts> {
-        if !is_confirmed(self.stored().headers(), &head.headers, now) {
-            return None;
-        }
-        let mut renewed = head.clone();
-        // Without a date the response would be as old as the cached one (RFC 9110 §6.6.1).
-        if !renewed.headers.contains_key(DATE) {
-            renewed.headers.extend(date::format(now).map(|date| (DATE, date)));
-        }
-        renewed.status = self.stored().status();
-        renewed.headers = updated_headers(self.stored().headers(), &renewed.headers);
-        Some(renewed)
     }
 
     pub(super) fn stored(&self) -> &StoredResponse {
@@ -77,7 +57,7 @@ impl Revalidation {
 
     /// Returns whether later requests could receive the response, in contrast to one for waiting requests only.
     pub(super) fn is_cached(&self) -> bool {
-        !self.cached.for_waiters
+        !self.cached.for_waiters || self.stored().freshness().is_always_validated
     }
 
     /// Returns whether the response must not be used without a confirmation.
@@ -106,4 +86,31 @@ impl Revalidation {
 /// Returns the cookies in a 304.
 pub(super) fn cookies(head: &Parts) -> Vec<(HeaderName, HeaderValue)> {
     head.headers.get_all(SET_COOKIE).iter().map(|line| (SET_COOKIE, line.clone())).collect()
+}
+
+/// Adds the validators of a response to a request, as conditions. Returns whether it has any.
+pub(super) fn add_validators(stored: &StoredResponse, request: &mut HeaderMap) -> bool {
+    let mut has_any = false;
+    for (validator, condition) in [(ETAG, IF_NONE_MATCH), (LAST_MODIFIED, IF_MODIFIED_SINCE)] {
+        if let Some(line) = single_line(stored.headers(), &validator) {
+            request.insert(condition, line.clone());
+            has_any = true;
+        }
+    }
+    has_any
+}
+
+/// Returns the head of the cached response, updated by a 304. `None` if the 304 is about another response.
+pub(super) fn renewed_head(stored: &StoredResponse, head: &Parts, now: SystemTime) -> Option<Parts> {
+    if !is_confirmed(stored.headers(), &head.headers, now) {
+        return None;
+    }
+    let mut renewed = head.clone();
+    // Without a date the response would be as old as the cached one (RFC 9110 §6.6.1).
+    if !renewed.headers.contains_key(DATE) {
+        renewed.headers.extend(date::format(now).map(|date| (DATE, date)));
+    }
+    renewed.status = stored.status();
+    renewed.headers = updated_headers(stored.headers(), &renewed.headers);
+    Some(renewed)
 }

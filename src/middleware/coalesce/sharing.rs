@@ -108,6 +108,9 @@ impl Leader<'_> {
         if !self.is_get_or_head()
             && let Some(freshness) = cacheability.freshness_mut()
         {
+            if freshness.is_always_validated {
+                return Cacheability::Uncacheable { evicts: true };
+            }
             freshness.has_validator = false;
         }
         if let Some(freshness) = cacheability.freshness_mut() {

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use tower::{BoxError, Service};
 
 use super::{
-    bypass::{bypass, delegate},
+    bypass::{bypass, delegate, validate},
     context::Context,
     flight::{Step, join_or_lead},
     lookup::{Lookup, MAX_VARIANT_LOOKUPS, find_response, is_direct, lookup},
@@ -73,6 +73,10 @@ where
         let (bypassing, reason) = match join_or_lead(context, &base, &conditions, call, start, monitored).await? {
             Step::Reply(response) => return Ok(response),
             Step::Delegated(response) => return response.await,
+            Step::Validate(call, stored) if context.config.cache.stores_no_cache() => {
+                return Box::pin(validate(context, &conditions, call, stored, monitored)).await;
+            }
+            Step::Validate(call, _) => (call, BypassReason::Uncacheable),
             Step::Retry(next) => {
                 call = next;
                 continue;

@@ -62,6 +62,7 @@ impl CacheStatus {
             Outcome::Hit { age } | Outcome::Stale { age } => {
                 [name, "; hit; ttl=", &remaining_ttl(fresh, age).to_string()].concat()
             }
+            Outcome::Bypassed(BypassReason::NoCache) => format!("{name}; fwd={}", forwarded.text()),
             Outcome::Bypassed(reason) => {
                 format!("{name}; fwd={}; detail=\"{}\"", forward_reason(reason), reason.text())
             }

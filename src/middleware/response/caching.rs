@@ -66,6 +66,11 @@ impl CacheConfig {
         self.http.as_ref().map_or(Duration::ZERO, |http| http.revalidation_window)
     }
 
+    /// Returns whether responses are stored that need a validation for each use.
+    pub(crate) fn stores_no_cache(&self) -> bool {
+        self.http.as_ref().is_some_and(|http| http.stores_no_cache && !http.revalidation_window.is_zero())
+    }
+
     /// Returns the headers that replace `Cache-Control`.
     pub(crate) fn targeted_headers(&self) -> &[HeaderName] {
         self.http.as_ref().map_or(&[], |http| &http.targeted_headers)
@@ -156,6 +161,7 @@ pub(crate) fn cacheability(
         }
         _ => configured_freshness(config, class, share, head, &directives, time),
     };
+    let freshness = freshness.or_else(|| validated_freshness(config, request, head, &directives, time));
     match (class, freshness) {
         // Without a declared lifetime.
         (StatusClass::ServerError | StatusClass::ClientError | StatusClass::Negative, Some(freshness))
@@ -219,6 +225,24 @@ fn declared_freshness(
     Some(freshness)
 }
 
+/// Returns how a response may be used that the inner service must confirm for each request.
+fn validated_freshness(
+    config: &CacheConfig,
+    request: RequestInfo<'_>,
+    head: &Parts,
+    directives: &ResponseDirectives,
+    time: ResponseTime,
+) -> Option<Freshness> {
+    if !config.stores_no_cache()
+        || StatusClass::of(head.status) != StatusClass::Cacheable
+        || must_not_share(head.status, &head.headers, &directives.after_validation())
+    {
+        return None;
+    }
+    let freshness = Freshness::always_validated(request, head, directives, time)?;
+    (config.share(head) == Share::Default).then_some(freshness)
+}
+
 /// Returns how a response may be used by the settings of the layer. Its headers can only shorten the TTL.
 fn configured_freshness(
     config: &CacheConfig,
@@ -252,6 +276,7 @@ fn configured_freshness(
         stale_while_revalidate: window(directives.stale_while_revalidate, config.stale_while_revalidate),
         stale_if_error: window(directives.stale_if_error, config.stale_if_error),
         never_stale,
+        is_always_validated: false,
         has_validator: !fresh.is_zero() && has_validator(&head.headers),
         excluded_headers: directives.excluded_headers().cloned().collect(),
     })

@@ -27,6 +27,7 @@ pub struct HttpCaching {
     pub(crate) heuristic_ttl: Duration,
     pub(crate) caches_errors: bool,
     pub(crate) normalizes: bool,
+    pub(crate) stores_no_cache: bool,
 }
 
 /// No response is served stale for longer than this.
@@ -43,6 +44,7 @@ impl Default for HttpCaching {
             heuristic_ttl: Duration::ZERO,
             caches_errors: false,
             normalizes: false,
+            stores_no_cache: false,
         }
     }
 }
@@ -94,6 +96,16 @@ impl HttpCaching {
     /// Only for services that declare no lifetime for errors which a client can cause: all clients would receive them.
     pub fn cache_errors(self, cache_errors: bool) -> Self {
         Self { caches_errors: cache_errors, ..self }
+    }
+
+    /// Stores responses with `no-cache` or `max-age=0` that have a validator, and revalidates them for each request. Default: off.
+    ///
+    /// Each request reaches the inner service, and a 304 saves the body. It may first wait for a request that is in flight. The response is
+    /// kept for the [revalidation window](Self::revalidation_window).
+    ///
+    /// Only for services that send `private` with pages for one user: such pages can have equal validators.
+    pub fn store_no_cache(self, store_no_cache: bool) -> Self {
+        Self { stores_no_cache: store_no_cache, ..self }
     }
 
     /// Changes request headers into their usual form, so that requests which mean the same receive the same response. Default: off.

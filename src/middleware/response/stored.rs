@@ -29,7 +29,7 @@ use crate::{
     },
 };
 
-const VERSION: u8 = 3;
+const VERSION: u8 = 4;
 
 /// A cached or shared response. Cloning is cheap.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -143,6 +143,7 @@ struct EncodedHead<'a> {
     /// The age, the lifetime, and the times for `stale-while-revalidate` and `stale-if-error`.
     times_ms: [u64; 4],
     never_stale: bool,
+    is_always_validated: bool,
     body_length: u64,
     #[serde(borrow)]
     targeted_headers: Vec<&'a str>,
@@ -170,6 +171,7 @@ impl Codec<StoredResponse> for ResponseCodec {
             times_ms: [freshness.age, freshness.lifetime, freshness.stale_while_revalidate, freshness.stale_if_error]
                 .map(|time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX)),
             never_stale: freshness.never_stale,
+            is_always_validated: freshness.is_always_validated,
             body_length: body.len() as u64,
             targeted_headers: head.targeted_headers.iter().map(HeaderName::as_str).collect(),
             selection: head
@@ -197,7 +199,9 @@ impl Codec<StoredResponse> for ResponseCodec {
         let headers = header_map(head.headers)?;
         let targeted_headers =
             head.targeted_headers.into_iter().map(HeaderName::try_from).collect::<Result<Vec<_>, _>>()?;
-        if must_not_share(status, &headers, &ResponseDirectives::of(&headers, &targeted_headers)) {
+        let directives = ResponseDirectives::of(&headers, &targeted_headers);
+        let directives = if head.is_always_validated { directives.after_validation() } else { directives };
+        if must_not_share(status, &headers, &directives) {
             return Err("the stored response is for one client only".into());
         }
         let selection = head.selection.map(selection).transpose()?;
@@ -214,6 +218,7 @@ impl Codec<StoredResponse> for ResponseCodec {
             stale_while_revalidate,
             stale_if_error,
             never_stale: head.never_stale,
+            is_always_validated: head.is_always_validated,
             has_validator: has_validator(&headers),
             excluded_headers: Vec::new(),
         };

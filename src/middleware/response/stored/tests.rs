@@ -87,8 +87,8 @@ fn format_is_stable_within_a_version() {
     let headers = vec![("a".into(), b"1".to_vec()), ("a".into(), b"\xff".to_vec())];
     let stored = stored(200, 300, &headers, None, b"hi");
     let payload = ResponseCodec.encode(&stored).unwrap();
-    let head = [200, 1, 150, 1, 172, 2, 1, 0, 0, 2, 1, 1, b'a', 0, 2, 1, b'a', 1, b'1', 1, b'a', 1, 0xff, 0];
-    let expected = [&[3, 0, 0, 0, head.len() as u8], &head[..], b"hi"].concat();
+    let head = [200, 1, 150, 1, 172, 2, 1, 0, 0, 0, 2, 1, 1, b'a', 0, 2, 1, b'a', 1, b'1', 1, b'a', 1, 0xff, 0];
+    let expected = [&[4, 0, 0, 0, head.len() as u8], &head[..], b"hi"].concat();
     assert_eq!(payload, expected);
 }
 
@@ -123,6 +123,7 @@ fn encoded_head(headers: Lines<'_>) -> Vec<u8> {
         status: 200,
         times_ms: [0; 4],
         never_stale: false,
+        is_always_validated: false,
         body_length: 0,
         targeted_headers: Vec::new(),
         selection: None,
