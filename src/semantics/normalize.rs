@@ -9,7 +9,12 @@ use http::{
 ///
 /// The inner service receives this form. Otherwise a client could send an unusual one, and others would receive the response to it.
 pub(crate) fn normalize(headers: &mut HeaderMap) {
-    let names: Vec<_> = headers.keys().filter(|name| may_be_list(name)).cloned().collect();
+    let has_repeated = headers.len() > headers.keys_len();
+    let may_change = |(name, line): &(&HeaderName, &HeaderValue)| {
+        may_be_list(name) && (has_repeated || is_preference(name) || line.as_bytes().contains(&b','))
+    };
+    let mut names: Vec<_> = headers.iter().filter(may_change).map(|(name, _)| name.clone()).collect();
+    names.dedup();
     for name in names {
         // "A recipient MAY combine multiple field lines within a field section that have the same field name into one field line" (§5.3).
         let lines: Vec<_> = headers.get_all(&name).iter().map(HeaderValue::as_bytes).collect();
@@ -24,6 +29,16 @@ pub(crate) fn normalize(headers: &mut HeaderMap) {
             headers.insert(name, line);
         }
     }
+}
+
+/// Returns the language that a client prefers to all others, in lower case.
+pub(crate) fn preferred_language(request: &HeaderMap) -> Option<Vec<u8>> {
+    let languages = request.get_all(ACCEPT_LANGUAGE).iter().flat_map(|line| elements(line.as_bytes()));
+    let mut languages: Vec<_> = languages.map(|language| preference(&language.to_ascii_lowercase())).collect();
+    languages.sort_unstable();
+    let (quality, best) = languages.pop()?;
+    let name = best.split(|&byte| byte == b';').next()?;
+    (quality > languages.last().map_or(0, |(next, _)| *next)).then(|| name.to_vec())
 }
 
 /// Returns whether a header can be a list. Those that frame a request or identify a user are never changed.

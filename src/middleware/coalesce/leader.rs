@@ -36,7 +36,6 @@ use crate::{
         response::{
             cache_status::Forwarded,
             caching::{Cacheability, declared_length, refusal},
-            selection::Selection,
             semantics::ResponseSemantics,
             stored::StoredResponse,
         },
@@ -191,7 +190,7 @@ impl Leader<'_> {
             };
         };
         let config = &self.context.config;
-        let selection = Selection::of_response(&head.headers, None, self.headers);
+        let selection = self.selection(&head, None);
         let targets = config.cache.targeted_headers();
         let stored =
             StoredResponse::new(&head, freshness.clone(), targets, selection, Bytes::new(), None).with_tags(tags);
@@ -239,7 +238,7 @@ impl Leader<'_> {
         let tags = self.tags(&renewed, cached.stored().tags());
         let is_shared = cookies.is_empty() && tags.is_ok();
         let freshness = if is_shared { cacheability.freshness_mut().cloned() } else { None };
-        let select = |_| Selection::of_response(&renewed.headers, cached.stored().selection(), self.headers);
+        let select = |_| self.selection(&renewed, cached.stored().selection());
         let selection = freshness.as_ref().and_then(select);
         let targets = config.cache.targeted_headers();
         let stored = cached.stored().with_head(&renewed, freshness.clone().unwrap_or_default(), targets, selection);

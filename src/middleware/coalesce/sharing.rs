@@ -13,6 +13,7 @@ use crate::{
         body::recorder::Recorded,
         response::{
             caching::{Cacheability, cacheability},
+            selection::Selection,
             stored::StoredResponse,
         },
         tags::UnknownTags,
@@ -117,6 +118,13 @@ impl Leader<'_> {
             freshness.excluded_headers.extend(self.context.config.tags.removed_headers().cloned());
         }
         cacheability
+    }
+
+    /// Returns the headers that select a response, and those that selected the response it renews.
+    pub(super) fn selection(&self, head: &Parts, renewed: Option<&Selection>) -> Option<Selection> {
+        let selection = Selection::of_response(&head.headers, renewed, self.headers)?;
+        let by_meaning = self.context.config.cache.http.as_ref().is_some_and(|http| http.normalizes);
+        Some(if by_meaning { selection.with_language(&head.headers, self.headers) } else { selection })
     }
 
     /// Returns the tags of a response, and those of the response that it renews.

@@ -111,7 +111,9 @@ impl HttpCaching {
     /// Changes request headers into their usual form, so that requests which mean the same receive the same response. Default: off.
     ///
     /// The lines of a header are joined, and white space is the same everywhere. `Accept-Language` and `Accept-Encoding` are sorted by
-    /// quality, and then by name. Only for services that read lists as in RFC 9110.
+    /// quality, and then by name. A response with `Content-Language` serves all clients that prefer this language.
+    ///
+    /// Only for services that read lists as in RFC 9110.
     pub fn normalize_headers(self, normalize_headers: bool) -> Self {
         Self { normalizes: normalize_headers, ..self }
     }

@@ -18,11 +18,10 @@ use bytes::{BufMut, Bytes, BytesMut};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header::AGE, response::Parts};
 use serde::{Deserialize, Serialize};
 
-use super::selection::Selection;
+use super::selection::{EncodedSelection, Selection};
 use crate::{
     backend::Tag,
     codec::{Codec, CodecError},
-    key::Digest,
     semantics::{
         cache_control::ResponseDirectives, freshness::Freshness, shareable::must_not_share, validators::has_validator,
         vary::Vary,
@@ -147,9 +146,8 @@ struct EncodedHead<'a> {
     body_length: u64,
     #[serde(borrow)]
     targeted_headers: Vec<&'a str>,
-    /// The names of the headers, and the digest of their values.
     #[serde(borrow)]
-    selection: Option<(Vec<&'a str>, [u8; 16])>,
+    selection: Option<EncodedSelection<'a>>,
     #[serde(borrow)]
     headers: Lines<'a>,
     #[serde(borrow)]
@@ -174,10 +172,7 @@ impl Codec<StoredResponse> for ResponseCodec {
             is_always_validated: freshness.is_always_validated,
             body_length: body.len() as u64,
             targeted_headers: head.targeted_headers.iter().map(HeaderName::as_str).collect(),
-            selection: head
-                .selection
-                .as_ref()
-                .map(|selection| (selection.names.iter().map(HeaderName::as_str).collect(), selection.values.0)),
+            selection: head.selection.as_ref().map(Selection::encode),
             headers: lines(&head.headers),
             trailers: head.trailers.as_ref().map(lines),
         })?;
@@ -204,7 +199,7 @@ impl Codec<StoredResponse> for ResponseCodec {
         if must_not_share(status, &headers, &directives) {
             return Err("the stored response is for one client only".into());
         }
-        let selection = head.selection.map(selection).transpose()?;
+        let selection = head.selection.map(Selection::decode).transpose()?;
         let selecting = selection.iter().flat_map(|selection| selection.names.iter()).collect::<Vec<_>>();
         let Vary::On(names) = Vary::of(&headers) else { unreachable!("such a response must not be shared") };
         if !names.iter().all(|name| selecting.contains(&name)) {
@@ -263,11 +258,6 @@ fn split(payload: &[u8]) -> Option<(&[u8], &[u8])> {
 
 fn lines(headers: &HeaderMap) -> Lines<'_> {
     headers.iter().map(|(name, line)| (name.as_str(), line.as_bytes())).collect()
-}
-
-fn selection((names, values): (Vec<&str>, [u8; 16])) -> Result<Selection, CodecError> {
-    let names = names.into_iter().map(HeaderName::try_from).collect::<Result<_, _>>()?;
-    Ok(Selection { names, values: Digest(values) })
 }
 
 fn header_map(lines: Lines<'_>) -> Result<HeaderMap, CodecError> {
