@@ -114,7 +114,8 @@ impl<M> SingleflightLayer<M> {
     }
 
     /// Lets `Cache-Control` of the response decide whether it is shared and how long it is cached, as in RFC 9111. The TTL is then
-    /// the default for responses without it.
+    /// the default for responses without a lifetime. The windows for stale responses are defaults too, unless a response has
+    /// `must-revalidate`, `proxy-revalidate` or `s-maxage`.
     pub fn http_caching(self, http_caching: HttpCaching) -> Self {
         self.set(|config| config.cache.http = Some(http_caching))
     }

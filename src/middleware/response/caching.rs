@@ -211,16 +211,23 @@ fn declared_freshness(
         }
         let is_negative = StatusClass::of(head.status) == StatusClass::Negative;
         let ttl = if is_negative { Duration::ZERO } else { config.ttl };
-        let heuristic =
-            heuristic_lifetime(head, directives, time.received_at).unwrap_or_default().min(http.heuristic_ttl);
+        let heuristic = heuristic_lifetime(head, directives, time.received_at)
+            .unwrap_or_default()
+            .min(http.heuristic_ttl.min(http.max_ttl));
         freshness.lifetime = freshness.age.saturating_add(ttl).max(heuristic);
         if !is_negative && !freshness.never_stale {
             let window = |declared, configured: Duration| {
-                stale_window(ttl, declared, configured.min(http.max_stale), http.max_stale)
+                stale_window(ttl.max(heuristic), declared, configured.min(http.max_stale), http.max_stale)
             };
             freshness.stale_while_revalidate = window(directives.stale_while_revalidate, config.stale_while_revalidate);
             freshness.stale_if_error = window(directives.stale_if_error, config.stale_if_error);
         }
+    } else if StatusClass::of(head.status) == StatusClass::Cacheable && !freshness.never_stale {
+        // "A cache MUST NOT generate a stale response unless it is disconnected or doing so is explicitly permitted [..] by
+        // [..] configuration in accordance with an out-of-band contract" (RFC 9111 §4.2.4).
+        let window = |declared: Option<Duration>, configured| declared.unwrap_or(configured).min(http.max_stale);
+        freshness.stale_while_revalidate = window(directives.stale_while_revalidate, config.stale_while_revalidate);
+        freshness.stale_if_error = window(directives.stale_if_error, config.stale_if_error);
     }
     Some(freshness)
 }
