@@ -24,6 +24,11 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         Ok(())
     }
 
+    /// Returns whether this process has seen a value that should still be fresh in the store.
+    pub(crate) fn is_known_fresh(&self, key: &Key) -> bool {
+        self.backend.get_if_known_fresh(key).is_some()
+    }
+
     /// Returns the stored value at any age.
     pub(crate) async fn get_at_any_age(&self, key: &Key) -> Result<Option<StoredValue<T>>, BackendError> {
         self.repeat_invalidation(key).await?;

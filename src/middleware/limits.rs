@@ -131,7 +131,8 @@ impl Limits {
 
     /// Sets how many bytes of incomplete response bodies are buffered at a time. Default: 256 MiB.
     ///
-    /// As much again can be kept for clients that read a common body more slowly than others.
+    /// As much again can be kept for clients that read a common body more slowly than others, and for responses that are combined
+    /// from [ranges](super::HttpCaching::cache_ranges).
     ///
     /// When less than [`max_body`](Self::max_body) is left, new cache misses are an [overload](Self::overload).
     ///

@@ -25,6 +25,7 @@ use crate::{
     group::Source,
     semantics::{
         conditional::{is_not_modified, not_modified_headers},
+        partial::DESCRIBE_CONTENT,
         range::{RangeResponse, select_range},
     },
 };
@@ -203,6 +204,9 @@ fn partial<R: Body<Data = Bytes>>(
         }
         RangeResponse::Partial(range, content_range) => (StatusCode::PARTIAL_CONTENT, range, content_range),
     };
+    for name in &DESCRIBE_CONTENT {
+        response.headers_mut().remove(name);
+    }
     response.body_mut().keep_range(range.clone());
     *response.status_mut() = status;
     response.headers_mut().insert(CONTENT_RANGE, content_range);

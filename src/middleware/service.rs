@@ -15,7 +15,14 @@ use tower::{BoxError, Service};
 use super::{
     adapters::{call, content, route::Route, without_content},
     body::{request_body::RequestBody, response_body::ResponseBody},
-    coalesce::{at_hand::answer_at_hand, bypass::call_alone, coalesce, context::Context, pending_request::Call},
+    coalesce::{
+        at_hand::answer_at_hand,
+        bypass::call_alone,
+        coalesce,
+        context::Context,
+        pending_request::Call,
+        ranges::{coalesce_with_parts, may_use_parts},
+    },
     invalidate::change,
     outcome::{BypassReason, Outcome},
     outer_layers::{is_led_as_grpc, is_led_as_http, offer_count, take_over},
@@ -219,8 +226,8 @@ where
             let context = context.config.changes_headers().then(|| Arc::clone(context));
             ResponseFuture::bypassed(inner, request, reason, context, (monitored, execution))
         }
-        Route::Coalesce(request, key, conditions) => {
-            let (context, call) = (Arc::clone(context), Box::new(Call { inner, request }));
+        Route::Coalesce(request, key, conditions) if !may_use_parts(context, &key, &conditions, &request) => {
+            let (context, call) = (Arc::clone(context), Call::new(inner, request));
             ResponseFuture::coalesced(async move {
                 let mut monitored = context.monitor.request(|| original_path(&call.request));
                 // Reading the clock is a good part of the cost of a hit.
@@ -265,8 +272,11 @@ where
         }
         Route::Coalesce(request, key, conditions) => match answer_at_hand(context, &key, &conditions, &request) {
             Some(response) => Ok(response),
+            None if may_use_parts(context, &key, &conditions, &request) => {
+                Box::pin(coalesce_with_parts(context, key, conditions, Call::new(inner, request), monitored)).await
+            }
             None => {
-                let call = Box::new(Call { inner, request });
+                let call = Call::new(inner, request);
                 coalesce(context, key, conditions, call, Instant::now(), monitored).await
             }
         },

@@ -17,6 +17,7 @@ pub(crate) mod tags;
 pub(crate) mod authority;
 pub(crate) mod conditional;
 pub(crate) mod range;
+pub(crate) mod partial;
 pub(crate) mod revalidation;
 pub(crate) mod shareable;
 pub(crate) mod freshness;

@@ -43,8 +43,17 @@ pub(crate) fn select_range(request: &Parts, stored: &HeaderMap, length: u64, now
     }
 }
 
+/// Returns the bytes that a request with exactly one range selects from a body of `length` bytes, whatever its `If-Range` is.
+pub(crate) fn single_range(request: &HeaderMap, length: u64) -> Option<Range<u64>> {
+    let [range] = parse_ranges(single_value(request, &RANGE)?)?[..] else { return None };
+    match range.select(length) {
+        RangeResponse::Partial(bytes, _) => Some(bytes),
+        _ => None,
+    }
+}
+
 /// `If-Range` (§13.1.5) prevents clients from combining parts of different versions.
-fn if_range_matches(request: &HeaderMap, stored: &HeaderMap, now: SystemTime) -> bool {
+pub(crate) fn if_range_matches(request: &HeaderMap, stored: &HeaderMap, now: SystemTime) -> bool {
     if !request.contains_key(IF_RANGE) {
         return true;
     }

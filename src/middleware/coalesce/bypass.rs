@@ -26,7 +26,7 @@ use crate::monitor::{ExecutionResult, Request as MonitoredRequest, RequestOutcom
 /// Sends a request to an inner layer, which decides about it.
 pub(super) async fn delegate<S, B, R>(
     conditions: RequestConditions,
-    Call { inner, mut request }: Call<S, B>,
+    Call { inner, mut request, .. }: Call<S, B>,
 ) -> Result<Response<ResponseBody<R>>, S::Error>
 where
     S: Service<Request<B>, Response = Response<R>>,
@@ -40,7 +40,7 @@ where
 pub(super) async fn bypass<S, B, R>(
     context: &Context,
     conditions: RequestConditions,
-    Call { inner, mut request }: Call<S, B>,
+    Call { inner, mut request, .. }: Call<S, B>,
     reason: BypassReason,
     monitored: &mut MonitoredRequest,
 ) -> Result<Response<ResponseBody<R>>, S::Error>

@@ -45,6 +45,8 @@ pub(crate) struct Context {
     pub(crate) buffered: Arc<Budget>,
     /// The bytes of relayed bodies that some of their clients have not read.
     pub(crate) relayed: Arc<Budget>,
+    /// The bytes of responses that were combined from parts, until their clients have read them.
+    pub(crate) combined: Arc<Budget>,
     /// Calls that may change something, and whose clients have left.
     pub(crate) abandoned_changes: Arc<Budget>,
     /// Keys that will be invalidated, because such a call was cancelled.
@@ -70,13 +72,14 @@ impl Clone for Delegated {
 struct Budgets {
     buffered: Arc<Budget>,
     relayed: Arc<Budget>,
+    combined: Arc<Budget>,
     abandoned_changes: Arc<Budget>,
 }
 
 impl Default for Budgets {
     fn default() -> Self {
         let buffered = Budget::with_gauge("singleflight_buffered_bytes");
-        Self { buffered, relayed: Arc::default(), abandoned_changes: Arc::default() }
+        Self { buffered, relayed: Arc::default(), combined: Arc::default(), abandoned_changes: Arc::default() }
     }
 }
 
@@ -104,6 +107,7 @@ impl Context {
             delegated,
             buffered,
             relayed,
+            combined: Arc::clone(&budgets.combined),
             abandoned_changes,
             cancelled_changes,
         }

@@ -173,7 +173,7 @@ where
             if start.refreshes && start.previous.as_ref().is_some_and(is_foreign) {
                 return WorkResult::Declined;
             }
-            let Some((call, headers)) = pending.send() else { return WorkResult::Declined };
+            let Some((mut call, headers)) = pending.send() else { return WorkResult::Declined };
             #[cfg(feature = "admin")]
             let host = crate::middleware::request::target::host_of(call.request.uri(), &headers);
             let method = call.request.method().clone();
@@ -186,6 +186,7 @@ where
                 method,
                 headers: &headers,
                 head,
+                part: call.part.take(),
                 has_credentials,
                 refreshes,
                 target,

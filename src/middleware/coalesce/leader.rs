@@ -44,6 +44,7 @@ use crate::{
     semantics::{
         date,
         freshness::{Freshness, ResponseTime},
+        partial::{continues, inherit},
         status::is_stale_if_error,
     },
 };
@@ -172,10 +173,25 @@ impl Leader<'_> {
             // with that of the recorded body.
             head.headers.remove(CONTENT_LENGTH);
         }
-        let forwarded = if replaces_cached { Forwarded::Stale } else { Forwarded::Missing };
+        let (range, completes) = (self.range(&head), self.part.as_ref().and_then(|part| part.completes.as_ref()));
+        if let Some(older) = completes
+            && range.is_some()
+            && continues(older, &head.headers)
+        {
+            inherit(&mut head.headers, older);
+        }
+        let forwarded = match completes {
+            Some(_) => Forwarded::Partial,
+            None if replaces_cached => Forwarded::Stale,
+            None => Forwarded::Missing,
+        };
         let mut cacheability = self.cacheability(&head, time);
-        // The length in a response to `HEAD` is that of a body which is not sent.
-        let length = if self.method == Method::HEAD { Ok(None) } else { declared_length(&head) };
+        let length = match range {
+            Some(range) => Ok(Some(range.length())),
+            // The length in a response to `HEAD` is that of a body which is not sent.
+            None if self.method == Method::HEAD => Ok(None),
+            None => declared_length(&head),
+        };
         let freshness = cacheability.freshness_mut().cloned();
         let tags = if freshness.is_some() { self.tags(&head, &[]) } else { Ok(Vec::new()) };
         let has_tags = tags.is_ok();
@@ -194,6 +210,7 @@ impl Leader<'_> {
         let targets = config.cache.targeted_headers();
         let stored =
             StoredResponse::new(&head, freshness.clone(), targets, selection, Bytes::new(), None).with_tags(tags);
+        self.list_part(&stored).await;
         let recorded =
             match record(config, [self.context.buffered.hold(), self.context.relayed.hold()], body, length).await {
                 RecordingStart::Ended(body, recorded) => {
@@ -243,6 +260,7 @@ impl Leader<'_> {
         let targets = config.cache.targeted_headers();
         let stored = cached.stored().with_head(&renewed, freshness.clone().unwrap_or_default(), targets, selection);
         let stored = stored.with_tags(tags.unwrap_or_default());
+        self.list_part(&stored).await;
         let mut response = replay(config, stored.clone(), None);
         response.headers_mut().extend(cookies);
         let fresh = freshness.as_ref().map_or(Duration::ZERO, Freshness::fresh_for);

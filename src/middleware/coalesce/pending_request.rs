@@ -7,10 +7,20 @@ use std::{
 
 use http::{HeaderMap, Request};
 
+use super::part_index::PartRequest;
+
 /// A request and its inner service. They are large, so a waiting request has them on the heap.
 pub(in crate::middleware) struct Call<S, B> {
     pub(in crate::middleware) inner: S,
     pub(in crate::middleware) request: Request<B>,
+    /// Only for a request whose range is part of its key.
+    pub(super) part: Option<Box<PartRequest>>,
+}
+
+impl<S, B> Call<S, B> {
+    pub(in crate::middleware) fn new(inner: S, request: Request<B>) -> Box<Self> {
+        Box::new(Self { inner, request, part: None })
+    }
 }
 
 /// A call, until one of two parties takes it.

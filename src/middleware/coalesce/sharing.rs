@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use http::{HeaderMap, Method, request, response::Parts};
+use http::{HeaderMap, Method, StatusCode, request, response::Parts};
 
-use super::context::Context;
+use super::{context::Context, part_index::PartRequest};
 use crate::{
     backend::Tag,
     group::WorkResult,
@@ -22,6 +22,7 @@ use crate::{
     semantics::{
         freshness::{Freshness, RequestInfo, ResponseTime},
         grpc::response::ResponseClass,
+        partial::ContentRange,
     },
 };
 
@@ -33,6 +34,8 @@ pub(super) struct Leader<'a> {
     pub(super) headers: &'a HeaderMap,
     /// Only if the application sets tags.
     pub(super) head: Option<request::Parts>,
+    /// Only for a request whose range is part of its key.
+    pub(super) part: Option<Box<PartRequest>>,
     pub(super) has_credentials: bool,
     /// Other clients receive a stale response, which this request refreshes.
     pub(super) refreshes: bool,
@@ -105,7 +108,13 @@ impl Leader<'_> {
         // The application has declared other methods to be reads.
         let method = if self.method == Method::HEAD { &Method::HEAD } else { &Method::GET };
         let request = RequestInfo { method, headers: self.headers, has_credentials: self.has_credentials };
-        let mut cacheability = cacheability(&self.context.config.cache, request, head, time);
+        // A part is cached by the same rules as the whole response (RFC 9111 §3.3).
+        let whole = self.range(head).map(|_| {
+            let mut whole = head.clone();
+            whole.status = StatusCode::OK;
+            whole
+        });
+        let mut cacheability = cacheability(&self.context.config.cache, request, whole.as_ref().unwrap_or(head), time);
         if !self.is_get_or_head()
             && let Some(freshness) = cacheability.freshness_mut()
         {
@@ -118,6 +127,19 @@ impl Leader<'_> {
             freshness.excluded_headers.extend(self.context.config.tags.removed_headers().cloned());
         }
         cacheability
+    }
+
+    /// Returns the bytes in a 206 that can be cached.
+    pub(super) fn range(&self, head: &Parts) -> Option<ContentRange> {
+        let is_part = self.part.is_some() && head.status == StatusCode::PARTIAL_CONTENT;
+        if is_part { ContentRange::of(head.status, &head.headers) } else { None }
+    }
+
+    /// Lets requests for other ranges find a part.
+    pub(super) async fn list_part(&self, stored: &StoredResponse) {
+        if let Some(part) = &self.part {
+            Box::pin(part.list(self.context, stored, self.headers)).await;
+        }
     }
 
     /// Returns the headers that select a response, and those that selected the response it renews.

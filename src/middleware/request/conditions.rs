@@ -49,6 +49,11 @@ impl RequestConditions {
         Self { removed: remove(head, |name| name.as_str() == GRPC_TIMEOUT), deadline, ..Self::default() }
     }
 
+    /// Returns the properties of the client, without the removed headers.
+    pub(crate) fn without_headers(&self) -> Self {
+        Self { removed: None, ..*self }
+    }
+
     /// Restores the headers of a request that bypasses.
     pub(crate) fn restore(self, headers: &mut HeaderMap, now: Instant) {
         if let Some(removed) = self.removed {

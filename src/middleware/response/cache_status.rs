@@ -18,12 +18,15 @@ pub(crate) enum Forwarded {
     Stale,
     /// It was stale, and the inner service has confirmed it.
     Confirmed,
+    /// It lacked a range.
+    Partial,
 }
 
 impl Forwarded {
     fn text(self) -> &'static str {
         match self {
             Self::Missing => "uri-miss",
+            Self::Partial => "partial",
             Self::Stale => "stale",
             // "If the parameter is omitted, it defaults to the status code of the response" (RFC 9211 §2.3).
             Self::Confirmed => "stale; fwd-status=304",

@@ -27,6 +27,7 @@ pub struct HttpCaching {
     pub(crate) heuristic_ttl: Duration,
     pub(crate) caches_errors: bool,
     pub(crate) normalizes: bool,
+    pub(crate) caches_ranges: bool,
     pub(crate) stores_no_cache: bool,
 }
 
@@ -44,6 +45,7 @@ impl Default for HttpCaching {
             heuristic_ttl: Duration::ZERO,
             caches_errors: false,
             normalizes: false,
+            caches_ranges: false,
             stores_no_cache: false,
         }
     }
@@ -106,6 +108,16 @@ impl HttpCaching {
     /// Only for services that send `private` with pages for one user: such pages can have equal validators.
     pub fn store_no_cache(self, store_no_cache: bool) -> Self {
         Self { stores_no_cache: store_no_cache, ..self }
+    }
+
+    /// Caches the responses to `Range` requests, so that large files are cached part by part. Default: off.
+    ///
+    /// Each part can be as long as [`Limits::max_body`](super::super::Limits::max_body). Parts serve smaller ranges, and parts with the same
+    /// strong validator are combined. If a short range is missing, the layer requests only that range.
+    ///
+    /// Only for services that follow `If-Range`, and send all bytes of a requested range. Otherwise a client can receive a 502.
+    pub fn cache_ranges(self, cache_ranges: bool) -> Self {
+        Self { caches_ranges: cache_ranges, ..self }
     }
 
     /// Changes request headers into their usual form, so that requests which mean the same receive the same response. Default: off.

@@ -23,8 +23,8 @@ use crate::{
     backend::Tag,
     codec::{Codec, CodecError},
     semantics::{
-        cache_control::ResponseDirectives, freshness::Freshness, shareable::must_not_share, validators::has_validator,
-        vary::Vary,
+        cache_control::ResponseDirectives, freshness::Freshness, partial::ContentRange, shareable::must_not_share,
+        validators::has_validator, vary::Vary,
     },
 };
 
@@ -90,6 +90,10 @@ impl StoredResponse {
 
     pub(crate) fn headers(&self) -> &HeaderMap {
         &self.head.headers
+    }
+
+    pub(crate) fn body(&self) -> &Bytes {
+        &self.body
     }
 
     /// Replaces the head, and keeps the body and the trailers.
@@ -196,7 +200,9 @@ impl Codec<StoredResponse> for ResponseCodec {
             head.targeted_headers.into_iter().map(HeaderName::try_from).collect::<Result<Vec<_>, _>>()?;
         let directives = ResponseDirectives::of(&headers, &targeted_headers);
         let directives = if head.is_always_validated { directives.after_validation() } else { directives };
-        if must_not_share(status, &headers, &directives) {
+        let is_part = status == StatusCode::PARTIAL_CONTENT
+            && ContentRange::of(status, &headers).is_some_and(|range| range.length() == head.body_length);
+        if must_not_share(if is_part { StatusCode::OK } else { status }, &headers, &directives) {
             return Err("the stored response is for one client only".into());
         }
         let selection = head.selection.map(Selection::decode).transpose()?;

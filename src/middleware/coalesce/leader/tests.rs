@@ -42,8 +42,18 @@ where
     let (context, key, headers, method) = (&context, &key, &headers, request.method().clone());
     let mut execution = context.monitor.execution(|| "/", None);
     let target = execution.target();
-    let leader = Leader { context, key, method, headers, head: None, has_credentials: false, refreshes: false, target };
-    leader.lead(start, Box::new(Call { inner, request }), sender, &mut execution).await
+    let leader = Leader {
+        context,
+        key,
+        method,
+        headers,
+        head: None,
+        part: None,
+        has_credentials: false,
+        refreshes: false,
+        target,
+    };
+    leader.lead(start, Call::new(inner, request), sender, &mut execution).await
 }
 
 /// Returns the response for the client of the leader, and the result for others.
