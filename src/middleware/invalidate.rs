@@ -9,29 +9,31 @@ use std::{
         atomic::{AtomicBool, Ordering},
     },
     task::{Context as TaskContext, Poll},
-    time::Duration,
+    time::{Duration, SystemTime},
 };
 
 use bytes::Bytes;
 use http::{
     HeaderMap, HeaderName, Method, Request, Response, StatusCode, Uri, Version,
-    header::{CONTENT_LOCATION, HOST, LOCATION},
+    header::{CONTENT_LENGTH, CONTENT_LOCATION, EXPECT, HOST, LOCATION, TRAILER, TRANSFER_ENCODING},
     request::Parts,
     uri::Authority,
 };
 use http_body::Body;
+use http_body_util::Empty;
 use tokio::{
     runtime::Handle as Runtime,
-    time::{sleep, timeout},
+    time::{Instant, sleep, timeout},
 };
-use tower::{Service, ServiceExt};
+use tower::{BoxError, Service, ServiceExt};
 
 use super::{
+    adapters::{route::Route, without_content},
     body::response_body::ResponseBody,
-    coalesce::context::Context,
+    coalesce::{context::Context, posted::store_posted},
     outcome::{BypassReason, Outcome},
     outer_layers::offer_count,
-    request::target::{is_from_client, set_uri},
+    request::target::{is_from_client, original, set_uri},
     respond::with_outcome,
     tags::invalidated_tags,
 };
@@ -39,7 +41,7 @@ use crate::{
     backend::Purge,
     key::Key,
     monitor::{Execution, ExecutionResult, in_current_span, invalidation},
-    semantics::{grpc::message::is_grpc, tags::CACHE_GROUP_INVALIDATION},
+    semantics::{freshness::ResponseTime, grpc::message::is_grpc, tags::CACHE_GROUP_INVALIDATION},
 };
 
 /// The URI of a request that may change it.
@@ -85,6 +87,27 @@ impl Target {
             sleep(Duration::from_secs(1)).await;
             cancelled().remove(&key);
             self.context.engine.invalidate_within_budget(&key).await;
+        }
+    }
+
+    /// Returns the key and the head of the `GET` that this response to a `POST` answers as well.
+    fn equivalent_get(&self, status: StatusCode, response: &HeaderMap) -> Option<(Key, Parts)> {
+        let config = &self.context.config;
+        if !config.cache.http.as_ref()?.caches_post || self.head.method != Method::POST || status != StatusCode::OK {
+            return None;
+        }
+        // "a Content-Location header field that has the same value as the POST's target URI" (RFC 9110 §9.3.3)
+        if self.location(response, &CONTENT_LOCATION)?.path_and_query() != original(&self.head).path_and_query() {
+            return None;
+        }
+        let mut head = self.head.clone();
+        head.method = Method::GET;
+        for name in [CONTENT_LENGTH, EXPECT, TRAILER, TRANSFER_ENCODING] {
+            head.headers.remove(name);
+        }
+        match without_content::route(config, Request::from_parts(head, Empty::<Bytes>::new())) {
+            Route::Coalesce(get, key, _) => Some((key, get.into_parts().0)),
+            _ => None,
         }
     }
 
@@ -208,7 +231,7 @@ where
     S::Future: Send + 'static,
     S::Error: Send + 'static,
     B: Send + 'static,
-    R: Body<Data = Bytes> + Send + 'static,
+    R: Body<Data = Bytes, Error: Into<BoxError> + Send> + Send + 'static,
 {
     offer_count(&mut request, &execution);
     let (head, body) = request.into_parts();
@@ -219,6 +242,7 @@ where
     let (changed, sent) = (Arc::clone(&target), Arc::clone(&is_sent));
     // Its client may leave.
     let call = Box::pin(in_current_span(async move {
+        let started = Instant::now();
         let response = async {
             let response = inner.ready().await?.call(request);
             sent.store(true, Ordering::Relaxed);
@@ -226,12 +250,21 @@ where
         };
         let response = response.await;
         execution.set(ExecutionResult::of_bypass(&response));
-        let response = response?.map(ResponseBody::untouched);
+        let response = response?;
+        let time = ResponseTime { received_at: SystemTime::now(), delay: started.elapsed() };
         let status = response.status();
         // A gRPC call changes no page.
         if (status.is_success() || status.is_redirection()) && !(is_call && is_grpc(response.headers())) {
             changed.invalidate(status, response.headers()).await;
         }
+        // An inner layer has decided about the response by its own settings.
+        let is_decided = response.extensions().get::<Outcome>().is_some();
+        let response = match changed.equivalent_get(status, response.headers()) {
+            Some(get) if !is_decided => {
+                Box::pin(store_posted(&changed.context, get, response, time, execution.target())).await
+            }
+            _ => response.map(ResponseBody::untouched),
+        };
         let outcome = Outcome::Bypassed(BypassReason::Method);
         Ok(with_outcome(response, outcome, Duration::ZERO, changed.context.config.cache_status.as_ref()))
     }));

@@ -52,6 +52,7 @@ mod warm_up_request;
 mod coalesce;
 mod adapters;
 mod handle;
+#[expect(clippy::disallowed_methods, reason = "the response to a `POST` can have an age")]
 mod invalidate;
 mod response_future;
 #[expect(clippy::disallowed_methods, reason = "the timeout of a gRPC call counts from its arrival")]

@@ -7,11 +7,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use http::{
-    Method, Request, Response, StatusCode,
-    header::{CONTENT_LENGTH, DATE, TRANSFER_ENCODING},
-    response::Parts,
-};
+use http::{Method, Request, Response, StatusCode, response::Parts};
 use http_body::Body;
 use tokio::time::Instant;
 use tower::{BoxError, Service, ServiceExt};
@@ -42,7 +38,6 @@ use crate::{
     },
     monitor::{Execution, ExecutionResult},
     semantics::{
-        date,
         freshness::{Freshness, ResponseTime},
         partial::{continues, inherit},
         status::is_stale_if_error,
@@ -130,11 +125,7 @@ impl Leader<'_> {
         {
             return Box::pin(self.renew(cached, &head, time, sender)).await;
         }
-        if self.follows_headers() && !head.headers.contains_key(DATE) {
-            // "A recipient with a clock that receives a response message without a Date header field MUST record the time
-            // it was received and append a corresponding Date header field" (RFC 9110 §6.6.1).
-            head.headers.extend(date::format(time.received_at).map(|date| (DATE, date)));
-        }
+        self.repair(&mut head, time);
         // Most requests wait for the head of the response only, so the rest needs no memory before.
         Box::pin(self.accept(head, body, time, replaces_cached, sender, start.announce)).await
     }
@@ -168,11 +159,6 @@ impl Leader<'_> {
         sender: ResponseSender<R, E>,
         announce: Announce,
     ) -> WorkResult<StoredResponse> {
-        if head.headers.contains_key(TRANSFER_ENCODING) {
-            // "The Transfer-Encoding overrides the Content-Length" (RFC 9112 §6.3). A server would compare the overridden length
-            // with that of the recorded body.
-            head.headers.remove(CONTENT_LENGTH);
-        }
         let (range, completes) = (self.range(&head), self.part.as_ref().and_then(|part| part.completes.as_ref()));
         if let Some(older) = completes
             && range.is_some()

@@ -11,6 +11,7 @@ mod leader_answer;
 pub(super) mod pending_request;
 mod sharing;
 mod leader;
+pub(super) mod posted;
 mod lookup;
 pub(super) mod at_hand;
 pub(super) mod bypass;

@@ -2,7 +2,12 @@
 
 use std::time::Duration;
 
-use http::{HeaderMap, Method, StatusCode, request, response::Parts};
+use http::{
+    HeaderMap, Method, StatusCode,
+    header::{CONTENT_LENGTH, DATE, TRANSFER_ENCODING},
+    request,
+    response::Parts,
+};
 
 use super::{context::Context, part_index::PartRequest};
 use crate::{
@@ -20,6 +25,7 @@ use crate::{
     },
     monitor::Target,
     semantics::{
+        date,
         freshness::{Freshness, RequestInfo, ResponseTime},
         grpc::response::ResponseClass,
         partial::ContentRange,
@@ -43,6 +49,20 @@ pub(super) struct Leader<'a> {
 }
 
 impl Leader<'_> {
+    /// Corrects the headers of a new response.
+    pub(super) fn repair(&self, head: &mut Parts, time: ResponseTime) {
+        if self.follows_headers() && !head.headers.contains_key(DATE) {
+            // "A recipient with a clock that receives a response message without a Date header field MUST record the time
+            // it was received and append a corresponding Date header field" (RFC 9110 §6.6.1).
+            head.headers.extend(date::format(time.received_at).map(|date| (DATE, date)));
+        }
+        if head.headers.contains_key(TRANSFER_ENCODING) {
+            // "The Transfer-Encoding overrides the Content-Length" (RFC 9112 §6.3). A server would compare the overridden length
+            // with that of the recorded body.
+            head.headers.remove(CONTENT_LENGTH);
+        }
+    }
+
     /// Decides what others receive of a response, now that its body has ended.
     pub(super) fn settle(
         &self,

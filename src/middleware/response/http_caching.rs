@@ -27,6 +27,7 @@ pub struct HttpCaching {
     pub(crate) heuristic_ttl: Duration,
     pub(crate) caches_errors: bool,
     pub(crate) normalizes: bool,
+    pub(crate) caches_post: bool,
     pub(crate) caches_ranges: bool,
     pub(crate) stores_no_cache: bool,
 }
@@ -45,6 +46,7 @@ impl Default for HttpCaching {
             heuristic_ttl: Duration::ZERO,
             caches_errors: false,
             normalizes: false,
+            caches_post: false,
             caches_ranges: false,
             stores_no_cache: false,
         }
@@ -118,6 +120,14 @@ impl HttpCaching {
     /// Only for services that follow `If-Range`, and send all bytes of a requested range. Otherwise a client can receive a 502.
     pub fn cache_ranges(self, cache_ranges: bool) -> Self {
         Self { caches_ranges: cache_ranges, ..self }
+    }
+
+    /// Caches a 200 to a `POST` for later `GET` requests, if it declares a lifetime and has its own URI in `Content-Location`. Default: off.
+    ///
+    /// Only for services that then send the same page as for a `GET`. Of two concurrent changes, the response that arrives last is cached. It
+    /// needs [`Invalidation`](super::super::Invalidation), which is on by default.
+    pub fn cache_post(self, cache_post: bool) -> Self {
+        Self { caches_post: cache_post, ..self }
     }
 
     /// Changes request headers into their usual form, so that requests which mean the same receive the same response. Default: off.
