@@ -1,5 +1,7 @@
 //! The settings of a layer.
 
+use http::{Request, request};
+
 use super::{
     invalidation::Invalidation,
     limits::Limits,
@@ -38,6 +40,20 @@ impl Config {
             stream_followers: matches!(semantics, ResponseSemantics::Http),
             cache_status: None,
         }
+    }
+
+    /// Copies the head of a request, if the tags of its response depend on it.
+    pub(super) fn copy_head<B>(&self, request: &Request<B>) -> Option<request::Parts> {
+        if !self.tags.needs_request() && !self.invalidation.collections {
+            return None;
+        }
+        let (mut head, ()) = Request::new(()).into_parts();
+        head.method.clone_from(request.method());
+        head.uri.clone_from(request.uri());
+        head.version = request.version();
+        head.headers.clone_from(request.headers());
+        head.extensions.clone_from(request.extensions());
+        Some(head)
     }
 
     /// Returns whether a response that bypasses gets or loses headers.

@@ -35,7 +35,7 @@ use super::{
     outer_layers::offer_count,
     request::target::{is_from_client, original, set_uri},
     respond::with_outcome,
-    tags::invalidated_tags,
+    tags::{collection_tag, invalidated_tags},
 };
 use crate::{
     backend::Purge,
@@ -60,21 +60,46 @@ impl Target {
         };
         invalidation("request");
         let tasks: Vec<_> = self.keys(status, response).into_iter().map(invalidate).collect();
-        self.purge(response).await;
+        self.purge(status, response).await;
         for task in tasks {
             // If the backend panics for one key, the others are still invalidated.
             let _ = task.await;
         }
     }
 
-    /// Purges the groups in `Cache-Group-Invalidation`, within the time limit for the backend. After that it continues.
-    async fn purge(&self, response: &HeaderMap) {
-        if response.contains_key(CACHE_GROUP_INVALIDATION)
+    /// Purges the groups in `Cache-Group-Invalidation` and the members of collections, within the time limit for the backend. After that
+    /// it continues.
+    async fn purge(&self, status: StatusCode, response: &HeaderMap) {
+        let collections = self.removed_collections(status, response);
+        if (response.contains_key(CACHE_GROUP_INVALIDATION) || !collections.is_empty())
             && let Some(key) = self.key_of(|_| {})
         {
-            let (engine, purge) = (&self.context.engine, Purge::Tags(invalidated_tags(&key, response)));
-            engine.purge_within_budget(purge).await;
+            let mut tags = invalidated_tags(&key, response);
+            tags.extend(collections.iter().filter_map(|uri| collection_tag(&key, uri.path())));
+            self.context.engine.purge_within_budget(Purge::Tags(tags)).await;
         }
+    }
+
+    /// Returns the URIs whose members were deleted or replaced (RFC 4918 §9.6.1, §9.8.4, §9.9.2).
+    fn removed_collections(&self, status: StatusCode, response: &HeaderMap) -> Vec<Uri> {
+        // A handler that ignores the method sends its page, or a redirect to a login.
+        let is_done = match status.as_u16() {
+            200 => response.get(CONTENT_LENGTH).is_some_and(|length| length == "0"),
+            status => matches!(status, 201 | 202 | 204 | 207),
+        };
+        if !is_done || !self.context.config.invalidation.collections {
+            return Vec::new();
+        }
+        let source = matches!(self.head.method.as_str(), "DELETE" | "MOVE").then(|| original(&self.head).clone());
+        source.into_iter().chain(self.destination(status)).collect()
+    }
+
+    /// Returns the URI that a `MOVE` or `COPY` has replaced (RFC 4918 §9.8.4, §9.9.3).
+    fn destination(&self, status: StatusCode) -> Option<Uri> {
+        if !matches!(self.head.method.as_str(), "MOVE" | "COPY") || !status.is_success() {
+            return None;
+        }
+        self.location(&self.head.headers, &HeaderName::from_static("destination"))
     }
 
     /// Invalidates the cached responses for the URI after a call was cancelled, because it may have changed something.
@@ -118,10 +143,7 @@ impl Target {
         let headers = [(LOCATION, status == StatusCode::CREATED), (CONTENT_LOCATION, status.is_success())];
         let headers = headers.into_iter().filter(|(_, counts)| *counts);
         let locations = headers.filter_map(|(name, _)| self.location(response, &name));
-        // "MOVE [..] removes any resource at the destination" (RFC 4918 §9.9.3).
-        let destination = matches!(self.head.method.as_str(), "MOVE" | "COPY")
-            .then(|| self.location(&self.head.headers, &HeaderName::from_static("destination")));
-        let locations = locations.chain(destination.flatten());
+        let locations = locations.chain(self.destination(status));
         // If the application panics here, the request has still succeeded. The panic hook has reported it.
         let further = catch_unwind(AssertUnwindSafe(|| self.context.config.invalidation.further_uris(&self.head)));
         let uris = locations.chain(further.unwrap_or_default());

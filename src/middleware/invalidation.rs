@@ -7,7 +7,8 @@ use http::{Uri, request::Parts};
 /// The cached responses that a successful `POST`, `PUT`, `PATCH` or `DELETE` invalidates.
 ///
 /// By default it invalidates its own URI, the URI in `Location` of a 201, and the URI in `Content-Location` of a 2xx, if they have
-/// the same host, on all replicas. Only a 2xx or 3xx response invalidates (RFC 9111 §4.4).
+/// the same host, on all replicas. Only a 2xx or 3xx response invalidates (RFC 9111 §4.4). `MOVE` and `COPY` also invalidate their
+/// `Destination`.
 ///
 /// It also purges the responses with a [tag](super::SingleflightLayer::tags) in its header `Cache-Group-Invalidation` (RFC 9875), if they
 /// have the same host and layer name.
@@ -25,6 +26,7 @@ use http::{Uri, request::Parts};
 #[must_use]
 pub struct Invalidation {
     pub(super) is_enabled: bool,
+    pub(super) collections: bool,
     also: Option<Arc<Also>>,
 }
 
@@ -33,7 +35,7 @@ type Also = dyn Fn(&Parts) -> Vec<Uri> + Send + Sync;
 
 impl Default for Invalidation {
     fn default() -> Self {
-        Self { is_enabled: true, also: None }
+        Self { is_enabled: true, collections: false, also: None }
     }
 }
 
@@ -45,7 +47,20 @@ impl Invalidation {
 
     /// Disables invalidation by requests. [`Handle::invalidate`](super::Handle::invalidate) still works.
     pub fn none() -> Self {
-        Self { is_enabled: false, also: None }
+        Self { is_enabled: false, collections: false, also: None }
+    }
+
+    /// Also invalidates all paths below one that `DELETE`, `MOVE` or `COPY` removes or replaces, as in WebDAV.
+    ///
+    /// It needs the status 201, 202, 204 or 207, or a 200 with `Content-Length: 0`, and never applies to `/`. Responses get a
+    /// [tag](super::SingleflightLayer::tags) for each of their parent paths, so on a cluster a hit needs a second exchange.
+    ///
+    /// # Panics
+    ///
+    /// After [`none`](Self::none).
+    pub fn collections(self) -> Self {
+        assert!(self.is_enabled, "`Invalidation::none` disables `collections`: use `Invalidation::new`");
+        Self { collections: true, ..self }
     }
 
     /// Invalidates further URIs, as clients request them. A URI without a host has the host of the request.

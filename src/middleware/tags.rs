@@ -2,9 +2,9 @@
 
 use std::{fmt, sync::Arc};
 
-use http::{HeaderMap, HeaderName, Request, request, response};
+use http::{HeaderMap, HeaderName, request, response};
 
-use super::request::key::site;
+use super::request::{key::site, query::decoded};
 use crate::{
     backend::Tag,
     key::Key,
@@ -13,6 +13,9 @@ use crate::{
 
 /// The maximum number of tags of one response.
 const MAX_TAGS: usize = 500;
+
+/// The number of segments up to which collections are told apart.
+const MAX_DEPTH: usize = 16;
 
 /// A response header that contains tags, for [`SingleflightLayer::tag_header`](super::SingleflightLayer::tag_header).
 #[derive(Clone, Debug)]
@@ -69,16 +72,9 @@ impl TagConfig {
         self.headers.push(header);
     }
 
-    /// Copies the head of a request, if the closure needs it.
-    pub(super) fn copy_head<B>(&self, request: &Request<B>) -> Option<request::Parts> {
-        self.by.as_ref()?;
-        let (mut head, ()) = Request::new(()).into_parts();
-        head.method.clone_from(request.method());
-        head.uri.clone_from(request.uri());
-        head.version = request.version();
-        head.headers.clone_from(request.headers());
-        head.extensions.clone_from(request.extensions());
-        Some(head)
+    /// Returns whether tags depend on the head of the request.
+    pub(super) fn needs_request(&self) -> bool {
+        self.by.is_some()
     }
 
     /// Returns the tags of a response, and those of the response that it renews. `key` is that of its request.
@@ -135,6 +131,18 @@ impl fmt::Debug for TagConfig {
 pub(super) fn invalidated_tags(key: &Key, response: &HeaderMap) -> Vec<Tag> {
     let groups = groups(response, CACHE_GROUP_INVALIDATION).unwrap_or_default();
     groups.iter().map(|group| tag_of_host(key, group.as_bytes())).collect()
+}
+
+/// Returns the tags of the collections that contain a path, the outermost one first. `key` is that of its URI.
+pub(super) fn parent_tags(key: &Key, path: &str) -> impl Iterator<Item = Tag> {
+    let parents = path.match_indices('/').skip(1).take(MAX_DEPTH).map(|(end, _)| &path.as_bytes()[..end]);
+    // No tag in a header contains a zero.
+    parents.map(|parent| tag_of_host(key, &[0].into_iter().chain(decoded(parent)).collect::<Vec<_>>()))
+}
+
+/// Returns the tag of all paths below this one.
+pub(super) fn collection_tag(key: &Key, path: &str) -> Option<Tag> {
+    parent_tags(key, &format!("{}/", path.trim_end_matches('/'))).last()
 }
 
 /// Returns the tag of this name for the layer and the host of a key: "They both share the same URI origin" (RFC 9875 §2.1).

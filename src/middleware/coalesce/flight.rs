@@ -177,7 +177,7 @@ where
             #[cfg(feature = "admin")]
             let host = crate::middleware::request::target::host_of(call.request.uri(), &headers);
             let method = call.request.method().clone();
-            let (refreshes, head) = (start.refreshes, context.config.tags.copy_head(&call.request));
+            let (refreshes, head) = (start.refreshes, context.config.copy_head(&call.request));
             let mut execution = context.monitor.execution(|| original_path(&call.request), Some(&key));
             let target = execution.target();
             let leader = Leader {

@@ -16,12 +16,13 @@ use crate::{
     key::Key,
     middleware::{
         body::recorder::Recorded,
+        request::target::original,
         response::{
             caching::{Cacheability, cacheability},
             selection::Selection,
             stored::StoredResponse,
         },
-        tags::UnknownTags,
+        tags::{UnknownTags, parent_tags},
     },
     monitor::Target,
     semantics::{
@@ -38,7 +39,7 @@ pub(super) struct Leader<'a> {
     pub(super) key: &'a Key,
     pub(super) method: Method,
     pub(super) headers: &'a HeaderMap,
-    /// Only if the application sets tags.
+    /// Only if tags depend on it.
     pub(super) head: Option<request::Parts>,
     /// Only for a request whose range is part of its key.
     pub(super) part: Option<Box<PartRequest>>,
@@ -171,7 +172,13 @@ impl Leader<'_> {
 
     /// Returns the tags of a response, and those of the response that it renews.
     pub(super) fn tags(&self, head: &Parts, renewed: &[Tag]) -> Result<Vec<Tag>, UnknownTags> {
-        self.context.config.tags.of(self.key, self.head.as_ref(), head, renewed)
+        let mut known = renewed.to_vec();
+        if self.context.config.invalidation.collections
+            && let Some(request) = &self.head
+        {
+            known.extend(parent_tags(self.key, original(request).path()));
+        }
+        self.context.config.tags.of(self.key, self.head.as_ref(), head, &known)
     }
 
     pub(super) fn cache(
