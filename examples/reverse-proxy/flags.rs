@@ -1,13 +1,13 @@
 //! The command line.
 
-use std::{net::SocketAddr, time::Duration};
+use std::{net::SocketAddr, num::NonZeroU32, time::Duration};
 
 use clap::{ArgAction, Parser, ValueEnum};
 use http::{
     HeaderName, Uri,
     uri::{Authority, Scheme},
 };
-use tower_singleflight::{HttpCaching, Identity, SingleflightLayer};
+use tower_singleflight::{HttpCaching, Identity, Invalidation, Limits, SingleflightLayer};
 
 /// Sends requests to one upstream, and only one of several identical concurrent requests.
 #[derive(Parser)]
@@ -48,12 +48,41 @@ pub struct Flags {
     /// Time for which a stale response is sent while one request refreshes it, unless its headers declare another one.
     #[arg(long, value_name = "N", default_value = "0", value_parser = milliseconds)]
     pub stale_while_revalidate_ms: Duration,
-    /// Time for which a stale response replaces an error of the upstream, unless its headers declare another one.
-    #[arg(long, value_name = "N", default_value = "0", value_parser = milliseconds)]
-    pub stale_if_error_ms: Duration,
-    /// Longest time for which a response without a lifetime is cached by its `Last-Modified`, with `--policy origin`.
-    #[arg(long, value_name = "N", default_value = "0", value_parser = milliseconds)]
-    pub heuristic_ttl_ms: Duration,
+    /// Time for which a stale response replaces an error of the upstream, unless its headers declare another one. Default: 0, and a
+    /// minute with `--rfc`.
+    #[arg(long, value_name = "N", value_parser = milliseconds)]
+    pub stale_if_error_ms: Option<Duration>,
+    /// Size of the largest body or range that is cached.
+    #[arg(long, value_name = "N", default_value = "1024")]
+    pub max_body_kb: NonZeroU32,
+    /// Longest lifetime of a response, with `--policy origin`.
+    #[arg(long, value_name = "N", default_value = "86400000", value_parser = milliseconds)]
+    pub max_ttl_ms: Duration,
+    /// Longest time for which a stale response is sent, with `--policy origin`.
+    #[arg(long, value_name = "N", default_value = "86400000", value_parser = milliseconds)]
+    pub max_stale_ms: Duration,
+    /// Longest time for which an expired response is kept for revalidation, with `--policy origin`.
+    #[arg(long, value_name = "N", default_value = "3600000", value_parser = milliseconds)]
+    pub revalidation_window_ms: Duration,
+    /// Invalidate all paths below one that is deleted or moved. Default: on with `--policy origin`.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub collections: Option<bool>,
+    /// Longest time for which a response without a lifetime is cached by its `Last-Modified`, with `--policy origin`. Default: 0, and a
+    /// day with `--rfc`.
+    #[arg(long, value_name = "N", value_parser = milliseconds)]
+    pub heuristic_ttl_ms: Option<Duration>,
+    /// Store responses with `no-cache`, and revalidate them for each request, with `--policy origin`.
+    #[arg(long)]
+    pub store_no_cache: bool,
+    /// Cache, combine and complete responses to `Range` requests, with `--policy origin`.
+    #[arg(long)]
+    pub cache_ranges: bool,
+    /// Cache the response to a `POST` for later `GET` requests if it permits that, with `--policy origin`.
+    #[arg(long)]
+    pub cache_post: bool,
+    /// Follow `Cache-Control` of requests, with `--policy origin`.
+    #[arg(long)]
+    pub request_directives: bool,
     /// Cache errors that declare a lifetime, with `--policy origin`.
     #[arg(long)]
     pub cache_errors: bool,
@@ -78,7 +107,7 @@ pub struct Flags {
 
 impl Flags {
     /// Returns the rules for sharing and caching.
-    pub fn configure(&self, layer: SingleflightLayer) -> SingleflightLayer {
+    pub fn configure(&self, layer: SingleflightLayer) -> Result<SingleflightLayer, String> {
         let mut identity = Identity::new();
         if self.share_authorized || self.rfc {
             identity = identity.rfc9111_authorization();
@@ -86,25 +115,60 @@ impl Flags {
         if self.ignore_cookies || self.rfc {
             identity = identity.ignore_header("cookie");
         }
-        let layer = layer
-            .identity(identity)
-            .stale_while_revalidate(self.stale_while_revalidate_ms)
-            .stale_if_error(self.stale_if_error_ms);
-        match self.policy {
-            Policy::Route if !self.rfc => layer.ttl(self.ttl_ms),
-            _ => {
-                let heuristic_ttl = if self.rfc { DAY } else { self.heuristic_ttl_ms };
-                let caching = HttpCaching::new()
-                    .targeted_headers(self.targeted.iter().map(HeaderName::as_str))
-                    .heuristic_ttl(heuristic_ttl)
-                    .cache_errors(self.cache_errors || self.rfc)
-                    .normalize_headers(self.normalize_headers || self.rfc);
-                layer.http_caching(caching)
-            }
+        let follows_origin = self.rfc || matches!(self.policy, Policy::Origin);
+        let mut invalidation = Invalidation::new();
+        if self.collections.unwrap_or(follows_origin) {
+            invalidation = invalidation.collections();
         }
+        let with_rfc = |time| if self.rfc { time } else { Duration::ZERO };
+        let layer = layer
+            // The proxy itself ends a request that takes too long.
+            .limits(
+                Limits::new()
+                    .max_work(self.upstream_timeout_ms + Duration::from_secs(10))
+                    .max_body(self.max_body_kb.get() as usize * 1024),
+            )
+            .identity(identity)
+            .invalidation(invalidation)
+            .stale_while_revalidate(self.stale_while_revalidate_ms)
+            .stale_if_error(self.stale_if_error_ms.unwrap_or(with_rfc(MINUTE)));
+        if !follows_origin {
+            return match self.flag_for_origin() {
+                Some(flag) => Err(format!("{flag} has no effect with `--policy route`: add `--policy origin`")),
+                None => Ok(layer.ttl(self.ttl_ms)),
+            };
+        }
+        let caching = HttpCaching::new()
+            .max_ttl(self.max_ttl_ms)
+            .max_stale(self.max_stale_ms)
+            .revalidation_window(self.revalidation_window_ms)
+            .targeted_headers(self.targeted.iter().map(HeaderName::as_str))
+            .heuristic_ttl(self.heuristic_ttl_ms.unwrap_or(with_rfc(DAY)))
+            .store_no_cache(self.store_no_cache || self.rfc)
+            .cache_ranges(self.cache_ranges || self.rfc)
+            .cache_post(self.cache_post || self.rfc)
+            .cache_errors(self.cache_errors || self.rfc)
+            .normalize_headers(self.normalize_headers || self.rfc)
+            .request_directives(self.request_directives || self.rfc);
+        Ok(layer.http_caching(caching))
+    }
+
+    /// Returns a flag that is set, and switches on a rule of `--policy origin`.
+    fn flag_for_origin(&self) -> Option<&'static str> {
+        let flags = [
+            ("--heuristic-ttl-ms", self.heuristic_ttl_ms.is_some()),
+            ("--store-no-cache", self.store_no_cache),
+            ("--cache-ranges", self.cache_ranges),
+            ("--cache-post", self.cache_post),
+            ("--cache-errors", self.cache_errors),
+            ("--normalize-headers", self.normalize_headers),
+            ("--request-directives", self.request_directives),
+        ];
+        flags.into_iter().find_map(|(flag, is_set)| is_set.then_some(flag))
     }
 }
 
+const MINUTE: Duration = Duration::from_secs(60);
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
 #[derive(Clone, Copy, ValueEnum)]

@@ -26,7 +26,7 @@ use http::uri::Authority;
 use tokio::{net::TcpListener, time::sleep};
 use tower::{BoxError, Layer};
 use tower_singleflight::{
-    Limits, SingleflightLayer,
+    SingleflightLayer,
     backend::{Memory, Redis},
 };
 
@@ -52,13 +52,11 @@ async fn main() -> Result<(), BoxError> {
         None => SingleflightLayer::new(Memory::new(), NAME),
     };
     let layer = layer
-        // The proxy itself ends a request that takes too long.
-        .limits(Limits::new().max_work(flags.upstream_timeout_ms + Duration::from_secs(10)))
         // On such a connection, a request without `Authorization` has a user as well.
         .key(|key| if key.head().extensions.get::<Dedicated>().is_some() { key.bypass() } else { key })
         .stream_followers(flags.stream_followers)
         .cache_status(true);
-    let layer = flags.configure(layer);
+    let layer = flags.configure(layer)?;
 
     let listener =
         TcpListener::bind(flags.listen).await.map_err(|error| format!("--listen {}: {error}", flags.listen))?;
