@@ -76,6 +76,8 @@ fn finish(response: &mut Response<ResponseBody<Forwarded>>, version: Version) {
     if version == Version::HTTP_10 && !has_length() {
         // Only the end of the connection ends such a body.
         response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+        // hyper would add `keep-alive` to an HTTP/1.1 response.
+        *response.version_mut() = Version::HTTP_10;
     }
 }
 
