@@ -7,10 +7,15 @@ use std::{
 };
 
 use bytes::Bytes;
-use http_body_util::BodyExt;
+use http_body_util::{BodyExt, Either};
 use hyper::body::{Body, Frame, Incoming};
 use tokio::{select, sync::mpsc, task::JoinHandle, time::timeout};
 use tower::BoxError;
+
+use crate::http2_body::Http2Body;
+
+/// A body that arrives over HTTP/1 or HTTP/2.
+pub type Received = Either<Incoming, Http2Body>;
 
 /// A body that fails when it stands still. The default is an empty body.
 #[derive(Default)]
@@ -23,7 +28,7 @@ type Part = Result<(Frame<Bytes>, bool), BoxError>;
 /// receiver takes nothing. The task ends when the receiver has the whole body.
 ///
 /// A timeout within the body would not be enough: hyper does not poll a body while its receiver takes nothing.
-pub fn forward(body: Incoming, limit: Duration) -> (Forwarded, JoinHandle<()>) {
+pub fn forward(body: Received, limit: Duration) -> (Forwarded, JoinHandle<()>) {
     let (parts, receiver) = mpsc::channel(2);
     let failure = parts.clone().try_reserve_owned().expect("the channel is empty");
     let forwarded = Forwarded((!body.is_end_stream()).then_some(receiver));
@@ -35,7 +40,7 @@ pub fn forward(body: Incoming, limit: Duration) -> (Forwarded, JoinHandle<()>) {
     (forwarded, task)
 }
 
-async fn send(mut body: Incoming, parts: &mpsc::Sender<Part>, limit: Duration) -> Result<(), BoxError> {
+async fn send(mut body: Received, parts: &mpsc::Sender<Part>, limit: Duration) -> Result<(), BoxError> {
     let stands_still = |_| "the body stands still, see `--body-timeout-ms`";
     loop {
         let frame = select! {

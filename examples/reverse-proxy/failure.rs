@@ -67,6 +67,12 @@ impl From<legacy::Error> for Failure {
     }
 }
 
+impl From<h2::Error> for Failure {
+    fn from(error: h2::Error) -> Self {
+        Self::Disconnected(error.into())
+    }
+}
+
 fn causes<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a (dyn Error + 'static)> {
     successors(Some(error), |&error| error.source())
 }

@@ -8,14 +8,15 @@ use http::{
     request::Parts,
     uri::{self, Authority, PathAndQuery, Scheme},
 };
-use hyper::body::{Body, Incoming};
+use hyper::body::Body;
 use tower::Service;
 use tower_singleflight::middleware::{ResponseBody, Singleflight};
 
 use crate::{
-    body::Forwarded,
+    body::{Forwarded, Received},
     dedicated::{Dedicated, authenticates_connection},
     hop,
+    informational::Queue,
     upstream::Upstream,
     websocket,
 };
@@ -38,14 +39,17 @@ impl Client {
     }
 }
 
-/// Answers a request.
+/// Answers a request. If it reaches the upstream, `queue` receives its informational responses.
 pub fn answer(
     proxy: &mut Proxy,
     client: &Client,
-    request: Request<Incoming>,
+    request: Request<Received>,
+    queue: &Queue,
 ) -> impl Future<Output = Result<Response<ResponseBody<Forwarded>>, Infallible>> + use<> {
     let (mut head, body) = request.into_parts();
     let version = head.version;
+    // HTTP/1.0 has no informational responses (RFC 9110, section 15.2).
+    proxy.get_mut().informational = (version != Version::HTTP_10).then(|| queue.sender());
     // The layer is always ready. It answers a hit within `call`, without a clone of the inner service.
     let response = prepare(&mut head, client).map(|()| Box::pin(proxy.call(Request::from_parts(head, body))));
     async move {

@@ -1,36 +1,66 @@
 //! The service inside the layer: a client of the upstream.
 
-use std::{convert::Infallible, sync::Arc, time::Duration};
+use std::{
+    convert::Infallible,
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll},
+    time::Duration,
+};
 
 use http::{
     HeaderValue, Request, Response, StatusCode, Uri, Version,
     header::{CONNECTION, CONTENT_LENGTH, HOST, TE, TRAILER, TRANSFER_ENCODING, UPGRADE},
     uri::{Authority, PathAndQuery, Scheme},
 };
-use hyper::body::{Body, Incoming};
+use hyper::{body::Body, ext::on_informational};
 use hyper_util::{
     client::legacy::{Client, connect::HttpConnector},
     rt::{TokioExecutor, TokioIo, TokioTimer},
 };
 use tokio::{net::TcpStream, select, time::sleep};
-use tower::{BoxError, ServiceExt, service_fn, util::BoxCloneSyncService};
+use tower::{BoxError, Service, ServiceExt, util::BoxCloneSyncService};
 
 use crate::{
-    body::{Forwarded, forward},
+    body::{Forwarded, Received, forward},
     dedicated::Dedicated,
     failure::Failure,
     flags::Flags,
-    hop, websocket,
+    hop,
+    http2_client::Http2Client,
+    informational::Sender,
+    websocket,
 };
 
 /// Longer than the retransmission of a lost packet, and shorter than clients wait.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Shorter than the idle timeout of usual servers, so that this side closes connections. A request on a connection that the
 /// server closes fails, and cannot be repeated.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
+pub const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
 
-pub type Upstream = BoxCloneSyncService<Request<Incoming>, Response<Forwarded>, Infallible>;
+/// The inner service. The layer clones it within `call`, so each request keeps the sender that was set before.
+#[derive(Clone)]
+pub struct Upstream {
+    client: Arc<UpstreamClient>,
+    /// The sender for the next request. A request extension would cost each cache hit several allocations.
+    pub informational: Option<Sender>,
+}
+
+impl Service<Request<Received>> for Upstream {
+    type Response = Response<Forwarded>;
+    type Error = Infallible;
+    type Future = Pin<Box<dyn Future<Output = Result<Self::Response, Infallible>> + Send>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: Request<Received>) -> Self::Future {
+        let Self { client, informational } = self.clone();
+        Box::pin(async move { Ok(client.send(request, informational).await.unwrap_or_else(Failure::into_response)) })
+    }
+}
 
 /// Connects to the upstream, whatever the URI is.
 pub type Connector = BoxCloneSyncService<Uri, TokioIo<TcpStream>, BoxError>;
@@ -47,50 +77,59 @@ pub fn new(authority: Authority, flags: &Flags) -> Upstream {
     // The URI of a request contains the host that the client has requested.
     let connector = Connector::new(connector.map_request(move |_| upstream.clone()).map_err(BoxError::from));
     let pool = Client::builder(TokioExecutor::new())
-        .http2_only(flags.upstream_http2)
         // The upstream may have processed a request whose connection has closed.
         .retry_canceled_requests(false)
         .pool_timer(TokioTimer::new())
         .pool_idle_timeout(IDLE_TIMEOUT)
         .build(connector.clone());
-    let upstream = Arc::new(UpstreamClient {
+    let client = Arc::new(UpstreamClient {
         pool,
+        http2: flags.upstream_http2.then(|| Http2Client::start(connector.clone())),
         connector,
         authority,
-        http2: flags.upstream_http2,
         response_timeout: flags.upstream_timeout_ms,
         body_timeout: flags.body_timeout_ms,
     });
-    Upstream::new(service_fn(move |request| {
-        let upstream = Arc::clone(&upstream);
-        async move { Ok(upstream.send(request).await.unwrap_or_else(Failure::into_response)) }
-    }))
+    Upstream { client, informational: None }
 }
 
 struct UpstreamClient {
     pool: Client<Connector, Forwarded>,
+    http2: Option<Arc<Http2Client>>,
     connector: Connector,
     authority: Authority,
-    http2: bool,
     response_timeout: Duration,
     body_timeout: Duration,
 }
 
 impl UpstreamClient {
     /// Sends a request, and returns the response when its headers have arrived.
-    async fn send(&self, mut request: Request<Incoming>) -> Result<Response<Forwarded>, Failure> {
+    async fn send(
+        &self,
+        mut request: Request<Received>,
+        informational: Option<Sender>,
+    ) -> Result<Response<Forwarded>, Failure> {
         let dedicated = request.extensions_mut().remove::<Dedicated>();
         let is_websocket = request.headers().contains_key(UPGRADE);
-        self.address(&mut request, self.http2 && dedicated.is_none() && !is_websocket);
+        let http2 = if dedicated.is_none() && !is_websocket { self.http2.as_ref() } else { None };
+        self.address(&mut request, http2.is_some());
         let (head, body) = request.into_parts();
         let (body, sent) = forward(body, self.body_timeout);
-        let request = Request::from_parts(head, body);
+        let mut request = Request::from_parts(head, body);
         let response = async {
-            match dedicated {
+            if let Some(http2) = http2 {
+                return http2.send(request, informational).await;
+            }
+            // A WebSocket client may take any status but 101 for a refusal.
+            if !is_websocket && let Some(sender) = informational {
+                on_informational(&mut request, move |head| sender.send(head.status(), head.version(), head.headers()));
+            }
+            let response = match dedicated {
                 _ if is_websocket => websocket::open(request, &self.connector).await,
                 Some(connection) => connection.send(request, &self.connector).await,
                 None => self.pool.request(request).await.map_err(Failure::from),
-            }
+            };
+            Ok(response?.map(Received::Left))
         };
         let timeout = async {
             let _ = sent.await;
@@ -109,7 +148,7 @@ impl UpstreamClient {
     }
 
     /// Addresses a request to the upstream. The requested host remains in `Host`, or in the URI for HTTP/2.
-    fn address(&self, request: &mut Request<Incoming>, http2: bool) {
+    fn address(&self, request: &mut Request<Received>, http2: bool) {
         let path = request.uri().path_and_query().cloned().unwrap_or_else(|| PathAndQuery::from_static("/"));
         if http2 {
             let authority = request.uri().authority().unwrap_or(&self.authority).clone();
