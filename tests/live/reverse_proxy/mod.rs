@@ -2,7 +2,10 @@
 
 mod broken;
 mod http2;
+mod http2_streams;
+mod informational;
 pub mod origin;
+mod peers;
 mod shared;
 mod wire;
 
