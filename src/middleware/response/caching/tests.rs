@@ -256,7 +256,9 @@ fn ttl_is_the_default_of_http_caching() {
     let of = |status, line| windows(decide(&config, false, status, &[("cache-control", line)], Share::Default));
     assert_eq!(of(200, "public"), USUAL);
     assert_eq!(of(200, "public, must-revalidate"), kept(20, 0));
-    assert_eq!(of(200, "max-age=60"), kept(60, 0));
+    assert_eq!(of(200, "max-age=60"), kept(60, 3));
+    assert_eq!(of(200, "max-age=60, must-revalidate"), kept(60, 0));
+    assert_eq!(of(200, "max-age=60, stale-while-revalidate=0"), kept(60, 0));
     assert_eq!(of(404, "public"), WAITERS);
     assert_eq!(of(404, "max-age=60"), kept(60, 0));
 }
