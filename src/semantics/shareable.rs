@@ -2,7 +2,7 @@
 
 use http::{
     HeaderMap, HeaderName, StatusCode,
-    header::{CACHE_CONTROL, CONTENT_TYPE, SET_COOKIE, TRANSFER_ENCODING, VARY},
+    header::{CACHE_CONTROL, CONTENT_TYPE, PROXY_AUTHORIZATION, SET_COOKIE, TRANSFER_ENCODING, VARY},
 };
 
 use super::{
@@ -109,7 +109,8 @@ fn is_token(name: &HeaderName) -> bool {
     // Other tokens, such as that of the next page, may be for everyone.
     let endings =
         ["access-token", "auth-token", "authorization", "cart-token", "csrf-token", "session-id", "session-token"];
-    endings.iter().any(|ending| name.as_str().ends_with(ending))
+    // No copy contains `Proxy-Authorization`.
+    *name != PROXY_AUTHORIZATION && endings.iter().any(|ending| name.as_str().ends_with(ending))
 }
 
 /// "A stored response with a Vary header field value containing a member "*" always fails to match" (RFC 9111 §4.1).
