@@ -11,7 +11,9 @@ use http::{
 pub(crate) fn normalize(headers: &mut HeaderMap) {
     let has_repeated = headers.len() > headers.keys_len();
     let may_change = |(name, line): &(&HeaderName, &HeaderValue)| {
-        may_be_list(name) && (has_repeated || is_preference(name) || line.as_bytes().contains(&b','))
+        let line = line.as_bytes();
+        may_be_list(name)
+            && (has_repeated || is_preference(name) || line.contains(&b',') || line.trim_ascii().len() < line.len())
     };
     let mut names: Vec<_> = headers.iter().filter(may_change).map(|(name, _)| name.clone()).collect();
     names.dedup();

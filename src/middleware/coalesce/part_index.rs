@@ -174,6 +174,8 @@ impl NewPart {
             index.iter().flat_map(|(_, listed)| &listed.parts).map(|part| part.fresh_for).max().unwrap_or_default();
         let body = Bytes::from(postcard::to_stdvec(&index).expect("numbers and lists can be encoded"));
         let value = StoredResponse::new(&Response::new(()).into_parts().0, Freshness::default(), &[], None, body, None);
+        // A purge removes the list with its parts.
+        let value = value.with_tags(self.head.tags().to_vec());
         // It is never fresh, so that the next change runs as well.
         WorkResult::Value { value, fresh: Duration::ZERO, stale: Duration::ZERO, keep, earlier_cost: Duration::ZERO }
     }

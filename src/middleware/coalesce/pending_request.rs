@@ -28,6 +28,9 @@ impl<S, B> Call<S, B> {
 /// The flight takes it when the request leads. The caller takes it back to bypass, or to try another key.
 pub(super) struct PendingRequest<S, B>(Mutex<State<S, B>>);
 
+/// A call, and a copy of its headers.
+type SentCall<S, B> = (Box<Call<S, B>>, Arc<HeaderMap>);
+
 enum State<S, B> {
     Waiting(Box<Call<S, B>>),
     /// The flight has sent the request, which had these headers.
@@ -54,7 +57,7 @@ impl<S, B> PendingRequest<S, B> {
     }
 
     /// Takes the request for the flight, unless the caller has reclaimed it.
-    pub(super) fn send(&self) -> Option<(Box<Call<S, B>>, Arc<HeaderMap>)> {
+    pub(super) fn send(&self) -> Option<SentCall<S, B>> {
         let mut state = self.state();
         let State::Waiting(call) = &*state else { return None };
         let headers = Arc::new(call.request.headers().clone());
