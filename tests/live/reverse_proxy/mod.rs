@@ -6,6 +6,7 @@ mod http2_streams;
 mod informational;
 pub mod origin;
 mod peers;
+mod rules;
 mod shared;
 mod wire;
 

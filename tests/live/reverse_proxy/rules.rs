@@ -1,0 +1,157 @@
+//! The rules of HTTP caching, through one proxy, and through two on one Redis that receive the requests in turn.
+//!
+//! The files in `rules/` contain the exchanges of each rule:
+//!
+//! ```text
+//! rule name
+//! send GET /below/the/path/of/the/rule | header: value
+//!   origin sees header: value | !absent-header
+//!   origin sends 200 | header: value | =body
+//!   receive 200 | header: prefix* | =body
+//! wait
+//! ```
+//!
+//! Without `origin sends`, the request must not reach the origin. `$` is the path of the rule. After `wait`, `max-age=2` has expired.
+
+use std::{
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use tokio::time::sleep;
+
+use super::{
+    origin::{Answer, Origin, plain},
+    proxy, request, send, within,
+};
+use crate::support::{Server, example::Example, fleet::until};
+
+const RULES: &str = concat!(
+    include_str!("rules/storing.txt"),
+    include_str!("rules/freshness.txt"),
+    include_str!("rules/conditions.txt")
+);
+
+/// Counts the flights that run. The lease of an invalidated variant remains, below the floor of its primary key.
+const COUNT_LEASES: &str = "local leases = 0
+    for _, name in ipairs(redis.call('KEYS', '*:s')) do
+        local state, primary = redis.call('HMGET', name, 'o', 'f'), string.match(name, '.*}') .. ':s'
+        local floor = name ~= primary and redis.call('HGET', primary, 'v') or 0
+        if state[1] and tonumber(state[2]) > tonumber(floor) then leases = leases + 1 end
+    end
+    return leases";
+
+struct Fleet {
+    redis: Server,
+    origin: Origin,
+    answer: Arc<Mutex<Option<Answer>>>,
+    proxies: Vec<Example>,
+}
+
+/// Returns the name and the exchanges of each rule.
+fn rules(text: &str) -> impl Iterator<Item = (&str, &str)> {
+    text.split("rule ").filter_map(|rule| rule.split_once('\n'))
+}
+
+/// Returns the first field of a line, its headers and its body.
+fn message(line: &str) -> (&str, String, Option<&str>) {
+    let (head, body) = line.split_once(" | =").map_or((line, None), |(head, body)| (head, Some(body)));
+    let mut fields = head.split(" | ");
+    (fields.next().unwrap(), fields.map(|header| format!("{header}\r\n")).collect(), body)
+}
+
+fn has(head: &str, expected: &str) -> bool {
+    match (expected.strip_prefix('!'), expected.strip_suffix('*')) {
+        (Some(absent), _) => !has(head, &format!("{absent}:*")),
+        (_, Some(prefix)) => head.lines().any(|line| line.starts_with(prefix)),
+        _ => head.lines().any(|line| line == expected),
+    }
+}
+
+impl Fleet {
+    async fn start(size: usize, flag: &str) -> Self {
+        let (redis, answer) = (Server::start(), Arc::<Mutex<Option<Answer>>>::default());
+        let next = Arc::clone(&answer);
+        let origin = Origin::start(move |_, _| next.lock().unwrap().take().unwrap_or(Answer::Reset)).await;
+        let mut proxies = Vec::new();
+        for _ in 0..size {
+            proxies.push(proxy(&origin.address, &[flag, "--redis", &redis.url(), "--redis-budget-ms", "10000"]).await);
+        }
+        Self { redis, origin, answer, proxies }
+    }
+
+    /// Runs exchanges of a rule, after `earlier` ones.
+    async fn run(&self, rule: &str, exchanges: &str, earlier: usize) {
+        let exchanges = exchanges.replace('$', &format!("/{rule}"));
+        for (exchange, proxy) in exchanges.split("send ").skip(1).zip(self.proxies.iter().cycle().skip(earlier)) {
+            let line = |start: &str| exchange.lines().find_map(|line| line.trim_start().strip_prefix(start));
+            let answer = line("origin sends ").map(message);
+            let requests = self.origin.count() + usize::from(answer.is_some());
+            *self.answer.lock().unwrap() = answer
+                .map(|(status, headers, body)| plain(&format!("{status} Status"), &headers, body.unwrap_or_default()));
+
+            let (start, headers, _) = message(line("").unwrap());
+            let (method, target) = start.split_once(' ').unwrap_or((start, ""));
+            let reply = send(proxy, request(method, &format!("/{rule}{target}"), &headers)).await;
+            // Responses are stored and refreshed in the background.
+            until(0, async || self.redis.run::<u32>(&["EVAL", COUNT_LEASES, "0"]).await).await;
+
+            let seen = self.origin.last();
+            let report = format!("{rule}: {exchange}\n{reply:?}\n\nlast request to the origin: {seen}");
+            assert_eq!(self.origin.count(), requests, "{report}");
+            assert!(
+                line("origin sees ").is_none_or(|all| all.split(" | ").all(|header| has(&seen, header))),
+                "{report}"
+            );
+            let (status, headers, body) = message(line("receive ").unwrap());
+            assert_eq!(reply.status().to_string(), status, "{report}");
+            assert!(headers.lines().all(|header| has(&reply.head(), header)), "{report}");
+            assert!(body.is_none_or(|body| reply.body() == body), "{report}");
+        }
+    }
+}
+
+async fn check(text: &str, size: usize, flag: &str) {
+    within(120, async {
+        let (fleet, mut waiting) = (Fleet::start(size, flag).await, Vec::new());
+        for (rule, exchanges) in rules(text) {
+            match exchanges.split_once("wait\n") {
+                Some((before, after)) => waiting.push((rule, before, after)),
+                None => fleet.run(rule, exchanges, 0).await,
+            }
+        }
+        for (rule, before, _) in &waiting {
+            fleet.run(rule, before, 0).await;
+        }
+        sleep(Duration::from_millis(2100)).await;
+        for (rule, before, after) in waiting {
+            fleet.run(rule, after, before.matches("send ").count()).await;
+        }
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn one_proxy_keeps_all_rules() {
+    check(RULES, 1, "--rfc").await;
+}
+
+/// Fails if a rule depends on the memory of one process.
+#[tokio::test]
+async fn two_proxies_keep_all_rules_as_one_cache() {
+    check(RULES, 2, "--rfc").await;
+}
+
+/// Fails if a rule that is unsafe for some origins is on by default.
+#[tokio::test]
+async fn options_are_off_by_default() {
+    check(include_str!("rules/without_options.txt"), 2, "--policy=origin").await;
+}
+
+#[test]
+fn guide_lists_all_rules() {
+    let rows =
+        include_str!("../../../docs/caching.md").lines().skip_while(|line| !line.starts_with("| RFC | rule | test"));
+    let listed = rows.skip(2).map_while(|row| row.rsplit('`').nth(1));
+    assert_eq!(listed.collect::<Vec<_>>(), rules(RULES).map(|(rule, _)| rule).collect::<Vec<_>>());
+}
