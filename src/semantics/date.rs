@@ -6,7 +6,7 @@
 //! - Leap seconds are valid. `httpdate` rejects them.
 //! - Whitespace around a date is invalid. `httpdate` removes it.
 //! - A time that no date can express is an error. `httpdate` panics.
-//! - "Recipients SHOULD match [..] day and month names and the timezone "GMT" in a case-insensitive fashion" (RFC 9111 §4.2).
+//! - "A cache recipient SHOULD match the field value case-insensitively" (RFC 9111 §4.2).
 //!   `httpdate` knows one case.
 //!
 //! Some dates are invalid by choice:

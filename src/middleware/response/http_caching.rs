@@ -15,7 +15,7 @@ use crate::semantics::headers::header_name;
 /// A response is shared, also with waiting requests, only if it declares a lifetime (`max-age`, `s-maxage` or `Expires`) or
 /// `public`, or has `Last-Modified`. Others may be for one client. An `ETag` shows nothing, because frameworks add it to every
 /// response. With a [TTL](super::super::SingleflightLayer::ttl), the layer caches them for that time. With
-/// [`Share::WaitingOnly`], it shares them and caches nothing.
+/// [`Share::WaitingOnly`](super::super::Share::WaitingOnly), it shares them and caches nothing.
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct HttpCaching {
