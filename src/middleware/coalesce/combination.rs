@@ -5,7 +5,7 @@ use std::{ops::Range, pin::pin, time::SystemTime};
 use bytes::Bytes;
 use http::{
     HeaderMap, Response, StatusCode,
-    header::{CONTENT_LENGTH, CONTENT_RANGE, TRANSFER_ENCODING},
+    header::{CACHE_CONTROL, CONTENT_LENGTH, CONTENT_RANGE, EXPIRES, TRANSFER_ENCODING},
     response::Parts,
 };
 use http_body::Body;
@@ -40,7 +40,7 @@ pub(super) struct Combination {
     pub(super) missing: ContentRange,
     /// The position and the bytes of each part.
     parts: Vec<(u64, Bytes)>,
-    /// The headers of all parts. Those of newer parts replace those of older ones.
+    /// The headers of all parts, without their lifetimes. Those of newer parts replace those of older ones.
     pub(super) headers: HeaderMap,
     newest: (StoredResponse, Source),
     permit: Permit,
@@ -98,6 +98,10 @@ impl Combination {
                 return None;
             }
             inherit(&mut headers, part.headers());
+        }
+        // Each response has its own permission to be cached (RFC 9110 §15.3.7).
+        for name in [CACHE_CONTROL, EXPIRES].iter().chain(context.config.cache.targeted_headers()) {
+            headers.remove(name);
         }
         Some(Self { wanted, missing, parts, headers, newest: (newest, Source::Hit { age }), permit })
     }

@@ -160,18 +160,19 @@ impl Leader<'_> {
         announce: Announce,
     ) -> WorkResult<StoredResponse> {
         let (range, completes) = (self.range(&head), self.part.as_ref().and_then(|part| part.completes.as_ref()));
-        if let Some(older) = completes
-            && range.is_some()
-            && continues(older, &head.headers)
-        {
-            inherit(&mut head.headers, older);
-        }
         let forwarded = match completes {
             Some(_) => Forwarded::Partial,
             None if replaces_cached => Forwarded::Stale,
             None => Forwarded::Missing,
         };
         let mut cacheability = self.cacheability(&head, time);
+        // After that decision: the headers of another response must not permit to share this one.
+        if let Some(older) = completes
+            && range.is_some()
+            && continues(older, &head.headers)
+        {
+            inherit(&mut head.headers, older);
+        }
         let length = match range {
             Some(range) => Ok(Some(range.length())),
             // The length in a response to `HEAD` is that of a body which is not sent.
