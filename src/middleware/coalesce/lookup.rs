@@ -127,7 +127,7 @@ pub(super) async fn find(
 }
 
 /// Reads the variant for a request with these headers, within the time limit for the backend.
-async fn find_stored(context: &Context, base: &Key, headers: &HeaderMap) -> Option<AtHand<StoredResponse>> {
+pub(super) async fn find_stored(context: &Context, base: &Key, headers: &HeaderMap) -> Option<AtHand<StoredResponse>> {
     let at_hand = context.engine.at_hand(&context.variant_of(base, headers));
     if let Some(found) = at_hand.filter(|found| found.value.serves(headers)) {
         return Some(found);

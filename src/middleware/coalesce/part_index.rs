@@ -11,7 +11,7 @@ use std::{
 
 use bytes::Bytes;
 use http::{
-    HeaderMap, Response,
+    HeaderMap, Response, StatusCode,
     header::{CONTENT_TYPE, IF_RANGE, RANGE},
 };
 use serde::{Deserialize, Serialize};
@@ -19,6 +19,7 @@ use tokio::time::timeout;
 
 use super::context::Context;
 use crate::{
+    backend::Tag,
     group::{Answer, Options, Source, StoredValue, Work, WorkResult},
     key::{Digest, Key},
     middleware::response::{
@@ -98,11 +99,10 @@ fn decode(stored: &StoredValue<StoredResponse>) -> Index<'_> {
     index
 }
 
-/// Removes the representation that a request selects from the list.
-fn take(index: &mut Index<'_>, request: &HeaderMap) -> Option<Representation> {
+/// Returns the place of the representation that a request selects.
+fn position(index: &Index<'_>, request: &HeaderMap) -> Option<usize> {
     let matches = |selection| Selection::decode(selection).is_ok_and(|selection| selection.matches(request));
-    let place = index.iter().position(|(selection, _)| selection.clone().is_none_or(matches))?;
-    Some(index.remove(place).1)
+    index.iter().position(|(selection, _)| selection.clone().is_none_or(matches))
 }
 
 /// Returns the parts for a request with these headers, within the time limit for the backend.
@@ -112,15 +112,8 @@ pub(super) async fn listed(context: &Context, base: &Key, request: &HeaderMap) -
     }
     let stored =
         timeout(context.engine.budget(), context.engine.get_at_any_age(&index_key(base))).await.ok()?.ok()??;
-    take(&mut decode(&stored), request)
-}
-
-/// A part that is being added to the list.
-struct NewPart {
-    id: PartId,
-    range: ContentRange,
-    head: StoredResponse,
-    request: HeaderMap,
+    let mut index = decode(&stored);
+    position(&index, request).map(|place| index.remove(place).1)
 }
 
 impl PartRequest {
@@ -133,50 +126,89 @@ impl PartRequest {
         if lacks_headers || range.length() > context.config.limits.max_body || head.freshness().fresh_for().is_zero() {
             return;
         }
-        let part = Arc::new(NewPart { id: self.id, range, head: head.clone(), request: request.clone() });
-        let options = Options { strict: true, ..Options::default() };
-        // A flight has one leader in the fleet, so concurrent changes do not overwrite each other.
-        let add = async {
-            loop {
-                let part = Arc::clone(&part);
-                let work: Work<StoredResponse> =
-                    Box::new(move |start| Box::pin(async move { part.add_to(start.previous.as_ref()) }));
-                let (answer, _) = context.engine.coalesce(index_key(&self.base), work, &options).await;
-                if !matches!(answer, Answer::Value(_, Source::JoinedHere | Source::JoinedElsewhere)) {
-                    return;
+        let (id, head, request) = (self.id, head.clone(), request.clone());
+        change(context, &self.base, move |previous| {
+            let mut index = previous.map(decode).unwrap_or_default();
+            let (validator, ContentRange { bytes, total }) = (validator(head.headers()), range.clone());
+            let mut own = match position(&index, &request).map(|place| index.remove(place).1) {
+                Some(known) if (known.validator, known.total) == (validator, total) => known,
+                changed => {
+                    let generation = changed.map_or(0, |changed| changed.generation.wrapping_add(1));
+                    Representation { generation, validator, total, parts: Vec::new() }
                 }
-            }
-        };
-        let _ = timeout(context.engine.budget(), add).await;
+            };
+            own.parts.retain(|part| part.id != id && part.bytes != bytes);
+            own.parts.insert(0, ListedPart { bytes, id, fresh_for: head.freshness().fresh_for() });
+            own.parts.truncate(MAX_PARTS);
+            index.insert(0, (head.selection().map(Selection::encode), own));
+            index.truncate(MAX_REPRESENTATIONS);
+            // A purge removes the list with its parts.
+            encode(&index, longest_lifetime(&index), head.tags())
+        })
+        .await;
     }
 }
 
-impl NewPart {
-    fn add_to(&self, previous: Option<&StoredValue<StoredResponse>>) -> WorkResult<StoredResponse> {
-        let mut index = previous.map(decode).unwrap_or_default();
-        let validator =
-            strong_validator(self.head.headers(), SystemTime::now()).map(|line| Digest::of(line.as_bytes()).0);
-        let ContentRange { bytes, total } = self.range.clone();
-        let mut own = match take(&mut index, &self.request) {
-            Some(known) if (known.validator, known.total) == (validator, total) => known,
-            changed => {
-                let generation = changed.map_or(0, |changed| changed.generation.wrapping_add(1));
-                Representation { generation, validator, total, parts: Vec::new() }
-            }
-        };
-        own.parts.retain(|part| part.id != self.id && part.bytes != bytes);
-        own.parts.insert(0, ListedPart { bytes, id: self.id, fresh_for: self.head.freshness().fresh_for() });
-        own.parts.truncate(MAX_PARTS);
-        index.insert(0, (self.head.selection().map(Selection::encode), own));
-        index.truncate(MAX_REPRESENTATIONS);
-
-        let keep =
-            index.iter().flat_map(|(_, listed)| &listed.parts).map(|part| part.fresh_for).max().unwrap_or_default();
-        let body = Bytes::from(postcard::to_stdvec(&index).expect("numbers and lists can be encoded"));
-        let value = StoredResponse::new(&Response::new(()).into_parts().0, Freshness::default(), &[], None, body, None);
-        // A purge removes the list with its parts.
-        let value = value.with_tags(self.head.tags().to_vec());
-        // It is never fresh, so that the next change runs as well.
-        WorkResult::Value { value, fresh: Duration::ZERO, stale: Duration::ZERO, keep, earlier_cost: Duration::ZERO }
+impl Representation {
+    /// Returns whether a response shows that the parts are of an earlier version.
+    pub(super) fn is_outdated_by(&self, status: StatusCode, headers: &HeaderMap) -> bool {
+        match status {
+            StatusCode::OK | StatusCode::PARTIAL_CONTENT => validator(headers) != self.validator,
+            _ => matches!(status, StatusCode::NOT_FOUND | StatusCode::GONE),
+        }
     }
+
+    /// Removes the parts from the list, unless those of a later version have replaced them.
+    pub(super) async fn forget(self, context: &Context, base: &Key, request: HeaderMap) {
+        change(context, base, move |previous| {
+            let mut index = previous.map(decode).unwrap_or_default();
+            // The new generation must last as long as the old parts.
+            let keep = longest_lifetime(&index);
+            if let Some(place) = position(&index, &request)
+                && index[place].1.generation == self.generation
+            {
+                index[place].1 = Self { generation: self.generation.wrapping_add(1), ..Self::default() };
+            }
+            encode(&index, keep, previous.map_or(&[], |previous| &previous.tags.tags))
+        })
+        .await;
+    }
+}
+
+fn validator(headers: &HeaderMap) -> Option<[u8; 16]> {
+    strong_validator(headers, SystemTime::now()).map(|line| Digest::of(line.as_bytes()).0)
+}
+
+fn longest_lifetime(index: &Index<'_>) -> Duration {
+    index.iter().flat_map(|(_, listed)| &listed.parts).map(|part| part.fresh_for).max().unwrap_or_default()
+}
+
+fn encode(index: &Index<'_>, keep: Duration, tags: &[Tag]) -> WorkResult<StoredResponse> {
+    let body = Bytes::from(postcard::to_stdvec(index).expect("numbers and lists can be encoded"));
+    let (head, ()) = Response::new(()).into_parts();
+    let value = StoredResponse::new(&head, Freshness::default(), &[], None, body, None).with_tags(tags.to_vec());
+    // It is never fresh, so that the next change runs as well.
+    WorkResult::Value { value, fresh: Duration::ZERO, stale: Duration::ZERO, keep, earlier_cost: Duration::ZERO }
+}
+
+/// Replaces the list, within the time limit for the backend.
+///
+/// A flight has one leader in the fleet, so concurrent changes do not overwrite each other.
+async fn change<F>(context: &Context, base: &Key, changed: F)
+where
+    F: Fn(Option<&StoredValue<StoredResponse>>) -> WorkResult<StoredResponse> + Send + Sync + 'static,
+{
+    let (changed, options) = (Arc::new(changed), Options { strict: true, ..Options::default() });
+    let lead = async {
+        loop {
+            let changed = Arc::clone(&changed);
+            let work: Work<StoredResponse> =
+                Box::new(move |start| Box::pin(async move { changed(start.previous.as_ref()) }));
+            let (answer, _) = context.engine.coalesce(index_key(base), work, &options).await;
+            if !matches!(answer, Answer::Value(_, Source::JoinedHere | Source::JoinedElsewhere)) {
+                return;
+            }
+        }
+    };
+    let _ = timeout(context.engine.budget(), lead).await;
 }

@@ -12,20 +12,23 @@ use tokio::time::Instant;
 use tower::{BoxError, Service};
 
 use super::{
+    bypass::bypass,
     combination::Combination,
     context::Context,
-    lookup::{CacheLookup, Lookup, find, lookup},
-    part_index::{PartId, PartRequest, listed},
+    lookup::{CacheLookup, find, find_stored},
+    part_index::{PartId, PartRequest, Representation, listed},
     pending_request::Call,
     steps::coalesce,
 };
 use crate::{
+    group::Source,
     key::Key,
     middleware::{
         body::response_body::ResponseBody,
+        outcome::BypassReason,
         outer_layers::is_led_for,
         request::conditions::RequestConditions,
-        respond::{bad_gateway, confirm},
+        respond::{bad_gateway, confirm, from_cached_get, shared},
         warm_up_request::WarmUpRequest,
     },
     monitor::Request as MonitoredRequest,
@@ -42,7 +45,7 @@ enum RangePlan<R: Body> {
     /// Like a request to a layer that caches no ranges.
     Usual,
     /// By a flight with these `Range` and `If-Range` headers, whose response may complete cached parts.
-    Fetch(HeaderMap, PartId, Option<Box<Combination>>),
+    Fetch(HeaderMap, Option<Box<Combination>>),
 }
 
 /// Returns whether cached parts may answer a request.
@@ -79,52 +82,67 @@ where
     B: Send + 'static,
     R: Body<Data = Bytes, Error: Into<BoxError> + Send + 'static> + Send + 'static,
 {
-    let start = Instant::now();
-    let plan = Box::pin(plan(context, &base, &conditions, call.request.headers())).await;
-    let (range, id, cached) = match plan {
-        RangePlan::Reply(response) => return Ok(response),
-        RangePlan::Usual => return coalesce(context, base, conditions, call, start, monitored).await,
-        RangePlan::Fetch(range, id, cached) => (range, id, cached),
-    };
-    call.request.headers_mut().extend(range);
-    let completes = cached.as_ref().map(|cached| cached.headers.clone());
-    call.part = Some(Box::new(PartRequest { base: base.clone(), id, completes }));
-    let response = coalesce(context, id.key(&base), conditions.without_headers(), call, start, monitored).await?;
-    // Any other response, such as a whole new representation, answers the request of the client as well.
-    let (Some(cached), StatusCode::PARTIAL_CONTENT | StatusCode::RANGE_NOT_SATISFIABLE) = (cached, response.status())
-    else {
-        return Ok(response);
-    };
-    let (head, body) = response.into_parts();
-    if let Some(complete) = Box::pin(cached.complete(&head, body)).await {
-        return Ok(complete.into_response(head, status(&conditions)));
+    let (start, headers) = (Instant::now(), call.request.headers());
+    if conditions.has_range()
+        && let CacheLookup::Usable(whole, source @ Source::Hit { .. }) =
+            find(context, &base, headers, &RequestDirectives::default()).await
+    {
+        if let Some(response) = from_cached_get(&conditions, shared(&context.config, whole, source), SystemTime::now) {
+            return Ok(response);
+        }
+        return bypass(context, conditions, *call, BypassReason::Range, monitored).await;
     }
-    // A request cannot be sent twice. The next one finds no parts, and is sent as it is.
-    context.engine.invalidate_within_budget(base.primary()).await;
-    Ok(bad_gateway())
+    let listed = listed(context, &base, headers).await.unwrap_or_default();
+    let (status, plan) = (status(&conditions), Box::pin(plan(context, &base, &listed, &conditions, headers)).await);
+    let (key, conditions, cached) = match plan {
+        RangePlan::Reply(response) => return Ok(response),
+        RangePlan::Usual => (base.clone(), conditions, None),
+        RangePlan::Fetch(range, cached) => {
+            let (id, completes) =
+                (PartId::new(&range, listed.generation), cached.as_ref().map(|cached| cached.headers.clone()));
+            call.request.headers_mut().extend(range);
+            call.part = Some(Box::new(PartRequest { base: base.clone(), id, completes }));
+            (id.key(&base), conditions.without_headers(), cached)
+        }
+    };
+    let headers = (!listed.parts.is_empty()).then(|| call.request.headers().clone());
+    let response = coalesce(context, key, conditions, call, start, monitored).await?;
+    let (is_outdated, response) = match (cached, response.status()) {
+        (Some(cached), StatusCode::PARTIAL_CONTENT | StatusCode::RANGE_NOT_SATISFIABLE) => {
+            let (head, body) = response.into_parts();
+            match Box::pin(cached.complete(&head, body)).await {
+                Some(complete) => (false, complete.into_response(head, status)),
+                // A request cannot be sent twice. The next one finds no parts, and is sent as it is.
+                None => (true, bad_gateway()),
+            }
+        }
+        // Any other response answers the request of the client as well.
+        (Some(_), StatusCode::OK) => (true, response),
+        (_, status) => (listed.is_outdated_by(status, response.headers()), response),
+    };
+    if is_outdated && let Some(headers) = headers {
+        Box::pin(listed.forget(context, &base, headers)).await;
+    }
+    Ok(response)
 }
 
 async fn plan<R: Body<Data = Bytes>>(
     context: &Context,
     base: &Key,
+    listed: &Representation,
     conditions: &RequestConditions,
     request: &HeaderMap,
 ) -> RangePlan<R> {
     let has_range = conditions.has_range();
-    if has_range && let Lookup::Reply(response) = lookup(context, base.clone(), conditions, request).await {
-        return RangePlan::Reply(response);
-    }
-    let listed = listed(context, base, request).await.unwrap_or_default();
-    let has_whole =
-        async || matches!(find(context, base, request, &RequestDirectives::default()).await, CacheLookup::Usable(..));
-    if !has_range && (listed.parts.is_empty() || has_whole().await) {
+    // A whole response can be revalidated, or replace an error.
+    if !has_range && (listed.parts.is_empty() || find_stored(context, base, request).await.is_some()) {
         return RangePlan::Usual;
     }
     let (mut removed, now) =
         (conditions.removed().map(|removed| removed.headers.clone()).unwrap_or_default(), SystemTime::now());
     let wanted = if has_range { single_range(&removed, listed.total) } else { Some(0..listed.total) };
     let cached = match wanted {
-        Some(wanted) => Combination::read(context, base, request, &listed, wanted).await,
+        Some(wanted) => Combination::read(context, base, request, listed, wanted).await,
         None => None,
     };
     // The inner service may answer without a body.
@@ -148,8 +166,7 @@ async fn plan<R: Body<Data = Bytes>>(
         removed.insert(RANGE, cached.missing.range());
         removed.insert(IF_RANGE, validator.clone());
     }
-    let id = PartId::new(&removed, listed.generation);
-    RangePlan::Fetch(removed, id, cached.map(Box::new))
+    RangePlan::Fetch(removed, cached.map(Box::new))
 }
 
 fn status(conditions: &RequestConditions) -> StatusCode {
