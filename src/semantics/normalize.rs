@@ -33,14 +33,13 @@ pub(crate) fn normalize(headers: &mut HeaderMap) {
     }
 }
 
-/// Returns the language that a client prefers to all others, in lower case.
-pub(crate) fn preferred_language(request: &HeaderMap) -> Option<Vec<u8>> {
+/// Returns the languages with the highest quality in a request, in lower case.
+pub(crate) fn preferred_languages(request: &HeaderMap) -> Vec<Vec<u8>> {
     let languages = request.get_all(ACCEPT_LANGUAGE).iter().flat_map(|line| elements(line.as_bytes()));
     let mut languages: Vec<_> = languages.map(|language| preference(&language.to_ascii_lowercase())).collect();
-    languages.sort_unstable();
-    let (quality, best) = languages.pop()?;
-    let name = best.split(|&byte| byte == b';').next()?;
-    (quality > languages.last().map_or(0, |(next, _)| *next)).then(|| name.to_vec())
+    let best = languages.iter().map(|(quality, _)| *quality).max().unwrap_or_default();
+    languages.retain(|(quality, _)| *quality == best && best > 0);
+    languages.iter().filter_map(|(_, language)| Some(language.split(|&byte| byte == b';').next()?.to_vec())).collect()
 }
 
 /// Returns whether a header can be a list. Those that frame a request or identify a user are never changed.

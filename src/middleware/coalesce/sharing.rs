@@ -167,7 +167,11 @@ impl Leader<'_> {
     pub(super) fn selection(&self, head: &Parts, renewed: Option<&Selection>) -> Option<Selection> {
         let selection = Selection::of_response(&head.headers, renewed, self.headers)?;
         let by_meaning = self.context.config.cache.http.as_ref().is_some_and(|http| http.normalizes);
-        Some(if by_meaning { selection.with_language(&head.headers, self.headers) } else { selection })
+        Some(if by_meaning && head.status.is_success() {
+            selection.with_language(&head.headers, self.headers)
+        } else {
+            selection
+        })
     }
 
     /// Returns the tags of a response, and those of the response that it renews.

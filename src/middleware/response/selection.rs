@@ -10,7 +10,7 @@ use http::{
 use crate::{
     key::Digest,
     semantics::{
-        normalize::preferred_language,
+        normalize::preferred_languages,
         validators::single_value,
         vary::{Vary, selecting_values},
     },
@@ -52,13 +52,13 @@ impl Selection {
 
     /// Lets the response serve all clients that prefer its language.
     ///
-    /// "When a nominated request header field has a known mechanism for ranking preference [..], that mechanism MAY be used to choose a
-    /// preferred response" (RFC 9111 §4.1).
+    /// Its own client must prefer the language too. Otherwise the response may be a notice that another language is missing.
     pub(crate) fn with_language(mut self, response: &HeaderMap, request: &HeaderMap) -> Self {
         if self.names.contains(&ACCEPT_LANGUAGE)
-            && let Some(language) = single_value(response, &CONTENT_LANGUAGE)
+            && let Some(language) = single_value(response, &CONTENT_LANGUAGE).map(<[u8]>::to_ascii_lowercase)
+            && preferred_languages(request).contains(&language)
         {
-            self.language = Some(self.digest_with(&language.to_ascii_lowercase(), request));
+            self.language = Some(self.digest_with(&language, request));
         }
         self
     }
@@ -66,7 +66,8 @@ impl Selection {
     /// Returns the digest for the language that a client prefers, if responses are selected by their language.
     pub(crate) fn preference(&self, request: &HeaderMap) -> Option<Digest> {
         self.language?;
-        Some(self.digest_with(&preferred_language(request)?, request))
+        let [language] = &preferred_languages(request)[..] else { return None };
+        Some(self.digest_with(language, request))
     }
 
     fn digest_with(&self, language: &[u8], request: &HeaderMap) -> Digest {
