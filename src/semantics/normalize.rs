@@ -8,7 +8,7 @@ use http::{
 /// Changes the headers of a request into their usual form, so that requests which mean the same select the same response.
 ///
 /// The inner service receives this form. Otherwise a client could send an unusual one, and others would receive the response to it.
-pub(crate) fn normalize(headers: &mut HeaderMap) {
+pub(crate) fn normalize(headers: &mut HeaderMap, is_kept: impl Fn(&HeaderName) -> bool) {
     let has_repeated = headers.len() > headers.keys_len();
     let may_change = |(name, line): &(&HeaderName, &HeaderValue)| {
         let line = line.as_bytes();
@@ -17,6 +17,7 @@ pub(crate) fn normalize(headers: &mut HeaderMap) {
     };
     let mut names: Vec<_> = headers.iter().filter(may_change).map(|(name, _)| name.clone()).collect();
     names.dedup();
+    names.retain(|name| !is_kept(name));
     for name in names {
         // "A recipient MAY combine multiple field lines within a field section that have the same field name into one field line" (§5.3).
         let lines: Vec<_> = headers.get_all(&name).iter().map(HeaderValue::as_bytes).collect();
@@ -42,7 +43,7 @@ pub(crate) fn preferred_languages(request: &HeaderMap) -> Vec<Vec<u8>> {
     languages.iter().filter_map(|(_, language)| Some(language.split(|&byte| byte == b';').next()?.to_vec())).collect()
 }
 
-/// Returns whether a header can be a list. Those that frame a request or identify a user are never changed.
+/// Returns whether a header can be a list.
 fn may_be_list(name: &HeaderName) -> bool {
     !matches!(
         *name,
@@ -128,7 +129,7 @@ mod tests {
 
     fn normalized(lines: &[(&str, &str)]) -> HeaderMap {
         let mut headers = headers_of(lines);
-        normalize(&mut headers);
+        normalize(&mut headers, |_| false);
         headers
     }
 

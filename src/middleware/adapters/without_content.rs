@@ -10,6 +10,7 @@ use crate::{
         request::{
             classify::{is_only_if_cached, is_unsafe, scan},
             conditions::RequestConditions,
+            header_kind::is_identity,
         },
     },
     semantics::normalize::normalize,
@@ -21,9 +22,6 @@ pub(crate) fn route<B: Body>(config: &Config, request: Request<B>) -> Route<B> {
         return Route::Change(request);
     }
     let (mut head, body) = request.into_parts();
-    if config.cache.http.as_ref().is_some_and(|http| http.normalizes) && head.method.is_safe() {
-        normalize(&mut head.headers);
-    }
     let partition = config.identity.partition(&head);
     let key = scan(&head, &body, &config.identity, partition.is_some()).and_then(|scan| {
         let key = config.keys.of(&head, &config.identity, scan)?;
@@ -38,6 +36,9 @@ pub(crate) fn route<B: Body>(config: &Config, request: Request<B>) -> Route<B> {
             let only_if_cached = has_cache_control && is_only_if_cached(&head.headers);
             let mut conditions = RequestConditions::take(&mut head, has_conditions, only_if_cached);
             conditions.has_credentials = config.identity.has_credentials(&head.headers);
+            if config.cache.http.as_ref().is_some_and(|http| http.normalizes) {
+                normalize(&mut head.headers, is_identity);
+            }
             Route::Coalesce(Request::from_parts(head, body), key, conditions)
         }
         Err(_) if head.method.is_safe() && is_only_if_cached(&head.headers) => Route::NotCached,

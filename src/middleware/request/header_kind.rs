@@ -174,7 +174,6 @@ fn begins_with(name: &[u8], word: &str) -> bool {
 }
 
 /// Returns whether a header identifies a user by its name.
-#[cfg(feature = "admin")]
 pub(crate) fn is_identity(name: &HeaderName) -> bool {
     HeaderKind::of(name) == HeaderKind::Identity
 }

@@ -135,7 +135,8 @@ impl HttpCaching {
     /// The lines of a header are joined, and white space is the same everywhere. `Accept-Language` and `Accept-Encoding` are sorted by
     /// quality, and then by name. A response with `Content-Language` serves all clients that prefer this language.
     ///
-    /// Only for services that read lists as in RFC 9110.
+    /// Only for services that read lists as in RFC 9110, and choose a language by its quality: `en,de` arrives as `de, en`. Requests that
+    /// bypass, and headers that identify a user, stay as they are.
     pub fn normalize_headers(self, normalize_headers: bool) -> Self {
         Self { normalizes: normalize_headers, ..self }
     }
