@@ -82,21 +82,16 @@ impl Target {
 
     /// Returns the URIs whose members were deleted or replaced (RFC 4918 §9.6.1, §9.8.4, §9.9.2).
     fn removed_collections(&self, status: StatusCode, response: &HeaderMap) -> Vec<Uri> {
-        // A handler that ignores the method sends its page, or a redirect to a login.
-        let is_done = match status.as_u16() {
-            200 => response.get(CONTENT_LENGTH).is_some_and(|length| length == "0"),
-            status => matches!(status, 201 | 202 | 204 | 207),
-        };
-        if !is_done || !self.context.config.invalidation.collections {
+        if !is_done(status, response) || !self.context.config.invalidation.collections {
             return Vec::new();
         }
         let source = matches!(self.head.method.as_str(), "DELETE" | "MOVE").then(|| original(&self.head).clone());
-        source.into_iter().chain(self.destination(status)).collect()
+        source.into_iter().chain(self.destination(status, response)).collect()
     }
 
     /// Returns the URI that a `MOVE` or `COPY` has replaced (RFC 4918 §9.8.4, §9.9.3).
-    fn destination(&self, status: StatusCode) -> Option<Uri> {
-        if !matches!(self.head.method.as_str(), "MOVE" | "COPY") || !status.is_success() {
+    fn destination(&self, status: StatusCode, response: &HeaderMap) -> Option<Uri> {
+        if !matches!(self.head.method.as_str(), "MOVE" | "COPY") || !is_done(status, response) {
             return None;
         }
         self.location(&self.head.headers, &HeaderName::from_static("destination"))
@@ -143,7 +138,7 @@ impl Target {
         let headers = [(LOCATION, status == StatusCode::CREATED), (CONTENT_LOCATION, status.is_success())];
         let headers = headers.into_iter().filter(|(_, counts)| *counts);
         let locations = headers.filter_map(|(name, _)| self.location(response, &name));
-        let locations = locations.chain(self.destination(status));
+        let locations = locations.chain(self.destination(status, response));
         // If the application panics here, the request has still succeeded. The panic hook has reported it.
         let further = catch_unwind(AssertUnwindSafe(|| self.context.config.invalidation.further_uris(&self.head)));
         let uris = locations.chain(further.unwrap_or_default());
@@ -186,6 +181,14 @@ impl Target {
         let has_same_host = own.authority().map(Authority::as_str).or(host).is_some_and(|own| *authority == own);
         let has_same_scheme = !is_from_client(self.head.version, own) || uri.scheme() == own.scheme();
         (has_same_host && has_same_scheme).then_some(uri)
+    }
+}
+
+/// Returns whether a response confirms a change of other URIs. A handler that ignores the method sends its page, or a redirect.
+fn is_done(status: StatusCode, response: &HeaderMap) -> bool {
+    match status.as_u16() {
+        200 => response.get(CONTENT_LENGTH).is_some_and(|length| length == "0"),
+        status => matches!(status, 201 | 202 | 204 | 207),
     }
 }
 

@@ -124,8 +124,11 @@ impl HttpCaching {
 
     /// Caches a 200 to a `POST` for later `GET` requests, if it declares a lifetime and has its own URI in `Content-Location`. Default: off.
     ///
-    /// Only for services that then send the same page as for a `GET`. Of two concurrent changes, the response that arrives last is cached. It
-    /// needs [`Invalidation`](super::super::Invalidation), which is on by default.
+    /// Its client receives the response when the body is complete. A `POST` that [identifies a user](super::super::Identity) is treated
+    /// like such a `GET`. It needs [`Invalidation`](super::super::Invalidation), which is on by default.
+    ///
+    /// Only for services that then send the same page as for a `GET`. The response is also cached if another change or an invalidation
+    /// happened while the `POST` ran.
     pub fn cache_post(self, cache_post: bool) -> Self {
         Self { caches_post: cache_post, ..self }
     }
