@@ -69,7 +69,7 @@ async fn move_invalidates_its_destination() {
     {
         let [here, there] = fleet(&Calls::default());
         get_text(&here, URI).await;
-        send(&here, change(method, "http://a.test/item/8", &[("destination", destination)])).await;
+        send(&here, change(method, "http://a.test/item/8", &[("destination", destination), ("x-status", "201")])).await;
         let expected = if invalidates { "call 3" } else { "call 1" };
         assert_eq!(get_text(&there, URI).await, expected, "{method} {destination}");
     }

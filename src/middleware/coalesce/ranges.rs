@@ -1,6 +1,9 @@
 //! Requests that cached parts may answer: those with a range, and those for which no whole response is cached.
 
-use std::{sync::Arc, time::SystemTime};
+use std::{
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
 
 use bytes::Bytes;
 use http::{
@@ -25,10 +28,10 @@ use crate::{
     key::Key,
     middleware::{
         body::response_body::ResponseBody,
-        outcome::BypassReason,
+        outcome::{BypassReason, Outcome},
         outer_layers::is_led_for,
         request::conditions::RequestConditions,
-        respond::{bad_gateway, confirm, from_cached_get, shared},
+        respond::{bad_gateway, confirm, from_cached_get, shared, with_outcome},
         warm_up_request::WarmUpRequest,
     },
     monitor::Request as MonitoredRequest,
@@ -112,8 +115,12 @@ where
             let (head, body) = response.into_parts();
             match Box::pin(cached.complete(&head, body)).await {
                 Some(complete) => (false, complete.into_response(head, status)),
-                // A request cannot be sent twice. The next one finds no parts, and is sent as it is.
-                None => (true, bad_gateway()),
+                None => {
+                    // A request cannot be sent twice. The next one finds no parts, not even the new one, and is sent as it is.
+                    context.engine.invalidate_within_budget(base.primary()).await;
+                    let outcome = head.extensions.get().copied().unwrap_or(Outcome::Led);
+                    return Ok(with_outcome(bad_gateway(), outcome, Duration::ZERO, None));
+                }
             }
         }
         // Any other response answers the request of the client as well.
