@@ -9,14 +9,13 @@ use std::{
 };
 
 use bytes::Bytes;
-use h2::client::{Builder, ResponseFuture, SendRequest};
+use h2::{
+    SendStream,
+    client::{Builder, ResponseFuture, SendRequest},
+};
 use http::{Request, Response, Uri, Version, uri::Authority};
 use hyper::body::Body;
-use tokio::{
-    select,
-    sync::Mutex,
-    time::{sleep, timeout},
-};
+use tokio::{select, sync::Mutex, time::sleep};
 use tower::ServiceExt;
 
 use crate::{
@@ -24,7 +23,7 @@ use crate::{
     failure::Failure,
     http2_body::{self, Http2Body},
     informational::Sender,
-    upstream::{CONNECT_TIMEOUT, Connector, IDLE_TIMEOUT},
+    upstream::{Connector, IDLE_TIMEOUT},
 };
 
 /// A client with one connection for each requested host.
@@ -59,11 +58,7 @@ impl Http2Client {
         informational: Option<Sender>,
     ) -> Result<Response<Received>, Failure> {
         let (head, body) = request.into_parts();
-        let host = head.uri.authority().expect("the URI is absolute").clone();
-        // The timeout includes the wait for another request that is connecting.
-        let mut connection =
-            timeout(CONNECT_TIMEOUT, self.connection(host)).await.map_err(|_| Failure::ConnectTimeout)??;
-        let (response, stream) = connection.send_request(Request::from_parts(head, ()), body.is_end_stream())?;
+        let (response, stream) = self.open(Request::from_parts(head, ()), &body).await?;
         let mut response = pin!(receive(response, informational));
         if body.is_end_stream() {
             return response.await;
@@ -82,8 +77,11 @@ impl Http2Client {
         }
     }
 
-    /// Returns the connection for a host. Connects first if there is none, or if it accepts no more requests.
-    async fn connection(&self, host: Authority) -> Result<SendRequest<Bytes>, Failure> {
+    /// Opens a stream. Connects first if the host has no connection that accepts requests.
+    ///
+    /// Requests wait for a free stream here. In the queue of `h2`, they would still be sent after their clients have left.
+    async fn open(&self, head: Request<()>, body: &Forwarded) -> Result<(ResponseFuture, SendStream<Bytes>), Failure> {
+        let host = head.uri().authority().expect("the URI is absolute").clone();
         let current = {
             let (mut hosts, now) = (self.hosts.lock().await, Instant::now());
             let host = hosts.entry(host).or_insert_with(|| Host { connection: Arc::default(), last_request: now });
@@ -91,16 +89,27 @@ impl Http2Client {
             Arc::clone(&host.connection)
         };
         let mut current = current.lock().await;
-        if let Some(sender) = current.clone()
-            && let Ok(sender) = sender.ready().await
+        if let Some(sender) = &mut *current
+            && poll_fn(|cx| sender.poll_ready(cx)).await.is_err()
         {
-            return Ok(sender);
+            *current = None;
         }
+        let sender = match &mut *current {
+            Some(sender) => sender,
+            None => current.insert(self.connect().await?),
+        };
+        let opened = sender.send_request(head, body.is_end_stream())?;
+        // The response contains the error, if it concerns this stream.
+        let _ = poll_fn(|cx| sender.poll_ready(cx)).await;
+        Ok(opened)
+    }
+
+    async fn connect(&self) -> Result<SendRequest<Bytes>, Failure> {
         let socket = self.connector.clone().oneshot(Uri::default()).await.map_err(Failure::connect)?;
-        // The limits of hyper's client.
+        // The window of the connection has room for 1024 streams whose clients read nothing.
         let (sender, connection) = Builder::new()
-            .initial_window_size(2 << 20)
-            .initial_connection_window_size(5 << 20)
+            .initial_window_size(256 << 10)
+            .initial_connection_window_size(256 << 20)
             .initial_max_send_streams(100)
             .max_header_list_size(16 << 10)
             .max_send_buffer_size(1 << 20)
@@ -108,7 +117,7 @@ impl Http2Client {
             .handshake(socket.into_inner())
             .await?;
         tokio::spawn(connection);
-        Ok(current.insert(sender).clone())
+        Ok(sender)
     }
 }
 

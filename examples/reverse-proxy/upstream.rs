@@ -33,7 +33,7 @@ use crate::{
 };
 
 /// Longer than the retransmission of a lost packet, and shorter than clients wait.
-pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Shorter than the idle timeout of usual servers, so that this side closes connections. A request on a connection that the
 /// server closes fails, and cannot be repeated.
@@ -125,7 +125,7 @@ impl UpstreamClient {
                 on_informational(&mut request, move |head| sender.send(head.status(), head.version(), head.headers()));
             }
             let response = match dedicated {
-                _ if is_websocket => websocket::open(request, &self.connector).await,
+                _ if is_websocket => websocket::open(request, &self.connector, self.body_timeout).await,
                 Some(connection) => connection.send(request, &self.connector).await,
                 None => self.pool.request(request).await.map_err(Failure::from),
             };
@@ -167,7 +167,7 @@ impl UpstreamClient {
             request.headers_mut().insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
         }
         if request.headers().contains_key(TE) {
-            request.headers_mut().insert(CONNECTION, HeaderValue::from_static("te"));
+            request.headers_mut().append(CONNECTION, HeaderValue::from_static("te"));
         }
     }
 }

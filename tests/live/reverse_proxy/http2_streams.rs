@@ -6,7 +6,10 @@ use bytes::Bytes;
 use http::{Request, Response, Version};
 use http_body_util::BodyExt;
 use rustix::process::Signal;
-use tokio::{join, net::TcpStream};
+use tokio::{
+    join,
+    net::{TcpListener, TcpStream},
+};
 
 use super::{
     Origin,
@@ -126,6 +129,41 @@ async fn responses_have_date_and_length_also_for_head() {
             assert!(head.headers.contains_key("date") && head.headers["content-length"] == "5", "{head:?}");
             assert_eq!(body.collect().await.unwrap().to_bytes(), expected);
         }
+    })
+    .await;
+}
+
+/// Fails if requests that have timed out while they waited for a stream reach the upstream later.
+#[tokio::test]
+async fn abandoned_requests_do_not_queue_up() {
+    within(30, async {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let proxy =
+            proxy(&listener.local_addr().unwrap().to_string(), &["--upstream-http2", "--upstream-timeout-ms", "1000"])
+                .await;
+        let mut first = Client::start(&proxy, Version::HTTP_2, "/").await;
+        let socket = listener.accept().await.unwrap().0;
+        let mut connection = h2::server::Builder::new().max_concurrent_streams(1).handshake(socket).await.unwrap();
+        let (_, mut stream) = connection.accept().await.unwrap().unwrap();
+        let mut body = stream.send_response(Response::new(()), false).unwrap();
+        let last_stream = tokio::spawn(async move {
+            loop {
+                let (request, stream) = connection.accept().await.unwrap().unwrap();
+                if request.uri().path() == "/last" {
+                    return stream.stream_id().as_u32();
+                }
+            }
+        });
+        first.next().await;
+        let mut client = client(&proxy).await;
+        let late: Vec<_> =
+            (0..10).map(|_| client.send_request(Request::options("http://a.test/").body(full("")).unwrap())).collect();
+        for response in late {
+            assert_eq!(response.await.unwrap().status(), 504);
+        }
+        body.send_data(Bytes::new(), true).unwrap();
+        let _last = Client::start(&proxy, Version::HTTP_2, "/last").await;
+        assert_eq!(last_stream.await.unwrap(), 5, "one request can wait in `h2`");
     })
     .await;
 }

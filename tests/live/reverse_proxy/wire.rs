@@ -140,6 +140,18 @@ async fn websocket_connects_both_sides() {
     .await;
 }
 
+/// Fails if any 101 opens a tunnel to the upstream.
+#[tokio::test]
+async fn websocket_needs_the_agreement_of_the_upstream() {
+    within(30, async {
+        let origin = Origin::start(|_, _| Answer::Keep("HTTP/1.1 101 X\r\nUpgrade: h2c\r\n\r\n".into())).await;
+        let proxy = proxy(&origin.address, &[]).await;
+        let reply = send(&proxy, request("GET", "/", "Connection: upgrade\r\nUpgrade: websocket\r\n")).await;
+        assert_eq!(reply.status(), 502);
+    })
+    .await;
+}
+
 /// Reads until the end of a head.
 async fn head(stream: &mut TcpStream) -> String {
     let mut head = Vec::new();
