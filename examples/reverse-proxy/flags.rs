@@ -64,7 +64,7 @@ pub struct Flags {
     /// Longest time for which an expired response is kept for revalidation, with `--policy origin`.
     #[arg(long, value_name = "N", default_value = "3600000", value_parser = milliseconds)]
     pub revalidation_window_ms: Duration,
-    /// Invalidate all paths below one that is deleted or moved. Default: on with `--policy origin`.
+    /// Invalidate all paths below one that is deleted or moved.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub collections: Option<bool>,
     /// Longest time for which a response without a lifetime is cached by its `Last-Modified`, with `--policy origin`. Default: 0, and a
@@ -72,31 +72,31 @@ pub struct Flags {
     #[arg(long, value_name = "N", value_parser = milliseconds)]
     pub heuristic_ttl_ms: Option<Duration>,
     /// Store responses with `no-cache`, and revalidate them for each request, with `--policy origin`.
-    #[arg(long)]
-    pub store_no_cache: bool,
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub store_no_cache: Option<bool>,
     /// Cache, combine and complete responses to `Range` requests, with `--policy origin`.
-    #[arg(long)]
-    pub cache_ranges: bool,
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub cache_ranges: Option<bool>,
     /// Cache the response to a `POST` for later `GET` requests if it permits that, with `--policy origin`.
-    #[arg(long)]
-    pub cache_post: bool,
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub cache_post: Option<bool>,
     /// Follow `Cache-Control` of requests, with `--policy origin`.
-    #[arg(long)]
-    pub request_directives: bool,
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub request_directives: Option<bool>,
     /// Cache errors that declare a lifetime, with `--policy origin`.
-    #[arg(long)]
-    pub cache_errors: bool,
-    /// Send requests that mean the same with the same headers, with `--policy origin`.
-    #[arg(long)]
-    pub normalize_headers: bool,
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub cache_errors: Option<bool>,
+    /// Rewrite lists in request headers into one form, and sort languages and codings, with `--policy origin`.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub normalize_headers: Option<bool>,
     /// Share responses to requests with `Authorization` if they permit it (RFC 9111, section 3.5).
-    #[arg(long)]
-    pub share_authorized: bool,
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub share_authorized: Option<bool>,
     /// Ignore cookies of requests. Only for an upstream that marks all responses for one user as `private`.
-    #[arg(long)]
-    pub ignore_cookies: bool,
-    /// Cache all that RFC 9111 permits: `--policy origin` with all options above. Only for an upstream that marks all responses for
-    /// one user, and declares no lifetime for errors that a client can cause.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub ignore_cookies: Option<bool>,
+    /// Cache all that RFC 9111 permits: `--policy origin` with the flags from `--collections` to `--ignore-cookies`. `=false` turns one of
+    /// them off. Only for an upstream that meets their conditions in docs/caching.md.
     #[arg(long)]
     pub rfc: bool,
     /// Send a slow response body to waiting requests while it is received.
@@ -109,15 +109,15 @@ impl Flags {
     /// Returns the rules for sharing and caching.
     pub fn configure(&self, layer: SingleflightLayer) -> Result<SingleflightLayer, String> {
         let mut identity = Identity::new();
-        if self.share_authorized || self.rfc {
+        if self.share_authorized.unwrap_or(self.rfc) {
             identity = identity.rfc9111_authorization();
         }
-        if self.ignore_cookies || self.rfc {
+        if self.ignore_cookies.unwrap_or(self.rfc) {
             identity = identity.ignore_header("cookie");
         }
         let follows_origin = self.rfc || matches!(self.policy, Policy::Origin);
         let mut invalidation = Invalidation::new();
-        if self.collections.unwrap_or(follows_origin) {
+        if self.collections.unwrap_or(self.rfc) {
             invalidation = invalidation.collections();
         }
         let with_rfc = |time| if self.rfc { time } else { Duration::ZERO };
@@ -144,12 +144,12 @@ impl Flags {
             .revalidation_window(self.revalidation_window_ms)
             .targeted_headers(self.targeted.iter().map(HeaderName::as_str))
             .heuristic_ttl(self.heuristic_ttl_ms.unwrap_or(with_rfc(DAY)))
-            .store_no_cache(self.store_no_cache || self.rfc)
-            .cache_ranges(self.cache_ranges || self.rfc)
-            .cache_post(self.cache_post || self.rfc)
-            .cache_errors(self.cache_errors || self.rfc)
-            .normalize_headers(self.normalize_headers || self.rfc)
-            .request_directives(self.request_directives || self.rfc);
+            .store_no_cache(self.store_no_cache.unwrap_or(self.rfc))
+            .cache_ranges(self.cache_ranges.unwrap_or(self.rfc))
+            .cache_post(self.cache_post.unwrap_or(self.rfc))
+            .cache_errors(self.cache_errors.unwrap_or(self.rfc))
+            .normalize_headers(self.normalize_headers.unwrap_or(self.rfc))
+            .request_directives(self.request_directives.unwrap_or(self.rfc));
         Ok(layer.http_caching(caching))
     }
 
@@ -157,12 +157,12 @@ impl Flags {
     fn flag_for_origin(&self) -> Option<&'static str> {
         let flags = [
             ("--heuristic-ttl-ms", self.heuristic_ttl_ms.is_some()),
-            ("--store-no-cache", self.store_no_cache),
-            ("--cache-ranges", self.cache_ranges),
-            ("--cache-post", self.cache_post),
-            ("--cache-errors", self.cache_errors),
-            ("--normalize-headers", self.normalize_headers),
-            ("--request-directives", self.request_directives),
+            ("--store-no-cache", self.store_no_cache == Some(true)),
+            ("--cache-ranges", self.cache_ranges == Some(true)),
+            ("--cache-post", self.cache_post == Some(true)),
+            ("--cache-errors", self.cache_errors == Some(true)),
+            ("--normalize-headers", self.normalize_headers == Some(true)),
+            ("--request-directives", self.request_directives == Some(true)),
         ];
         flags.into_iter().find_map(|(flag, is_set)| is_set.then_some(flag))
     }
