@@ -35,7 +35,8 @@ use crate::{
 
 /// One step of a request.
 pub(super) enum Step<S, B, R: Body, E> {
-    Reply(Response<ResponseBody<R>>),
+    /// On the heap, because the future of each waiting request has room for a step.
+    Reply(Box<Response<ResponseBody<R>>>),
     /// An inner layer handles the request.
     Delegated(PendingResponse<R, E>),
     /// The shared response was selected by other headers. Its key is known now.
@@ -79,7 +80,7 @@ where
         if let Some(cache_status) = &config.cache_status {
             cache_status.append(response.headers_mut(), outcome, fresh, forwarded);
         }
-        Ok(Step::Reply(confirm(conditions, response, SystemTime::now)))
+        Ok(Step::Reply(Box::new(confirm(conditions, response, SystemTime::now))))
     };
     let within = flights(call.request.headers(), base);
     let warm_up = WarmUpRequest::of(&call.request);
@@ -103,7 +104,7 @@ where
                 if stored.freshness().is_always_validated {
                     return Ok(Step::Validate(pending.reclaim(), stored));
                 }
-                return Ok(Step::Reply(confirm(conditions, shared(config, stored, source), SystemTime::now)));
+                return Ok(Step::Reply(Box::new(confirm(conditions, shared(config, stored, source), SystemTime::now))));
             }
             pending.reclaim()
         }
@@ -111,7 +112,7 @@ where
             let outcome = uncoordinated.map_or(Outcome::Led, |reason| Outcome::Bypassed(reason.into()));
             let response = receiver.await.expect("a leader sends its response before it announces it");
             return match own(response, outcome, monitored)? {
-                Step::Reply(response) => Ok(Step::Reply(response.map(|body| body.with_waiter(waiter)))),
+                Step::Reply(response) => Ok(Step::Reply(Box::new(response.map(|body| body.with_waiter(waiter))))),
                 step => Ok(step),
             };
         }
@@ -124,7 +125,7 @@ where
                 let head = partial.head.clone();
                 let response = shared::<R>(config, head.clone(), Source::JoinedHere);
                 let body = ResponseBody::recorded(reader, Reader::Follower(head)).with_waiter(waiter);
-                return Ok(Step::Reply(confirm(conditions, response.map(|_| body), SystemTime::now)));
+                return Ok(Step::Reply(Box::new(confirm(conditions, response.map(|_| body), SystemTime::now))));
             }
             pending.reclaim()
         }

@@ -71,7 +71,7 @@ where
             return Box::pin(delegate(conditions, *call)).await;
         }
         let (bypassing, reason) = match join_or_lead(context, &base, &conditions, call, start, monitored).await? {
-            Step::Reply(response) => return Ok(response),
+            Step::Reply(response) => return Ok(*response),
             Step::Delegated(response) => return response.await,
             Step::Validate(call, stored) if context.config.cache.stores_no_cache() => {
                 return Box::pin(validate(context, &conditions, call, stored, monitored)).await;
