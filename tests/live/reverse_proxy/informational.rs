@@ -9,7 +9,7 @@ use tokio::{
 };
 
 use super::{
-    Answer, Origin, get,
+    Answer, Origin, flights_end, get,
     peers::{Client, Upstream},
     proxy, request, send, within,
 };
@@ -84,6 +84,7 @@ async fn waiting_requests_and_hits_receive_no_hints_on_either_proxy() {
             assert_eq!(leader.next().await.status(), 103);
             exchange.send(200, &[]).await;
             assert_final(leader.next().await);
+            flights_end(&server).await;
             let mut have_waited = true;
             for follower in &mut followers {
                 have_waited &= assert_final(follower.next().await).contains("collapsed");

@@ -19,7 +19,20 @@ use tokio::{
 };
 
 use self::origin::{Answer, Origin};
-use crate::support::example::{self, Example};
+use crate::support::{
+    Server,
+    example::{self, Example},
+    fleet::until,
+};
+
+/// Counts the flights that run. The lease of an invalidated variant remains, below the floor of its primary key.
+const COUNT_LEASES: &str = "local leases = 0
+    for _, name in ipairs(redis.call('KEYS', '*:s')) do
+        local state, primary = redis.call('HMGET', name, 'o', 'f'), string.match(name, '.*}') .. ':s'
+        local floor = name ~= primary and redis.call('HGET', primary, 'v') or 0
+        if state[1] and tonumber(state[2]) > tonumber(floor) then leases = leases + 1 end
+    end
+    return leases";
 
 pub async fn proxy(upstream: &str, args: &[&str]) -> Example {
     let url = format!("http://{upstream}");
@@ -32,6 +45,11 @@ pub async fn within(seconds: u64, test: impl Future<Output = ()>) {
     example::build();
     let limit = Duration::from_secs(seconds);
     timeout(limit, test).await.unwrap_or_else(|_| panic!("the test has not finished within {limit:?}"));
+}
+
+/// Waits until no flight runs. A client receives its response before Redis does.
+async fn flights_end(redis: &Server) {
+    until(0, async || redis.run::<u32>(&["EVAL", COUNT_LEASES, "0"]).await).await;
 }
 
 /// Returns a request that closes its connection. Each header ends its line.

@@ -21,25 +21,17 @@ use std::{
 use tokio::time::sleep;
 
 use super::{
+    flights_end,
     origin::{Answer, Origin, plain},
     proxy, request, send, within,
 };
-use crate::support::{Server, example::Example, fleet::until};
+use crate::support::{Server, example::Example};
 
 const RULES: &str = concat!(
     include_str!("rules/storing.txt"),
     include_str!("rules/freshness.txt"),
     include_str!("rules/conditions.txt")
 );
-
-/// Counts the flights that run. The lease of an invalidated variant remains, below the floor of its primary key.
-const COUNT_LEASES: &str = "local leases = 0
-    for _, name in ipairs(redis.call('KEYS', '*:s')) do
-        local state, primary = redis.call('HMGET', name, 'o', 'f'), string.match(name, '.*}') .. ':s'
-        local floor = name ~= primary and redis.call('HGET', primary, 'v') or 0
-        if state[1] and tonumber(state[2]) > tonumber(floor) then leases = leases + 1 end
-    end
-    return leases";
 
 struct Fleet {
     redis: Server,
@@ -93,8 +85,7 @@ impl Fleet {
             let (start, headers, _) = message(line("").unwrap());
             let (method, target) = start.split_once(' ').unwrap_or((start, ""));
             let reply = send(proxy, request(method, &format!("/{rule}{target}"), &headers)).await;
-            // Responses are stored and refreshed in the background.
-            until(0, async || self.redis.run::<u32>(&["EVAL", COUNT_LEASES, "0"]).await).await;
+            flights_end(&self.redis).await;
 
             let seen = self.origin.last();
             let report = format!("{rule}: {exchange}\n{reply:?}\n\nlast request to the origin: {seen}");

@@ -3,7 +3,7 @@
 use rustix::process::Signal;
 use tokio::{io::AsyncWriteExt, net::TcpStream, sync::watch};
 
-use super::{Answer, Origin, get, origin::ok, proxy, read, request, send, within};
+use super::{Answer, Origin, flights_end, get, origin::ok, proxy, read, request, send, within};
 use crate::support::{Server, example::Example, fleet::until};
 
 /// Caches responses, and waits for Redis even on a busy machine.
@@ -37,6 +37,7 @@ async fn response_cached_by_one_proxy_is_a_hit_on_the_other() {
         let [one, other] = two(&origin, &server).await;
         let first = get(&one, "/x").await;
         assert_eq!((first.status(), &*first.cache_status()), (200, "reverse-proxy; fwd=uri-miss; stored"));
+        flights_end(&server).await;
         let second = get(&other, "/x").await;
         assert_eq!((second.status(), second.body()), (200, first.body()));
         assert!(second.cache_status().starts_with("reverse-proxy; hit; ttl="), "{second:?}");
