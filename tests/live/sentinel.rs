@@ -10,6 +10,7 @@ use crate::support::{
     fleet::{APP, MS, group, until},
     forge,
     load::{Load, until_shared},
+    proxy::Traffic,
     sentinel::Sentinels,
 };
 
@@ -65,16 +66,13 @@ async fn returning_primary_receives_no_writes() {
 }
 
 /// Fails if a replica connects to a Sentinel for each question: with TLS, that costs much more than the question.
+/// The slow Sentinel answers after the majority, when its answer is no longer needed.
 #[tokio::test]
-async fn sentinel_is_asked_again_on_the_same_connection() {
+async fn slow_sentinel_is_asked_again_on_the_same_connection() {
     let sentinels = Sentinels::start().await;
-    let _redis = Redis::connect(&sentinels.url(), APP).await.unwrap();
-    let seconds = |client: &str, field: &str| {
-        let value = client.split(' ').find_map(|part| part.strip_prefix(field));
-        value.expect("the field is known").parse::<u32>().expect("a number")
-    };
-    let is_kept = |client: &String| {
-        client.contains(" cmd=sentinel") && seconds(client, "age=") > 3 && seconds(client, "idle=") < 2
-    };
-    until(true, async || sentinels.clients().await.iter().any(is_kept)).await;
+    let (slow, url) = sentinels.with_proxy().await;
+    slow.delay(100 * MS);
+    let _redis = Redis::connect(&url, APP).await.unwrap();
+    let is_reused = |connection: &Traffic| connection.commands.iter().filter(|name| *name == "SENTINEL").count() > 1;
+    until(true, async || slow.traffic().iter().any(is_reused)).await;
 }

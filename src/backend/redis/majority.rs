@@ -6,7 +6,7 @@ use tokio::task::JoinSet;
 
 use super::error::Failure;
 
-/// Asks all servers at once, and returns the answer that more than half of them give.
+/// Asks all servers at once, and returns the answer that more than half of them give. The remaining questions are cancelled.
 ///
 /// Without one, it waits for all of them, and returns the most frequent answer, or the last failure if there is no answer.
 pub(super) async fn ask_all<T, F>(questions: impl IntoIterator<Item = F>) -> Option<Result<T, Failure>>

@@ -130,7 +130,11 @@ impl Group {
         let mut questions = Vec::new();
         for sentinel in self.sentinels.clone() {
             let name = self.name.clone();
-            questions.push(async move { sentinel.primary(&name).await });
+            // This task continues after the majority has answered, until its timeout. Otherwise the slowest Sentinel would be
+            // cancelled while it connects, and would need a new connection for each question.
+            let address = sentinel.info.addr().to_string();
+            let question = tokio::spawn(async move { sentinel.primary(&name).await });
+            questions.push(async move { question.await.unwrap_or_else(|_| Err(Failure::no_answer_from(&address))) });
         }
         ask_all(questions).await.expect("an address has at least one host")
     }

@@ -64,6 +64,11 @@ impl Proxy {
         Self { port, mode, traffic, accept }
     }
 
+    /// Returns the port of the proxy.
+    pub fn port(&self) -> u16 {
+        self.port
+    }
+
     /// Returns the URL of the proxy.
     pub fn url(&self) -> String {
         format!("redis://127.0.0.1:{}/", self.port)

@@ -1,6 +1,6 @@
 //! A primary with a replica, and the Sentinels that replace it.
 
-use super::{Server, fleet::until};
+use super::{Proxy, Server, fleet::until};
 
 /// The name of the primary in the configuration of the Sentinels.
 const PRIMARY: &str = "shop";
@@ -42,14 +42,14 @@ impl Sentinels {
 
     /// Returns the address with which an application connects.
     pub fn url(&self) -> String {
-        let hosts: Vec<_> = self.sentinels.iter().map(|sentinel| format!("127.0.0.1:{}", sentinel.port())).collect();
-        format!("redis-sentinel://{}/{PRIMARY}", hosts.join(","))
+        url(self.sentinels.iter().map(Server::port))
     }
 
-    /// Returns the clients of the first Sentinel, as `CLIENT LIST` describes them.
-    pub async fn clients(&self) -> Vec<String> {
-        let list: String = self.sentinels[0].run(&["CLIENT", "LIST"]).await;
-        list.lines().map(str::to_owned).collect()
+    /// Returns a proxy for the first Sentinel, and the address with which an application connects through it.
+    pub async fn with_proxy(&self) -> (Proxy, String) {
+        let proxy = Proxy::start(self.sentinels[0].port()).await;
+        let url = url(self.sentinels[1..].iter().map(Server::port).chain([proxy.port()]));
+        (proxy, url)
     }
 
     /// Makes the replica the primary, while the old primary stays reachable.
@@ -66,4 +66,9 @@ impl Sentinels {
             .await;
         }
     }
+}
+
+fn url(ports: impl Iterator<Item = u16>) -> String {
+    let hosts: Vec<_> = ports.map(|port| format!("127.0.0.1:{port}")).collect();
+    format!("redis-sentinel://{}/{PRIMARY}", hosts.join(","))
 }
