@@ -17,6 +17,9 @@ impl Sentinels {
         let primary = Server::start();
         let port = primary.port().to_string();
         let replica = Server::start_with(&["--replicaof", "127.0.0.1", &port]);
+        // A Sentinel that finds no replica at its start looks again only after 10 s.
+        until(true, async || primary.run::<String>(&["INFO", "replication"]).await.contains("connected_slaves:1"))
+            .await;
         let sentinels: Vec<_> = (0..3).map(|_| Server::start_with(&["--sentinel"])).collect();
         for sentinel in &sentinels {
             let () = sentinel.run(&["SENTINEL", "MONITOR", PRIMARY, "127.0.0.1", &port, "2"]).await;
