@@ -6,12 +6,12 @@ use tower_singleflight::{
 };
 
 use crate::support::{
-    calls::{LONG, key, record, until_ok},
+    calls::{LONG, PATIENCE, key, record, until_ok},
     fleet::{APP, MS, group, until},
     forge,
     load::{Load, until_shared},
     proxy::Traffic,
-    sentinel::Sentinels,
+    sentinel::{Sentinels, url_of},
 };
 
 /// Fails if replicas go on using the old primary, or if the change costs callers more than a moment.
@@ -75,4 +75,13 @@ async fn slow_sentinel_is_asked_again_on_the_same_connection() {
     let _redis = Redis::connect(&url, APP).await.unwrap();
     let is_reused = |connection: &Traffic| connection.commands.iter().filter(|name| *name == "SENTINEL").count() > 1;
     until(true, async || slow.traffic().iter().any(is_reused)).await;
+}
+
+/// Fails if the default of the `redis` crate, 500 ms for each reply, applies instead of `connect_timeout`.
+#[tokio::test]
+async fn connect_timeout_applies_to_sentinels() {
+    let sentinels = Sentinels::start().await;
+    let (slow, _) = sentinels.with_proxy().await;
+    slow.delay(600 * MS);
+    Redis::builder(APP).connect_timeout(PATIENCE).connect(&url_of([slow.port()])).await.unwrap();
 }

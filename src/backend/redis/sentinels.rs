@@ -9,7 +9,7 @@ use std::{
 
 use futures_core::Stream;
 use redis::{
-    Client, ConnectionInfo, RedisResult,
+    AsyncConnectionConfig, Client, ConnectionInfo, RedisResult,
     aio::{MultiplexedConnection, PubSub},
 };
 use tokio::time::{Instant, sleep, timeout};
@@ -226,13 +226,15 @@ impl Sentinel {
 
     /// Most Sentinels have no password. Others have that of the server.
     async fn connect(&self) -> RedisResult<(Client, MultiplexedConnection)> {
+        // Only the limit of `within_timeout` applies. The defaults of the client are shorter.
+        let config = AsyncConnectionConfig::new().set_connection_timeout(None).set_response_timeout(None);
         let settings = redis::RedisConnectionInfo::default().set_skip_set_lib_name();
         let client = Client::open(self.info.clone().set_redis_settings(settings))?;
-        let mut connection = client.get_multiplexed_async_connection().await?;
+        let mut connection = client.get_multiplexed_async_connection_with_config(&config).await?;
         match redis::cmd("PING").query_async::<()>(&mut connection).await {
             Err(error) if error.code() == Some("NOAUTH") => {
                 let client = Client::open(self.info.clone())?;
-                let connection = client.get_multiplexed_async_connection().await?;
+                let connection = client.get_multiplexed_async_connection_with_config(&config).await?;
                 Ok((client, connection))
             }
             answer => answer.map(|()| (client, connection)),

@@ -45,13 +45,13 @@ impl Sentinels {
 
     /// Returns the address with which an application connects.
     pub fn url(&self) -> String {
-        url(self.sentinels.iter().map(Server::port))
+        url_of(self.sentinels.iter().map(Server::port))
     }
 
     /// Returns a proxy for the first Sentinel, and the address with which an application connects through it.
     pub async fn with_proxy(&self) -> (Proxy, String) {
         let proxy = Proxy::start(self.sentinels[0].port()).await;
-        let url = url(self.sentinels[1..].iter().map(Server::port).chain([proxy.port()]));
+        let url = url_of(self.sentinels[1..].iter().map(Server::port).chain([proxy.port()]));
         (proxy, url)
     }
 
@@ -71,7 +71,8 @@ impl Sentinels {
     }
 }
 
-fn url(ports: impl Iterator<Item = u16>) -> String {
-    let hosts: Vec<_> = ports.map(|port| format!("127.0.0.1:{port}")).collect();
+/// Returns the address of the Sentinels on these ports.
+pub fn url_of(ports: impl IntoIterator<Item = u16>) -> String {
+    let hosts: Vec<_> = ports.into_iter().map(|port| format!("127.0.0.1:{port}")).collect();
     format!("redis-sentinel://{}/{PRIMARY}", hosts.join(","))
 }
