@@ -5,13 +5,18 @@ use std::{convert::Infallible, time::Duration};
 use tokio::time::{Instant, sleep};
 use tower_singleflight::{Group, backend::Redis};
 
-use crate::support::{Proxy, Server, calls::LONG, cluster::Cluster, fleet::APP};
+use crate::support::{
+    Proxy, Server,
+    calls::{LONG, PATIENCE},
+    cluster::Cluster,
+    fleet::{APP, until},
+};
 
 /// The time after which a replica without messages uses no copy.
 const BOUND: Duration = Duration::from_secs(2);
 
 async fn replica(url: &str) -> Group<String> {
-    let redis = Redis::builder(APP).near_cache(1 << 20).connect(url).await.unwrap();
+    let redis = Redis::builder(APP).budget(PATIENCE).near_cache(1 << 20).connect(url).await.unwrap();
     Group::new(redis, "near").ttl(LONG).tags(|value: &String| [value.clone()])
 }
 
@@ -26,14 +31,12 @@ fn commands(proxy: &Proxy) -> usize {
 
 /// Reads until a replica keeps a copy. Before the first proof that messages arrive, it uses none.
 async fn until_kept(group: &Group<String>, proxy: &Proxy, value: &'static str) {
-    loop {
+    until(0, async || {
         let before = commands(proxy);
         assert_eq!(run(group, "other").await, value);
-        if commands(proxy) == before {
-            return;
-        }
-        sleep(Duration::from_millis(1)).await;
-    }
+        commands(proxy) - before
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -57,13 +60,9 @@ async fn copies_need_no_exchange_and_end_with_each_change() {
         }
         let new = if change == "put" { "put" } else { "new" };
         assert_eq!(run(&one, "new").await, new, "{change}");
-        while run(&other, "other").await != new {
-            sleep(Duration::from_millis(1)).await;
-        }
+        until(new.to_owned(), async || run(&other, "other").await).await;
         one.invalidate("key").await.unwrap();
-        while other.get("key").await.unwrap().is_some() {
-            sleep(Duration::from_millis(1)).await;
-        }
+        until(None, async || other.get("key").await.unwrap()).await;
     }
 }
 
@@ -123,12 +122,8 @@ async fn copies_on_a_cluster_end_with_each_change() {
             one.invalidate("key").await.unwrap();
         }
         assert_eq!(run(&one, "new").await, "new");
-        while run(&other, "other").await != "new" {
-            sleep(Duration::from_millis(1)).await;
-        }
+        until("new".to_owned(), async || run(&other, "other").await).await;
         one.invalidate("key").await.unwrap();
-        while other.get("key").await.unwrap().is_some() {
-            sleep(Duration::from_millis(1)).await;
-        }
+        until(None, async || other.get("key").await.unwrap()).await;
     }
 }

@@ -13,8 +13,8 @@ use tower_singleflight::{Group, Key, Outcome, SingleflightLayer, backend::Redis,
 
 use crate::support::{
     Proxy, Server,
-    calls::LONG,
-    fleet::{APP, Job, answers, assert_all, at_once, callers, group_key, proxied, until_followed, until_stored},
+    calls::{LONG, PATIENCE},
+    fleet::{APP, Job, answers, assert_all, at_once, callers, group, group_key, proxied, until_followed, until_stored},
 };
 
 /// Runs a flight before anything is counted, so that Redis knows the scripts and the connection for large bodies exists.
@@ -194,7 +194,7 @@ async fn request_takes_as_many_round_trips_as_a_call() {
             proxies.push(Proxy::start(server.port()).await);
             redises.push(Redis::connect(&proxies.last().unwrap().url(), APP).await.unwrap());
         }
-        warm(&crate::support::fleet::group(redises[0].clone()), 0).await;
+        warm(&group(redises[0].clone()), 0).await;
         let (small, large) = ((LED, FOLLOWED), (LED_LARGE, FOLLOWED_LARGE));
         let cases = [(1, 0, small), (10, 0, small), (100, 0, small), (10, 20_000, large)];
         for ((kind, known), (per_replica, size, (leading, following))) in
@@ -270,7 +270,12 @@ async fn waiting_replicas_ask_every_400_ms() {
 #[tokio::test]
 async fn concurrent_hits_share_commands() {
     let server = Server::start();
-    let (proxies, groups) = proxied(&server, 2, |group| group.ttl(LONG)).await;
+    let proxies = [Proxy::start(server.port()).await];
+    let mut groups = Vec::new();
+    for url in [proxies[0].url(), server.url()] {
+        // On a busy machine, so many calls at once can exceed the default budget.
+        groups.push(group(Redis::builder(APP).budget(PATIENCE).connect(&url).await.unwrap()).ttl(LONG));
+    }
     let run = async |version: &'static str| {
         let calls = (0..68).map(|n| {
             let group = groups[0].clone();
@@ -278,7 +283,9 @@ async fn concurrent_hits_share_commands() {
         });
         calls.collect::<JoinSet<_>>().join_all().await
     };
-    run("old").await;
+    for (n, value) in run("old").await {
+        assert_eq!(value.unwrap(), format!("old {n}"));
+    }
     let before = counts(&proxies);
     for (n, value) in run("new").await {
         assert_eq!(value.unwrap(), format!("old {n}"));
