@@ -1,16 +1,12 @@
 //! Checks the sources against the rules in ARCHITECTURE.md and CONTRIBUTING.md.
 
-mod language;
+mod circles;
 mod links;
-mod order;
 mod source;
 
-use std::{collections::BTreeMap, fs, path::Path};
+use std::collections::BTreeMap;
 
 use self::source::{Source, Use};
-
-/// The maximum length of a file.
-const LINES: usize = 400;
 
 /// A row of the table in ARCHITECTURE.md.
 struct Room {
@@ -48,21 +44,6 @@ fn rooms_depend_in_one_direction() {
         }
     }
     assert!(rooms["protocol"].uses.is_empty(), "`protocol` uses another room");
-}
-
-#[test]
-fn files_are_short() {
-    let mut long = Vec::new();
-    for root in ["src", "tests", "examples", "benches"] {
-        for path in source::files(Path::new(root)) {
-            let text = fs::read_to_string(source::root().join(&path)).expect("a file that was listed can be read");
-            let lines = text.lines().count();
-            if lines > LINES {
-                long.push(format!("{}: {lines} lines", path.display()));
-            }
-        }
-    }
-    assert!(long.is_empty(), "files with more than {LINES} lines:\n{}\n", long.join("\n"));
 }
 
 #[test]

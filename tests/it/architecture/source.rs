@@ -93,15 +93,6 @@ impl Source {
         found
     }
 
-    /// Returns the submodules in separate files, in the order of their declarations.
-    pub(super) fn submodules(&self) -> Vec<String> {
-        let tokens: Vec<_> = self.tokens.clone().into_iter().collect();
-        let declarations = tokens
-            .windows(3)
-            .filter(|window| ident(window.first()).is_some_and(|word| word == "mod") && is_punct(window.last(), ';'));
-        declarations.filter_map(|declaration| ident(declaration.get(1))).collect()
-    }
-
     /// Returns whether an attribute with this name is used anywhere in the file.
     pub(super) fn has_attribute(&self, name: &str) -> bool {
         has_attribute(self.tokens.clone(), name)

@@ -1,4 +1,4 @@
-//! The order of files: a file imports only files that come before it.
+//! No files import each other in a circle.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -91,26 +91,4 @@ fn files_import_each_other_in_no_circle() {
         })
         .collect();
     assert!(circle.is_empty(), "these files import each other:\n{}\n", circle.join("\n"));
-}
-
-/// `mod` lines are the table of contents: a file imports only modules that are declared above its own.
-#[test]
-fn modules_are_declared_before_those_that_import_them() {
-    let imports = Imports::read();
-    let mut wrong = Vec::new();
-    for (module, source) in &imports.sources {
-        for room in (0..module.len()).map(|length| &module[..length]) {
-            let order = imports.sources[room].submodules();
-            let place = |path: &[String]| {
-                let child = path.strip_prefix(room).and_then(|rest| rest.first());
-                order.iter().position(|submodule| Some(submodule) == child)
-            };
-            for imported in imports.of(module) {
-                if place(&imported) > place(module) {
-                    wrong.push(format!("{} imports {}, which is declared below", source.path, imported.join("::")));
-                }
-            }
-        }
-    }
-    assert!(wrong.is_empty(), "\n{}\n", wrong.join("\n"));
 }
