@@ -73,6 +73,16 @@
 #![warn(missing_docs, missing_debug_implementations, unreachable_pub)]
 #![warn(clippy::disallowed_methods, clippy::unwrap_used)]
 
+#[cfg(feature = "admin")]
+pub mod admin;
+pub mod backend;
+pub mod codec;
+pub mod docs;
+pub mod group;
+mod key;
+pub mod middleware;
+mod monitor;
+pub mod mutex;
 #[cfg(not(feature = "contract"))]
 #[allow(unreachable_pub, reason = "the tests of backends reach it with the feature `contract`")]
 mod protocol;
@@ -80,17 +90,7 @@ mod protocol;
 #[doc(hidden)]
 #[allow(unreachable_pub, reason = "its models are private")]
 pub mod protocol;
-mod key;
-pub mod codec;
-mod monitor;
-pub mod backend;
-pub mod group;
 mod semantics;
-pub mod middleware;
-pub mod mutex;
-#[cfg(feature = "admin")]
-pub mod admin;
-pub mod docs;
 
 pub use self::{
     group::Group,

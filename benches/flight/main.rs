@@ -11,10 +11,10 @@ mod local;
 mod misses;
 mod near;
 mod redis;
-mod tags;
 #[path = "../../tests/live/support/mod.rs"]
 #[allow(dead_code, reason = "the live tests use the other helpers")]
 mod support;
+mod tags;
 
 fn main() {
     // One worker, because the server needs a core as well. With more threads than cores this would measure the scheduler.

@@ -3,9 +3,9 @@
 //! Run it with `cargo run --example gather-stats`. It needs no Redis. See README.md in this directory.
 
 mod service;
-mod stats;
 #[path = "../shutdown.rs"]
 mod shutdown;
+mod stats;
 
 use std::{
     io::{Write, stdout},

@@ -14,10 +14,10 @@ mod http2_client;
 mod http2_server;
 mod informational;
 mod server;
-mod upstream;
-mod websocket;
 #[path = "../shutdown.rs"]
 mod shutdown;
+mod upstream;
+mod websocket;
 
 use std::{
     io::{Write, stdout},

@@ -30,7 +30,7 @@
 //! login around it, as above.
 
 mod overview;
-mod query;
 mod page;
+mod query;
 
 pub use self::page::{LivePage, PageBody, PageFuture};

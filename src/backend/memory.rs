@@ -1,6 +1,6 @@
 mod lock_table;
-mod store;
 mod locks;
+mod store;
 
 use std::{
     fmt,

@@ -17,26 +17,26 @@
 //! [`Begun::Hit`]: Begun
 //! [`Begun::Lead`]: Begun
 
+mod at_hand;
+#[cfg(any(test, feature = "contract"))]
+#[allow(clippy::unwrap_used, reason = "these are tests")]
+pub mod contract;
+mod erased;
 mod error;
+mod interface;
+pub(crate) mod lock;
+mod memory;
+#[cfg(feature = "redis")]
+#[expect(clippy::disallowed_methods, reason = "measures the age of copies")]
+mod near_cache;
 #[expect(clippy::disallowed_methods, reason = "measures the delay of a timer")]
 mod patient_timer;
 mod process_state;
 mod purges;
 mod record;
-mod at_hand;
-#[cfg(feature = "redis")]
-#[expect(clippy::disallowed_methods, reason = "measures the age of copies")]
-mod near_cache;
-mod watch;
-mod interface;
-mod erased;
-pub(crate) mod lock;
-mod memory;
 #[cfg(feature = "redis")]
 pub mod redis;
-#[cfg(any(test, feature = "contract"))]
-#[allow(clippy::unwrap_used, reason = "these are tests")]
-pub mod contract;
+mod watch;
 
 pub(crate) use self::erased::AnyBackend;
 #[cfg(feature = "redis")]

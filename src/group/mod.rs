@@ -25,37 +25,37 @@
 //!
 //! While Redis is unavailable, `run` runs the work once in each process, and `run_strict` returns an error.
 
-mod key;
 mod answer;
-mod nesting;
 mod batch;
 mod budget;
 mod callers;
-mod early_refresh;
-mod options;
-#[expect(clippy::disallowed_methods, reason = "the clock of a flight starts with its first caller")]
-mod local_flight;
-mod running;
-#[expect(clippy::disallowed_methods, reason = "the duration of the work is measured")]
-mod execution;
-#[expect(clippy::disallowed_methods, reason = "measures the age of stored values")]
-mod results;
-mod table;
-mod invalidations;
-mod purges;
-#[expect(clippy::disallowed_methods, reason = "owners are random, and ages become points on the local clock")]
-mod store_client;
-mod lease_counter;
-mod steps;
+mod config;
 #[expect(clippy::disallowed_methods, reason = "the driver measures the duration of the work")]
 mod driver;
+mod early_refresh;
 #[expect(clippy::disallowed_methods, reason = "measures how long a caller has waited")]
 mod engine;
-mod stored_values;
-mod config;
 mod error;
+#[expect(clippy::disallowed_methods, reason = "the duration of the work is measured")]
+mod execution;
+mod invalidations;
+mod key;
+mod lease_counter;
+#[expect(clippy::disallowed_methods, reason = "the clock of a flight starts with its first caller")]
+mod local_flight;
+mod nesting;
+mod options;
+mod purges;
+#[expect(clippy::disallowed_methods, reason = "measures the age of stored values")]
+mod results;
 mod run;
+mod running;
 mod settings;
+mod steps;
+#[expect(clippy::disallowed_methods, reason = "owners are random, and ages become points on the local clock")]
+mod store_client;
+mod stored_values;
+mod table;
 mod tagged;
 #[cfg(all(test, feature = "json"))]
 #[expect(clippy::disallowed_methods, reason = "the tests measure on a paused clock")]

@@ -35,34 +35,34 @@
 //! [invalidation](crate::docs::invalidation), [gRPC and clients](crate::docs::grpc_and_clients) and
 //! [failure modes](crate::docs::failure_modes).
 
-mod outcome;
-mod limits;
-mod invalidation;
-mod request;
-mod response;
-mod tags;
-mod config;
+mod adapters;
 mod body;
-mod respond;
-mod outer_layers;
-mod nested_flights;
-#[expect(clippy::disallowed_methods, reason = "measures for how long the store does not answer")]
-mod warm_up_request;
 #[expect(clippy::disallowed_methods, reason = "ages count from now, and dates need the wall clock")]
 mod coalesce;
-mod adapters;
+mod config;
+mod grpc_layer;
 mod handle;
-#[expect(clippy::disallowed_methods, reason = "the response to a `POST` can have an age")]
-mod invalidate;
-mod response_future;
-#[expect(clippy::disallowed_methods, reason = "the timeout of a gRPC call counts from its arrival")]
-mod service;
 #[cfg(feature = "admin")]
 #[expect(clippy::disallowed_methods, reason = "shows the age of responses")]
 mod inspect;
+#[expect(clippy::disallowed_methods, reason = "the response to a `POST` can have an age")]
+mod invalidate;
+mod invalidation;
 mod layer;
-mod grpc_layer;
+mod limits;
+mod nested_flights;
+mod outcome;
+mod outer_layers;
+mod request;
+mod respond;
+mod response;
+mod response_future;
+#[expect(clippy::disallowed_methods, reason = "the timeout of a gRPC call counts from its arrival")]
+mod service;
+mod tags;
 mod warm_up;
+#[expect(clippy::disallowed_methods, reason = "measures for how long the store does not answer")]
+mod warm_up_request;
 
 #[cfg(any(test, fuzzing))]
 #[doc(hidden)]

@@ -3,50 +3,50 @@
 //! The other modules call it without knowing which of them exist: without the features `metrics`, `tracing` and `admin`, its functions
 //! do nothing, and its types are empty.
 
-#[cfg_attr(not(feature = "__monitor"), allow(dead_code, reason = "only the metrics and the live page read it"))]
-mod outcome;
-mod trace_id;
-#[cfg(feature = "__monitor")]
-mod log;
-#[cfg(feature = "metrics")]
-mod handles;
-#[cfg(feature = "__monitor")]
-mod metrics;
-#[cfg(feature = "__monitor")]
-#[expect(clippy::disallowed_methods, reason = "measures the time since a message")]
-mod repeats;
-#[cfg_attr(feature = "tracing", expect(clippy::disallowed_methods, reason = "measures how long a caller waits"))]
-mod span;
-#[cfg(feature = "__monitor")]
-mod counts;
 #[cfg(feature = "admin")]
 #[expect(clippy::disallowed_methods, reason = "the page shows recent times on the wall clock")]
 mod activity;
-#[cfg(all(feature = "__monitor", not(feature = "admin")))]
-mod no_activity;
+#[cfg(all(feature = "__monitor", feature = "redis"))]
+#[expect(clippy::disallowed_methods, reason = "measures how long failures and exchanges last")]
+mod backend;
+#[cfg(feature = "__monitor")]
+mod counts;
+#[cfg(feature = "admin")]
+#[expect(clippy::disallowed_methods, reason = "measures the age of reports")]
+#[cfg_attr(not(feature = "redis"), allow(dead_code, reason = "replicas on other backends receive no questions"))]
+mod fleet;
+#[cfg(feature = "metrics")]
+mod handles;
 #[cfg(feature = "__monitor")]
 #[expect(clippy::disallowed_methods, reason = "measures how long requests take")]
 mod layer;
 #[cfg(feature = "__monitor")]
 #[expect(clippy::disallowed_methods, reason = "measures how long locks are held")]
 mod lock;
+#[cfg(feature = "__monitor")]
+mod log;
+#[cfg(feature = "__monitor")]
+mod metrics;
+#[cfg(all(feature = "__monitor", not(feature = "admin")))]
+mod no_activity;
 #[cfg(all(feature = "__monitor", feature = "redis"))]
 #[cfg_attr(test, expect(clippy::disallowed_methods, reason = "its tests pass the time as an argument"))]
 mod outages;
-#[cfg(all(feature = "__monitor", feature = "redis"))]
-#[expect(clippy::disallowed_methods, reason = "measures how long failures and exchanges last")]
-mod backend;
+#[cfg_attr(not(feature = "__monitor"), allow(dead_code, reason = "only the metrics and the live page read it"))]
+mod outcome;
 #[cfg(feature = "admin")]
 #[expect(clippy::disallowed_methods, reason = "reports the time")]
 mod process;
-#[cfg(feature = "admin")]
-#[expect(clippy::disallowed_methods, reason = "measures the age of reports")]
-#[cfg_attr(not(feature = "redis"), allow(dead_code, reason = "replicas on other backends receive no questions"))]
-mod fleet;
+#[cfg(feature = "__monitor")]
+#[expect(clippy::disallowed_methods, reason = "measures the time since a message")]
+mod repeats;
 #[cfg(not(feature = "__monitor"))]
 #[cfg_attr(not(feature = "redis"), allow(dead_code, reason = "some functions are only for connections"))]
 #[expect(clippy::disallowed_methods, reason = "returns the time at which a request arrived")]
 mod silent;
+#[cfg_attr(feature = "tracing", expect(clippy::disallowed_methods, reason = "measures how long a caller waits"))]
+mod span;
+mod trace_id;
 
 #[cfg(all(feature = "__monitor", feature = "redis"))]
 pub(crate) use self::backend::{BackendMonitor, ConnectionMonitor, NearMonitor, exchange};

@@ -29,25 +29,25 @@
 //!
 //! [Redlock]: https://redis.io/docs/latest/develop/clients/patterns/distributed-locks/
 
-mod error;
-mod token;
-mod retry;
-mod node;
-mod quorum_request;
-mod local_queue;
+mod acquisition;
+mod cleanup;
 mod config;
 mod context;
-mod cleanup;
-mod inline_task;
-mod held;
-mod acquisition;
+mod error;
 mod guard;
+mod held;
 mod info;
+mod inline_task;
+mod local_queue;
 mod lock;
+mod node;
+mod quorum_request;
+mod retry;
+mod settings;
 #[cfg(test)]
 #[expect(clippy::disallowed_methods, reason = "the tests measure time on a paused clock")]
 mod tests;
-mod settings;
+mod token;
 
 pub use self::{
     error::{LockError, NodeOutcome, QuorumError, Taken, TokenError},

@@ -2,20 +2,20 @@
 //!
 //! They are described in `docs/internals/protocol.md` and `docs/internals/locks.md`.
 
+mod events;
 #[cfg(test)]
 mod explore;
-pub mod time;
+pub mod flight;
 pub mod lease;
-pub mod purges;
+pub mod lock;
 #[cfg_attr(not(feature = "redis"), allow(dead_code, reason = "`Memory` needs no copies"))]
 pub mod near;
-mod events;
-pub mod store;
-pub mod flight;
-pub mod lock;
+pub mod purges;
 pub mod quorum;
+pub mod store;
+pub mod time;
 
 #[cfg(test)]
-mod model;
-#[cfg(test)]
 mod lock_model;
+#[cfg(test)]
+mod model;

@@ -4,21 +4,21 @@
 //! All functions are pure: clocks, stores and settings are arguments. If an RFC leaves a choice, this module takes the
 //! stricter one, and a comment names it.
 
-pub(crate) mod headers;
-pub(crate) mod normalize;
+pub(crate) mod authority;
+pub(crate) mod cache_control;
+pub(crate) mod conditional;
 pub(crate) mod date;
 mod directives;
-mod targeted;
-pub(crate) mod cache_control;
-pub(crate) mod validators;
-pub(crate) mod status;
-pub(crate) mod vary;
-pub(crate) mod tags;
-pub(crate) mod authority;
-pub(crate) mod conditional;
-pub(crate) mod range;
-pub(crate) mod partial;
-pub(crate) mod revalidation;
-pub(crate) mod shareable;
 pub(crate) mod freshness;
 pub(crate) mod grpc;
+pub(crate) mod headers;
+pub(crate) mod normalize;
+pub(crate) mod partial;
+pub(crate) mod range;
+pub(crate) mod revalidation;
+pub(crate) mod shareable;
+pub(crate) mod status;
+pub(crate) mod tags;
+mod targeted;
+pub(crate) mod validators;
+pub(crate) mod vary;

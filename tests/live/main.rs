@@ -43,10 +43,10 @@ mod scripts;
 mod sentinel;
 mod storage;
 mod strict;
+mod support;
 #[path = "../common/tag_histories.rs"]
 mod tag_histories;
 mod tags;
-mod support;
 mod tls;
 mod variants;
 mod waiting_callers;

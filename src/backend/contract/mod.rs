@@ -18,12 +18,12 @@
 //!
 //! Tests of lifetimes wait in real time.
 
-mod support;
 mod failures;
 mod flights;
-mod records;
-mod variants;
 mod locks;
+mod records;
+mod support;
+mod variants;
 
 pub use self::{
     failures::*,

@@ -14,63 +14,63 @@
 //! The guide [Redis in production](crate::docs::redis) describes addresses, TLS, access rights, Sentinel, clusters, and the servers and
 //! services that are known to work. [Failure modes](crate::docs::failure_modes) describes the effect of a slow or failed Redis.
 
+mod address;
+mod background_task;
+mod batched_reads;
 #[cfg_attr(test, expect(clippy::disallowed_methods, reason = "its tests pass the time as an argument"))]
 mod breaker;
-mod error;
-mod reply;
-#[expect(clippy::disallowed_methods, reason = "passes the time to the breaker")]
-mod shared_breaker;
-mod names;
+mod builder;
+#[expect(clippy::disallowed_methods, reason = "measures how long an operation has taken, and chooses random servers")]
+mod cluster;
 mod compression;
-mod record;
-mod message;
-#[expect(clippy::disallowed_methods, reason = "compares the age of records")]
-mod known_records;
-mod script;
-#[cfg_attr(test, expect(clippy::disallowed_methods, reason = "its tests pass the time as an argument"))]
-mod server_clock;
-#[expect(clippy::disallowed_methods, reason = "chooses random pauses, and measures how long a connection lasted")]
-mod reconnect;
-mod background_task;
-mod address;
-#[cfg(any(feature = "tls-rustls", feature = "tls-native"))]
-mod tls;
-mod majority;
-#[expect(clippy::disallowed_methods, reason = "measures the time since a new primary was announced")]
-mod sentinels;
+mod connection;
 mod credentials;
-mod purge_copy;
-mod local;
 #[expect(clippy::disallowed_methods, reason = "measures how long credentials are valid")]
 mod endpoint;
+mod error;
+mod handle;
+#[expect(clippy::disallowed_methods, reason = "compares the age of records")]
+mod known_records;
+mod local;
+mod locks;
+mod majority;
 #[expect(clippy::disallowed_methods, reason = "measures how long a connection lasted")]
 mod managed_connection;
-mod connection;
-#[cfg(feature = "admin")]
-#[expect(clippy::disallowed_methods, reason = "measures the age of a report")]
-mod reports;
+mod message;
+mod names;
 #[cfg(not(feature = "admin"))]
 mod no_reports;
-#[expect(clippy::disallowed_methods, reason = "chooses a random name for the inbox")]
-mod subscription;
+#[expect(clippy::disallowed_methods, reason = "measures the age of records, and chooses a random owner for `put`")]
+mod operations;
 #[expect(clippy::disallowed_methods, reason = "measures the time until an answer")]
 mod pace;
 #[expect(clippy::disallowed_methods, reason = "the messages contain the time")]
 mod proofs;
-mod batched_reads;
-mod slot;
-mod server;
-#[expect(clippy::disallowed_methods, reason = "measures how long an operation has taken, and chooses random servers")]
-mod cluster;
-mod servers;
+mod purge_copy;
+mod purges;
 #[expect(clippy::disallowed_methods, reason = "measures the age of records")]
 mod reads;
-#[expect(clippy::disallowed_methods, reason = "measures the age of records, and chooses a random owner for `put`")]
-mod operations;
-mod handle;
-mod purges;
-mod locks;
-mod builder;
+#[expect(clippy::disallowed_methods, reason = "chooses random pauses, and measures how long a connection lasted")]
+mod reconnect;
+mod record;
+mod reply;
+#[cfg(feature = "admin")]
+#[expect(clippy::disallowed_methods, reason = "measures the age of a report")]
+mod reports;
+mod script;
+#[expect(clippy::disallowed_methods, reason = "measures the time since a new primary was announced")]
+mod sentinels;
+mod server;
+#[cfg_attr(test, expect(clippy::disallowed_methods, reason = "its tests pass the time as an argument"))]
+mod server_clock;
+mod servers;
+#[expect(clippy::disallowed_methods, reason = "passes the time to the breaker")]
+mod shared_breaker;
+mod slot;
+#[expect(clippy::disallowed_methods, reason = "chooses a random name for the inbox")]
+mod subscription;
+#[cfg(any(feature = "tls-rustls", feature = "tls-native"))]
+mod tls;
 
 #[cfg(not(feature = "admin"))]
 use self::no_reports as reports;

@@ -1,11 +1,11 @@
 //! The recent activity of one process, for the live page. All of it is bounded, and lies in memory only.
 
+mod causes;
 mod clock;
 mod hits;
-mod report;
-mod paths;
-mod causes;
 mod layer;
+mod paths;
+mod report;
 
 #[cfg(feature = "redis")]
 pub(super) use self::report::{Breaker, Connection};

@@ -11,9 +11,9 @@
 //!   Beginning ── no answer in time, Poisoned ──▶ Leading without a lease (stores nothing) ──▶ Idle
 //! ```
 
-mod phase;
 mod begin;
 mod lead;
+mod phase;
 mod settle;
 #[cfg(test)]
 mod tests;

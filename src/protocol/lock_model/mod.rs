@@ -33,12 +33,12 @@
 //! The model assumes that clocks drift by no more than the reserved time, and that a node does not lose a lock that it has
 //! granted.
 
-mod event;
-mod mutation;
-mod world;
 mod contender;
-mod waiter;
-mod node;
-mod step;
-mod runs;
+mod event;
 mod mutants;
+mod mutation;
+mod node;
+mod runs;
+mod step;
+mod waiter;
+mod world;

@@ -26,12 +26,12 @@
 //!
 //! I8 is enforced by the compiler: the two clocks are two types.
 
-mod event;
-mod mutation;
-mod world;
-mod store;
-mod driver;
 mod answer;
-mod step;
-mod runs;
+mod driver;
+mod event;
 mod mutants;
+mod mutation;
+mod runs;
+mod step;
+mod store;
+mod world;

@@ -1,6 +1,5 @@
 //! Attacks by clients over real sockets. Each file is one family of attacks, and measures the effect on other clients.
 
-mod service;
 mod amplification;
 mod connections;
 mod errors;
@@ -11,6 +10,7 @@ mod leak_origin;
 mod plain_text;
 mod poisoning;
 mod purge;
+mod service;
 mod victims;
 
 use bytes::Bytes;

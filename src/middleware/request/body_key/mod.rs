@@ -1,9 +1,9 @@
 //! The part of a key that depends on the content of a request.
 
-#[cfg(feature = "json")]
-pub(crate) mod json;
 #[cfg(feature = "graphql")]
 pub(crate) mod graphql;
+#[cfg(feature = "json")]
+pub(crate) mod json;
 
 use std::{fmt, sync::Arc};
 
