@@ -8,10 +8,14 @@ default:
 test *tiers:
     ./test {{ tiers }}
 
+# Runs the short loop after an edit.
+quick:
+    ./test quick
+
 # Checks format and lints.
 lint:
     cargo fmt --all --check
-    cargo clippy --all-features --all-targets -- -D warnings
+    cargo clippy --workspace --all-features --all-targets -- -D warnings
     cargo clippy --no-default-features --all-targets -- -D warnings
 
 # Builds the documentation as docs.rs does.

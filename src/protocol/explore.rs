@@ -3,8 +3,10 @@
 use core::{fmt::Debug, hash::Hash};
 use std::{
     collections::{BTreeSet, HashMap, VecDeque},
-    hash::{DefaultHasher, Hasher},
+    hash::Hasher,
 };
+
+use xxhash_rust::xxh3::xxh3_64;
 
 /// More states than any configuration has. A search that reaches this number does not end.
 const ENOUGH: usize = 5_000_000;
@@ -71,9 +73,23 @@ impl<T: Hash> Air<T> {
 }
 
 fn fingerprint(item: &impl Hash) -> u64 {
-    let mut hasher = DefaultHasher::new();
+    let mut hasher = Buffered(Vec::with_capacity(1000));
     item.hash(&mut hasher);
     hasher.finish()
+}
+
+/// Hashes all bytes at the end. A state has hundreds of small fields, and hashing them one by one takes most of a search.
+struct Buffered(Vec<u8>);
+
+impl Hasher for Buffered {
+    #[inline]
+    fn write(&mut self, bytes: &[u8]) {
+        self.0.extend_from_slice(bytes);
+    }
+
+    fn finish(&self) -> u64 {
+        xxh3_64(&self.0)
+    }
 }
 
 /// The result of an exploration.

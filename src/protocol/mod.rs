@@ -1,9 +1,11 @@
 //! The protocols of flights and locks as pure values: no IO, no clock, no randomness, no async.
 //!
 //! They are described in `docs/internals/protocol.md` and `docs/internals/locks.md`.
+//!
+//! The feature `models` belongs to the package in `tests/models`, which compiles this module alone with its exhaustive model checks.
 
 mod events;
-#[cfg(test)]
+#[cfg(feature = "models")]
 mod explore;
 pub mod flight;
 pub mod lease;
@@ -15,7 +17,7 @@ pub mod quorum;
 pub mod store;
 pub mod time;
 
-#[cfg(test)]
+#[cfg(feature = "models")]
 mod lock_model;
-#[cfg(test)]
+#[cfg(feature = "models")]
 mod model;

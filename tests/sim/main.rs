@@ -1,6 +1,6 @@
 //! Seeded simulations of a small fleet on a paused clock, with a network that delays, loses and repeats messages.
 //!
-//! A failing seed is printed. `SIM_SEED=n cargo test --test sim` runs only this seed. `SIM_SEEDS=n` sets the number of seeds
+//! A failing seed is printed. `SIM_SEED=n cargo sim` runs only this seed. `SIM_SEEDS=n` sets the number of seeds
 //! per plan. `SIM_SECONDS=n` runs each plan for this time, with new seeds.
 
 #![allow(clippy::disallowed_methods, reason = "a simulation reads its paused clock")]

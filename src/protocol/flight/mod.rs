@@ -168,7 +168,7 @@ impl Flight {
     }
 
     /// Returns the fence of the lease.
-    #[cfg(test)]
+    #[cfg(feature = "models")]
     pub fn leads(&self) -> Option<Fence> {
         match &self.phase {
             Phase::Leading(Leading { lease: Ok(lease), .. }) => Some(lease.fence),

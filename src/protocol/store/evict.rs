@@ -1,6 +1,8 @@
 //! Losses of data, for the model. The protocol itself never deletes the state, nor the record alone.
 
-use super::{Fence, Slot};
+#[cfg(feature = "models")]
+use super::Fence;
+use super::Slot;
 
 impl Slot {
     /// Removes the state, as an eviction does.
@@ -9,6 +11,7 @@ impl Slot {
     }
 
     /// Remembers a result that could not be shared, which no store may make up.
+    #[cfg(feature = "models")]
     pub(in crate::protocol) fn suspect(&mut self) {
         if let Some(state) = &mut self.state {
             state.is_suspect = true;
@@ -16,6 +19,7 @@ impl Slot {
     }
 
     /// Restarts the fences, which no store may do.
+    #[cfg(feature = "models")]
     pub(in crate::protocol) fn restart_fence(&mut self) -> Fence {
         if let Some(state) = &mut self.state {
             state.fence = Fence(1);

@@ -4,7 +4,7 @@ use std::{
     env,
     ffi::OsStr,
     io,
-    path::PathBuf,
+    path::{Path, PathBuf},
     process::{Command, ExitStatus, Stdio},
     sync::{
         OnceLock,
@@ -36,8 +36,13 @@ impl Example {
 
     /// Starts an example whose errors go to `errors`.
     pub async fn start_with(name: &str, args: &[&str], errors: Stdio) -> Self {
+        Self::start_program(&build().join(format!("{name}{}", env::consts::EXE_SUFFIX)), args, errors).await
+    }
+
+    /// Starts any program that takes `--listen`, and prints its address and a hint as the examples do.
+    pub async fn start_program(program: &Path, args: &[&str], errors: Stdio) -> Self {
         static NEXT: AtomicU32 = AtomicU32::new(1);
-        let program = build().join(format!("{name}{}", env::consts::EXE_SUFFIX));
+        let name = program.display();
         let mut process = tokio::process::Command::new(program)
             .args(["--listen", "127.0.0.1:0"])
             .args(args)
@@ -80,29 +85,8 @@ pub fn build() -> &'static PathBuf {
         // Cargo puts tests into `<target>/<profile>/deps`.
         let test = env::current_exe().expect("the path of the test is known");
         let profile = test.ancestors().nth(2).expect("the test is in the directory of its profile");
-        let mut build = Command::new(env!("CARGO"));
-        build.args(["build", "--quiet", "--all-features"]);
-        // Cargo describes this package to its tests. Build scripts would take that for a change, and run again.
-        for (name, _) in env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("CARGO_PKG_")) {
-            build.env_remove(name);
-        }
-        build.env_remove("CARGO_MANIFEST_DIR");
-        build.args(
-            [
-                "axum",
-                "client",
-                "gather-stats",
-                "group",
-                "hyper",
-                "mutex",
-                "pages",
-                "replicas",
-                "reverse-proxy",
-                "tonic",
-            ]
-            .iter()
-            .flat_map(|name| ["--example", name]),
-        );
+        let mut build = without_package(env!("CARGO"));
+        build.args(["build", "--quiet", "--all-features", "--workspace", "--examples"]);
         build.args(["--manifest-path", concat!(env!("CARGO_MANIFEST_DIR"), "/Cargo.toml")]);
         build.arg("--target-dir").arg(profile.with_file_name(""));
         if profile.file_name() == Some(OsStr::new("release")) {
@@ -113,4 +97,15 @@ pub fn build() -> &'static PathBuf {
         assert!(built.success(), "the examples cannot be built: run `cargo build --all-features --examples`");
         profile.join("examples")
     })
+}
+
+/// Returns a command for a program that builds with Cargo. Cargo describes this package to its tests in variables. Build scripts would
+/// take that for a change, and run again.
+pub fn without_package(program: &str) -> Command {
+    let mut command = Command::new(program);
+    for (name, _) in env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("CARGO_PKG_")) {
+        command.env_remove(name);
+    }
+    command.env_remove("CARGO_MANIFEST_DIR");
+    command
 }
