@@ -1,0 +1,185 @@
+//! The examples, with every flag and every route that they had at the release.
+
+use std::process::Stdio;
+
+use axum::Router;
+use http::{Method, Request};
+use http_body_util::BodyExt;
+use tokio::{
+    io::{AsyncBufReadExt, BufReader},
+    net::TcpListener,
+    process::Command,
+};
+
+use crate::support::{
+    Server,
+    example::{self, Example},
+    http2,
+};
+
+/// A method, a path, a request body, and the status of the response.
+type Route<'a> = (&'a str, &'a str, &'a str, u16);
+
+async fn start(name: &str, flags: &str) -> Example {
+    Example::start(name, &flags.split_whitespace().collect::<Vec<_>>()).await
+}
+
+async fn assert_routes(address: &str, routes: &[Route<'_>]) {
+    for &(method, path, body, status) in routes {
+        let request = reqwest::Client::new().request(method.parse().unwrap(), format!("http://{address}{path}"));
+        let response = request.body(body.to_owned()).send().await.unwrap();
+        assert_eq!(response.status(), status, "{method} {path}");
+    }
+}
+
+/// Fails unless the response at `path` is a JSON object with these fields.
+async fn assert_fields(address: &str, path: &str, fields: &[&str]) {
+    let body = reqwest::get(format!("http://{address}{path}")).await.unwrap().bytes().await.unwrap();
+    let object: serde_json::Value = serde_json::from_slice(&body).unwrap();
+    assert!(fields.iter().all(|field| object.get(field).is_some()), "{path} must have {fields:?}: {object}");
+}
+
+#[tokio::test]
+async fn axum_keeps_its_flags_and_routes() {
+    let redis = Server::start_with(&[]);
+    let flags = "--work-ms 1 --result-ttl-ms 60000 --warm-up 2 --lock-ttl-ms 60000 --redis-budget-ms 10000 --near-cache-mb 1 \
+        --replica one --metrics --live-page";
+    let axum = start("axum", &format!("--redis {} {flags}", redis.url())).await;
+
+    let routes = [
+        ("GET", "/report/7?work_ms=2", "", 200),
+        ("GET", "/report/7?mode=private", "", 200),
+        ("GET", "/report/7?mode=fail", "", 500),
+        ("DELETE", "/report/7", "", 401),
+        ("POST", "/cleanup", "", 204),
+        ("GET", "/metrics", "", 200),
+        ("GET", "/singleflight", "", 200),
+    ];
+    assert_routes(&axum.place, &routes).await;
+    assert_fields(&axum.place, "/report/7", &["report", "replica", "execution"]).await;
+    assert_fields(&axum.place, "/stats", &["executions", "led", "joined", "hits", "stale", "bypassed"]).await;
+
+    let report = format!("http://{}/report/7", axum.place);
+    assert!(reqwest::get(&report).await.unwrap().headers().contains_key("x-outcome"));
+    assert_eq!(reqwest::Client::new().delete(&report).bearer_auth("editor").send().await.unwrap().status(), 204);
+    reqwest::get(format!("{report}?mode=panic")).await.expect_err("the handler panics");
+}
+
+#[tokio::test]
+async fn gather_stats_keeps_its_flags_and_routes() {
+    let redis = Server::start_with(&[]);
+    let flags = "--replica one --work-ms 1 --wait-ms 60000 --lock-ttl-ms 60000";
+    let server = start("gather-stats", &format!("--redis {} {flags}", redis.url())).await;
+
+    assert_fields(&server.place, "/gather_stats", &["by", "waited_ms", "fence"]).await;
+    assert_routes(&server.place, &[("GET", "/who", "", 200), ("GET", "/healthz", "", 200)]).await;
+}
+
+#[tokio::test]
+async fn hyper_keeps_its_flags_and_routes() {
+    let redis = Server::start_with(&[]);
+    let hyper = start("hyper", &format!("--redis {} --work-ms 1 --result-ttl-ms 1000", redis.url())).await;
+
+    assert_routes(&hyper.place, &[("GET", "/report/7", "", 200)]).await;
+}
+
+#[tokio::test]
+async fn pages_keeps_its_flags_and_routes() {
+    let redis = Server::start_with(&[]);
+    let pages = start("pages", &format!("--redis {}", redis.url())).await;
+
+    let article = format!("http://{}/articles/7", pages.place);
+    let routes = [
+        ("GET", "/", "", 200),
+        ("GET", "/articles/7", "", 200),
+        ("GET", "/account", "", 200),
+        ("PUT", "/articles/7", "", 204),
+        ("POST", "/purge", &article, 204),
+    ];
+    assert_routes(&pages.place, &routes).await;
+}
+
+#[tokio::test]
+async fn quickstart_keeps_its_route() {
+    let mut quickstart = Command::new(example::build().join("quickstart"));
+    let mut quickstart = quickstart.stdout(Stdio::piped()).kill_on_drop(true).spawn().unwrap();
+    let mut lines = BufReader::new(quickstart.stdout.take().unwrap()).lines();
+    let address = loop {
+        let line = lines.next_line().await.unwrap().expect("it prints its address");
+        if let Some(url) = line.strip_prefix("serving on http://") {
+            break url.split('/').next().unwrap().to_owned();
+        }
+    };
+
+    assert_routes(&address, &[("GET", "/report/7", "", 200)]).await;
+}
+
+#[tokio::test]
+async fn reverse_proxy_keeps_its_flags() {
+    let redis = Server::start_with(&[]);
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let upstream = listener.local_addr().unwrap();
+    tokio::spawn(async { axum::serve(listener, Router::new().fallback(async || "page")).await });
+
+    let switches = "--collections --store-no-cache --cache-ranges --cache-post --request-directives --cache-errors \
+        --normalize-headers --share-authorized --ignore-cookies --stream-followers";
+    let with_value = |value| switches.split(' ').map(|switch| format!("{switch}={value} ")).collect::<String>();
+    for flags in [
+        "--policy route --ttl-ms 1000 --stale-while-revalidate-ms 1000 --stale-if-error-ms 1000 --max-body-kb 64",
+        "--upstream-http2 --upstream-timeout-ms 60000 --body-timeout-ms 60000 --redis-budget-ms 1000 --near-cache-mb 1",
+        "--policy origin --targeted CDN-Cache-Control,Edge-Control --max-ttl-ms 1000 --max-stale-ms 1000 \
+            --revalidation-window-ms 1000 --heuristic-ttl-ms 1000",
+        &format!("--policy origin {switches}"),
+        &format!("--policy origin {}", with_value(true)),
+        &format!("--rfc {}", with_value(false)),
+    ] {
+        let proxy =
+            start("reverse-proxy", &format!("--upstream http://{upstream} --redis {} {flags}", redis.url())).await;
+        assert_routes(&proxy.place, &[("GET", "/any/path", "", 200)]).await;
+    }
+}
+
+#[tokio::test]
+async fn tonic_keeps_its_flags_and_methods() {
+    let redis = Server::start_with(&[]);
+    let flags = "--redis-budget-ms 1000 --near-cache-mb 1 --work-ms 1";
+    let tonic = start("tonic", &format!("--redis {} {flags}", redis.url())).await;
+
+    let mut client = http2::client(&tonic).await;
+    for method in ["SayHello", "Repeat", "Gather", "Chat"] {
+        let call = Request::builder()
+            .method(Method::POST)
+            .uri(format!("http://{}/greeter.Greeter/{method}", tonic.place))
+            .header("content-type", "application/grpc")
+            .header("te", "trailers");
+        // One message with the name `Ada`.
+        let reply = client.send_request(call.body(http2::full("\0\0\0\0\x05\x0a\x03Ada")).unwrap()).await.unwrap();
+        let body = reply.into_body().collect().await.unwrap();
+        assert_eq!(body.trailers().map(|trailers| trailers["grpc-status"].as_bytes()), Some(&b"0"[..]), "{method}");
+    }
+}
+
+/// These examples run for seconds, which the live tests do. With `--help` at the end, they only parse the flags before it.
+#[tokio::test]
+async fn programs_keep_their_flags() {
+    let parses = async |line: &str| {
+        let mut words = line.split(' ');
+        let mut program = Command::new(example::build().join(words.next().unwrap()));
+        program.args(words).arg("--help").output().await.unwrap().status.success()
+    };
+
+    for line in [
+        "client --upstream http://127.0.0.1:1/ --redis redis://127.0.0.1:1/ --workers 2 --requests 2 --work-ms 1",
+        "group --redis redis://127.0.0.1:1/",
+        "mutex --redis redis://127.0.0.1:1/ --redis redis://127.0.0.1:2/",
+        "replicas --replicas 2 --requests 2 --rounds 1 --work-ms 1 --redis redis://127.0.0.1:1/",
+        "replicas --topology single",
+        "replicas --topology sentinel",
+        "replicas --topology cluster",
+    ] {
+        assert!(parses(line).await, "{line}");
+    }
+    for line in ["group --no-such-flag", "replicas --topology no-such-value"] {
+        assert!(!parses(line).await, "`--help` hides the error of `{line}`, so this test proves nothing");
+    }
+}

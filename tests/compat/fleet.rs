@@ -1,0 +1,260 @@
+//! A rolling deploy: a replica of the release and one of the checkout on one Redis. Each scenario runs with both in each role.
+
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+
+use serde::de::DeserializeOwned;
+
+use crate::{
+    commands::{Command, Held, Key, Layer, Page, Served, Value},
+    process::{Replica, Version},
+    samples::{self, assert_whole, get, noise, page, request, value},
+    support::{Server, fleet::until},
+};
+
+/// Two replicas, and the servers that have their data.
+pub struct Fleet<'a> {
+    servers: &'a [Server],
+    a: Replica,
+    b: Replica,
+}
+
+/// Defines two tests for each scenario: `a` is the release in one of them, and the checkout in the other.
+macro_rules! in_both_roles {
+    ($($scenario:ident $flags:expr;)*) => {
+        $(mod $scenario {
+            in_both_roles!(@ $scenario $flags; release_first Release Checkout);
+            in_both_roles!(@ $scenario $flags; checkout_first Checkout Release);
+        })*
+    };
+    (@ $scenario:ident $flags:expr; $test:ident $a:ident $b:ident) => {
+        #[tokio::test]
+        async fn $test() {
+            use super::{Fleet, Server, Version};
+
+            let servers = [Server::start_with(&[])];
+            let fleet = Fleet::start([Version::$a, Version::$b], &servers, &servers[0].url(), &$flags).await;
+            fleet.$scenario().await;
+        }
+    };
+}
+
+in_both_roles! {
+    burst_runs_once [];
+    stored_results_are_hits [];
+    writes_reach_the_other [];
+    write_during_a_flight_prevents_its_storing [];
+    purge_all_reaches_results_without_tags [];
+    writes_reach_the_near_cache ["--near-cache"];
+    lock_has_one_holder [];
+}
+
+impl<'a> Fleet<'a> {
+    pub async fn start([a, b]: [Version; 2], servers: &'a [Server], url: &str, flags: &[&str]) -> Self {
+        Self { servers, a: Replica::start(a, url, flags).await, b: Replica::start(b, url, flags).await }
+    }
+
+    /// Fails if `b` does not wait for a flight of `a`, or cannot read its result: in the notice, after it, or from an upload.
+    pub async fn burst_runs_once(&self) {
+        for length in [10, 20_000, 200_000] {
+            let request = get(&format!("/burst/{length}"), &[]);
+            let page = page(&[("etag", "\"burst\"")], &noise(length));
+            let replies: Vec<Served<Page>> = self.burst(Command::Request { request, page: page.clone() }, 10).await;
+            assert!(replies.iter().any(|served| served.outcome == "joined elsewhere"));
+            replies.into_iter().for_each(|served| assert_whole(served.content, &page));
+        }
+
+        // Without a TTL, a request that arrives after the flight runs again. Only the first one is known to have arrived.
+        let request = request(Layer::Uncached, "GET", "/burst", &[], "");
+        let replies: Vec<Served<Page>> = self.burst(Command::Request { request, page: page(&[], "once") }, 1).await;
+        assert_eq!((&*replies[0].outcome, &*replies[0].content.body), ("joined elsewhere", "once"));
+
+        let run = Command::Run { key: Key::Text("burst".into()), value: value("once", &[]) };
+        assert!(self.burst::<Served<Value>>(run, 10).await.iter().all(|served| served.content.text == "once"));
+        let job = Command::RunStrict { key: Key::Text("job".into()), value: value("once", &[]) };
+        assert!(self.burst::<Value>(job, 10).await.iter().all(|value| value.text == "once"));
+    }
+
+    /// Sends a command this many times to each replica while `a` leads, and returns the replies of `b`. Fails unless one of all runs.
+    async fn burst<T: DeserializeOwned>(&self, command: Command, callers: usize) -> Vec<T> {
+        let Self { a, b, .. } = self;
+        let before = (a.executions().await, b.executions().await);
+        let send = |replica: &Replica| (0..callers).map(|_| replica.ask::<T>(command.clone())).collect::<Vec<_>>();
+
+        a.execute(Command::Hold(true)).await;
+        let leading = send(a);
+        until(before.0 + 1, async || a.executions().await).await;
+        let following = send(b);
+        until(true, async || self.has_follower().await).await;
+        a.execute(Command::Hold(false)).await;
+
+        let mut replies = Vec::new();
+        for reply in leading.into_iter().chain(following) {
+            replies.push(reply.await);
+        }
+        assert_eq!((a.executions().await, b.executions().await), (before.0 + 1, before.1), "executions");
+        replies.split_off(callers)
+    }
+
+    /// Returns whether Redis has a flight with a leader and a waiting replica.
+    async fn has_follower(&self) -> bool {
+        for server in self.servers {
+            for state in server.run::<Vec<String>>(&["KEYS", "sf2:shop:*:s"]).await {
+                let (leader, waiting): (Option<Vec<u8>>, Option<String>) =
+                    server.run(&["HMGET", &state, "o", "w"]).await;
+                if leader.is_some() && waiting.is_some_and(|inboxes| !inboxes.is_empty()) {
+                    return true;
+                }
+            }
+        }
+        false
+    }
+
+    pub async fn stored_results_are_hits(&self) {
+        samples::write(&self.a).await;
+        samples::assert_open(&self.b).await;
+    }
+
+    /// Fails if `b` returns a result that it has stored and read after `a` has changed it.
+    pub async fn writes_reach_the_other(&self) {
+        for (cached, write) in writes() {
+            self.cache(&cached).await;
+            self.a.ask::<serde_json::Value>(write.clone()).await;
+            assert_eq!(cached.read(&self.b, "new").await, "new", "after {write:?}");
+        }
+    }
+
+    /// Fails if the messages of `a` do not end the copies of `b`.
+    async fn writes_reach_the_near_cache(&self) {
+        for (cached, write) in writes() {
+            self.cache(&cached).await;
+            self.a.ask::<serde_json::Value>(write).await;
+            until("new".to_owned(), async || cached.read(&self.b, "new").await).await;
+        }
+    }
+
+    /// Fails if `a` stores a result that `b` has invalidated or purged while its work ran.
+    pub async fn write_during_a_flight_prevents_its_storing(&self) {
+        let Self { a, b, .. } = self;
+        let keys = [Key::Text("invalidated flight".into()), Key::Text("purged flight".into())];
+        let writes = [Command::Invalidate(keys[0].clone()), Command::PurgeTag("flight".into())];
+        for (key, write) in keys.into_iter().zip(writes) {
+            let before = a.executions().await;
+            a.execute(Command::Hold(true)).await;
+            let leader = a.ask::<Served<Value>>(Command::Run { key: key.clone(), value: value("old", &["flight"]) });
+            until(before + 1, async || a.executions().await).await;
+
+            b.execute(write).await;
+            a.execute(Command::Hold(false)).await;
+            leader.await;
+            a.execute(Command::Drain).await;
+
+            assert_eq!(b.run(&key, &value("new", &[])).await.content.text, "new", "{key:?}");
+        }
+    }
+
+    /// On a cluster, such results are reached by a message only.
+    async fn purge_all_reaches_results_without_tags(&self) {
+        let cached = Cached::Value(1, &[]);
+        self.cache(&cached).await;
+        self.a.execute(Command::PurgeAll).await;
+        assert_eq!(cached.read(&self.b, "new").await, "new");
+    }
+
+    /// Makes `b` store the text `old`, and read it again.
+    async fn cache(&self, cached: &Cached) {
+        assert_eq!(cached.read(&self.b, "old").await, "old");
+        assert_eq!(cached.read(&self.b, "not cached").await, "old");
+    }
+
+    /// Fails if the versions use different locks, or if one cannot pass the lock to a caller of the other.
+    pub async fn lock_has_one_holder(&self) {
+        let Self { a, b, .. } = self;
+        let first: Held = a.ask(Command::Lock { token: "first".into() }).await;
+        let second: Option<Held> = b.ask(Command::TryLock { token: "second".into() }).await;
+        assert_eq!(second, None, "the lock has two holders");
+        assert_eq!(b.ask::<Option<Held>>(Command::Holder).await.as_ref(), Some(&first));
+
+        let second = b.ask::<Held>(Command::Lock { token: "second".into() });
+        until(true, async || self.has_queued("second").await).await;
+        a.execute(Command::Unlock { token: "first".into() }).await;
+        assert_eq!(a.ask::<Option<Held>>(Command::TryLock { token: "third".into() }).await, None, "`b` is next");
+        let second = second.await;
+        assert!(second.fence > first.fence, "{second:?} after {first:?}");
+        // A token is handed over from one version to the other.
+        a.execute(Command::Unlock { token: "second".into() }).await;
+
+        let holders = AtomicU64::new(0);
+        let last_fence = AtomicU64::new(second.fence);
+        let contend = async |replica: &Replica, name: &str| {
+            for turn in 0..10 {
+                let token = format!("{name} {turn}");
+                let held: Held = replica.ask(Command::Lock { token: token.clone() }).await;
+                assert_eq!(holders.fetch_add(1, SeqCst), 0, "the lock has two holders");
+                assert!(last_fence.swap(held.fence, SeqCst) < held.fence, "fences must grow");
+                assert_eq!(replica.ask::<Option<Held>>(Command::Holder).await, Some(held));
+                holders.fetch_sub(1, SeqCst);
+                replica.execute(Command::Unlock { token }).await;
+            }
+        };
+        tokio::join!(contend(a, "a1"), contend(b, "b1"), contend(a, "a2"), contend(b, "b2"));
+    }
+
+    async fn has_queued(&self, token: &str) -> bool {
+        for server in self.servers {
+            if is_queued(server, token).await {
+                return true;
+            }
+        }
+        false
+    }
+}
+
+/// Returns whether the lock on this server contains a token, which it does for the callers in its queue.
+pub async fn is_queued(server: &Server, token: &str) -> bool {
+    let names: Vec<String> = server.run(&["KEYS", "sf2:shop:lock:{stock}"]).await;
+    let Some(name) = names.first() else { return false };
+    String::from_utf8_lossy(&server.run::<Vec<u8>>(&["GET", name]).await).contains(token)
+}
+
+/// A result that a replica caches.
+enum Cached {
+    /// The page with this path, which has the tag `pages`.
+    Page(&'static str),
+    /// Two variants of the page with this path.
+    Variants(&'static str),
+    /// The value with this key and these tags.
+    Value(u64, &'static [&'static str]),
+}
+
+impl Cached {
+    /// Returns the text that `replica` serves. If the work runs, it returns `text`.
+    async fn read(&self, replica: &Replica, text: &str) -> String {
+        let read = async |path, request_header, response_header| {
+            replica.request(&get(path, &[request_header]), &page(&[response_header], text)).await.content.body
+        };
+        match *self {
+            Self::Page(path) => read(path, ("accept", "*/*"), ("cache-groups", "\"pages\"")).await,
+            Self::Variants(path) => {
+                let danish = read(path, ("accept-language", "da"), ("vary", "accept-language")).await;
+                let german = read(path, ("accept-language", "de"), ("vary", "accept-language")).await;
+                if danish == german { danish } else { format!("{danish} and {german}") }
+            }
+            Self::Value(key, tags) => replica.run(&Key::Number(key), &value(text, tags)).await.content.text,
+        }
+    }
+}
+
+/// Each kind of write, with a result that it changes.
+fn writes() -> [(Cached, Command); 8] {
+    let put = |path| Command::Request { request: request(Layer::Plain, "PUT", path, &[], ""), page: page(&[], "") };
+    [
+        (Cached::Page("/put"), put("/put")),
+        (Cached::Page("/handle"), Command::InvalidateUri(get("/handle", &[]).uri)),
+        (Cached::Variants("/variants"), put("/variants")),
+        (Cached::Page("/by-tag"), Command::PurgeTag("pages".into())),
+        (Cached::Value(1, &[]), Command::Invalidate(Key::Number(1))),
+        (Cached::Value(2, &[]), Command::Put { key: Key::Number(2), value: value("new", &[]) }),
+        (Cached::Value(3, &["values"]), Command::PurgeTag("values".into())),
+        (Cached::Value(4, &["any"]), Command::PurgeAll),
+    ]
+}

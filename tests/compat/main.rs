@@ -1,0 +1,18 @@
+//! The promises of `docs/stability.md` that `cargo-semver-checks` cannot see. `./test compat` runs both.
+//!
+//! What these tests expect is what the release did. If one fails, change the crate, and not the test.
+
+#![allow(deprecated, reason = "what has been deprecated since the release must still work")]
+
+mod acl;
+#[path = "replica/commands.rs"]
+mod commands;
+mod data;
+mod examples;
+mod fleet;
+mod metrics;
+mod process;
+mod samples;
+#[path = "../live/support/mod.rs"]
+#[allow(dead_code, reason = "the live tests use the other helpers")]
+mod support;

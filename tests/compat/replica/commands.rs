@@ -1,0 +1,109 @@
+//! The commands that a test sends to a replica, and their replies.
+
+use serde::{Deserialize, Serialize};
+
+/// Names and values of headers.
+pub type Lines = Vec<(String, String)>;
+
+/// A command, with the type of its reply after the arrow. A reply is a `Result` with the text of an error.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum Command {
+    /// Sends a request through a layer. If the handler runs, it returns `page`. -> `Served<Page>`
+    Request { request: Request, page: Page },
+    /// Invalidates a URI of [`Layer::Plain`]. -> `()`
+    InvalidateUri(String),
+    /// Calls the group. If the work runs, it returns `value`. -> `Served<Value>`
+    Run { key: Key, value: Value },
+    /// Like `Run`, with `run_strict`. -> `Value`
+    RunStrict { key: Key, value: Value },
+    /// -> `()`
+    Put { key: Key, value: Value },
+    /// -> `()`
+    Invalidate(Key),
+    /// -> `()`
+    PurgeTag(String),
+    /// -> `()`
+    PurgeAll,
+    /// Waits for the lock, and holds it until `Unlock`. -> `Held`
+    Lock { token: String },
+    /// -> `Option<Held>`, which is `None` if the lock is taken
+    TryLock { token: String },
+    /// Releases the lock of this token, whichever replica took it. -> `()`
+    Unlock { token: String },
+    /// -> `Option<Held>`
+    Holder,
+    /// Makes all work wait, or lets it end. -> `()`
+    Hold(bool),
+    /// The number of executions that have started. -> `u64`
+    Executions,
+    /// Waits until Redis has all results. -> `()`
+    Drain,
+}
+
+/// The layers of a replica. Each derives its keys, or stores its responses, in another way.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub enum Layer {
+    /// Caches for a day.
+    Plain,
+    /// Has no TTL, so only waiting requests share a response.
+    Uncached,
+    /// Has a header, a sorted query, a constant and the user in its key.
+    Keyed,
+    /// Follows `Cache-Control`, and caches ranges.
+    HttpCaching,
+    /// Has the whole request body in its key.
+    Digest,
+    /// Has `/q` of a JSON request body in its key.
+    Json,
+    Graphql,
+    Grpc,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Request {
+    pub layer: Layer,
+    pub method: String,
+    pub uri: String,
+    pub headers: Lines,
+    pub body: String,
+}
+
+/// A response.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Page {
+    pub status: u16,
+    pub headers: Lines,
+    pub body: String,
+    pub trailers: Lines,
+}
+
+/// A key of the group.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum Key {
+    Number(u64),
+    Text(String),
+    Pair(String, u64),
+    /// A number, in the group with `version(2)`.
+    Version2(u64),
+}
+
+/// A value of the group.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Value {
+    pub text: String,
+    pub tags: Vec<String>,
+}
+
+/// A page or a value, with its `Outcome` as text.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Served<T> {
+    pub outcome: String,
+    pub content: T,
+}
+
+/// The lock while it is held. Its metadata is the token of its holder.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Held {
+    pub metadata: Option<String>,
+    pub fence: u64,
+}

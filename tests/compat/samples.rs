@@ -1,0 +1,186 @@
+//! One sample of each kind of key, record and response, which one replica writes and another one must open whole.
+//!
+//! The fixtures contain these samples, so a change here needs `tests/compat/run record`.
+
+use std::fmt::Write;
+
+use sha2::{Digest, Sha256};
+
+use crate::{
+    commands::{Command, Key, Layer, Lines, Page, Request, Served, Value},
+    process::Replica,
+};
+
+const GRPC: (&str, &str) = ("content-type", "application/grpc");
+const JSON: (&str, &str) = ("content-type", "application/json");
+
+fn lines(lines: &[(&str, &str)]) -> Lines {
+    lines.iter().map(|&(name, value)| (name.to_owned(), value.to_owned())).collect()
+}
+
+pub fn request(layer: Layer, method: &str, path: &str, headers: &[(&str, &str)], body: &str) -> Request {
+    let uri = format!("http://shop.example{path}");
+    Request { layer, method: method.to_owned(), uri, headers: lines(headers), body: body.to_owned() }
+}
+
+pub fn get(path: &str, headers: &[(&str, &str)]) -> Request {
+    request(Layer::Plain, "GET", path, headers, "")
+}
+
+pub fn page(headers: &[(&str, &str)], body: &str) -> Page {
+    Page { status: 200, headers: lines(headers), body: body.to_owned(), trailers: Lines::new() }
+}
+
+pub fn value(text: &str, tags: &[&str]) -> Value {
+    Value { text: text.to_owned(), tags: tags.iter().map(|&tag| tag.to_owned()).collect() }
+}
+
+/// Returns text that compression does not shorten, and that is the same in every run.
+pub fn noise(length: usize) -> String {
+    let bytes = (0_u32..).flat_map(|block| Sha256::digest(block.to_be_bytes()));
+    bytes.map(char::from).filter(char::is_ascii_alphanumeric).take(length).collect()
+}
+
+/// Returns text that compression shortens.
+fn rows(count: usize) -> String {
+    (0..count).fold(String::new(), |mut text, row| {
+        writeln!(text, "row {} of the catalog", row % 10).unwrap();
+        text
+    })
+}
+
+/// Requests with the responses that are cached for them.
+fn pages() -> Vec<(Request, Page)> {
+    let headers = [
+        ("content-type", "text/html; charset=utf-8"),
+        ("etag", "\"v1\""),
+        ("last-modified", "Sat, 21 Nov 2026 12:00:00 GMT"),
+        ("link", "</a.css>; rel=preload"),
+        ("link", "</b.css>; rel=preload"),
+        ("x-city", "Århus"),
+    ];
+    let forwarded = [("x-forwarded-proto", "https"), ("x-forwarded-host", "www.shop.example")];
+    let trace = [("traceparent", "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01")];
+    let vary = [("vary", "accept-language")];
+    let keyed = |user| {
+        let headers = [("x-theme", "dark"), ("authorization", user)];
+        request(Layer::Keyed, "GET", "/search?q=hats&utm_source=mail&color=red", &headers, "")
+    };
+    let declared =
+        [("cache-control", "max-age=86400, stale-while-revalidate=60, stale-if-error=600"), ("etag", "\"a\"")];
+    let targeted = [("cache-control", "no-store"), ("cdn-cache-control", "max-age=86400")];
+    let normalized = [("cache-control", "max-age=86400"), ("vary", "accept-encoding")];
+    let part = [("cache-control", "max-age=86400"), ("etag", "\"film\""), ("content-range", "bytes 2-5/10")];
+    let rfc = |path, headers| request(Layer::HttpCaching, "GET", path, headers, "");
+    let post = |layer, body| request(layer, "POST", "/query", &[JSON], body);
+    let call = request(Layer::Grpc, "POST", "/shop.Catalog/Find", &[GRPC, ("te", "trailers")], "\0\0\0\0\x03ask");
+
+    vec![
+        (get("/small?a=1&b=%20", &[]), page(&headers, "<p>small</p>")),
+        (Request { uri: "http://127.0.0.1:3000/local".into(), ..get("", &[]) }, page(&[], "addressed by IP")),
+        (get("/forwarded", &forwarded), page(&[], "behind a proxy")),
+        (get("/traced", &trace), page(&[], "with the id of a trace")),
+        (get("/empty", &[]), Page { status: 204, ..page(&[], "") }),
+        (get("/moved", &[]), Page { status: 301, ..page(&[("location", "/small")], "") }),
+        (get("/trailers", &[]), Page { trailers: lines(&[("x-checksum", "7")]), ..page(&[], "with trailers") }),
+        (get("/compressed", &[]), page(&[], &rows(10_000))),
+        (get("/incompressible", &[]), page(&[], &noise(10_000))),
+        (get("/tagged", &[]), page(&[("cache-groups", "\"kept\", \"also kept\"")], "with tags")),
+        (get("/languages", &[("accept-language", "da")]), page(&vary, "dansk")),
+        (get("/languages", &[("accept-language", "de")]), page(&vary, "Deutsch")),
+        (keyed("Bearer ada"), page(&[], "for Ada")),
+        (keyed("Bearer bob"), page(&[], "for Bob")),
+        (rfc("/declared", &[]), page(&declared, "with its own lifetimes")),
+        (rfc("/targeted", &[]), page(&targeted, "for caches only")),
+        (rfc("/normalized", &[("accept-encoding", "gzip,br")]), page(&normalized, "for two codings")),
+        (rfc("/film", &[("range", "bytes=2-5")]), Page { status: 206, ..page(&part, "2345") }),
+        (post(Layer::Digest, "any body"), page(&[], "by the whole body")),
+        (post(Layer::Json, r#"{"q": {"b": 1.50, "a": "hats"}, "id": 1}"#), page(&[], "by a pointer")),
+        (
+            post(Layer::Graphql, r#"{"query": "{ hats }", "variables": {"n": 1}}"#),
+            page(&[JSON], r#"{"data":{"hats":1}}"#),
+        ),
+        (
+            call,
+            Page { trailers: lines(&[("grpc-status", "0"), ("x-cost", "3")]), ..page(&[GRPC], "\0\0\0\0\x05reply") },
+        ),
+    ]
+}
+
+/// Keys with the values that their work returns.
+fn values() -> [(Key, Value); 5] {
+    [
+        (Key::Number(7), value("by number", &[])),
+        (Key::Version2(7), value("of version 2", &[])),
+        (Key::Text("Århus".into()), value("by text", &["kept"])),
+        (Key::Pair("tenant".into(), 7), value("by tuple", &[])),
+        (Key::Number(8), value(&rows(1000), &[])),
+    ]
+}
+
+const PUT: Key = Key::Number(100);
+const JOB: Key = Key::Number(101);
+const BEFORE_PURGE_ALL: Key = Key::Number(102);
+const BEFORE_PURGE_TAG: Key = Key::Number(103);
+const AFTER_PURGE_TAG: Key = Key::Number(104);
+
+/// Stores all samples. Some of them are then purged or invalidated in a way that leaves their records in Redis.
+pub async fn write(replica: &Replica) {
+    replica.run(&BEFORE_PURGE_ALL, &value("old", &["kept"])).await;
+    replica.execute(Command::PurgeAll).await;
+
+    for (request, page) in pages() {
+        let served = replica.request(&request, &page).await;
+        assert_eq!(served.outcome, "led", "{request:?}");
+    }
+    for (key, value) in values() {
+        assert_eq!(replica.run(&key, &value).await.outcome, "led", "{key:?}");
+    }
+    replica.execute(Command::Put { key: PUT, value: value("put", &[]) }).await;
+    let _: Value = replica.ask(Command::RunStrict { key: JOB, value: value("done", &[]) }).await;
+
+    replica.run(&BEFORE_PURGE_TAG, &value("old", &["purged"])).await;
+    replica.request(&get("/purged", &[]), &page(&[("cache-groups", "\"purged\"")], "old")).await;
+    replica.execute(Command::PurgeTag("purged".into())).await;
+    replica.run(&AFTER_PURGE_TAG, &value("after the purge", &["purged"])).await;
+
+    for language in ["da", "de"] {
+        let request = get("/invalidated", &[("accept-language", language)]);
+        replica.request(&request, &page(&[("vary", "accept-language")], "old")).await;
+    }
+    replica.execute(Command::InvalidateUri(get("/invalidated", &[]).uri)).await;
+}
+
+/// Fails unless all that [`write`] has stored is a complete hit, and all that it has removed is a miss.
+pub async fn assert_open(replica: &Replica) {
+    let new_page = page(&[("vary", "accept-language")], "new");
+    let new_value = value("new", &[]);
+
+    for (request, page) in pages() {
+        let served = replica.request(&request, &new_page).await;
+        assert_eq!(served.outcome, "hit", "{request:?}");
+        assert_whole(served.content, &page);
+    }
+    let others = [(PUT, value("put", &[])), (AFTER_PURGE_TAG, value("after the purge", &["purged"]))];
+    for (key, content) in values().into_iter().chain(others) {
+        assert_eq!(replica.run(&key, &new_value).await, Served { outcome: "hit".into(), content }, "{key:?}");
+    }
+    let job: Value = replica.ask(Command::RunStrict { key: JOB, value: new_value.clone() }).await;
+    assert_eq!(job.text, "done", "a job that has run must not run again");
+
+    for key in [BEFORE_PURGE_ALL, BEFORE_PURGE_TAG] {
+        assert_eq!(replica.run(&key, &new_value).await.content, new_value, "{key:?} was purged");
+    }
+    let languages = ["da", "de"].map(|language| get("/invalidated", &[("accept-language", language)]));
+    for request in [get("/purged", &[])].into_iter().chain(languages) {
+        assert_eq!(replica.request(&request, &new_page).await.content.body, "new", "{request:?} was removed");
+    }
+}
+
+/// Fails unless `served` equals `page`, apart from headers that the layer or the router adds.
+#[track_caller]
+pub fn assert_whole(mut served: Page, page: &Page) {
+    served.headers.retain(|(name, _)| page.headers.iter().any(|(expected, _)| name == expected));
+    assert_eq!((served.status, &served.headers, &served.trailers), (page.status, &page.headers, &page.trailers));
+    assert!(served.body == page.body, "expected {:.100}, got {:.100}", page.body, served.body);
+}
