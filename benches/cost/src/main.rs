@@ -1,100 +1,118 @@
-//! The time of a request through the layer on `Memory`, compared with an older version of the crate. Both versions run in
-//! turns, so that both are subject to the same noise.
+//! The cost of a request through the layer, compared with an older version of the crate. It is counted, not timed, so the load of
+//! the machine does not matter.
+//!
+//! Each scenario runs twice, with few and with many requests. The difference leaves out the start and the end of the processes.
 
-mod memory;
+mod valgrind;
 
 use std::{
-    convert::Infallible,
-    hint::black_box,
-    time::{Duration, Instant},
+    env,
+    path::PathBuf,
+    process::{Command, ExitCode},
 };
 
-use bytes::Bytes;
-use http::{Request, Response};
-use http_body_util::{Empty, Full};
-use tokio::runtime::{Builder, Runtime};
-use tower::{Layer, Service, ServiceExt, service_fn};
+use self::valgrind::{Counted, Redis};
 
-const TURNS: usize = 200;
-const REQUESTS: u32 = 2_000;
-const TTL: Duration = Duration::from_secs(3600);
+/// The greatest ratio that passes.
+const LIMIT: f64 = 1.05;
 
-type Body = Empty<Bytes>;
+/// The programs in `src/bin`.
+const VERSIONS: [&str; 2] = ["current", "baseline"];
 
-async fn handle(_: Request<Body>) -> Result<Response<Full<Bytes>>, Infallible> {
-    Ok(Response::new(Full::from("hello")))
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Backend {
+    Memory,
+    Redis,
 }
 
-/// Returns a request that is answered from the cache.
-fn cacheable() -> Request<Body> {
-    let request = Request::get("http://a.test/report/7").header("accept", "*/*").header("user-agent", "cost");
-    request.body(Empty::new()).expect("the request is valid")
-}
+/// The scenarios of `requests.rs`, each with its number of requests. The start of Redis varies by some 100 000 instructions, so a
+/// scenario that costs it little needs many.
+const SCENARIOS: [(Backend, &str, usize); 8] = [
+    (Backend::Memory, "hit", 2048),
+    (Backend::Memory, "hit, http_caching", 2048),
+    (Backend::Memory, "bypass", 2048),
+    (Backend::Memory, "bypass, http_caching", 2048),
+    (Backend::Memory, "miss", 2048),
+    (Backend::Redis, "hit", 16_384),
+    (Backend::Redis, CONCURRENT, 131_072),
+    (Backend::Redis, "miss", 2048),
+];
 
-/// Returns a request that bypasses the layer because of its credentials.
-fn private() -> Request<Body> {
-    let mut request = cacheable();
-    request.headers_mut().insert("authorization", http::HeaderValue::from_static("Bearer x"));
-    request
-}
+/// The limit applies to lone requests, and so to all scenarios but this one.
+const CONCURRENT: &str = "64 hits on one key";
 
-/// Returns the nanoseconds per request, including the time to create it.
-fn turn<S>(runtime: &Runtime, service: &S, request: fn() -> Request<Body>) -> f64
-where
-    S: Service<Request<Body>, Error = Infallible> + Clone,
-{
-    runtime.block_on(async {
-        let started = Instant::now();
-        for _ in 0..REQUESTS {
-            let _ = black_box(service.clone().oneshot(request()).await);
+/// The requests of the first run, which the second one sends in addition to those that count.
+const WARM_UP: usize = 256;
+
+const WAITING: usize = 4096;
+
+const COLUMNS: [&str; 3] = ["instructions", "allocations", "instructions in Redis"];
+
+/// One number for each of [`COLUMNS`].
+type Cost = [f64; 3];
+
+fn main() -> ExitCode {
+    println!("{:<30}{}", "", COLUMNS.map(|column| format!("{column:>28}")).concat());
+
+    let mut too_costly = Vec::new();
+    for (backend, scenario, requests) in SCENARIOS {
+        let name = format!("{backend:?}: {scenario}");
+        let [current, baseline] = VERSIONS.map(|version| per_request(version, backend, scenario, requests));
+
+        print!("{name:<30}");
+        for (column, (current, baseline)) in COLUMNS.iter().zip(current.into_iter().zip(baseline)) {
+            // `Memory` costs Redis nothing.
+            if current > 0.0 || baseline > 0.0 {
+                print!("{}", compared(current, baseline));
+            }
+            if scenario != CONCURRENT && current > LIMIT * baseline {
+                too_costly.push(format!("{name}: {column}"));
+            }
         }
-        started.elapsed().as_nanos() as f64 / f64::from(REQUESTS)
-    })
-}
-
-fn median(mut values: Vec<f64>) -> f64 {
-    values.sort_by(f64::total_cmp);
-    values[values.len() / 2]
-}
-
-fn compare<A, B>(runtime: &Runtime, label: &str, current: &A, baseline: &B, request: fn() -> Request<Body>)
-where
-    A: Service<Request<Body>, Error = Infallible> + Clone,
-    B: Service<Request<Body>, Error = Infallible> + Clone,
-{
-    let (mut new, mut old) = (Vec::new(), Vec::new());
-    for _ in 0..TURNS {
-        new.push(turn(runtime, current, request));
-        old.push(turn(runtime, baseline, request));
+        println!();
     }
-    let ratios = new.iter().zip(&old).map(|(new, old)| new / old).collect();
-    println!("{label:<8} {:>7.0} ns   baseline {:>7.0} ns   {:.2} x", median(new), median(old), median(ratios));
+
+    let [current, baseline] = VERSIONS.map(bytes_of_a_waiting_request);
+    println!("{:<30}{}", "bytes of a waiting request", compared(current, baseline));
+
+    if too_costly.is_empty() {
+        println!("passed: no lone request costs more than {LIMIT} times as much");
+        ExitCode::SUCCESS
+    } else {
+        println!("FAILED: above {LIMIT} times the baseline:\n  {}", too_costly.join("\n  "));
+        ExitCode::FAILURE
+    }
 }
 
-/// Counts requests for Prometheus, and drops the log after it was formatted.
-#[cfg(feature = "monitored")]
-fn monitor() {
-    metrics_exporter_prometheus::PrometheusBuilder::new().install_recorder().expect("it is the first recorder");
-    tracing_subscriber::fmt().with_writer(std::io::sink).init();
+fn compared(current: f64, baseline: f64) -> String {
+    let digits = usize::from(baseline < 1000.0);
+    format!("{current:>11.digits$} {baseline:>8.digits$} {:>5.2} x", current / baseline)
 }
 
-fn main() {
-    #[cfg(feature = "monitored")]
-    monitor();
-    let runtime = Builder::new_current_thread().enable_time().build().expect("the runtime starts");
-    let current = current::SingleflightLayer::new(current::backend::Memory::new(), "cost").ttl(TTL);
-    let current = current.layer(service_fn(handle));
-    let baseline = baseline::SingleflightLayer::new(baseline::backend::Memory::new(), "cost").ttl(TTL);
-    let baseline = baseline.layer(service_fn(handle));
-    println!("medians of {TURNS} turns of {REQUESTS} requests, including the time to create a request");
-    compare(&runtime, "hit", &current, &baseline, cacheable);
-    compare(&runtime, "bypass", &current, &baseline, private);
-    let current = current::SingleflightLayer::new(current::backend::Memory::new(), "cost").ttl(TTL);
-    let current = current.http_caching(current::HttpCaching::new()).layer(service_fn(handle));
-    let baseline = baseline::SingleflightLayer::new(baseline::backend::Memory::new(), "cost").ttl(TTL);
-    let baseline = baseline.http_caching(baseline::HttpCaching::new()).layer(service_fn(handle));
-    println!("with `http_caching`");
-    compare(&runtime, "hit", &current, &baseline, cacheable);
-    compare(&runtime, "bypass", &current, &baseline, private);
-    memory::compare(&runtime);
+fn per_request(version: &str, backend: Backend, scenario: &str, requests: usize) -> Cost {
+    let [few, many] = [WARM_UP, WARM_UP + requests].map(|requests| count(version, backend, scenario, requests));
+    std::array::from_fn(|column| (many[column] - few[column]) / requests as f64)
+}
+
+fn count(version: &str, backend: Backend, scenario: &str, requests: usize) -> Cost {
+    let redis = (backend == Backend::Redis).then(Redis::start);
+    let url = redis.as_ref().map(Redis::url);
+    let requests = requests.to_string();
+    let arguments: Vec<&str> = [scenario, &requests].into_iter().chain(url.as_deref()).collect();
+
+    let (instructions, allocations) = Counted::start("requests", program(version), &arguments).finish();
+    [instructions, number(&allocations), redis.map_or(0.0, Redis::finish)]
+}
+
+fn bytes_of_a_waiting_request(version: &str) -> f64 {
+    let output = Command::new(program(version)).args(["waiting", &WAITING.to_string()]).output().expect("it was built");
+    number(&String::from_utf8_lossy(&output.stdout)) / WAITING as f64
+}
+
+fn program(version: &str) -> PathBuf {
+    env::current_exe().expect("the path of this program is known").with_file_name(version)
+}
+
+fn number(output: &str) -> f64 {
+    output.trim().parse().expect("the program prints one number")
 }

@@ -1,0 +1,156 @@
+//! Sends the requests of one scenario, and prints a number: `PROGRAM SCENARIO REQUESTS [REDIS_URL]`.
+//!
+//! The number is that of all allocations. For the scenario `waiting`, it is the bytes that the layer adds to all requests.
+
+use std::{alloc::System, convert::Infallible, fmt::Debug, future::pending, time::Duration};
+
+use bytes::Bytes;
+use http::{HeaderValue, Request, Response};
+use http_body_util::{BodyExt, Empty, Full};
+use stats_alloc::{INSTRUMENTED_SYSTEM, Region, StatsAlloc};
+use tokio::{runtime::Builder, task::JoinSet, time::sleep};
+use tower::{Layer, Service, ServiceExt, service_fn};
+
+use crate::singleflight::{
+    HttpCaching, Outcome, SingleflightLayer,
+    backend::{Memory, Redis},
+};
+
+#[global_allocator]
+static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
+
+const TTL: Duration = Duration::from_secs(3600);
+
+/// Every time limit, because valgrind makes both the requests and Redis many times slower.
+const PATIENCE: Duration = Duration::from_secs(60);
+
+type Body = Empty<Bytes>;
+
+pub fn main() {
+    #[cfg(feature = "monitored")]
+    monitor();
+
+    let arguments: Vec<String> = std::env::args().skip(1).collect();
+    let [scenario, requests, url @ ..] = &arguments[..] else { panic!("run `benches/cost/run`") };
+    let requests = requests.parse().expect("the number of requests");
+    let runtime = Builder::new_current_thread().enable_all().build().expect("the runtime starts");
+
+    if scenario == "waiting" {
+        println!("{}", runtime.block_on(added_to_waiting(requests)));
+    } else {
+        runtime.block_on(run(scenario, requests, url.first()));
+        let stats = ALLOCATOR.stats();
+        println!("{}", stats.allocations + stats.reallocations);
+    }
+}
+
+/// Counts requests for Prometheus, and drops the log after it was formatted.
+#[cfg(feature = "monitored")]
+fn monitor() {
+    metrics_exporter_prometheus::PrometheusBuilder::new().install_recorder().expect("it is the first recorder");
+    tracing_subscriber::fmt().with_writer(std::io::sink).init();
+}
+
+/// Each request checks its outcome, so that one that skips Redis cannot pass for a cheap hit.
+async fn run(scenario: &str, requests: usize, url: Option<&String>) {
+    let memory = Memory::new();
+    let redis = match url {
+        Some(url) => {
+            let builder = Redis::builder("cost").connect_timeout(PATIENCE).budget(PATIENCE).command_timeout(PATIENCE);
+            Some(builder.connect(url).await.expect("redis accepts connections"))
+        }
+        None => None,
+    };
+    let drain = async || match &redis {
+        Some(redis) => redis.drain(PATIENCE).await,
+        None => memory.drain(PATIENCE).await,
+    };
+
+    let layer = match &redis {
+        Some(redis) => SingleflightLayer::new(redis.clone(), "cost").ttl(TTL),
+        None => SingleflightLayer::new(memory.clone(), "cost").ttl(TTL),
+    };
+    let (layer, scenario) = match scenario.strip_suffix(", http_caching") {
+        Some(scenario) => (layer.http_caching(HttpCaching::new()), scenario),
+        None => (layer, scenario),
+    };
+    let service = layer.layer(service_fn(handle));
+    assert_eq!(send(service.clone(), hot()).await, Outcome::Led);
+    drain().await;
+
+    match scenario {
+        "hit" => {
+            for _ in 0..requests {
+                assert!(matches!(send(service.clone(), hot()).await, Outcome::Hit { .. }));
+            }
+        }
+        "64 hits on one key" => {
+            for _ in 0..requests / 64 {
+                let hits: JoinSet<_> = (0..64).map(|_| send(service.clone(), hot())).collect();
+                assert!(hits.join_all().await.iter().all(|outcome| matches!(outcome, Outcome::Hit { .. })));
+            }
+        }
+        "miss" => {
+            for number in 0..requests {
+                assert_eq!(send(service.clone(), get(format!("http://a.test/cold/{number}"))).await, Outcome::Led);
+                // Storing belongs to the miss, and must not share a round trip with the next one by chance.
+                drain().await;
+            }
+        }
+        "bypass" => {
+            for _ in 0..requests {
+                let mut request = hot();
+                request.headers_mut().insert("authorization", HeaderValue::from_static("Bearer x"));
+                assert!(matches!(send(service.clone(), request).await, Outcome::Bypassed(_)));
+            }
+        }
+        other => panic!("no such scenario: {other}"),
+    }
+}
+
+async fn handle(_: Request<Body>) -> Result<Response<Full<Bytes>>, Infallible> {
+    Ok(Response::new(Full::from(&[b'x'; 512][..])))
+}
+
+fn get(uri: String) -> Request<Body> {
+    let request = Request::get(uri).header("accept", "*/*").header("user-agent", "cost");
+    request.body(Empty::new()).expect("the request is valid")
+}
+
+fn hot() -> Request<Body> {
+    get("http://a.test/report/7".to_owned())
+}
+
+/// Sends a request, and reads the whole response.
+async fn send<S, B>(service: S, request: Request<Body>) -> Outcome
+where
+    S: Service<Request<Body>, Response = Response<B>, Error = Infallible>,
+    B: BodyExt<Error: Debug>,
+{
+    let Ok(response) = service.oneshot(request).await;
+    let (head, body) = response.into_parts();
+    body.collect().await.expect("the body is complete");
+    *head.extensions.get().expect("the layer adds an outcome")
+}
+
+async fn added_to_waiting(requests: usize) -> usize {
+    let inner = service_fn(async |_: Request<Body>| pending::<Result<Response<Body>, Infallible>>().await);
+    let bare = waiting(inner, requests).await;
+    waiting(SingleflightLayer::new(Memory::new(), "cost").layer(inner), requests).await - bare
+}
+
+/// Returns the bytes of requests that never end.
+async fn waiting<S>(service: S, requests: usize) -> usize
+where
+    S: Service<Request<Body>, Error = Infallible, Response: Send, Future: Send> + Clone + Send + 'static,
+{
+    let region = Region::new(ALLOCATOR);
+    for _ in 0..requests {
+        tokio::spawn(service.clone().oneshot(hot()));
+    }
+    // On one thread, this task runs after all others have been polled once.
+    tokio::spawn(sleep(Duration::from_millis(10))).await.expect("sleeping does not panic");
+
+    let change = region.change();
+    change.bytes_allocated - change.bytes_deallocated
+}

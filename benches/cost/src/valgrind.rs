@@ -1,0 +1,88 @@
+//! Programs whose instructions valgrind counts, on all threads and without those of the kernel.
+
+use std::{
+    env,
+    ffi::OsStr,
+    fs,
+    io::{BufRead, BufReader, Read, Write},
+    net::{TcpListener, TcpStream},
+    path::PathBuf,
+    process::{self, Child, ChildStdout, Command, Stdio},
+};
+
+/// A running program. Dropping it kills its process.
+pub struct Counted {
+    process: Child,
+    output: BufReader<ChildStdout>,
+    counts: PathBuf,
+}
+
+impl Counted {
+    /// Starts a program. `name` must differ from those of other running ones.
+    pub fn start(name: &str, program: impl AsRef<OsStr>, arguments: &[&str]) -> Self {
+        let counts = env::temp_dir().join(format!("singleflight-cost-{}-{name}", process::id()));
+        let mut process = Command::new("valgrind")
+            .args(["--tool=cachegrind", "--cache-sim=no", "--log-file=/dev/null"])
+            .arg(format!("--cachegrind-out-file={}", counts.display()))
+            .arg(program)
+            .args(arguments)
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped())
+            .spawn()
+            .expect("valgrind is installed");
+        let output = BufReader::new(process.stdout.take().expect("its output is piped"));
+        Self { process, output, counts }
+    }
+
+    /// Waits until it exits, and returns its instructions and its output.
+    pub fn finish(mut self) -> (f64, String) {
+        let mut output = String::new();
+        self.output.read_to_string(&mut output).expect("its output is text");
+        assert!(self.process.wait().expect("a child process can be awaited").success(), "it has failed: {output}");
+
+        let counts = fs::read_to_string(&self.counts).expect("valgrind has written its counts");
+        let summary = counts.lines().find_map(|line| line.strip_prefix("summary: ")).expect("they have a summary");
+        (summary.trim().parse().expect("the summary is one number"), output)
+    }
+}
+
+impl Drop for Counted {
+    fn drop(&mut self) {
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+        let _ = fs::remove_file(&self.counts);
+    }
+}
+
+/// A private `redis-server` on a free port.
+pub struct Redis {
+    server: Counted,
+    port: u16,
+}
+
+impl Redis {
+    pub fn start() -> Self {
+        let port = TcpListener::bind("127.0.0.1:0").and_then(|socket| socket.local_addr()).expect("a free port").port();
+        // `--hz 1`: its periodic work grows with the time of a run, not with the requests.
+        let arguments = ["--port", &port.to_string(), "--bind", "127.0.0.1", "--save", "", "--hz", "1"];
+        let mut server = Counted::start("redis", "redis-server", &arguments);
+
+        let mut lines = server.output.by_ref().lines().map_while(Result::ok);
+        assert!(
+            lines.any(|line| line.contains("Ready to accept connections")),
+            "redis-server does not run in valgrind"
+        );
+        Self { server, port }
+    }
+
+    pub fn url(&self) -> String {
+        format!("redis://127.0.0.1:{}/", self.port)
+    }
+
+    /// Stops it, and returns its instructions.
+    pub fn finish(self) -> f64 {
+        let mut connection = TcpStream::connect(("127.0.0.1", self.port)).expect("redis accepts connections");
+        connection.write_all(b"SHUTDOWN NOSAVE\r\n").expect("redis accepts commands");
+        self.server.finish().0
+    }
+}
