@@ -1,3 +1,4 @@
+# The steps of `.ci/run` as parallel jobs, and two checks that it leaves out: the minimum Rust version, and the cost of a request.
 name: ci
 
 on:
@@ -12,16 +13,57 @@ concurrency:
   group: ci-${{ github.ref }}
   cancel-in-progress: true
 
+env:
+  CARGO_INCREMENTAL: 0
+
 jobs:
-  run:
+  check:
+    name: ${{ matrix.name }}
     runs-on: ubuntu-latest
-    timeout-minutes: 60
+    timeout-minutes: 30
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - name: lint
+            run: bash .ci/run lint
+            workspaces: |
+              . -> target/lint
+              fuzz -> ../target/fuzz
+          - name: unit
+            run: ./test lib it default examples doc bare
+          - name: models
+            run: ./test models
+          - name: sim
+            run: ./test sim && bash .ci/run attack
+          - name: live
+            run: ./test live
+          - name: servers
+            run: ./test servers
+          - name: chaos
+            run: ./test chaos
+          - name: compat
+            run: ./test compat
+          - name: cost
+            run: sudo apt-get update && sudo apt-get install -y valgrind redis-server && benches/cost/run
+            workspaces: benches/cost
     steps:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
+          # The release is built from the history.
+          fetch-depth: 0
       - run: rustup toolchain install stable --profile minimal --component rustfmt,clippy && rustup default stable
-      - run: bash .ci/run
+      - uses: Swatinem/rust-cache@v2
+        with:
+          key: ${{ matrix.name }}
+          workspaces: ${{ matrix.workspaces || '.' }}
+      # Prebuilt, and as new as the toolchain. `./test` uses the one on PATH.
+      - if: matrix.name == 'compat'
+        uses: taiki-e/install-action@v2
+        with:
+          tool: cargo-semver-checks
+      - run: ${{ matrix.run }}
 
   msrv:
     runs-on: ubuntu-latest
@@ -30,9 +72,10 @@ jobs:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
-      - run: rustup toolchain install 1.88 --profile minimal
-      - run: cargo +1.88 check --locked --lib --all-features
-      - run: cargo +1.88 check --locked --lib --no-default-features
+      - run: rustup toolchain install 1.88 --profile minimal && rustup default 1.88
+      - uses: Swatinem/rust-cache@v2
+      - run: cargo check --locked --lib --all-features
+      - run: cargo check --locked --lib --no-default-features
 
   dependencies:
     runs-on: ubuntu-latest
