@@ -1,4 +1,4 @@
-//! Guides by task. Each begins with code.
+//! Guides by task.
 //!
 //! | to | read |
 //! |---|---|
@@ -14,6 +14,7 @@
 //! | watch the service, deploy and stop it | [`operations`] |
 //! | judge the risks | [`security`], [`failure_modes`] |
 //! | judge the costs | [`performance`] |
+//! | upgrade this crate | [`stability`] |
 //! | replace another package | [`coming_from`] |
 //!
 //! Contributors find the protocols in `docs/internals` of the repository.
@@ -43,6 +44,7 @@ guide!(operations, "../docs/operations.md");
 guide!(security, "../docs/security.md");
 guide!(failure_modes, "../docs/failure-modes.md");
 guide!(performance, "../docs/performance.md");
+guide!(stability, "../docs/stability.md");
 guide!(coming_from, "../docs/coming-from.md");
 
 #[cfg(all(doctest, feature = "full"))]

@@ -6,7 +6,7 @@ use crate::{
     protocol::lease::{Inbox, Owner},
 };
 
-/// The version of the protocol. Replicas with different versions use different keys, and do not share anything.
+/// The prefix of all names. It must never change: during a deploy, each lock would have two names, and so two holders.
 const PROTOCOL: &str = "sf2:";
 
 /// The longest application name. Each command repeats it.

@@ -19,7 +19,7 @@ use crate::{
     semantics::headers::header_name,
 };
 
-/// The version of the key's layout. Replicas with different layouts share nothing.
+/// The version of the key's layout. Replicas with different layouts share nothing, so it must stay as it was released.
 const DOMAIN: &str = "http request 4";
 
 /// The key of a request. Two requests with equal keys get the same response.

@@ -9,8 +9,8 @@
 //!
 //! # Compatibility
 //!
-//! Every change of this format needs a new `VERSION`, and a response of another version is a cache miss for a replica.
-//! Data that old replicas may ignore belongs in an optional field of the backend's record instead.
+//! This format is released, and a response of another `VERSION` is a cache miss for a replica. So old and new replicas share
+//! responses only while it stays the same. New data belongs in an optional field of the backend's record.
 
 use std::{sync::Arc, time::Duration};
 
