@@ -148,7 +148,8 @@ impl<'a> Fleet<'a> {
             leader.await;
             a.execute(Command::Drain).await;
 
-            assert_eq!(b.run(&key, &value("new", &[])).await.content.text, "new", "{key:?}");
+            assert_eq!(a.run(&key, &value("new", &[])).await.content.text, "new", "{key:?}");
+            assert_eq!(b.run(&key, &value("not shared", &[])).await.content.text, "new", "{key:?}");
         }
     }
 
