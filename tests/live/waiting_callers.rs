@@ -2,9 +2,12 @@
 
 use std::time::Instant;
 
+use tower_singleflight::backend::Redis;
+
 use crate::support::{
     Server,
-    fleet::{Job, answers, assert_all, call, callers, group_key, replicas, until, until_followed},
+    calls::PATIENCE,
+    fleet::{APP, Job, answers, assert_all, call, callers, group, group_key, replicas, until, until_followed},
 };
 
 /// Waits until the server has as many connections as with an idle fleet: one for commands and one subscription per replica,
@@ -37,11 +40,13 @@ async fn ten_thousand_callers_of_one_key_open_no_connection() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn ten_thousand_callers_of_a_thousand_keys_open_no_connection() {
     let server = Server::start();
-    let groups = replicas(&server, 2, |group| group).await;
+    // With the default budget, a caller that waits 250 ms for Redis on a busy machine runs the work without it.
+    let builder = || Redis::builder(APP).budget(PATIENCE).command_timeout(PATIENCE);
+    let connect = async || group(builder().connect(&server.url()).await.unwrap());
+    let groups = [connect().await, connect().await];
     let jobs: Vec<Job> = (0..1000).map(|_| Job::held()).collect();
     let name = |key: usize| format!("key {key}");
     let mut calls: Vec<_> = jobs.iter().map(|_| Vec::new()).collect();
-    // In batches: a caller that waits 250 ms for Redis runs the work without it.
     for batch in (0..jobs.len()).collect::<Vec<_>>().chunks(50) {
         for &key in batch {
             calls[key].push(call(&groups[key % 2], name(key), &jobs[key]));
