@@ -32,6 +32,7 @@ async fn assert_everything_works(servers: &[Server], url: &str) {
         fleet.stored_results_are_hits().await;
         fleet.write_during_a_flight_prevents_its_storing().await;
         fleet.writes_reach_the_other().await;
+        fleet.follower_replaces_a_leader_without_a_result().await;
 
         drop(fleet);
         for server in servers {

@@ -32,6 +32,7 @@ async fn new_recording_of_the_release_opens_whole() {
     let release = Replica::start(Version::Release, &server.url(), &[]).await;
     samples::write(&release).await;
 
+    assert!(release.ask::<bool>(Command::TryPrefixedLock).await);
     // A lock with a holder, and a caller in its queue.
     let _: Held = release.ask(Command::Lock { token: "holder".into() }).await;
     let _waiter = release.ask::<Held>(Command::Lock { token: "waiter".into() });
@@ -48,6 +49,7 @@ async fn assert_open(commands: &Path) {
 
     samples::assert_open(&checkout).await;
 
+    assert!(!checkout.ask::<bool>(Command::TryPrefixedLock).await, "the lock with a prefix has a second holder");
     let try_lock = async || checkout.ask::<Option<Held>>(Command::TryLock { token: "next".into() }).await;
     assert_eq!(try_lock().await, None, "the lock of the release has a second holder");
     let holder = checkout.ask::<Option<Held>>(Command::Holder).await.expect("the lock is held");

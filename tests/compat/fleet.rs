@@ -40,6 +40,7 @@ macro_rules! in_both_roles {
 
 in_both_roles! {
     burst_runs_once [];
+    follower_replaces_a_leader_without_a_result [];
     stored_results_are_hits [];
     writes_reach_the_other [];
     write_during_a_flight_prevents_its_storing [];
@@ -91,22 +92,58 @@ impl<'a> Fleet<'a> {
         for reply in leading.into_iter().chain(following) {
             replies.push(reply.await);
         }
+        a.execute(Command::Drain).await;
         assert_eq!((a.executions().await, b.executions().await), (before.0 + 1, before.1), "executions");
         replies.split_off(callers)
     }
 
-    /// Returns whether Redis has a flight with a leader and a waiting replica.
+    /// Fails if `b` does not wait for a renewed lease of `a`, receives what `a` must not share, or does not take over. It kills `a`.
+    pub async fn follower_replaces_a_leader_without_a_result(&self) {
+        let Self { a, b, .. } = self;
+        let failure = Page { status: 500, ..page(&[], "of a") };
+        let private = page(&[("set-cookie", "user=ada")], "of a");
+        for (path, result) in [("/fails", Some(failure)), ("/private", Some(private)), ("/dies", None)] {
+            let request = |page| Command::Request { request: get(path, &[]), page };
+            let before = (a.executions().await, b.executions().await);
+
+            a.execute(Command::Hold(true)).await;
+            let leader = a.ask::<Served<Page>>(request(result.clone().unwrap_or(page(&[], "of a"))));
+            until(before.0 + 1, async || a.executions().await).await;
+            let first_deadline = self.of_the_flight("d").await;
+            until(true, async || self.of_the_flight("d").await != first_deadline).await;
+
+            let follower = b.ask::<Served<Page>>(request(page(&[], "of b")));
+            until(true, async || self.has_follower().await).await;
+            assert_eq!(b.executions().await, before.1, "{path}: `b` has not waited");
+            if result.is_some() {
+                a.execute(Command::Hold(false)).await;
+                assert_eq!(leader.await.content.body, "of a", "{path}");
+            } else {
+                a.kill();
+            }
+
+            let served = follower.await;
+            assert_eq!((&*served.outcome, &*served.content.body), ("led", "of b"), "{path}");
+            b.execute(Command::Drain).await;
+        }
+    }
+
     async fn has_follower(&self) -> bool {
+        self.of_the_flight("w").await.is_some_and(|inboxes| !inboxes.is_empty())
+    }
+
+    /// Returns a field in the state of the running flight. Released replicas read the same fields, so their names are fixed.
+    async fn of_the_flight(&self, field: &str) -> Option<String> {
         for server in self.servers {
             for state in server.run::<Vec<String>>(&["KEYS", "sf2:shop:*:s"]).await {
-                let (leader, waiting): (Option<Vec<u8>>, Option<String>) =
-                    server.run(&["HMGET", &state, "o", "w"]).await;
-                if leader.is_some() && waiting.is_some_and(|inboxes| !inboxes.is_empty()) {
-                    return true;
+                let (leader, value): (Option<Vec<u8>>, Option<String>) =
+                    server.run(&["HMGET", &state, "o", field]).await;
+                if leader.is_some() {
+                    return value;
                 }
             }
         }
-        false
+        None
     }
 
     pub async fn stored_results_are_hits(&self) {
@@ -127,9 +164,17 @@ impl<'a> Fleet<'a> {
     async fn writes_reach_the_near_cache(&self) {
         for (cached, write) in writes() {
             self.cache(&cached).await;
+            until(true, async || self.reads_a_copy(&cached).await).await;
             self.a.ask::<serde_json::Value>(write).await;
             until("new".to_owned(), async || cached.read(&self.b, "new").await).await;
         }
+    }
+
+    /// Returns whether `b` serves a result without a read in Redis.
+    async fn reads_a_copy(&self, cached: &Cached) -> bool {
+        let () = self.servers[0].run(&["CONFIG", "RESETSTAT"]).await;
+        cached.read(&self.b, "not cached").await;
+        self.servers[0].run::<String>(&["INFO", "stats"]).await.contains("keyspace_hits:0\r")
     }
 
     /// Fails if `a` stores a result that `b` has invalidated or purged while its work ran.
@@ -153,7 +198,7 @@ impl<'a> Fleet<'a> {
         }
     }
 
-    /// On a cluster, such results are reached by a message only.
+    /// Not among the scenarios for a cluster, where a message reaches such results some time after the purge.
     async fn purge_all_reaches_results_without_tags(&self) {
         let cached = Cached::Value(1, &[]);
         self.cache(&cached).await;

@@ -5,7 +5,6 @@
 #![allow(deprecated, reason = "what has been deprecated since the release must still work")]
 
 mod acl;
-#[path = "replica/commands.rs"]
 mod commands;
 mod data;
 mod examples;

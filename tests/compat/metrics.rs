@@ -24,7 +24,7 @@ const RELEASED: &str = include_str!("fixtures/393e657.metrics");
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Fails if a metric, a label or a value of a label is renamed or no longer counted, or if a metric changes its type.
+/// Fails if a metric, a label or a value of a label is renamed or removed, or if a metric changes its type.
 #[test]
 fn released_series_are_exported() {
     let metrics = PrometheusBuilder::new().set_buckets(&[1.0]).unwrap().install_recorder().unwrap();
@@ -100,6 +100,7 @@ async fn handle(request: Request) -> Response {
         "/token" => with("x-csrf-token", "secret"),
         "/vary" => with("vary", "*"),
         "/events" => with("content-type", "text/event-stream"),
+        "/coded" => with("transfer-encoding", "gzip"),
         "/tags" => with("cache-groups", "\"unclosed"),
         "/large" => "x".repeat(2000).into_response(),
         "/forbidden" => StatusCode::FORBIDDEN.into_response(),
@@ -137,9 +138,19 @@ async fn serve_requests() {
     sleep(11 * SECOND).await;
     get(&with_stale, "/stale").await;
 
-    for path in
-        ["/cookie", "/private", "/token", "/vary", "/events", "/tags", "/large", "/forbidden", "/error", "/panic"]
-    {
+    for path in [
+        "/cookie",
+        "/private",
+        "/token",
+        "/vary",
+        "/events",
+        "/coded",
+        "/tags",
+        "/large",
+        "/forbidden",
+        "/error",
+        "/panic",
+    ] {
         let _panics_once = tokio::spawn(get(&one, path)).await;
     }
     send(&one, "PUT", "/hot", ("accept", "*/*")).await;
@@ -189,6 +200,9 @@ async fn use_redis(metrics: &PrometheusHandle) {
     group.purge_tag("tag").await.unwrap();
     Mutex::new(redis.clone(), "stock").label("stock").ttl(LONG).with_lock(async || ()).await.unwrap();
     redis.drain(PATIENCE).await;
+
+    let () = server.run(&["ACL", "SETUSER", "default", "-evalsha", "-eval"]).await;
+    group.invalidate(4).await.unwrap_err();
 
     let _: u32 = server.run(&["CLIENT", "KILL", "TYPE", "pubsub"]).await;
     until_exported("counter singleflight_backend_reconnects_total").await;

@@ -7,6 +7,7 @@ use std::{
     time::Duration,
 };
 
+use rustix::process::Signal;
 use serde::de::DeserializeOwned;
 
 use crate::{
@@ -56,7 +57,7 @@ impl Replica {
 
     /// Executes a command without a result.
     pub async fn execute(&self, command: Command) {
-        self.ask(command).await
+        self.ask::<()>(command).await;
     }
 
     /// Sends a request, and waits until Redis has its response. If the handler runs, it returns `page`.
@@ -71,6 +72,10 @@ impl Replica {
         let served = self.ask(Command::Run { key: key.clone(), value: value.clone() }).await;
         self.execute(Command::Drain).await;
         served
+    }
+
+    pub fn kill(&self) {
+        self.process.signal(Signal::KILL);
     }
 
     pub async fn executions(&self) -> u64 {

@@ -9,6 +9,7 @@ use sha2::{Digest, Sha256};
 use crate::{
     commands::{Command, Key, Layer, Lines, Page, Request, Served, Value},
     process::Replica,
+    support::fleet::until,
 };
 
 const GRPC: (&str, &str) = ("content-type", "application/grpc");
@@ -73,7 +74,13 @@ fn pages() -> Vec<(Request, Page)> {
     let part = [("cache-control", "max-age=86400"), ("etag", "\"film\""), ("content-range", "bytes 2-5/10")];
     let rfc = |path, headers| request(Layer::HttpCaching, "GET", path, headers, "");
     let post = |layer, body| request(layer, "POST", "/query", &[JSON], body);
-    let call = request(Layer::Grpc, "POST", "/shop.Catalog/Find", &[GRPC, ("te", "trailers")], "\0\0\0\0\x03ask");
+    let call = request(
+        Layer::Grpc,
+        "POST",
+        "/shop.Catalog/Find",
+        &[GRPC, ("te", "trailers"), ("x-theme", "dark")],
+        "\0\0\0\0\x03ask",
+    );
 
     vec![
         (get("/small?a=1&b=%20", &[]), page(&headers, "<p>small</p>")),
@@ -90,6 +97,9 @@ fn pages() -> Vec<(Request, Page)> {
         (get("/languages", &[("accept-language", "de")]), page(&vary, "Deutsch")),
         (keyed("Bearer ada"), page(&[], "for Ada")),
         (keyed("Bearer bob"), page(&[], "for Bob")),
+        (request(Layer::Ignoring, "GET", "/users/7/avatar/v3?size=64&t=1", &forwarded[..1], ""), page(&[], "avatar")),
+        (request(Layer::Nested, "GET", "/nested/page", &[], ""), page(&[], "below a prefix")),
+        (post(Layer::FirstWord, "hats and more"), page(&[], "by a function")),
         (rfc("/declared", &[]), page(&declared, "with its own lifetimes")),
         (rfc("/targeted", &[]), page(&targeted, "for caches only")),
         (rfc("/normalized", &[("accept-encoding", "gzip,br")]), page(&normalized, "for two codings")),
@@ -108,13 +118,25 @@ fn pages() -> Vec<(Request, Page)> {
 }
 
 /// Keys with the values that their work returns.
-fn values() -> [(Key, Value); 5] {
+fn values() -> [(Key, Value); 6] {
     [
         (Key::Number(7), value("by number", &[])),
+        (Key::Negative(-7), value("by a signed number", &[])),
         (Key::Version2(7), value("of version 2", &[])),
         (Key::Text("Århus".into()), value("by text", &["kept"])),
         (Key::Pair("tenant".into(), 7), value("by tuple", &[])),
         (Key::Number(8), value(&rows(1000), &[])),
+    ]
+}
+
+/// Requests for responses that were 1000 s old when they were stored, with their `Cache-Control` and the outcome of a later request
+/// whose handler fails.
+fn aged() -> [(Request, &'static str, &'static str); 3] {
+    let get = |path| request(Layer::HttpCaching, "GET", path, &[], "");
+    [
+        (get("/fresh"), "max-age=86400", "hit"),
+        (get("/stale"), "max-age=100, stale-while-revalidate=86400", "stale"),
+        (get("/expiring"), "max-age=1002, stale-if-error=86400", "stale"),
     ]
 }
 
@@ -132,6 +154,9 @@ pub async fn write(replica: &Replica) {
     for (request, page) in pages() {
         let served = replica.request(&request, &page).await;
         assert_eq!(served.outcome, "led", "{request:?}");
+    }
+    for (request, cache_control, _) in aged() {
+        replica.request(&request, &page(&[("cache-control", cache_control), ("age", "1000")], "aged")).await;
     }
     for (key, value) in values() {
         assert_eq!(replica.run(&key, &value).await.outcome, "led", "{key:?}");
@@ -161,6 +186,14 @@ pub async fn assert_open(replica: &Replica) {
         assert_eq!(served.outcome, "hit", "{request:?}");
         assert_whole(served.content, &page);
     }
+    let failure = Page { status: 503, ..new_page.clone() };
+    for (request, _, outcome) in aged() {
+        until(outcome.to_owned(), async || replica.request(&request, &failure).await.outcome).await;
+        let Page { headers, body, .. } = replica.request(&request, &failure).await.content;
+        let age = headers.iter().find(|(name, _)| name == "age").map(|(_, age)| age.parse().unwrap());
+        assert!(body == "aged" && age.is_some_and(|age: u32| (1000..2000).contains(&age)), "{headers:?} {body}");
+    }
+
     let others = [(PUT, value("put", &[])), (AFTER_PURGE_TAG, value("after the purge", &["purged"]))];
     for (key, content) in values().into_iter().chain(others) {
         assert_eq!(replica.run(&key, &new_value).await, Served { outcome: "hit".into(), content }, "{key:?}");

@@ -4,6 +4,7 @@
 
 #![allow(deprecated, reason = "the release has no replacement for what has been deprecated since")]
 
+#[path = "../commands.rs"]
 mod commands;
 
 use std::{
@@ -22,7 +23,7 @@ use axum::{
     extract::State,
     http::{self, HeaderMap, HeaderName, HeaderValue, StatusCode},
     response::{IntoResponse, Response},
-    routing::post,
+    routing::{get, post},
 };
 use http_body_util::BodyExt;
 use serde::Serialize;
@@ -102,9 +103,19 @@ impl Replica {
             Command::Holder => {
                 reply(self.mutex().info().await?.map(|info| Held { metadata: info.metadata, fence: info.fence.0 }))
             }
-            Command::Hold(is_held) => reply(self.work.is_held.send_modify(|held| *held = is_held)),
+            Command::TryPrefixedLock => match self.mutex().prefix("jobs:").try_lock().await {
+                Err(LockError::Taken(_)) => reply(false),
+                guard => reply(keep(guard?).await.map(|_| true)?),
+            },
+            Command::Hold(is_held) => {
+                self.work.is_held.send_replace(is_held);
+                reply(())
+            }
             Command::Executions => reply(self.work.executions.load(Ordering::Relaxed)),
-            Command::Drain => reply(self.redis.drain(PATIENCE).await),
+            Command::Drain => {
+                self.redis.drain(PATIENCE).await;
+                reply(())
+            }
         })
     }
 
@@ -133,6 +144,18 @@ impl Replica {
                     .key(|key| key.header("x-theme").ignore_query(["utm_*"]).sort_query().part("v7"))
                     .identity(Identity::new().partition_by(|request| request.headers.get("authorization").cloned())),
             ),
+            Layer::Ignoring => app.layer(self.layer("ignoring").key(|key| {
+                let key = key.ignore_host().ignore_forwarded(["x-forwarded-proto"]);
+                key.path_pattern("/users/{id}/avatar/{_version}").only_query(["size"])
+            })),
+            Layer::Nested => {
+                let page = Router::new().route("/page", get(handle)).with_state(Arc::clone(&self.work));
+                Router::new().nest("/nested", page.layer(self.layer("nested").key(|key| key.host())))
+            }
+            Layer::FirstWord => {
+                let first_word = BodyKey::by(|_, body| body.split(|byte| *byte == b' ').next().map(<[u8]>::to_vec));
+                app.layer(self.layer("first word").body_key(first_word))
+            }
             Layer::HttpCaching => {
                 let caching = HttpCaching::new().targeted_headers(["cdn-cache-control"]);
                 app.layer(self.layer("rfc").http_caching(caching.cache_ranges(true).normalize_headers(true)))
@@ -140,8 +163,12 @@ impl Replica {
             Layer::Digest => app.layer(self.layer("digest").body_key(BodyKey::digest())),
             Layer::Json => app.layer(self.layer("json").body_key(BodyKey::json(["/q"]))),
             Layer::Graphql => app.layer(self.layer("graphql").body_key(BodyKey::graphql())),
-            Layer::Grpc => app
-                .layer(GrpcSingleflightLayer::new(self.redis.clone(), "grpc").methods(["/shop.Catalog/Find"]).ttl(DAY)),
+            Layer::Grpc => app.layer(
+                GrpcSingleflightLayer::new(self.redis.clone(), "grpc")
+                    .methods(["/shop.Catalog/Find"])
+                    .metadata(["x-theme"])
+                    .ttl(DAY),
+            ),
         }
     }
 
@@ -178,6 +205,7 @@ impl GroupKey for Key {
     fn add_to(&self, key: KeyBuilder) -> KeyBuilder {
         match self {
             Self::Number(number) | Self::Version2(number) => number.add_to(key),
+            Self::Negative(number) => number.add_to(key),
             Self::Text(text) => text.add_to(key),
             Self::Pair(text, number) => (text, number).add_to(key),
         }

@@ -13,7 +13,7 @@ use tower_singleflight::{
         Begin, Begun, Completed, Fence, Found, Lifetimes, Notice, Owner, Purge, PurgeNumber, Reason, Record, Renewed,
         Tag, Tags, TraceId, Uncacheable, Watch,
     },
-    group::{StrictError, Uncoordinated},
+    group::{Shared, Source, StrictError, Uncoordinated},
 };
 
 fn begin(begin: Begin) -> (u128, Duration, u64, u64, bool) {
@@ -77,6 +77,10 @@ fn purge(purge: Purge) {
         Purge::Tags(tags) => is::<Vec<Tag>>(tags),
         Purge::All => {}
     }
+}
+
+fn shared<T>(Shared { value, source }: Shared<T>) -> (T, Source) {
+    (value, source)
 }
 
 fn strict_error<E>(error: StrictError<E>) {

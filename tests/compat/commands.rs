@@ -32,6 +32,8 @@ pub enum Command {
     Unlock { token: String },
     /// -> `Option<Held>`
     Holder,
+    /// Tries to take another lock, which has a prefix, and holds it. -> `bool`
+    TryPrefixedLock,
     /// Makes all work wait, or lets it end. -> `()`
     Hold(bool),
     /// The number of executions that have started. -> `u64`
@@ -49,13 +51,20 @@ pub enum Layer {
     Uncached,
     /// Has a header, a sorted query, a constant and the user in its key.
     Keyed,
+    /// Ignores the host, a path parameter, a forwarding header and most of the query.
+    Ignoring,
+    /// Has the host as it was sent in its key, and is nested below `/nested`.
+    Nested,
     /// Follows `Cache-Control`, and caches ranges.
     HttpCaching,
     /// Has the whole request body in its key.
     Digest,
     /// Has `/q` of a JSON request body in its key.
     Json,
+    /// Has the first word of the request body in its key.
+    FirstWord,
     Graphql,
+    /// Has the metadata `x-theme` in its key.
     Grpc,
 }
 
@@ -81,6 +90,7 @@ pub struct Page {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Key {
     Number(u64),
+    Negative(i32),
     Text(String),
     Pair(String, u64),
     /// A number, in the group with `version(2)`.
