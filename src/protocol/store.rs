@@ -94,7 +94,7 @@ impl Slot {
     }
 
     /// Returns the leader and its fence, even if its lease has ended.
-    #[cfg(any(test, feature = "contract"))]
+    #[cfg(any(feature = "models", feature = "contract"))]
     pub fn leader(&self) -> Option<(Owner, Fence)> {
         let state = self.state.as_ref()?;
         state.leader.as_ref().map(|leader| (leader.owner, state.fence))
