@@ -6,6 +6,7 @@ mod prometheus;
 use std::{fs, process::Command};
 
 use serde_json::Value;
+use tokio::task::JoinSet;
 
 use self::{
     clients::Clients,
@@ -80,6 +81,10 @@ async fn dashboard_shows_faults_and_the_exact_share_of_executions_spared() {
     slow.await.unwrap().unwrap();
 
     server.pause();
+    // A breaker opens after three timeouts. The clients alone may send fewer commands before their replica skips the slow Redis.
+    let cold = places.iter().flat_map(|place| (100..104).map(move |report| format!("http://{place}/report/{report}")));
+    let cold: JoinSet<_> = cold.map(async |url| reqwest::get(url).await.unwrap().bytes().await.unwrap()).collect();
+    let cold = cold.join_all().await.len() as u64;
     prometheus.until("sum(singleflight_backend_breaker_open)", 2.0).await;
     server.resume();
     prometheus.until("sum(singleflight_backend_breaker_open)", 0.0).await;
@@ -92,7 +97,7 @@ async fn dashboard_shows_faults_and_the_exact_share_of_executions_spared() {
     }
     alert("SingleflightCredentialsFailing").await;
 
-    let requests = (clients.stop().await + 1) as f64;
+    let requests = (clients.stop().await + cold + 1) as f64;
     let executions = (replicas[0].executions().await + replicas[1].executions().await) as f64;
     prometheus.until("sum(singleflight_requests_total)", requests).await;
     prometheus.until("sum(singleflight_executions_total)", executions).await;
