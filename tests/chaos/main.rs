@@ -1,14 +1,16 @@
 //! Disturbs replicas and their Redis, one fault after the other, while clients send requests. Prints what clients notice.
 //!
 //! `cargo test --all-features --test chaos` takes more than a minute. `cargo test --all-features --test chaos -- 600 7` takes ten
-//! minutes, with the random numbers of seed 7, and with `locks 600` it disturbs only processes that contend for a lock.
+//! minutes, with the random numbers of seed 7, and with `locks 600` it disturbs only processes that contend for a lock. With
+//! `history`, or `history 7` for seed 7, it only checks that no read is older than an acknowledged write.
 //!
-//! Fails if a response is wrong, if a replica panics, if work runs twice while nothing is disturbed, or if two processes are sure of
-//! a lock.
+//! Fails if a response is wrong or old, if a replica panics, if work runs twice while nothing is disturbed, or if two processes are
+//! sure of a lock.
 
 mod clients;
 mod faults;
 mod fleet;
+mod history;
 mod locks;
 mod summary;
 #[path = "../live/support/mod.rs"]
@@ -47,11 +49,16 @@ fn main() {
     let (seconds, seed) = (numbers.next(), numbers.next().unwrap_or(1));
     let (duration, only_locks) =
         (seconds.map(Duration::from_secs), std::env::args().any(|argument| argument == "locks"));
+    let only_history = std::env::args().any(|argument| argument == "history");
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
     let failures = runtime.block_on(async {
         locks::contend_if_asked().await;
+        if only_history {
+            // It counts reads instead of seconds, so its only number is the seed.
+            return history::run(seconds.unwrap_or(seed)).await;
+        }
         let mut random = StdRng::seed_from_u64(seed);
-        let requests = if only_locks { 0 } else { run(duration, seed, &mut random).await };
+        let requests = if only_locks { 0 } else { history::run(seed).await + run(duration, seed, &mut random).await };
         let duration = if only_locks { duration } else { None };
         requests + locks::run(duration.unwrap_or(LOCKS), &mut random).await
     });
