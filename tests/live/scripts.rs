@@ -6,7 +6,10 @@ use std::{
     time::Duration,
 };
 
-use proptest::{prelude::*, test_runner::TestRunner};
+use proptest::{
+    prelude::*,
+    test_runner::{RngSeed, TestRunner},
+};
 use tokio::{
     io::{AsyncBufReadExt, AsyncWriteExt, BufReader},
     net::TcpStream,
@@ -30,11 +33,22 @@ fn scripts_agree_with_the_model() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let server = Server::start();
     let replicas: [Redis; 3] = runtime.block_on(async {
-        let connect = async || Redis::connect(&server.url(), "history").await.unwrap();
+        let connect = async || {
+            let redis = Redis::connect(&server.url(), "history").await.unwrap();
+            // A history completes flights that other replicas began. A replica that has not read the purge watermark yet would store
+            // a record that counts as purged. `put` waits for the watermark.
+            redis.put(&key("watermark"), record("", LONG)).await.unwrap();
+            redis
+        };
         [connect().await, connect().await, connect().await]
     });
     let (mut run, families) = (0_u32, Cell::new(0));
-    let mut runner = TestRunner::new(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(300) });
+    let mut config = ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(300) };
+    // `PROPTEST_RNG_SEED` chooses other histories.
+    if config.rng_seed == RngSeed::Random {
+        config.rng_seed = RngSeed::Fixed(1);
+    }
+    let mut runner = TestRunner::new(config);
     let mut run = |history: Vec<_>| {
         run += 1;
         let keys = family(Key::builder("history").part(run.to_be_bytes()).finish());
