@@ -3,6 +3,7 @@
 mod architecture;
 mod early_refresh;
 mod group;
+mod group_codec;
 mod group_slow;
 mod group_tags;
 mod grpc;

@@ -1,0 +1,47 @@
+use bytes::Bytes;
+use serde::{Serialize, de::DeserializeOwned};
+
+use super::{
+    interface::{Codec, CodecError},
+    losses::Losses,
+};
+
+/// The first byte of each value. Postcard would read almost any bytes as some value, and JSON would read postcard's 55 as 7. No UTF-8
+/// text contains this byte, so each codec refuses the values of the other.
+const MARKER: u8 = 0xFF;
+
+/// A codec that stores values without loss, in the binary format of [postcard](https://docs.rs/postcard).
+///
+/// Unlike JSON, it holds NaN, infinities, nested `Option`s, and maps with keys of any type.
+///
+/// ```
+/// use std::collections::HashMap;
+/// use tower_singleflight::{Group, backend::Memory, codec::Postcard};
+///
+/// let distances: Group<HashMap<(u32, u32), f64>> = Group::with_codec(Memory::new(), "distances", Postcard);
+/// ```
+///
+/// The format contains neither names nor types. So **change the [version](crate::Group::version) with every change of the type**, even
+/// of the order of its fields: old bytes may otherwise decode as a wrong value. For the same reason, it does not support
+/// `serde_json::Value`, or the serde attributes `untagged`, `tag`, `flatten` and `skip_serializing_if`. A `#[serde(skip)]` field comes
+/// back as its default.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Postcard;
+
+impl<T: Serialize + DeserializeOwned> Codec<T> for Postcard {
+    fn encode(&self, value: &T) -> Result<Bytes, CodecError> {
+        // The bytes of the next field would be read in its place.
+        if Losses::of(value, false)?.omitted_fields > 0 {
+            return Err("postcard cannot omit a field: remove `skip_serializing_if` from the type".into());
+        }
+        Ok(postcard::to_extend(value, vec![MARKER])?.into())
+    }
+
+    fn decode(&self, payload: Bytes) -> Result<T, CodecError> {
+        let bytes = payload.strip_prefix(&[MARKER]).ok_or("the value was stored by another codec than `Postcard`")?;
+        match postcard::take_from_bytes(bytes)? {
+            (value, []) => Ok(value),
+            _ => Err("the stored value is longer than a value of this type".into()),
+        }
+    }
+}

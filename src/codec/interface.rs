@@ -1,0 +1,18 @@
+use std::error::Error;
+
+use bytes::Bytes;
+
+/// The error of a codec.
+pub type CodecError = Box<dyn Error + Send + Sync>;
+
+/// Encodes and decodes values.
+///
+/// A payload that does not decode is a miss, never an error for the caller. Change the
+/// [version](crate::Group::version) of a group when the type or the codec changes.
+pub trait Codec<T>: Send + Sync + 'static {
+    /// Returns the bytes of `value`, or an error if they would decode as another value.
+    fn encode(&self, value: &T) -> Result<Bytes, CodecError>;
+
+    /// Returns the value of these bytes. A codec that slices `payload` does not copy it.
+    fn decode(&self, payload: Bytes) -> Result<T, CodecError>;
+}

@@ -1,0 +1,16 @@
+//! The encoding of stored values: the [`Codec`] trait, [`Json`], [`Postcard`] and [`Raw`].
+
+mod binary;
+mod interface;
+#[cfg(feature = "json")]
+mod json;
+mod losses;
+mod raw;
+
+#[cfg(feature = "json")]
+pub use self::json::Json;
+pub use self::{
+    binary::Postcard,
+    interface::{Codec, CodecError},
+    raw::Raw,
+};

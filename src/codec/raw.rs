@@ -1,0 +1,17 @@
+use bytes::Bytes;
+
+use super::interface::{Codec, CodecError};
+
+/// A codec for bytes, without a copy.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Raw;
+
+impl Codec<Bytes> for Raw {
+    fn encode(&self, value: &Bytes) -> Result<Bytes, CodecError> {
+        Ok(value.clone())
+    }
+
+    fn decode(&self, payload: Bytes) -> Result<Bytes, CodecError> {
+        Ok(payload)
+    }
+}
