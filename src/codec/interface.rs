@@ -9,6 +9,9 @@ pub type CodecError = Box<dyn Error + Send + Sync>;
 ///
 /// A payload that does not decode is a miss, never an error for the caller. Change the
 /// [version](crate::Group::version) of a group when the type or the codec changes.
+///
+/// A value that does not encode is returned to the callers that wait in this process, and is not stored. Both failures are
+/// [counted and logged](crate::docs::group#values-and-codecs).
 pub trait Codec<T>: Send + Sync + 'static {
     /// Returns the bytes of `value`, or an error if they would decode as another value.
     fn encode(&self, value: &T) -> Result<Bytes, CodecError>;

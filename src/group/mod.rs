@@ -43,6 +43,7 @@ mod key;
 mod lease_counter;
 #[expect(clippy::disallowed_methods, reason = "the clock of a flight starts with its first caller")]
 mod local_flight;
+mod monitored_codec;
 mod nesting;
 mod options;
 mod purges;

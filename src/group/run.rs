@@ -342,7 +342,8 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     ///
     /// # Errors
     ///
-    /// If the store does not answer, or if the value cannot be encoded.
+    /// If the store does not answer, or if the value cannot be encoded. In the second case, the key is
+    /// [invalidated](Self::invalidate) instead.
     ///
     /// # Cancel safety
     ///
@@ -353,7 +354,11 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
         if fresh.is_zero() && stale.is_zero() {
             return self.engine.invalidate(&key).await;
         }
-        let payload = self.engine.encode(value)?;
+        let payload = match self.engine.encode(value) {
+            Ok(payload) => payload,
+            // The stored value is outdated, although it cannot be replaced.
+            Err(error) => return self.engine.invalidate(&key).await.and(Err(error)),
+        };
         let (lifetimes, tags) = (Lifetimes { fresh, stale, keep: Duration::ZERO }, self.engine.tags(value));
         self.engine.put(&key, Record { lifetimes, cost: Duration::ZERO, trace: None, tags, payload }).await
     }

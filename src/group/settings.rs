@@ -2,8 +2,8 @@
 
 use std::{sync::Arc, time::Duration};
 
-use super::{config::Config, engine::Engine, run::Group};
-use crate::{backend::Backend, codec::Codec};
+use super::{config::Config, engine::Engine, monitored_codec::MonitoredCodec, run::Group};
+use crate::{backend::Backend, codec::Codec, monitor::CodecMonitor};
 
 #[cfg(feature = "json")]
 impl<T> Group<T>
@@ -11,6 +11,8 @@ where
     T: Clone + Send + Sync + serde::Serialize + serde::de::DeserializeOwned + 'static,
 {
     /// Returns a group that stores its values as JSON. `name` separates its keys from those of other groups.
+    ///
+    /// Values that [JSON cannot hold](crate::codec::Json), such as NaN, are not stored.
     pub fn new(backend: impl Backend, name: impl AsRef<[u8]>) -> Self {
         Self::with_codec(backend, name, crate::codec::Json)
     }
@@ -19,7 +21,9 @@ where
 impl<T: Clone + Send + Sync + 'static> Group<T> {
     /// Returns a group that stores its values with `codec`. `name` separates its keys from those of other groups.
     pub fn with_codec(backend: impl Backend, name: impl AsRef<[u8]>, codec: impl Codec<T>) -> Self {
-        let engine = Engine::new(Arc::new(backend), Arc::new(codec), &String::from_utf8_lossy(name.as_ref()));
+        let label = String::from_utf8_lossy(name.as_ref());
+        let codec = MonitoredCodec { codec, monitor: CodecMonitor::new(&label, backend.process_state().get()) };
+        let engine = Engine::new(Arc::new(backend), Arc::new(codec), &label);
         Self { engine: engine.with_brief_work(), config: Arc::new(Config::new(name.as_ref())) }
     }
 

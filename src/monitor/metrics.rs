@@ -7,7 +7,7 @@ pub(super) use self::silent::{Gauge, Series, describe};
 
 /// The names and descriptions of all metrics. `docs/operations.md` explains them.
 #[cfg(feature = "metrics")]
-const METRICS: [(Kind, &str, &str); 23] = [
+const METRICS: [(Kind, &str, &str); 24] = [
     (Kind::Counter, "singleflight_requests_total", "Requests by outcome"),
     (
         Kind::Counter,
@@ -16,6 +16,7 @@ const METRICS: [(Kind, &str, &str); 23] = [
     ),
     (Kind::Counter, "singleflight_not_cached_total", "Responses that other requests could not receive, by reason"),
     (Kind::Counter, "singleflight_early_refreshes_total", "Refreshes of stored results before they expire"),
+    (Kind::Counter, "singleflight_codec_failures_total", "Failures to encode or decode the value of a group"),
     (Kind::Counter, "singleflight_invalidations_total", "Invalidated keys, by source"),
     (Kind::Counter, "singleflight_purges_total", "Purges by tag, and of everything"),
     (Kind::Counter, "singleflight_leases_total", "Leases that did not end normally"),

@@ -10,6 +10,9 @@ mod activity;
 #[expect(clippy::disallowed_methods, reason = "measures how long failures and exchanges last")]
 mod backend;
 #[cfg(feature = "__monitor")]
+#[expect(clippy::disallowed_methods, reason = "measures the time since a warning")]
+mod codec_failures;
+#[cfg(feature = "__monitor")]
 mod counts;
 #[cfg(feature = "admin")]
 #[expect(clippy::disallowed_methods, reason = "measures the age of reports")]
@@ -68,6 +71,7 @@ pub(crate) use self::{
 };
 #[cfg(feature = "__monitor")]
 pub(crate) use self::{
+    codec_failures::CodecMonitor,
     counts::{change, count_purge, invalidation, lease},
     layer::{Claim, Execution, Monitor, Request},
     lock::{LockHold, LockMonitor},

@@ -78,6 +78,17 @@ impl Execution {
     pub(crate) fn delegate(&mut self) {}
 }
 
+pub(crate) struct CodecMonitor;
+
+impl CodecMonitor {
+    pub(crate) fn new(_: &str, _: Arc<()>) -> Self {
+        Self
+    }
+
+    pub(crate) fn encode_failed(&self, _: &dyn fmt::Display) {}
+    pub(crate) fn decode_failed(&self, _: &dyn fmt::Display) {}
+}
+
 #[derive(Clone, Debug, Default)]
 pub(crate) struct BackendMonitor(());
 

@@ -4,6 +4,7 @@ mod architecture;
 mod early_refresh;
 mod group;
 mod group_codec;
+mod group_codec_failures;
 mod group_slow;
 mod group_tags;
 mod grpc;
