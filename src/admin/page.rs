@@ -29,7 +29,7 @@ use super::{
 };
 use crate::{
     backend::{AnyBackend, Backend, Purge, Tag},
-    group::{is_repeated, purge},
+    group::{is_retried, purge},
     middleware::{Layers, host_of},
     monitor::{Fleet, Process},
 };
@@ -115,8 +115,8 @@ impl LivePage {
     async fn purge_values(&self, values: Purge) -> Response<PageBody> {
         match purge(&self.backend, values).await {
             Ok(()) => answer(StatusCode::OK, &json!({})),
-            Err(error) if is_repeated(&error) => {
-                let reason = format!("{error}. This replica repeats the purge for up to an hour, until it succeeds");
+            Err(error) if is_retried(&self.backend, &error) => {
+                let reason = format!("{error}. This replica retries the purge until it succeeds");
                 refuse(StatusCode::BAD_GATEWAY, &reason)
             }
             Err(error) => refuse(StatusCode::BAD_GATEWAY, &error.to_string()),

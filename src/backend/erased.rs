@@ -3,8 +3,8 @@
 use std::{future::Future, pin::Pin, sync::Arc, time::Duration};
 
 use super::{
-    AtHand, Backend, BackendError, Begin, Begun, Completed, Fence, Found, Owner, ProcessState, Purge, Reason, Record,
-    Renewed,
+    AtHand, Backend, BackendError, Begin, Begun, Completed, Fence, Found, Handover, Owner, ProcessState, Purge, Reason,
+    Record, Renewed, Superseded,
 };
 use crate::key::Key;
 
@@ -27,7 +27,11 @@ pub(crate) trait DynBackend: Send + Sync {
     fn abort<'a>(&'a self, key: &'a Key, owner: Owner, reason: Reason) -> Reply<'a, ()>;
     fn invalidate<'a>(&'a self, key: &'a Key) -> Reply<'a, ()>;
     fn put<'a>(&'a self, key: &'a Key, record: Record) -> Reply<'a, ()>;
+    fn hand_over<'a>(&'a self, key: &'a Key, owner: Owner, handover: Handover) -> Reply<'a, bool>;
+    fn follow_superseded<'a>(&'a self, key: &'a Key, fence: Fence) -> Reply<'a, Option<Superseded>>;
     fn purge(&self, purge: Purge) -> Reply<'_, ()>;
+    fn can_purge(&self) -> bool;
+    fn sync_purges(&self) -> Pin<Box<dyn Future<Output = ()> + Send + '_>>;
     fn get<'a>(&'a self, key: &'a Key) -> Reply<'a, Option<Found>>;
 }
 
@@ -81,8 +85,24 @@ impl<B: Backend> DynBackend for B {
         Box::pin(Backend::put(self, key, record))
     }
 
+    fn hand_over<'a>(&'a self, key: &'a Key, owner: Owner, handover: Handover) -> Reply<'a, bool> {
+        Box::pin(Backend::hand_over(self, key, owner, handover))
+    }
+
+    fn follow_superseded<'a>(&'a self, key: &'a Key, fence: Fence) -> Reply<'a, Option<Superseded>> {
+        Box::pin(Backend::follow_superseded(self, key, fence))
+    }
+
     fn purge(&self, purge: Purge) -> Reply<'_, ()> {
         Box::pin(Backend::purge(self, purge))
+    }
+
+    fn can_purge(&self) -> bool {
+        Backend::can_purge(self)
+    }
+
+    fn sync_purges(&self) -> Pin<Box<dyn Future<Output = ()> + Send + '_>> {
+        Box::pin(Backend::sync_purges(self))
     }
 
     fn get<'a>(&'a self, key: &'a Key) -> Reply<'a, Option<Found>> {

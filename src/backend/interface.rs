@@ -15,6 +15,20 @@ pub(crate) const BUDGET: Duration = Duration::from_millis(250);
 /// The answer of a backend to a [`Begin`].
 pub type Begun = lease::Begun<Found, Watch>;
 
+/// A superseded flight that replicas had followed.
+#[doc(hidden)]
+pub type Superseded = lease::Superseded<Found, Watch>;
+
+/// What the leader of a superseded flight tells the replicas that followed it.
+#[doc(hidden)]
+#[derive(Clone, Debug)]
+pub enum Handover {
+    /// The work still runs. The leader is heard from again within this time.
+    Running(Duration),
+    /// The work of the flight with this fence has returned this result.
+    Landed(Fence, Record),
+}
+
 /// A store that several replicas share.
 ///
 /// An implementation is a handle that is cheap to clone. All clones share one [`ProcessState`] and one connection for
@@ -113,6 +127,32 @@ pub trait Backend: Send + Sync + 'static {
     /// Ends a flight without a result. Does nothing unless `owner` leads.
     fn abort(&self, key: &Key, owner: Owner, reason: Reason) -> impl Future<Output = Result<(), BackendError>> + Send;
 
+    /// Reaches the replicas that followed `owner` before its flight was superseded, and ends its lease if it still has it. Returns
+    /// whether one of them waits.
+    ///
+    /// Default: only ends the lease. The followers begin again.
+    #[doc(hidden)]
+    fn hand_over(
+        &self,
+        key: &Key,
+        owner: Owner,
+        handover: Handover,
+    ) -> impl Future<Output = Result<bool, BackendError>> + Send {
+        drop(handover);
+        async move { self.abort(key, owner, Reason::Abandon).await.map(|()| false) }
+    }
+
+    /// Waits for the result of the superseded flight with this fence. Returns `None` if none will come, which is the default.
+    #[doc(hidden)]
+    fn follow_superseded(
+        &self,
+        key: &Key,
+        fence: Fence,
+    ) -> impl Future<Output = Result<Option<Superseded>, BackendError>> + Send {
+        let _ = (key, fence);
+        ready(Ok(None))
+    }
+
     /// Deletes the record of `key` and of all its variants. The result of a running flight is neither stored nor returned
     /// to later callers.
     fn invalidate(&self, key: &Key) -> impl Future<Output = Result<(), BackendError>> + Send;
@@ -121,13 +161,25 @@ pub trait Backend: Send + Sync + 'static {
     fn put(&self, key: &Key, record: Record) -> impl Future<Output = Result<(), BackendError>> + Send;
 
     /// Deletes all records that a purge concerns: those with one of its [tags](Record::tags), or all. The results of running flights
-    /// are not returned to later callers. Locks are not affected.
+    /// are not returned to later callers. Locks are not affected, and strict jobs only by their tags.
     ///
     /// Default: fails, because the backend cannot purge. Only the backends of this crate can.
     fn purge(&self, purge: Purge) -> impl Future<Output = Result<(), BackendError>> + Send {
         drop(purge);
         let message = "this backend cannot purge by tag; use `Redis` or `Memory`";
         ready(Err(BackendError::new(ErrorKind::Config, message)))
+    }
+
+    /// Returns whether [`purge`](Self::purge) can succeed once the configuration is right. Default: `false`.
+    #[doc(hidden)]
+    fn can_purge(&self) -> bool {
+        false
+    }
+
+    /// Lets this process learn all purges that were acknowledged before this call. Default: it knows them already.
+    #[doc(hidden)]
+    fn sync_purges(&self) -> impl Future<Output = ()> + Send {
+        ready(())
     }
 
     /// Returns the stored record at any age.

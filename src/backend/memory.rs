@@ -13,12 +13,12 @@ use bytes::Bytes;
 
 use self::store::{Replica, STATE_RETENTION, Store, with_total};
 use super::{
-    AtHand, Backend, BackendError, Begin, Begun, Completed, Fence, Found, Notice, Owner, ProcessState, Purge, Reason,
-    Record, Renewed, Watches, lock::LockMessage, record::fresh_until_refresh,
+    AtHand, Backend, BackendError, Begin, Begun, Completed, Fence, Found, Handover, Notice, Owner, ProcessState, Purge,
+    Reason, Record, Renewed, Superseded, Watches, lock::LockMessage, record::fresh_until_refresh,
 };
 use crate::{
     key::Key,
-    protocol::lease::{Inbox, RecordInfo},
+    protocol::lease::{self, HANDED_OVER, Inbox, RecordInfo},
 };
 
 /// The default number of keys.
@@ -30,7 +30,8 @@ const CAPACITY: usize = 65_536;
 /// [`replica`](Self::replica) returns another replica on the same store, to test several of them without a network.
 ///
 /// It stores up to 65 536 keys by default. When it is full, it removes the keys that expire first.
-/// [Locks](crate::Mutex) are never removed before they expire.
+/// [Locks](crate::Mutex), running work and the results of [strict jobs](crate::Group::run_strict) are never removed before they expire,
+/// even if the store then exceeds its capacity.
 #[derive(Clone)]
 pub struct Memory {
     store: Arc<Mutex<Store>>,
@@ -196,6 +197,43 @@ impl Backend for Memory {
             store.send(key, notices, None);
         }
         Ok(())
+    }
+
+    async fn hand_over(&self, key: &Key, owner: Owner, handover: Handover) -> Result<bool, BackendError> {
+        let mut store = self.store();
+        let now = store.now();
+        let Some(entry) = store.entries.get_mut(key) else { return Ok(false) };
+        let (lease, found) = match handover {
+            Handover::Running(lease) => (Some(lease), None),
+            Handover::Landed(fence, Record { lifetimes, cost, trace, tags, payload }) => {
+                (None, Some(Found { fence, age: Duration::ZERO, lifetimes, cost, trace, tags, payload }))
+            }
+        };
+
+        let (is_awaited, notices) = entry.slot.hand_over(now, owner, lease, STATE_RETENTION);
+        if let Some(found) = found.as_ref().filter(|_| is_awaited) {
+            entry.handed_over.retain(|(until, _)| *until > now);
+            entry.handed_over.push((now.after(HANDED_OVER), found.clone()));
+        }
+        store.send(key, notices, found.as_ref());
+        Ok(is_awaited)
+    }
+
+    async fn follow_superseded(&self, key: &Key, fence: Fence) -> Result<Option<Superseded>, BackendError> {
+        let mut store = self.store();
+        let now = store.now();
+        let Some(entry) = store.entries.get_mut(key) else { return Ok(None) };
+        Ok(entry.slot.follow_superseded(now, self.inbox, fence).and_then(|flight| match flight {
+            lease::Superseded::Running(left, ()) => Some(Superseded::Running(left, self.watches.arm(key))),
+            lease::Superseded::Landed(()) => {
+                let (_, found) = entry.handed_over.iter().find(|(_, found)| found.fence == fence)?;
+                Some(Superseded::Landed(found.clone()))
+            }
+        }))
+    }
+
+    fn can_purge(&self) -> bool {
+        true
     }
 
     async fn invalidate(&self, key: &Key) -> Result<(), BackendError> {

@@ -46,7 +46,7 @@ pub use self::redis::Redis;
 pub use self::{
     at_hand::AtHand,
     error::{BackendError, ErrorKind},
-    interface::{Backend, Begun},
+    interface::{Backend, Begun, Handover, Superseded},
     memory::Memory,
     process_state::ProcessState,
     record::{Found, Record},

@@ -5,7 +5,7 @@ use std::sync::{
     atomic::{AtomicU64, Ordering},
 };
 
-use crate::protocol::purges::{Applied, Purge, PurgeList, PurgeNumber, PurgeUpdate, Tags};
+use crate::protocol::purges::{Purge, PurgeList, PurgeNumber, PurgeUpdate, Tags};
 
 /// A copy of the store's [`PurgeList`], which all callers of this process share.
 #[derive(Debug, Default)]
@@ -13,7 +13,7 @@ pub(crate) struct KnownPurges {
     list: RwLock<PurgeList>,
     /// That of the list. Most results have no tags, and then need no lock.
     last: AtomicU64,
-    floor: AtomicU64,
+    everything: AtomicU64,
 }
 
 impl KnownPurges {
@@ -22,10 +22,15 @@ impl KnownPurges {
         PurgeNumber(self.last.load(Ordering::Acquire))
     }
 
-    /// Returns the purge before which everything is purged.
+    /// Returns the last purge of everything.
+    pub(super) fn everything(&self) -> PurgeNumber {
+        PurgeNumber(self.everything.load(Ordering::Acquire))
+    }
+
+    /// Returns the purge up to which tags are forgotten.
     #[cfg(feature = "redis")]
-    pub(super) fn floor(&self) -> PurgeNumber {
-        PurgeNumber(self.floor.load(Ordering::Acquire))
+    pub(super) fn watermark(&self) -> PurgeNumber {
+        self.list.read().unwrap_or_else(PoisonError::into_inner).watermark()
     }
 
     /// Purges results in this process only, because the store did not answer. `previous` is the last purge from before the request.
@@ -36,7 +41,7 @@ impl KnownPurges {
     /// Returns whether a result was purged after its work started, as far as this process knows.
     pub(crate) fn is_purged(&self, tags: &Tags) -> bool {
         if tags.tags.is_empty() {
-            return tags.last_purge.0 < self.floor.load(Ordering::Acquire);
+            return tags.last_purge < self.everything();
         }
         self.list.read().unwrap_or_else(PoisonError::into_inner).is_purged(tags)
     }
@@ -46,16 +51,16 @@ impl KnownPurges {
         self.change(|copy| copy.clone_from(list));
     }
 
-    /// Adds purges.
-    pub(super) fn apply(&self, update: &PurgeUpdate) -> Applied {
+    /// Adds purges. Returns `false` if earlier ones are missing.
+    pub(super) fn apply(&self, update: &PurgeUpdate) -> bool {
         self.change(|list| list.apply(update))
     }
 
     fn change<R>(&self, change: impl FnOnce(&mut PurgeList) -> R) -> R {
         let mut list = self.list.write().unwrap_or_else(PoisonError::into_inner);
         let result = change(&mut list);
-        // The floor first: work that starts after the last purge must not be purged by it.
-        self.floor.store(list.floor().0, Ordering::Release);
+        // In this order, whoever sees the number of a purge also sees its effect.
+        self.everything.store(list.everything().0, Ordering::Release);
         self.last.store(list.last().0, Ordering::Release);
         result
     }

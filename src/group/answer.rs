@@ -6,7 +6,7 @@ use tokio::time::Instant;
 
 pub use crate::protocol::flight::Uncoordinated;
 use crate::{
-    backend::{Fence, Tag, Tags, TraceId},
+    backend::{Fence, PurgeNumber, Tag, Tags, TraceId},
     monitor::{Execution, ExecutionResult, RequestOutcome, WorkTrace},
 };
 
@@ -147,8 +147,17 @@ pub(crate) enum Answer<T> {
     Uncoordinated(Work<T>, Uncoordinated),
     /// The caller is strict, and its work could be a second execution.
     Refused(Uncoordinated),
-    /// The result was purged before the caller joined. The caller joins again with its work.
-    Outdated(Work<T>),
+    /// The result may have been invalidated or purged before the caller arrived. The caller joins again with its work.
+    Outdated(Work<T>, EarlierPurges),
+}
+
+/// What a caller's replica knows about the purges that were acknowledged before the caller arrived.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum EarlierPurges {
+    /// It knew this one then. Messages about further ones may have been on their way.
+    AtLeast(PurgeNumber),
+    /// It has asked the store since, which knew none after this one.
+    AtMost(PurgeNumber),
 }
 
 /// A fresh value from the memory of this process.

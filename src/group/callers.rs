@@ -48,19 +48,16 @@ impl<W> Callers<W> {
         self.others.len()
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = (CallerId, &W)> {
-        self.first
-            .iter()
-            .map(|waiter| (FIRST, waiter))
-            .chain(self.others.iter().map(|(caller, waiter)| (*caller, &**waiter)))
-    }
-
     pub(super) fn values(&self) -> impl Iterator<Item = &W> {
         self.first.iter().chain(self.others.values().map(Box::as_ref))
     }
 
     pub(super) fn values_mut(&mut self) -> impl Iterator<Item = &mut W> {
         self.first.iter_mut().chain(self.others.values_mut().map(Box::as_mut))
+    }
+
+    pub(super) fn values_up_to(&mut self, last: CallerId) -> impl Iterator<Item = &mut W> {
+        self.first.iter_mut().chain(self.others.range_mut(..=last).map(|(_, waiter)| &mut **waiter))
     }
 
     pub(super) fn into_values(self) -> impl Iterator<Item = W> {

@@ -9,6 +9,8 @@ type TtlBy<T> = dyn Fn(&T) -> Option<Duration> + Send + Sync;
 pub(super) struct Config<T> {
     pub(super) name: Vec<u8>,
     pub(super) version: u32,
+    /// The other versions that a write invalidates.
+    pub(super) also_invalidates: Arc<[u32]>,
     pub(super) ttl: Duration,
     pub(super) stale_while_revalidate: Duration,
     pub(super) ttl_by: Arc<TtlBy<T>>,
@@ -17,7 +19,13 @@ pub(super) struct Config<T> {
 
 impl<T> Clone for Config<T> {
     fn clone(&self) -> Self {
-        Self { name: self.name.clone(), ttl_by: Arc::clone(&self.ttl_by), options: self.options.clone(), ..*self }
+        Self {
+            name: self.name.clone(),
+            also_invalidates: Arc::clone(&self.also_invalidates),
+            ttl_by: Arc::clone(&self.ttl_by),
+            options: self.options.clone(),
+            ..*self
+        }
     }
 }
 
@@ -26,6 +34,7 @@ impl<T> fmt::Debug for Config<T> {
         f.debug_struct("Config")
             .field("name", &String::from_utf8_lossy(&self.name))
             .field("version", &self.version)
+            .field("also_invalidates", &self.also_invalidates)
             .field("ttl", &self.ttl)
             .field("stale_while_revalidate", &self.stale_while_revalidate)
             .field("options", &self.options)
@@ -38,6 +47,7 @@ impl<T> Config<T> {
         Self {
             name: name.to_vec(),
             version: 1,
+            also_invalidates: Arc::new([]),
             ttl: Duration::ZERO,
             stale_while_revalidate: Duration::ZERO,
             ttl_by: Arc::new(|_| None),

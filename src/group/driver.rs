@@ -25,6 +25,7 @@ use super::{
 };
 use crate::{
     backend::{Lifetimes, Notice, PatientTimer, UnfinishedTask, Watch},
+    monitor::{LeaseEvent, lease},
     protocol::{
         flight::{CallerAnswer, CallerId, Input, Origin, Output},
         lease::{Begun, RecordInfo},
@@ -39,7 +40,8 @@ pub(super) struct Driver<T: Clone + Send + Sync + 'static> {
     table: Arc<Table<T>>,
     store: StoreClient<T>,
     purges: Purges<T>,
-    requests: Vec<Request<T>>,
+    /// Each with the last caller for whom it asks for the purges.
+    requests: Vec<(Request<T>, Option<CallerId>)>,
     watch: Option<Watch>,
     timer: PatientTimer,
     /// The work that runs.
@@ -81,13 +83,12 @@ impl<T: Clone + Send + Sync + 'static> Future for Driver<T> {
                 return Poll::Pending;
             };
             match event {
-                Event::Replied(reply) => this.replied(reply),
+                Event::Replied(reply, last_caller) => this.replied(reply, last_caller),
                 Event::Worked(execution, result) => {
                     let (mut ended, outcome) = execution.end(result);
                     if this.purges.tag(&mut ended) {
-                        this.table.remove(&this.flight);
-                        this.purges.release_late(&this.flight, &ended.tags);
-                        this.notified(Notice::Invalidated);
+                        lease(LeaseEvent::Superseded);
+                        this.supersede();
                     }
                     if let Some(history) = &this.history {
                         history.record(ended.cost, ended.value.is_some() && !this.flight.state().work_waits);
@@ -142,10 +143,10 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
     ///
     /// Callers need no event: a change of the flight wakes this future, which then looks at the flight.
     fn poll_event(&mut self, cx: &mut Context<'_>, due: Option<Instant>) -> Option<Event<T>> {
-        for (index, request) in self.requests.iter_mut().enumerate() {
+        for (index, (request, _)) in self.requests.iter_mut().enumerate() {
             if let Poll::Ready(reply) = request.as_mut().poll(cx) {
-                drop(self.requests.swap_remove(index));
-                return Some(Event::Replied(reply));
+                let (_, last_caller) = self.requests.swap_remove(index);
+                return Some(Event::Replied(reply, last_caller));
             }
         }
         for (index, execution) in self.executions.iter_mut().enumerate() {
@@ -166,6 +167,12 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
         self.flight.state().flight.handle(now, input);
     }
 
+    /// Lets later callers start another flight, because the result of this one is purged.
+    fn supersede(&self) {
+        self.table.remove(&self.flight);
+        self.handle(Input::Supersede);
+    }
+
     /// Stops waiting for other work after one result. Each caller whose work runs receives its own result.
     fn release_outrun(&mut self) {
         if self.executions.is_empty() {
@@ -180,8 +187,12 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
         }
     }
 
-    fn replied(&mut self, reply: StoreReply<T>) {
+    fn replied(&mut self, reply: StoreReply<T>, last_caller: Option<CallerId>) {
         self.leases.replied(&reply);
+        if let Some(last_caller) = last_caller.filter(|_| reply.confirms()) {
+            self.flight.state().learn_purges(last_caller, self.purges.last());
+        }
+
         let input = match reply {
             StoreReply::Begun { attempt, begun, value, watch } => {
                 // The new watch was armed before the request, so the old one can be dropped now. Without an answer the flight may
@@ -201,7 +212,9 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
                 }
                 Input::Begun(attempt, begun)
             }
-            StoreReply::Renewed(attempt, renewed) => Input::Renewed(attempt, renewed),
+            StoreReply::Renewed(attempt, asked, renewed) => Input::Renewed(attempt, asked, renewed),
+            StoreReply::Unstorable(attempt) => Input::Unstorable(attempt),
+            StoreReply::Awaited(attempt, is_awaited) => Input::Awaited(attempt, is_awaited),
             StoreReply::Completed(attempt, completed) => Input::Completed(attempt, completed),
             StoreReply::Aborted(attempt, done) => Input::Aborted(attempt, done),
         };
@@ -211,7 +224,9 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
     fn notified(&mut self, notice: Notice) {
         self.leases.notified(&notice, !self.executions.is_empty());
         let notice = notice.map(|found| {
-            self.results.found = Some(self.store.decode(&found.filter(|found| !self.purges.is_purged(&found.tags))?)?);
+            // The result of an older flight can arrive after that of a later one, which callers may still need.
+            let found = found.filter(|found| self.results.found.as_ref().is_none_or(|last| last.fence <= found.fence));
+            self.results.found = Some(self.store.decode(&found?)?);
             Some(())
         });
         self.handle(Input::Notified(notice));
@@ -258,10 +273,10 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
                     let waiter = state.waiters.get_mut(caller).expect("the caller waits until its work starts");
                     let work = waiter.work.take().expect("a waiting caller has its work until it starts");
                     let led = mem::take(&mut waiter.led);
-                    let span = waiter.span.clone();
+                    let (span, is_job) = (waiter.span.clone(), waiter.is_job);
                     (self.store.timing, self.max_detached) = (waiter.timing, waiter.max_detached);
                     state.flight.set_timing(now, self.store.timing);
-                    Action::Work { caller, work, led, span, lease: state.flight.led_under() }
+                    Action::Work { caller, work, led, span, lease: state.flight.led_under(), is_job }
                 }
                 Output::Begin { .. } => {
                     let first = state.waiters.values().next().map(|waiter| waiter.timing);
@@ -272,8 +287,9 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
                         self.store.timing.first_lease = leases.max().unwrap_or(first.first_lease);
                         state.flight.set_timing(now, self.store.timing);
                     }
-                    Action::Other(output)
+                    Action::Confirm(output, state.unsure_of_purges())
                 }
+                Output::Renew { .. } | Output::Complete { .. } => Action::Confirm(output, state.unsure_of_purges()),
                 output => Action::Other(output),
             });
         }
@@ -304,7 +320,7 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
                     .iter()
                     .for_each(|span| span.start(self.flight.monitor.name(), || self.flight.key.digest()));
             }
-            Action::Work { caller, work, led, span, lease } => {
+            Action::Work { caller, work, led, span, lease, is_job } => {
                 let (fence, uncoordinated) = (lease.and_then(Result::ok), lease.and_then(Result::err));
                 let (announces, last_purge) = (Arc::default(), self.purges.last());
                 let announce = self.flight.announce(caller, Arc::clone(&announces), last_purge);
@@ -320,7 +336,16 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
                 let started = Instant::now();
                 let work = trace.carry(led.start(&*self.table, &self.flight.key, || work(start)));
                 let task = Running::start(work, &self.flight, is_brief.then_some(waker));
-                self.executions.push(Execution { caller, task, trace, started, last_purge, uncoordinated, announces });
+                self.executions.push(Execution {
+                    caller,
+                    task,
+                    trace,
+                    started,
+                    last_purge,
+                    is_job,
+                    uncoordinated,
+                    announces,
+                });
                 return;
             }
             Action::Other(Output::Cancel) => {
@@ -328,23 +353,42 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
             }
             Action::Other(Output::Release) => return self.release_outrun(),
             Action::Other(Output::LeaveTable) => return self.table.remove(&self.flight),
-            Action::Other(Output::Begin { attempt, followed, expects_record }) => {
-                self.previous = None;
-                self.store.begin(attempt, followed, expects_record, Arc::clone(&self.flight.asks_store))
+            Action::Confirm(command, last_caller) => {
+                // A begin that reads a record reads the purges with it.
+                let reads_purges = matches!(command, Output::Begin { expects_record: true, .. });
+                let request = self.request(command);
+                let asks = last_caller.is_some() && !reads_purges;
+                (if asks { self.store.with_purges(request) } else { request }, last_caller)
             }
-            Action::Other(Output::Renew { attempt }) => self.store.renew(attempt),
-            Action::Other(Output::Abort { attempt, reason }) => self.store.abort(attempt, reason),
-            Action::Other(Output::GiveBack { attempt }) => self.store.give_back(attempt),
-            Action::Other(Output::Complete { attempt, fence, for_waiters }) => {
-                let ended = self.results.ended.as_ref().expect("only ended work is completed");
-                let (_, lifetimes) = ended.value.as_ref().expect("completed work has a value");
-                // After a failed attempt, a part of the lifetime has passed.
-                let lifetimes = if for_waiters { Lifetimes::default() } else { lifetimes.after(ended.at.elapsed()) };
-                self.store.complete(attempt, fence, ended, lifetimes)
-            }
-            Action::Other(Output::Answer { .. } | Output::Work { .. }) => unreachable!("these have their own actions"),
+            Action::Other(command) => (self.request(command), None),
         };
         self.requests.push(request);
+    }
+
+    /// Returns the request to the store for a command.
+    fn request(&mut self, command: Output) -> Request<T> {
+        let ended = || self.results.ended.as_ref().expect("only the result of ended work is sent");
+        match command {
+            Output::Begin { attempt, followed, expects_record, is_superseded } => {
+                self.previous = None;
+                let begin = self.store.begin(attempt, followed, expects_record, Arc::clone(&self.flight.asks_store));
+                if is_superseded { self.store.follow_superseded(attempt, followed, begin) } else { begin }
+            }
+            Output::Renew { attempt, asked } => self.store.renew(attempt, asked),
+            Output::Abort { attempt, reason } => self.store.abort(attempt, reason),
+            Output::GiveBack { attempt } => self.store.give_back(attempt),
+            Output::KeepFollowers { attempt } => self.store.keep_followers(attempt),
+            Output::HandOver { attempt, fence } => self.store.hand_over(attempt, fence, ended()),
+            Output::Complete { attempt, fence, for_waiters } => {
+                let (_, lifetimes) = ended().value.as_ref().expect("completed work has a value");
+                // After a failed attempt, a part of the lifetime has passed.
+                let lifetimes = if for_waiters { Lifetimes::default() } else { lifetimes.after(ended().at.elapsed()) };
+                self.store.complete(attempt, fence, ended(), lifetimes)
+            }
+            Output::Answer { .. } | Output::Work { .. } | Output::Cancel | Output::Release | Output::LeaveTable => {
+                unreachable!("these are not for the store")
+            }
+        }
     }
 
     /// Refreshes the stored value that these callers receive, if it is in use and expires soon.
@@ -364,13 +408,13 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
     }
 
     fn answer(&mut self, caller: CallerId, waiter: Waiter<T>, answer: CallerAnswer, announced: Option<&Announcement>) {
-        let Waiter { work, answer: sender, permit, ticket, span, last_purge, .. } = waiter;
+        let Waiter { work, answer: sender, permit, ticket, span, earlier_purges, .. } = waiter;
         let tags = self.results.lasting_tags(answer, announced);
         let answer = match work {
-            Some(work) if tags.is_some_and(|tags| self.purges.is_outdated(tags, last_purge)) => {
-                self.table.remove(&self.flight);
-                self.notified(Notice::Invalidated);
-                Answer::Outdated(work)
+            Some(work) if answer == CallerAnswer::Outdated => Answer::Outdated(work, earlier_purges),
+            Some(work) if tags.is_some_and(|tags| self.purges.is_outdated(tags, earlier_purges)) => {
+                self.supersede();
+                Answer::Outdated(work, earlier_purges)
             }
             work => self.results.answer(caller, work, answer, announced),
         };

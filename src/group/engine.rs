@@ -8,22 +8,22 @@ use std::{
 use tokio::time::{Instant, timeout};
 
 use super::{
-    answer::{Answer, AtHand, Uncoordinated, Work},
+    answer::{Answer, AtHand, EarlierPurges, Uncoordinated, Work},
     batch::Ticket,
     driver::Driver,
-    invalidations::FailedInvalidations,
     local_flight::{Received, WaiterHandle},
     nesting::is_led_here,
     options::Options,
-    purges::{FailedPurges, Purges, TagsOf},
+    purges::{Purges, TagsOf},
+    retries::RetryQueue,
     running::WorkHistory,
     store_client::StoreClient,
-    table::{NewCaller, Table},
+    table::{Arrival, NewCaller, Table},
 };
 #[cfg(feature = "admin")]
 use crate::{backend::ProcessState, monitor::Process};
 use crate::{
-    backend::{AnyBackend, KnownPurges, PurgeNumber, Tag, Unfinished, UnfinishedTask},
+    backend::{AnyBackend, KnownPurges, Tag, Unfinished, UnfinishedTask},
     codec::Codec,
     key::Key,
     monitor::Monitor,
@@ -45,8 +45,7 @@ pub(crate) struct Engine<T> {
     pub(super) codec: Arc<dyn Codec<T>>,
     pub(super) table: Arc<Table<T>>,
     pub(super) unfinished: Arc<Unfinished>,
-    pub(super) failed_invalidations: Arc<FailedInvalidations>,
-    pub(super) failed_purges: Arc<FailedPurges>,
+    pub(super) retries: Arc<RetryQueue>,
     pub(super) purges: Arc<KnownPurges>,
     pub(super) tags: Arc<TagsOf<T>>,
     /// `None` if all work needs a task.
@@ -61,8 +60,7 @@ impl<T> Clone for Engine<T> {
             codec: self.codec.clone(),
             table: self.table.clone(),
             unfinished: self.unfinished.clone(),
-            failed_invalidations: self.failed_invalidations.clone(),
-            failed_purges: self.failed_purges.clone(),
+            retries: self.retries.clone(),
             purges: self.purges.clone(),
             tags: self.tags.clone(),
             history: self.history.clone(),
@@ -84,20 +82,9 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         let monitor = Monitor::new(name);
         #[cfg(feature = "admin")]
         backend.process_state().get::<Process>().add(&monitor, &table);
-        let (failed_invalidations, failed_purges) = (backend.process_state().get(), backend.process_state().get());
+        let retries = backend.process_state().get();
         let (purges, tags): (_, Arc<TagsOf<T>>) = (backend.process_state().get(), Arc::new(|_| Vec::new()));
-        Self {
-            backend,
-            codec,
-            table,
-            unfinished,
-            failed_invalidations,
-            failed_purges,
-            purges,
-            tags,
-            history: None,
-            monitor,
-        }
+        Self { backend, codec, table, unfinished, retries, purges, tags, history: None, monitor }
     }
 
     /// Lets work that ends at once run without a task. It can then see the task-local values of its caller.
@@ -115,8 +102,7 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
     /// Returns `None` within the work of `key`, which needs a new value.
     pub(crate) fn at_hand(&self, key: &Key) -> Option<AtHand<T>> {
         let found = self.backend.at_hand(key)?;
-        let has_failed = self.failed_purges.has_any() || self.failed_invalidations.contains(key.primary());
-        if has_failed || is_led_here(&*self.table, key) {
+        if self.retries.concerns(key) || is_led_here(&*self.table, key) {
             return None;
         }
         let value = found.value(|payload| self.codec.decode(payload).ok())?;
@@ -149,31 +135,39 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         options: &Options,
         ticket: Option<Ticket>,
     ) -> (Answer<T>, Option<WaiterHandle<T>>) {
-        let (joined, last_purge) = (Instant::now(), self.purges.last());
-        match self.join(key, work, options, ticket, last_purge).await {
-            (Answer::Outdated(work), Some(waiter)) => {
+        let joined = Instant::now();
+        let arrival = Arrival { earlier_purges: EarlierPurges::AtLeast(self.purges.last()), rejoins: false };
+        match self.join(key, work, options, ticket, arrival).await {
+            (Answer::Outdated(work, earlier_purges), Some(waiter)) => {
                 let options = Options { waited: options.waited + joined.elapsed(), ..options.clone() };
-                Box::pin(self.join_again(waiter, work, options, last_purge)).await
+                Box::pin(self.join_again(waiter, work, options, earlier_purges)).await
             }
             answered => answered,
         }
     }
 
-    /// Joins until the caller receives a result that was not purged before its call. `last_purge` is the last purge before that.
+    /// Joins until the caller receives a result that was neither invalidated nor purged before its call.
     async fn join_again(
         &self,
         mut waiter: WaiterHandle<T>,
         mut work: Work<T>,
         mut options: Options,
-        last_purge: PurgeNumber,
+        mut earlier_purges: EarlierPurges,
     ) -> (Answer<T>, Option<WaiterHandle<T>>) {
         loop {
             let (key, joined) = (waiter.flight.key.clone(), Instant::now());
             drop(waiter);
-            let answered = self.join(key, work, &options, None, last_purge).await;
+            // The next flight counts this caller as confirmed by what it has learned so far.
+            if let EarlierPurges::AtLeast(last) = &mut earlier_purges {
+                *last = self.purges.last();
+            }
+
+            let answered = self.join(key, work, &options, None, Arrival { earlier_purges, rejoins: true }).await;
             options.waited += joined.elapsed();
             match answered {
-                (Answer::Outdated(again), Some(next)) => (waiter, work) = (next, again),
+                (Answer::Outdated(again, learned), Some(next)) => {
+                    (waiter, work, earlier_purges) = (next, again, learned)
+                }
                 answered => return answered,
             }
         }
@@ -188,9 +182,9 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         work: Work<T>,
         options: &Options,
         ticket: Option<Ticket>,
-        last_purge: PurgeNumber,
+        arrival: Arrival,
     ) -> impl Future<Output = (Answer<T>, Option<WaiterHandle<T>>)> + Send + use<T> {
-        let joined = self.enter(key, work, options, ticket, last_purge);
+        let joined = self.enter(key, work, options, ticket, arrival);
         let (strict, refuses_late) = (options.strict, options.strict || options.refuses_late);
         let limit = options.wait_timeout.map(|limit| (limit, limit.saturating_sub(options.waited)));
         async move {
@@ -214,7 +208,7 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         work: Work<T>,
         options: &Options,
         ticket: Option<Ticket>,
-        last_purge: PurgeNumber,
+        arrival: Arrival,
     ) -> Result<WaiterHandle<T>, Answer<T>> {
         if is_led_here(&*self.table, &key) {
             return Err(Answer::Uncoordinated(work, Uncoordinated::Nested));
@@ -230,7 +224,7 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
             max_work: options.max_work,
             detached: DETACHED,
         };
-        let caller = NewCaller { work, timing, options, ticket, last_purge };
+        let caller = NewCaller { work, timing, options, ticket, arrival };
         let (mut waiter, is_new) = self
             .table
             .join(key, &self.monitor, caller)
@@ -238,8 +232,7 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         if is_new {
             let flight = Arc::clone(&waiter.flight);
             let (backend, codec) = (Arc::clone(&self.backend), Arc::clone(&self.codec));
-            let failed = (Arc::clone(&self.failed_invalidations), Arc::clone(&self.failed_purges));
-            let store = StoreClient::new(backend, codec, flight.key.clone(), timing, failed);
+            let store = StoreClient::new(backend, codec, flight.key.clone(), timing, Arc::clone(&self.retries));
             let purges = Purges { known: Arc::clone(&self.purges), tags: Arc::clone(&self.tags) };
             let (table, history) = (Arc::clone(&self.table), self.history.clone());
             let driver = Driver::new(flight, table, store, purges, history, self.unfinished.start());

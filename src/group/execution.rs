@@ -30,6 +30,8 @@ pub(super) struct Execution<T> {
     pub(super) started: Instant,
     /// The last purge before it started.
     pub(super) last_purge: PurgeNumber,
+    /// It is the work of [`run_strict`](super::Group::run_strict).
+    pub(super) is_job: bool,
     /// The reason why it runs without coordination.
     pub(super) uncoordinated: Option<Uncoordinated>,
     /// Notified when the work has answered its caller, which may still use it.
@@ -45,6 +47,7 @@ pub(super) struct Ended<T> {
     pub(super) value: Option<(T, Lifetimes)>,
     pub(super) panic: Option<Panic>,
     pub(super) tags: Tags,
+    pub(super) is_job: bool,
     pub(super) trace: WorkTrace,
 }
 
@@ -83,8 +86,16 @@ impl<T: Send + 'static> Execution<T> {
     pub(super) fn end(self, result: Result<WorkResult<T>, Option<Panic>>) -> (Ended<T>, WorkOutcome) {
         let (caller, at) = (self.caller, Instant::now());
         let tags = Tags { tags: Vec::new(), last_purge: self.last_purge };
-        let mut ended =
-            Ended { caller, at, cost: at - self.started, value: None, panic: None, tags, trace: self.trace };
+        let mut ended = Ended {
+            caller,
+            at,
+            cost: at - self.started,
+            value: None,
+            panic: None,
+            tags,
+            is_job: self.is_job,
+            trace: self.trace,
+        };
         let outcome = match result {
             Ok(WorkResult::Value { value, fresh, stale, keep, earlier_cost }) => {
                 ended.cost = ended.cost.max(earlier_cost);

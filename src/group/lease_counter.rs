@@ -25,7 +25,7 @@ impl LeaseCounter {
                     _ => return,
                 }
             }
-            StoreReply::Renewed(_, Some(Renewed::Lost)) => LeaseEvent::Lost,
+            StoreReply::Renewed(_, _, Some(Renewed::Lost)) => LeaseEvent::Lost,
             _ => return,
         };
         lease(event);

@@ -18,7 +18,7 @@ use tokio::{
 };
 
 use super::{
-    answer::{Announce, Announcement, Answer, Work},
+    answer::{Announce, Announcement, Answer, EarlierPurges, Work},
     batch::Ticket,
     budget::Permit,
     callers::Callers,
@@ -92,8 +92,9 @@ pub(super) struct Waiter<T> {
     pub(super) timing: Timing,
     /// The limit for work that runs without a waiting caller.
     pub(super) max_detached: usize,
-    /// The last purge before it joined.
-    pub(super) last_purge: PurgeNumber,
+    pub(super) earlier_purges: EarlierPurges,
+    /// Its work is that of [`run_strict`](super::Group::run_strict).
+    pub(super) is_job: bool,
 }
 
 impl<T> LocalFlight<T> {
@@ -137,7 +138,8 @@ impl<T> LocalFlight<T> {
             span: caller.span.clone(),
             timing: caller.timing,
             max_detached: caller.max_detached,
-            last_purge: caller.last_purge,
+            earlier_purges: caller.earlier_purges,
+            is_job: false,
         };
         flight.update(|state| {
             let (caller, _) = state.add(waiter);
@@ -248,6 +250,21 @@ impl<T> State<T> {
             Vec::new()
         } else {
             self.waiters.values().filter_map(|waiter| waiter.span.to_start()).collect()
+        }
+    }
+
+    /// Returns the last caller so far, unless the store was asked for the purges after each waiting one had arrived.
+    pub(super) fn unsure_of_purges(&self) -> Option<CallerId> {
+        let is_unsure = |waiter: &Waiter<T>| matches!(waiter.earlier_purges, EarlierPurges::AtLeast(_));
+        self.waiters.values().any(is_unsure).then_some(self.last_caller)
+    }
+
+    /// Notes that no purge after `last_purge` was acknowledged before the callers up to `last_caller` arrived.
+    pub(super) fn learn_purges(&mut self, last_caller: CallerId, last_purge: PurgeNumber) {
+        for waiter in self.waiters.values_up_to(last_caller) {
+            if matches!(waiter.earlier_purges, EarlierPurges::AtLeast(_)) {
+                waiter.earlier_purges = EarlierPurges::AtMost(last_purge);
+            }
         }
     }
 

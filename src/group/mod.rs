@@ -38,7 +38,6 @@ mod engine;
 mod error;
 #[expect(clippy::disallowed_methods, reason = "the duration of the work is measured")]
 mod execution;
-mod invalidations;
 mod key;
 mod lease_counter;
 #[expect(clippy::disallowed_methods, reason = "the clock of a flight starts with its first caller")]
@@ -49,6 +48,7 @@ mod options;
 mod purges;
 #[expect(clippy::disallowed_methods, reason = "measures the age of stored values")]
 mod results;
+mod retries;
 mod run;
 mod running;
 mod settings;
@@ -62,8 +62,6 @@ mod tagged;
 #[expect(clippy::disallowed_methods, reason = "the tests measure on a paused clock")]
 mod tests;
 
-#[cfg(feature = "admin")]
-pub(crate) use self::purges::{is_repeated, purge};
 pub(crate) use self::{
     answer::{Announce, Announcement, Answer, AtHand, Start, StoredValue, Work, WorkResult},
     budget::{Budget, Permit},
@@ -77,4 +75,6 @@ pub use self::{
     key::GroupKey,
     run::Group,
 };
+#[cfg(feature = "admin")]
+pub(crate) use self::{purges::purge, retries::is_retried};
 pub(crate) use crate::protocol::flight::{Ancestors, UNKNOWN_FLIGHT, is_refreshed_by};

@@ -29,6 +29,8 @@ pub(crate) struct Options {
     pub(crate) max_work: Duration,
     /// Refuse the call instead of running its work a second time.
     pub(crate) strict: bool,
+    /// The result must survive a purge of everything, because the work must not run again.
+    pub(crate) is_job: bool,
     /// The flights on other replicas whose work makes this call.
     pub(crate) within: Ancestors,
     pub(crate) max_waiters_per_key: usize,
@@ -45,6 +47,7 @@ impl Default for Options {
             refuses_late: false,
             max_work: Duration::from_secs(60),
             strict: false,
+            is_job: false,
             within: Ancestors::default(),
             max_waiters_per_key: MAX_WAITERS_PER_KEY,
             max_waiters: MAX_WAITERS,

@@ -68,6 +68,7 @@ impl<T: Clone> Results<T> {
                 panic.map_or(Answer::NotShared, Answer::Panicked)
             }
             CallerAnswer::Refused(reason) => Answer::Refused(reason),
+            CallerAnswer::Outdated => unreachable!("the driver lets this caller join again"),
             CallerAnswer::Uncoordinated(reason) => {
                 work.map_or(Answer::NotShared, |work| Answer::Uncoordinated(work, reason))
             }
@@ -83,7 +84,7 @@ impl<T: Clone> Results<T> {
         match answer {
             CallerAnswer::Stale => self.stale.as_ref().map(|stale| &stale.tags),
             CallerAnswer::Announced => announced.map(|announced| &announced.tags),
-            CallerAnswer::Value(Origin::Computed(_)) => self.ended.as_ref().map(|ended| &ended.tags),
+            CallerAnswer::Value(Origin::Computed(_) | Origin::Landed) => self.ended.as_ref().map(|ended| &ended.tags),
             CallerAnswer::Value(Origin::Stored | Origin::Elsewhere) => self.found.as_ref().map(|found| &found.tags),
             _ => None,
         }
@@ -104,7 +105,7 @@ impl<T: Clone> Results<T> {
                 (RequestOutcome::Bypassed(reason.label()), None, None)
             }
             Answer::Running(None) | Answer::NotShared | Answer::Panicked(_) => (RequestOutcome::Led, None, None),
-            Answer::Outdated(_) => return,
+            Answer::Outdated(..) => return,
         };
         span.end(outcome, leader, trace);
     }

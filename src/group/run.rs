@@ -126,6 +126,9 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     /// Like [`run`](Self::run), but returns an error instead of running the work twice, and waits until the result is
     /// stored.
     ///
+    /// The result survives [`purge_all`](Self::purge_all) and a full [`Memory`](crate::backend::Memory), so that a job does not run again.
+    /// [`invalidate`](Self::invalidate), [`put`](Self::put) and a purge of one of its [tags](Self::tags) remove it.
+    ///
     /// # Errors
     ///
     /// [`StrictError::Work`] contains the error of this caller's own `work`. Otherwise one execution cannot be guaranteed:
@@ -288,7 +291,7 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
                 result
             })
         });
-        let options = Options { strict, ..self.config.options.clone() };
+        let options = Options { strict, is_job: strict, ..self.config.options.clone() };
         match self.engine.coalesce_with_ticket(key, work, &options, ticket).await.0 {
             Answer::Value(value, source) => {
                 monitored.set(|| source.into());
@@ -300,7 +303,7 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
                 return Err(StrictError::Refused(reason));
             }
             Answer::NotShared => monitored.set(|| RequestOutcome::Led),
-            Answer::Running(_) | Answer::Announced(_) | Answer::Outdated(_) => {
+            Answer::Running(_) | Answer::Announced(_) | Answer::Outdated(..) => {
                 unreachable!("the work of a group announces nothing, and the engine joins again")
             }
             Answer::Uncoordinated(work, reason) => {
@@ -320,8 +323,8 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     ///
     /// # Errors
     ///
-    /// If Redis does not answer. Callers may then still receive the old value. The deletion is repeated in the background until Redis has
-    /// received it, or the process ends.
+    /// If Redis does not answer. Callers may then still receive the old value. The deletion is retried in the background until Redis has
+    /// received it, and `drain` of the backend waits for that.
     ///
     /// # Panics
     ///
@@ -332,7 +335,8 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     /// If the future is dropped, the deletion continues.
     pub async fn invalidate(&self, key: impl GroupKey) -> Result<(), BackendError> {
         invalidation("application");
-        self.engine.invalidate(&self.key(key)).await
+        let others = self.invalidate_other_versions(&key);
+        self.engine.invalidate(&self.key(key)).await.and(others.await)
     }
 
     /// Stores a value for `key` on all replicas. Work that is running is neither stored nor shared with later callers.
@@ -342,14 +346,17 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     ///
     /// # Errors
     ///
-    /// If the store does not answer, or if the value cannot be encoded. In the second case, the key is
-    /// [invalidated](Self::invalidate) instead.
+    /// If the value cannot be encoded, or if the store does not answer. The key is then [invalidated](Self::invalidate) instead.
     ///
     /// # Cancel safety
     ///
     /// If the future is dropped, the value may or may not be stored.
     pub async fn put(&self, key: impl GroupKey, value: &T) -> Result<(), BackendError> {
-        let key = self.key(key);
+        let others = self.invalidate_other_versions(&key);
+        self.replace(self.key(key), value).await.and(others.await)
+    }
+
+    async fn replace(&self, key: Key, value: &T) -> Result<(), BackendError> {
         let (fresh, stale) = self.config.lifetimes(value);
         if fresh.is_zero() && stale.is_zero() {
             return self.engine.invalidate(&key).await;
@@ -376,8 +383,27 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
         self.engine.get(&self.key(key)).await
     }
 
+    /// Starts the invalidations of `key` under the other versions. The future waits for them.
+    fn invalidate_other_versions<K: GroupKey>(
+        &self,
+        key: &K,
+    ) -> impl Future<Output = Result<(), BackendError>> + use<T, K> {
+        let others = self.config.also_invalidates.iter().filter(|version| **version != self.config.version);
+        let started: Vec<_> = others.map(|version| self.engine.invalidate(&self.key_in(*version, key))).collect();
+        async move {
+            let mut result = Ok(());
+            for invalidation in started {
+                result = result.and(invalidation.await);
+            }
+            result
+        }
+    }
+
     pub(super) fn key(&self, key: impl GroupKey) -> Key {
-        let Config { name, version, .. } = &*self.config;
-        key.add_to(Key::builder("group").part(name).part(version.to_be_bytes())).finish()
+        self.key_in(self.config.version, key)
+    }
+
+    fn key_in(&self, version: u32, key: impl GroupKey) -> Key {
+        key.add_to(Key::builder("group").part(&self.config.name).part(version.to_be_bytes())).finish()
     }
 }

@@ -109,9 +109,38 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     }
 
     /// Sets the version of `T`. Values that were stored under another version are ignored. Default: 1.
+    ///
+    /// While replicas with two versions run, use [`also_invalidate_versions`](Self::also_invalidate_versions).
     #[must_use]
     pub fn version(self, version: u32) -> Self {
         self.set(|config| config.version = version)
+    }
+
+    /// Makes [`invalidate`](Self::invalidate) and [`put`](Self::put) also delete the values of these [versions](Self::version). Default:
+    /// none.
+    ///
+    /// During a rolling deploy, replicas with the old and the new version each cache their own value, and a write on either must
+    /// reach both. So name the next version one release ahead, and the previous one in the release that switches. Each version costs one
+    /// more command per write.
+    ///
+    /// ```
+    /// # #[cfg(feature = "json")]
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # use std::time::Duration;
+    /// # use tower_singleflight::{Group, backend::Memory};
+    /// # let (backend, ttl) = (Memory::new(), Duration::from_secs(60));
+    /// let old = Group::<u32>::new(backend.clone(), "prices").ttl(ttl).version(1).also_invalidate_versions([2]);
+    /// let new = Group::<f64>::new(backend, "prices").ttl(ttl).version(2).also_invalidate_versions([1]);
+    ///
+    /// new.put(7, &9.99).await?;
+    /// old.invalidate(7).await?;
+    /// assert_eq!(new.get(7).await?, None);
+    /// # Ok(()) }
+    /// # #[cfg(not(feature = "json"))] fn main() {}
+    /// ```
+    #[must_use]
+    pub fn also_invalidate_versions(self, versions: impl IntoIterator<Item = u32>) -> Self {
+        self.set(|config| config.also_invalidates = versions.into_iter().collect())
     }
 
     /// Sets how many callers may wait in this process, for all keys together. Default: 262 144.

@@ -18,7 +18,8 @@ use crate::{
 
 /// An event that the driver waits for.
 pub(super) enum Event<T> {
-    Replied(StoreReply<T>),
+    /// With the last caller that had joined when the request was sent, if it asked for the purges.
+    Replied(StoreReply<T>, Option<CallerId>),
     Worked(Execution<T>, Result<WorkResult<T>, Option<Panic>>),
     Notified(Notice),
     TimedOut,
@@ -41,7 +42,10 @@ pub(super) enum Action<T> {
         led: LedKeys,
         span: CallerSpan,
         lease: Option<Result<Fence, Uncoordinated>>,
+        is_job: bool,
     },
+    /// A command that can confirm callers. It also asks for the purges, if they are unknown for the callers up to this one.
+    Confirm(Output, Option<CallerId>),
     /// Callers wait from now on.
     Wait(Vec<CallerSpan>),
     Other(Output),

@@ -12,17 +12,17 @@ use std::{
 
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{answer::StoredValue, execution::Ended, invalidations::FailedInvalidations, purges::FailedPurges};
+use super::{answer::StoredValue, execution::Ended, retries::RetryQueue};
 use crate::{
     backend::{
-        AnyBackend, Begin, Completed, ErrorKind, Fence, Found, Lifetimes, Owner, Reason, Record, Renewed, Uncacheable,
-        Watch,
+        AnyBackend, Begin, Completed, ErrorKind, Fence, Found, Handover, Lifetimes, Owner, Reason, Record, Renewed,
+        Superseded, Uncacheable, Watch,
     },
     codec::Codec,
     key::Key,
     monitor::{LeaseEvent, lease},
     protocol::{
-        flight::{Attempt, Timing, Unanswered},
+        flight::{Attempt, Joins, Timing, Unanswered},
         lease::Begun,
     },
 };
@@ -42,7 +42,7 @@ pub(super) struct StoreClient<T> {
     codec: Arc<dyn Codec<T>>,
     key: Key,
     pub(super) timing: Timing,
-    failed: (Arc<FailedInvalidations>, Arc<FailedPurges>),
+    retries: Arc<RetryQueue>,
     /// A random number. The owner of an attempt is its sum with the number of the attempt.
     first_owner: u128,
     /// The fresh record that the flight refreshes early, or [`Fence::NONE`].
@@ -52,9 +52,24 @@ pub(super) struct StoreClient<T> {
 /// The answer of the store.
 pub(super) enum StoreReply<T> {
     Begun { attempt: Attempt, begun: Result<Begun, Unanswered>, value: Option<StoredValue<T>>, watch: Option<Watch> },
-    Renewed(Attempt, Option<Renewed>),
+    Renewed(Attempt, Joins, Option<Renewed>),
     Completed(Attempt, Option<Completed>),
+    Unstorable(Attempt),
+    Awaited(Attempt, Option<bool>),
     Aborted(Attempt, bool),
+}
+
+impl<T> StoreReply<T> {
+    /// Returns whether the store has found a flight current, whose result callers receive later.
+    pub(super) fn confirms(&self) -> bool {
+        matches!(
+            self,
+            Self::Begun { begun: Ok(Begun::Lead { .. } | Begun::Follow { .. }), .. }
+                | Self::Renewed(_, _, Some(Renewed::Held))
+                | Self::Completed(_, Some(Completed::Stored))
+                | Self::Unstorable(_)
+        )
+    }
 }
 
 /// Returns the value of a record, or `None` if it cannot be decoded.
@@ -80,16 +95,16 @@ impl<T: Send + 'static> StoreClient<T> {
         codec: Arc<dyn Codec<T>>,
         key: Key,
         timing: Timing,
-        failed: (Arc<FailedInvalidations>, Arc<FailedPurges>),
+        retries: Arc<RetryQueue>,
     ) -> Self {
         let (first_owner, refreshes) = (rand::random(), Fence::NONE);
-        Self { backend, codec, key, timing, failed, first_owner, refreshes }
+        Self { backend, codec, key, timing, retries, first_owner, refreshes }
     }
 
     /// Returns the client of another flight, which refreshes the record with this fence before it expires.
     pub(super) fn refreshing(&self, fence: Fence) -> Self {
-        let (backend, codec, failed) = (self.backend.clone(), self.codec.clone(), self.failed.clone());
-        Self { refreshes: fence, ..Self::new(backend, codec, self.key.clone(), self.timing, failed) }
+        let (backend, codec, retries) = (self.backend.clone(), self.codec.clone(), self.retries.clone());
+        Self { refreshes: fence, ..Self::new(backend, codec, self.key.clone(), self.timing, retries) }
     }
 
     fn owner(&self, attempt: Attempt) -> Owner {
@@ -111,7 +126,7 @@ impl<T: Send + 'static> StoreClient<T> {
         let (backend, codec, key) = (Arc::clone(&self.backend), Arc::clone(&self.codec), self.key.clone());
         let (owner, refreshes) = (self.owner(attempt), self.refreshes);
         let begin = Begin { owner, lease: self.timing.first_lease, followed, refreshes, expects_record };
-        let (failed_invalidations, failed_purges) = self.failed.clone();
+        let retries = Arc::clone(&self.retries);
         Box::pin(async move {
             let failed = |may_have_run| StoreReply::Begun {
                 attempt,
@@ -119,14 +134,11 @@ impl<T: Send + 'static> StoreClient<T> {
                 value: None,
                 watch: None,
             };
-            if failed_invalidations.contains(key.primary()) {
+            if retries.concerns(&key) {
                 asks_store.store(true, Ordering::Relaxed);
-                if !failed_invalidations.repeat(&backend, key.primary()).await {
+                if !Box::pin(retries.flush(&backend, &key)).await {
                     return failed(false);
                 }
-            }
-            if !failed_purges.repeat(&backend).await {
-                return failed(false);
             }
             if refreshes == Fence::NONE
                 && let Some(read) = backend.get_if_known_fresh(&key)
@@ -170,10 +182,55 @@ impl<T: Send + 'static> StoreClient<T> {
         })
     }
 
-    pub(super) fn renew(&self, attempt: Attempt) -> Request<T> {
+    /// Asks for the result of the superseded flight with this fence, and sends `begin` if there will be none.
+    pub(super) fn follow_superseded(&self, attempt: Attempt, fence: Fence, begin: Request<T>) -> Request<T> {
+        let (backend, codec, key) = (Arc::clone(&self.backend), Arc::clone(&self.codec), self.key.clone());
+        Box::pin(async move {
+            let (begun, value, watch) = match backend.follow_superseded(&key, fence).await {
+                Ok(Some(Superseded::Running(left, watch))) => {
+                    (Ok(Begun::Follow { fence, left, watch: () }), None, Some(watch))
+                }
+                Ok(Some(Superseded::Landed(found))) => match decode(&*codec, &found) {
+                    Some(value) => (Ok(Begun::Hit(found.info())), Some(value), None),
+                    None => return begin.await,
+                },
+                Ok(None) => return begin.await,
+                Err(_) => (Err(Unanswered { may_have_run: false }), None, None),
+            };
+            StoreReply::Begun { attempt, begun, value, watch }
+        })
+    }
+
+    /// Asks for the purges in the same round trip as `request`.
+    pub(super) fn with_purges(&self, request: Request<T>) -> Request<T> {
+        let backend = Arc::clone(&self.backend);
+        Box::pin(async move { tokio::join!(request, backend.sync_purges()).0 })
+    }
+
+    pub(super) fn renew(&self, attempt: Attempt, asked: Joins) -> Request<T> {
         let (backend, key) = (Arc::clone(&self.backend), self.key.clone());
         let (owner, lease) = (self.owner(attempt), self.timing.lease);
-        Box::pin(async move { StoreReply::Renewed(attempt, backend.renew(&key, owner, lease).await.ok()) })
+        Box::pin(async move { StoreReply::Renewed(attempt, asked, backend.renew(&key, owner, lease).await.ok()) })
+    }
+
+    /// Tells the replicas that followed superseded work that it still runs.
+    pub(super) fn keep_followers(&self, attempt: Attempt) -> Request<T> {
+        let (backend, key, owner) = (Arc::clone(&self.backend), self.key.clone(), self.owner(attempt));
+        let running = Handover::Running(self.timing.first_lease);
+        Box::pin(async move { StoreReply::Awaited(attempt, backend.hand_over(&key, owner, running).await.ok()) })
+    }
+
+    /// Sends the result of superseded work to the replicas that followed it.
+    pub(super) fn hand_over(&self, attempt: Attempt, fence: Fence, ended: &Ended<T>) -> Request<T> {
+        let Some(record) = self.record(ended, Lifetimes::default()) else { return self.give_back(attempt) };
+        let (backend, key, owner) = (Arc::clone(&self.backend), self.key.clone(), self.owner(attempt));
+        let give_back = self.give_back(attempt);
+        Box::pin(async move {
+            match backend.hand_over(&key, owner, Handover::Landed(fence, record)).await {
+                Ok(_) => StoreReply::Awaited(attempt, Some(false)),
+                Err(_) => give_back.await,
+            }
+        })
     }
 
     /// Ends the flight without a result.
@@ -207,27 +264,37 @@ impl<T: Send + 'static> StoreClient<T> {
         lifetimes: Lifetimes,
     ) -> Request<T> {
         let (backend, key, owner) = (Arc::clone(&self.backend), self.key.clone(), self.owner(attempt));
-        let (value, _) = ended.value.as_ref().expect("completed work has a value");
-        let (payload, tags) = (self.codec.encode(value), ended.tags.clone());
-        let (cost, trace) = (ended.cost, ended.trace.id());
+        let record = self.record(ended, lifetimes);
+        let first_lease = self.timing.first_lease;
         Box::pin(async move {
-            let reason = match payload {
-                Ok(payload) => {
-                    match backend.complete(&key, owner, fence, Record { lifetimes, cost, trace, tags, payload }).await {
-                        // The store may have no memory for the value. Other replicas must not wait for it.
-                        Err(error) if error.kind() == ErrorKind::Refused => Reason::Abandon,
-                        completed => {
-                            if let Ok(Completed::Superseded) = completed {
-                                lease(LeaseEvent::Superseded);
-                            }
-                            return StoreReply::Completed(attempt, completed.ok());
+            let reason = match record {
+                Some(record) => match backend.complete(&key, owner, fence, record).await {
+                    // The store may have no memory for the value. Other replicas must not wait for it.
+                    Err(error) if error.kind() == ErrorKind::Refused => Reason::Abandon,
+                    completed => {
+                        if let Ok(Completed::Superseded) = completed {
+                            lease(LeaseEvent::Superseded);
                         }
+                        return StoreReply::Completed(attempt, completed.ok());
                     }
-                }
-                Err(_) => Reason::Uncacheable(UNENCODABLE),
+                },
+                None => Reason::Uncacheable(UNENCODABLE),
             };
-            let aborted = backend.abort(&key, owner, reason).await;
-            StoreReply::Completed(attempt, aborted.ok().map(|()| Completed::Superseded))
+
+            // An abort does not say whether the result was current, which the callers of this process need to know.
+            let renewed = backend.renew(&key, owner, first_lease).await;
+            match (renewed, backend.abort(&key, owner, reason).await) {
+                (_, Err(_)) => StoreReply::Completed(attempt, None),
+                (Ok(Renewed::Lost), _) => StoreReply::Completed(attempt, Some(Completed::Superseded)),
+                _ => StoreReply::Unstorable(attempt),
+            }
         })
+    }
+
+    /// Returns the record for the value of ended work, or `None` if it cannot be encoded.
+    fn record(&self, ended: &Ended<T>, lifetimes: Lifetimes) -> Option<Record> {
+        let (value, _) = ended.value.as_ref().expect("only work with a value has a record");
+        let payload = self.codec.encode(value).ok()?;
+        Some(Record { lifetimes, cost: ended.cost, trace: ended.trace.id(), tags: ended.tags.clone(), payload })
     }
 }

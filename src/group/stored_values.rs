@@ -13,15 +13,15 @@ use crate::{
     backend::{BackendError, ErrorKind, Found, Purge, Record, Tags},
     key::Key,
     monitor::{LeaseEvent, lease},
-    protocol::{flight::Input, lease::Notice},
+    protocol::flight::Input,
 };
 
 impl<T: Clone + Send + Sync + 'static> Engine<T> {
     /// Stores a record, and invalidates the running flights of the key and its variants.
     pub(crate) async fn put(&self, key: &Key, record: Record) -> Result<(), BackendError> {
-        self.failed_invalidations.change(key, self.backend.put(key, record)).await?;
+        let result = self.retries.write(&self.backend, key, self.backend.put(key, record)).await;
         self.invalidate_flights(key);
-        Ok(())
+        result
     }
 
     /// Returns whether this process has seen a value that should still be fresh in the store.
@@ -31,7 +31,7 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
 
     /// Returns the stored value at any age.
     pub(crate) async fn get_at_any_age(&self, key: &Key) -> Result<Option<StoredValue<T>>, BackendError> {
-        self.repeat_invalidation(key).await?;
+        self.flush_retries(key).await?;
         Ok(self.backend.get(key).await?.and_then(|found| decode(&*self.codec, &found)))
     }
 
@@ -40,7 +40,7 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         if let Some(AtHand { value, age, .. }) = self.at_hand(key) {
             return Ok(Some(Shared { value, source: Source::Hit { age } }));
         }
-        self.repeat_invalidation(key).await?;
+        self.flush_retries(key).await?;
         let found = self.backend.get(key).await?.filter(Found::is_usable);
         Ok(found.and_then(|found| {
             let age = found.age;
@@ -62,22 +62,23 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
 
     /// Deletes the stored value, and invalidates the running flights of the key and its variants.
     ///
-    /// After an error, this is repeated until the store has received it. It also continues if the future is dropped.
-    pub(crate) async fn invalidate(&self, key: &Key) -> Result<(), BackendError> {
+    /// After an error, this is retried until the store has received it. It starts with this call, and continues if the future is dropped.
+    pub(crate) fn invalidate(&self, key: &Key) -> impl Future<Output = Result<(), BackendError>> + Send + use<T> {
         let (sender, received) = oneshot::channel();
         let (engine, primary) = (self.clone(), key.clone());
         tokio::spawn(self.unfinished.start().run(async move {
-            let result = engine.failed_invalidations.change(&primary, engine.backend.invalidate(&primary)).await;
-            if result.is_err() {
-                engine.failed_invalidations.add(&engine.backend, &primary);
-            }
+            let result = engine.retries.write(&engine.backend, &primary, engine.backend.invalidate(&primary)).await;
             engine.invalidate_flights(&primary);
             let _ = sender.send(result);
         }));
-        received.await.unwrap_or_else(|_| {
-            self.invalidate_flights(key);
-            Err(BackendError::new(ErrorKind::Unknown, "the backend has panicked"))
-        })
+
+        let (engine, key) = (self.clone(), key.clone());
+        async move {
+            received.await.unwrap_or_else(|_| {
+                engine.invalidate_flights(&key);
+                Err(BackendError::new(ErrorKind::Unknown, "the backend has panicked"))
+            })
+        }
     }
 
     /// Purges values by tag, or all, like [`purge`].
@@ -98,15 +99,15 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
     /// The flights of this process are invalidated in any case.
     pub(crate) async fn invalidate_within_budget(&self, key: &Key) {
         if timeout(self.backend.budget(), self.invalidate(key)).await.is_err() {
+            // The write is acknowledged now, so this process must not read the old value while the command is on its way.
+            self.retries.add_key(&self.backend, key);
             self.invalidate_flights(key);
         }
     }
 
-    /// Repeats an invalidation that failed before, so that this process does not return the old value.
-    async fn repeat_invalidation(&self, key: &Key) -> Result<(), BackendError> {
-        let failed = &self.failed_invalidations;
-        let is_invalidated = !failed.contains(key.primary()) || failed.repeat(&self.backend, key.primary()).await;
-        if is_invalidated && self.failed_purges.repeat(&self.backend).await {
+    /// Sends the writes that failed before, so that this process does not return the old value.
+    async fn flush_retries(&self, key: &Key) -> Result<(), BackendError> {
+        if !self.retries.concerns(key) || Box::pin(self.retries.flush(&self.backend, key)).await {
             return Ok(());
         }
         Err(BackendError::new(ErrorKind::Unavailable, "the last change of this value has not reached the store"))
@@ -121,7 +122,7 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
                 lease(LeaseEvent::Superseded);
             }
             self.table.remove(&flight);
-            flight.update(|_| ((), Some(Input::Notified(Notice::Invalidated))));
+            flight.update(|_| ((), Some(Input::Supersede)));
         }
     }
 }

@@ -9,7 +9,7 @@ use std::{
 use tokio::sync::oneshot;
 
 use super::{
-    answer::Work,
+    answer::{EarlierPurges, Work},
     batch::Ticket,
     budget::{Budget, Permit},
     early_refresh::NearExpiry,
@@ -18,7 +18,7 @@ use super::{
     options::Options,
 };
 use crate::{
-    backend::{Fence, PurgeNumber},
+    backend::Fence,
     key::Key,
     monitor::{CallerSpan, Monitor},
     protocol::flight::{CallerId, Input, Timing},
@@ -35,8 +35,15 @@ pub(super) struct NewCaller<'a, T> {
     pub(super) timing: Timing,
     pub(super) options: &'a Options,
     pub(super) ticket: Option<Ticket>,
-    /// The last purge that this process knows.
-    pub(super) last_purge: PurgeNumber,
+    pub(super) arrival: Arrival,
+}
+
+/// What is known about the time at which a caller arrived.
+#[derive(Clone, Copy)]
+pub(super) struct Arrival {
+    pub(super) earlier_purges: EarlierPurges,
+    /// It has been in another flight of the key, which has left the table since.
+    pub(super) rejoins: bool,
 }
 
 type Shard<T> = HashMap<Key, Arc<LocalFlight<T>>>;
@@ -80,7 +87,7 @@ impl<T> Table<T> {
         monitor: &Monitor,
         caller: NewCaller<'_, T>,
     ) -> Result<(WaiterHandle<T>, bool), Work<T>> {
-        let NewCaller { work, timing, options, ticket, last_purge } = caller;
+        let NewCaller { work, timing, options, ticket, arrival: Arrival { earlier_purges, rejoins } } = caller;
         let (sender, answer) = oneshot::channel();
         let (span, mut is_undecided, mut is_new) = (CallerSpan::current(), true, false);
         let mut waiter = Waiter {
@@ -94,7 +101,8 @@ impl<T> Table<T> {
             span: span.clone(),
             timing,
             max_detached: options.max_detached,
-            last_purge,
+            earlier_purges,
+            is_job: options.is_job,
         };
         let mut shard = self.shard(&key);
         let flight = shard.entry(key).or_insert_with_key(|key| {
@@ -114,7 +122,7 @@ impl<T> Table<T> {
             is_undecided = state.flight.is_undecided();
             let (caller, inline) = state.add(waiter);
             let (strict, within) = (options.strict, options.within);
-            (Ok((caller, inline)), Some(Input::Join { caller, strict, within }))
+            (Ok((caller, inline)), Some(Input::Join { caller, strict, within, rejoins }))
         });
         // A driver that cannot be spawned is dropped, and then locks the shard to remove its flight.
         drop(shard);

@@ -72,7 +72,8 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
         self.engine.purge(Purge::Tags(tags)).await
     }
 
-    /// Deletes all values and responses of the application, on all replicas and in all groups and layers. Locks stay.
+    /// Deletes all values and responses of the application, on all replicas and in all groups and layers. Locks stay, and so
+    /// do the jobs and results of [`run_strict`](Self::run_strict).
     ///
     /// # Errors
     ///

@@ -28,8 +28,8 @@ impl Handle {
     ///
     /// If the URI is not valid or lacks its host.
     ///
-    /// If Redis cannot be reached, clients may still receive the old responses. The invalidation is repeated in the background until
-    /// Redis has received it, or the process ends.
+    /// If Redis cannot be reached, clients may still receive the old responses. The invalidation is retried in the background until
+    /// Redis has received it, and `drain` of the backend waits for that.
     ///
     /// # Panics
     ///
@@ -111,7 +111,8 @@ impl Handle {
         self.0.engine.purge(Purge::Tags(tags)).await
     }
 
-    /// Deletes all responses and values of the application, on all replicas and in all groups and layers. Locks stay.
+    /// Deletes all responses and values of the application, on all replicas and in all groups and layers. Locks stay, and so
+    /// do the results of [strict jobs](crate::Group::run_strict).
     ///
     /// # Errors
     ///

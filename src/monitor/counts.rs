@@ -32,6 +32,18 @@ pub(crate) fn count_purge(kind: &'static str) {
     Series::new("singleflight_purges_total", &[("kind", kind)]).counter().increment(1);
 }
 
+/// Counts a failed write for which the retry queue has no room.
+pub(crate) fn retry_overflow(capacity: usize) {
+    Series::new("singleflight_retry_overflows_total", &[]).counter().increment(1);
+    if MESSAGES.is_new("retry_overflow") {
+        log!(
+            WARN,
+            "more than {capacity} invalidations wait for the backend: the whole cache will be purged when it is back, if it supports \
+             purges; restore the backend, or pause bulk writes"
+        );
+    }
+}
+
 /// Changes a gauge.
 pub(crate) fn change(name: &'static str, by: isize) {
     Series::new(name, &[]).gauge().increment(by as f64);

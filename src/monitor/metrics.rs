@@ -7,7 +7,7 @@ pub(super) use self::silent::{Gauge, Series, describe};
 
 /// The names and descriptions of all metrics. `docs/operations.md` explains them.
 #[cfg(feature = "metrics")]
-const METRICS: [(Kind, &str, &str); 24] = [
+const METRICS: [(Kind, &str, &str); 25] = [
     (Kind::Counter, "singleflight_requests_total", "Requests by outcome"),
     (
         Kind::Counter,
@@ -19,6 +19,7 @@ const METRICS: [(Kind, &str, &str); 24] = [
     (Kind::Counter, "singleflight_codec_failures_total", "Failures to encode or decode the value of a group"),
     (Kind::Counter, "singleflight_invalidations_total", "Invalidated keys, by source"),
     (Kind::Counter, "singleflight_purges_total", "Purges by tag, and of everything"),
+    (Kind::Counter, "singleflight_retry_overflows_total", "Failed writes that became a purge of everything"),
     (Kind::Counter, "singleflight_leases_total", "Leases that did not end normally"),
     (Kind::Counter, "singleflight_backend_failures_total", "Failed exchanges with the backend, by kind"),
     (Kind::Counter, "singleflight_backend_reconnects_total", "Connections that replaced a lost one"),

@@ -72,7 +72,7 @@ pub(crate) use self::{
 #[cfg(feature = "__monitor")]
 pub(crate) use self::{
     codec_failures::CodecMonitor,
-    counts::{change, count_purge, invalidation, lease},
+    counts::{change, count_purge, invalidation, lease, retry_overflow},
     layer::{Claim, Execution, Monitor, Request},
     lock::{LockHold, LockMonitor},
 };

@@ -128,6 +128,7 @@ pub(crate) fn exchange<T, F: Future<Output = T>>(_: &'static str, answer: F, _: 
 pub(crate) fn lease(_: LeaseEvent) {}
 pub(crate) fn invalidation(_: &'static str) {}
 pub(crate) fn count_purge(_: &'static str) {}
+pub(crate) fn retry_overflow(_: usize) {}
 pub(crate) fn change(_: &'static str, _: isize) {}
 
 #[derive(Clone, Debug, Default)]

@@ -10,6 +10,9 @@ pub type CallerId = u64;
 /// The number of a begin within its flight. The first is 1.
 pub type Attempt = u32;
 
+/// The number of callers that had joined a flight at some moment, such as when a command was sent.
+pub type Joins = u64;
+
 /// The time limits of a flight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Timing {
@@ -49,6 +52,8 @@ pub enum Input {
         strict: bool,
         /// The flights on other replicas whose work makes this call.
         within: Ancestors,
+        /// The caller comes from an [outdated](CallerAnswer::Outdated) flight, so it arrived before this one existed.
+        rejoins: bool,
     },
     /// Refresh a record before it expires, with the work of a caller that was answered.
     Refresh {
@@ -76,14 +81,20 @@ pub enum Input {
     },
     /// The work of this caller ended.
     Worked(CallerId, WorkOutcome),
-    /// The store answered a renewal. `None` if there was no answer.
-    Renewed(Attempt, Option<Renewed>),
+    /// The store answered the renewal that was sent after so many callers had joined. `None` if there was no answer.
+    Renewed(Attempt, Joins, Option<Renewed>),
     /// The store answered a completion. `None` if there was no answer.
     Completed(Attempt, Option<Completed>),
+    /// The result was still current, but could not be stored. The flight was aborted instead of completed.
+    Unstorable(Attempt),
+    /// The store answered whether a replica waits for the superseded work. `None` if there was no answer.
+    Awaited(Attempt, Option<bool>),
     /// The store answered an abort (`true`), or there was no answer.
     Aborted(Attempt, bool),
     /// A notice arrived.
     Notified(Notice),
+    /// This process has invalidated the key, or knows that the result is purged. The store may not know it.
+    Supersede,
     /// Too much work runs without a waiting caller.
     Evict,
 }
@@ -131,6 +142,8 @@ pub enum Output {
         followed: Fence,
         /// See [`Begin::expects_record`](super::lease::Begin::expects_record).
         expects_record: bool,
+        /// The followed flight was superseded. Ask for its result first, and begin only if there will be none.
+        is_superseded: bool,
     },
     /// Run the work of this caller.
     Work {
@@ -145,6 +158,8 @@ pub enum Output {
     Renew {
         /// The attempt that leads.
         attempt: Attempt,
+        /// The callers that the answer can confirm.
+        asked: Joins,
     },
     /// Store the result.
     Complete {
@@ -152,8 +167,20 @@ pub enum Output {
         attempt: Attempt,
         /// Its fence.
         fence: Fence,
-        /// Store it for waiting callers only. It may be older than an invalidation.
+        /// Store it for waiting callers only.
         for_waiters: bool,
+    },
+    /// Tell the store that superseded work still runs for the replicas that followed it. This ends its lease, if it still has it.
+    KeepFollowers {
+        /// The attempt that led.
+        attempt: Attempt,
+    },
+    /// Send the result of superseded work to the replicas that followed it. The flight does not wait for the answer.
+    HandOver {
+        /// The attempt that led.
+        attempt: Attempt,
+        /// Its fence.
+        fence: Fence,
     },
     /// End the flight of this attempt in the store.
     Abort {
@@ -195,6 +222,8 @@ pub enum CallerAnswer {
     Uncoordinated(Uncoordinated),
     /// The caller is strict, and its work could be a second execution.
     Refused(Uncoordinated),
+    /// The flight was superseded, perhaps before the caller arrived. The caller joins another one.
+    Outdated,
 }
 
 /// The origin of a result.

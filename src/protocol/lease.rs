@@ -248,6 +248,18 @@ pub enum Completed {
     Superseded,
 }
 
+/// The state of a superseded flight that replicas had followed. `R` is a record. `W` receives the notices about the flight.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Superseded<R = (), W = ()> {
+    /// Its work still runs. Its leader is heard from again within this time.
+    Running(Duration, W),
+    /// Its work has returned this result.
+    Landed(R),
+}
+
+/// The time for which the result of a superseded flight is kept, for followers that need to read it.
+pub const HANDED_OVER: Duration = Duration::from_secs(5);
+
 /// The rest of the lease of a leader that no longer receives notices.
 ///
 /// It has probably died. A living one connects again, and then renews its lease at once.

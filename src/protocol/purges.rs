@@ -3,6 +3,9 @@
 //! A store numbers its purges. Each record contains its tags, and the last purge before its work started. It is purged if a later
 //! purge concerns one of its tags. So a purge costs the same for any number of records, and work that runs meanwhile needs no
 //! message. There is no list of the records with a tag.
+//!
+//! A purge of everything is the purge of a tag that every result has, except those of strict jobs. The list is bounded: the
+//! *watermark* is the number of the newest tag that it has forgotten, and concerns only results with tags.
 
 use std::collections::HashMap;
 
@@ -13,6 +16,12 @@ use sha2::{Digest as _, Sha256};
 pub struct Tag(pub u64);
 
 impl Tag {
+    /// Stands for a purge of everything in a list of purges. Its number is arbitrary, and stored.
+    pub(crate) const EVERYTHING: Self = Self(0x9d3c_51a7_e84b_26f1);
+
+    /// Marks the result of a strict job among its tags. Its number is arbitrary, and stored.
+    pub(crate) const JOB: Self = Self(0x4be0_c79a_15d2_83e7);
+
     /// Returns the tag with this name.
     pub fn new(name: impl AsRef<[u8]>) -> Self {
         let hash: [u8; 32] = Sha256::digest(name).into();
@@ -35,6 +44,16 @@ pub struct Tags {
 }
 
 impl Tags {
+    /// Returns whether this is the result of a strict job. Forgetting it would run the job again.
+    pub(crate) fn is_job(&self) -> bool {
+        self.tags.contains(&Tag::JOB)
+    }
+
+    /// Returns whether a purge by tag can concern the result.
+    pub(crate) fn is_tagged(&self) -> bool {
+        self.tags.iter().any(|tag| *tag != Tag::JOB)
+    }
+
     /// Returns the tags of a result that is stored after `last_purge`, unless an earlier purge is known.
     #[must_use]
     pub fn or_after(self, last_purge: PurgeNumber) -> Self {
@@ -48,8 +67,18 @@ impl Tags {
 pub enum Purge {
     /// Those with one of these tags.
     Tags(Vec<Tag>),
-    /// All.
+    /// All, except the results of [strict calls](crate::Group::run_strict).
     All,
+}
+
+impl Purge {
+    /// Returns the entries of this purge in a list.
+    pub(crate) fn tags(&self) -> &[Tag] {
+        match self {
+            Self::Tags(tags) => tags,
+            Self::All => &[Tag::EVERYTHING],
+        }
+    }
 }
 
 /// New entries of a [`PurgeList`], for its copies.
@@ -57,35 +86,38 @@ pub enum Purge {
 pub struct PurgeUpdate {
     /// The last purge before the update. A copy that does not know it has missed something.
     pub previous: PurgeNumber,
-    /// Everything from before this purge is purged.
-    pub floor: PurgeNumber,
+    /// A purge of everything that may be missing from `tags`.
+    pub everything: PurgeNumber,
+    /// Purges up to this one may be missing from `tags`.
+    pub watermark: PurgeNumber,
     /// The purged tags, each with the number of its purge.
     pub tags: Vec<(Tag, PurgeNumber)>,
 }
 
 impl PurgeUpdate {
+    /// Returns an update that only adds these tags.
+    pub fn of_tags(previous: PurgeNumber, tags: Vec<(Tag, PurgeNumber)>) -> Self {
+        Self { previous, everything: PurgeNumber::default(), watermark: PurgeNumber::default(), tags }
+    }
+
+    /// Returns the update for a list that starts again with this purge of everything, and knows no earlier tag.
+    #[cfg_attr(not(feature = "redis"), allow(dead_code, reason = "`Memory` never loses its list"))]
+    pub fn restart(number: PurgeNumber) -> Self {
+        Self { previous: number, everything: number, watermark: number, tags: Vec::new() }
+    }
+
     /// Returns the last purge of the update.
     pub fn last(&self) -> PurgeNumber {
-        self.tags.iter().map(|(_, number)| *number).fold(self.floor.max(self.previous), PurgeNumber::max)
+        self.tags.iter().map(|(_, number)| *number).fold(self.watermark.max(self.previous), PurgeNumber::max)
     }
-}
-
-/// The effect of an update on a copy.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Applied {
-    /// The copy contains the purges now.
-    New,
-    /// The copy contained the purges before.
-    Known,
-    /// The copy has missed earlier purges, and is unchanged.
-    Incomplete,
 }
 
 /// The purges of an application.
 #[derive(Clone, Debug, Default)]
 pub struct PurgeList {
     last: PurgeNumber,
-    floor: PurgeNumber,
+    everything: PurgeNumber,
+    watermark: PurgeNumber,
     tags: HashMap<Tag, PurgeNumber>,
 }
 
@@ -104,27 +136,30 @@ impl PurgeList {
         self.last
     }
 
-    /// Returns the purge before which everything is purged.
-    pub fn floor(&self) -> PurgeNumber {
-        self.floor
+    /// Returns the last purge of everything.
+    pub fn everything(&self) -> PurgeNumber {
+        self.everything
+    }
+
+    /// Returns the purge up to which tags are forgotten.
+    #[cfg_attr(not(feature = "redis"), allow(dead_code, reason = "`Memory` has no failover"))]
+    pub fn watermark(&self) -> PurgeNumber {
+        self.watermark
     }
 
     /// Returns whether a result with these tags was purged after its work started.
     pub fn is_purged(&self, tags: &Tags) -> bool {
         let is_later = |tag| self.tags.get(tag).is_some_and(|purged| *purged > tags.last_purge);
-        tags.last_purge < self.floor || tags.tags.iter().any(is_later)
+        (tags.last_purge < self.everything && !tags.is_job())
+            || (tags.last_purge < self.watermark && tags.is_tagged())
+            || tags.tags.iter().any(is_later)
     }
 
     /// Purges results, and returns the update for copies. `now` is the time of the store in microseconds.
     pub fn purge(&mut self, now: u64, purge: &Purge) -> PurgeUpdate {
         let next = self.last.0.max(now) + 1;
-        let update = match purge {
-            Purge::All => PurgeUpdate { previous: self.last, floor: PurgeNumber(next), tags: Vec::new() },
-            Purge::Tags(tags) => {
-                let tags = tags.iter().copied().zip((next..).map(PurgeNumber)).collect();
-                PurgeUpdate { previous: self.last, floor: self.floor, tags }
-            }
-        };
+        let tags = purge.tags().iter().copied().zip((next..).map(PurgeNumber)).collect();
+        let update = PurgeUpdate::of_tags(self.last, tags);
         self.apply(&update);
         update
     }
@@ -134,44 +169,42 @@ impl PurgeList {
     /// All tags have one number, so that it stays below those of later purges in the store, which are times.
     pub fn purge_copy(&mut self, purge: &Purge, previous: PurgeNumber) {
         let number = PurgeNumber(previous.0 + 1);
-        self.apply(&match purge {
-            Purge::All => PurgeUpdate { previous, floor: number, tags: Vec::new() },
-            Purge::Tags(tags) => {
-                PurgeUpdate { previous, floor: self.floor, tags: tags.iter().map(|tag| (*tag, number)).collect() }
-            }
-        });
+        self.apply(&PurgeUpdate::of_tags(previous, purge.tags().iter().map(|tag| (*tag, number)).collect()));
     }
 
-    /// Adds the purges of an update. A purge of everything includes all earlier ones.
-    pub fn apply(&mut self, update: &PurgeUpdate) -> Applied {
-        if update.last() <= self.last {
-            return Applied::Known;
+    /// Adds the purges of an update. Returns `false`, and changes nothing, if this copy has missed earlier ones.
+    ///
+    /// An update may be older than the last purge and still be new: after a failover, two primaries may have numbered purges.
+    pub fn apply(&mut self, update: &PurgeUpdate) -> bool {
+        if update.previous > self.last.max(update.watermark) {
+            return false;
         }
-        if update.previous > self.last && update.floor < update.last() {
-            return Applied::Incomplete;
-        }
+
         self.last = self.last.max(update.last());
-        self.floor = self.floor.max(update.floor);
-        if self.floor == self.last {
+        self.everything = self.everything.max(update.everything);
+        self.watermark = self.watermark.max(update.watermark);
+        if self.watermark == self.last {
             self.tags.clear();
         }
         for (tag, number) in &update.tags {
-            let purged = self.tags.entry(*tag).or_default();
+            let purged =
+                if *tag == Tag::EVERYTHING { &mut self.everything } else { self.tags.entry(*tag).or_default() };
             *purged = (*purged).max(*number);
         }
+
         if self.tags.len() > Self::CAPACITY + Self::CAPACITY / 8 {
-            self.forget_oldest();
+            self.keep_newest(Self::CAPACITY);
         }
-        Applied::New
+        true
     }
 
-    /// Forgets all tags but the newest ones.
-    fn forget_oldest(&mut self) {
+    /// Forgets all tags but this number of the newest ones.
+    fn keep_newest(&mut self, count: usize) {
         let mut numbers: Vec<_> = self.tags.values().copied().collect();
-        let forgotten = numbers.len() - Self::CAPACITY - 1;
+        let Some(forgotten) = numbers.len().checked_sub(count + 1) else { return };
         let (_, newest_forgotten, _) = numbers.select_nth_unstable(forgotten);
-        self.floor = self.floor.max(*newest_forgotten);
-        self.tags.retain(|_, number| *number > self.floor);
+        self.watermark = self.watermark.max(*newest_forgotten);
+        self.tags.retain(|_, number| *number > self.watermark);
     }
 }
 

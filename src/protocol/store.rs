@@ -24,8 +24,8 @@ use std::collections::BTreeSet;
 
 use super::{
     lease::{
-        ABSENCE, Begin, Begun, Completed, DEAD_LEADERS, FAILURES, Fence, Inbox, Lifetimes, Notice, Owner, Reason,
-        RecordInfo, Renewed, Uncacheable,
+        ABSENCE, Begin, Begun, Completed, DEAD_LEADERS, FAILURES, Fence, HANDED_OVER, Inbox, Lifetimes, Notice, Owner,
+        Reason, RecordInfo, Renewed, Superseded, Uncacheable,
     },
     time,
 };
@@ -54,7 +54,19 @@ struct State {
     uncacheable_ttl: Duration,
     last_completed: Option<Owner>,
     waiting: BTreeSet<Inbox>,
+    superseded: Vec<SupersededFlight>,
     expires: Instant,
+}
+
+/// A flight that can no longer store its result, but still owes it to the replicas that followed it.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct SupersededFlight {
+    owner: Owner,
+    fence: Fence,
+    /// Followers give up at this time.
+    deadline: Instant,
+    has_result: bool,
+    waiting: BTreeSet<Inbox>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -98,6 +110,11 @@ impl Slot {
     pub fn leader(&self) -> Option<(Owner, Fence)> {
         let state = self.state.as_ref()?;
         state.leader.as_ref().map(|leader| (leader.owner, state.fence))
+    }
+
+    /// Returns whether a leader has a valid lease.
+    pub fn is_led(&self, now: Instant) -> bool {
+        self.state.as_ref().and_then(|state| state.leader.as_ref()).is_some_and(|leader| leader.deadline > now)
     }
 
     /// Returns the stored record.
@@ -224,9 +241,13 @@ impl Slot {
     /// Ends the flight of `owner` without a result. It needs no fence, which is unknown after a lost reply.
     pub fn abort(&mut self, now: Instant, owner: Owner, reason: Reason, retention: Duration) -> Notices {
         self.expire(now);
-        let Some(state) = self.state.as_mut().filter(|state| state.is_led_by(owner)) else {
+        let Some(state) = self.state.as_mut() else {
             return Notices::new();
         };
+        if !state.is_led_by(owner) {
+            let ended = state.superseded.extract_if(.., |flight| flight.owner == owner && !flight.has_result);
+            return ended.flat_map(|flight| flight.waiting).map(|inbox| (inbox, Notice::Retry)).collect();
+        }
         state.leader = None;
         let notice = match reason {
             Reason::Retry => {
@@ -264,12 +285,57 @@ impl Slot {
         let Some(state) = self.state.as_mut() else {
             return Notices::new();
         };
+        let leader = state.supersede(now);
         state.fence = Fence(now.as_micros().max(last.next().0));
-        let leader = state.leader.take().map(|leader| leader.inbox);
         state.waiting.extend(leader);
         let notices = state.notify(Notice::Invalidated);
         self.extend_state(retention);
         notices
+    }
+
+    /// Reports that the superseded work of `owner` runs for up to `lease`, or has a result. Returns whether a replica waits for it.
+    ///
+    /// An owner that still leads gives up its lease: only its own replica knows that its result is outdated.
+    pub fn hand_over(
+        &mut self,
+        now: Instant,
+        owner: Owner,
+        lease: Option<Duration>,
+        retention: Duration,
+    ) -> (bool, Notices) {
+        self.expire(now);
+        let Some(state) = self.state.as_mut() else {
+            return (false, Notices::new());
+        };
+        let mut notices = Notices::new();
+        if state.is_led_by(owner) {
+            state.supersede(now);
+            notices = state.notify(Notice::Retry);
+        }
+        let Some(flight) = state.superseded.iter_mut().find(|flight| flight.owner == owner && !flight.has_result)
+        else {
+            return (false, notices);
+        };
+
+        flight.deadline = now.after(lease.unwrap_or(HANDED_OVER));
+        state.expires = state.expires.max(flight.deadline.after(retention));
+        if lease.is_none() {
+            flight.has_result = true;
+            notices = flight.waiting.iter().map(|inbox| (*inbox, Notice::Landed(flight.fence, None))).collect();
+        }
+        (true, notices)
+    }
+
+    /// Returns the state of the superseded flight with this fence, and lets `inbox` wait for it. `None` if no result will come.
+    pub fn follow_superseded(&mut self, now: Instant, inbox: Inbox, fence: Fence) -> Option<Superseded> {
+        self.expire(now);
+        let mut flights = self.state.as_mut()?.superseded.iter_mut();
+        let flight = flights.find(|flight| flight.fence == fence && flight.deadline > now)?;
+        if flight.has_result {
+            return Some(Superseded::Landed(()));
+        }
+        flight.waiting.insert(inbox);
+        Some(Superseded::Running(flight.deadline.since(now), ()))
     }
 
     /// Removes the record only, as a purge by tag or an eviction does.
@@ -317,12 +383,31 @@ impl State {
             uncacheable_ttl: Duration::ZERO,
             last_completed: None,
             waiting: BTreeSet::new(),
+            superseded: Vec::new(),
             expires: Instant::ZERO,
         }
     }
 
     fn is_led_by(&self, owner: Owner) -> bool {
         self.leader.as_ref().is_some_and(|leader| leader.owner == owner)
+    }
+
+    /// Takes the lease from the leader, and returns its inbox. Its followers wait briefly for a sign that it will send them its result,
+    /// which a replica of the first release never does.
+    fn supersede(&mut self, now: Instant) -> Option<Inbox> {
+        let Leader { owner, inbox, .. } = self.leader.take()?;
+        if !self.waiting.is_empty() {
+            self.superseded.retain(|flight| flight.owner != owner && flight.deadline.after(HANDED_OVER) > now);
+            let (fence, waiting) = (self.fence, self.waiting.clone());
+            self.superseded.push(SupersededFlight {
+                owner,
+                fence,
+                deadline: now.after(ABSENCE),
+                has_result: false,
+                waiting,
+            });
+        }
+        Some(inbox)
     }
 
     fn notify(&mut self, notice: Notice) -> Notices {

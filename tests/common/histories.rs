@@ -13,8 +13,8 @@ use proptest::prelude::*;
 use tower_singleflight::{
     Key,
     backend::{
-        Backend, Begin, Begun, Completed, Fence, Found, Lifetimes, Notice, Owner, Reason, Record, Renewed, Tags,
-        Uncacheable, Watch,
+        Backend, Begin, Begun, Completed, Fence, Found, Handover, Lifetimes, Notice, Owner, Reason, Record, Renewed,
+        Tags, Uncacheable, Watch,
     },
     protocol::{
         lease::{self, Inbox, RecordInfo},
@@ -49,6 +49,7 @@ pub enum Op {
     Renew { owner: u8, long: bool },
     Complete { owner: u8, fence: Pick, fresh: bool, stale: bool, kept: bool, large: bool },
     Abort { owner: u8, kind: u8 },
+    HandOver { owner: u8 },
     Invalidate,
     Put { fresh: bool, stale: bool, large: bool },
     Get { replica: usize },
@@ -73,6 +74,7 @@ pub enum Reply {
     Poisoned,
     Renewed(Renewed),
     Completed(Completed),
+    Awaited(bool),
     Done,
     Got(Option<Body>),
 }
@@ -138,6 +140,7 @@ pub fn histories(longest: usize) -> impl Strategy<Value = Vec<On>> {
         5 => (owner(), pick(), flag(), flag(), flag(), prop::bool::weighted(0.2))
             .prop_map(|(owner, fence, fresh, stale, kept, large)| Op::Complete { owner, fence, fresh, stale, kept, large }),
         3 => (owner(), 0..48_u8).prop_map(|(owner, kind)| Op::Abort { owner, kind }),
+        1 => owner().prop_map(|owner| Op::HandOver { owner }),
         1 => Just(Op::Invalidate),
         1 => (flag(), flag(), prop::bool::weighted(0.2)).prop_map(|(fresh, stale, large)| Op::Put { fresh, stale, large }),
         2 => (0..REPLICAS).prop_map(|replica| Op::Get { replica }),
@@ -250,6 +253,10 @@ pub fn on_model(history: &[On], by_replica: bool) -> Vec<Step> {
                 (Reply::Completed(completed), notices)
             }
             Op::Abort { owner: of, kind } => (Reply::Done, slot.abort(now, owner(of), reason(kind), STATE_RETENTION)),
+            Op::HandOver { owner: of } => {
+                let (is_awaited, notices) = slot.hand_over(now, owner(of), Some(LONG), STATE_RETENTION);
+                (Reply::Awaited(is_awaited), notices)
+            }
             Op::Invalidate => (Reply::Done, slot.invalidate(now, STATE_RETENTION)),
             Op::Put { fresh, stale, .. } => {
                 let (fence, notices) = slot.put(now, lifetimes(fresh, stale, true), STATE_RETENTION);
@@ -346,6 +353,9 @@ pub async fn on_backend<B: Backend>(
             Op::Abort { owner: of, kind } => {
                 first.abort(key, owner(of), reason(kind)).await.unwrap();
                 Reply::Done
+            }
+            Op::HandOver { owner: of } => {
+                Reply::Awaited(first.hand_over(key, owner(of), Handover::Running(LONG)).await.unwrap())
             }
             Op::Invalidate => {
                 first.invalidate(key).await.unwrap();

@@ -68,7 +68,8 @@ async fn purged_work_is_not_shared_with_later_callers() {
     let mut calls = vec![call(&group, 1)];
     sleep(MS).await;
     calls.extend([call(&group, 2), call(&other, 3)]);
-    sleep(MS).await;
+    // The first renewal of the lease confirms the second caller.
+    sleep(300 * MS).await;
     other.purge_tag("product:7").await.unwrap();
     calls.extend([call(&group, 4), call(&other, 5), call(&group, 6)]);
     sleep(MS).await;
@@ -78,7 +79,7 @@ async fn purged_work_is_not_shared_with_later_callers() {
     for call in calls {
         versions.push(call.await.unwrap());
     }
-    assert_eq!(versions[..2], [1, 1], "callers before the purge");
+    assert_eq!(versions[..3], [1, 1, 1], "callers before the purge");
     assert!(versions[3..].iter().all(|version| *version == versions[3] && *version > 1), "{versions:?}");
     assert_eq!(group.get(7).await.unwrap().unwrap().value.1, versions[3]);
 }

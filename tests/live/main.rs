@@ -2,6 +2,7 @@
 
 mod absent_leaders;
 mod acl;
+mod after_writes;
 mod attacks;
 mod cluster;
 mod cluster_moves;
@@ -31,11 +32,13 @@ mod lock_travels;
 mod locks;
 mod log;
 mod losses;
+mod lost_writes;
 mod memory;
 mod mutex;
 mod near_cache;
 mod outage;
 mod passwords;
+mod purge_scope;
 mod reconnecting;
 mod reverse_proxy;
 mod round_trips;

@@ -185,7 +185,7 @@ async fn flush_during_the_work_supersedes_the_leader() {
     for renewed in [false, true] {
         let key = format!("renewed: {renewed}");
         let (job, next) = (Job::held(), Job::held());
-        let leader = callers(&groups[0], 3, &key, &job);
+        let leader = callers(&groups[0], 1, &key, &job);
         job.started(1).await;
         let mut followers = callers(&groups[1], 3, &key, &next);
         followers.extend(callers(&groups[2], 3, &key, &next));

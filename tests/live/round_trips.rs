@@ -77,11 +77,28 @@ const KNOWN: (usize, &str) = (1, "MGET");
 /// The same for a variant, which also reads the floor of its primary key.
 const KNOWN_VARIANT: (usize, &str) = (1, "HGET MGET");
 
+/// Returns the sum of two costs.
+fn plus(one: (usize, &str), other: (usize, &str)) -> (usize, String) {
+    let mut commands: Vec<_> = one.1.split_whitespace().chain(other.1.split_whitespace()).collect();
+    commands.sort_unstable();
+    (one.0 + other.0, commands.join(" "))
+}
+
+/// Returns the expected costs of a flight on `n` replicas. All callers but the first of a replica join after its `begin` was sent. The
+/// leader confirms them with `complete`, and asks for the purges beside it. A follower confirms them by reading the record.
+fn expected_flight(first: (usize, &str), others: (usize, &str), n: usize, callers: usize) -> Vec<(usize, String)> {
+    if callers == 1 {
+        return expected(first, others, n);
+    }
+    let (exchanges, commands) = plus(first, (0, "GET"));
+    expected((exchanges, &commands), FOLLOWED_LARGE, n)
+}
+
 /// Returns true for the cost of a hit. The first one can use the script. Later ones use a plain read, because the record is
-/// known to be fresh.
-fn is_hit(cost: &(usize, String), known: (usize, &str), round: usize) -> bool {
-    let cost = (cost.0, &*cost.1);
-    cost == known || cost == FOLLOWED && round == 1
+/// known to be fresh. Callers that join after a read was sent share a second one.
+fn is_hit(cost: &(usize, String), known: (usize, &str), round: usize, callers: usize) -> bool {
+    let later = if callers == 1 { (0, "") } else { known };
+    *cost == plus(known, later) || *cost == plus(FOLLOWED, later) && round == 1
 }
 
 /// Runs one flight, in which the first replica leads and all others follow. Returns its cost.
@@ -107,8 +124,8 @@ async fn cost_of_flight(
     since(&before, proxies)
 }
 
-/// The leader begins and completes, and each follower begins: N + 1 round trips for N replicas, with any number of callers.
-/// A hit is one round trip for all concurrent callers of a replica.
+/// The leader begins and completes, and each follower begins: N + 1 round trips for N replicas, and 2 N if callers join late.
+/// A hit is one round trip, and one more for all callers that join meanwhile.
 #[tokio::test]
 async fn flight_of_n_replicas_takes_n_plus_one_round_trips() {
     let server = Server::start();
@@ -118,7 +135,7 @@ async fn flight_of_n_replicas_takes_n_plus_one_round_trips() {
         for per_replica in [1, 10, 100] {
             let key = format!("{per_replica} callers on {n} replicas");
             let costs = cost_of_flight(&server, (&proxies, &groups), per_replica, &key, Job::held()).await;
-            assert_eq!(costs, expected(LED, FOLLOWED, n), "{key}");
+            assert_eq!(costs, expected_flight(LED, FOLLOWED, n, per_replica), "{key}");
             for round in 1..=2 {
                 let (before, job) = (counts(&proxies), Job::quick());
                 let calls: Vec<_> = groups.iter().flat_map(|group| callers(group, per_replica, &key, &job)).collect();
@@ -126,7 +143,10 @@ async fn flight_of_n_replicas_takes_n_plus_one_round_trips() {
                 assert_all(&shared, "run 1");
                 assert!(shared.iter().all(|shared| matches!(shared.source, Source::Hit { .. })), "{key}: {shared:?}");
                 let costs = since(&before, &proxies);
-                assert!(costs.iter().all(|cost| is_hit(cost, KNOWN, round)), "{key}, hit {round}: {costs:?}");
+                assert!(
+                    costs.iter().all(|cost| is_hit(cost, KNOWN, round, per_replica)),
+                    "{key}, hit {round}: {costs:?}"
+                );
                 assert_eq!(job.runs(), 0);
             }
         }
@@ -144,7 +164,7 @@ async fn large_record_costs_each_follower_one_more_round_trip() {
             for per_replica in [1, 10] {
                 let key = format!("{size} bytes for {per_replica} callers on {n} replicas");
                 let costs = cost_of_flight(&server, (&proxies, &groups), per_replica, &key, Job::sized(size)).await;
-                assert_eq!(costs, expected(LED_LARGE_UNKEPT, FOLLOWED_LARGE, n), "{key}");
+                assert_eq!(costs, expected_flight(LED_LARGE_UNKEPT, FOLLOWED_LARGE, n, per_replica), "{key}");
             }
         }
     }
@@ -216,12 +236,16 @@ async fn request_takes_as_many_round_trips_as_a_call() {
             until_stored(&server, &request_key(&path)).await;
             assert!(responses.iter().all(|(_, body)| *body == job.value(1)), "{responses:?}");
             assert_eq!(responses.iter().filter(|(outcome, _)| *outcome == Outcome::Led).count(), 1);
-            assert_eq!((since(&before, &proxies), job.runs()), (expected(leading, following, n), 1), "{path}");
+            assert_eq!(
+                (since(&before, &proxies), job.runs()),
+                (expected_flight(leading, following, n, per_replica), 1),
+                "{path}"
+            );
             let before = counts(&proxies);
             let responses = answers(all(&apps)).await;
             assert!(responses.iter().all(|(_, body)| *body == job.value(1)), "{responses:?}");
             let costs = since(&before, &proxies);
-            assert!(costs.iter().all(|cost| is_hit(cost, known, 1)), "{path}: {costs:?}");
+            assert!(costs.iter().all(|cost| is_hit(cost, known, 1, per_replica)), "{path}: {costs:?}");
             assert_eq!(job.runs(), 1);
         }
     }
@@ -271,21 +295,23 @@ async fn waiting_replicas_ask_every_400_ms() {
 async fn concurrent_hits_share_commands() {
     let server = Server::start();
     let proxies = [Proxy::start(server.port()).await];
-    let mut groups = Vec::new();
+    let mut redises = Vec::new();
     for url in [proxies[0].url(), server.url()] {
         // On a busy machine, so many calls at once can exceed the default budget.
-        groups.push(group(Redis::builder(APP).budget(PATIENCE).connect(&url).await.unwrap()).ttl(LONG));
+        redises.push(Redis::builder(APP).budget(PATIENCE).connect(&url).await.unwrap());
     }
+    let groups: Vec<_> = redises.iter().map(|redis| group(redis.clone()).ttl(LONG)).collect();
     let run = async |version: &'static str| {
         let calls = (0..68).map(|n| {
             let group = groups[0].clone();
-            async move { (n, group.run_strict(n, move || async move { Ok::<_, ()>(format!("{version} {n}")) }).await) }
+            async move { (n, group.run(n, move || async move { Ok::<_, ()>(format!("{version} {n}")) }).await) }
         });
         calls.collect::<JoinSet<_>>().join_all().await
     };
     for (n, value) in run("old").await {
         assert_eq!(value.unwrap(), format!("old {n}"));
     }
+    redises[0].drain(PATIENCE).await;
     let before = counts(&proxies);
     for (n, value) in run("new").await {
         assert_eq!(value.unwrap(), format!("old {n}"));

@@ -137,7 +137,7 @@ pub async fn declared(server: &Server, operations: impl AsyncFnOnce()) -> BTreeS
                 declared = words[3..3 + count].iter().map(|&name| name.to_owned()).collect();
                 counts.insert((!declared[0].contains("}:"), count));
             }
-            command if from.ends_with("lua") && !["TIME", "PUBLISH", "PUBSUB"].contains(&command) => {
+            command if from.ends_with("lua") && !["TIME", "PUBLISH", "PUBSUB", "INFO"].contains(&command) => {
                 let names = if command == "RENAME" { &words[1..3] } else { &words[1..2] };
                 for name in names {
                     assert!(declared.iter().any(|declared| declared == name), "{declared:?}: {line}");

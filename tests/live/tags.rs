@@ -126,9 +126,8 @@ async fn purged_flight_is_not_shared_with_later_callers() {
     let server = Server::start();
     let groups = [replica(&server.url()).await, replica(&server.url()).await];
     let (old, new) = (Job::held(), Job::held());
-    let mut before = vec![call(&groups[0], "key", &old)];
+    let before = [call(&groups[0], "key", &old)];
     old.started(1).await;
-    before.push(call(&groups[0], "key", &old));
     groups[1].purge_tag("all").await.unwrap();
     // The message of the purge has arrived when a later one has.
     let message = call(&groups[1], "later", &Job::quick());

@@ -41,7 +41,9 @@ pub(super) struct Replica {
 
 pub(super) struct Store {
     pub(super) origin: tokio::time::Instant,
-    pub(super) capacity: usize,
+    capacity: usize,
+    /// The number of entries at which room is made. It exceeds the capacity while too many entries must stay.
+    limit: usize,
     pub(super) entries: HashMap<Key, Entry>,
     /// The number of new keys until expired ones are removed.
     pub(super) unswept: usize,
@@ -60,6 +62,8 @@ pub(super) struct Entry {
     pub(super) cost: Duration,
     pub(super) trace: Option<TraceId>,
     pub(super) tags: Tags,
+    /// The results of superseded flights, each with the time until which followers can ask for it.
+    pub(super) handed_over: Vec<(time::Instant<time::Store>, Found)>,
 }
 
 impl Store {
@@ -68,6 +72,7 @@ impl Store {
         Self {
             origin: tokio::time::Instant::now(),
             capacity: capacity.get(),
+            limit: capacity.get(),
             entries: HashMap::new(),
             unswept: FEW,
             families: HashMap::new(),
@@ -85,7 +90,7 @@ impl Store {
     }
 
     pub(super) fn entry(&mut self, key: &Key) -> &mut Entry {
-        let full = self.entries.len() >= self.capacity;
+        let full = self.entries.len() >= self.limit;
         if (full || self.unswept == 0) && !self.entries.contains_key(key) {
             // The cost is proportional to the inserts since the last time, so expired entries are at most half of all.
             if full { self.make_room() } else { self.expire() }
@@ -103,6 +108,8 @@ impl Store {
     }
 
     /// Removes expired entries. If the store is still full, removes the eighth of all entries that expires first.
+    ///
+    /// Running work and the results of strict jobs stay: a job that is forgotten runs again.
     pub(super) fn make_room(&mut self) {
         self.expire();
         let room = (self.capacity / 8).max(1);
@@ -110,12 +117,22 @@ impl Store {
         if excess == 0 {
             return;
         }
-        let mut order: Vec<_> = self.entries.iter().map(|(key, entry)| (entry.slot.expires(), key.clone())).collect();
-        order.select_nth_unstable_by_key(excess - 1, |(expires, _)| *expires);
-        for (_, key) in &order[..excess] {
+
+        let now = self.now();
+        let stays = |entry: &Entry| entry.slot.is_led(now) || (entry.payload.is_some() && entry.tags.is_job());
+        let removable = self.entries.iter().filter(|(_, entry)| !stays(entry));
+        let mut order: Vec<_> = removable.map(|(key, entry)| (entry.slot.expires(), key.clone())).collect();
+        if order.len() > excess {
+            order.select_nth_unstable_by_key(excess, |(expires, _)| *expires);
+            order.truncate(excess);
+        }
+        for (_, key) in &order {
             self.entries.remove(key);
         }
         self.remove_empty_families();
+
+        // Otherwise each insert would search all entries again.
+        self.limit = self.capacity.max(self.entries.len() + room);
     }
 
     pub(super) fn expire(&mut self) {
@@ -125,6 +142,9 @@ impl Store {
             !entry.slot.is_empty()
         });
         self.unswept = self.entries.len().max(FEW);
+        if self.entries.len() < self.capacity {
+            self.limit = self.capacity;
+        }
         self.remove_empty_families();
     }
 

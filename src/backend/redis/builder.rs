@@ -16,6 +16,9 @@ use super::{
     local::{Local, RedisSettings},
     names::Names,
     purge_copy::PurgeCopy,
+    purges::restart_check,
+    recent_writes::RecentWrites,
+    replay::replay_writes,
     server::Server,
     servers::Servers,
 };
@@ -335,7 +338,8 @@ impl RedisBuilder {
             #[cfg(feature = "admin")]
             fleet: process_state.get(),
         };
-        let endpoint = Endpoint::new(address, credentials, &settings, (*monitor).clone());
+        let endpoint = Endpoint::new(address, credentials, &settings, (*monitor).clone(), restart_check(&local.names));
+        let connections = endpoint.events.connections.clone();
         let servers = if is_cluster {
             Servers::Cluster(Cluster::new(address, endpoint, local.clone()))
         } else {
@@ -350,7 +354,12 @@ impl RedisBuilder {
             };
             BackgroundTask::spawn(async move { monitor.report_recoveries(check).await })
         };
-        Ok(Redis(Arc::new(Client { process_state, local, servers, _recoveries: recoveries })))
+
+        let changes = connections.subscribe();
+        let recent_writes = RecentWrites::new(connections);
+        let client = Arc::new(Client { process_state, local, servers, recent_writes, _recoveries: recoveries });
+        tokio::spawn(replay_writes(Arc::downgrade(&client), changes));
+        Ok(Redis(client))
     }
 }
 

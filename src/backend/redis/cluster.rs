@@ -199,6 +199,7 @@ async fn supervise(
                 map = Arc::new(SlotMap { ranges, servers });
                 publish.send_replace(ConnectionState::Connected(Arc::clone(&map)));
                 if !is_first {
+                    endpoint.events.connections.send_modify(|count| *count += 1);
                     // Messages about keys that have moved arrive elsewhere.
                     retry_all(&local).await;
                 }

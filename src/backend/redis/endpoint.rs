@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use redis::{
-    AsyncConnectionConfig, Client, ConnectionAddr, ConnectionInfo, ProtocolVersion, RedisResult, Value,
+    AsyncConnectionConfig, Client, Cmd, ConnectionAddr, ConnectionInfo, ProtocolVersion, RedisResult, Value,
     aio::{MultiplexedConnection, PubSub},
     io::tcp::socket2::TcpKeepalive,
 };
@@ -39,6 +39,8 @@ pub(super) struct Endpoint {
     sentinels: Option<Arc<Sentinels>>,
     credentials: Option<CredentialSource>,
     is_in_cluster: bool,
+    /// Runs on each new connection for commands, before any read.
+    restart_check: Cmd,
     /// Host and port, without user name and password.
     pub(super) address: Arc<str>,
     pub(super) connect_timeout: Duration,
@@ -64,6 +66,7 @@ impl Endpoint {
         credentials: Option<CredentialSource>,
         settings: &RedisSettings,
         monitor: BackendMonitor,
+        restart_check: Cmd,
     ) -> Self {
         let info = address.info.clone();
         let mut tcp = info.tcp_settings().clone().set_nodelay(true);
@@ -90,6 +93,7 @@ impl Endpoint {
             sentinels,
             credentials,
             is_in_cluster: address.topology == Topology::Cluster,
+            restart_check,
             address: name.into(),
             connect_timeout,
             command_timeout,
@@ -148,7 +152,13 @@ impl Endpoint {
         let connect = async {
             let mut connection = client.get_multiplexed_async_connection_with_config(&config).await?;
             // A hung server still accepts connections. Only a reply proves that it works.
-            let (hello, pong) = tokio::join!(send(&connection, "HELLO"), send(&connection, "PING"));
+            let mut checking = connection.clone();
+            // The check is refused on a replica, and by a node of a cluster that does not have the purges.
+            let (hello, pong, _) = tokio::join!(
+                send(&connection, "HELLO"),
+                send(&connection, "PING"),
+                checking.send_packed_command(&self.restart_check),
+            );
             connection.set_response_timeout(response_timeout);
             match (hello?, pong) {
                 // A server with too many clients answers once and closes the connection.

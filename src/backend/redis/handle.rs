@@ -6,13 +6,14 @@ use super::{
     background_task::BackgroundTask,
     error::Failure,
     local::Local,
+    recent_writes::RecentWrites,
     servers::{Route, Servers, on_server},
     slot::{Slot, slot_of},
 };
 use crate::{
     backend::{
-        AtHand, Backend, BackendError, Begin, Begun, Completed, ErrorKind, Fence, Found, Owner, ProcessState, Purge,
-        PurgeNumber, Reason, Record, Renewed,
+        AtHand, Backend, BackendError, Begin, Begun, Completed, ErrorKind, Fence, Found, Handover, Owner, ProcessState,
+        Purge, PurgeNumber, Reason, Record, Renewed, Superseded,
     },
     key::Key,
     monitor::exchange,
@@ -45,6 +46,7 @@ pub(super) struct Client {
     pub(super) process_state: ProcessState,
     pub(super) local: Local,
     pub(super) servers: Arc<Servers>,
+    pub(super) recent_writes: RecentWrites,
     pub(super) _recoveries: BackgroundTask,
 }
 
@@ -53,7 +55,7 @@ impl Client {
         slot_of(&self.local.names.state(key))
     }
 
-    fn route(&self, key: &Key) -> Route<'_> {
+    pub(super) fn route(&self, key: &Key) -> Route<'_> {
         self.servers.route(|| self.slot(key))
     }
 
@@ -71,6 +73,11 @@ impl Client {
             // The reply may show another purge. The work must know all purges from before its start.
             let checked = match found {
                 Some(found) => self.is_purged(found).await.map(|is_purged| is_purged.then_some(found.fence)),
+                // On a cluster, the head is on another server. A follower needs it to know which purges came before its callers.
+                None if begin.expects_record && self.local.purges.head.is_none() && !has_led => {
+                    Box::pin(self.sync_purges()).await;
+                    Ok(None)
+                }
                 None if begin.expects_record => self.copy_purges().await.map(|()| None),
                 // A check of a dead leader reads no record, and no head of the list with it.
                 None if has_led => Box::pin(self.compare_purges()).await.map(|()| None),
@@ -142,8 +149,8 @@ impl Redis {
         Ok(self.0.servers.check().await?)
     }
 
-    /// Waits until other replicas have everything that they wait for: the results of work that still runs, invalidations, and
-    /// released locks. Returns after `limit` at the latest.
+    /// Waits until other replicas have everything that they wait for: the results of work that still runs, invalidations and purges,
+    /// also those that are being retried, and released locks. Returns after `limit` at the latest.
     ///
     /// Call it after the server and all background jobs have stopped, and before the process exits. Otherwise other replicas run the
     /// work again. Choose a `limit` above the duration of the longest work, and below the time after which the process is killed.
@@ -264,10 +271,32 @@ impl Backend for Redis {
         exchange("abort", self.0.abort(key, owner, reason), label).await
     }
 
+    async fn hand_over(&self, key: &Key, owner: Owner, handover: Handover) -> Result<bool, BackendError> {
+        let send = async { Ok(on_server!(self.0.route(key), |server| server.hand_over(key, owner, &handover))?) };
+        exchange(if matches!(handover, Handover::Running(_)) { "renew" } else { "complete" }, send, label).await
+    }
+
+    async fn follow_superseded(&self, key: &Key, fence: Fence) -> Result<Option<Superseded>, BackendError> {
+        let follow = async { Ok(on_server!(self.0.route(key), |server| server.follow_superseded(key, fence))?) };
+        exchange("begin", follow, label).await
+    }
+
+    fn can_purge(&self) -> bool {
+        true
+    }
+
+    async fn sync_purges(&self) {
+        self.0.sync_purges().await;
+    }
+
     async fn invalidate(&self, key: &Key) -> Result<(), BackendError> {
         let _change = self.0.local.change(key);
-        exchange("invalidate", async { Ok(on_server!(self.0.route(key), |server| server.invalidate(key))?) }, label)
-            .await
+        let invalidate = async {
+            let write = self.0.recent_writes.start();
+            write.invalidated(key, on_server!(self.0.route(key), |server| server.invalidate(key, None))?);
+            Ok(())
+        };
+        exchange("invalidate", invalidate, label).await
     }
 
     async fn put(&self, key: &Key, mut record: Record) -> Result<(), BackendError> {
@@ -275,7 +304,9 @@ impl Backend for Redis {
         let put = async {
             self.0.copy_purges().await?;
             self.0.set_last_purge(&mut record);
-            Ok(on_server!(self.0.route(key), |server| server.put(key, &record))?)
+            let write = self.0.recent_writes.start();
+            write.invalidated(key, on_server!(self.0.route(key), |server| server.put(key, &record))?);
+            Ok(())
         };
         exchange("put", put, label).await
     }

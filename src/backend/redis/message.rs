@@ -9,7 +9,7 @@
 //! ```
 //!
 //! A purge has another format: the kind, the purge before it and the floor (8 bytes each), and the purged tags, each with the number of
-//! its purge (8 bytes each).
+//! its purge (8 bytes each). Only replicas of the first release need the floor, and their purge of everything has no tags.
 //!
 //! Two messages are for near caches. After a change, the kind is followed by the digest of the primary key, in hexadecimal digits. A replica
 //! sends the other one to itself: the kind, and microseconds on its own clock (8 bytes).
@@ -113,7 +113,10 @@ pub(super) fn purge_of(message: &[u8]) -> Option<PurgeUpdate> {
     let (&[previous, floor], tags) = numbers.split_first_chunk()?;
     let (tags, []) = tags.as_chunks::<2>() else { return None };
     let tags = tags.iter().map(|[tag, number]| (Tag(*tag), PurgeNumber(*number))).collect();
-    let update = PurgeUpdate { previous: PurgeNumber(previous), floor: PurgeNumber(floor), tags };
+    let update = match PurgeUpdate::of_tags(PurgeNumber(previous), tags) {
+        update if update.tags.is_empty() => PurgeUpdate::restart(PurgeNumber(floor)),
+        update => update,
+    };
     (kind == PURGE && update.last().0 <= record::MAX_FENCE).then_some(update)
 }
 

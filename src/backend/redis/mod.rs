@@ -50,9 +50,12 @@ mod purge_copy;
 mod purges;
 #[expect(clippy::disallowed_methods, reason = "measures the age of records")]
 mod reads;
+#[expect(clippy::disallowed_methods, reason = "measures the age of writes")]
+mod recent_writes;
 #[expect(clippy::disallowed_methods, reason = "chooses random pauses, and measures how long a connection lasted")]
 mod reconnect;
 mod record;
+mod replay;
 mod reply;
 #[cfg(feature = "admin")]
 #[expect(clippy::disallowed_methods, reason = "measures the age of a report")]
@@ -69,6 +72,7 @@ mod shared_breaker;
 mod slot;
 #[expect(clippy::disallowed_methods, reason = "chooses a random name for the inbox")]
 mod subscription;
+mod superseded;
 #[cfg(any(feature = "tls-rustls", feature = "tls-native"))]
 mod tls;
 

@@ -217,16 +217,19 @@ impl Server {
         self.commands.call(None, &call, None).await.map(drop)
     }
 
-    pub(super) async fn invalidate(&self, key: &Key) -> Result<(), Failure> {
+    /// Returns the fence of the invalidation. With the fence of an earlier write, it invalidates only what is older.
+    pub(super) async fn invalidate(&self, key: &Key, replayed: Option<Fence>) -> Result<Fence, Failure> {
         self.local.known.remove(key.digest());
         let (name, state, family) = self.names_of(key);
-        let args: [&[u8]; 2] = [&key.digest().0, self.local.names.channel().as_bytes()];
+        let replayed = replayed.map_or(String::new(), |fence| fence.to_string());
+        let args: [&[u8]; 3] = [&key.digest().0, self.local.names.channel().as_bytes(), replayed.as_bytes()];
         let (keys, family) = (&[&*name, &*state], family.as_deref());
         let call = ScriptCall { script: &script::INVALIDATE, keys, family, args: &args };
-        self.commands.call(None, &call, None).await.map(drop)
+        number(&self.commands.call(None, &call, None).await?.0, 0).map(Fence)
     }
 
-    pub(super) async fn put(&self, key: &Key, record: &Record) -> Result<(), Failure> {
+    /// Returns the fence of the record.
+    pub(super) async fn put(&self, key: &Key, record: &Record) -> Result<Fence, Failure> {
         self.local.known.remove(key.digest());
         let (owner, retention) = (Owner(rand::random()), self.state_retention());
         // Redis refuses a lifetime of zero.
@@ -235,7 +238,10 @@ impl Server {
         // A placeholder: the script chooses the fence, and writes it into the record.
         let fence = Fence(1);
         let reply = self.store(&script::PUT, key, owner, &[retention.as_bytes()], fence, &record).await?;
-        if number(&reply, 0)? == 0 { Err(upload_lost()) } else { Ok(()) }
+        match number(&reply, 0)? {
+            0 => Err(upload_lost()),
+            fence => Ok(Fence(fence)),
+        }
     }
 
     /// Decodes the record that the script saw, and remembers it. Returns `None` if `reply` is another record.
@@ -288,7 +294,7 @@ impl Server {
         (self.local.names.record(key), self.local.names.state(key), self.local.names.family(key))
     }
 
-    fn state_retention(&self) -> String {
+    pub(super) fn state_retention(&self) -> String {
         micros(self.local.settings.state_retention)
     }
 }
@@ -311,6 +317,6 @@ fn upload_lost() -> Failure {
     Failure::new(ErrorKind::Refused, message)
 }
 
-fn micros(duration: Duration) -> String {
+pub(super) fn micros(duration: Duration) -> String {
     record::micros(duration).to_string()
 }

@@ -15,7 +15,7 @@ use tokio::sync::Mutex;
 use super::{names::Names, reply::body};
 use crate::{
     backend::{KnownPurges, Notice, PurgeNumber, Watches},
-    protocol::purges::{Applied, PurgeUpdate},
+    protocol::purges::PurgeUpdate,
 };
 
 /// The copy of the list, and whether it is complete.
@@ -71,10 +71,9 @@ impl PurgeCopy {
     pub(super) fn compare(&self, head: Option<Bytes>, signs: u64) {
         let number = |at: usize| Some(u64::from_be_bytes(head.as_ref()?.get(at..at + 8)?.try_into().ok()?));
         let (Some(floor), Some(last)) = (number(0), number(8)) else { return self.set_outdated() };
-        if floor == last {
+        if floor == last && last > self.known.last().0 {
             // Without purged tags, the head is the whole list.
-            let floor = PurgeNumber(floor);
-            self.known.apply(&PurgeUpdate { previous: floor, floor, tags: Vec::new() });
+            self.known.apply(&PurgeUpdate::restart(PurgeNumber(floor)));
         }
         if last > self.known.last().0 {
             self.set_outdated();
@@ -95,11 +94,11 @@ impl PurgeCopy {
 
     /// Adds the purges of a message.
     pub(super) fn receive(&self, update: &PurgeUpdate, watches: &Watches) {
-        let floor = self.known.floor();
-        match self.known.apply(update) {
-            Applied::New if self.known.floor() > floor => watches.notify_all(&Notice::Invalidated),
-            Applied::New | Applied::Known => {}
-            Applied::Incomplete => self.set_outdated(),
+        let everything = self.known.everything();
+        if !self.known.apply(update) {
+            self.set_outdated();
+        } else if self.known.everything() > everything {
+            watches.notify_all(&Notice::Invalidated);
         }
     }
 }

@@ -2,12 +2,14 @@
 
 use std::sync::{Arc, atomic::Ordering};
 
-use redis::Value;
+use redis::{Cmd, Value};
+use tokio::time::timeout;
 
 use super::{
     error::Failure,
     handle::Client,
     message::purge_of,
+    names::Names,
     reply::body,
     script::{self, ScriptCall},
     servers::{Route, on_server},
@@ -21,6 +23,14 @@ use crate::{
 /// The number of tags in one exchange.
 const PAGE: usize = 1000;
 
+/// Returns the command that purges everything if the server has restarted from a snapshot. It is the first one on a new connection.
+pub(super) fn restart_check(names: &Names) -> Cmd {
+    let (channel, capacity) = (names.all_inboxes(), PurgeList::CAPACITY.to_string());
+    let keys = names.purges().each_ref().map(String::as_str);
+    let args = [channel.as_bytes(), capacity.as_bytes()];
+    ScriptCall { script: &script::RESTART, keys: &keys, family: None, args: &args }.by_source()
+}
+
 impl Client {
     fn route_to_purges(&self) -> Route<'_> {
         self.servers.route(|| slot_of(&self.local.names.purges()[0]))
@@ -29,16 +39,30 @@ impl Client {
     /// Returns whether a record was purged.
     pub(super) async fn is_purged(self: &Arc<Self>, found: &Found) -> Result<bool, Failure> {
         let purges = &self.local.purges;
-        let copied = if purges.head.is_none() && !found.tags.tags.is_empty() {
+        let copied = if purges.head.is_none() && found.tags.is_tagged() {
             Box::pin(self.compare_purges()).await
         } else {
             self.copy_purges().await
         };
         // On a cluster, a server that fails must not affect the keys of others.
-        if purges.head.is_some() || !found.tags.tags.is_empty() {
+        if purges.head.is_some() || found.tags.is_tagged() {
             copied?;
         }
         Ok(purges.known.is_purged(&found.tags))
+    }
+
+    /// Learns all purges that were acknowledged before this call, unless their server fails.
+    pub(super) async fn sync_purges(self: &Arc<Self>) {
+        if self.local.purges.head.is_some() {
+            let _ = self.compare_purges().await;
+            return;
+        }
+
+        // On a cluster, a server that hangs must not use up the time of keys on other servers.
+        let server = self.servers.owner(|| slot_of(&self.local.names.purges()[0]));
+        if server.is_some_and(|server| !server.pace.is_slow()) {
+            let _ = timeout(self.local.settings.budget / 2, self.compare_purges()).await;
+        }
     }
 
     /// Compares the copy with the list, and completes it.
@@ -69,76 +93,89 @@ impl Client {
         let _turn = purges.turn.lock().await;
         while purges.is_outdated(needed) {
             let signs = purges.signs();
-            if self.copy_page().await? {
-                // Other callers wait until now.
-                purges.handled.fetch_max(signs, Ordering::AcqRel);
-            }
+            self.copy_purges_since(purges.last()).await?;
+            // Other callers wait until now.
+            purges.handled.fetch_max(signs, Ordering::AcqRel);
         }
         Ok(())
     }
 
-    /// Copies some purges. Returns whether they were the last ones.
-    async fn copy_page(&self) -> Result<bool, Failure> {
-        let (names, purges) = (self.local.names.purges(), &self.local.purges);
-        let previous = purges.last();
-        let previous_digits = previous.0.to_string();
-        let args: [&[u8]; 1] = [previous_digits.as_bytes()];
-        let keys = [&*names[0], &*names[1]];
-        let call = ScriptCall { script: &script::PURGES_SINCE, keys: &keys, family: None, args: &args };
-        let (reply, _) = on_server!(self.route_to_purges(), |server| server.commands.call(None, &call, None))?;
-        let (update, is_complete) = page(previous, &reply).ok_or_else(|| Failure::unexpected_reply(&reply))?;
-        purges.known.apply(&update);
-        Ok(is_complete)
+    /// Copies all purges after this one, a page at a time.
+    pub(super) async fn copy_purges_since(&self, mut previous: PurgeNumber) -> Result<(), Failure> {
+        let purges = &self.local.purges;
+        let keys = self.local.names.purges().each_ref().map(String::as_str);
+        loop {
+            let numbers = [purges.last(), previous].map(|number| number.0.to_string());
+            let args = numbers.each_ref().map(String::as_bytes);
+            let call = ScriptCall { script: &script::PURGES_SINCE, keys: &keys, family: None, args: &args };
+            let (reply, _) = on_server!(self.route_to_purges(), |server| server.commands.call(None, &call, None))?;
+            let update = page(previous, &reply).ok_or_else(|| Failure::unexpected_reply(&reply))?;
+
+            purges.known.apply(&update);
+            if update.tags.len() < PAGE {
+                return Ok(());
+            }
+            previous = update.last();
+        }
     }
 
     pub(super) async fn purge(self: &Arc<Self>, purge: &Purge) -> Result<(), Failure> {
-        match purge {
-            // The list would forget some of them, and everything older would be purged.
-            Purge::Tags(tags) if tags.len() <= PurgeList::CAPACITY => {
-                for tags in tags.chunks(PAGE) {
-                    self.purge_tags(tags).await?;
-                }
+        for tags in purge.tags().chunks(PAGE) {
+            let entries: Vec<_> = tags.iter().map(|tag| tag.0.to_be_bytes()).collect();
+            let write = self.recent_writes.start();
+            if let Some(update) = self.send_purge(&entries).await? {
+                write.purged(&update.tags);
             }
-            _ => self.purge_tags(&[]).await?,
         }
         // Messages of earlier purges may be on their way.
         self.copy_purges().await
     }
 
-    /// Purges results with one of these tags. Without tags, purges everything.
-    async fn purge_tags(&self, tags: &[Tag]) -> Result<(), Failure> {
-        let names = self.local.names.purges();
+    /// Purges each of these tags again, unless the list still has its purge with this number, or a later one.
+    pub(super) async fn replay_purges(&self, purges: &[(Tag, PurgeNumber)]) -> Result<(), Failure> {
+        let entry = |(tag, number): &(Tag, PurgeNumber)| [tag.0.to_be_bytes(), number.0.to_be_bytes()].concat();
+        for page in purges.chunks(PAGE) {
+            self.send_purge(&page.iter().map(entry).collect::<Vec<_>>()).await?;
+        }
+        Ok(())
+    }
+
+    /// Runs `purge.lua` with these tags. Returns the purges that it has made.
+    async fn send_purge(&self, entries: &[impl AsRef<[u8]>]) -> Result<Option<PurgeUpdate>, Failure> {
         let known = self.local.purges.last().0.to_string();
         let (channel, capacity) = (self.local.names.all_inboxes(), PurgeList::CAPACITY.to_string());
-        let tags: Vec<[u8; 8]> = tags.iter().map(|tag| tag.0.to_be_bytes()).collect();
         let mut args = vec![known.as_bytes(), channel.as_bytes(), capacity.as_bytes()];
-        args.extend(tags.iter().map(|tag| &tag[..]));
-        let keys = [&*names[0], &*names[1]];
+        args.extend(entries.iter().map(AsRef::as_ref));
+        let keys = self.local.names.purges().each_ref().map(String::as_str);
         let call = ScriptCall { script: &script::PURGE, keys: &keys, family: None, args: &args };
         let (reply, _) = on_server!(self.route_to_purges(), |server| server.commands.call(None, &call, None))?;
+
         // The message may arrive later.
         let update = match &reply {
+            Value::Int(0) => return Ok(None),
             Value::BulkString(message) => purge_of(message),
             _ => None,
         };
         let update = update.ok_or_else(|| Failure::unexpected_reply(&reply))?;
         self.local.purges.receive(&update, &self.local.watches);
-        Ok(())
+        Ok(Some(update))
     }
 }
 
-/// Reads the reply of `purges_since.lua`. Returns whether it contains the last purge.
-fn page(previous: PurgeNumber, reply: &Value) -> Option<(PurgeUpdate, bool)> {
+/// Reads the reply of `purges_since.lua`.
+fn page(previous: PurgeNumber, reply: &Value) -> Option<PurgeUpdate> {
     let Value::Array(values) = reply else { return None };
     let bytes = |value: &Value| if let Value::BulkString(bytes) = value { Some(bytes.clone()) } else { None };
     let number = |value: &Value| String::from_utf8(bytes(value)?).ok()?.parse::<f64>().ok().map(|number| number as u64);
-    let floor = number(values.first()?)?;
+    let ([everything, watermark], tags) = values.split_first_chunk()?;
     let tag = |pair: &[Value]| {
         let tag = u64::from_be_bytes(bytes(&pair[0])?.try_into().ok()?);
         Some((Tag(tag), PurgeNumber(number(pair.get(1)?)?)))
     };
-    let tags = values[1..].chunks(2).map(tag).collect::<Option<Vec<_>>>()?;
-    let is_complete = tags.len() < PAGE;
-    let update = PurgeUpdate { previous, floor: PurgeNumber(floor), tags };
-    Some((update, is_complete))
+    Some(PurgeUpdate {
+        previous,
+        everything: PurgeNumber(number(everything)?),
+        watermark: PurgeNumber(number(watermark)?),
+        tags: tags.chunks(2).map(tag).collect::<Option<_>>()?,
+    })
 }

@@ -100,12 +100,15 @@ pub(super) struct ConnectionEvents {
     pub(super) monitor: BackendMonitor,
     /// A connection to one of the servers was lost, or cannot be made. Its slots may have moved.
     pub(super) failed: Arc<Notify>,
+    /// Counts the connections that were made to any of the servers, and the changes of a cluster. Each may follow a loss of writes.
+    pub(super) connections: watch::Sender<u64>,
 }
 
 impl ConnectionEvents {
-    /// Returns separate events, whose failures are reported together with these.
+    /// Returns separate events, whose failures and connections are reported together with these.
     pub(super) fn for_other_server(&self) -> Self {
-        Self { monitor: self.monitor.clone(), failed: Arc::clone(&self.failed), ..Self::default() }
+        let Self { monitor, failed, connections, .. } = self.clone();
+        Self { monitor, failed, connections, ..Self::default() }
     }
 }
 
@@ -153,6 +156,7 @@ impl ReconnectBackoff {
                 Ok(connection) => {
                     self.monitor.made();
                     self.events.made.send_replace(());
+                    self.events.connections.send_modify(|count| *count += 1);
                     return (connection, Instant::now());
                 }
                 Err(failure) => {

@@ -18,12 +18,29 @@ macro_rules! script {
     };
 }
 
-script!(BEGIN, "scripts/flight.lua", "scripts/variants.lua", "scripts/begin.lua");
+script!(BEGIN, "scripts/flight.lua", "scripts/variants.lua", "scripts/superseded.lua", "scripts/begin.lua");
 script!(COMPLETE, "scripts/flight.lua", "scripts/complete.lua");
-script!(ABORT, "scripts/flight.lua", "scripts/copies.lua", "scripts/abort.lua");
+script!(ABORT, "scripts/flight.lua", "scripts/superseded.lua", "scripts/copies.lua", "scripts/abort.lua");
 script!(RENEW, "scripts/flight.lua", "scripts/variants.lua", "scripts/renew.lua");
-script!(INVALIDATE, "scripts/flight.lua", "scripts/variants.lua", "scripts/copies.lua", "scripts/invalidate.lua");
-script!(PUT, "scripts/flight.lua", "scripts/variants.lua", "scripts/copies.lua", "scripts/put.lua");
+script!(
+    INVALIDATE,
+    "scripts/flight.lua",
+    "scripts/variants.lua",
+    "scripts/superseded.lua",
+    "scripts/copies.lua",
+    "scripts/invalidate.lua"
+);
+script!(
+    PUT,
+    "scripts/flight.lua",
+    "scripts/variants.lua",
+    "scripts/superseded.lua",
+    "scripts/copies.lua",
+    "scripts/put.lua"
+);
+script!(HAND_OVER, "scripts/flight.lua", "scripts/superseded.lua", "scripts/hand_over.lua");
+script!(FOLLOW_SUPERSEDED, "scripts/flight.lua", "scripts/superseded.lua", "scripts/follow_superseded.lua");
+script!(RESTART, "scripts/purges.lua", "scripts/restart.lua");
 script!(PURGE, "scripts/purges.lua", "scripts/purge.lua");
 script!(PURGES_SINCE, "scripts/purges.lua", "scripts/purges_since.lua");
 script!(LOCK_ACQUIRE, "scripts/lock.lua", "scripts/lock_acquire.lua");

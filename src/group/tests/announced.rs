@@ -1,10 +1,16 @@
 //! Work that answers its caller before its end.
 
-use super::*;
+use super::{
+    hooked::{Hooked, hook},
+    *,
+};
 use crate::{
-    backend::PurgeNumber,
+    backend::{BackendError, ErrorKind, PurgeNumber},
     codec::Json,
-    group::table::{NewCaller, Table},
+    group::{
+        answer::EarlierPurges,
+        table::{Arrival, NewCaller, Table},
+    },
     monitor::Monitor,
     protocol::flight::Timing,
 };
@@ -56,7 +62,10 @@ async fn announced_work_continues_until_last_caller_leaves() {
 /// Fails if the end of an announcement removes it before a pending answer is sent.
 #[tokio::test(start_paused = true)]
 async fn announcement_reaches_caller_that_joined_before_its_end() {
-    let engine: Engine<u64> = Engine::new(Arc::new(Memory::new()), Arc::new(Json), "test");
+    // Without a store, a caller needs no confirmation, and its answer is pending as soon as it joins.
+    let down = hook(|| async { Err(BackendError::new(ErrorKind::Unavailable, "expected")) });
+    let backend = Hooked { begin: down, ..Hooked::new(Memory::new()) };
+    let engine: Engine<u64> = Engine::new(Arc::new(backend), Arc::new(Json), "test");
     let (sender, mut announces) = tokio::sync::mpsc::unbounded_channel();
     let call = || {
         let sender = sender.clone();
@@ -85,8 +94,8 @@ fn announcement_of_cancelled_work_is_ignored() {
     let timing = Timing { lease: MS, first_lease: MS, trust: MS, budget: MS, max_work: MS, detached: MS };
     let table = Table::<u64>::default();
     let work: Work<u64> = Box::new(|_| Box::pin(pending()));
-    let caller =
-        NewCaller { work, timing, options: &Options::default(), ticket: None, last_purge: PurgeNumber::default() };
+    let arrival = Arrival { earlier_purges: EarlierPurges::AtLeast(PurgeNumber::default()), rejoins: false };
+    let caller = NewCaller { work, timing, options: &Options::default(), ticket: None, arrival };
     let Ok((waiter, _)) = table.join(Key::builder("test").finish(), &Monitor::new("test"), caller) else { panic!() };
     let announce = waiter.flight.announce(7, Arc::default(), PurgeNumber::default());
     announce(Some(Announcement::new("cancelled", &[])));

@@ -112,8 +112,9 @@ async fn overtaken_work_without_callers_is_limited() {
     assert_eq!(Arc::strong_count(&running) - 1, 0);
 }
 
+/// Fails if work that began without a lease reaches other replicas: an invalidation before the lease would go unnoticed.
 #[tokio::test(start_paused = true)]
-async fn result_of_adopted_lease_is_not_a_hit() {
+async fn late_lease_is_given_back() {
     let begins = AtomicUsize::new(0);
     let late_once = hook(move || {
         let first = begins.fetch_add(1, Relaxed) == 0;
@@ -125,11 +126,16 @@ async fn result_of_adopted_lease_is_not_a_hit() {
     let memory = Memory::new();
     let backend = Hooked { begin: late_once, ..Hooked::new(memory.clone()) };
     let group: Group<u64> = Group::new(backend, "test").ttl(Duration::from_secs(60));
-    let shared = group.run_with_source("key", || value(1, 500 * MS)).await.unwrap();
-    assert_eq!(shared.source, Source::Led, "under the late lease");
+    let other: Group<u64> = Group::new(memory.replica(), "test");
+    let (slow, later) = tokio::join!(group.run_with_source("key", || value(1, 500 * MS)), async {
+        sleep(400 * MS).await;
+        other.run_with_source("key", || value(2, MS)).await
+    });
+
+    assert_eq!(slow.unwrap(), Shared { value: 1, source: Source::Uncoordinated(Uncoordinated::Unavailable) });
+    assert_eq!(later.unwrap(), Shared { value: 2, source: Source::Led });
     settle().await;
-    assert!(memory.get(&group.key("key")).await.unwrap().is_none(), "no replica has followed");
-    assert_eq!(group.run_with_source("key", || value(2, MS)).await.unwrap(), Shared { value: 2, source: Source::Led });
+    assert!(memory.get(&group.key("key")).await.unwrap().is_none());
 }
 
 #[tokio::test(start_paused = true)]

@@ -218,7 +218,7 @@ async fn failed_invalidation_is_repeated_until_the_store_receives_it() {
     is_cached(&app, URI).await;
     assert!(put(&app, SECOND).await && put(&app, SECOND).await && put(&app, SECOND).await);
     assert!(is_cached(&elsewhere, URI).await, "the store has received no invalidation");
-    // After 50, 150, 350, 750 and 1550 ms.
+    // After 50, 150, 350, 750 and 1250 ms.
     sleep(2 * SECOND).await;
     assert!(!is_cached(&elsewhere, URI).await);
     sleep(60 * SECOND).await;
@@ -252,17 +252,14 @@ async fn failed_invalidation_by_the_application_is_an_error_and_is_repeated() {
     assert!(!is_cached(&app, URI).await);
 }
 
-/// Fails if a process waits for its store before it exits, or if the connections stay open forever.
+/// Fails if a process exits while an invalidation waits for its retry, or if the retries end before the store is back.
 #[tokio::test(start_paused = true)]
-async fn failed_invalidation_ends_after_an_hour() {
-    let backend = SlowBackend { failures: usize::MAX, ..SlowBackend::new(Duration::ZERO, false) };
+async fn drain_waits_for_a_failed_invalidation() {
+    let backend = SlowBackend { failures: 10_000, ..SlowBackend::new(Duration::ZERO, false) };
     let (memory, invalidations) = (backend.memory.clone(), Arc::clone(&backend.invalidations));
     assert!(put(&app(&layer(backend), Duration::ZERO), SECOND).await);
-    timeout(SECOND, memory.drain(60 * SECOND)).await.unwrap();
-    sleep(4000 * SECOND).await;
-    assert_eq!(invalidations.load(Ordering::Relaxed), 3601);
-    sleep(60 * SECOND).await;
-    assert_eq!(invalidations.load(Ordering::Relaxed), 3601);
+    memory.drain(Duration::MAX).await;
+    assert_eq!(invalidations.load(Ordering::Relaxed), 10_001);
 }
 
 /// Fails if the panic reaches the client, or ends the invalidation of the other keys.

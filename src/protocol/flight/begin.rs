@@ -7,7 +7,7 @@ use super::{
     super::lease::{Begun, FAILURES, Fence, Notice, RecordInfo},
     Ancestors, Attempt, CallerAnswer, Flight, Instant, Origin, Output, Unanswered, Uncoordinated, is_refreshed_by,
     is_within,
-    phase::{Followed, Leading, Lease, Others, Phase, Renewal},
+    phase::{Caller, Followed, Leading, Others, Phase, Renewal},
 };
 
 /// The store rounds ages down to milliseconds. A record may therefore be this much older.
@@ -17,6 +17,7 @@ impl Flight {
     /// Sends a begin, unless the budget for the store is spent. A flight has one begin at a time: an abandoned one is
     /// waited for again.
     pub(super) fn begin(&mut self, now: Instant) {
+        self.end_handover(false);
         let left = self.timing.budget.saturating_sub(self.spent);
         // Otherwise each caller in turn would wait for a store that hangs.
         let is_late = self.abandoned.is_some_and(|(_, sent)| now.since(sent) >= self.timing.budget);
@@ -38,11 +39,12 @@ impl Flight {
             self.phase = Phase::Beginning { attempt, sent, since: now, until, followed };
             return;
         }
-        self.attempts += 1;
+        self.attempts = self.attempts.wrapping_add(1);
         let attempt = self.attempts;
         self.phase = Phase::Beginning { attempt, sent: now, since: now, until, followed };
         let expects_record = followed.is_none();
-        self.outputs.push_back(Output::Begin { attempt, followed: self.followed, expects_record });
+        let is_superseded = self.superseded > Fence::NONE && self.superseded == self.followed;
+        self.outputs.push_back(Output::Begin { attempt, followed: self.followed, expects_record, is_superseded });
     }
 
     /// Lets callers run their own work if other work waits for them.
@@ -57,10 +59,13 @@ impl Flight {
             Phase::Beginning { attempt: current, sent, since, followed, .. } if current == attempt => {
                 (sent, since, followed)
             }
-            _ => return self.begun_late(now, attempt, begun),
+            _ => return self.begun_late(attempt, &begun),
         };
         if followed.is_none() {
             self.spent += now.since(since);
+        }
+        if begun.is_ok() {
+            self.saw_record = None;
         }
         if self.is_early_refresh && !refreshes(&begun) {
             return self.skip_refresh(attempt, &begun);
@@ -68,6 +73,7 @@ impl Flight {
         match begun {
             Ok(Begun::Hit(record)) => self.hit(now, record),
             Ok(Begun::Lead { fence, failures, is_uncacheable, previous, .. }) => {
+                self.confirmed = self.asked;
                 let lease = self.lease(attempt, fence, failures, sent);
                 let others = match previous.filter(RecordInfo::is_usable) {
                     Some(record) => Others::Stale(now.after(record.usable_for())),
@@ -77,6 +83,7 @@ impl Flight {
                 self.lead(now, Ok(lease), others);
             }
             Ok(Begun::Follow { fence, left, .. }) => {
+                self.confirmed = self.asked;
                 self.followed = self.followed.max(fence);
                 // The store answers. Asking about a long flight many times must not use up the budget.
                 self.spent = Duration::ZERO;
@@ -90,8 +97,10 @@ impl Flight {
             Ok(Begun::Stale(record)) => {
                 // The work that refreshes this record has a greater fence. It needs a new result from them.
                 self.release_nested(|within| within.iter().any(|fence| *fence > record.fence));
-                self.answer_all(CallerAnswer::Stale);
-                self.become_idle();
+                self.answer_up_to(self.asked, CallerAnswer::Stale);
+                self.followed = Fence::NONE;
+                self.reset_rounds();
+                self.next(now);
             }
             Ok(Begun::Uncacheable(_)) => self.release_all(),
             Ok(Begun::Poisoned) => {
@@ -129,29 +138,18 @@ impl Flight {
         self.become_idle();
     }
 
-    /// Handles the answer to an abandoned begin. If the work still runs, it adopts the lease, so that other replicas can
-    /// follow. Later callers do not receive its result, because an invalidation between the two went unnoticed.
-    fn begun_late(&mut self, now: Instant, attempt: Attempt, begun: Result<Begun, Unanswered>) {
-        let Some((_, sent)) = self.abandoned.take_if(|(abandoned, _)| *abandoned == attempt) else {
-            return;
-        };
-        match (begun, &mut self.phase) {
-            (Ok(Begun::Lead { fence, .. }), Phase::Leading(Leading { lease: lease @ Err(_), .. }))
-                if !self.left_table =>
-            {
-                let until = sent.after(self.timing.first_lease);
-                // The work did not start as a retry of the failures that the store knows.
-                let failures = self.failures;
-                *lease = Ok(Lease { attempt, fence, failures, adopted: true, until, renewal: Renewal::Due(now) });
-            }
-            (Ok(Begun::Lead { .. }) | Err(Unanswered { may_have_run: true }), _) => {
-                self.outputs.push_back(Output::GiveBack { attempt });
-            }
-            _ => {}
+    /// Handles the answer to an abandoned begin. Work that has started meanwhile cannot use the lease, because an invalidation between
+    /// the two would go unnoticed.
+    fn begun_late(&mut self, attempt: Attempt, begun: &Result<Begun, Unanswered>) {
+        let is_abandoned = self.abandoned.take_if(|(abandoned, _)| *abandoned == attempt).is_some();
+        if is_abandoned && matches!(begun, Ok(Begun::Lead { .. }) | Err(Unanswered { may_have_run: true })) {
+            self.outputs.push_back(Output::GiveBack { attempt });
         }
     }
 
     /// Answers with a stored record. One that is not fresh is only for callers that joined before it was stored.
+    ///
+    /// Callers that joined after the read was sent share the next one: the record may have been invalidated before they arrived.
     fn hit(&mut self, now: Instant, record: RecordInfo) {
         self.release_nested(|within| is_refreshed_by(within, record.fence));
         let mut stored = now.before(record.age).after(AGE_SLACK);
@@ -161,65 +159,71 @@ impl Flight {
             stored = stored.max(at);
         }
         let origin = if self.followed > Fence::NONE { Origin::Elsewhere } else { Origin::Stored };
-        let served = self.callers.iter().filter(|(_, caller)| record.is_fresh() || caller.joined <= stored);
-        let served = served.map(|(id, _)| *id).collect();
+        let is_in_time = |caller: &Caller| record.is_fresh() || caller.joined <= stored;
+        let served = self.callers_where(|_, caller| caller.position <= self.asked && is_in_time(caller));
+        if !served.is_empty() {
+            self.reset_rounds();
+        }
         self.answer(served, CallerAnswer::Value(origin));
-        self.followed = Fence::NONE;
+
+        // Only a follower is given a record that is not fresh.
+        if record.is_fresh() || !self.callers.values().any(is_in_time) {
+            self.followed = Fence::NONE;
+        }
         self.next(now);
+    }
+
+    /// Gives the record of a notice to the confirmed callers. The others may still read it from the store.
+    fn landed(&mut self, now: Instant, fence: Fence, record: Option<()>) {
+        self.landed = Some((fence, now));
+        if record.is_some() {
+            self.saw_record = Some(self.joins);
+            self.answer_up_to(self.confirmed, CallerAnswer::Value(Origin::Elsewhere));
+        }
     }
 
     pub(super) fn notified(&mut self, now: Instant, notice: Notice) {
         match (&mut self.phase, notice) {
-            (Phase::Beginning { attempt, sent, followed: Some(flight), .. }, Notice::Landed(landed, Some(())))
-                if landed >= flight.fence =>
-            {
-                self.abandoned = Some((*attempt, *sent));
-                self.answer_all(CallerAnswer::Value(Origin::Elsewhere));
-                self.become_idle();
+            (
+                &mut Phase::Beginning { attempt, sent, followed: Some(flight), .. },
+                Notice::Landed(landed, record @ Some(())),
+            ) if landed >= flight.fence => {
+                self.landed(now, landed, record);
+                if self.callers.is_empty() {
+                    self.abandoned = Some((attempt, sent));
+                    self.become_idle();
+                }
             }
             (Phase::Following { flight, .. }, Notice::Landed(landed, record)) if landed >= flight.fence => {
-                if record.is_some() {
-                    self.answer_all(CallerAnswer::Value(Origin::Elsewhere));
-                    self.become_idle();
-                } else {
-                    self.landed = Some((landed, now));
-                    self.begin(now);
-                }
+                self.landed(now, landed, record);
+                self.next(now);
             }
             // The leader was faster than the work of a caller that no longer waited for it.
             (
                 Phase::Leading(Leading { lease: Err(Uncoordinated::WaitTimeout), .. }),
                 Notice::Landed(landed, record),
-            ) if landed >= self.followed => {
+            ) if landed >= self.followed && self.followed > Fence::NONE => {
                 self.withdraw_unstarted();
                 self.release_runners();
                 self.outputs.push_back(Output::Release);
-                if record.is_some() {
-                    self.answer_all(CallerAnswer::Value(Origin::Elsewhere));
-                    self.become_idle();
-                } else {
-                    self.landed = Some((landed, now));
-                    self.next(now);
-                }
+                self.landed(now, landed, record);
+                self.next(now);
             }
-            (Phase::Following { .. }, Notice::Retry | Notice::Invalidated) => {
+            (Phase::Following { .. }, Notice::Retry) => {
                 self.failed();
                 self.begin(now);
             }
+            (Phase::Following { .. }, Notice::Invalidated) => self.follow_superseded(now),
             (Phase::Following { .. }, Notice::Uncacheable(_)) => self.release_all(),
             // The replica has another inbox since it connected again. The store must know it before it gives up on the leader.
             (Phase::Leading(Leading { lease: Ok(lease), .. }), Notice::Retry) if lease.renewal != Renewal::Ended => {
                 lease.renewal = Renewal::Due(now);
             }
-            // Waiting callers receive the result. It is not stored, and later callers start another flight.
-            (Phase::Leading(Leading { lease, others, .. }), Notice::Invalidated) => {
-                // The notice may be older than the lease. The lease is then still valid, and must not hold up others.
-                if let Ok(Lease { attempt, .. }) = core::mem::replace(lease, Err(Uncoordinated::Superseded)) {
-                    self.outputs.push_back(Output::GiveBack { attempt });
-                }
-                *others = Others::Wait;
-                self.leave_table();
+            // The notice may be older than the lease, or come from a purge of everything. Only the store ends the lease of a job.
+            (Phase::Leading(Leading { lease: Ok(lease), is_job: true, .. }), Notice::Invalidated) => {
+                lease.renewal = Renewal::Due(now);
             }
+            (Phase::Leading(_), Notice::Invalidated) => self.supersede(),
             _ => {}
         }
     }

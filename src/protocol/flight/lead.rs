@@ -4,8 +4,10 @@ use std::collections::BTreeSet;
 
 use super::{
     super::lease::{FAILURES, Fence, Reason, Renewed, Uncacheable},
-    Attempt, CallerAnswer, CallerId, Flight, Instant, Origin, Output, Uncoordinated, WorkOutcome,
-    phase::{Announced, Caller, Leading, Lease, MAX_OUTLASTED, Others, Phase, Renewal, Settle},
+    Attempt, CallerAnswer, CallerId, Flight, Instant, Joins, Origin, Output, Uncoordinated, WorkOutcome,
+    phase::{
+        Announced, Caller, Confirmation, Leading, Lease, MAX_OUTLASTED, Others, Phase, Renewal, Settle, Unconfirmed,
+    },
 };
 
 /// The number of failures in a row after which the next failure is shared, if it is a result.
@@ -21,7 +23,7 @@ impl Flight {
     pub(super) fn lease(&self, attempt: Attempt, fence: Fence, failures: u32, sent: Instant) -> Lease {
         let until = sent.after(self.timing.first_lease);
         let renewal = Renewal::Due(sent.after(self.timing.first_lease / 3));
-        Lease { attempt, fence, failures, adopted: false, until, renewal }
+        Lease { attempt, fence, failures, until, renewal }
     }
 
     /// Starts the work of one caller, or of several after failures in a row.
@@ -47,29 +49,44 @@ impl Flight {
             }
             return self.become_idle();
         }
+        // The work that refreshes a stale record needs a caller that has its answer.
+        if let (Ok(lease), Others::Stale(_)) = (lease, others)
+            && runners.iter().any(|runner| self.callers[runner].position > self.confirmed)
+        {
+            return self.settle(now, lease, Settle::Abort(Reason::Abandon));
+        }
+
         self.spent = core::time::Duration::ZERO;
         self.outputs.extend(runners.iter().map(|runner| Output::Work { caller: *runner }));
+        let is_job = !self.is_early_refresh && runners.iter().any(|runner| self.callers[runner].strict);
         let mut detached_until = None;
         match others {
             Others::Wait => {}
             Others::Stale(_) => {
                 detached_until = Some(now.after(self.timing.detached));
-                self.answer_all(CallerAnswer::Stale);
+                self.answer_up_to(self.confirmed, CallerAnswer::Stale);
             }
             Others::Released => self.release_others(&runners),
         }
-        let announced = Announced::default();
+
+        let is_cut_off = lease == Err(Uncoordinated::Unavailable);
         self.phase = Phase::Leading(Leading {
             lease,
             runners,
+            is_job,
             only_fails: true,
             started: now,
+            before_start: if lease.is_ok() { 0 } else { self.joins },
+            confirmation: if is_cut_off { Confirmation::Waived } else { Confirmation::Deferred },
             others,
             overdue_at: now.after(self.timing.max_work),
             overdue: BTreeSet::new(),
             detached_until,
-            announced,
+            announced: Announced::default(),
         });
+        if detached_until.is_some() && !self.callers.is_empty() {
+            self.confirm(now);
+        }
     }
 
     /// Chooses the callers whose work runs.
@@ -81,7 +98,7 @@ impl Flight {
         let seed = now.as_micros() ^ fence.0.rotate_left(32);
         let order = |(id, caller): (&CallerId, &Caller)| {
             let position = if self.has_failed { mix(seed ^ id) } else { caller.joined.as_micros() };
-            (MAX_OUTLASTED - caller.outlasted, position, *id)
+            (MAX_OUTLASTED - caller.outlasted, caller.position > self.confirmed, position, *id)
         };
         let mut callers: Vec<_> = self.callers.iter().filter(|(id, _)| !self.is_running(**id)).map(order).collect();
         if callers.len() > count {
@@ -99,11 +116,14 @@ impl Flight {
 
     /// Leads without a lease: the work still runs once at a time in this process, and its result is not stored.
     pub(super) fn lead_uncoordinated(&mut self, now: Instant, reason: Uncoordinated) {
+        if let Some(joins) = self.saw_record.take().filter(|_| reason == Uncoordinated::Unavailable) {
+            self.answer_up_to(joins, CallerAnswer::Value(Origin::Elsewhere));
+        }
         self.lead(now, Err(reason), Others::Wait);
     }
 
     fn strict_callers(&self) -> Vec<CallerId> {
-        self.callers.iter().filter(|(_, caller)| caller.strict).map(|(id, _)| *id).collect()
+        self.callers_where(|_, caller| caller.strict)
     }
 
     /// Later callers start another flight.
@@ -113,9 +133,9 @@ impl Flight {
         }
     }
 
-    /// Answers the caller of the work, and all other callers if the announcement is open. They keep the work alive until they
+    /// Answers the caller of the work, and all confirmed callers if the announcement is open. They keep the work alive until they
     /// leave, and their own work never runs. Strict callers wait until the result is stored.
-    pub(super) fn announced(&mut self, caller: CallerId, open: bool) {
+    pub(super) fn announced(&mut self, now: Instant, caller: CallerId, open: bool) {
         let Phase::Leading(Leading { lease, runners, announced, .. }) = &mut self.phase else { return };
         if !runners.contains(&caller) {
             return;
@@ -125,12 +145,10 @@ impl Flight {
         // The caller may have left, or have received a stale value.
         let waits = self.callers.get(&caller).is_some_and(|own| !own.strict);
         let own = (is_first && waits).then_some(caller);
-        let others = self.callers.iter().filter(|(id, other)| announced.open && **id != caller && !other.strict);
-        let others: Vec<_> = others.map(|(id, _)| *id).collect();
-        announced.audience.extend(own.iter().chain(&others));
+        announced.audience.extend(own);
         let uncoordinated = lease.err();
         self.answer(own.into_iter().collect(), CallerAnswer::Running(uncoordinated));
-        self.answer(others, CallerAnswer::Announced);
+        self.serve_early(now);
     }
 
     pub(super) fn worked(&mut self, now: Instant, caller: CallerId, outcome: WorkOutcome) {
@@ -182,34 +200,45 @@ impl Flight {
         };
         self.failed();
         match lease {
-            Ok(lease) => self.settle(now, lease, Settle::Abort(reason), Vec::new()),
+            Ok(lease) => self.settle(now, lease, Settle::Abort(reason)),
             Err(_) => self.next(now),
         }
     }
 
-    /// Answers all callers with the result of the work, and stores it.
+    /// Answers the confirmed callers with the result of the work, and stores it.
     fn computed(&mut self, now: Instant, caller: CallerId, for_waiters: bool) {
         let Phase::Leading(Leading { lease, others, .. }) = self.phase else { return };
         self.release_runners();
         (self.failures, self.is_suspect, self.shares_failures) = (0, false, false);
         let strict = self.strict_callers();
+        let entitled = self.entitled();
+        let value = CallerAnswer::Value(Origin::Computed(caller));
         let lease = match lease {
             Ok(lease) => lease,
             Err(reason) => {
                 self.answer(strict, CallerAnswer::Refused(Uncoordinated::Superseded));
                 self.answer_if_waiting(caller, CallerAnswer::Value(Origin::Uncoordinated(reason)));
-                self.answer_all(CallerAnswer::Value(Origin::Computed(caller)));
+                self.answer_up_to(entitled, value);
+                self.end_handover(true);
                 return self.next(now);
             }
         };
+
         self.callers.retain(|_, caller| !caller.strict);
-        self.answer_all(CallerAnswer::Value(Origin::Computed(caller)));
-        let with = match others {
-            // No replica follows, because all callers receive the stale record. It must stay in place.
-            Others::Stale(until) if for_waiters && until > now && strict.is_empty() => Settle::Abort(Reason::Abandon),
-            _ => Settle::Complete { fence: lease.fence, for_waiters: lease.adopted || for_waiters },
-        };
-        self.settle(now, lease, with, strict);
+        self.answer(self.callers_where(|id, other| id == caller || other.position <= entitled), value);
+        // No replica follows, because all callers receive the stale record. It must stay in place.
+        if for_waiters && strict.is_empty() && matches!(others, Others::Stale(until) if until > now) {
+            return self.settle(now, lease, Settle::Abort(Reason::Abandon));
+        }
+
+        let unconfirmed = (!self.callers.is_empty()).then(|| {
+            let callers = core::mem::take(&mut self.callers).into_keys().collect();
+            Unconfirmed { callers, runner: caller, until: now.after(self.timing.budget) }
+        });
+        self.settle(now, lease, Settle::Complete { fence: lease.fence, for_waiters });
+        if let Phase::Settling(settling) = &mut self.phase {
+            (settling.landing, settling.unconfirmed) = (strict, unconfirmed);
+        }
     }
 
     /// The caller may have left, or have received a stale value.
@@ -219,26 +248,36 @@ impl Flight {
         }
     }
 
-    pub(super) fn renewed(&mut self, now: Instant, attempt: Attempt, renewed: Option<Renewed>) {
-        let Phase::Leading(Leading { lease: held, runners, overdue, overdue_at, .. }) = &mut self.phase else { return };
-        let Some(lease) = held.as_mut().ok().filter(|lease| lease.attempt == attempt) else { return };
+    pub(super) fn renew(&mut self, now: Instant) {
+        let Phase::Leading(Leading { lease: Ok(lease), .. }) = &mut self.phase else { return };
+        lease.renewal = Renewal::Sent(now);
+        self.outputs.push_back(Output::Renew { attempt: lease.attempt, asked: self.joins });
+    }
+
+    pub(super) fn renewed(&mut self, now: Instant, attempt: Attempt, asked: Joins, renewed: Option<Renewed>) {
+        let Phase::Leading(leading) = &mut self.phase else { return };
+        let Some(lease) = leading.lease.as_mut().ok().filter(|lease| lease.attempt == attempt) else { return };
         let Renewal::Sent(sent) = lease.renewal else { return };
         match renewed {
             Some(Renewed::Held) => {
                 lease.until = sent.after(self.timing.lease);
                 lease.renewal = Renewal::Due(sent.after(self.timing.lease / 3));
+                leading.confirmation = Confirmation::Deferred;
+                self.confirmed = self.confirmed.max(asked);
+                self.serve_early(now);
             }
-            // Another caller leads, or the key was invalidated and the notice was lost. Only waiting callers receive the
-            // result.
+            // Another caller leads, or the key was invalidated and the notice is late or lost.
             Some(Renewed::Lost) => {
-                *held = Err(Uncoordinated::Superseded);
-                if runners.is_subset(overdue) {
-                    *overdue_at = now;
+                if leading.runners.is_subset(&leading.overdue) {
+                    leading.overdue_at = now;
                 }
-                self.leave_table();
+                self.supersede();
             }
             // The old deadline is still valid, and leaves time for another attempt.
-            None => lease.renewal = Renewal::Due(now.after(self.timing.first_lease / 6)),
+            None => {
+                lease.renewal = Renewal::Due(now.after(self.timing.first_lease / 6));
+                self.waive_confirmation(now);
+            }
         }
     }
 
@@ -254,6 +293,7 @@ impl Flight {
             return;
         }
         leading.overdue.clone_from(&leading.runners);
+        self.end_handover(false);
         let strict = self.strict_callers();
         self.answer(strict, CallerAnswer::Refused(Uncoordinated::WaitTimeout));
         self.failed();
@@ -316,7 +356,7 @@ impl Flight {
         self.outputs.push_back(Output::Cancel);
         // This is no failure.
         match lease {
-            Ok(lease) => self.settle(now, lease, Settle::Abort(Reason::Abandon), Vec::new()),
+            Ok(lease) => self.settle(now, lease, Settle::Abort(Reason::Abandon)),
             Err(_) => self.next(now),
         }
     }

@@ -12,6 +12,7 @@
 //! ```
 
 mod begin;
+mod confirm;
 mod lead;
 mod phase;
 mod settle;
@@ -21,9 +22,9 @@ mod tests;
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use self::phase::{Caller, Leading, Others, Phase, Renewal, Settling};
+use self::phase::{Caller, Confirmation, Handover, Leading, Others, Phase, Renewal, Settling};
 pub use super::events::{
-    Ancestors, Attempt, CallerAnswer, CallerId, Input, Origin, Output, Timing, UNKNOWN_FLIGHT, Unanswered,
+    Ancestors, Attempt, CallerAnswer, CallerId, Input, Joins, Origin, Output, Timing, UNKNOWN_FLIGHT, Unanswered,
     Uncoordinated, WorkOutcome, is_refreshed_by,
 };
 use super::{lease::Fence, time};
@@ -40,6 +41,12 @@ fn is_within(ancestors: &Ancestors, fence: Fence) -> bool {
 pub struct Flight {
     timing: Timing,
     callers: BTreeMap<CallerId, Caller>,
+    /// The number of callers that have joined so far.
+    joins: Joins,
+    /// The callers that had joined when the last begin was sent.
+    asked: Joins,
+    /// The callers that are [confirmed](confirm) for the flight that is led or followed.
+    confirmed: Joins,
     phase: Phase,
     /// The number of begins so far.
     attempts: Attempt,
@@ -47,8 +54,13 @@ pub struct Flight {
     abandoned: Option<(Attempt, Instant)>,
     /// The greatest fence that the present callers have followed.
     followed: Fence,
-    /// The last notice of a result without its record. The record with this fence is for all callers that joined before.
+    /// The fence of a superseded flight for which all callers are confirmed, or [`Fence::NONE`].
+    superseded: Fence,
+    handover: Option<Handover>,
+    /// The last notice of a result. The record with this fence is for all callers that joined before.
     landed: Option<(Fence, Instant)>,
+    /// The callers that had joined when a notice brought a record. They receive it if the store cannot be asked whether it is current.
+    saw_record: Option<Joins>,
     /// The time spent on the store since work last started.
     spent: Duration,
     /// The number of failures in a row without a lease.
@@ -72,11 +84,17 @@ impl Flight {
         Self {
             timing,
             callers: BTreeMap::new(),
+            joins: 0,
+            asked: 0,
+            confirmed: 0,
             phase: Phase::Idle,
             attempts: 0,
             abandoned: None,
             followed: Fence::NONE,
+            superseded: Fence::NONE,
+            handover: None,
             landed: None,
+            saw_record: None,
             spent: Duration::ZERO,
             failures: 0,
             is_suspect: false,
@@ -96,9 +114,15 @@ impl Flight {
         }
     }
 
-    /// Returns the next command. Call it until it returns `None`.
+    /// Returns the next command. Call it until it returns `None`. A command to the store must be sent after this call.
     pub fn poll_output(&mut self) -> Option<Output> {
-        self.outputs.pop_front()
+        let mut output = self.outputs.pop_front()?;
+        match &mut output {
+            Output::Begin { .. } => self.asked = self.joins,
+            Output::Renew { asked, .. } => *asked = self.joins,
+            _ => {}
+        }
+        Some(output)
     }
 
     /// Returns when [`handle_timeout`](Self::handle_timeout) is due.
@@ -106,14 +130,21 @@ impl Flight {
         match &self.phase {
             Phase::Idle => None,
             Phase::Beginning { until, .. } | Phase::Following { until, .. } => Some(*until),
-            Phase::Leading(Leading { lease, overdue_at, detached_until, .. }) => {
-                let renewal = lease.ok().and_then(|lease| match lease.renewal {
-                    Renewal::Due(at) => Some(at),
-                    Renewal::Sent(_) | Renewal::Ended => None,
-                });
-                renewal.into_iter().chain(*detached_until).chain([*overdue_at]).min()
+            Phase::Leading(Leading { lease, confirmation, overdue_at, detached_until, .. }) => {
+                let store = match lease.map(|lease| lease.renewal) {
+                    Ok(Renewal::Due(at)) => Some(at),
+                    Ok(Renewal::Sent(at)) if *confirmation == Confirmation::Urgent => {
+                        Some(at.after(self.timing.budget))
+                    }
+                    Ok(Renewal::Sent(_) | Renewal::Ended) => None,
+                    Err(_) => self.handover.and_then(|handover| handover.due),
+                };
+                store.into_iter().chain(*detached_until).chain([*overdue_at]).min()
             }
-            Phase::Settling(settling) => settling.retry_at.into_iter().chain(settling.patience).min(),
+            Phase::Settling(Settling { retry_at, patience, unconfirmed, .. }) => {
+                let waived_at = unconfirmed.as_ref().map(|unconfirmed| unconfirmed.until);
+                retry_at.iter().chain(patience).chain(&waived_at).min().copied()
+            }
         }
     }
 
@@ -167,33 +198,28 @@ impl Flight {
         matches!(&self.phase, Phase::Leading(leading) if leading.announced.open)
     }
 
-    /// Returns the fence of the lease.
-    #[cfg(feature = "models")]
-    pub fn leads(&self) -> Option<Fence> {
-        match &self.phase {
-            Phase::Leading(Leading { lease: Ok(lease), .. }) => Some(lease.fence),
-            _ => None,
-        }
-    }
-
     /// Handles an event.
     pub fn handle(&mut self, now: Instant, input: Input) {
         match input {
-            Input::Join { caller, strict, within } => self.join(now, caller, strict, within),
+            Input::Join { caller, strict, within, rejoins } => self.join(now, caller, strict, within, rejoins),
             Input::Refresh { caller } => {
                 self.is_early_refresh = true;
                 // Strict, so that the work does not run without a lease.
-                self.join(now, caller, true, Ancestors::default());
+                self.join(now, caller, true, Ancestors::default(), false);
             }
             Input::Leave { caller } => self.leave(now, caller),
             Input::Impatient { caller } => self.impatient(now, caller),
             Input::Begun(attempt, begun) => self.begun(now, attempt, begun),
-            Input::Announced { caller, open } => self.announced(caller, open),
+            Input::Announced { caller, open } => self.announced(now, caller, open),
             Input::Worked(caller, outcome) => self.worked(now, caller, outcome),
-            Input::Renewed(attempt, renewed) => self.renewed(now, attempt, renewed),
+            Input::Renewed(attempt, asked, renewed) => self.renewed(now, attempt, asked, renewed),
             Input::Completed(attempt, completed) => self.completed(now, attempt, completed),
+            Input::Unstorable(attempt) => self.unstorable(now, attempt),
+            Input::Awaited(attempt, is_awaited) => self.awaited(now, attempt, is_awaited),
             Input::Aborted(attempt, done) => self.aborted(now, attempt, done),
             Input::Notified(notice) => self.notified(now, notice),
+            Input::Supersede if matches!(self.phase, Phase::Following { .. }) => self.follow_superseded(now),
+            Input::Supersede => self.supersede(),
             Input::Evict => self.evict(now),
         }
     }
@@ -206,7 +232,7 @@ impl Flight {
         match &mut self.phase {
             Phase::Idle => {}
             Phase::Beginning { attempt, sent, .. } => {
-                // A late answer may still grant a lease.
+                // A late answer may still grant a lease, which must be given back.
                 self.abandoned = Some((*attempt, *sent));
                 self.lead_uncoordinated(now, Uncoordinated::Unavailable);
             }
@@ -216,17 +242,26 @@ impl Flight {
             }
             Phase::Leading(Leading { detached_until: Some(until), .. }) if *until <= now => self.evict(now),
             Phase::Leading(Leading { overdue_at, .. }) if *overdue_at <= now => self.overdue(now),
-            Phase::Leading(Leading { lease: Ok(lease), .. }) => {
-                lease.renewal = Renewal::Sent(now);
-                self.outputs.push_back(Output::Renew { attempt: lease.attempt });
+            Phase::Leading(Leading { lease: Ok(lease), .. }) => match lease.renewal {
+                Renewal::Sent(_) => self.waive_confirmation(now),
+                Renewal::Due(_) | Renewal::Ended => self.renew(now),
+            },
+            Phase::Leading(_) => {
+                if let Some(handover) = &mut self.handover {
+                    handover.due = None;
+                    self.outputs.push_back(Output::KeepFollowers { attempt: handover.attempt });
+                }
             }
-            Phase::Leading(_) => {}
+            Phase::Settling(Settling { unconfirmed: Some(unconfirmed), .. }) if unconfirmed.until <= now => {
+                self.serve_unconfirmed();
+            }
             Phase::Settling(settling) => {
                 if settling.patience.is_some_and(|until| until <= now) {
                     let landing = core::mem::take(&mut settling.landing);
                     // Otherwise other replicas would wait for a lease that is not used.
                     self.outputs.push_back(Output::GiveBack { attempt: settling.attempt });
                     self.answer(landing, CallerAnswer::Refused(Uncoordinated::Unavailable));
+                    self.serve_unconfirmed();
                     self.lead_uncoordinated(now, Uncoordinated::Unavailable);
                 } else {
                     settling.retry_at = None;
@@ -236,7 +271,11 @@ impl Flight {
         }
     }
 
-    fn join(&mut self, now: Instant, caller: CallerId, strict: bool, within: Ancestors) {
+    fn join(&mut self, now: Instant, caller: CallerId, strict: bool, within: Ancestors, rejoins: bool) {
+        // The driver has not removed the flight from the table yet.
+        if self.left_table {
+            return self.answer(vec![caller], CallerAnswer::Outdated);
+        }
         let running = match &self.phase {
             Phase::Following { flight, .. } => Some(flight.fence),
             Phase::Leading(leading) => Some(leading.lease.map_or(UNKNOWN_FLIGHT, |lease| lease.fence)),
@@ -245,9 +284,17 @@ impl Flight {
         if running.is_some_and(|fence| is_within(&within, fence)) {
             return self.answer(vec![caller], CallerAnswer::Uncoordinated(Uncoordinated::Nested));
         }
+
+        self.joins += 1;
+        let position = if rejoins { 0 } else { self.joins };
+        let is_entitled = position <= self.entitled();
+        let mut is_urgent = false;
         match &mut self.phase {
             Phase::Leading(Leading { others: Others::Stale(until), .. }) if *until > now => {
-                return self.answer(vec![caller], CallerAnswer::Stale);
+                if is_entitled {
+                    return self.answer(vec![caller], CallerAnswer::Stale);
+                }
+                is_urgent = true;
             }
             Phase::Leading(Leading { others: Others::Released, .. })
             | Phase::Settling(Settling { releases: true, .. }) => {
@@ -259,8 +306,11 @@ impl Flight {
             }
             Phase::Leading(Leading { announced, detached_until, .. }) if announced.open && !strict => {
                 *detached_until = None;
-                announced.audience.insert(caller);
-                return self.answer(vec![caller], CallerAnswer::Announced);
+                if is_entitled {
+                    announced.audience.insert(caller);
+                    return self.answer(vec![caller], CallerAnswer::Announced);
+                }
+                is_urgent = true;
             }
             Phase::Leading(leading) => {
                 leading.detached_until = None;
@@ -273,8 +323,11 @@ impl Flight {
             }
             Phase::Idle | Phase::Beginning { .. } | Phase::Following { .. } => {}
         }
-        self.callers.insert(caller, Caller { joined: now, strict, within, outlasted: 0 });
-        if self.phase == Phase::Idle {
+
+        self.callers.insert(caller, Caller { joined: now, position, strict, within, outlasted: 0 });
+        if is_urgent {
+            self.confirm(now);
+        } else if matches!(self.phase, Phase::Idle) {
             self.begin(now);
         }
     }
@@ -282,7 +335,10 @@ impl Flight {
     fn leave(&mut self, now: Instant, caller: CallerId) {
         self.callers.remove(&caller);
         match &mut self.phase {
-            Phase::Settling(settling) => settling.landing.retain(|landing| *landing != caller),
+            Phase::Settling(Settling { landing, unconfirmed, .. }) => {
+                landing.retain(|other| *other != caller);
+                unconfirmed.iter_mut().for_each(|unconfirmed| unconfirmed.callers.retain(|other| *other != caller));
+            }
             Phase::Leading(leading) => {
                 leading.announced.audience.remove(&caller);
             }
@@ -337,15 +393,28 @@ impl Flight {
     }
 
     fn become_idle(&mut self) {
+        self.end_handover(false);
         self.phase = Phase::Idle;
         self.followed = Fence::NONE;
         self.landed = None;
+        self.saw_record = None;
+        self.reset_rounds();
+    }
+
+    /// Forgets the time and the failures of earlier callers. The flight of a hot key may never be idle.
+    fn reset_rounds(&mut self) {
         self.spent = Duration::ZERO;
         (self.failures, self.is_suspect, self.shares_failures) = (0, false, false);
     }
 
     fn answer_all(&mut self, answer: CallerAnswer) {
         let callers = self.callers.keys().copied().collect();
+        self.answer(callers, answer);
+    }
+
+    /// Answers the callers up to this position.
+    fn answer_up_to(&mut self, last: Joins, answer: CallerAnswer) {
+        let callers = self.callers_where(|_, caller| caller.position <= last);
         self.answer(callers, answer);
     }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::super::{
-    events::{Ancestors, Attempt, CallerId, Uncoordinated},
+    events::{Ancestors, Attempt, CallerId, Joins, Uncoordinated},
     lease::{Fence, Reason},
     time,
 };
@@ -13,6 +13,8 @@ type Instant = time::Instant<time::Local>;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Caller {
     pub(super) joined: Instant,
+    /// Its position among all that have joined, from 1. Zero if it arrived before the flight existed.
+    pub(super) position: Joins,
     pub(super) strict: bool,
     pub(super) within: Ancestors,
     /// The number of executions without a shared result, up to [`MAX_OUTLASTED`], that have ended while it waited.
@@ -58,10 +60,15 @@ pub(super) struct Leading {
     pub(super) lease: Result<Lease, Uncoordinated>,
     /// The callers whose work runs: one, or several after failures in a row.
     pub(super) runners: BTreeSet<CallerId>,
+    /// The runner is a strict caller, even if it has left since.
+    pub(super) is_job: bool,
     /// All work that has ended has failed.
     pub(super) only_fails: bool,
     /// The start of their work. Callers that joined later do not receive a failure.
     pub(super) started: Instant,
+    /// The callers that had joined when work without a lease started. Nothing can confirm later ones for it.
+    pub(super) before_start: Joins,
+    pub(super) confirmation: Confirmation,
     pub(super) others: Others,
     /// Another caller then runs its work as well, because this may never end.
     pub(super) overdue_at: Instant,
@@ -70,6 +77,17 @@ pub(super) struct Leading {
     /// The time limit of work without a waiting caller.
     pub(super) detached_until: Option<Instant>,
     pub(super) announced: Announced,
+}
+
+/// How running work confirms callers that joined late.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) enum Confirmation {
+    /// They wait for the result anyway, so the next renewal or the completion is soon enough.
+    Deferred,
+    /// They could have a stale record or an announcement now, and wait for a renewal.
+    Urgent,
+    /// The store does not answer. All callers count as confirmed, so that the work is still shared within the process.
+    Waived,
 }
 
 /// The answer to the other callers while work runs.
@@ -99,11 +117,17 @@ pub(super) struct Lease {
     pub(super) attempt: Attempt,
     pub(super) fence: Fence,
     pub(super) failures: u32,
-    /// The work began before the lease. No notice reported an invalidation in between, so later callers must not receive
-    /// its result.
-    pub(super) adopted: bool,
     pub(super) until: Instant,
     pub(super) renewal: Renewal,
+}
+
+/// Superseded work whose result other replicas may wait for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Handover {
+    pub(super) attempt: Attempt,
+    pub(super) fence: Fence,
+    /// When the store is told again that the work runs, or `None` while its answer is pending.
+    pub(super) due: Option<Instant>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -125,10 +149,21 @@ pub(super) struct Settling {
     pub(super) tries: u32,
     /// Strict callers that receive their value when it is stored.
     pub(super) landing: Vec<CallerId>,
+    pub(super) unconfirmed: Option<Unconfirmed>,
     /// The time limit for callers that wait for the next round.
     pub(super) patience: Option<Instant>,
     /// Callers that join run their own work.
     pub(super) releases: bool,
+}
+
+/// Callers that receive a result as soon as its completion confirms them.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Unconfirmed {
+    pub(super) callers: Vec<CallerId>,
+    /// The caller whose work returned the result.
+    pub(super) runner: CallerId,
+    /// They receive it at this time, if the store has not answered.
+    pub(super) until: Instant,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

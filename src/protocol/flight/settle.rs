@@ -2,13 +2,13 @@
 
 use super::{
     super::lease::{Completed, Reason},
-    Attempt, CallerAnswer, CallerId, Flight, Instant, Origin, Output, Uncoordinated,
-    phase::{Leading, Lease, Others, Phase, Settle, Settling},
+    Attempt, CallerAnswer, Flight, Instant, Origin, Output, Uncoordinated,
+    phase::{Leading, Lease, Others, Phase, Settle, Settling, Unconfirmed},
 };
 
 impl Flight {
     /// Ends the lease. The next begin waits for the answer, or the store would answer that this replica still leads.
-    pub(super) fn settle(&mut self, now: Instant, lease: Lease, with: Settle, landing: Vec<CallerId>) {
+    pub(super) fn settle(&mut self, now: Instant, lease: Lease, with: Settle) {
         let waits = !self.callers.is_empty();
         let releases = matches!(with, Settle::Abort(Reason::Uncacheable(_)))
             && matches!(self.phase, Phase::Leading(Leading { others: Others::Released, .. }));
@@ -19,7 +19,8 @@ impl Flight {
             until: now.after(self.timing.lease),
             retry_at: None,
             tries: 0,
-            landing,
+            landing: Vec::new(),
+            unconfirmed: None,
             patience: waits.then(|| now.after(self.timing.budget)),
             releases,
         });
@@ -38,19 +39,53 @@ impl Flight {
 
     pub(super) fn completed(&mut self, now: Instant, attempt: Attempt, completed: Option<Completed>) {
         let Phase::Settling(settling) = &mut self.phase else { return };
-        if settling.attempt != attempt || !matches!(settling.with, Settle::Complete { .. }) {
+        let Settle::Complete { fence, .. } = settling.with else { return };
+        if settling.attempt != attempt {
             return;
         }
-        let Some(completed) = completed else { return self.settle_again(now) };
+        let Some(completed) = completed else {
+            self.serve_unconfirmed();
+            return self.settle_again(now);
+        };
+
         let landing = core::mem::take(&mut settling.landing);
-        self.answer(
-            landing,
-            match completed {
-                Completed::Stored => CallerAnswer::Value(Origin::Landed),
-                Completed::Superseded => CallerAnswer::Refused(Uncoordinated::Superseded),
-            },
-        );
+        match completed {
+            Completed::Stored => {
+                self.serve_unconfirmed();
+                self.answer(landing, CallerAnswer::Value(Origin::Landed));
+            }
+            Completed::Superseded => {
+                if let Some(Unconfirmed { mut callers, .. }) = settling.unconfirmed.take() {
+                    callers.extend(self.callers.keys());
+                    self.leave_table();
+                    self.answer(callers, CallerAnswer::Outdated);
+                }
+                self.answer(landing, CallerAnswer::Refused(Uncoordinated::Superseded));
+                self.outputs.push_back(Output::HandOver { attempt, fence });
+            }
+        }
         self.next(now);
+    }
+
+    pub(super) fn unstorable(&mut self, now: Instant, attempt: Attempt) {
+        let Phase::Settling(settling) = &mut self.phase else { return };
+        if settling.attempt != attempt {
+            return;
+        }
+
+        let landing = core::mem::take(&mut settling.landing);
+        self.serve_unconfirmed();
+        self.answer(landing, CallerAnswer::Refused(Uncoordinated::Superseded));
+        self.next(now);
+    }
+
+    /// Gives the result to the callers that waited for its completion: it has confirmed them, or the store does not answer.
+    pub(super) fn serve_unconfirmed(&mut self) {
+        if let Phase::Settling(settling) = &mut self.phase
+            && let Some(Unconfirmed { callers, runner, .. }) = settling.unconfirmed.take()
+        {
+            self.answer(callers, CallerAnswer::Value(Origin::Computed(runner)));
+        }
     }
 
     pub(super) fn aborted(&mut self, now: Instant, attempt: Attempt, done: bool) {

@@ -4,7 +4,7 @@
 //! Attempt `n` leads under fence `10 n`, other replicas lead under fence 5. A lease lasts 6 s, and 12 s after a renewal. A
 //! follower asks again after 3 s, and trusts each answer for 6 s. The store has 1 s to answer, and work without a caller may
 //! run for 3 s. `wait` takes milliseconds, and fires the timer if it is due. ` & ` joins events that happen before the driver
-//! runs.
+//! runs. A renewal was sent after all callers had joined, unless `asked` names the last one.
 
 use super::{
     super::lease::{Begun, Completed, Lifetimes, Notice, Reason, RecordInfo, Renewed, Uncacheable},
@@ -20,13 +20,14 @@ const TIMING: Timing = Timing {
     detached: Duration::from_secs(3),
 };
 
-fn input(words: &[&str], runner: CallerId) -> Input {
+fn input(words: &[&str], runner: CallerId, joins: Joins) -> Input {
     let number = words.get(1).and_then(|word| word.parse().ok()).unwrap_or(0);
     let attempt = number as Attempt;
     let after = |name| {
         let at = words.iter().position(|word| *word == name)?;
         words[at + 1].parse::<u64>().ok()
     };
+    let asked = after("asked").unwrap_or(joins);
     let has = |name| words.contains(&name);
     let begun = |answer| Input::Begun(attempt, Ok(answer));
     let record = |age, fresh, stale| RecordInfo {
@@ -37,7 +38,7 @@ fn input(words: &[&str], runner: CallerId) -> Input {
     match words[0] {
         "join" => {
             let within = [after("within").map_or(Fence::NONE, Fence), Fence::NONE, Fence::NONE, Fence::NONE];
-            Input::Join { caller: number, strict: has("strict"), within }
+            Input::Join { caller: number, strict: has("strict"), within, rejoins: has("again") }
         }
         "refresh" => Input::Refresh { caller: number },
         "impatient" => Input::Impatient { caller: number },
@@ -68,9 +69,9 @@ fn input(words: &[&str], runner: CallerId) -> Input {
         "unshareable" => {
             Input::Worked(runner, WorkOutcome::Uncacheable { ttl: Duration::from_secs(3), evicts: has("evicts") })
         }
-        "held" => Input::Renewed(attempt, Some(Renewed::Held)),
-        "lost" => Input::Renewed(attempt, Some(Renewed::Lost)),
-        "unrenewed" => Input::Renewed(attempt, None),
+        "held" => Input::Renewed(attempt, asked, Some(Renewed::Held)),
+        "lost" => Input::Renewed(attempt, asked, Some(Renewed::Lost)),
+        "unrenewed" => Input::Renewed(attempt, asked, None),
         "stored" => Input::Completed(attempt, Some(Completed::Stored)),
         "superseded" => Input::Completed(attempt, Some(Completed::Superseded)),
         "uncompleted" => Input::Completed(attempt, None),
@@ -80,6 +81,10 @@ fn input(words: &[&str], runner: CallerId) -> Input {
         "retry" => Input::Notified(Notice::Retry),
         "released" => Input::Notified(Notice::Uncacheable(Duration::from_secs(3))),
         "invalidated" => Input::Notified(Notice::Invalidated),
+        "supersede" => Input::Supersede,
+        "unstorable" => Input::Unstorable(attempt),
+        "awaited" => Input::Awaited(attempt, Some(true)),
+        "unawaited" => Input::Awaited(attempt, Some(false)),
         "evict" => Input::Evict,
         other => panic!("unknown event: {other}"),
     }
@@ -88,11 +93,14 @@ fn input(words: &[&str], runner: CallerId) -> Input {
 fn describe(output: Output) -> String {
     match output {
         Output::Begin { attempt, followed: Fence::NONE, .. } => format!("begin {attempt}"),
+        Output::Begin { attempt, followed, is_superseded: true, .. } => {
+            format!("begin {attempt} awaiting {}", followed.0)
+        }
         Output::Begin { attempt, followed, .. } => format!("begin {attempt} following {}", followed.0),
         Output::Work { caller } => format!("work {caller}"),
         Output::Cancel => "cancel".into(),
         Output::Release => "release".into(),
-        Output::Renew { attempt } => format!("renew {attempt}"),
+        Output::Renew { attempt, .. } => format!("renew {attempt}"),
         Output::Complete { attempt, for_waiters, .. } => {
             format!("complete {attempt}{}", if for_waiters { " for waiters" } else { "" })
         }
@@ -101,6 +109,8 @@ fn describe(output: Output) -> String {
             format!("abort {attempt} Uncacheable{waited}{evicts}")
         }
         Output::Abort { attempt, reason } => format!("abort {attempt} {reason:?}"),
+        Output::KeepFollowers { attempt } => format!("keep followers {attempt}"),
+        Output::HandOver { attempt, .. } => format!("hand over {attempt}"),
         Output::GiveBack { attempt } => format!("give back {attempt}"),
         Output::Answer { callers, answer } => format!("{callers:?} {answer:?}"),
         Output::LeaveTable => "leave table".into(),
@@ -115,7 +125,7 @@ fn run(flight: &mut Flight, now: &mut Instant, command: &str) -> String {
             flight.handle_timeout(*now);
         } else {
             let runner = (1..9).find(|caller| flight.is_running(*caller)).unwrap_or_default();
-            flight.handle(*now, input(&words, runner));
+            flight.handle(*now, input(&words, runner, flight.joins));
         }
     }
     let outputs: Vec<_> = core::iter::from_fn(|| flight.poll_output()).map(describe).collect();
@@ -137,11 +147,11 @@ fn flight_follows_its_transition_table() {
         ("join 1, wait 500",                                    "hit 1 age 600",     "begin 2"),
         ("join 1, wait 500, join 2",                            "hit 1 age 400",     "[1] Value(Stored); begin 2"),
         ("join 1",                                              "stale 1",           "[1] Stale"),
-        ("join 1, join 2 strict",                               "uncacheable 1",     "[2] Refused(Uncacheable); [1] Uncoordinated(Uncacheable)"),
-        ("join 1, join 2 strict",                               "poisoned 1",        "[2] Refused(Poisoned); work 1"),
+        ("join 1 & join 2 strict",                              "uncacheable 1",     "[2] Refused(Uncacheable); [1] Uncoordinated(Uncacheable)"),
+        ("join 1 & join 2 strict",                              "poisoned 1",        "[2] Refused(Poisoned); work 1"),
         ("join 1",                                              "unanswered 1",      "work 1"),
         ("join 1",                                              "unanswered 1 maybe", "give back 1; work 1"),
-        ("join 1, join 2 strict",                               "wait 1000",         "[2] Refused(Unavailable); work 1"),
+        ("join 1 & join 2 strict",                              "wait 1000",         "[2] Refused(Unavailable); work 1"),
         ("join 1 strict",                                       "wait 1000",         "[1] Refused(Unavailable)"),
         ("join 1",                                              "hit 2 fresh",       ""),
         // An abandoned begin is waited for again, or its lease is given back.
@@ -153,101 +163,101 @@ fn flight_follows_its_transition_table() {
         ("join 1, leave 1, follow 1",                           "join 2",            "begin 2"),
         ("join 1, wait 1000, value",                            "join 2",            "work 2"), // The store still hangs.
         // The caller leaves before its work starts.
-        ("join 1, join 2",                                      "lead 1 & leave 1",  "work 2"),
-        ("join 1, join 2",                                      "lead 1 & leave 2",  "work 1"),
+        ("join 1 & join 2",                                     "lead 1 & leave 1",  "work 2"),
+        ("join 1 & join 2",                                     "lead 1 & leave 2",  "work 1"),
         ("join 1",                                              "lead 1 & leave 1",  "give back 1"),
-        ("join 1, join 2",                                      "lead 1 stale 4 & leave 1", "[1, 2] Stale; give back 1"),
+        ("join 1 & join 2",                                     "lead 1 stale 4 & leave 1", "[1, 2] Stale; give back 1"),
         ("join 1",                                              "wait 1000 & leave 1", ""),
-        ("join 1, join 2 strict",                               "lead 1 & invalidated & leave 1", "give back 1; leave table; [2] Refused(Superseded)"),
-        ("join 1, join 2",                                      "wait 1000 & leave 1", "work 2"),
+        ("join 1 & join 2 strict",                              "lead 1 & invalidated & leave 1", "leave table; [2] Refused(Superseded); give back 1"),
+        ("join 1 & join 2",                                     "wait 1000 & leave 1", "work 2"),
         // Leading.
-        ("join 1, join 2, lead 1",                              "value",             "[1, 2] Value(Computed(1)); complete 1"),
-        ("join 1 strict, join 2, lead 1",                       "value",             "[2] Value(Computed(1)); complete 1"),
-        ("join 1, join 2, lead 1",                              "for-waiters",       "[1, 2] Value(Computed(1)); complete 1 for waiters"),
-        ("join 1, join 2, lead 1",                              "error",             "[1] NotShared; abort 1 Retry"),
-        ("join 1, join 2, lead 1",                              "failure",           "[1] NotShared; abort 1 Retry"),
-        ("join 1, join 2, lead 1 failures 1",                   "failure",           "[1] NotShared; abort 1 Retry"),
+        ("join 1 & join 2, lead 1",                             "value",             "[1, 2] Value(Computed(1)); complete 1"),
+        ("join 1 strict & join 2, lead 1",                      "value",             "[2] Value(Computed(1)); complete 1"),
+        ("join 1 & join 2, lead 1",                             "for-waiters",       "[1, 2] Value(Computed(1)); complete 1 for waiters"),
+        ("join 1 & join 2, lead 1",                             "error",             "[1] NotShared; abort 1 Retry"),
+        ("join 1 & join 2, lead 1",                             "failure",           "[1] NotShared; abort 1 Retry"),
+        ("join 1 & join 2, lead 1 failures 1",                  "failure",           "[1] NotShared; abort 1 Retry"),
         // After two failures in a row, two try at once. Another failure is shared with callers that waited before.
-        ("join 1, join 2, join 3, join 4",                      "lead 1 failures 2", "work 1; work 2"),
-        ("join 1, join 2, join 3, join 4",                      "lead 1 failures 9", "work 1; work 2; work 3"),
-        ("join 1, join 2, join 3, lead 1 failures 2",           "failure",           "[1] NotShared"),
-        ("join 1, join 2, join 3, follow 1, retry, follow 2, retry, lead 3 failures 2, failure, wait 9, join 4","failure", "[2] NotShared; [3] Value(Computed(2)); abort 3 Retry"),
+        ("join 1 & join 2 & join 3 & join 4",                   "lead 1 failures 2", "work 1; work 2"),
+        ("join 1 & join 2 & join 3 & join 4",                   "lead 1 failures 9", "work 1; work 2; work 3"),
+        ("join 1 & join 2 & join 3, lead 1 failures 2",         "failure",           "[1] NotShared"),
+        ("join 1 & join 2 & join 3, follow 1, retry, follow 2, retry, lead 3 failures 2, failure, wait 9, join 4", "failure",           "[2] NotShared; [3] Value(Computed(2)); abort 3 Retry"),
         ("join 1, follow 1, retry, join 2, join 3, follow 2, retry, lead 3 failures 2, failure","failure", "[2] NotShared; abort 3 Retry"), // Caller 3 has waited for one failure only.
-        ("join 1, join 2, join 3, lead 1 failures 2, failure",  "error",             "[2] NotShared; abort 1 Retry"),
-        ("join 1, join 2, join 3, lead 1 failures 2, failure",  "value",             "[2, 3] Value(Computed(2)); complete 1"),
-        ("join 1, join 2, join 3, lead 1 failures 2",           "value",             "[1, 3] Value(Computed(1)); complete 1"),
-        ("join 1, join 2, lead 1 failures 2, value",            "value",             ""), // Caller 2 receives its own result.
-        ("join 1, join 2, lead 1 failures 2",                   "announced open",    "[1] Running(None)"),
-        ("join 1, join 2, join 3",                              "lead 1 failures 2 & leave 1", "work 2"),
-        ("join 1, join 2, join 3 strict",                       "lead 1 failures 2", "work 1"), // Two could succeed.
-        ("join 1, join 2, join 3, lead 1 failures 2, wait 9, join 4, join 5, failure, failure, aborted 1", "lead 2 failures 3", "work 3; work 4; work 5"),
+        ("join 1 & join 2 & join 3, lead 1 failures 2, failure", "error",             "[2] NotShared; abort 1 Retry"),
+        ("join 1 & join 2 & join 3, lead 1 failures 2, failure", "value",             "[2, 3] Value(Computed(2)); complete 1"),
+        ("join 1 & join 2 & join 3, lead 1 failures 2",         "value",             "[1, 3] Value(Computed(1)); complete 1"),
+        ("join 1 & join 2, lead 1 failures 2, value",           "value",             ""), // Caller 2 receives its own result.
+        ("join 1 & join 2, lead 1 failures 2",                  "announced open",    "[1] Running(None)"),
+        ("join 1 & join 2 & join 3",                            "lead 1 failures 2 & leave 1", "work 2"),
+        ("join 1 & join 2 & join 3 strict",                     "lead 1 failures 2", "work 1"), // Two could succeed.
+        ("join 1 & join 2 & join 3, lead 1 failures 2, wait 9, join 4, join 5, failure, failure, aborted 1", "lead 2 failures 3", "work 3; work 4; work 5"),
         // A replica that has followed these failures tries once if many callers wait.
         ("join 1, follow 1, retry, join 2, join 3",             "lead 2 failures 3", "work 1; work 2; work 3"),
         ("join 1, follow 1, retry, join 2, join 3, join 4, join 5, join 6, join 7, join 8, join 9", "lead 2 failures 3", "work 1"),
-        ("join 1, join 2, join 3, join 4, follow 1, retry, follow 2, retry, lead 3 failures 3, failure, failure","failure", "[4] NotShared; [3] Value(Computed(4)); abort 3 Retry"),
-        ("join 1, join 2, join 3, join 4, follow 1, retry, follow 2, retry, poisoned 3, failure, failure","failure", "[4] NotShared; [1] Value(Computed(4))"),
+        ("join 1 & join 2 & join 3 & join 4, follow 1, retry, follow 2, retry, lead 3 failures 3, failure, failure", "failure",           "[4] NotShared; [3] Value(Computed(4)); abort 3 Retry"),
+        ("join 1 & join 2 & join 3 & join 4, follow 1, retry, follow 2, retry, poisoned 3, failure, failure", "failure",           "[4] NotShared; [1] Value(Computed(4))"),
         // Two results in a row that cannot be shared make the key uncacheable. Other callers no longer wait.
-        ("join 1, join 2, join 3 strict, lead 1",               "unshareable",       "[1] NotShared; abort 1 Uncacheable waited"),
+        ("join 1 & join 2 & join 3 strict, lead 1",             "unshareable",       "[1] NotShared; abort 1 Uncacheable waited"),
         ("join 1, lead 1",                                      "unshareable evicts", "[1] NotShared; abort 1 Uncacheable evicts"),
-        ("join 1, join 2, join 3 strict",                       "lead 1 alone",      "[3] Refused(Uncacheable); work 1; [2] Uncoordinated(Uncacheable)"),
+        ("join 1 & join 2 & join 3 strict",                     "lead 1 alone",      "[3] Refused(Uncacheable); work 1; [2] Uncoordinated(Uncacheable)"),
         ("join 1 strict",                                       "lead 1 alone",      "[1] Refused(Uncacheable); give back 1"),
         ("join 1, lead 1 alone",                                "join 2",            "[2] Uncoordinated(Uncacheable)"),
         ("join 1, lead 1 alone, unshareable",                   "join 2",            "[2] Uncoordinated(Uncacheable)"),
         ("join 1, lead 1 alone",                                "value",             "[1] Value(Computed(1)); complete 1"),
-        ("join 1, join 2, join 3, unanswered 1, unshareable, unanswered 2","unshareable", "[3] NotShared; [2] Uncoordinated(Uncacheable)"),
+        ("join 1 & join 2 & join 3, unanswered 1, unshareable, unanswered 2", "unshareable",       "[3] NotShared; [2] Uncoordinated(Uncacheable)"),
         ("join 1, lead 1",                                      "wait 2000",         "renew 1"),
         ("join 1, lead 1, wait 2000, held 1",                   "wait 4000",         "renew 1"),
         ("join 1, lead 1, wait 2000, unrenewed 1",              "wait 1000",         "renew 1"),
         ("join 1, lead 1",                                      "retry & wait 0",    "renew 1"), // Under a new inbox.
-        ("join 1, lead 1, wait 2000",                           "lost 1",            "leave table"), // The key may have been invalidated.
-        ("join 1, lead 1, wait 2000, lost 1",                   "value",             "[1] Value(Uncoordinated(Superseded))"),
-        ("join 1 strict, lead 1, wait 2000, lost 1",            "value",             "[1] Refused(Superseded)"),
-        ("join 1, lead 1, wait 2000, lost 1",                   "join 2 strict",     "[2] Refused(Superseded)"),
+        ("join 1, lead 1, wait 2000",                           "lost 1",            "keep followers 1; leave table"), // The key may have been invalidated.
+        ("join 1, lead 1, wait 2000, lost 1",                   "value",             "[1] Value(Uncoordinated(Superseded)); hand over 1"),
+        ("join 1 strict, lead 1, wait 2000, lost 1",            "value",             "[1] Refused(Superseded); hand over 1"),
+        ("join 1, lead 1, wait 2000, lost 1",                   "join 2 strict",     "[2] Outdated"),
         ("join 1, lead 1, leave 1",                             "value",             "complete 1"),
-        ("join 1, lead 1, leave 1, join 2",                     "value",             "[2] Value(Computed(1)); complete 1"),
+        ("join 1, lead 1, leave 1, join 2",                     "value & stored 1",  "complete 1; [2] Value(Computed(1))"),
         ("join 1, lead 1, leave 1, join 2",                     "evict",             ""),
         ("join 1, lead 1, leave 1",                             "evict",             "cancel; abort 1 Abandon"),
         ("join 1, lead 1, leave 1, wait 2000, held 1",          "wait 1000",         "cancel; abort 1 Abandon"),
         ("join 1, lead 1, leave 1",                             "error",             "abort 1 Retry"),
         ("join 1, lead 1, leave 1",                             "unshareable",       "abort 1 Uncacheable"),
         // Work that takes too long: another caller runs its work as well.
-        ("join 1, join 2, join 3, lead 1",                      "wait 60000",        "work 3"),
+        ("join 1 & join 2 & join 3, lead 1",                    "wait 60000",        "work 3"),
         ("join 1, lead 1, wait 57000, held 1, wait 2000, leave 1, wait 1000","wait 1500", ""), // The lease ends, and the work continues.
         ("join 1, lead 1, wait 57000, held 1, wait 2000, leave 1, wait 1000","wait 2000", "cancel; abort 1 Abandon"),
-        ("join 1, join 2, join 3, lead 1, wait 60000",          "value",             "[1, 2] Value(Computed(1)); complete 1"),
-        ("join 1, join 2, join 3, lead 1, wait 60000",          "error",             "[1] NotShared"), // The other one continues.
-        ("join 1, join 2, join 3, lead 1, wait 60000",          "failure of 3",      "[3] NotShared; abort 1 Retry"),
-        ("join 1, join 2, follow 1, impatient 1, wait 60000",   "value",             "[1] Value(Uncoordinated(WaitTimeout))"), // Caller 2 receives its own result.
-        ("join 1, join 2, lead 1, wait 60000",                  "wait 0",            "renew 1"),
+        ("join 1 & join 2 & join 3, lead 1, wait 60000",        "value",             "[1, 2] Value(Computed(1)); complete 1"),
+        ("join 1 & join 2 & join 3, lead 1, wait 60000",        "error",             "[1] NotShared"), // The other one continues.
+        ("join 1 & join 2 & join 3, lead 1, wait 60000",        "failure of 3",      "[3] NotShared; abort 1 Retry"),
+        ("join 1 & join 2, follow 1, impatient 1, wait 60000",  "value",             "[1] Value(Uncoordinated(WaitTimeout))"), // Caller 2 receives its own result.
+        ("join 1 & join 2, lead 1, wait 60000",                 "wait 0",            "renew 1"),
         // Without one, the lease ends. Its result is still stored, unless another replica leads.
         ("join 1, lead 1, wait 60000",                          "wait 50000",        ""),
         ("join 1, lead 1, wait 60000",                          "value",             "[1] Value(Computed(1)); complete 1"),
         ("join 1, lead 1, wait 60000",                          "join 2 & wait 0 & wait 0", "work 2; renew 1"),
-        ("join 1 strict, join 2, lead 1, wait 60000",           "wait 0",            "renew 1"),
-        ("join 1, join 2 strict, lead 1",                       "wait 60000",        "[2] Refused(WaitTimeout)"),
+        ("join 1 strict & join 2, lead 1, wait 60000",          "wait 0",            "renew 1"),
+        ("join 1 & join 2 strict, lead 1",                      "wait 60000",        "[2] Refused(WaitTimeout)"),
         // A caller that does not want to wait any longer.
-        ("join 1, join 2, join 3, lead 1",                      "impatient 2",       "work 2"),
-        ("join 1, join 2, join 3, lead 1, impatient 2",         "impatient 3",       ""),
-        ("join 1, join 2, join 3, lead 1, impatient 2",         "value",             "[1, 3] Value(Computed(1)); complete 1"),
-        ("join 1, join 2, join 3, lead 1, impatient 2, error",  "impatient 3",       "work 3"),
-        ("join 1, join 2, lead 1",                              "impatient 2 & value", "[1, 2] Value(Computed(1)); complete 1"),
-        ("join 1, join 2, lead 1",                              "impatient 2 & value & leave 2", "[1, 2] Value(Computed(1)); complete 1"),
-        ("join 1, join 2 strict, join 3, lead 1",               "impatient 3",       ""),
+        ("join 1 & join 2 & join 3, lead 1",                    "impatient 2",       "work 2"),
+        ("join 1 & join 2 & join 3, lead 1, impatient 2",       "impatient 3",       ""),
+        ("join 1 & join 2 & join 3, lead 1, impatient 2",       "value",             "[1, 3] Value(Computed(1)); complete 1"),
+        ("join 1 & join 2 & join 3, lead 1, impatient 2, error", "impatient 3",       "work 3"),
+        ("join 1 & join 2, lead 1",                             "impatient 2 & value", "[1, 2] Value(Computed(1)); complete 1"),
+        ("join 1 & join 2, lead 1",                             "impatient 2 & value & leave 2", "[1, 2] Value(Computed(1)); complete 1"),
+        ("join 1 & join 2 strict & join 3, lead 1",             "impatient 3",       ""),
         ("join 1, lead 1",                                      "impatient 1",       ""),
-        ("join 1, join 2, follow 1",                            "impatient 1",       "work 1"),
-        ("join 1, join 2, follow 1, impatient 1",               "impatient 2",       ""),
-        ("join 1, join 2, follow 1, impatient 1",               "landed 5 record",   "release; [2] Value(Elsewhere)"),
-        ("join 1, join 2, follow 1, impatient 1",               "landed 5",          "release; begin 2 following 5"),
-        ("join 1, join 2, follow 1, impatient 1",               "value",             "[1] Value(Uncoordinated(WaitTimeout)); [2] Value(Computed(1))"),
+        ("join 1 & join 2, follow 1",                           "impatient 1",       "work 1"),
+        ("join 1 & join 2, follow 1, impatient 1",              "impatient 2",       ""),
+        ("join 1 & join 2, follow 1, impatient 1",              "landed 5 record",   "release; [2] Value(Elsewhere)"),
+        ("join 1 & join 2, follow 1, impatient 1",              "landed 5",          "release; begin 2 following 5"),
+        ("join 1 & join 2, follow 1, impatient 1",              "value",             "[1] Value(Uncoordinated(WaitTimeout)); [2] Value(Computed(1))"),
         ("join 1",                                              "impatient 1",       "work 1"),
         // Refreshing a stale record.
-        ("join 1, join 2",                                      "lead 1 stale 4",    "work 1; [1, 2] Stale"),
-        ("join 1, lead 1 stale 4",                              "join 2",            "[2] Stale"),
+        ("join 1 & join 2",                                     "lead 1 stale 4",    "work 1; [1, 2] Stale"),
+        ("join 1, lead 1 stale 4",                              "join 2 & held 1",   "renew 1; [2] Stale"),
         ("join 1, lead 1 stale 2, wait 2000",                   "join 2",            ""),
         ("join 1, lead 1 stale 4",                              "value",             "complete 1"),
         ("join 1, lead 1 stale 4",                              "failure",           "abort 1 Retry"), // Caller 1 has its answer.
         ("join 1, lead 1 stale 4",                              "for-waiters",       "abort 1 Abandon"), // The stored record stays.
-        ("join 1, lead 1 stale 2, wait 2000, join 2",           "for-waiters",       "[2] Value(Computed(1)); complete 1 for waiters"),
+        ("join 1, lead 1 stale 2, wait 2000, join 2",           "for-waiters & stored 1", "complete 1 for waiters; [2] Value(Computed(1))"),
         ("join 1, lead 1 failures 1 stale 4",                   "failure",           "abort 1 Retry"),
         // Refreshing a fresh record early. The work runs only if it replaces this record.
         ("",                                                    "refresh 1",         "begin 1"),
@@ -259,62 +269,102 @@ fn flight_follows_its_transition_table() {
         ("refresh 1",                                           "unanswered 1 maybe", "give back 1; [1] NotShared"),
         ("refresh 1",                                           "wait 1000",         "[1] Refused(Unavailable)"),
         ("refresh 1, wait 1000",                                "lead 1 stale 4",    "give back 1"),
-        ("join 1 within 6, join 2 within 5",                    "hit 1 fresh",       "[1] Uncoordinated(Nested); [2] Value(Stored)"),
+        ("join 1 within 6 & join 2 within 5",                   "hit 1 fresh",       "[1] Uncoordinated(Nested); [2] Value(Stored)"),
         // Invalidated while leading.
-        ("join 1, lead 1",                                      "invalidated",       "give back 1; leave table"), // The notice may be older than the lease.
+        ("join 1, lead 1",                                      "invalidated",       "keep followers 1; leave table"), // The notice may be older than the lease.
         ("join 1, lead 1, invalidated",                         "invalidated",       ""),
-        ("join 1, join 2, lead 1, invalidated",                 "value",             "[1] Value(Uncoordinated(Superseded)); [2] Value(Computed(1))"),
-        ("join 1 strict, lead 1, invalidated",                  "value",             "[1] Refused(Superseded)"),
-        ("join 1, lead 1 stale 4, invalidated",                 "join 2",            ""),
+        ("join 1 & join 2, lead 1, invalidated",                "value",             "[1] Value(Uncoordinated(Superseded)); [2] Value(Computed(1)); hand over 1"),
+        ("join 1 strict, lead 1, supersede",                    "value",             "[1] Refused(Superseded); hand over 1"),
+        ("join 1, lead 1 stale 4, invalidated",                 "join 2",            "[2] Outdated"),
         ("join 1, lead 1 stale 4",                              "declined",          "abort 1 Abandon"),
-        ("join 1, join 2, lead 1",                              "declined",          "[1] NotShared; abort 1 Abandon"),
-        ("join 1, join 2, lead 1, declined",                    "aborted 1",         "begin 2"),
-        ("join 1, join 2, lead 1",                              "delegated",         "[1, 2] NotShared; abort 1 Abandon"),
-        ("join 1, join 2, lead 1, delegated, join 3",           "aborted 1",         "begin 2"),
+        ("join 1 & join 2, lead 1",                             "declined",          "[1] NotShared; abort 1 Abandon"),
+        ("join 1 & join 2, lead 1, declined",                   "aborted 1",         "begin 2"),
+        ("join 1 & join 2, lead 1",                             "delegated",         "[1, 2] NotShared; abort 1 Abandon"),
+        ("join 1 & join 2, lead 1, delegated, join 3",          "aborted 1",         "begin 2"),
         // Work that announces its result before its end.
-        ("join 1, join 2, lead 1",                              "announced",         "[1] Running(None)"),
-        ("join 1, join 2, join 3 strict, lead 1",               "announced open",    "[1] Running(None); [2] Announced"),
-        ("join 1 strict, join 2, lead 1",                       "announced open",    "[2] Announced"),
+        ("join 1 & join 2, lead 1",                             "announced",         "[1] Running(None)"),
+        ("join 1 & join 2 & join 3 strict, lead 1",             "announced open",    "[1] Running(None); [2] Announced"),
+        ("join 1 strict & join 2, lead 1",                      "announced open",    "[2] Announced"),
         ("join 1 strict, lead 1, announced, value",             "stored 1",          "[1] Value(Landed)"),
-        ("join 1, join 2, lead 1, announced",                   "announced open",    "[2] Announced"),
+        ("join 1 & join 2, lead 1, announced",                  "announced open",    "[2] Announced"),
         ("join 1, wait 1000",                                   "announced",         "[1] Running(Some(Unavailable))"),
         ("join 1",                                              "announced open",    ""),
         ("join 1, lead 1 stale 4",                              "announced open",    ""), // Caller 1 has its answer.
-        ("join 1, lead 1 stale 4, announced open",              "join 2",            "[2] Stale"),
+        ("join 1, lead 1 stale 4, announced open",              "join 2 & held 1",   "renew 1; [2] Stale"),
         ("join 1, lead 1, announced",                           "join 2",            ""),
-        ("join 1, lead 1, announced open",                      "join 2",            "[2] Announced"),
+        ("join 1, lead 1, announced open",                      "join 2 & held 1",   "renew 1; [2] Announced"),
         ("join 1, lead 1, announced open",                      "join 2 strict",     ""),
         ("join 1, lead 1, announced open, announced",           "join 2",            ""),
-        ("join 1, lead 1, announced open, join 2, announced, leave 1","evict",       ""), // Caller 2 keeps the work alive.
-        ("join 1, lead 1, leave 1, announced open",             "join 2",            "[2] Announced"),
-        ("join 1, join 2, lead 1, announced",                   "value",             "[2] Value(Computed(1)); complete 1"),
-        ("join 1, join 2, lead 1, announced",                   "error",             "abort 1 Retry"),
-        ("join 1, lead 1, announced open, join 2",              "error",             "abort 1 Retry"), // Caller 2 has its answer.
-        ("join 1, lead 1, announced open, join 2, error",       "aborted 1",         ""),
+        ("join 1, lead 1, announced open, join 2, held 1, announced, leave 1","evict",       ""), // Caller 2 keeps the work alive.
+        ("join 1, lead 1, leave 1, announced open",             "join 2 & held 1",   "renew 1; [2] Announced"),
+        ("join 1 & join 2, lead 1, announced",                  "value",             "[2] Value(Computed(1)); complete 1"),
+        ("join 1 & join 2, lead 1, announced",                  "error",             "abort 1 Retry"),
+        ("join 1, lead 1, announced open, join 2, held 1",            "error",             "abort 1 Retry"), // Caller 2 has its answer.
+        ("join 1, lead 1, announced open, join 2, held 1, error",       "aborted 1",         ""),
         ("join 1, lead 1, announced",                           "evict",             ""),
         ("join 1, lead 1, announced, leave 1",                  "evict",             "cancel; abort 1 Abandon"),
-        ("join 1, lead 1, announced open, join 2, leave 1",     "evict",             ""),
-        ("join 1, lead 1, announced open, leave 1, join 2",     "evict",             ""),
-        ("join 1, lead 1, announced open, join 2, leave 1, leave 2","evict",         "cancel; abort 1 Abandon"),
-        ("join 1, join 2, lead 1, announced, error, aborted 1, lead 2, leave 2","evict", "cancel; abort 2 Abandon"), // The audience of the first work does not count.
+        ("join 1, lead 1, announced open, join 2, held 1, leave 1",     "evict",             ""),
+        ("join 1, lead 1, announced open, leave 1, join 2, held 1",     "evict",             ""),
+        ("join 1, lead 1, announced open, join 2, held 1, leave 1, leave 2","evict",         "cancel; abort 1 Abandon"),
+        ("join 1 & join 2, lead 1, announced, error, aborted 1, lead 2, leave 2", "evict",             "cancel; abort 2 Abandon"), // The audience of the first work does not count.
         // Leading without a lease.
         ("join 1, wait 1000, join 2",                           "value",             "[1] Value(Uncoordinated(Unavailable)); [2] Value(Computed(1))"),
-        ("join 1, join 2, poisoned 1",                          "value",             "[1] Value(Uncoordinated(Poisoned)); [2] Value(Computed(1))"),
-        ("join 1, join 2, unanswered 1",                        "error",             "[1] NotShared; begin 2"),
-        ("join 1, join 2, unanswered 1, error, unanswered 2",   "failure",           "[2] NotShared"),
-        ("join 1, join 2, join 3, unanswered 1, error, unanswered 2",   "failure",   "[3] NotShared; begin 3"),
+        ("join 1 & join 2, poisoned 1",                         "value",             "[1] Value(Uncoordinated(Poisoned)); [2] Value(Computed(1))"),
+        ("join 1 & join 2, unanswered 1",                       "error",             "[1] NotShared; begin 2"),
+        ("join 1 & join 2, unanswered 1, error, unanswered 2",  "failure",           "[2] NotShared"),
+        ("join 1 & join 2 & join 3, unanswered 1, error, unanswered 2", "failure",           "[3] NotShared; begin 3"),
         ("join 1, unanswered 1, leave 1",                       "wait 3000",         "cancel"),
-        // A late lease is adopted: its result is for followers, and not for later callers.
-        ("join 1, wait 1000, lead 1",                           "wait 0",            "renew 1"),
-        ("join 1, wait 1000, lead 1",                           "value",             "[1] Value(Computed(1)); complete 1 for waiters"),
+        // A late lease is given back, because an invalidation before it would go unnoticed.
+        ("join 1, wait 1000",                                   "lead 1",            "give back 1"),
+        ("join 1, wait 1000, lead 1",                           "value",             "[1] Value(Uncoordinated(Unavailable))"),
         ("join 1, wait 1000, value",                            "lead 1",            "give back 1"),
         ("join 1, wait 1000",                                   "unanswered 1 maybe", "give back 1"),
         ("join 1, wait 1000, follow 1",                         "value",             "[1] Value(Uncoordinated(Unavailable))"),
-        ("join 1, join 2, wait 1000, lead 1 failures 2",        "failure",           "[1] NotShared; abort 1 Retry"),
-        ("join 1, join 2, join 3, lead 1 failures 2, unshareable","failure",         "[2] NotShared; abort 1 Retry"),
-        ("join 1, join 2, join 3, lead 1 failures 2, declined", "failure",           "[2] NotShared; abort 1 Retry"),
+        ("join 1 & join 2 & join 3, lead 1 failures 2, unshareable", "failure",           "[2] NotShared; abort 1 Retry"),
+        ("join 1 & join 2 & join 3, lead 1 failures 2, declined", "failure",           "[2] NotShared; abort 1 Retry"),
+        // A caller that joins after a command was sent needs the next one.
+        ("join 1, join 2, join 3",                              "hit 1 fresh",       "[1] Value(Stored); begin 2"),
+        ("join 1, join 2, join 3, hit 1 fresh",                 "hit 2 fresh",       "[2, 3] Value(Stored)"),
+        ("join 1, wait 900, join 2, hit 1 fresh",               "wait 900",          ""), // Its budget starts again.
+        ("join 1, join 2 again",                                "hit 1 fresh",       "[1, 2] Value(Stored)"),
+        ("join 1, join 2",                                      "stale 1",           "[1] Stale; begin 2"),
+        ("join 1, lead 1, join 2",                              "value",             "[1] Value(Computed(1)); complete 1"),
+        ("join 1, lead 1, join 2, value",                       "stored 1",          "[2] Value(Computed(1))"),
+        ("join 1, lead 1, join 2, value",                       "unstorable 1",      "[2] Value(Computed(1))"),
+        ("join 1, lead 1, join 2, value, join 3",               "superseded 1",      "leave table; [2, 3] Outdated; hand over 1"),
+        ("join 1, lead 1, join 2, value, leave 2",              "stored 1",          ""),
+        ("join 1, lead 1, join 2, wait 2000, join 3, held 1 asked 2", "value",       "[1, 2] Value(Computed(1)); complete 1"),
+        ("join 1, join 2",                                      "lead 1 stale 4",    "work 1; [1] Stale; renew 1"),
+        ("join 1, join 2, leave 1",                             "lead 1 stale 4",    "abort 1 Abandon"),
+        ("join 1, lead 1 stale 4, join 2, join 3",              "held 1 asked 2",    "[2] Stale; renew 1"),
+        ("join 1, lead 1 stale 4, join 2",                      "lost 1",            "keep followers 1; leave table; [2] Outdated"),
+        ("join 1, lead 1, join 2",                              "announced open",    "[1] Running(None); renew 1"),
+        ("join 1, lead 1, join 2, announced open",              "held 1",            "[2] Announced"),
+        ("join 1, follow 1, join 2",                            "landed 5 record",   "[1] Value(Elsewhere); begin 2 following 5"),
+        ("join 1, follow 1, join 2, landed 5 record",           "hit 2",             "[2] Value(Elsewhere)"),
+        ("join 1, follow 1, wait 3000, join 2, landed 5 record", "hit 2",            "begin 3 following 5"),
+        ("join 1, poisoned 1, join 2",                          "value",             "[1] Value(Uncoordinated(Poisoned)); begin 2"),
+        // Unless the store does not answer.
+        ("join 1, follow 1, join 2, landed 5 record, join 3",   "unanswered 2",      "[2] Value(Elsewhere); work 3"),
+        ("join 1, lead 1, join 2, value",                       "wait 1000",         "[2] Value(Computed(1))"),
+        ("join 1, lead 1, join 2, value",                       "uncompleted 1",     "[2] Value(Computed(1))"),
+        ("join 1, lead 1 stale 4, join 2",                      "wait 1000",         "[2] Stale"),
+        ("join 1, lead 1 stale 4, join 2, unrenewed 1",         "join 3",            "[3] Stale"),
+        // Confirmed callers keep a flight that is superseded, and the others join another one.
+        ("join 1 & join 2, lead 1, join 3",                     "invalidated",       "keep followers 1; leave table; [3] Outdated"),
+        ("join 1, lead 1, invalidated, awaited 1",              "wait 2000",         "keep followers 1"),
+        ("join 1, lead 1, invalidated, unawaited 1",            "value",             "[1] Value(Uncoordinated(Superseded))"),
+        ("join 1, lead 1, invalidated",                         "error",             "[1] NotShared; give back 1"),
+        ("join 1, lead 1",                                      "supersede & value", "leave table; [1] Value(Uncoordinated(Superseded)); hand over 1"),
+        ("join 1, unanswered 1, join 2, supersede",             "value",             "[1] Value(Uncoordinated(Superseded)); [2] Value(Computed(1))"),
+        ("join 1 & join 2 strict, follow 1, join 3",            "invalidated",       "leave table; [2, 3] Outdated; begin 2 awaiting 5"),
+        ("join 1, follow 1, invalidated, follow 2",             "invalidated",       ""),
+        ("join 1, follow 1, invalidated, follow 2",             "landed 5 record",   "[1] Value(Elsewhere)"),
+        ("join 1, follow 1, invalidated",                       "lead 2",            "work 1"), // No result will come.
+        // A job asks the store, because a purge of everything sends the same notice.
+        ("join 1 strict, lead 1",                               "invalidated & wait 0", "renew 1"),
         // Following.
-        ("join 1 within 5, join 2",                             "follow 1",          "[1] Uncoordinated(Nested)"),
+        ("join 1 within 5 & join 2",                            "follow 1",          "[1] Uncoordinated(Nested)"),
         ("join 1 within 5",                                     "follow 1",          "[1] Uncoordinated(Nested)"),
         ("join 1 within 5, follow 1",                           "join 2",            "begin 2"),
         ("join 1, follow 1",                                    "join 2 within 5",   "[2] Uncoordinated(Nested)"),
@@ -322,15 +372,15 @@ fn flight_follows_its_transition_table() {
         ("join 1, lead 1",                                      "join 2 within 10",  "[2] Uncoordinated(Nested)"),
         ("join 1 within 18446744073709551615",                  "follow 1",          "[1] Uncoordinated(Nested)"), // `UNKNOWN_FLIGHT`.
         ("join 1, lead 1 stale 4",                              "join 2 within 10",  "[2] Uncoordinated(Nested)"),
-        ("join 1 within 6, join 2",                             "stale 1",           "[1] Uncoordinated(Nested); [2] Stale"),
-        ("join 1 within 5, join 2",                             "stale 1",           "[1, 2] Stale"),
+        ("join 1 within 6 & join 2",                            "stale 1",           "[1] Uncoordinated(Nested); [2] Stale"),
+        ("join 1 within 5 & join 2",                            "stale 1",           "[1, 2] Stale"),
         ("join 1, follow 1",                                    "landed 5 record",   "[1] Value(Elsewhere)"),
         ("join 1, follow 1",                                    "landed 4 record",   ""),
         ("join 1, follow 1",                                    "landed 5",          "begin 2 following 5"),
         ("join 1, follow 1, wait 900, join 2, landed 5, wait 50","hit 2 age 500",    "[1, 2] Value(Elsewhere)"),
         ("join 1, follow 1",                                    "retry",             "begin 2 following 5"),
-        ("join 1, follow 1",                                    "invalidated",       "begin 2 following 5"),
-        ("join 1, join 2 strict, follow 1",                     "released",          "[2] Refused(Uncacheable); [1] Uncoordinated(Uncacheable)"),
+        ("join 1, follow 1",                                    "invalidated",       "leave table; begin 2 awaiting 5"),
+        ("join 1 & join 2 strict, follow 1",                    "released",          "[2] Refused(Uncacheable); [1] Uncoordinated(Uncacheable)"),
         ("join 1, follow 1",                                    "wait 4000",         "begin 2 following 5"),
         ("join 1, wait 900, follow 1, wait 4000, wait 900, follow 2, wait 4000","wait 900", ""), // The answers do not use up the budget.
         ("join 1, follow 1, wait 4000",                         "hit 2 age 100",     "[1] Value(Elsewhere)"),
@@ -347,7 +397,7 @@ fn flight_follows_its_transition_table() {
         ("join 1, follow 1, wait 3000",                         "landed 5 record",   "[1] Value(Elsewhere)"),
         ("join 1, follow 1, wait 3000, landed 5 record",        "lead 2",            "give back 2"),
         ("join 1, follow 1, wait 7000",                         "wait 900",          ""), // The timer fired late.
-        ("join 1, join 2 strict, follow 1, wait 3000",          "wait 3000",         "[2] Refused(Unavailable); work 1"),
+        ("join 1 & join 2 strict, follow 1, wait 3000",         "wait 3000",         "[2] Refused(Unavailable); work 1"),
         ("join 1, follow 1, leave 1",                           "wait 4000",         ""),
         ("join 1, follow 1, leave 1",                           "join 2",            "begin 2"),
         // Settling.
@@ -355,15 +405,15 @@ fn flight_follows_its_transition_table() {
         ("join 1, lead 1, value, join 2",                       "stored 1",          "begin 2"),
         ("join 1, lead 1, value, join 2",                       "wait 1000",         "give back 1; work 2"),
         ("join 1 strict, lead 1, value",                        "stored 1",          "[1] Value(Landed)"),
-        ("join 1 strict, lead 1, value",                        "superseded 1",      "[1] Refused(Superseded)"),
+        ("join 1 strict, lead 1, value",                        "superseded 1",      "[1] Refused(Superseded); hand over 1"),
         ("join 1 strict, lead 1, value, join 2",                "wait 1000",         "give back 1; [1] Refused(Unavailable); work 2"),
         ("join 1 strict, lead 1, value, leave 1",               "stored 1",          ""),
         ("join 1, lead 1, value, uncompleted 1",                "wait 250",          "complete 1"),
         ("join 1, lead 1, value, uncompleted 1, wait 250, uncompleted 1","wait 250", ""),
         ("join 1, lead 1, value, uncompleted 1, wait 250, uncompleted 1","wait 500", "complete 1"),
         ("join 1 strict, lead 1, value, wait 12000",             "uncompleted 1",     "[1] Refused(Unavailable)"),
-        ("join 1, join 2, lead 1, error",                       "aborted 1",         "begin 2"),
-        ("join 1, join 2, lead 1, error, unaborted 1",          "wait 250",          "abort 1 Retry"),
+        ("join 1 & join 2, lead 1, error",                      "aborted 1",         "begin 2"),
+        ("join 1 & join 2, lead 1, error, unaborted 1",         "wait 250",          "abort 1 Retry"),
         ("join 1, lead 1, error",                               "stored 1",          ""),
     ];
     let mut wrong = Vec::new();

@@ -7,13 +7,13 @@ use super::{
     },
     driver::{Checked, Driver},
     event::Event,
-    world::{Address, Found, Person, Value},
+    world::{Address, Confirmation, Found, Person, Value},
 };
 
 impl Driver<'_> {
     pub(super) fn answer(&mut self, at: Address, caller: CallerId, answer: CallerAnswer) -> Checked {
         let person = core::mem::replace(&mut self.world.callers[caller as usize], Person::Gone);
-        let Person::Waiting { at: home, joined, epoch, failures } = person else {
+        let Person::Waiting { at: home, joined, arrival, confirmation } = person else {
             return Err(Broken::new("once", "a caller that does not wait was answered"));
         };
         Broken::unless(home == at, "once", "a caller was answered by another flight")?;
@@ -22,7 +22,8 @@ impl Driver<'_> {
         }
         let (_, strict) = self.setup.callers[caller as usize];
         let Some(holder) = self.world.holder(at) else { return Ok(()) };
-        let (done, ran, found) = (holder.done, holder.ran, holder.found);
+        let (done, ran, found) = (holder.done, holder.ran, holder.found.or(holder.noticed));
+        let epoch = if holder.is_cut_off { arrival.notified } else { arrival.epoch };
         let value = match answer {
             CallerAnswer::Value(Origin::Computed(by)) => {
                 let done = done.filter(|value| value.by == by);
@@ -39,6 +40,13 @@ impl Driver<'_> {
             }
             CallerAnswer::Value(Origin::Elsewhere | Origin::Stored) => {
                 found.map(|found| self.received(at, joined, found)).transpose()?
+            }
+            CallerAnswer::Outdated => {
+                Broken::unless(confirmation != Confirmation::Owed, "I12", "a confirmed follower begins again")?;
+                let has_left = self.world.replicas[at.replica].table != Some(at.flight);
+                Broken::unless(has_left, "I11", "a superseded flight stays in the table")?;
+                self.trail.saw(Event::Rejoined);
+                return self.enter(caller as usize, arrival, true);
             }
             CallerAnswer::Stale => {
                 self.trail.saw(Event::Stale);
@@ -78,18 +86,21 @@ impl Driver<'_> {
         if let Some(since) = value.failed_since {
             self.trail.saw(Event::FailureShared);
             // Of three failures, the notice about the first one may have been on its way when the caller joined.
-            let failures = self.world.ledger.failures - failures;
+            let failures = self.world.ledger.failures - arrival.failures;
             Broken::unless(failures > 1, "I10", "a failure reached a caller before others had tried")?;
             Broken::unless(joined <= since, "I10", "a failure reached a caller that joined after the work began")?;
             Broken::unless(value.by != caller, "I7", "a caller received its own failure as a value")?;
         }
-        Broken::unless(value.epoch >= epoch, "epoch", "the value is older than an invalidation before the caller")
+        Broken::unless(value.epoch >= epoch, "I11", "the value is older than an invalidation before the caller")
     }
 
     /// Checks that a record which is not fresh goes to callers that joined before it was stored. The delay of the reply or
     /// the notice is tolerated.
     fn received(&mut self, at: Address, joined: u64, found: Found) -> Result<Value, Broken> {
         let now = self.world.now;
+        if self.world.handed_over.iter().any(|other| other.fence == found.fence) {
+            self.trail.saw(Event::HandedOver);
+        }
         let Some(holder) = self.world.holder(at) else { return Ok(found.value) };
         let landed = holder.landed.filter(|(fence, _)| *fence == found.fence).map_or(0, |(_, at)| at);
         self.trail.saw(match (found.fresh, self.setup.lifetimes.fresh.is_zero()) {

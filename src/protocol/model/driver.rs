@@ -11,8 +11,8 @@ use super::{
     event::{Event, Trail},
     mutation::Mutation,
     world::{
-        Address, FIRST, Holder, Message, Op, Person, Request, Response, Setup, TIMING, Value, Work, World, inbox,
-        local_time,
+        Address, Arrival, Confirmation, FIRST, Fault, Found, Holder, Message, Op, Person, Request, Response, Setup,
+        TIMING, Value, Work, World, inbox, local_time,
     },
 };
 
@@ -30,8 +30,17 @@ impl Driver<'_> {
         self.setup.mutation == Some(mutation)
     }
 
-    /// Lets a caller join the flight in the table, or start one.
+    /// Lets a caller arrive.
     pub fn join(&mut self, caller: usize) -> Checked {
+        let (at, _) = self.setup.callers[caller];
+        let ledger = &self.world.ledger;
+        let arrival =
+            Arrival { epoch: ledger.epoch, notified: self.world.replicas[at].epoch, failures: ledger.failures };
+        self.enter(caller, arrival, self.mutated(Mutation::ConfirmsEveryone))
+    }
+
+    /// Lets a caller join the flight in the table, or start one.
+    pub fn enter(&mut self, caller: usize, arrival: Arrival, rejoins: bool) -> Checked {
         let (at, strict) = self.setup.callers[caller];
         let trust = if self.mutated(Mutation::FollowsForever) { Duration::MAX } else { TIMING.trust };
         let timing = Timing { trust, max_work: self.setup.max_work.unwrap_or(TIMING.max_work), ..TIMING };
@@ -51,17 +60,19 @@ impl Driver<'_> {
                 done: None,
                 ran: None,
                 found: None,
+                noticed: None,
                 landed: None,
                 armed: false,
+                is_cut_off: false,
                 arming: None,
             });
             id
         });
         let address = Address { replica: at, life: replica.life, flight };
-        let (epoch, failures) = (self.world.replicas[at].epoch, self.world.ledger.failures);
-        self.world.callers[caller] = Person::Waiting { at: address, joined: self.world.now, epoch, failures };
+        self.world.callers[caller] =
+            Person::Waiting { at: address, joined: self.world.now, arrival, confirmation: Confirmation::None };
         let caller = caller as CallerId;
-        let joins = Input::Join { caller, strict, within: Default::default() };
+        let joins = Input::Join { caller, strict, within: Default::default(), rejoins };
         self.handle(address, if refreshes == FIRST { Input::Refresh { caller } } else { joins })
     }
 
@@ -115,8 +126,9 @@ impl Driver<'_> {
     pub fn answered(&mut self, response: Response) -> Checked {
         let Response { to, mut input, found } = response;
         let Some(holder) = self.world.holder(to) else { return Ok(()) };
+        holder.is_cut_off |= self.setup.invalidates()
+            && matches!(input, Input::Begun(_, Err(_)) | Input::Renewed(.., None) | Input::Completed(_, None));
         let Input::Begun(_, begun) = &mut input else { return self.handle(to, input) };
-        let uncoordinated = holder.flight.led_under().is_some_and(|lease| lease.is_err());
         // The notices that arrived since the begin was sent. They reach the flight only if it leads or follows.
         let early = holder.arming.take();
         match begun {
@@ -133,17 +145,30 @@ impl Driver<'_> {
         holder.armed = lead || matches!(begun, Ok(Begun::Follow { .. }));
         holder.found = found;
         let early = if holder.armed { early } else { None };
+        let reached = match begun {
+            Ok(Begun::Follow { fence, .. }) => Confirmation::Confirmed(*fence),
+            _ => Confirmation::None,
+        };
+        self.advance(to, Confirmation::Asked, reached);
         self.handle(to, input)?;
         if hit && self.waiting(to).next().is_some() {
             self.trail.saw(Event::HitTooOld);
-        }
-        if uncoordinated && lead && self.world.holder(to).is_some_and(|holder| holder.flight.leads().is_some()) {
-            self.trail.saw(Event::Adopted);
         }
         for message in early.into_iter().flatten() {
             self.deliver(to, &message)?;
         }
         Ok(())
+    }
+
+    /// Changes the confirmation of the callers of a flight.
+    fn advance(&mut self, flight: Address, from: Confirmation, to: Confirmation) {
+        for person in self.world.callers.iter_mut().filter(|_| self.setup.punctual) {
+            if let Person::Waiting { at, confirmation, .. } = person
+                && (*at, *confirmation) == (flight, from)
+            {
+                *confirmation = to;
+            }
+        }
     }
 
     fn waiting(&self, flight: Address) -> impl Iterator<Item = CallerId> {
@@ -177,10 +202,15 @@ impl Driver<'_> {
         let now = self.world.now;
         let Some(holder) = self.world.holder(at) else { return Ok(()) };
         let before = holder.found;
-        let notice = message.notice.map(|_| message.found.map(drop));
+        let is_newest = |found: &Found| holder.noticed.is_none_or(|last| last.fence <= found.fence);
+        let found = message.found.filter(is_newest);
+        let notice = message.notice.map(|_| found.map(drop));
         match notice {
-            Notice::Landed(_, Some(())) => holder.found = message.found,
-            Notice::Landed(fence, None) => holder.landed = Some((fence, now)),
+            Notice::Landed(fence, _) => {
+                holder.found = found.or(before);
+                holder.noticed = found.or(holder.noticed);
+                holder.landed = Some((fence, now));
+            }
             Notice::Invalidated => {
                 let epoch = &mut self.world.replicas[at.replica].epoch;
                 *epoch = message.epoch.max(*epoch);
@@ -208,7 +238,11 @@ impl Driver<'_> {
     /// Fires the timer of a flight.
     pub fn fire(&mut self, at: Address) -> Checked {
         let now = local_time(self.world.now);
+        let asks = self.world.requests.0.iter().any(|request| request.from == at && !request.orphan)
+            || self.world.responses.0.iter().any(|response| response.to == at);
+        let may_be_late = !self.setup.prompt || self.world.suffered(self.setup, &[Fault::Oversleep]);
         if let Some(holder) = self.world.holder(at) {
+            holder.is_cut_off |= asks && may_be_late && self.setup.invalidates();
             holder.flight.handle_timeout(now);
         }
         self.drain(at)
@@ -239,11 +273,15 @@ impl Driver<'_> {
     fn execute(&mut self, at: Address, output: Output) -> Checked {
         let (epoch, failures, now) = (self.world.ledger.epoch, self.world.ledger.failures, self.world.now);
         let mutation = self.setup.mutation;
+        let owners = self.world.slot.owners();
+        let is_known = |attempt| owners.contains(&at.owner(attempt));
         let Some(holder) = self.world.holder(at) else { return Ok(()) };
         let op = match output {
-            Output::Begin { attempt, followed, .. } => {
+            Output::Begin { attempt, followed, is_superseded, .. } => {
                 (holder.armed, holder.arming, holder.found) = (false, Some(Vec::new()), None);
-                Op::Begin { attempt, followed, refreshes: holder.refreshes }
+                let refreshes = holder.refreshes;
+                self.advance(at, Confirmation::None, Confirmation::Asked);
+                Op::Begin { attempt, followed, refreshes, is_superseded }
             }
             Output::Work { caller } => {
                 let is_late = !holder.works.is_empty() && self.setup.max_work.is_some();
@@ -261,6 +299,9 @@ impl Driver<'_> {
                 let since = self.setup.outcomes.contains(&WorkOutcome::Failed { shareable: true }).then_some(now);
                 holder.works.push(Work { caller, epoch, since });
                 (holder.done, holder.ran) = (None, None);
+                let person = self.world.callers[caller as usize];
+                let is_confirmed = matches!(person, Person::Waiting { confirmation: Confirmation::Owed, .. });
+                Broken::unless(!is_confirmed, "I12", "a confirmed follower runs its own work")?;
                 let fresh = self.world.ledger.worked.insert(caller);
                 return Broken::unless(fresh, "I7", "the work of one caller ran twice");
             }
@@ -271,13 +312,22 @@ impl Driver<'_> {
             }
             Output::Release => return self.release_outrun(at),
             Output::Renew { .. } if mutation == Some(Mutation::NeverRenews) => return Ok(()),
-            Output::Renew { attempt } => Op::Renew { attempt },
+            Output::Renew { attempt, asked } => Op::Renew { attempt, asked },
+            Output::KeepFollowers { .. } | Output::HandOver { .. } if mutation == Some(Mutation::KeepsLease) => {
+                return Ok(());
+            }
+            // It can change nothing in the store, now or later. Leaving out its way there and back saves most of the states.
+            Output::KeepFollowers { attempt } | Output::HandOver { attempt, .. } if !is_known(attempt) => {
+                return self.handle(at, Input::Awaited(attempt, Some(false)));
+            }
+            Output::KeepFollowers { attempt } => Op::HandOver { attempt, result: None },
+            Output::HandOver { attempt, fence } => {
+                let Some(value) = holder.done else { return Err(Broken::new("value", "there is no result to send")) };
+                Op::HandOver { attempt, result: Some((fence, value)) }
+            }
             Output::Complete { attempt, fence, for_waiters } => {
                 let Some(value) = holder.done else { return Err(Broken::new("value", "there is no result to store")) };
-                let lifetimes = match for_waiters && mutation != Some(Mutation::KeepsAdopted) {
-                    true => Lifetimes::default(),
-                    false => self.setup.lifetimes,
-                };
+                let lifetimes = if for_waiters { Lifetimes::default() } else { self.setup.lifetimes };
                 Op::Complete { attempt, fence, lifetimes, value }
             }
             Output::GiveBack { attempt } if mutation != Some(Mutation::KeepsLease) => {

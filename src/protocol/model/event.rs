@@ -30,7 +30,10 @@ pub(super) enum Event {
     /// Work ran because other work took too long, or because a caller lost patience.
     Late,
     Uncoordinated,
-    Adopted,
+    /// A caller left a superseded flight for another one.
+    Rejoined,
+    /// A caller received the result of a superseded flight on another replica.
+    HandedOver,
     /// A strict caller received its value when it was stored.
     Landed,
     Refused,

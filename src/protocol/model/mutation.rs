@@ -39,8 +39,10 @@ pub(super) enum Mutation {
     BlamesFollower,
     /// An abort is not sent.
     KeepsLease,
-    /// The result of an adopted lease is stored for later callers.
-    KeepsAdopted,
+    /// A caller shares a read that was already sent, or a flight whose notice may be on its way.
+    ConfirmsEveryone,
+    /// The followers of a superseded flight begin again.
+    ForgetsFollowers,
     /// A caller that leaves cancels its work.
     LeaveCancelsWork,
     /// The first failure of a flight is shared.

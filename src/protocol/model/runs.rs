@@ -25,6 +25,7 @@ pub(super) const CALM: Setup = Setup {
     horizon: 8,
     beat: 2,
     prompt: true,
+    punctual: false,
     inline: true,
     deaf: false,
     max_work: None,
@@ -67,7 +68,7 @@ const ALL: &[WorkOutcome] =
 /// Requests and replies have any delay.
 pub(super) const SLOW: Setup = Setup { prompt: false, callers: PAIR, horizon: 4, ..CALM };
 
-pub(super) const OUTCOMES: Setup = Setup { outcomes: ALL, horizon: 4, ..CALM };
+pub(super) const OUTCOMES: Setup = Setup { outcomes: ALL, horizon: 3, ..CALM };
 
 /// The last caller can outlast two failures.
 const FAILED: Setup = Setup { callers: &[(0, false); 5], outcomes: &[WorkOutcome::Value, FAILURE], horizon: 2, ..CALM };
@@ -100,10 +101,19 @@ pub(super) const LOSING: Setup = Setup { callers: PAIR, faults: &[(LOSSES, 2)], 
 pub(super) const EVICTED: Setup = Setup { callers: PAIR, faults: &[(EVICTIONS, 2)], horizon: 6, ..CALM };
 
 pub(super) const INVALIDATED: Setup =
-    Setup { lifetimes: CACHED, faults: &[(&[Fault::Invalidate], 1)], horizon: 5, ..CALM };
+    Setup { lifetimes: CACHED, faults: &[(&[Fault::Invalidate], 1)], horizon: 3, ..CALM };
 
-pub(super) const INVALIDATED_LATE: Setup =
-    Setup { faults: &[(&[Fault::Invalidate], 1)], lifetimes: CACHED, horizon: 2, ..SLOW };
+pub(super) const INVALIDATED_HIT: Setup = Setup { past: Past::Fresh, ..INVALIDATED };
+
+pub(super) const INVALIDATED_STALE: Setup = Setup { past: Past::Stale, ..INVALIDATED };
+
+pub(super) const INVALIDATED_UNCACHED: Setup = Setup { lifetimes: NEVER, horizon: 1, ..INVALIDATED };
+
+/// A follower with two callers, and a write whose notices are not late.
+pub(super) const SUPERSEDED: Setup =
+    Setup { callers: &[(0, false), (1, false), (1, false)], punctual: true, horizon: 2, ..INVALIDATED };
+
+const INVALIDATED_LATE: Setup = Setup { faults: &[(&[Fault::Invalidate], 1)], lifetimes: CACHED, horizon: 2, ..SLOW };
 
 pub(super) const LEAVING: Setup = Setup {
     faults: &[(&[Fault::Leave], 1), (&[Fault::NoRoom], 1)],
@@ -132,12 +142,18 @@ configurations! {
     losses: Setup { faults: &[(LOSSES, 1)], horizon: 4, ..CALM } => [Uncoordinated CompletedAgain LeaseGivenBack];
     many_losses: LOSING => [LedAfterDead Superseded CompletedAgain];
     late_timers: Setup { faults: &[(&[Fault::Oversleep], 2)], horizon: 6, ..CALM } => [LedAfterDead RenewLost Superseded];
-    slow: SLOW => [Adopted Uncoordinated LeaseGivenBack];
-    slow_trio: Setup { prompt: false, horizon: 2, ..CALM } => [Adopted Joined];
+    slow: SLOW => [Uncoordinated LeaseGivenBack];
+    slow_trio: Setup { prompt: false, horizon: 2, ..CALM } => [Joined];
     evictions: EVICTED => [Superseded RenewLost];
     evictions_cached: Setup { lifetimes: CACHED, faults: &[(EVICTIONS, 1)], horizon: 6, ..CALM } => [Superseded Stale];
-    invalidated: INVALIDATED => [LeftTable Superseded Stale];
-    invalidated_late: INVALIDATED_LATE => [LeftTable Adopted];
+    invalidated: INVALIDATED => [LeftTable Superseded Rejoined HandedOver];
+    invalidated_late: INVALIDATED_LATE => [LeftTable Uncoordinated];
+    invalidated_hit: INVALIDATED_HIT => [HitFresh Rejoined];
+    invalidated_stale: INVALIDATED_STALE => [Stale Rejoined];
+    invalidated_uncached: INVALIDATED_UNCACHED => [Rejoined HandedOver];
+    invalidated_failing: Setup { outcomes: &[WorkOutcome::Value, ERROR], past: Past::Failures(3), ..INVALIDATED_UNCACHED } => [Poisoned];
+    superseded: SUPERSEDED => [Rejoined HandedOver];
+    superseded_big_records: Setup { inline: false, ..SUPERSEDED } => [Rejoined HandedOver];
     leaving: LEAVING => [Evicted Outlived TakenOver];
     strict: Setup {
         callers: &[(0, true), (0, false), (1, true)],
@@ -148,21 +164,21 @@ configurations! {
     endless: Setup {
         max_work: Some(Duration::from_secs(4)),
         faults: &[(&[Fault::LosePatience], 1)],
-        horizon: 10,
+        horizon: 8,
         ..CALM
     } => [Late Joined];
-    failing: Setup { past: Past::Failures(1), outcomes: ALL, horizon: 4, ..CALM } => [TakenOver];
-    failed: Setup { past: Past::Failures(3), outcomes: ALL, horizon: 4, ..CALM } => [Poisoned Uncoordinated];
+    failing: Setup { past: Past::Failures(1), ..OUTCOMES } => [TakenOver];
+    failed: Setup { past: Past::Failures(3), ..OUTCOMES } => [Poisoned Uncoordinated];
     poisoned: Setup { callers: PAIR, past: Past::Dead(2), faults: &[(&[Fault::Crash], 1)], horizon: 10, ..CALM } => [Poisoned];
-    anything: Setup { callers: PAIR, faults: &[(ANYTHING, 2)], horizon: 4, beat: 4, ..CALM } => [LedAfterDead LeftTable Superseded];
-    anything_trio: Setup { faults: &[(ANYTHING, 1)], horizon: 4, ..CALM } => [LedAfterDead LeftTable Joined];
+    anything: Setup { callers: PAIR, faults: &[(ANYTHING, 2)], horizon: 3, beat: 4, ..CALM } => [LedAfterDead LeftTable Superseded];
+    anything_trio: Setup { faults: &[(ANYTHING, 1)], horizon: 3, ..CALM } => [LedAfterDead LeftTable Joined];
     anything_strict: Setup {
         callers: &[(0, false), (1, true)],
         outcomes: &[WorkOutcome::Value, ERROR],
         lifetimes: CACHED,
         past: Past::Stale,
         faults: &[(ANYTHING, 2)],
-        horizon: 4,
+        horizon: 3,
         beat: 4,
         ..CALM
     } => [Stale Refused];

@@ -95,6 +95,7 @@ fn actions(world: &World, setup: &Setup) -> Vec<Action> {
         actions.extend(arrivals(world, setup).map(Action::Join));
     }
     let expected = world.requests.0.iter().any(|request| !request.orphan) || !world.responses.0.is_empty();
+    let expected = expected || setup.punctual && !world.messages.0.is_empty();
     let waits = if late { !busy } else { !(setup.prompt && expected) };
     let lively = flights().next().is_some() || (!late && arrivals(world, setup).next().is_some());
     let overdue = timers.iter().any(|(_, timer)| due(*timer));
@@ -246,7 +247,8 @@ fn suffer(world: &mut World, setup: &Setup, kind: Fault, number: usize) -> Resul
 fn no_answer(request: &Request, may_have_run: bool) -> Response {
     let input = match request.op {
         Op::Begin { attempt, .. } => Input::Begun(attempt, Err(Unanswered { may_have_run })),
-        Op::Renew { attempt } => Input::Renewed(attempt, None),
+        Op::Renew { attempt, asked } => Input::Renewed(attempt, asked, None),
+        Op::HandOver { attempt, .. } => Input::Awaited(attempt, None),
         Op::Complete { attempt, .. } => Input::Completed(attempt, None),
         Op::Abort { attempt, .. } => Input::Aborted(attempt, false),
     };

@@ -5,15 +5,16 @@ use super::{
         explore::Broken,
         flight::Input,
         lease::{
-            ABSENCE, Begin, Begun, Completed, Fence, Lifetimes, Notice, Owner, Reason, RecordInfo, Renewed, Uncacheable,
+            ABSENCE, Begin, Begun, Completed, Fence, Lifetimes, Notice, Owner, Reason, RecordInfo, Renewed, Superseded,
+            Uncacheable,
         },
         store::{Notices, Slot},
     },
     event::{Event, Trail},
     mutation::Mutation,
     world::{
-        Address, Fault, Found, LedgerLease, Message, Op, Request, Response, STATE_RETENTION, Setup, TIMING, Value,
-        World, inbox, store_time,
+        Address, Confirmation, Fault, Found, LedgerLease, Message, Op, Person, Request, Response, STATE_RETENTION,
+        Setup, TIMING, Value, World, inbox, store_time,
     },
 };
 
@@ -37,16 +38,18 @@ pub(super) fn execute(world: &mut World, setup: &Setup, trail: &mut Trail, reque
     }
     let Request { from, op, orphan } = request;
     let attempt = match op {
-        Op::Begin { attempt, .. } | Op::Renew { attempt } | Op::Abort { attempt, .. } => attempt,
-        Op::Complete { attempt, .. } => attempt,
+        Op::Begin { attempt, .. } | Op::Renew { attempt, .. } | Op::Abort { attempt, .. } => attempt,
+        Op::Complete { attempt, .. } | Op::HandOver { attempt, .. } => attempt,
     };
     let mut visit = Visit { me: from.owner(attempt), from, world, setup, trail };
     let (input, found) = match op {
-        Op::Begin { followed, refreshes, .. } => {
-            let (begun, found) = visit.begin(followed, refreshes)?;
+        Op::Begin { followed, refreshes, is_superseded, .. } => {
+            let superseded = is_superseded.then(|| visit.follow_superseded(followed)).flatten();
+            let (begun, found) = superseded.map_or_else(|| visit.begin(followed, refreshes), Ok)?;
             (Input::Begun(attempt, Ok(begun)), found)
         }
-        Op::Renew { .. } => (Input::Renewed(attempt, Some(visit.renew()?)), None),
+        Op::Renew { asked, .. } => (Input::Renewed(attempt, asked, Some(visit.renew()?)), None),
+        Op::HandOver { result, .. } => (Input::Awaited(attempt, Some(visit.hand_over(result)?)), None),
         Op::Complete { fence, lifetimes, value, .. } => {
             (Input::Completed(attempt, Some(visit.complete(fence, lifetimes, value)?)), None)
         }
@@ -55,7 +58,8 @@ pub(super) fn execute(world: &mut World, setup: &Setup, trail: &mut Trail, reque
             (Input::Aborted(attempt, true), None)
         }
     };
-    if !orphan {
+    // A flight ignores the answer to the end of a handover.
+    if !orphan && !matches!(op, Op::HandOver { result: Some(_), .. }) {
         world.responses.push(Response { to: from, input, found });
     }
     Ok(())
@@ -214,8 +218,7 @@ impl Visit<'_> {
         Broken::unless(fence >= self.world.ledger.stored, "I9", "the fence of the record decreased")?;
         Broken::unless(value.failed_since.is_none(), "I10", "a failure was stored")?;
         let current = value.epoch == self.world.ledger.epoch;
-        let kept = lifetimes.fresh + lifetimes.stale;
-        Broken::unless(current || kept.is_zero(), "epoch", "a result older than an invalidation is stored")?;
+        Broken::unless(current, "I11", "a result older than an invalidation is stored")?;
         self.world.ledger.stored = fence;
         self.world.ledger.completed = Some(self.me);
         self.world.ledger.lease = None;
@@ -240,6 +243,7 @@ impl Visit<'_> {
         }
         let mut notices = self.world.slot.abort(store_time(self.world.now), owner, reason, STATE_RETENTION);
         if !self.leads() {
+            deliver(self.world, self.setup, notices, None);
             return self.unchanged(&before);
         }
         if self.mutated(Mutation::AbortIsSilent) {
@@ -252,8 +256,48 @@ impl Visit<'_> {
         self.notify(notices, None)
     }
 
+    fn hand_over(&mut self, result: Option<(Fence, Value)>) -> Result<bool, Broken> {
+        let now = self.world.now;
+        let before = self.world.slot.clone();
+        let lease = result.is_none().then_some(TIMING.first_lease);
+        let (is_awaited, notices) = self.world.slot.hand_over(store_time(now), self.me, lease, STATE_RETENTION);
+        let found = result.map(|(fence, value)| Found { value, fence, stored: now, sent: now, fresh: true });
+        self.world.handed_over.extend(found.filter(|_| is_awaited));
+
+        if self.leads() {
+            self.world.ledger.lease = None;
+            self.notify(notices, found)?;
+        } else {
+            deliver(self.world, self.setup, notices, found);
+            let mut after = self.world.slot.clone();
+            let is_same =
+                after.leader() == before.leader() && after.get(store_time(now)) == before.clone().get(store_time(now));
+            Broken::unless(is_same, "I2", "a superseded flight changed the lease or the record")?;
+        }
+        Ok(is_awaited)
+    }
+
+    fn follow_superseded(&mut self, fence: Fence) -> Option<(Begun, Option<Found>)> {
+        if self.mutated(Mutation::ForgetsFollowers) {
+            return None;
+        }
+        let now = self.world.now;
+        Some(match self.world.slot.follow_superseded(store_time(now), self.from.inbox(), fence)? {
+            Superseded::Running(left, ()) => (Begun::Follow { fence, left, watch: () }, None),
+            Superseded::Landed(()) => {
+                let found = self.world.handed_over.iter().find(|found| found.fence == fence);
+                let record = RecordInfo { fence, age: Default::default(), lifetimes: Lifetimes::default() };
+                (Begun::Hit(record), found.map(|found| Found { sent: now, ..*found }))
+            }
+        })
+    }
+
     fn unchanged(&self, before: &Slot) -> Result<(), Broken> {
-        Broken::unless(self.world.slot == *before, "I2", "the store changed for an owner that does not lead")
+        Broken::unless(
+            self.world.slot.without_superseded() == before.without_superseded(),
+            "I2",
+            "the store changed for an owner that does not lead",
+        )
     }
 
     fn notify(&mut self, notices: Notices, found: Option<Found>) -> Result<(), Broken> {
@@ -266,8 +310,13 @@ fn send(world: &mut World, setup: &Setup, notices: Notices, found: Option<Found>
     let waiting = core::mem::take(&mut world.ledger.waiting);
     let inboxes = notices.iter().map(|(inbox, _)| *inbox).collect();
     Broken::unless(waiting == inboxes, "notices", "other inboxes were notified than those that wait")?;
+    deliver(world, setup, notices, found);
+    Ok(())
+}
+
+fn deliver(world: &mut World, setup: &Setup, notices: Notices, found: Option<Found>) {
     if setup.deaf {
-        return Ok(());
+        return;
     }
     let epoch = world.ledger.epoch;
     for (to, notice) in notices {
@@ -276,7 +325,6 @@ fn send(world: &mut World, setup: &Setup, notices: Notices, found: Option<Found>
             world.messages.push(Message { to, notice, epoch, found: if setup.inline { found } else { None } });
         }
     }
-    Ok(())
 }
 
 /// Invalidates the key.
@@ -286,6 +334,13 @@ pub(super) fn invalidate(world: &mut World, setup: &Setup) -> Result<(), Broken>
     world.ledger.epoch += 1;
     world.payload = None;
     let leader = world.ledger.lease.take();
+    for person in &mut world.callers {
+        if let Person::Waiting { confirmation, .. } = person
+            && leader.is_some_and(|lease| *confirmation == Confirmation::Confirmed(lease.fence))
+        {
+            *confirmation = Confirmation::Owed;
+        }
+    }
     world.ledger.waiting.extend(leader.map(|lease| lease.inbox));
     let notices = if setup.mutation == Some(Mutation::InvalidateKeepsLeader) {
         world.slot.remove_record();

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use super::{
     super::{
         explore::Air,
-        flight::{Attempt, CallerId, Flight, Input, Timing, WorkOutcome},
+        flight::{Attempt, CallerId, Flight, Input, Joins, Timing, WorkOutcome},
         lease::{Begin, Begun, Fence, Inbox, Lifetimes, Notice, Owner, Reason, Uncacheable},
         store::Slot,
         time::{Instant, Local, Store},
@@ -94,6 +94,8 @@ pub(super) struct Setup {
     pub beat: u64,
     /// Time waits for requests and replies. Notices may still be late.
     pub prompt: bool,
+    /// Time waits for notices as well.
+    pub punctual: bool,
     /// A notice contains the record.
     pub inline: bool,
     /// Every notice is lost.
@@ -107,6 +109,10 @@ pub(super) struct Setup {
 }
 
 impl Setup {
+    pub fn invalidates(&self) -> bool {
+        self.faults.iter().any(|(kinds, _)| kinds.contains(&Fault::Invalidate))
+    }
+
     /// Returns whether this caller only refreshes the first record early.
     pub fn is_refresher(&self, caller: usize) -> bool {
         caller + self.refreshers >= self.callers.len()
@@ -159,8 +165,9 @@ pub(super) fn inbox(replica: usize, life: u8) -> Inbox {
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Op {
-    Begin { attempt: Attempt, followed: Fence, refreshes: Fence },
-    Renew { attempt: Attempt },
+    Begin { attempt: Attempt, followed: Fence, refreshes: Fence, is_superseded: bool },
+    Renew { attempt: Attempt, asked: Joins },
+    HandOver { attempt: Attempt, result: Option<(Fence, Value)> },
     Complete { attempt: Attempt, fence: Fence, lifetimes: Lifetimes, value: Value },
     Abort { attempt: Attempt, reason: Reason },
 }
@@ -211,10 +218,14 @@ pub(super) struct Holder {
     pub ran: Option<CallerId>,
     /// The last record that the store sent.
     pub found: Option<Found>,
-    /// The last notice of a stored result that did not contain the record.
+    /// The newest record within a notice.
+    pub noticed: Option<Found>,
+    /// The last notice of a result.
     pub landed: Option<(Fence, u64)>,
     /// Notices reach the flight.
     pub armed: bool,
+    /// The store has not answered one of its requests in time.
+    pub is_cut_off: bool,
     /// The notices since the last begin was sent.
     pub arming: Option<Vec<Message>>,
 }
@@ -234,8 +245,28 @@ pub(super) struct Replica {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Person {
     Away,
-    Waiting { at: Address, joined: u64, epoch: u8, failures: u8 },
+    Waiting { at: Address, joined: u64, arrival: Arrival, confirmation: Confirmation },
     Gone,
+}
+
+/// What had happened when a caller arrived.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Arrival {
+    /// The number of invalidations.
+    pub epoch: u8,
+    /// The last one that its replica was notified of.
+    pub notified: u8,
+    pub failures: u8,
+}
+
+/// Whether a caller is confirmed for a flight of another replica. Only punctual configurations follow it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) enum Confirmation {
+    None,
+    Asked,
+    Confirmed(Fence),
+    /// That flight was invalidated while it ran.
+    Owed,
 }
 
 /// The lease in the ledger of the checker.
@@ -279,6 +310,8 @@ pub(super) struct World {
     pub slot: Slot,
     /// The payload of the stored record, and its lifetimes.
     pub payload: Option<(Found, Lifetimes)>,
+    /// The results of superseded flights that replicas waited for.
+    pub handed_over: Vec<Found>,
     pub requests: Air<Request>,
     pub responses: Air<Response>,
     pub messages: Air<Message>,
@@ -296,6 +329,7 @@ impl World {
             now: S,
             slot: Slot::default(),
             payload: None,
+            handed_over: Vec::new(),
             requests: Air(Vec::new()),
             responses: Air(Vec::new()),
             messages: Air(Vec::new()),

@@ -2,7 +2,10 @@
 
 use std::collections::HashMap;
 
-use proptest::{prelude::*, test_runner::TestRunner};
+use proptest::{
+    prelude::*,
+    test_runner::{TestRng, TestRunner},
+};
 
 use super::*;
 
@@ -23,29 +26,56 @@ enum Mutation {
     KeepsResultsAfterLoss,
     /// A purge also concerns work that started after it.
     PurgesLaterWork,
+    /// The watermark purges results without tags, as in the first release.
+    WatermarkPurgesEverything,
+    /// A purge of everything concerns strict jobs, as in the first release.
+    PurgesJobs,
+    /// A purge of everything forgets the purged tags, although a job can have them.
+    EverythingForgetsTags,
 }
 
 #[derive(Clone, Debug)]
 enum Event {
-    Start { replica: usize, key: u8, tag: u8 },
-    Finish { key: u8 },
-    Read { replica: usize, key: u8 },
-    Purge { replica: usize, tag: Option<u8> },
-    Deliver { replica: usize },
-    Reconnect { replica: usize },
+    Start {
+        replica: usize,
+        key: u8,
+        tag: Option<u8>,
+        is_job: bool,
+    },
+    Finish {
+        key: u8,
+    },
+    Read {
+        replica: usize,
+        key: u8,
+    },
+    Purge {
+        replica: usize,
+        tag: Option<u8>,
+    },
+    Deliver {
+        replica: usize,
+    },
+    Reconnect {
+        replica: usize,
+    },
     Lose,
+    /// The list is full, and keeps only its newest tag.
+    Overflow,
 }
 
 fn event() -> impl Strategy<Value = Event> {
     let (replica, key, tag) = (0..2_usize, 0..2_u8, 0..2_u8);
     prop_oneof![
-        (replica.clone(), key.clone(), tag.clone()).prop_map(|(replica, key, tag)| Event::Start { replica, key, tag }),
+        (replica.clone(), key.clone(), prop::option::of(tag.clone()), any::<bool>())
+            .prop_map(|(replica, key, tag, is_job)| Event::Start { replica, key, tag, is_job }),
         key.clone().prop_map(|key| Event::Finish { key }),
         (replica.clone(), key).prop_map(|(replica, key)| Event::Read { replica, key }),
         (replica.clone(), prop::option::weighted(0.7, tag)).prop_map(|(replica, tag)| Event::Purge { replica, tag }),
         replica.clone().prop_map(|replica| Event::Deliver { replica }),
         replica.prop_map(|replica| Event::Reconnect { replica }),
         Just(Event::Lose),
+        Just(Event::Overflow),
     ]
 }
 
@@ -54,6 +84,8 @@ fn event() -> impl Strategy<Value = Event> {
 struct Entry {
     tags: Tags,
     is_purged: bool,
+    /// It has tags, and the list has forgotten a later purge. Counting it as purged is a needless miss, but not wrong.
+    is_uncertain: bool,
 }
 
 struct World {
@@ -89,7 +121,8 @@ impl World {
         if self.is(Mutation::KeepsResultsAfterLoss) {
             self.store.last = PurgeNumber(now);
         } else {
-            self.log.push(self.store.purge(now, &Purge::All));
+            self.log.push(PurgeUpdate::restart(PurgeNumber(now + 1)));
+            self.store.apply(&self.log[0]);
         }
     }
 
@@ -114,10 +147,11 @@ impl World {
     fn step(&mut self, event: &Event) -> bool {
         self.now += 1;
         match *event {
-            Event::Start { replica, key, tag } => {
+            Event::Start { replica, key, tag, is_job } => {
                 self.compare(replica);
-                let tags = Tags { tags: vec![Tag(tag.into())], last_purge: self.copies[replica].last() };
-                self.running.insert(key, Entry { tags, is_purged: false });
+                let tags = tag.map(|tag| Tag(tag.into())).into_iter().chain(is_job.then_some(Tag::JOB)).collect();
+                let tags = Tags { tags, last_purge: self.copies[replica].last() };
+                self.running.insert(key, Entry { tags, is_purged: false, is_uncertain: false });
             }
             Event::Finish { key } => {
                 if let Some(mut entry) = self.running.remove(&key) {
@@ -129,26 +163,33 @@ impl World {
             }
             Event::Read { replica, key } => {
                 self.compare(replica);
-                if let Some(Entry { tags, is_purged }) = self.stored.get(&key) {
+                if let Some(Entry { tags, is_purged, is_uncertain }) = self.stored.get(&key) {
                     let mut tags = tags.clone();
                     if self.is(Mutation::PurgesLaterWork) {
                         tags.last_purge.0 -= 1;
                     }
-                    return self.copies[replica].is_purged(&tags) == *is_purged;
+                    if self.is(Mutation::PurgesJobs) {
+                        tags.tags.retain(|tag| *tag != Tag::JOB);
+                    }
+                    let seems_purged = self.copies[replica].is_purged(&tags);
+                    return seems_purged == *is_purged || seems_purged && *is_uncertain;
                 }
             }
             Event::Purge { replica, tag } => {
                 let purge = tag.map_or(Purge::All, |tag| Purge::Tags(vec![Tag(tag.into())]));
                 let mut update = self.store.purge(self.now, &purge);
                 if self.is(Mutation::ForgetsFloor) && tag.is_none() {
-                    update.floor = PurgeNumber(0);
                     update.tags = vec![(Tag(9), self.store.last())];
                 }
                 self.log.push(update.clone());
                 self.messages.iter_mut().for_each(|messages| messages.push(update.clone()));
                 self.apply(replica, &update);
+                if self.is(Mutation::EverythingForgetsTags) && tag.is_none() {
+                    self.copies[replica].tags.clear();
+                }
                 for entry in self.running.values_mut().chain(self.stored.values_mut()) {
-                    entry.is_purged |= tag.is_none_or(|tag| entry.tags.tags.contains(&Tag(tag.into())));
+                    entry.is_purged |=
+                        tag.map_or(!entry.tags.is_job(), |tag| entry.tags.tags.contains(&Tag(tag.into())));
                 }
             }
             Event::Deliver { replica } => {
@@ -160,7 +201,22 @@ impl World {
             Event::Reconnect { replica } => self.messages[replica].clear(),
             Event::Lose => {
                 self.restart();
-                self.running.values_mut().chain(self.stored.values_mut()).for_each(|entry| entry.is_purged = true);
+                for entry in self.running.values_mut().chain(self.stored.values_mut()) {
+                    entry.is_purged |= !entry.tags.is_job() || entry.tags.is_tagged();
+                }
+            }
+            Event::Overflow => {
+                self.store.keep_newest(1);
+                let PurgeList { watermark, mut everything, .. } = self.store;
+                if self.is(Mutation::WatermarkPurgesEverything) {
+                    everything = everything.max(watermark);
+                }
+                let mut tags: Vec<_> = self.store.tags.iter().map(|(tag, number)| (*tag, *number)).collect();
+                tags.push((Tag::EVERYTHING, self.store.everything));
+                self.log = vec![PurgeUpdate { previous: watermark, everything, watermark, tags }];
+                for entry in self.running.values_mut().chain(self.stored.values_mut()) {
+                    entry.is_uncertain |= entry.tags.is_tagged() && entry.tags.last_purge < watermark;
+                }
             }
         }
         true
@@ -177,7 +233,8 @@ fn holds(mutation: Option<Mutation>) -> bool {
         prop_assert!(history.iter().all(|event| world.step(event)));
         Ok(())
     };
-    TestRunner::new(config).run(&prop::collection::vec(event(), 1..30), run).is_ok()
+    let rng = TestRng::deterministic_rng(config.rng_algorithm);
+    TestRunner::new_with_rng(config, rng).run(&prop::collection::vec(event(), 1..30), run).is_ok()
 }
 
 #[test]
@@ -196,6 +253,9 @@ fn model_finds_each_mutant() {
         RestartsNumbers,
         KeepsResultsAfterLoss,
         PurgesLaterWork,
+        WatermarkPurgesEverything,
+        PurgesJobs,
+        EverythingForgetsTags,
     ];
     for mutation in all {
         assert!(!holds(Some(mutation)), "{mutation:?} is not found");

@@ -27,17 +27,18 @@ fn copy_needs_each_update() {
     let (mut list, mut copy) = (PurgeList::of_store(), PurgeList::of_store());
     let updates = ["a", "b", "c"].map(|tag| list.purge(0, &purge(&[tag])));
     let of_a = tags(&["a"], PurgeNumber::default());
-    assert_eq!(copy.apply(&updates[1]), Applied::Incomplete);
+    assert!(!copy.apply(&updates[1]));
     assert!(!copy.is_purged(&of_a));
-    assert_eq!(updates.each_ref().map(|update| copy.apply(update)), [Applied::New; 3]);
-    assert_eq!(copy.apply(&updates[0]), Applied::Known);
+    assert_eq!(updates.each_ref().map(|update| copy.apply(update)), [true; 3]);
+    assert!(copy.apply(&updates[0]));
     assert_eq!(copy.last(), list.last());
     assert!(copy.is_purged(&of_a));
     list.purge(0, &purge(&["d"]));
-    assert_eq!(copy.apply(&list.purge(0, &Purge::All)), Applied::New);
+    assert!(!copy.apply(&list.purge(0, &Purge::All)), "a job may have the tag");
+    assert!(copy.apply(&PurgeUpdate::restart(list.last())));
 }
 
-/// Fails if a result returns after its purge was forgotten.
+/// Fails if a result returns after its purge was forgotten, or if forgetting concerns results without tags.
 #[test]
 fn forgotten_purges_stay_valid() {
     let mut list = PurgeList::of_store();
@@ -46,5 +47,6 @@ fn forgotten_purges_stay_valid() {
         list.purge(0, &purge(&[&number.to_string()]));
     }
     assert!(list.tags.len() == PurgeList::CAPACITY && !list.tags.contains_key(&Tag::new("0")));
+    assert!(!list.is_purged(&tags(&[], old.last_purge)));
     assert!(list.is_purged(&old) && !list.is_purged(&tags(&["0"], list.last())));
 }

@@ -1,8 +1,8 @@
 //! Losses of data, for the model. The protocol itself never deletes the state, nor the record alone.
 
-#[cfg(feature = "models")]
-use super::Fence;
 use super::Slot;
+#[cfg(feature = "models")]
+use super::{Fence, Owner};
 
 impl Slot {
     /// Removes the state, as an eviction does.
@@ -16,6 +16,21 @@ impl Slot {
         if let Some(state) = &mut self.state {
             state.is_suspect = true;
         }
+    }
+
+    /// Returns the owners of the lease and of the superseded flights.
+    #[cfg(feature = "models")]
+    pub(in crate::protocol) fn owners(&self) -> Vec<Owner> {
+        let superseded = self.state.iter().flat_map(|state| &state.superseded).map(|flight| flight.owner);
+        superseded.chain(self.leader().map(|(owner, _)| owner)).collect()
+    }
+
+    /// Returns the slot without its superseded flights, which owners without a lease may change.
+    #[cfg(feature = "models")]
+    pub(in crate::protocol) fn without_superseded(&self) -> Self {
+        let mut slot = self.clone();
+        slot.state.iter_mut().for_each(|state| state.superseded.clear());
+        slot
     }
 
     /// Restarts the fences, which no store may do.

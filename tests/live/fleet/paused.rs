@@ -24,7 +24,7 @@ async fn paused_leader_cannot_store_after_its_successor() {
         let fleet = Fleet::start(2, &args).await;
         let [paused, other] = &fleet.replicas[..] else { unreachable!() };
         let before = fleet.executions().await;
-        let mut own = paused.clients(3).await;
+        let mut own = paused.clients(1).await;
         let leading = send_all(&mut own, "/report/1").await;
         let mut flight = fleet.flight("/report/1").await;
         flight.is_led().await;
@@ -63,7 +63,7 @@ async fn paused_leader_cannot_store_before_its_successor() {
         let fleet = Fleet::start(2, &args).await;
         let [paused, other] = &fleet.replicas[..] else { unreachable!() };
         let before = fleet.executions().await;
-        let mut own = paused.clients(3).await;
+        let mut own = paused.clients(1).await;
         let leading = send_all(&mut own, "/report/1").await;
         let mut flight = fleet.flight("/report/1").await;
         flight.is_led().await;

@@ -48,8 +48,8 @@ pub fn name(application: &str, key: &Key, kind: &str) -> String {
     format!("sf2:{application}:{{{}}}{variant}:{kind}", key.primary_digest())
 }
 
-/// The number of keys that stay in Redis for each application: the head of its purges.
-pub const PERMANENT_KEYS: usize = 1;
+/// The number of keys that stay in Redis for each application: the head of its purges, and their list.
+pub const PERMANENT_KEYS: usize = 2;
 
 impl Server {
     /// Publishes a message to all replicas of an application.

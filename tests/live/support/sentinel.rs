@@ -55,6 +55,17 @@ impl Sentinels {
         (proxy, url)
     }
 
+    /// Keeps all further writes from the replica. The Sentinels still promote it.
+    pub async fn cut_replication(&self) {
+        for sentinel in &self.sentinels {
+            let () = sentinel.run(&["SENTINEL", "SET", PRIMARY, "down-after-milliseconds", "60000"]).await;
+        }
+        let [primary, replica] = &self.servers;
+        let () = replica.run(&["CONFIG", "SET", "masteruser", "nobody"]).await;
+        let () = replica.run(&["CONFIG", "SET", "masterauth", "wrong"]).await;
+        let _: u32 = primary.run(&["CLIENT", "KILL", "TYPE", "replica"]).await;
+    }
+
     /// Makes the replica the primary, while the old primary stays reachable.
     pub async fn switch(&self) {
         let () = self.sentinels[0].run(&["SENTINEL", "FAILOVER", PRIMARY]).await;

@@ -8,10 +8,20 @@
 
 local state = redis.call('HMGET', KEYS[2], 'o', 'n', 'w', 'f', 's', 'u')
 local floor = family(KEYS[3])
+local text = message(2, ARGV[4], 0)
 if state[1] ~= ARGV[1] or tonumber(state[4]) <= floor then
+  if state[1] == ARGV[1] then
+    -- The invalidation of all variants did not touch this state.
+    supersede(KEYS[2], clock(), state[1], state[4], state[3])
+  end
+  -- Replicas may still wait for a superseded flight.
+  local _, _, has_result, waiting = string.match(redis.call('HGET', KEYS[2], 'x' .. ARGV[1]) or '', SUPERSEDED)
+  if has_result == '0' then
+    redis.call('HDEL', KEYS[2], 'x' .. ARGV[1])
+    tell(waiting, ARGV[5], text)
+  end
   return 0
 end
-local text = message(2, ARGV[4], 0)
 if ARGV[2] == 'uncacheable' then
   local now, time = clock(), tonumber(ARGV[6])
   -- Callers receive a stale record meanwhile, so none of them waits.

@@ -73,15 +73,13 @@ if state.f then
   uncacheable = stop('u', 'm') - now
   if last <= floor then
     -- All variants were invalidated since, and the waiting replicas were notified.
+    supersede(KEYS[2], now, leader, state.f, waiting)
     leader, waiting = nil, ''
   elseif state.v and deadline + retention < now then
     -- Only its variants have kept this state. Its own retention is over.
     leader, waiting, failures, dead = nil, '', 0, 0
     redis.call('HDEL', KEYS[2], 's')
   end
-
-  -- The rest of the lease of a leader that no longer receives messages (us). The same value as in the model.
-  local ABSENCE = 300000
 
   -- Returns whether the replica with this inbox receives messages. Returns nil if this server does not know: the user may lack the
   -- right to ask, or subscriptions are made on another server, which the caller's own inbox shows.

@@ -1,27 +1,26 @@
 -- Purges results by tag, or all.
 --
 -- KEYS  as in purges.lua
--- ARGV  last purge that the caller knows; channel of all replicas; greatest number of tags; the tags, 8 bytes each, or none for all
--- Returns the message that all replicas receive. Its format is documented in `message.rs`.
+-- ARGV  last purge that the caller knows; channel of all replicas; greatest number of tags; the tags, 8 bytes each. A tag that is
+--       replayed is followed by the number of its purge (8 bytes), and skipped if the list still has that purge
+-- Returns the message that all replicas receive, or 0 if all tags were skipped
 
-local floor, previous = read_head(tonumber(ARGV[1]))
--- The caller may know a purge that was lost in a failover.
-local last = math.max(clock(), previous, tonumber(ARGV[1]))
-local entries = {}
+local known = tonumber(ARGV[1])
+local list = read(known)
+local tags = {}
 for index = 4, #ARGV do
-  last = last + 1
-  redis.call('ZADD', KEYS[2], int(last), ARGV[index])
-  entries[index - 3] = ARGV[index] .. struct.pack('>I8', last)
+  local tag, is_lost = string.sub(ARGV[index], 1, 8), true
+  if #ARGV[index] > 8 then
+    -- Reads the score, for which the documented permissions have no `ZSCORE`.
+    local listed = tonumber(redis.call('ZADD', KEYS[2], 'XX', 'INCR', '0', tag) or 0)
+    local covered = tag == EVERYTHING and list.everything or list.watermark
+    is_lost = math.max(listed, covered) < struct.unpack('>I8', ARGV[index], 9)
+  end
+  if is_lost then
+    tags[#tags + 1] = tag
+  end
 end
-if #entries == 0 then
-  last = last + 1
-  floor = last
+if #tags == 0 then
+  return 0
 end
--- The newest tag for which there is no room.
-local forgotten = redis.call('ZRANGE', KEYS[2], -1 - ARGV[3], -1 - ARGV[3], 'WITHSCORES')
-floor = math.max(floor, tonumber(forgotten[2]) or 0)
-redis.call('ZREMRANGEBYSCORE', KEYS[2], '-inf', int(floor))
-write_head(floor, last)
-local text = string.char(9) .. struct.pack('>I8I8', previous, floor) .. table.concat(entries)
-redis.call('PUBLISH', ARGV[2], text)
-return text
+return purge(list, tags, known, ARGV[2], tonumber(ARGV[3]))

@@ -3,28 +3,85 @@
 -- KEYS  head: a string with two numbers of 8 bytes, the floor and the last purge
 --       purged tags: a sorted set. Each score is the number of the tag's last purge
 --
--- Everything from before the floor is purged. A purge has a number of its own for each tag. Numbers are times in microseconds, or
--- one more than the last number, so that they do not restart.
+-- A purge has a number of its own for each tag. Numbers are times in microseconds, or one more than the last number, so that they do
+-- not restart.
+--
+-- Replicas of the first release purge everything from before the floor, so it covers both the last purge of everything and the
+-- watermark. The summary tells the two apart: a member with the score 0 that contains them (8 bytes each), and the id of the server's
+-- process. Each purge by such a replica removes the summary, and both are the floor then.
 
--- Writes the head.
-local function write_head(floor, last)
-  redis.call('SET', KEYS[1], struct.pack('>I8I8', floor, last))
+-- `Tag::EVERYTHING`.
+local EVERYTHING = '\157\60\81\167\232\75\38\241'
+
+-- Returns the reply to `INFO`, or an empty string without the permission. Asking first keeps the ACL log clean.
+local function info(section)
+  if redis.acl_check_cmd and not redis.acl_check_cmd('INFO', section) then
+    return ''
+  end
+  local reply = redis.pcall('INFO', section)
+  return type(reply) == 'string' and reply or ''
 end
 
--- Returns the floor and the last purge. If one of the keys was lost, everything older is purged. `known` is the last purge that the
+-- Returns the id of the server's process, or an empty string if it is unknown.
+local function run_id()
+  return string.match(info('server'), 'run_id:(%x+)') or ''
+end
+
+-- Writes the head and the summary, and removes the tags up to the watermark.
+local function write(list)
+  redis.call('ZREMRANGEBYSCORE', KEYS[2], '-inf', int(list.watermark))
+  redis.call('ZADD', KEYS[2], '0', struct.pack('>I8I8', list.everything, list.watermark) .. list.run)
+  redis.call('SET', KEYS[1], struct.pack('>I8I8', list.floor, list.last))
+end
+
+-- Returns the list. If one of its keys was lost, a new one starts, and everything older is purged. `known` is the last purge that the
 -- caller knows.
-local function read_head(known)
+local function read(known)
   local head = ours('GET', KEYS[1])
   if head and #head == 16 then
     local floor, last = struct.unpack('>I8I8', head)
-    local newest = floor < last and ours('ZRANGE', KEYS[2], -1, -1, 'WITHSCORES')
+    local newest = ours('ZRANGE', KEYS[2], -1, -1, 'WITHSCORES')
     if floor == last or tonumber(newest[2]) == last then
-      return floor, last
+      local list = { floor = floor, last = last, everything = floor, watermark = floor, run = '' }
+      local summary = redis.call('ZRANGEBYSCORE', KEYS[2], '0', '0')[1]
+      if summary and #summary >= 16 then
+        list.everything, list.watermark = struct.unpack('>I8I8', summary)
+        list.run = string.sub(summary, 17)
+      end
+      return list
     end
     known = math.max(known, last)
   end
   local number = math.max(clock(), known) + 1
+  local list = { floor = number, last = number, everything = number, watermark = number, run = run_id() }
   redis.call('UNLINK', KEYS[2])
-  write_head(number, number)
-  return number, number
+  write(list)
+  return list
+end
+
+-- Purges tags, keeps the newest `capacity` ones, and publishes the message, which it returns. Its format is documented in `message.rs`.
+local function purge(list, tags, known, channel, capacity)
+  local previous, entries = list.last, {}
+  -- The caller may know a purge that was lost in a failover.
+  list.last = math.max(clock(), previous, known)
+  for index, tag in ipairs(tags) do
+    list.last = list.last + 1
+    if tag == EVERYTHING then
+      -- The floor stays below the last purge, because a head with two equal numbers says that there are no tags.
+      list.floor, list.last = list.last, list.last + 1
+      list.everything = list.last
+    end
+    redis.call('ZADD', KEYS[2], int(list.last), tag)
+    entries[index] = tag .. struct.pack('>I8', list.last)
+  end
+
+  -- The newest tag for which there is no room.
+  local forgotten = redis.call('ZRANGE', KEYS[2], -1 - capacity, -1 - capacity, 'WITHSCORES')
+  list.watermark = math.max(list.watermark, tonumber(forgotten[2]) or 0)
+  list.floor = math.max(list.floor, list.watermark)
+  write(list)
+
+  local text = string.char(9) .. struct.pack('>I8I8', previous, list.floor) .. table.concat(entries)
+  redis.call('PUBLISH', channel, text)
+  return text
 end

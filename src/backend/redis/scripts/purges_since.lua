@@ -1,12 +1,12 @@
--- Returns the purges after one that the caller knows, at most 1000 of them.
+-- Returns the purges after a number, at most 1000 of them.
 --
 -- KEYS  as in purges.lua
--- ARGV  last purge that the caller knows
--- Returns { floor, tag, number, tag, number, ... }
+-- ARGV  last purge that the caller knows; the number
+-- Returns { last purge of everything, watermark, tag, number, tag, number, ... }
 
-local known = tonumber(ARGV[1])
-local floor = read_head(known)
-local after = '(' .. int(math.max(known, floor))
+local list = read(tonumber(ARGV[1]))
+local after = '(' .. int(math.max(tonumber(ARGV[2]), list.watermark))
 local reply = redis.call('ZRANGEBYSCORE', KEYS[2], after, '+inf', 'WITHSCORES', 'LIMIT', 0, 1000)
-table.insert(reply, 1, int(floor))
+table.insert(reply, 1, int(list.watermark))
+table.insert(reply, 1, int(list.everything))
 return reply

@@ -14,7 +14,7 @@ end
 local now = clock()
 local floor, greatest = family(primary)
 local record = seen(KEYS[1])
-local state = ours('HMGET', KEYS[2], 'f', 'i', 'w', 'u', 'v', 'g', 'j')
+local state = ours('HMGET', KEYS[2], 'f', 'i', 'w', 'u', 'v', 'g', 'j', 'o')
 local fence = math.max(now, tonumber(state[1] or 0) + 1, (record and record.fence or 0) + 1, greatest + 1)
 local till = now + tonumber(ARGV[2]) * 1000
 
@@ -33,14 +33,14 @@ end
 
 local told
 if state[1] then
+  supersede(KEYS[2], now, state[8], state[1], state[3])
   redis.call('HSET', KEYS[2], 'f', int(fence))
-  redis.call('HDEL', KEYS[2], 'o', 'i', 'w')
   keep(KEYS[2], now, math.max(till, tonumber(state[4] or 0)) + tonumber(ARGV[1]))
   -- Flights below the floor were notified when the floor was raised.
   told = tonumber(state[1]) > floor and participants(state[2], state[3])
 end
 if state[5] then
-  raise(KEYS[2], now, state[6])
+  raise(KEYS[2], fence, state[6])
 end
 drop_copies(KEYS[1], ARGV[4])
 tell(told, ARGV[4], message(4, ARGV[3], 0))

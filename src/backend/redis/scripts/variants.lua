@@ -17,8 +17,8 @@ local function note(primary, inbox)
 end
 
 -- Invalidates all variants of a key, by raising the floor. Their records stay, because every operation checks the floor.
-local function raise(primary, now, greatest)
-  local floor = int(math.max(now, tonumber(greatest)))
+local function raise(primary, fence, greatest)
+  local floor = int(math.max(fence, tonumber(greatest)))
   redis.call('HSET', primary, 'v', floor, 'g', floor)
   redis.call('HDEL', primary, 'j')
 end

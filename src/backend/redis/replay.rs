@@ -1,0 +1,94 @@
+//! Replays the recent writes of this process after a reconnect, because a failover or a restart can undo acknowledged ones.
+//!
+//! Each write is replayed with the number that Redis gave it, and removes only what is older. So a replay changes nothing on a server
+//! that has lost nothing.
+
+use std::{
+    sync::{Arc, Weak},
+    time::Duration,
+};
+
+use tokio::{sync::watch, task::JoinSet, time::timeout};
+
+use super::{
+    handle::Client,
+    recent_writes::{WINDOW, Write},
+    servers::on_server,
+};
+use crate::backend::{PurgeNumber, Unfinished};
+
+/// The number of keys that are replayed concurrently.
+const CONCURRENT: usize = 128;
+
+/// The first pause after a replay has failed. Each further one is twice as long.
+const MIN_PAUSE: Duration = Duration::from_millis(25);
+
+/// The longest pause. A new connection ends it.
+const MAX_PAUSE: Duration = Duration::from_millis(500);
+
+/// Replays the recent writes after each new connection, until the handle is dropped.
+pub(super) async fn replay_writes(client: Weak<Client>, mut connections: watch::Receiver<u64>) {
+    // The first connection may have been made already.
+    connections.mark_changed();
+    while connections.changed().await.is_ok() {
+        let mut pause = MIN_PAUSE;
+        let mut failed: Option<(u64, Vec<Write>)> = None;
+        let mut _unfinished;
+        loop {
+            let Some(client) = client.upgrade() else { return };
+            let count = *connections.borrow_and_update();
+            // After yet another connection, those that have succeeded may be lost again.
+            let left = failed.take().filter(|(then, _)| *then == count);
+            let writes = left.map_or_else(|| client.recent_writes.all(), |(_, writes)| writes);
+            _unfinished = (!writes.is_empty()).then(|| client.process_state.get::<Unfinished>().start());
+
+            let (left, has_copied) = tokio::join!(client.replay(writes), client.copy_recent_purges());
+            if left.is_empty() && has_copied {
+                client.recent_writes.set_replayed(count);
+                break;
+            }
+
+            failed = Some((count, left));
+            drop(client);
+            let _ = timeout(pause, connections.changed()).await;
+            pause = MAX_PAUSE.min(pause * 2);
+        }
+    }
+}
+
+impl Client {
+    /// Replays writes, the newest first. Returns those that have failed.
+    async fn replay(self: &Arc<Self>, writes: Vec<Write>) -> Vec<Write> {
+        let (mut keys, mut tags, mut failed) = (Vec::new(), Vec::new(), Vec::new());
+        for write in writes {
+            match write {
+                Write::Key(key, fence) => keys.push((key, fence)),
+                Write::Tag(tag, number) => tags.push((tag, number)),
+            }
+        }
+
+        if self.replay_purges(&tags).await.is_err() {
+            failed.extend(tags.into_iter().map(|(tag, number)| Write::Tag(tag, number)));
+        }
+        for batch in keys.rchunks(CONCURRENT) {
+            let replays = batch.iter().cloned().map(|(key, fence)| {
+                let client = Arc::clone(self);
+                async move {
+                    let replayed = on_server!(client.route(&key), |server| server.invalidate(&key, Some(fence)));
+                    replayed.is_err().then_some(Write::Key(key, fence))
+                }
+            });
+            failed.extend(replays.collect::<JoinSet<_>>().join_all().await.into_iter().flatten());
+        }
+        failed
+    }
+
+    /// Copies the last purges again. While two primaries accepted writes, this process may have seen a later purge on the old one
+    /// than those that it has missed on the new one. Returns whether that is done.
+    async fn copy_recent_purges(&self) -> bool {
+        let purges = &self.local.purges;
+        let window = u64::try_from(WINDOW.as_micros()).unwrap_or(u64::MAX);
+        let since = PurgeNumber(purges.last().0.saturating_sub(window));
+        purges.last() == purges.known.watermark() || self.copy_purges_since(since).await.is_ok()
+    }
+}

@@ -1,0 +1,27 @@
+-- Purges everything if the server has restarted from a snapshot, which may contain records that were invalidated after it.
+--
+-- KEYS  as in purges.lua
+-- ARGV  channel of all replicas; greatest number of tags
+-- Returns 1 if it has purged, else 0
+
+local run = run_id()
+if run == '' or redis.call('EXISTS', KEYS[1]) == 0 then
+  return 0
+end
+local list = read(0)
+local before = list.run
+if before == run then
+  return 0
+end
+list.run = run
+
+-- A promoted replica and an append-only file lose seconds at most, which the writers replay. Redis 6 does not count what it has
+-- replicated, but there only a promotion sets the second offset.
+local replicated = string.match(info('stats'), 'total_net_repl_input_bytes:(%d+)')
+  or string.match(info('replication'), 'second_repl_offset:(%d+)')
+if before == '' or tonumber(replicated or 0) > 0 or string.find(info('persistence'), 'aof_enabled:1', 1, true) then
+  write(list)
+  return 0
+end
+purge(list, { EVERYTHING }, 0, ARGV[1], tonumber(ARGV[2]))
+return 1

@@ -1,0 +1,89 @@
+//! A purge touches only what it names, and spares strict jobs.
+
+use tower_singleflight::{Group, backend::Redis, group::Source};
+
+use crate::support::{
+    Server,
+    calls::{LONG, PATIENCE},
+    fleet::{APP, Job, answers, call, group, group_key, strict, until_followed, until_stored},
+};
+
+async fn replica(server: &Server) -> Group<String> {
+    let redis = Redis::builder(APP).budget(PATIENCE).command_timeout(PATIENCE).connect(&server.url()).await.unwrap();
+    group(redis).ttl(LONG).lease_ttl(LONG)
+}
+
+fn tagged(group: &Group<String>, tag: &'static str) -> Group<String> {
+    group.clone().tags(move |_| [tag])
+}
+
+/// Fails if forgetting the oldest purged tags removes values without tags, supersedes their work, or lets a purged value return.
+#[tokio::test]
+async fn full_list_of_purges_spares_what_has_no_tags() {
+    let server = Server::start();
+    let (writer, reader) = (replica(&server).await, replica(&server).await);
+    let (page, job) = (Job::held(), Job::held());
+    writer.put("plain", &"stored".to_owned()).await.unwrap();
+    tagged(&writer, "0").put("tagged", &"stored".to_owned()).await.unwrap();
+    let (running_page, running_job) = (call(&reader, "page", &page), strict(&reader, "job", &job));
+    page.started(1).await;
+    job.started(1).await;
+
+    writer.purge_tags((0..100_010).map(|number| number.to_string())).await.unwrap();
+    page.release();
+    job.release();
+    assert_eq!(answers([running_page]).await[0].source, Source::Led);
+    assert_eq!(answers([running_job]).await.remove(0).unwrap(), job.value(1));
+    until_stored(&server, &group_key("page")).await;
+
+    for group in [reader, replica(&server).await] {
+        for (key, is_stored) in [("plain", true), ("page", true), ("job", true), ("tagged", false)] {
+            assert_eq!(group.get(key).await.unwrap().is_some(), is_stored, "{key}");
+        }
+    }
+}
+
+/// Fails if a job runs again because of `purge_all`, while it runs or after it, on a replica that saw the purge or on a new one.
+#[tokio::test]
+async fn purge_all_spares_strict_jobs() {
+    let server = Server::start();
+    let replicas = [replica(&server).await, replica(&server).await];
+    replicas[0].purge_tag("other").await.unwrap();
+
+    for has_tags in [false, true] {
+        let set = |group: &Group<String>| if has_tags { tagged(group, "report") } else { group.clone() };
+        let (key, job) = (format!("tags: {has_tags}"), Job::held());
+        let mut calls = vec![strict(&set(&replicas[0]), &key, &job)];
+        job.started(1).await;
+        calls.push(strict(&set(&replicas[1]), &key, &job));
+        until_followed(&server, &group_key(&key), 1).await;
+
+        for group in &replicas {
+            group.purge_all().await.unwrap();
+        }
+        job.release();
+        let mut results = answers(calls).await;
+        replicas[1].purge_tag("other").await.unwrap();
+        replicas[1].purge_all().await.unwrap();
+        results.extend(
+            answers([strict(&set(&replicas[0]), &key, &job), strict(&set(&replica(&server).await), &key, &job)]).await,
+        );
+
+        assert!(results.iter().all(|result| result.as_ref().is_ok_and(|value| *value == job.value(1))), "{results:?}");
+        assert_eq!(job.runs(), 1);
+    }
+}
+
+/// Fails if the result of a job cannot be purged by its tag, or returns after `purge_all`.
+#[tokio::test]
+async fn purged_job_stays_purged() {
+    let server = Server::start();
+    let reports = tagged(&replica(&server).await, "report");
+    answers([strict(&reports, "job", &Job::quick())]).await.remove(0).unwrap();
+    reports.purge_tag("report").await.unwrap();
+    reports.purge_all().await.unwrap();
+
+    for group in [replica(&server).await, reports] {
+        assert_eq!(group.get("job").await.unwrap(), None);
+    }
+}
