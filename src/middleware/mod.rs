@@ -27,7 +27,7 @@
 //!
 //! By default, successful responses are shared, and cached if there is a [TTL](SingleflightLayer::ttl). A response with `Vary` is shared
 //! among requests that have the same values in these headers. Shared responses lack headers about one request or connection, such as
-//! `X-Request-Id`. [Caching](crate::docs::caching) lists the responses that are not shared.
+//! request ids, trace contexts and rate limits. [Caching](crate::docs::caching) lists the responses that are not shared.
 //!
 //! # Guides
 //!

@@ -88,20 +88,45 @@ fn describes_content(name: &str) -> bool {
 
 /// RFC 9111 allows to store these headers, but they identify a request or a client.
 fn is_of_exchange(name: &HeaderName) -> bool {
-    matches!(
-        name.as_str(),
-        "authentication-info"
-            | "server-timing"
-            | "set-cookie"
-            | "traceparent"
-            | "traceresponse"
-            | "tracestate"
-            | "x-amzn-trace-id"
-            | "x-cloud-trace-context"
-            | "x-correlation-id"
-            | "x-request-id"
-            | "x-trace-id"
-    )
+    matches!(name.as_str(), "authentication-info" | "set-cookie") || describes_request(name.as_str())
+}
+
+/// Returns whether a header is a request id, a trace context, or the state of a client's rate limit. Vendors add their own
+/// prefixes and suffixes, so most are recognized by their words.
+pub(crate) fn describes_request(name: &str) -> bool {
+    // Each hit from Redis asks this for each of its headers, and most of those are standard ones.
+    if describes_content(name) {
+        return false;
+    }
+
+    let mut previous: &[u8] = b"";
+    let has_word = name.as_bytes().split(|byte| matches!(byte, b'-' | b'_')).any(|word| {
+        matches!(
+            (std::mem::replace(&mut previous, word), word),
+            (b"correlation" | b"req" | b"request" | b"span" | b"trace" | b"transaction", b"id")
+                | (b"rate", b"limit")
+                | (b"cloud", b"trace")
+                | (_, b"correlationid" | b"reqid" | b"requestid" | b"spanid" | b"traceid" | b"transactionid")
+                | (_, b"b3" | b"datadog" | b"instana" | b"ratelimit")
+                | (_, b"traceparent" | b"traceresponse" | b"tracestate")
+        )
+    });
+    has_word
+        || matches!(
+            name,
+            "baggage"
+                | "cf-ray"
+                | "grpc-trace-bin"
+                | "request-context"
+                | "sentry-trace"
+                | "server-timing"
+                | "x-amz-apigw-id"
+                | "x-amz-cf-id"
+                | "x-amz-id-2"
+                | "x-azure-ref"
+                | "x-ot-span-context"
+                | "x-vercel-id"
+        )
 }
 
 /// Builds the headers of a test.

@@ -7,7 +7,10 @@ use http::{
     header::{AGE, CONTENT_LENGTH, CONTENT_RANGE, LAST_MODIFIED, SET_COOKIE},
 };
 
-use super::validators::{EntityTag, has_validator, is_last_modified_strong, single_value};
+use super::{
+    headers::describes_request,
+    validators::{EntityTag, has_validator, is_last_modified_strong, single_value},
+};
 
 /// Returns whether a 304 with the headers `new` confirms the stored response (§4.3.4). If not, the request must be
 /// repeated without conditions.
@@ -52,12 +55,12 @@ pub(crate) fn updated_headers(stored: &HeaderMap, new: &HeaderMap) -> HeaderMap 
 }
 
 /// Returns whether the stored header is kept even if the 304 contains it: headers that describe the stored body, and
-/// cookies for the client that sent the condition.
+/// those for the client that sent the condition.
 ///
 /// `Content-Encoding` and `Content-Type` are replaced. "The Content-* prefix is not a signal that a header field is
 /// omitted from update", and the stored body is unprocessed.
 fn is_kept(name: &HeaderName) -> bool {
-    [CONTENT_LENGTH, CONTENT_RANGE, SET_COOKIE].contains(name)
+    [CONTENT_LENGTH, CONTENT_RANGE, SET_COOKIE].contains(name) || describes_request(name.as_str())
 }
 
 #[cfg(test)]

@@ -35,6 +35,7 @@ mod http_no_cache;
 mod http_origin;
 mod http_outdated;
 mod http_ranges;
+mod http_request_ids;
 mod http_revalidate;
 mod http_settings;
 mod http_stream;

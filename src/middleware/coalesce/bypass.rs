@@ -11,7 +11,7 @@ use tower::{Service, ServiceExt};
 use super::{
     context::Context,
     pending_request::Call,
-    revalidate::{add_validators, cookies, renewed_head},
+    revalidate::{add_validators, own_headers, renewed_head},
 };
 use crate::middleware::{
     body::response_body::ResponseBody,
@@ -97,7 +97,7 @@ where
     let (mut response, forwarded) = if !is_conditional || head.status != StatusCode::NOT_MODIFIED {
         (Response::from_parts(head, ResponseBody::untouched(body)), Forwarded::Stale)
     } else if let Some(mut renewed) = renewed_head(&stored, &head, SystemTime::now()) {
-        renewed.headers.extend(cookies(&head));
+        renewed.headers.extend(own_headers(&head));
         (Response::from_parts(renewed, replay(config, stored, None).into_body()), Forwarded::Confirmed)
     } else {
         (bad_gateway(), Forwarded::Stale)

@@ -7,7 +7,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use http::{Method, Request, Response, StatusCode, response::Parts};
+use http::{Method, Request, Response, StatusCode, header::SET_COOKIE, response::Parts};
 use http_body::Body;
 use tokio::time::Instant;
 use tower::{BoxError, Service, ServiceExt};
@@ -15,7 +15,7 @@ use tower::{BoxError, Service, ServiceExt};
 use super::{
     leader_answer::{LeaderAnswer, LeaderResponse, ResponseSender, send},
     pending_request::Call,
-    revalidate::{Revalidation, cookies, renewed_head},
+    revalidate::{Revalidation, own_headers, renewed_head},
     sharing::Leader,
 };
 use crate::{
@@ -237,10 +237,9 @@ impl Leader<'_> {
         };
         let config = &self.context.config;
         let mut cacheability = self.cacheability(&renewed, time);
-        // A `Set-Cookie` in a 304 is for the client of the leader.
-        let cookies = cookies(head);
         let tags = self.tags(&renewed, cached.stored().tags());
-        let is_shared = cookies.is_empty() && tags.is_ok();
+        // A `Set-Cookie` in a 304 is for the client of the leader.
+        let is_shared = !head.headers.contains_key(SET_COOKIE) && tags.is_ok();
         let freshness = if is_shared { cacheability.freshness_mut().cloned() } else { None };
         let select = |_| self.selection(&renewed, cached.stored().selection());
         let selection = freshness.as_ref().and_then(select);
@@ -249,7 +248,7 @@ impl Leader<'_> {
         let stored = stored.with_tags(tags.unwrap_or_default());
         self.list_part(&stored).await;
         let mut response = replay(config, stored.clone(), None);
-        response.headers_mut().extend(cookies);
+        response.headers_mut().extend(own_headers(head));
         let fresh = freshness.as_ref().map_or(Duration::ZERO, Freshness::fresh_for);
         let _ = sender.send(LeaderAnswer::Response(Ok(LeaderResponse {
             response,

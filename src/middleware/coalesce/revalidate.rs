@@ -15,7 +15,7 @@ use crate::{
     semantics::{
         date,
         freshness::Freshness,
-        headers::single_line,
+        headers::{describes_request, single_line},
         revalidation::{is_confirmed, updated_headers},
     },
 };
@@ -83,9 +83,10 @@ impl Revalidation {
     }
 }
 
-/// Returns the cookies in a 304.
-pub(super) fn cookies(head: &Parts) -> Vec<(HeaderName, HeaderValue)> {
-    head.headers.get_all(SET_COOKIE).iter().map(|line| (SET_COOKIE, line.clone())).collect()
+/// Returns the headers of a 304 that are only for the client whose request it answers.
+pub(super) fn own_headers(head: &Parts) -> impl Iterator<Item = (HeaderName, HeaderValue)> {
+    let own = head.headers.iter().filter(|(name, _)| *name == SET_COOKIE || describes_request(name.as_str()));
+    own.map(|(name, line)| (name.clone(), line.clone()))
 }
 
 /// Adds the validators of a response to a request, as conditions. Returns whether it has any.

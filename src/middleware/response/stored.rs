@@ -23,8 +23,8 @@ use crate::{
     backend::Tag,
     codec::{Codec, CodecError},
     semantics::{
-        cache_control::ResponseDirectives, freshness::Freshness, partial::ContentRange, shareable::must_not_share,
-        validators::has_validator, vary::Vary,
+        cache_control::ResponseDirectives, freshness::Freshness, headers::describes_request, partial::ContentRange,
+        shareable::must_not_share, validators::has_validator, vary::Vary,
     },
 };
 
@@ -269,7 +269,8 @@ fn lines(headers: &HeaderMap) -> Lines<'_> {
 fn header_map(lines: Lines<'_>) -> Result<HeaderMap, CodecError> {
     // Without a capacity, and with `try_append`: the input may contain more lines than a map can hold.
     let mut headers = HeaderMap::new();
-    for (name, line) in lines {
+    // Replicas of version 0.1.0 store most request ids and rate limits.
+    for (name, line) in lines.into_iter().filter(|(name, _)| !describes_request(name)) {
         headers.try_append(HeaderName::try_from(name)?, HeaderValue::from_bytes(line)?)?;
     }
     Ok(headers)
