@@ -17,6 +17,14 @@ use crate::http2_body::Http2Body;
 /// A body that arrives over HTTP/1 or HTTP/2.
 pub type Received = Either<Incoming, Http2Body>;
 
+/// The body of a request. The layer can make an empty one of this type, which it needs to send a request again.
+pub type Requested = axum::body::Body;
+
+/// Boxes the body of a request. An empty one needs no allocation.
+pub fn requested(body: Received) -> Requested {
+    if body.is_end_stream() { Requested::empty() } else { Requested::new(body) }
+}
+
 /// A body that fails when it stands still. The default is an empty body.
 #[derive(Default)]
 pub struct Forwarded(Option<mpsc::Receiver<Part>>);
@@ -28,7 +36,10 @@ type Part = Result<(Frame<Bytes>, bool), BoxError>;
 /// receiver takes nothing. The task ends when the receiver has the whole body.
 ///
 /// A timeout within the body would not be enough: hyper does not poll a body while its receiver takes nothing.
-pub fn forward(body: Received, limit: Duration) -> (Forwarded, JoinHandle<()>) {
+pub fn forward<B>(body: B, limit: Duration) -> (Forwarded, JoinHandle<()>)
+where
+    B: Body<Data = Bytes, Error = BoxError> + Send + Unpin + 'static,
+{
     let (parts, receiver) = mpsc::channel(2);
     let failure = parts.clone().try_reserve_owned().expect("the channel is empty");
     let forwarded = Forwarded((!body.is_end_stream()).then_some(receiver));
@@ -40,7 +51,10 @@ pub fn forward(body: Received, limit: Duration) -> (Forwarded, JoinHandle<()>) {
     (forwarded, task)
 }
 
-async fn send(mut body: Received, parts: &mpsc::Sender<Part>, limit: Duration) -> Result<(), BoxError> {
+async fn send<B>(mut body: B, parts: &mpsc::Sender<Part>, limit: Duration) -> Result<(), BoxError>
+where
+    B: Body<Data = Bytes, Error = BoxError> + Unpin,
+{
     let stands_still = |_| "the body stands still, see `--body-timeout-ms`";
     loop {
         let frame = select! {

@@ -13,7 +13,7 @@ use tower::Service;
 use tower_singleflight::middleware::{ResponseBody, Singleflight};
 
 use crate::{
-    body::{Forwarded, Received},
+    body::{Forwarded, Received, requested},
     dedicated::{Dedicated, authenticates_connection},
     hop,
     informational::Queue,
@@ -51,7 +51,8 @@ pub fn answer(
     // HTTP/1.0 has no informational responses (RFC 9110, section 15.2).
     proxy.get_mut().informational = (version != Version::HTTP_10).then(|| queue.sender());
     // The layer is always ready. It answers a hit within `call`, without a clone of the inner service.
-    let response = prepare(&mut head, client).map(|()| Box::pin(proxy.call(Request::from_parts(head, body))));
+    let response =
+        prepare(&mut head, client).map(|()| Box::pin(proxy.call(Request::from_parts(head, requested(body)))));
     async move {
         match response {
             Ok(response) => {

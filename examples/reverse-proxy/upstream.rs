@@ -13,6 +13,7 @@ use http::{
     header::{CONNECTION, CONTENT_LENGTH, HOST, TE, TRAILER, TRANSFER_ENCODING, UPGRADE},
     uri::{Authority, PathAndQuery, Scheme},
 };
+use http_body_util::BodyExt;
 use hyper::{body::Body, ext::on_informational};
 use hyper_util::{
     client::legacy::{Client, connect::HttpConnector},
@@ -22,7 +23,7 @@ use tokio::{net::TcpStream, select, time::sleep};
 use tower::{BoxError, Service, ServiceExt, util::BoxCloneSyncService};
 
 use crate::{
-    body::{Forwarded, Received, forward},
+    body::{Forwarded, Received, Requested, forward},
     dedicated::Dedicated,
     failure::Failure,
     flags::Flags,
@@ -47,7 +48,7 @@ pub struct Upstream {
     pub informational: Option<Sender>,
 }
 
-impl Service<Request<Received>> for Upstream {
+impl Service<Request<Requested>> for Upstream {
     type Response = Response<Forwarded>;
     type Error = Infallible;
     type Future = Pin<Box<dyn Future<Output = Result<Self::Response, Infallible>> + Send>>;
@@ -56,7 +57,7 @@ impl Service<Request<Received>> for Upstream {
         Poll::Ready(Ok(()))
     }
 
-    fn call(&mut self, request: Request<Received>) -> Self::Future {
+    fn call(&mut self, request: Request<Requested>) -> Self::Future {
         let Self { client, informational } = self.clone();
         Box::pin(async move { Ok(client.send(request, informational).await.unwrap_or_else(Failure::into_response)) })
     }
@@ -106,7 +107,7 @@ impl UpstreamClient {
     /// Sends a request, and returns the response when its headers have arrived.
     async fn send(
         &self,
-        mut request: Request<Received>,
+        mut request: Request<Requested>,
         informational: Option<Sender>,
     ) -> Result<Response<Forwarded>, Failure> {
         let dedicated = request.extensions_mut().remove::<Dedicated>();
@@ -114,7 +115,7 @@ impl UpstreamClient {
         let http2 = if dedicated.is_none() && !is_websocket { self.http2.as_ref() } else { None };
         self.address(&mut request, http2.is_some());
         let (head, body) = request.into_parts();
-        let (body, sent) = forward(body, self.body_timeout);
+        let (body, sent) = forward(body.map_err(axum::Error::into_inner), self.body_timeout);
         let mut request = Request::from_parts(head, body);
         let response = async {
             if let Some(http2) = http2 {
@@ -148,7 +149,7 @@ impl UpstreamClient {
     }
 
     /// Addresses a request to the upstream. The requested host remains in `Host`, or in the URI for HTTP/2.
-    fn address(&self, request: &mut Request<Received>, http2: bool) {
+    fn address(&self, request: &mut Request<Requested>, http2: bool) {
         let path = request.uri().path_and_query().cloned().unwrap_or_else(|| PathAndQuery::from_static("/"));
         if http2 {
             let authority = request.uri().authority().unwrap_or(&self.authority).clone();

@@ -4,11 +4,12 @@ use std::time::SystemTime;
 
 use http::{
     HeaderMap, HeaderName,
-    header::{AGE, CONTENT_LENGTH, CONTENT_RANGE, LAST_MODIFIED, SET_COOKIE},
+    header::{AGE, CONTENT_ENCODING, ETAG, LAST_MODIFIED, SET_COOKIE},
 };
 
 use super::{
     headers::describes_request,
+    partial::DESCRIBE_CONTENT,
     validators::{EntityTag, has_validator, is_last_modified_strong, single_value},
 };
 
@@ -21,8 +22,12 @@ pub(crate) fn is_confirmed(stored: &HeaderMap, new: &HeaderMap, now: SystemTime)
     let stored_tag = EntityTag::of(stored);
     let new_date = single_value(new, &LAST_MODIFIED);
     match EntityTag::of(new) {
-        // "If the new response contains one or more strong validators [..]"
-        Some(tag) if tag.is_strong() => stored_tag.is_some_and(|stored| tag.strongly_equals(&stored)),
+        // "If the new response contains one or more strong validators [..]". The RFC compares them strongly. But nginx weakens
+        // the tag when it compresses a body, Apache appends the coding, and a 304 has no body to compress.
+        Some(tag) if tag.is_strong() => stored_tag.is_some_and(|stored_tag| {
+            let coding = single_value(stored, &CONTENT_ENCODING);
+            tag.weakly_equals(&stored_tag) || coding.is_some_and(|coding| stored_tag.is_compressed(&tag, coding))
+        }),
         // "If the new response contains no strong validators but does contain one or more weak validators [..]"
         Some(tag) => {
             stored_tag.is_some_and(|stored| tag.weakly_equals(&stored))
@@ -57,10 +62,13 @@ pub(crate) fn updated_headers(stored: &HeaderMap, new: &HeaderMap) -> HeaderMap 
 /// Returns whether the stored header is kept even if the 304 contains it: headers that describe the stored body, and
 /// those for the client that sent the condition.
 ///
-/// `Content-Encoding` and `Content-Type` are replaced. "The Content-* prefix is not a signal that a header field is
-/// omitted from update", and the stored body is unprocessed.
+/// A server that compresses on the fly describes the uncompressed body in its 304. With that `Content-Encoding` clients could not
+/// decode the stored one, and with that `ETag` they could combine its ranges with those of another.
 fn is_kept(name: &HeaderName) -> bool {
-    [CONTENT_LENGTH, CONTENT_RANGE, SET_COOKIE].contains(name) || describes_request(name.as_str())
+    DESCRIBE_CONTENT.contains(name)
+        || [CONTENT_ENCODING, ETAG, SET_COOKIE].contains(name)
+        || matches!(name.as_str(), "digest" | "repr-digest")
+        || describes_request(name.as_str())
 }
 
 #[cfg(test)]
@@ -77,15 +85,14 @@ mod tests {
     const WEAK: (&str, &str) = ("etag", "W/\"a\"");
     const OTHER_WEAK: (&str, &str) = ("etag", "W/\"b\"");
 
-    /// The rules of §4.3.4 in order. Fails with weak comparison in the first block, and with strong comparison in the
-    /// third.
+    /// The rules of §4.3.4 in order.
     #[test]
     fn response_is_confirmed_if_the_validators_match() {
         type Lines<'a> = &'a [(&'a str, &'a str)];
         let table: [(Lines<'_>, Lines<'_>, bool); 31] = [
             (&[STRONG], &[STRONG], true),
             (&[STRONG], &[OTHER], false),
-            (&[STRONG], &[WEAK], false),
+            (&[STRONG], &[WEAK], true),
             (&[STRONG], &[], false),
             (&[STRONG, MODIFIED, DATED], &[OTHER, MODIFIED, DATED], false),
             (&[STRONG, CHANGED, DATED], &[STRONG, MODIFIED, DATED], true),
@@ -159,7 +166,6 @@ mod tests {
             ("x-c", "1"),
             ("x-c", "2"),
             ("content-type", "text/html"),
-            ("content-encoding", "gzip"),
         ];
         assert_eq!(updated_headers(&headers_of(&stored), &headers_of(&new)), headers_of(&expected));
     }

@@ -71,6 +71,12 @@ impl<'a> EntityTag<'a> {
     pub(crate) fn weakly_equals(&self, other: &Self) -> bool {
         self.opaque_tag == other.opaque_tag
     }
+
+    /// Returns whether this is the tag of `original` with the suffix for a content coding, such as `"a-gzip"` for `"a"`.
+    pub(crate) fn is_compressed(&self, original: &Self, coding: &[u8]) -> bool {
+        let suffix = self.opaque_tag.strip_prefix(original.opaque_tag);
+        suffix.and_then(|suffix| suffix.strip_prefix(b"-")) == Some(coding)
+    }
 }
 
 /// Returns whether a message has a validator, even an invalid one.

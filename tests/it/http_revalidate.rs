@@ -147,19 +147,6 @@ async fn handler_receives_validators_only_with_http_caching() {
     }
 }
 
-/// Fails if a 304 for another response renews the cached one, or if its validators are sent again.
-#[tokio::test(start_paused = true)]
-async fn mismatched_304_evicts_cached_response() {
-    let fleet = Fleet::with_http_caching(|request, call| match request.headers().contains_key("if-none-match") {
-        true => respond(304, &[("etag", "\"other\"")], ""),
-        false => respond_numbered(call, &[("etag", "\"a\""), ("cache-control", "max-age=5")]),
-    });
-    fleet.get(0).await.unwrap();
-    sleep(secs(6)).await;
-    assert_eq!(fleet.get(1).await.unwrap().status(), StatusCode::BAD_GATEWAY);
-    assert_eq!(text(fleet.get(0).await).await, "call 3");
-}
-
 /// Fails if the cookie of a 304 reaches another client than the one whose request revalidated.
 #[tokio::test(start_paused = true)]
 async fn set_cookie_on_304_prevents_sharing() {

@@ -32,6 +32,7 @@ mod http_invalidation;
 mod http_isolation;
 mod http_limits;
 mod http_no_cache;
+mod http_not_modified;
 mod http_origin;
 mod http_outdated;
 mod http_ranges;

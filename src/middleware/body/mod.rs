@@ -1,6 +1,7 @@
 //! Bodies: limits, buffers, and the body types that services see.
 
 pub(super) mod buffer;
+pub(super) mod empty;
 mod frames;
 mod open_body;
 pub(super) mod recorder;

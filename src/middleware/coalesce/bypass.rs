@@ -11,14 +11,14 @@ use tower::{Service, ServiceExt};
 use super::{
     context::Context,
     pending_request::Call,
-    revalidate::{add_validators, own_headers, renewed_head},
+    revalidate::{add_validators, renewed_head, send_conditional, with_own_headers},
 };
 use crate::middleware::{
     body::response_body::ResponseBody,
     outcome::{BypassReason, Outcome, insert_outcome},
     outer_layers::offer_count,
     request::{classify::header_with_reason, conditions::RequestConditions},
-    respond::{bad_gateway, confirm, overloaded, replay, with_outcome},
+    respond::{confirm, overloaded, replay, with_outcome},
     response::{cache_status::Forwarded, stored::StoredResponse},
 };
 use crate::monitor::{ExecutionResult, Request as MonitoredRequest, RequestOutcome};
@@ -71,8 +71,13 @@ where
     S: Service<Request<B>, Response = Response<R>>,
     R: Body<Data = Bytes>,
 {
-    let response = send(context, inner, request, reason, monitored).await?.map(ResponseBody::untouched);
-    Ok(with_outcome(response, Outcome::Bypassed(reason), Duration::ZERO, context.config.cache_status.as_ref()))
+    let response = send(context, |request| inner.oneshot(request), request, reason, monitored).await?;
+    Ok(with_outcome(
+        response.map(ResponseBody::untouched),
+        Outcome::Bypassed(reason),
+        Duration::ZERO,
+        context.config.cache_status.as_ref(),
+    ))
 }
 
 /// Asks the inner service whether the response to another request is valid for this one.
@@ -87,20 +92,25 @@ pub(super) async fn validate<S, B, R>(
 ) -> Result<Response<ResponseBody<R>>, S::Error>
 where
     S: Service<Request<B>, Response = Response<R>>,
+    B: 'static,
     R: Body<Data = Bytes>,
 {
     let (reason, config) = (BypassReason::NoCache, &context.config);
     let outcome = Outcome::Bypassed(reason);
     let is_conditional = add_validators(&stored, call.request.headers_mut());
     insert_outcome(&mut call.request, outcome);
-    let (head, body) = send(context, call.inner, call.request, reason, monitored).await?.into_parts();
+    let Call { inner, request, .. } = *call;
+    let inner = |request| send_conditional(inner, request, stored.clone());
+    let (head, body) = send(context, inner, request, reason, monitored).await?.into_parts();
     let (mut response, forwarded) = if !is_conditional || head.status != StatusCode::NOT_MODIFIED {
         (Response::from_parts(head, ResponseBody::untouched(body)), Forwarded::Stale)
-    } else if let Some(mut renewed) = renewed_head(&stored, &head, SystemTime::now()) {
-        renewed.headers.extend(own_headers(&head));
-        (Response::from_parts(renewed, replay(config, stored, None).into_body()), Forwarded::Confirmed)
     } else {
-        (bad_gateway(), Forwarded::Stale)
+        let response = match renewed_head(&stored, &head, SystemTime::now()) {
+            Some(renewed) => Response::from_parts(renewed, replay(config, stored, None).into_body()),
+            // The request could not be sent again, and the inner service has accepted the validators.
+            None => replay(config, stored, None),
+        };
+        (with_own_headers(response, &head), Forwarded::Confirmed)
     };
     if let Some(cache_status) = &config.cache_status {
         cache_status.append(response.headers_mut(), outcome, Duration::ZERO, forwarded);
@@ -109,20 +119,17 @@ where
 }
 
 /// Calls the inner service, and counts the call.
-async fn send<S, B, R>(
+async fn send<B, R, E, F: Future<Output = Result<Response<R>, E>>>(
     context: &Context,
-    inner: S,
+    inner: impl FnOnce(Request<B>) -> F,
     mut request: Request<B>,
     reason: BypassReason,
     monitored: &mut MonitoredRequest,
-) -> Result<Response<R>, S::Error>
-where
-    S: Service<Request<B>, Response = Response<R>>,
-{
+) -> Result<Response<R>, E> {
     monitored.set_header(|| header_with_reason(request.headers(), &context.config.identity, reason));
     let mut execution = monitored.call_alone(reason.text());
     offer_count(&mut request, &execution);
-    let response = inner.oneshot(request).await;
+    let response = inner(request).await;
     execution.set(ExecutionResult::of_bypass(&response));
     response
 }

@@ -2,6 +2,7 @@
 //! receive.
 
 use std::{
+    pin::Pin,
     sync::Arc,
     time::{Duration, SystemTime},
 };
@@ -15,7 +16,7 @@ use tower::{BoxError, Service, ServiceExt};
 use super::{
     leader_answer::{LeaderAnswer, LeaderResponse, ResponseSender, send},
     pending_request::Call,
-    revalidate::{Revalidation, own_headers, renewed_head},
+    revalidate::{Revalidation, renewed_head, send_conditional, with_own_headers},
     sharing::Leader,
 };
 use crate::{
@@ -80,7 +81,11 @@ impl Leader<'_> {
         let is_grpc = matches!(self.context.config.semantics, ResponseSemantics::Grpc(_));
         let flight = OuterFlight::start(request, self.context.address(), is_grpc, self.key);
         let sent = Instant::now();
-        let mut response = Box::pin(call.inner.oneshot(call.request));
+        let mut response: Pin<Box<dyn Future<Output = _> + Send>> =
+            match cached.as_ref().and_then(Revalidation::asked_about) {
+                Some(stored) => Box::pin(send_conditional(call.inner, call.request, stored.clone())),
+                None => Box::pin(call.inner.oneshot(call.request)),
+            };
         let Some(result) = flight.run(&mut response).await else {
             self.context.delegate(self.key);
             let cached = cached.map(|cached| replay(&self.context.config, cached.stored().clone(), None));
@@ -230,12 +235,15 @@ impl Leader<'_> {
         time: ResponseTime,
         sender: ResponseSender<R, E>,
     ) -> WorkResult<StoredResponse> {
-        let Some(renewed) = renewed_head(cached.stored(), head, time.received_at) else {
-            // The 304 is about another response, and the inner service would repeat it.
-            self.context.engine.invalidate_within_budget(self.key).await;
-            return self.fail(StatusCode::BAD_GATEWAY, sender);
-        };
         let config = &self.context.config;
+        let Some(renewed) = renewed_head(cached.stored(), head, time.received_at) else {
+            // The request could not be sent again, or received another such 304. The inner service has accepted the validators,
+            // so the client receives the cached response. Without that response, the next request is unconditional.
+            self.context.engine.invalidate_within_budget(self.key).await;
+            let (head, body) = with_own_headers(replay(config, cached.stored().clone(), None), head).into_parts();
+            send(sender, head, body, Duration::ZERO, Forwarded::Confirmed);
+            return WorkResult::Failed(None);
+        };
         let mut cacheability = self.cacheability(&renewed, time);
         let tags = self.tags(&renewed, cached.stored().tags());
         // A `Set-Cookie` in a 304 is for the client of the leader.
@@ -247,8 +255,7 @@ impl Leader<'_> {
         let stored = cached.stored().with_head(&renewed, freshness.clone().unwrap_or_default(), targets, selection);
         let stored = stored.with_tags(tags.unwrap_or_default());
         self.list_part(&stored).await;
-        let mut response = replay(config, stored.clone(), None);
-        response.headers_mut().extend(own_headers(head));
+        let response = with_own_headers(replay(config, stored.clone(), None), head);
         let fresh = freshness.as_ref().map_or(Duration::ZERO, Freshness::fresh_for);
         let _ = sender.send(LeaderAnswer::Response(Ok(LeaderResponse {
             response,

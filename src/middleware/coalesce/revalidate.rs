@@ -4,14 +4,15 @@
 use std::time::{Duration, SystemTime};
 
 use http::{
-    HeaderMap, HeaderName, HeaderValue, StatusCode,
+    HeaderMap, Request, Response, StatusCode,
     header::{DATE, ETAG, IF_MODIFIED_SINCE, IF_NONE_MATCH, LAST_MODIFIED, SET_COOKIE},
     response::Parts,
 };
+use tower::{Service, ServiceExt};
 
 use crate::{
     group::StoredValue,
-    middleware::response::stored::StoredResponse,
+    middleware::{body::empty::empty_body, response::stored::StoredResponse},
     semantics::{
         date,
         freshness::Freshness,
@@ -39,6 +40,11 @@ impl Revalidation {
     /// Asks the inner service with the request whether the cached response is still valid.
     pub(super) fn add_conditions(&mut self, request: &mut HeaderMap) {
         self.is_conditional = add_validators(self.stored(), request);
+    }
+
+    /// Returns the cached response, if the request has its validators.
+    pub(super) fn asked_about(&self) -> Option<&StoredResponse> {
+        self.is_conditional.then(|| self.stored())
     }
 
     /// Returns whether the inner service has answered that the cached response is still valid.
@@ -83,10 +89,11 @@ impl Revalidation {
     }
 }
 
-/// Returns the headers of a 304 that are only for the client whose request it answers.
-pub(super) fn own_headers(head: &Parts) -> impl Iterator<Item = (HeaderName, HeaderValue)> {
+/// Adds the headers of a 304 that are only for the client whose request it answers.
+pub(super) fn with_own_headers<B>(mut response: Response<B>, head: &Parts) -> Response<B> {
     let own = head.headers.iter().filter(|(name, _)| *name == SET_COOKIE || describes_request(name.as_str()));
-    own.map(|(name, line)| (name.clone(), line.clone()))
+    response.headers_mut().extend(own.map(|(name, line)| (name.clone(), line.clone())));
+    response
 }
 
 /// Adds the validators of a response to a request, as conditions. Returns whether it has any.
@@ -99,6 +106,33 @@ pub(super) fn add_validators(stored: &StoredResponse, request: &mut HeaderMap) -
         }
     }
     has_any
+}
+
+/// Sends a request that has the validators of `stored`. After a 304 about another response, sends it once more without them
+/// (RFC 9111 §4.3.4), if a second body of its type can be made.
+pub(super) async fn send_conditional<S, B, R>(
+    mut inner: S,
+    request: Request<B>,
+    stored: StoredResponse,
+) -> Result<Response<R>, S::Error>
+where
+    S: Service<Request<B>, Response = Response<R>>,
+    B: 'static,
+{
+    let (head, body) = request.into_parts();
+    let unconditional = empty_body().map(|body| Request::from_parts(head.clone(), body));
+    let ready = inner.ready().await?;
+    let response = ready.call(Request::from_parts(head, body)).await?;
+
+    let is_mismatch = response.status() == StatusCode::NOT_MODIFIED
+        && !is_confirmed(stored.headers(), response.headers(), SystemTime::now());
+    let Some(mut request) = unconditional.filter(|_| is_mismatch) else { return Ok(response) };
+
+    // It may hold the only connection or permit of the inner service.
+    drop(response);
+    request.headers_mut().remove(IF_NONE_MATCH);
+    request.headers_mut().remove(IF_MODIFIED_SINCE);
+    inner.oneshot(request).await
 }
 
 /// Returns the head of the cached response, updated by a 304. `None` if the 304 is about another response.

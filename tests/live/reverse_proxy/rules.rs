@@ -11,9 +11,11 @@
 //! wait
 //! ```
 //!
-//! Without `origin sends`, the request must not reach the origin. `$` is the path of the rule. After `wait`, `max-age=2` has expired.
+//! Without `origin sends`, the request must not reach the origin. With several, `origin sees` is about the last request.
+//! `$` is the path of the rule. After `wait`, `max-age=2` has expired.
 
 use std::{
+    collections::VecDeque,
     sync::{Arc, Mutex},
     time::Duration,
 };
@@ -36,7 +38,7 @@ const RULES: &str = concat!(
 struct Fleet {
     redis: Server,
     origin: Origin,
-    answer: Arc<Mutex<Option<Answer>>>,
+    answer: Arc<Mutex<VecDeque<Answer>>>,
     proxies: Vec<Example>,
 }
 
@@ -62,9 +64,9 @@ fn has(head: &str, expected: &str) -> bool {
 
 impl Fleet {
     async fn start(size: usize, flag: &str) -> Self {
-        let (redis, answer) = (Server::start(), Arc::<Mutex<Option<Answer>>>::default());
+        let (redis, answer) = (Server::start(), Arc::<Mutex<VecDeque<Answer>>>::default());
         let next = Arc::clone(&answer);
-        let origin = Origin::start(move |_, _| next.lock().unwrap().take().unwrap_or(Answer::Reset)).await;
+        let origin = Origin::start(move |_, _| next.lock().unwrap().pop_front().unwrap_or(Answer::Reset)).await;
         let mut proxies = Vec::new();
         for _ in 0..size {
             proxies.push(proxy(&origin.address, &[flag, "--redis", &redis.url(), "--redis-budget-ms", "10000"]).await);
@@ -77,10 +79,12 @@ impl Fleet {
         let exchanges = exchanges.replace('$', &format!("/{rule}"));
         for (exchange, proxy) in exchanges.split("send ").skip(1).zip(self.proxies.iter().cycle().skip(earlier)) {
             let line = |start: &str| exchange.lines().find_map(|line| line.trim_start().strip_prefix(start));
-            let answer = line("origin sends ").map(message);
-            let requests = self.origin.count() + usize::from(answer.is_some());
-            *self.answer.lock().unwrap() = answer
-                .map(|(status, headers, body)| plain(&format!("{status} Status"), &headers, body.unwrap_or_default()));
+            let answers =
+                exchange.lines().filter_map(|line| line.trim_start().strip_prefix("origin sends ")).map(message);
+            let requests = self.origin.count() + answers.clone().count();
+            *self.answer.lock().unwrap() = answers
+                .map(|(status, headers, body)| plain(&format!("{status} Status"), &headers, body.unwrap_or_default()))
+                .collect();
 
             let (start, headers, _) = message(line("").unwrap());
             let (method, target) = start.split_once(' ').unwrap_or((start, ""));
