@@ -107,8 +107,8 @@ impl<M> SingleflightLayer<M> {
         self.set(|config| config.cache.stale_while_revalidate = window)
     }
 
-    /// Sets how long after its TTL a response replaces an error: 500, 502, 503, 504 or an error of the inner service.
-    /// Default: 0.
+    /// Sets how long after its TTL a response replaces an error: 500, 502, 503, 504 or an error of the inner service. A page that is
+    /// [removed or locked](crate::docs::caching#removed-and-locked-pages) loses its stale copy. Default: 0.
     pub fn stale_if_error(self, window: Duration) -> Self {
         self.set(|config| config.cache.stale_if_error = window)
     }

@@ -42,6 +42,28 @@ pub(crate) fn is_understood(status: StatusCode) -> bool {
     matches!(StatusClass::of(status), StatusClass::Cacheable | StatusClass::Negative)
 }
 
+/// The way in which a response denies a client a resource that it could receive before.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Denial {
+    /// The resource no longer exists.
+    Gone,
+    /// The request lacks valid credentials.
+    Unauthenticated,
+    /// The client may not receive the resource, or is sent elsewhere, usually to a login.
+    Locked,
+}
+
+impl Denial {
+    pub(crate) fn of(status: StatusCode) -> Option<Self> {
+        match status.as_u16() {
+            404 | 410 => Some(Self::Gone),
+            401 | 407 => Some(Self::Unauthenticated),
+            302 | 303 | 307 | 402 | 403 | 423 | 451 => Some(Self::Locked),
+            _ => None,
+        }
+    }
+}
+
 /// Returns whether a stale response may be sent in place of a response with this status.
 pub(crate) fn is_stale_if_error(status: StatusCode) -> bool {
     // "In this context, an error is any situation that would result in a 500, 502, 503, or 504 HTTP response status

@@ -48,6 +48,7 @@ mod http_two_layers;
 mod http_unshared;
 mod http_vary;
 mod http_warm_up;
+mod http_withdrawn;
 mod identity_headers;
 mod live_page;
 #[cfg(feature = "contract")]

@@ -14,7 +14,7 @@ use http::HeaderMap;
 
 #[cfg(feature = "admin")]
 use super::known_variants::KnownVariants;
-use super::{recent::Recent, variants::Variants};
+use super::{recent::Recent, refusals::Refusals, variants::Variants};
 use crate::{
     backend::Backend,
     codec::Codec,
@@ -38,6 +38,7 @@ pub(crate) struct Context {
     pub(crate) monitor: Monitor,
     pub(crate) engine: Arc<Engine<StoredResponse>>,
     variants: Arc<Variants>,
+    pub(super) refusals: Arc<Refusals>,
     #[cfg(feature = "admin")]
     pub(crate) known_variants: Arc<KnownVariants>,
     delegated: Delegated,
@@ -86,6 +87,7 @@ impl Default for Budgets {
 impl Context {
     pub(crate) fn new(backend: impl Backend, config: Config) -> Self {
         let variants = backend.process_state().get();
+        let refusals = backend.process_state().get();
         #[cfg(feature = "admin")]
         let known_variants = backend.process_state().get();
         let budgets = backend.process_state().get::<Budgets>();
@@ -102,6 +104,7 @@ impl Context {
             monitor,
             engine,
             variants,
+            refusals,
             #[cfg(feature = "admin")]
             known_variants,
             delegated,

@@ -41,7 +41,7 @@ use crate::{
     semantics::{
         freshness::{Freshness, ResponseTime},
         partial::{continues, inherit},
-        status::is_stale_if_error,
+        status::{Denial, is_stale_if_error},
     },
 };
 
@@ -124,7 +124,6 @@ impl Leader<'_> {
             }
         };
         let (mut head, body) = response.into_parts();
-        let replaces_cached = cached.as_ref().is_some_and(Revalidation::is_cached);
         if let Some(cached) = &cached
             && cached.is_confirmed_by(&head)
         {
@@ -132,7 +131,8 @@ impl Leader<'_> {
         }
         self.repair(&mut head, time);
         // Most requests wait for the head of the response only, so the rest needs no memory before.
-        Box::pin(self.accept(head, body, time, replaces_cached, sender, start.announce)).await
+        let replaced = cached.as_ref().filter(|cached| cached.is_cached());
+        Box::pin(self.accept(head, body, time, replaced, sender, start.announce)).await
     }
 
     /// Answers with a cached response instead of an error.
@@ -160,10 +160,11 @@ impl Leader<'_> {
         mut head: Parts,
         body: R,
         time: ResponseTime,
-        replaces_cached: bool,
+        replaced: Option<&Revalidation>,
         sender: ResponseSender<R, E>,
         announce: Announce,
     ) -> WorkResult<StoredResponse> {
+        let replaces_cached = replaced.is_some();
         let (range, completes) = (self.range(&head), self.part.as_ref().and_then(|part| part.completes.as_ref()));
         let forwarded = match completes {
             Some(_) => Forwarded::Partial,
@@ -171,6 +172,12 @@ impl Leader<'_> {
             None => Forwarded::Missing,
         };
         let mut cacheability = self.cacheability(&head, time);
+        if let Cacheability::Cacheable(freshness) = &cacheability {
+            self.admit(freshness);
+        } else if let (Some(cached), Some(denial)) = (replaced, Denial::of(head.status)) {
+            // Before the client has its answer, so that its next request cannot receive the copy.
+            Box::pin(self.evict_if_withdrawn(denial, cached.fence())).await;
+        }
         // After that decision: the headers of another response must not permit to share this one.
         if let Some(older) = completes
             && range.is_some()
@@ -265,7 +272,10 @@ impl Leader<'_> {
         })));
         match (freshness, cacheability) {
             (Some(_), Cacheability::WaitingOnly(_)) => WorkResult::ForWaiters(stored),
-            (Some(freshness), _) => self.cache(stored, &freshness, cached.cost()),
+            (Some(freshness), _) => {
+                self.admit(&freshness);
+                self.cache(stored, &freshness, cached.cost())
+            }
             (None, cacheability) => {
                 self.uncacheable(matches!(cacheability, Cacheability::Uncacheable { evicts: true }))
             }

@@ -15,6 +15,7 @@ pub(super) mod pending_request;
 pub(super) mod posted;
 pub(super) mod ranges;
 mod recent;
+mod refusals;
 mod revalidate;
 mod sharing;
 mod steps;

@@ -11,6 +11,7 @@ use http::{
 use tower::{Service, ServiceExt};
 
 use crate::{
+    backend::Fence,
     group::StoredValue,
     middleware::{body::empty::empty_body, response::stored::StoredResponse},
     semantics::{
@@ -54,6 +55,10 @@ impl Revalidation {
 
     pub(super) fn stored(&self) -> &StoredResponse {
         &self.cached.value
+    }
+
+    pub(super) fn fence(&self) -> Fence {
+        self.cached.fence
     }
 
     /// Returns the duration of the work that returned the cached response.

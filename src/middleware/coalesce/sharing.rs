@@ -9,9 +9,13 @@ use http::{
     response::Parts,
 };
 
-use super::{context::Context, part_index::PartRequest};
+use super::{
+    context::Context,
+    part_index::PartRequest,
+    refusals::{Client, Refusal},
+};
 use crate::{
-    backend::Tag,
+    backend::{Fence, Tag},
     group::WorkResult,
     key::Key,
     middleware::{
@@ -30,6 +34,7 @@ use crate::{
         freshness::{Freshness, RequestInfo, ResponseTime},
         grpc::response::ResponseClass,
         partial::ContentRange,
+        status::Denial,
     },
 };
 
@@ -108,6 +113,31 @@ impl Leader<'_> {
                 let freshness = stored.freshness().clone();
                 self.cache(stored, &freshness, Duration::ZERO)
             }
+        }
+    }
+
+    /// Remembers that this client has received the page, if its copy can be served stale.
+    pub(super) fn admit(&self, freshness: &Freshness) {
+        if !freshness.stale_while_revalidate.is_zero() || !freshness.stale_if_error.is_zero() {
+            self.context.refusals.admit(self.key, Client::of(self.headers));
+        }
+    }
+
+    /// Evicts the cached copy with this fence, if a denial shows that no client may receive it any longer.
+    pub(super) async fn evict_if_withdrawn(&self, denial: Denial, fence: Fence) {
+        let is_withdrawn = match (denial, self.has_credentials) {
+            (Denial::Gone, false) => true,
+            // A client can make up any number of credentials.
+            (Denial::Unauthenticated, true) => false,
+            // Some services answer a user without permission with a 404.
+            (_, has_credentials) => {
+                let refusal =
+                    Refusal { client: Client::of(self.headers), fence, is_background: self.refreshes, has_credentials };
+                self.context.refusals.is_for_everybody(self.key, refusal)
+            }
+        };
+        if is_withdrawn {
+            self.context.engine.invalidate_within_budget(self.key).await;
         }
     }
 
