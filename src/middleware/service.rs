@@ -142,7 +142,7 @@ where
         let (context, body_key) = (Arc::clone(&self.context), self.mode.0.clone());
         ResponseFuture::coalesced(async move {
             let mut monitored = context.monitor.request(|| original_path(&request));
-            let route = content::route(&context.config, &body_key, request).await;
+            let route = content::route(&context.config, &context.monitor, &body_key, request).await;
             let response = respond(&context, inner, route, &mut monitored).await;
             finish(&context, monitored, response)
         })

@@ -13,8 +13,10 @@ use tokio::time::Instant;
 
 use super::{
     activity::{LayerActivity, RunningExecution, Target},
+    log::log,
     metrics::{Gauge, Series, describe},
     outcome::{ExecutionResult, RequestOutcome},
+    repeats::Repeats,
     span,
 };
 use crate::key::Key;
@@ -115,6 +117,19 @@ impl Monitor {
             .counter()
             .increment(1);
         self.0.activity.not_cached(reason, header, target);
+    }
+
+    /// Warns that a request bypasses because its content has none of the JSON pointers of `body_key`.
+    pub(crate) fn no_pointer_matches(&self, body_key: &impl fmt::Debug) {
+        static MESSAGES: Repeats = Repeats::new();
+        let layer = self.name();
+        if MESSAGES.is_new(layer) {
+            log!(
+                WARN,
+                "requests bypass the layer {layer:?}, because no JSON pointer matches their content: compare {body_key:?} with the \
+                 names that clients send"
+            );
+        }
     }
 
     /// Returns the reason why a response for `path` was not cached, and its header, as far as this process remembers it.

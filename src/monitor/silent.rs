@@ -44,6 +44,7 @@ impl Monitor {
     }
 
     pub(crate) fn early_refresh(&self) {}
+    pub(crate) fn no_pointer_matches(&self, _: &impl fmt::Debug) {}
     pub(crate) fn response_bytes(&self, _: usize) {}
     pub(crate) fn not_cached(&self, _: &Target, _: impl FnOnce() -> (&'static str, Option<String>)) {}
 }

@@ -1,5 +1,10 @@
 //! `POST` and `QUERY` requests that only read, with their content as part of the key.
 
+use std::{
+    io,
+    sync::{Arc, Mutex},
+};
+
 use axum::{Router, body::Body, extract::Request, response::IntoResponse, routing::any};
 use http::{HeaderMap, StatusCode, request::Parts};
 use http_body_util::{BodyExt, Full};
@@ -330,6 +335,42 @@ async fn get_requests_are_coalesced_with_a_body_key() {
     assert!(is_hit(&send(&fleet[0], get(URI)).await));
     let with_content = request("GET", "x", &[]);
     assert_eq!(outcome(&send(&fleet[0], with_content).await), Outcome::Bypassed(BypassReason::Content));
+}
+
+/// Collects the log of a test.
+#[derive(Clone, Default)]
+struct Log(Arc<Mutex<Vec<u8>>>);
+
+impl io::Write for Log {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.lock().unwrap().write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Fails if a search for hats returns shoes, if it invalidates other searches, or if the misspelt pointer is not logged once.
+#[tokio::test(start_paused = true)]
+async fn json_content_bypasses_if_no_pointer_matches() {
+    let log = Log::default();
+    let writer = log.clone();
+    let _subscriber =
+        tracing::subscriber::set_default(tracing_subscriber::fmt().with_writer(move || writer.clone()).finish());
+    let layer = SingleflightLayer::new(Memory::new(), "misspelt").ttl(secs(60));
+    let app = app(layer.body_key(BodyKey::json(["/search_text", "/page"])), &Calls::default());
+
+    send(&app, post(r#"{"search_text":"socks"}"#)).await;
+    for content in [r#"{"searchText":"shoes"}"#, r#"{"searchText":"hats"}"#, "[]"] {
+        let response = send(&app, post(content)).await;
+        assert_eq!(outcome(&response), Outcome::Bypassed(BypassReason::Content));
+        assert!(text(response).await.contains(content));
+    }
+    assert!(is_hit(&send(&app, post(r#"{"search_text":"socks"}"#)).await));
+
+    let log = String::from_utf8(log.0.lock().unwrap().clone()).unwrap();
+    assert_eq!(log.lines().filter(|line| line.contains("WARN") && line.contains("/search_text")).count(), 1, "{log}");
 }
 
 /// Fails if mutations are coalesced, or if they do not invalidate the responses to queries.

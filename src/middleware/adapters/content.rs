@@ -5,15 +5,18 @@ use http::{Method, Request};
 use http_body::Body;
 
 use super::{route::Route, without_content};
-use crate::middleware::{
-    body::request_body::{BodyProgress, PartialBody, RequestBody},
-    config::Config,
-    outcome::BypassReason,
-    request::{
-        body_key::BodyKey,
-        classify::{Content, content_reason, is_only_if_cached, is_unsafe, scan_headers},
-        conditions::RequestConditions,
+use crate::{
+    middleware::{
+        body::request_body::{BodyProgress, PartialBody, RequestBody},
+        config::Config,
+        outcome::BypassReason,
+        request::{
+            body_key::{BodyKey, NoKey},
+            classify::{Content, content_reason, is_only_if_cached, is_unsafe, scan_headers},
+            conditions::RequestConditions,
+        },
     },
+    monitor::Monitor,
 };
 
 /// Decides where a request goes whose content has no key.
@@ -31,6 +34,7 @@ pub(crate) fn route_without_content<B: Body<Data = Bytes>>(
 /// Reads the content of a request, and decides where it goes.
 pub(crate) async fn route<B: Body<Data = Bytes>>(
     config: &Config,
+    monitor: &Monitor,
     body_key: &BodyKey,
     request: Request<B>,
 ) -> Route<RequestBody<B>> {
@@ -39,23 +43,37 @@ pub(crate) async fn route<B: Body<Data = Bytes>>(
     let frame_timeout =
         |progress: &BodyProgress| (progress.length() <= limit as u64).then_some(config.limits.body_timeout);
     let mut body = PartialBody::read(body, frame_timeout).await;
-    let key = body.content().filter(|content| content.len() <= limit).and_then(|content| body_key.of(&parts, content));
+    let content = body.content().filter(|content| content.len() <= limit);
     let partition = config.identity.partition(&parts);
     let scan = scan_headers(&parts.headers, &config.identity, partition.is_some(), Content::Read);
     let only_if_cached = is_only_if_cached(&parts.headers);
     // With an overridden method the request may change something.
-    let Some(key) = key.filter(|_| !matches!(scan, Err(BypassReason::Override))) else {
-        let reason = match scan {
-            Ok(scan) if scan.has_identity => BypassReason::Identity,
-            Ok(_) => BypassReason::Content,
-            Err(reason) => reason,
-        };
-        let request = |parts| Request::from_parts(parts, body.into());
-        return match is_unsafe(&parts.method) {
-            true if config.invalidation.is_enabled => Route::Change(request(parts)),
-            false if only_if_cached => Route::NotCached,
-            _ => Route::Bypass(request(parts), reason),
-        };
+    let key = match content {
+        Some(content) if !matches!(scan, Err(BypassReason::Override)) => body_key.of(&parts, content),
+        _ => Err(NoKey::Write),
+    };
+    let key = match key {
+        Ok(key) => key,
+        Err(no_key) => {
+            let reason = match scan {
+                Ok(scan) if scan.has_identity => BypassReason::Identity,
+                Ok(_) => BypassReason::Content,
+                Err(reason) => reason,
+            };
+            let may_write = match no_key {
+                NoKey::Write => is_unsafe(&parts.method),
+                NoKey::NoMatch => {
+                    monitor.no_pointer_matches(body_key);
+                    false
+                }
+            };
+            let request = Request::from_parts(parts, body.into());
+            return match may_write {
+                true if config.invalidation.is_enabled => Route::Change(request),
+                false if only_if_cached => Route::NotCached,
+                _ => Route::Bypass(request, reason),
+            };
+        }
     };
     let method = std::mem::replace(&mut parts.method, Method::GET);
     let target = scan.and_then(|scan| match content_reason(&parts.headers) {

@@ -55,6 +55,16 @@ enum Kind {
     GraphQl,
 }
 
+/// The reason why a request has no key.
+#[derive(Debug)]
+pub(crate) enum NoKey {
+    /// It may change something.
+    Write,
+    /// It only reads, but its content has none of the values that would tell it from other requests.
+    #[cfg_attr(not(feature = "json"), expect(dead_code, reason = "only JSON pointers can miss"))]
+    NoMatch,
+}
+
 impl BodyKey {
     fn new(kind: Kind) -> Self {
         Self { kind, max_body: 64 << 10 }
@@ -82,6 +92,9 @@ impl BodyKey {
     ///
     /// White space and the order of members do not count. A missing value differs from `null`, and `1` from `1.0`. Content
     /// with a `Content-Encoding`, with more than 64 levels, or with a repeated member on the way has no key.
+    ///
+    /// If none of the pointers matches, the request bypasses the layer and invalidates nothing. With the feature `tracing`, that logs
+    /// a warning, because a pointer is probably misspelt.
     ///
     /// ```
     /// # use tower_singleflight::BodyKey;
@@ -142,37 +155,45 @@ impl BodyKey {
     }
 
     /// Returns what distinguishes a request with this content from others for the same URI.
-    pub(crate) fn of(&self, head: &Parts, content: &Bytes) -> Option<Key> {
+    pub(crate) fn of(&self, head: &Parts, content: &Bytes) -> Result<Key, NoKey> {
         let key = self.kind.key(head, content)?;
         let method = Key::builder(DOMAIN).part(head.method.as_str());
         let descriptions =
             DESCRIPTIONS.iter().fold(method, |key, name| key.part(name).group(head.headers.get_all(name)));
-        Some(descriptions.part(key.canonical()).finish())
+        Ok(descriptions.part(key.canonical()).finish())
     }
 }
 
 impl Kind {
-    fn key(&self, head: &Parts, content: &[u8]) -> Option<Key> {
+    fn key(&self, head: &Parts, content: &[u8]) -> Result<Key, NoKey> {
         #[cfg(feature = "json")]
         let text = || str::from_utf8(content).ok().filter(|_| !head.headers.contains_key(CONTENT_ENCODING));
         match self {
-            Self::Digest => Some(Key::builder("digest").part(Sha256::digest(content)).finish()),
-            Self::Closure(key) => Some(Key::builder("closure").part(Sha256::digest(key(head, content)?)).finish()),
+            Self::Digest => Ok(Key::builder("digest").part(Sha256::digest(content)).finish()),
+            Self::Closure(key) => {
+                let key = key(head, content).ok_or(NoKey::Write)?;
+                Ok(Key::builder("closure").part(Sha256::digest(key)).finish())
+            }
             #[cfg(feature = "json")]
             Self::Json(pointers) => {
-                let text = text()?;
+                let text = text().ok_or(NoKey::Write)?;
                 let mut key = Key::builder("json");
+                // Without pointers, the application has asked for one key.
+                let mut has_match = pointers.is_empty();
                 for (pointer, place) in pointers {
-                    key = key.part(pointer).group(place.find(text)?.iter().map(|value| digest(value)));
+                    let value = place.find(text).ok_or(NoKey::Write)?;
+                    has_match |= value.is_some();
+                    key = key.part(pointer).group(value.iter().map(|value| digest(value)));
                 }
-                Some(key.finish())
+                if has_match { Ok(key.finish()) } else { Err(NoKey::NoMatch) }
             }
             #[cfg(feature = "graphql")]
             Self::GraphQl => {
-                let key = Key::builder("graphql").part(digest(&graphql::canonical_query(text()?)?));
+                let query = text().and_then(graphql::canonical_query).ok_or(NoKey::Write)?;
+                let key = Key::builder("graphql").part(digest(&query));
                 // It decides whether errors have the status 200, and few servers send `Vary: Accept`.
                 let accepts = head.headers.get_all(ACCEPT).iter();
-                Some(accepts.fold(key, KeyBuilder::part).finish())
+                Ok(accepts.fold(key, KeyBuilder::part).finish())
             }
         }
     }
