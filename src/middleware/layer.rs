@@ -73,7 +73,11 @@ impl SingleflightLayer {
     /// let app: Router = Router::new().route("/search", post(search).layer(by_content));
     /// ```
     pub fn body_key(self, body_key: BodyKey) -> SingleflightLayer<HttpWithBody> {
-        SingleflightLayer { context: self.context, mode: HttpWithBody(body_key) }
+        let layer = match body_key.failure_check() {
+            Some(is_failure) => self.failure_if(is_failure),
+            None => self,
+        };
+        SingleflightLayer { context: layer.context, mode: HttpWithBody(body_key) }
     }
 }
 
@@ -135,6 +139,23 @@ impl<M> SingleflightLayer<M> {
     /// ```
     pub fn share(self, share: impl Fn(&Parts) -> Share + Send + Sync + 'static) -> Self {
         self.set(|config| config.cache.share = Some(Arc::new(share)))
+    }
+
+    /// Treats a 2xx response as a failure if `is_failure` returns `true` for its head and its complete body. A further call adds to
+    /// the earlier ones. Default: only the status counts, and the `errors` of GraphQL with its [`BodyKey`].
+    ///
+    /// Like a 500, such a response is not cached, waiting requests retry, and [`stale_if_error`](Self::stale_if_error) replaces it.
+    ///
+    /// ```
+    /// # use tower_singleflight::{SingleflightLayer, backend::Memory};
+    /// let layer = SingleflightLayer::new(Memory::new(), "legacy").failure_if(|_head, body| body.starts_with(br#"{"ok":false"#));
+    /// ```
+    ///
+    /// The closure receives the body uncompressed. For that, the layer reduces the `Accept-Encoding` of the leader's request to
+    /// `identity`, or to `gzip` with the feature `graphql`, and shares no response in another coding. Waiting requests receive
+    /// complete bodies only, and so does the leader's client while a cached copy exists. Ranges and `HEAD` are not checked.
+    pub fn failure_if(self, is_failure: impl Fn(&Parts, &[u8]) -> bool + Send + Sync + 'static) -> Self {
+        self.set(|config| config.cache.body_checks.add(is_failure))
     }
 
     /// Sets the tags of a response, in addition to those in its header `Cache-Groups`. Default: none.

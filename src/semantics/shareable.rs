@@ -140,6 +140,16 @@ pub(crate) fn is_json_stream(headers: &HeaderMap) -> bool {
     has_type(headers, &media_types)
 }
 
+/// Returns whether the body consists of parts that a client uses as they arrive.
+pub(crate) fn is_multipart(headers: &HeaderMap) -> bool {
+    has_type(headers, &["multipart/mixed"])
+}
+
+/// Returns whether the client should receive the beginning of the body before its end is known.
+pub(crate) fn is_stream(headers: &HeaderMap) -> bool {
+    is_endless(headers) || is_json_stream(headers) || is_multipart(headers)
+}
+
 fn has_type(headers: &HeaderMap, media_types: &[&str]) -> bool {
     media_types.iter().any(|media_type| list_contains(headers, CONTENT_TYPE, media_type))
 }

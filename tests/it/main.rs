@@ -27,6 +27,7 @@ mod http_conditions;
 mod http_executions;
 mod http_flight;
 mod http_framing;
+mod http_graphql;
 mod http_identity;
 mod http_invalidation;
 mod http_isolation;

@@ -10,7 +10,10 @@ use std::{
     time::Duration,
 };
 
+use bytes::Bytes;
 use http::HeaderMap;
+use http_body::Body;
+use tower::BoxError;
 
 #[cfg(feature = "admin")]
 use super::known_variants::KnownVariants;
@@ -21,6 +24,10 @@ use crate::{
     group::{Budget, Engine},
     key::Key,
     middleware::{
+        body::{
+            recorder::{Recorded, RecordingStart, record},
+            response_body::ResponseBody,
+        },
         config::Config,
         response::stored::{CodecWithAge, ResponseCodec, StoredResponse},
     },
@@ -159,6 +166,21 @@ impl Context {
         };
         let used = freshness.fresh_for().saturating_add(freshness.stale_for());
         used.saturating_add(freshness.stale_if_error_for().saturating_sub(freshness.stale_for()).max(revalidation))
+    }
+
+    /// Records a whole body before its client receives any of it.
+    pub(in crate::middleware) async fn record_whole<R>(
+        &self,
+        body: R,
+        length: Option<u64>,
+    ) -> (ResponseBody<R>, Recorded)
+    where
+        R: Body<Data = Bytes, Error: Into<BoxError> + Send> + Send + 'static,
+    {
+        match record(&self.config, [self.buffered.hold(), self.relayed.hold()], body, length).await {
+            RecordingStart::Ended(body, recorded) => (body, recorded),
+            RecordingStart::Streams(body, recording) => (body, recording.finish(|| (), || ()).await),
+        }
     }
 
     /// Returns whether another body of the maximum size might not fit into the buffers. A single body always fits.

@@ -31,6 +31,7 @@ use crate::{
         outer_layers::OuterFlight,
         respond::replay,
         response::{
+            body_check::{Verdict, accept_decodable},
             cache_status::Forwarded,
             caching::{Cacheability, declared_length, refusal},
             semantics::ResponseSemantics,
@@ -41,9 +42,17 @@ use crate::{
     semantics::{
         freshness::{Freshness, ResponseTime},
         partial::{continues, inherit},
+        shareable::is_stream,
         status::{Denial, is_stale_if_error},
     },
 };
+
+/// The body of a new response.
+enum NewBody<R: Body> {
+    Unread(R),
+    /// It was recorded before its client received the head, because a failure in it would keep the cached response.
+    Checked(Box<(ResponseBody<R>, Recorded, Verdict)>),
+}
 
 impl Leader<'_> {
     pub(super) async fn lead<S, B, R>(
@@ -67,6 +76,9 @@ impl Leader<'_> {
         let can_revalidate = self.is_get_or_head() && !self.context.config.cache.revalidation_window().is_zero();
         if can_revalidate && let Some(cached) = &mut cached {
             cached.add_conditions(request.headers_mut());
+        }
+        if !self.context.config.cache.body_checks.is_empty() {
+            accept_decodable(request.headers_mut());
         }
         insert_outcome(request, start.uncoordinated.map_or(Outcome::Led, |reason| Outcome::Bypassed(reason.into())));
         match (start.fence, start.uncoordinated) {
@@ -130,8 +142,26 @@ impl Leader<'_> {
             return Box::pin(self.renew(cached, &head, time, sender)).await;
         }
         self.repair(&mut head, time);
-        // Most requests wait for the head of the response only, so the rest needs no memory before.
+
         let replaced = cached.as_ref().filter(|cached| cached.is_cached());
+        let body = if let Some(cached) = replaced
+            && self.checks_body(&head)
+            && !is_stream(&head.headers)
+            && let Ok(length) = declared_length(&head)
+        {
+            let (body, recorded) = Box::pin(self.context.record_whole(body, length)).await;
+            let verdict = self.verdict(&head, &recorded);
+            if verdict == Verdict::Failure
+                && let Some((stored, age)) = cached.instead_of_error(self.context.config.limits.uncacheable_ttl)
+            {
+                execution.set(ExecutionResult::Failed);
+                return self.serve_stale(cached, stored, age, sender);
+            }
+            NewBody::Checked(Box::new((body, recorded, verdict)))
+        } else {
+            NewBody::Unread(body)
+        };
+        // Most requests wait for the head of the response only, so the rest needs no memory before.
         Box::pin(self.accept(head, body, time, replaced, sender, start.announce)).await
     }
 
@@ -158,7 +188,7 @@ impl Leader<'_> {
     async fn accept<R: Body<Data = Bytes, Error: Into<BoxError> + Send> + Send + 'static, E>(
         &self,
         mut head: Parts,
-        body: R,
+        body: NewBody<R>,
         time: ResponseTime,
         replaced: Option<&Revalidation>,
         sender: ResponseSender<R, E>,
@@ -197,8 +227,13 @@ impl Leader<'_> {
         let (Some(freshness), Ok(length), Ok(tags)) = (freshness, length, tags) else {
             let reason = || if has_tags { refusal(&self.context.config.cache, &head) } else { ("tags", None) };
             self.context.monitor.not_cached(&self.target, reason);
-            send(sender, head, ResponseBody::untouched(body), Duration::ZERO, forwarded);
+            let (body, verdict) = match body {
+                NewBody::Unread(body) => (ResponseBody::untouched(body), Verdict::Passed),
+                NewBody::Checked(checked) => (checked.0, checked.2),
+            };
+            send(sender, head, body, Duration::ZERO, forwarded);
             return match cacheability {
+                _ if verdict == Verdict::Failure => WorkResult::Failed(None),
                 Cacheability::Failed(_) => WorkResult::Failed(None),
                 Cacheability::Uncacheable { evicts } => self.uncacheable(evicts && replaces_cached),
                 _ => self.uncacheable(false),
@@ -210,28 +245,38 @@ impl Leader<'_> {
         let stored =
             StoredResponse::new(&head, freshness.clone(), targets, selection, Bytes::new(), None).with_tags(tags);
         self.list_part(&stored).await;
-        let recorded =
-            match record(config, [self.context.buffered.hold(), self.context.relayed.hold()], body, length).await {
-                RecordingStart::Ended(body, recorded) => {
-                    let fresh =
-                        if matches!(recorded, Recorded::Complete(_)) { freshness.fresh_for() } else { Duration::ZERO };
-                    send(sender, head, body, fresh, forwarded);
-                    recorded
-                }
-                RecordingStart::Streams(body, recording) => {
-                    // Without a declared length it is not known whether the response will be cached.
-                    let fresh = if length.is_some() { freshness.fresh_for() } else { Duration::ZERO };
-                    send(sender, head, body, fresh, forwarded);
-                    let can_follow = config.stream_followers
-                        && !freshness.is_always_validated
-                        && !matches!(cacheability, Cacheability::Failed(_));
-                    let buffer = Arc::clone(recording.buffer());
-                    let partial = || Announcement::new(PartialResponse { head: stored.clone(), buffer }, stored.tags());
-                    announce(None);
-                    recording.finish(|| announce(can_follow.then(partial)), || announce(None)).await
-                }
-            };
-        self.settle(recorded, stored, cacheability, replaces_cached)
+        let (start, verdict) = match body {
+            NewBody::Unread(body) => {
+                (record(config, [self.context.buffered.hold(), self.context.relayed.hold()], body, length).await, None)
+            }
+            NewBody::Checked(checked) => (RecordingStart::Ended(checked.0, checked.1), Some(checked.2)),
+        };
+        let (recorded, verdict) = match start {
+            RecordingStart::Ended(body, recorded) => {
+                let verdict = verdict.unwrap_or_else(|| self.verdict(&head, &recorded));
+                let is_stored = matches!((&recorded, verdict), (Recorded::Complete(_), Verdict::Passed));
+                send(sender, head, body, if is_stored { freshness.fresh_for() } else { Duration::ZERO }, forwarded);
+                (recorded, verdict)
+            }
+            RecordingStart::Streams(body, recording) => {
+                let unchecked = self.checks_body(&head).then(|| Box::new(head.clone()));
+                // Without a declared length, or before the check, it is not known whether the response will be cached.
+                let fresh =
+                    if length.is_some() && unchecked.is_none() { freshness.fresh_for() } else { Duration::ZERO };
+                send(sender, head, body, fresh, forwarded);
+                let can_follow = config.stream_followers
+                    && unchecked.is_none()
+                    && !freshness.is_always_validated
+                    && !matches!(cacheability, Cacheability::Failed(_));
+                let buffer = Arc::clone(recording.buffer());
+                let partial = || Announcement::new(PartialResponse { head: stored.clone(), buffer }, stored.tags());
+                announce(None);
+                let recorded = recording.finish(|| announce(can_follow.then(partial)), || announce(None)).await;
+                let verdict = unchecked.map_or(Verdict::Passed, |head| self.verdict(&head, &recorded));
+                (recorded, verdict)
+            }
+        };
+        self.settle(recorded, verdict, stored, cacheability, replaces_cached)
     }
 
     /// Renews the cached response after a 304.

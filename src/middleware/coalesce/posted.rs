@@ -11,10 +11,7 @@ use crate::{
     group::{Options, Work, WorkResult},
     key::Key,
     middleware::{
-        body::{
-            recorder::{RecordingStart, record},
-            response_body::ResponseBody,
-        },
+        body::response_body::ResponseBody,
         response::{
             caching::{Cacheability, declared_length},
             stored::StoredResponse,
@@ -68,12 +65,10 @@ where
     let options =
         Options { strict: true, wait_timeout: Some(context.engine.budget()), ..config.limits.options.clone() };
     let recording = async {
-        let (body, recorded) =
-            match record(config, [context.buffered.hold(), context.relayed.hold()], body, length).await {
-                RecordingStart::Ended(body, recorded) => (body, recorded),
-                RecordingStart::Streams(body, recording) => (body, recording.finish(|| (), || ()).await),
-            };
-        let result = leader.settle(recorded, stored.with_tags(tags), Cacheability::Cacheable(freshness), false);
+        let (body, recorded) = context.record_whole(body, length).await;
+        let verdict = leader.verdict(&head, &recorded);
+        let result =
+            leader.settle(recorded, verdict, stored.with_tags(tags), Cacheability::Cacheable(freshness), false);
         // A failure must not count against `GET` requests. An error means that one of them leads.
         let _ = sender.send(if matches!(result, WorkResult::Value { .. }) { result } else { WorkResult::Declined });
         body

@@ -22,6 +22,7 @@ use crate::{
         body::recorder::Recorded,
         request::target::original,
         response::{
+            body_check::Verdict,
             caching::{Cacheability, cacheability},
             selection::Selection,
             stored::StoredResponse,
@@ -69,10 +70,29 @@ impl Leader<'_> {
         }
     }
 
+    /// Returns whether the body of this response may reveal a failure.
+    pub(super) fn checks_body(&self, head: &Parts) -> bool {
+        !self.context.config.cache.body_checks.is_empty()
+            && head.status.is_success()
+            && head.status != StatusCode::PARTIAL_CONTENT
+            && self.method != Method::HEAD
+    }
+
+    pub(super) fn verdict(&self, head: &Parts, recorded: &Recorded) -> Verdict {
+        let config = &self.context.config;
+        match recorded {
+            Recorded::Complete((body, _)) if self.checks_body(head) => {
+                config.cache.body_checks.verdict(head, body, config.limits.max_body)
+            }
+            _ => Verdict::Passed,
+        }
+    }
+
     /// Decides what others receive of a response, now that its body has ended.
     pub(super) fn settle(
         &self,
         recorded: Recorded,
+        verdict: Verdict,
         stored: StoredResponse,
         cacheability: Cacheability,
         replaces_cached: bool,
@@ -105,6 +125,13 @@ impl Leader<'_> {
         }
         let stored = stored.with_body(data, trailers);
         match cacheability {
+            _ if verdict == Verdict::Unreadable => {
+                self.not_cached("content_encoding");
+                self.uncacheable(false)
+            }
+            _ if verdict == Verdict::Failure => {
+                WorkResult::Failed(Some(stored.with_freshness(stored.freshness().clone().limited_to(Duration::ZERO))))
+            }
             // Clients must not receive the stale response any longer if its URI no longer exists.
             Cacheability::Failed(_) if self.refreshes && stored.status().is_client_error() => self.uncacheable(true),
             Cacheability::Failed(_) => WorkResult::Failed(Some(stored)),

@@ -8,7 +8,10 @@ use http::{
     response::Parts,
 };
 
-use super::http_caching::{DAY, HttpCaching};
+use super::{
+    body_check::BodyChecks,
+    http_caching::{DAY, HttpCaching},
+};
 use crate::semantics::{
     cache_control::{RequestDirectives, ResponseDirectives},
     freshness::{
@@ -50,6 +53,7 @@ pub(crate) struct CacheConfig {
     /// `None` if only the TTL counts, and the response's headers can only shorten it.
     pub(crate) http: Option<HttpCaching>,
     pub(crate) share: Option<Arc<Decide>>,
+    pub(crate) body_checks: BodyChecks,
 }
 
 /// The maximum TTL of a gRPC error such as `NOT_FOUND`, which may change at any moment.

@@ -1,11 +1,17 @@
-//! GraphQL requests that only read.
+//! GraphQL requests that only read, and responses that report errors.
 
 use apollo_parser::{Parser, cst::Definition};
+use http::response::Parts;
+use serde::de::IgnoredAny;
+use serde_json::value::RawValue;
 
 use super::json::{Members, canonical};
+use crate::semantics::shareable::is_multipart;
 
 /// The maximum depth of a document. Real documents are far less deep, and the parser needs stack for each level.
 const MAX_DEPTH: usize = 128;
+
+const BOM: &str = "\u{feff}";
 
 /// Returns the canonical form of a request, or `None` if it may change something.
 ///
@@ -29,6 +35,32 @@ fn only_reads(document: &str) -> bool {
         _ => false,
     });
     tree.errors().next().is_none() && are_queries && operations > 0
+}
+
+/// Returns whether a response, or one in a batch, has errors. Partial data counts too: its gaps would be cached with it.
+pub(crate) fn is_failure(head: &Parts, body: &[u8]) -> bool {
+    let body = String::from_utf8_lossy(body);
+    if is_multipart(&head.headers) {
+        // The parts of `@defer` and `@stream` nest their errors. A false positive only costs the caching.
+        return body.contains(r#""errors""#);
+    }
+    objects(&body).is_some_and(|responses| responses.iter().any(|response| has_elements(response.get("errors"))))
+}
+
+/// Returns the object in a request or a response, or those of a batch.
+fn objects(text: &str) -> Option<Vec<Members<'_>>> {
+    let text = text.strip_prefix(BOM).unwrap_or(text);
+    if !text.trim_start().starts_with('[') {
+        return Some(vec![Members::of(text)?]);
+    }
+    let batch: Vec<&RawValue> = serde_json::from_str(text).ok()?;
+    if batch.is_empty() { None } else { batch.into_iter().map(|object| Members::of(object.get())).collect() }
+}
+
+/// Returns whether a member is anything but absent, `null` or `[]`. Servers send all three for an empty list.
+fn has_elements(member: Option<&RawValue>) -> bool {
+    let list = member.map_or(Ok(None), |member| serde_json::from_str::<Option<Vec<IgnoredAny>>>(member.get()));
+    !list.is_ok_and(|list| list.is_none_or(|list| list.is_empty()))
 }
 
 #[cfg(test)]

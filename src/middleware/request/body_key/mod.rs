@@ -14,6 +14,7 @@ use http::{
     HeaderName, Method, Request,
     header::{CONTENT_ENCODING, CONTENT_LANGUAGE, CONTENT_LENGTH, CONTENT_TYPE, EXPECT},
     request::Parts,
+    response,
 };
 use http_body::Body;
 use sha2::{Digest as _, Sha256};
@@ -54,6 +55,9 @@ enum Kind {
     #[cfg(feature = "graphql")]
     GraphQl,
 }
+
+/// A question about the head and the decoded body of a response.
+pub(crate) type ResponseCheck = fn(&response::Parts, &[u8]) -> bool;
 
 /// The reason why a request has no key.
 #[derive(Debug)]
@@ -123,6 +127,8 @@ impl BodyKey {
     /// A `POST` without a key invalidates its URI, so that a mutation invalidates all queries. Where clients send persisted
     /// queries, turn that off with [`Invalidation::none`](super::super::Invalidation::none).
     ///
+    /// A response with `errors` is a [failure](super::super::SingleflightLayer::failure_if), also for a `GET`.
+    ///
     /// [GraphQL]: https://graphql.github.io/graphql-over-http/draft/
     #[cfg(feature = "graphql")]
     pub fn graphql() -> Self {
@@ -142,6 +148,15 @@ impl BodyKey {
     /// Returns the maximum size of the content.
     pub(crate) fn limit(&self) -> usize {
         self.max_body
+    }
+
+    /// Returns the check for failures that the protocol reports with a successful status.
+    pub(crate) fn failure_check(&self) -> Option<ResponseCheck> {
+        match self.kind {
+            #[cfg(feature = "graphql")]
+            Kind::GraphQl => Some(graphql::is_failure),
+            _ => None,
+        }
     }
 
     /// Returns whether this request may have a key, and its content may be read.
