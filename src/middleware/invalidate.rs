@@ -29,19 +29,28 @@ use tower::{BoxError, Service, ServiceExt};
 
 use super::{
     adapters::{route::Route, without_content},
-    body::response_body::ResponseBody,
+    body::{recorder::Recorded, response_body::ResponseBody},
     coalesce::{context::Context, posted::store_posted},
     outcome::{BypassReason, Outcome},
     outer_layers::offer_count,
-    request::target::{is_from_client, original, set_uri},
+    request::{
+        body_key::ResponseCheck,
+        target::{is_from_client, original, set_uri},
+    },
     respond::with_outcome,
+    response::{
+        body_check::{accept_decodable, decode},
+        caching::declared_length,
+    },
     tags::{collection_tag, invalidated_tags},
 };
 use crate::{
     backend::Purge,
     key::Key,
     monitor::{Execution, ExecutionResult, in_current_span, invalidation},
-    semantics::{freshness::ResponseTime, grpc::message::is_grpc, tags::CACHE_GROUP_INVALIDATION},
+    semantics::{
+        freshness::ResponseTime, grpc::message::is_grpc, shareable::is_stream, tags::CACHE_GROUP_INVALIDATION,
+    },
 };
 
 /// The URI of a request that may change it.
@@ -65,6 +74,27 @@ impl Target {
             // If the backend panics for one key, the others are still invalidated.
             let _ = task.await;
         }
+    }
+
+    /// Reads the body of a response, and invalidates the cached responses unless it is a rejection.
+    async fn invalidate_unless<R>(
+        &self,
+        is_rejection: ResponseCheck,
+        response: Response<R>,
+    ) -> Response<ResponseBody<R>>
+    where
+        R: Body<Data = Bytes, Error: Into<BoxError> + Send> + Send + 'static,
+    {
+        let (head, body) = response.into_parts();
+        let (body, recorded) = self.context.record_whole(body, declared_length(&head).ok().flatten()).await;
+        let max_body = self.context.config.limits.max_body;
+        let is_rejected = matches!(&recorded, Recorded::Complete((data, _))
+            if decode(&head.headers, data, max_body).is_some_and(|data| is_rejection(&head, &data)));
+
+        if !is_rejected {
+            self.invalidate(head.status, &head.headers).await;
+        }
+        Response::from_parts(head, body)
     }
 
     /// Purges the groups in `Cache-Group-Invalidation` and the members of collections, within the time limit for the backend. After that
@@ -245,10 +275,12 @@ impl<F: Future<Output: Send> + Send + 'static> Drop for Change<F> {
 const MAX_ABANDONED: Duration = Duration::from_secs(60);
 
 /// Sends a request that may change its URI, and invalidates the cached responses before the client receives a 2xx or 3xx.
+/// With `is_rejection`, the body of the response can show that nothing has changed.
 pub(super) fn change<S, B, R>(
     context: Arc<Context>,
     mut inner: S,
     mut request: Request<B>,
+    is_rejection: Option<ResponseCheck>,
     mut execution: Execution,
 ) -> impl Future<Output = Result<Response<ResponseBody<R>>, S::Error>> + Send + 'static
 where
@@ -259,6 +291,9 @@ where
     R: Body<Data = Bytes, Error: Into<BoxError> + Send> + Send + 'static,
 {
     offer_count(&mut request, &execution);
+    if is_rejection.is_some() {
+        accept_decodable(request.headers_mut());
+    }
     let (head, body) = request.into_parts();
     let is_call = head.method == Method::POST && is_grpc(&head.headers);
     let target = Arc::new(Target { context, head: head.clone() });
@@ -279,16 +314,25 @@ where
         let time = ResponseTime { received_at: SystemTime::now(), delay: started.elapsed() };
         let status = response.status();
         // A gRPC call changes no page.
-        if (status.is_success() || status.is_redirection()) && !(is_call && is_grpc(response.headers())) {
-            changed.invalidate(status, response.headers()).await;
-        }
-        // An inner layer has decided about the response by its own settings.
-        let is_decided = response.extensions().get::<Outcome>().is_some();
-        let response = match changed.equivalent_get(status, response.headers()) {
-            Some(get) if !is_decided => {
-                Box::pin(store_posted(&changed.context, get, response, time, execution.target())).await
+        let may_have_changed =
+            (status.is_success() || status.is_redirection()) && !(is_call && is_grpc(response.headers()));
+        let response = match is_rejection {
+            Some(is_rejection) if may_have_changed && !is_stream(response.headers()) => {
+                Box::pin(changed.invalidate_unless(is_rejection, response)).await
             }
-            _ => response.map(ResponseBody::untouched),
+            _ => {
+                if may_have_changed {
+                    changed.invalidate(status, response.headers()).await;
+                }
+                // An inner layer has decided about the response by its own settings.
+                let is_decided = response.extensions().get::<Outcome>().is_some();
+                match changed.equivalent_get(status, response.headers()) {
+                    Some(get) if !is_decided => {
+                        Box::pin(store_posted(&changed.context, get, response, time, execution.target())).await
+                    }
+                    _ => response.map(ResponseBody::untouched),
+                }
+            }
         };
         let outcome = Outcome::Bypassed(BypassReason::Method);
         Ok(with_outcome(response, outcome, Duration::ZERO, changed.context.config.cache_status.as_ref()))

@@ -136,7 +136,8 @@ where
             return ResponseFuture::after(taken_over, self.clone(), request);
         }
         if !self.mode.0.is_candidate(&request) {
-            return serve(&self.context, &self.inner, content::route_without_content(&self.context.config, request));
+            let route = content::route_without_content(&self.context.config, &self.mode.0, request);
+            return serve(&self.context, &self.inner, route);
         }
         let inner = self.inner.clone();
         let (context, body_key) = (Arc::clone(&self.context), self.mode.0.clone());
@@ -240,7 +241,7 @@ where
             let context = Arc::clone(context);
             ResponseFuture::coalesced(async move {
                 let mut monitored = context.monitor.request(|| match &route {
-                    Route::Bypass(request, _) | Route::Change(request) | Route::Coalesce(request, ..) => {
+                    Route::Bypass(request, _) | Route::Change(request, _) | Route::Coalesce(request, ..) => {
                         original_path(request)
                     }
                     Route::NotCached => "",
@@ -266,9 +267,9 @@ where
 {
     match route {
         Route::Bypass(request, reason) => call_alone(context, inner, request, reason, monitored).await,
-        Route::Change(request) => {
+        Route::Change(request, is_rejection) => {
             let execution = monitored.call_alone(BypassReason::Method.text());
-            change(Arc::clone(context), inner, request, execution).await
+            change(Arc::clone(context), inner, request, is_rejection, execution).await
         }
         Route::Coalesce(request, key, conditions) => match answer_at_hand(context, &key, &conditions, &request) {
             Some(response) => Ok(response),

@@ -14,7 +14,7 @@ use axum::{
 use http_body_util::BodyExt;
 use tokio::time::{Instant, sleep};
 use tower_http::compression::{CompressionLayer, predicate::SizeAbove};
-use tower_singleflight::{BodyKey, HttpCaching, Outcome, SingleflightLayer};
+use tower_singleflight::{BodyKey, BypassReason, HttpCaching, Invalidation, Outcome, SingleflightLayer};
 
 use crate::http_support::{
     BodyEnd, Calls, get, header, is_hit, is_stale, layer, outcome, request, secs, send, send_all, slow_body, text,
@@ -23,11 +23,14 @@ use crate::http_support::{
 
 const URI: &str = "http://a.test/graphql";
 const QUERY: &str = r#"{"query":"{ hats }"}"#;
+const BATCH: &str = r#"[{"query":"{ hats }"},{"query":"{ shoes }"}]"#;
+const MUTATION: &str = r#"{"query":"mutation { buy }"}"#;
 
 const DATA: &str = r#"{"data":{"hats":3,"errors":["a field may have this name"]}}"#;
 const DOWN: &str =
     r#"{"data":null,"errors":[{"message":"database is down","locations":[{"line":1,"column":3}],"path":["hats"]}]}"#;
 const PARTIAL: &str = r#"{"data":{"hats":null},"errors":[{"message":"database is down","path":["hats"]}]}"#;
+const SYNTAX: &str = r#"{"data":null,"errors":[{"message":" --> 1:7","locations":[{"line":1,"column":7}]}]}"#;
 const NOT_FOUND: &str = r#"{"errors":[{"message":"PersistedQueryNotFound"}]}"#;
 
 type Reply = Box<dyn Fn() -> Response + Send>;
@@ -69,9 +72,10 @@ fn post(content: impl Into<Body>) -> Request {
     request("POST", URI, &[], content)
 }
 
-fn queries() -> [fn() -> Request; 3] {
+fn queries() -> [fn() -> Request; 4] {
     [
         || post(QUERY),
+        || post(BATCH),
         || get("http://a.test/graphql?extensions=%7B%22persistedQuery%22%3A%7B%7D%7D"),
         || request("POST", URI, &[("accept-encoding", "br, gzip")], QUERY),
     ]
@@ -101,7 +105,8 @@ async fn stale_data_replaces_a_response_with_errors() {
     let failures: [fn() -> Response; 3] = [
         || DOWN.into_response(),
         || ([("cache-control", "no-store")], PARTIAL).into_response(),
-        || slow_body(&[r#"{"data":null,"#, r#""errors":[{"message":"timeout"}]}"#], BodyEnd::Complete).into_response(),
+        // The compression layer polls a body again after its end.
+        || Body::new(slow_body(&[r#"{"data":null,"#, r#""errors":[{}]}"#], BodyEnd::Complete).fuse()).into_response(),
     ];
     let bytes = async |response: Response| response.into_body().collect().await.unwrap().to_bytes();
     for query in queries() {
@@ -187,4 +192,83 @@ async fn application_judges_a_response_by_its_body() {
     assert!(is_hit(&page().await));
     sleep(secs(6)).await;
     assert!(is_stale(&page().await));
+}
+
+/// Fails if such a query is a write, or if it shares the response of a request in another form.
+#[tokio::test(start_paused = true)]
+async fn batch_and_query_with_bom_are_cached() {
+    let server = Server::new(layer().ttl(secs(60)));
+    let reads = [QUERY, BATCH, &format!("[{QUERY}]"), &format!("\u{feff}{QUERY}"), r#"{"query":"\ufeff{ hats }"}"#];
+    for is_cached in [false, true] {
+        for content in reads {
+            assert_eq!(is_hit(&server.send(post(content.to_owned())).await), is_cached, "{content}");
+        }
+    }
+}
+
+/// Fails if a request that the server has rejected empties the cache, or if one that may have written does not.
+#[tokio::test(start_paused = true)]
+async fn unclassified_request_invalidates_unless_it_was_rejected() {
+    let unclassified: [fn() -> Request; 5] = [
+        || post(r#"{"query":"{ hats"}"#),
+        || post(r#"{"extensions":{"persistedQuery":{"version":1,"sha256Hash":"7"}}}"#),
+        || request("POST", URI, &[("content-encoding", "gzip")], &b"\x1f\x8b"[..]),
+        || request("POST", URI, &[("accept-encoding", "gzip")], "{"),
+        || post(" ".repeat(100_000)),
+    ];
+    let rejected = [SYNTAX, NOT_FOUND, &format!("[{SYNTAX},{NOT_FOUND}]")].map(|body| (body.to_owned(), false));
+    // A mutation whose last field fails has `"data": null` too.
+    let executed = [DATA, DOWN, &format!("[{SYNTAX},{DATA}]"), "{}", "saved"].map(|body| (body.to_owned(), true));
+    for request in unclassified {
+        for (body, invalidates) in rejected.iter().chain(&executed) {
+            let server = Server::new(layer().ttl(secs(60)));
+            server.send(post(QUERY)).await;
+            let reply = body.clone();
+            server.reply(move || reply.clone());
+            let response = server.send(request()).await;
+            if header(&response, "content-encoding").is_none() {
+                assert_eq!(text(response).await, *body);
+            }
+            assert_eq!(!is_hit(&server.send(post(QUERY)).await), *invalidates, "{body} for {:?}", request());
+        }
+    }
+}
+
+/// Fails if a mutation hides in a batch or behind a BOM, or if its errors prevent the invalidation.
+#[tokio::test(start_paused = true)]
+async fn mutation_invalidates_whatever_its_response() {
+    for content in [MUTATION, &format!("[{QUERY},{MUTATION}]"), &format!("\u{feff}{MUTATION}")] {
+        let server = Server::new(layer().ttl(secs(60)));
+        server.send(post(QUERY)).await;
+        server.reply(|| r#"{"data":null,"errors":[{"message":"timeout"}]}"#);
+        server.send(post(content.to_owned())).await;
+        assert!(!is_hit(&server.send(post(QUERY)).await), "{content}");
+    }
+}
+
+/// Fails if each subscriber empties the cache.
+#[tokio::test(start_paused = true)]
+async fn subscription_bypasses_and_invalidates_nothing() {
+    let server = Server::new(layer().ttl(secs(60)));
+    server.send(post(QUERY)).await;
+    let subscribed = server.send(post(r#"{"query":"subscription { hats }"}"#)).await;
+    assert_eq!(outcome(&subscribed), Outcome::Bypassed(BypassReason::Content));
+    assert!(is_hit(&server.send(post(QUERY)).await));
+}
+
+/// The recipe in `docs/keys.md`.
+#[tokio::test(start_paused = true)]
+async fn tags_narrow_what_a_mutation_evicts() {
+    let layer = layer().ttl(secs(60)).invalidation(Invalidation::none());
+    let server = Server::new(layer.clone());
+    let shoes = r#"{"query":"{ shoes }"}"#;
+    for (query, tag) in [(QUERY, r#""hats""#), (shoes, r#""shoes""#)] {
+        server.reply(move || ([("cache-groups", tag)], DATA));
+        server.send(post(query)).await;
+    }
+
+    server.send(post(MUTATION)).await;
+    layer.handle().purge_tag("hats").await.unwrap();
+    assert!(is_hit(&server.send(post(shoes)).await));
+    assert!(!is_hit(&server.send(post(QUERY)).await));
 }

@@ -17,18 +17,25 @@ use crate::{
         },
     },
     monitor::Monitor,
+    semantics::grpc::message::is_grpc,
 };
 
 /// Decides where a request goes whose content has no key.
 pub(crate) fn route_without_content<B: Body<Data = Bytes>>(
     config: &Config,
+    body_key: &BodyKey,
     request: Request<B>,
 ) -> Route<RequestBody<B>> {
     // A `QUERY` only reads, but has no key here.
     if request.method().as_str() == "QUERY" && is_only_if_cached(request.headers()) {
         return Route::NotCached;
     }
-    without_content::route(config, request.map(RequestBody::untouched))
+    match without_content::route(config, request.map(RequestBody::untouched)) {
+        Route::Change(request, _) if request.method() == Method::POST && !is_grpc(request.headers()) => {
+            Route::Change(request, body_key.rejection_check())
+        }
+        route => route,
+    }
 }
 
 /// Reads the content of a request, and decides where it goes.
@@ -47,10 +54,11 @@ pub(crate) async fn route<B: Body<Data = Bytes>>(
     let partition = config.identity.partition(&parts);
     let scan = scan_headers(&parts.headers, &config.identity, partition.is_some(), Content::Read);
     let only_if_cached = is_only_if_cached(&parts.headers);
-    // With an overridden method the request may change something.
     let key = match content {
-        Some(content) if !matches!(scan, Err(BypassReason::Override)) => body_key.of(&parts, content),
-        _ => Err(NoKey::Write),
+        // With an overridden method the request may change something.
+        _ if matches!(scan, Err(BypassReason::Override)) => Err(NoKey::Write),
+        Some(content) => body_key.of(&parts, content),
+        None => Err(NoKey::Unknown),
     };
     let key = match key {
         Ok(key) => key,
@@ -61,15 +69,17 @@ pub(crate) async fn route<B: Body<Data = Bytes>>(
                 Err(reason) => reason,
             };
             let may_write = match no_key {
-                NoKey::Write => is_unsafe(&parts.method),
+                NoKey::Write | NoKey::Unknown => is_unsafe(&parts.method),
+                NoKey::Subscription => false,
                 NoKey::NoMatch => {
                     monitor.no_pointer_matches(body_key);
                     false
                 }
             };
+            let is_rejection = body_key.rejection_check().filter(|_| matches!(no_key, NoKey::Unknown));
             let request = Request::from_parts(parts, body.into());
             return match may_write {
-                true if config.invalidation.is_enabled => Route::Change(request),
+                true if config.invalidation.is_enabled => Route::Change(request, is_rejection),
                 false if only_if_cached => Route::NotCached,
                 _ => Route::Bypass(request, reason),
             };

@@ -19,7 +19,7 @@ use crate::{
 /// Decides where a request goes.
 pub(crate) fn route<B: Body>(config: &Config, request: Request<B>) -> Route<B> {
     if config.invalidation.is_enabled && is_unsafe(request.method()) {
-        return Route::Change(request);
+        return Route::Change(request, None);
     }
     let (mut head, body) = request.into_parts();
     let partition = config.identity.partition(&head);

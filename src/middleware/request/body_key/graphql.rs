@@ -13,28 +13,69 @@ const MAX_DEPTH: usize = 128;
 
 const BOM: &str = "\u{feff}";
 
-/// Returns the canonical form of a request, or `None` if it may change something.
-///
-/// All members are part of it, because a server may read any of them: the operation name, the variables, the extensions.
-pub(crate) fn canonical_query(content: &str) -> Option<String> {
-    let document: String = serde_json::from_str(Members::of(content)?.get("query")?.get()).ok()?;
-    if only_reads(&document) { canonical(content) } else { None }
+/// What a request does. A document or a batch has the greatest effect of its operations.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Effect {
+    Query,
+    Subscription,
+    /// The document is invalid, or the request has none, like a persisted query.
+    Unknown,
+    Mutation,
 }
 
-/// Returns whether all operations in a document are queries. An invalid document may change something.
-fn only_reads(document: &str) -> bool {
+/// Returns the canonical form of a request or a batch that has only queries, or else its effect.
+///
+/// All members are part of it, because a server may read any of them: the operation name, the variables, the extensions.
+pub(crate) fn canonical_query(content: &str) -> Result<String, Effect> {
+    let effect = |request: &Members<'_>| {
+        let document = request.get("query").and_then(|query| serde_json::from_str::<String>(query.get()).ok());
+        document.map_or(Effect::Unknown, |document| effect_of(&document))
+    };
+    match objects(content).and_then(|requests| requests.iter().map(effect).max()) {
+        Some(Effect::Query) => {}
+        effect => return Err(effect.unwrap_or(Effect::Unknown)),
+    }
+
+    // Some servers reject a BOM, so it is part of the key.
+    let canonical = match content.strip_prefix(BOM) {
+        Some(json) => canonical(json).map(|json| format!("{BOM}{json}")),
+        None => canonical(content),
+    };
+    canonical.ok_or(Effect::Unknown)
+}
+
+fn effect_of(document: &str) -> Effect {
     let tree = Parser::new(document).recursion_limit(MAX_DEPTH).parse();
-    let mut operations = 0;
-    let are_queries = tree.document().definitions().all(|definition| match definition {
-        Definition::FragmentDefinition(_) => true,
-        Definition::OperationDefinition(operation) => {
-            operations += 1;
+    if tree.errors().next().is_some() {
+        return Effect::Unknown;
+    }
+
+    let effects = tree.document().definitions().filter_map(|definition| match definition {
+        Definition::FragmentDefinition(_) => None,
+        Definition::OperationDefinition(operation) => Some(match operation.operation_type() {
+            Some(kind) if kind.mutation_token().is_some() => Effect::Mutation,
+            Some(kind) if kind.subscription_token().is_some() => Effect::Subscription,
             // An operation without a keyword is a query.
-            operation.operation_type().is_none_or(|kind| kind.query_token().is_some())
-        }
-        _ => false,
+            _ => Effect::Query,
+        }),
+        _ => Some(Effect::Unknown),
     });
-    tree.errors().next().is_none() && are_queries && operations > 0
+    effects.max().unwrap_or(Effect::Unknown)
+}
+
+/// Returns whether a response, or each one in a batch, shows that the server has executed nothing.
+///
+/// By the specification such a response has no `data`, but async-graphql sends `null`. So does a mutation whose last field
+/// fails after the others have written: its error has a `path`.
+pub(crate) fn is_rejection(_: &Parts, body: &[u8]) -> bool {
+    let has_no_path = |errors: &RawValue| {
+        objects(errors.get()).is_some_and(|errors| errors.iter().all(|error| !has_elements(error.get("path"))))
+    };
+    let is_rejected = |response: &Members<'_>| match (response.get("data"), response.get("errors")) {
+        (None, errors) => has_elements(errors),
+        (Some(data), errors) => data.get() == "null" && errors.is_some_and(has_no_path),
+    };
+    str::from_utf8(body).ok().and_then(objects).is_some_and(|responses| responses.iter().all(is_rejected))
 }
 
 /// Returns whether a response, or one in a batch, has errors. Partial data counts too: its gaps would be cached with it.
@@ -80,7 +121,7 @@ mod tests {
             "# mutation { a }\nquery A { a } query B { b }",
             "{ a(text: \"\"\"mutation { b }\"\"\") }",
         ] {
-            assert!(canonical_query(&request(document)).is_some(), "{document}");
+            assert!(canonical_query(&request(document)).is_ok(), "{document}");
         }
     }
 
@@ -88,25 +129,27 @@ mod tests {
     #[test]
     fn request_that_may_change_something_has_no_canonical_form() {
         let deep = "{ a ".repeat(200) + &"}".repeat(200);
-        for document in [
-            "mutation { a }",
-            "subscription { a }",
-            "query A { a } mutation B { b }",
-            "fragment F on T { x } mutation { a }",
-            "fragment F on T { x }",
-            "type T { a: Int }",
-            "{ a",
-            "{ a } }",
-            "Mutation { a }",
-            "",
-            &deep,
+        for (document, effect) in [
+            ("mutation { a }", Effect::Mutation),
+            ("subscription { a }", Effect::Subscription),
+            ("query A { a } mutation B { b }", Effect::Mutation),
+            ("fragment F on T { x } mutation { a }", Effect::Mutation),
+            ("fragment F on T { x }", Effect::Unknown),
+            ("type T { a: Int }", Effect::Unknown),
+            ("{ a", Effect::Unknown),
+            ("{ a } }", Effect::Unknown),
+            ("Mutation { a }", Effect::Unknown),
+            ("", Effect::Unknown),
+            (&deep, Effect::Unknown),
         ] {
-            assert_eq!(canonical_query(&request(document)), None, "{document}");
+            assert_eq!(canonical_query(&request(document)), Err(effect), "{document}");
+            let batch = format!("[{},{}]", request("{ a }"), request(document));
+            assert_eq!(canonical_query(&batch), Err(effect), "{batch}");
         }
         for content in
-            ["", "[]", "{}", r#"{"query":null}"#, r#"{"query":"{a}","query":"mutation{a}"}"#, r#"[{"query":"{a}"}]"#]
+            ["", "[]", "{}", r#"{"query":null}"#, r#"{"query":"{a}","query":"mutation{a}"}"#, r#"[[{"query":"{a}"}]]"#]
         {
-            assert_eq!(canonical_query(content), None, "{content}");
+            assert_eq!(canonical_query(content), Err(Effect::Unknown), "{content}");
         }
     }
 

@@ -62,8 +62,13 @@ pub(crate) type ResponseCheck = fn(&response::Parts, &[u8]) -> bool;
 /// The reason why a request has no key.
 #[derive(Debug)]
 pub(crate) enum NoKey {
-    /// It may change something.
+    /// It changes something.
     Write,
+    /// Its content cannot be read or classified, so it may change something.
+    Unknown,
+    /// It only reads, and its response is a stream.
+    #[cfg_attr(not(feature = "graphql"), expect(dead_code, reason = "only GraphQL has subscriptions"))]
+    Subscription,
     /// It only reads, but its content has none of the values that would tell it from other requests.
     #[cfg_attr(not(feature = "json"), expect(dead_code, reason = "only JSON pointers can miss"))]
     NoMatch,
@@ -121,11 +126,11 @@ impl BodyKey {
     }
 
     /// Compares [GraphQL] requests: the document, the variables and `Accept`. A request only reads if all operations of its
-    /// document are queries.
+    /// document are queries, and a batch if all its requests do.
     ///
-    /// Mutations, subscriptions, batches, persisted queries and documents with errors have no key.
-    /// A `POST` without a key invalidates its URI, so that a mutation invalidates all queries. Where clients send persisted
-    /// queries, turn that off with [`Invalidation::none`](super::super::Invalidation::none).
+    /// A mutation invalidates its URI, and thus all queries sent to it by `POST`. So does a request that cannot be classified, such as
+    /// a persisted query or a compressed request, unless its response has `errors` and no `data`. The
+    /// [guide](crate::docs::keys#graphql) shows how to evict less.
     ///
     /// A response with `errors` is a [failure](super::super::SingleflightLayer::failure_if), also for a `GET`.
     ///
@@ -155,6 +160,15 @@ impl BodyKey {
         match self.kind {
             #[cfg(feature = "graphql")]
             Kind::GraphQl => Some(graphql::is_failure),
+            _ => None,
+        }
+    }
+
+    /// Returns the check for a response which shows that an unclassified request has changed nothing.
+    pub(crate) fn rejection_check(&self) -> Option<ResponseCheck> {
+        match self.kind {
+            #[cfg(feature = "graphql")]
+            Kind::GraphQl => Some(graphql::is_rejection),
             _ => None,
         }
     }
@@ -191,12 +205,12 @@ impl Kind {
             }
             #[cfg(feature = "json")]
             Self::Json(pointers) => {
-                let text = text().ok_or(NoKey::Write)?;
+                let text = text().ok_or(NoKey::Unknown)?;
                 let mut key = Key::builder("json");
                 // Without pointers, the application has asked for one key.
                 let mut has_match = pointers.is_empty();
                 for (pointer, place) in pointers {
-                    let value = place.find(text).ok_or(NoKey::Write)?;
+                    let value = place.find(text).ok_or(NoKey::Unknown)?;
                     has_match |= value.is_some();
                     key = key.part(pointer).group(value.iter().map(|value| digest(value)));
                 }
@@ -204,7 +218,11 @@ impl Kind {
             }
             #[cfg(feature = "graphql")]
             Self::GraphQl => {
-                let query = text().and_then(graphql::canonical_query).ok_or(NoKey::Write)?;
+                let query = graphql::canonical_query(text().ok_or(NoKey::Unknown)?).map_err(|effect| match effect {
+                    graphql::Effect::Mutation => NoKey::Write,
+                    graphql::Effect::Subscription => NoKey::Subscription,
+                    _ => NoKey::Unknown,
+                })?;
                 let key = Key::builder("graphql").part(digest(&query));
                 // It decides whether errors have the status 200, and few servers send `Vary: Accept`.
                 let accepts = head.headers.get_all(ACCEPT).iter();
