@@ -74,19 +74,29 @@ async fn gone_or_locked_page_does_not_replace_a_later_error() {
     }
 }
 
-/// Fails if a removed page is served after one refresh, or a locked one after two.
+/// Fails if a removed or locked page is served after two refreshes.
 #[tokio::test(start_paused = true)]
-async fn refresh_removes_gone_or_locked_page() {
-    for (statuses, refreshes) in [(&GONE[..], 1), (&LOCKED, 2)] {
-        for &status in statuses {
-            for agents in [["first", "first"], ["second", "third"]] {
-                for site in sites(600, &Identity::new(), &[("user-agent", "first")]).await {
-                    for agent in &agents[..refreshes] {
-                        assert_eq!(site.status(status, 0, &[("user-agent", agent)]).await, 200, "{status}");
-                    }
-                    assert_eq!(site.status(503, 1, &[]).await, 503, "{status} for {agents:?}");
-                    assert_eq!(site.status(status, 0, &[]).await, status);
+async fn second_refresh_removes_gone_or_locked_page() {
+    for status in GONE.into_iter().chain(LOCKED) {
+        for agents in [["first", "first"], ["second", "third"]] {
+            for site in sites(600, &Identity::new(), &[("user-agent", "first")]).await {
+                for agent in agents {
+                    assert_eq!(site.status(status, 0, &[("user-agent", agent)]).await, 200, "{status}");
                 }
+                assert_eq!(site.status(503, 1, &[]).await, 503, "{status} for {agents:?}");
+                assert_eq!(site.status(status, 0, &[]).await, status);
+            }
+        }
+    }
+}
+
+/// Fails if an outage that follows the first 404 keeps the removed page alive.
+#[tokio::test(start_paused = true)]
+async fn failed_refresh_removes_gone_page() {
+    for status in GONE {
+        for site in sites(600, &Identity::new(), &[]).await {
+            for (origin, received) in [(status, 200), (503, 200), (503, 503)] {
+                assert_eq!(site.status(origin, 0, &[]).await, received, "{status}");
             }
         }
     }

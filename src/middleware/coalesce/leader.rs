@@ -117,6 +117,10 @@ impl Leader<'_> {
         let time = ResponseTime { received_at: SystemTime::now(), delay: sent.elapsed() };
 
         let has_failed = result.as_ref().map_or(true, |response| is_stale_if_error(response.status()));
+        // While the service fails it cannot confirm a 404, and its last answer stands.
+        if has_failed && cached.take_if(|cached| self.context.refusals.was_gone(self.key, cached.fence())).is_some() {
+            Box::pin(self.context.engine.invalidate_within_budget(self.key)).await;
+        }
         if has_failed
             && let Some(cached) = &cached
             && let Some((stored, age)) = cached.instead_of_error(self.context.config.limits.uncacheable_ttl)

@@ -13,7 +13,11 @@ use http::{HeaderMap, header::HOST};
 use tokio::time::Instant;
 
 use super::recent::Recent;
-use crate::{backend::Fence, key::Key, semantics::headers::describes_request};
+use crate::{
+    backend::Fence,
+    key::Key,
+    semantics::{headers::describes_request, status::Denial},
+};
 
 /// The time after which one refused client is enough. It may be the only client of the page, or all clients may look the same.
 const ONLY_CLIENT_AFTER: Duration = Duration::from_secs(60);
@@ -38,6 +42,7 @@ impl Client {
 /// An answer that denies a client the page, while a copy of it is cached.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Refusal {
+    pub(super) denial: Denial,
     pub(super) client: Client,
     /// Identifies the copy.
     pub(super) fence: Fence,
@@ -83,6 +88,12 @@ impl Refusals {
                 was_admitted && !refusal.is_background
             }
         }
+    }
+
+    /// Returns whether a refresh of this copy has found the page gone, and no later one has found it again.
+    pub(super) fn was_gone(&self, key: &Key, fence: Fence) -> bool {
+        let refused = self.pages().get(key).and_then(|page| page.refused);
+        refused.is_some_and(|(first, _)| first.fence == fence && first.denial == Denial::Gone && !first.has_credentials)
     }
 
     fn pages(&self) -> MutexGuard<'_, Recent<Page>> {

@@ -153,13 +153,18 @@ impl Leader<'_> {
     /// Evicts the cached copy with this fence, if a denial shows that no client may receive it any longer.
     pub(super) async fn evict_if_withdrawn(&self, denial: Denial, fence: Fence) {
         let is_withdrawn = match (denial, self.has_credentials) {
-            (Denial::Gone, false) => true,
+            (Denial::Gone, false) if !self.refreshes => true,
             // A client can make up any number of credentials.
             (Denial::Unauthenticated, true) => false,
-            // Some services answer a user without permission with a 404.
+            // Some services answer a client without permission with a 404.
             (_, has_credentials) => {
-                let refusal =
-                    Refusal { client: Client::of(self.headers), fence, is_background: self.refreshes, has_credentials };
+                let refusal = Refusal {
+                    denial,
+                    client: Client::of(self.headers),
+                    fence,
+                    is_background: self.refreshes,
+                    has_credentials,
+                };
                 self.context.refusals.is_for_everybody(self.key, refusal)
             }
         };
