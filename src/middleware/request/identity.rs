@@ -27,6 +27,9 @@ use crate::{key::Key, semantics::headers::header_name};
 /// `role`, `scope`, `secret`, `session`, `signature`, `spiffe`, `sslclient`, `subject`, `tenant`, `token`, `user`, `vpce`,
 /// `workspace`, `xsid`.
 ///
+/// The layer [cannot see](crate::docs::keys#what-the-layer-cannot-see) a user who is only in the extensions of the request: use
+/// [`partition_by`](Self::partition_by).
+///
 /// These headers do not count:
 ///
 /// - `User-Agent` and `X-*-User-Agent`, `Sec-*`, `CMCD-*`, and headers that are [part of the key](super::key::RequestKey::header);
