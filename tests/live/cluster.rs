@@ -72,7 +72,9 @@ async fn slot_moves_while_callers_wait() {
     job.started(1).await;
     let follower = call(&groups[1], "moved", &job);
     let state = forge::name(APP, &group_key("moved"), "s");
-    let to = (cluster.owner(&state).await + 1) % 3;
+    let from = cluster.owner(&state).await;
+    until_followed(&cluster.servers[from], &group_key("moved"), 1).await;
+    let to = (from + 1) % 3;
     cluster.move_slot(&state, to, async || {}).await;
     assert_eq!(cluster.owner(&state).await, to);
     let start = Instant::now();

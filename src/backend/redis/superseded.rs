@@ -24,14 +24,7 @@ impl Server {
     pub(super) async fn hand_over(&self, key: &Key, owner: Owner, handover: &Handover) -> Result<bool, Failure> {
         match handover {
             Handover::Running(lease) => self.report(key, owner, &micros(*lease), None).await,
-            Handover::Landed(fence, record) => {
-                // A large record is sent only if a replica waits for it.
-                let is_large = record::encoded_len(record) > self.local.settings.inline_limit;
-                if is_large && !self.report(key, owner, &micros(self.local.settings.command_timeout), None).await? {
-                    return Ok(false);
-                }
-                self.report(key, owner, "", Some((*fence, record))).await
-            }
+            Handover::Landed(fence, record) => self.report(key, owner, "", Some((*fence, record))).await,
         }
     }
 

@@ -4,6 +4,7 @@ use super::{
     super::{
         explore::{Broken, Model},
         flight::{Input, Unanswered, WorkOutcome},
+        lease::Notice,
     },
     driver::Driver,
     event::{Event, Trail},
@@ -82,7 +83,13 @@ fn actions(world: &World, setup: &Setup) -> Vec<Action> {
     }
     actions.extend((0..world.requests.0.len()).map(Action::Execute));
     actions.extend((0..world.responses.0.len()).map(Action::Answer));
-    actions.extend((0..world.messages.0.len()).map(Action::Notify));
+    // A punctual connection also keeps the order: an invalidation comes before the result of the flight that it has superseded.
+    let overtakes = |message: &Message| {
+        let is_before = |other: &Message| other.to == message.to && other.notice == Notice::Invalidated;
+        setup.punctual && message.notice != Notice::Invalidated && world.messages.0.iter().any(is_before)
+    };
+    let deliverable = world.messages.0.iter().enumerate().filter(|(_, message)| !overtakes(message));
+    actions.extend(deliverable.map(|(number, _)| Action::Notify(number)));
     let busy = !actions.is_empty();
     let due = |timer: u64| timer <= world.now;
     let timers = flights().filter_map(|(at, holder)| {

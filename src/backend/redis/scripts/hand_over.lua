@@ -9,10 +9,12 @@
 local owner, has_result = ARGV[1], ARGV[2] == ''
 local now = clock()
 local state = ours('HMGET', KEYS[1], 'o', 'f', 'w')
+local was_current = false
 if state[1] == owner then
   supersede(KEYS[1], now, owner, state[2], state[3])
   -- Flights below the floor were notified when the floor was raised.
-  if not has_result and tonumber(state[2]) > family(KEYS[3]) then
+  was_current = tonumber(state[2]) > family(KEYS[3])
+  if was_current and not has_result then
     tell(state[3], ARGV[5], message(2, ARGV[4], 0))
   end
 end
@@ -31,6 +33,11 @@ keep(KEYS[1], now, deadline + tonumber(ARGV[3]))
 if has_result then
   local limit = tonumber(ARGV[6])
   local record = redis.call('GETRANGE', KEYS[2], 0, limit)
-  tell(waiting, ARGV[5], #record > 0 and #record <= limit and record or message(1, ARGV[4], tonumber(fence)))
+  local is_inline = #record > 0 and #record <= limit
+  if was_current and not is_inline then
+    -- Otherwise the followers would look for the result in the record of the key.
+    tell(waiting, ARGV[5], message(4, ARGV[4], 0))
+  end
+  tell(waiting, ARGV[5], is_inline and record or message(1, ARGV[4], tonumber(fence)))
 end
 return 1
