@@ -166,7 +166,7 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
             options.waited += joined.elapsed();
             match answered {
                 (Answer::Outdated(again, learned), Some(next)) => {
-                    (waiter, work, earlier_purges) = (next, again, learned)
+                    (waiter, work, earlier_purges) = (next, again, learned);
                 }
                 answered => return answered,
             }
