@@ -61,7 +61,8 @@ async fn stale_record_with_an_invalid_value_is_replaced() {
         let name = format!("{payload:?}");
         plant(&server, &group_key(&name), forge::record(&group_key(&name), 7, STALE, payload)).await;
         let job = Job::held();
-        let mut calls = callers(&groups[0], 5, &name, &job);
+        // Further callers would not be confirmed for this flight, and would join the next one.
+        let mut calls = callers(&groups[0], 1, &name, &job);
         job.started(1).await;
         calls.extend(callers(&groups[1], 5, &name, &job));
         job.started(2).await;
@@ -70,8 +71,8 @@ async fn stale_record_with_an_invalid_value_is_replaced() {
         until_followed(&server, &group_key(&name), 1).await;
         job.release();
         let shared = answers(calls).await;
-        assert_all(&shared[..5], "run 1");
-        assert_all(&shared[5..], "run 2");
+        assert_all(&shared[..1], "run 1");
+        assert_all(&shared[1..], "run 2");
         until_stored(&server, &group_key(&name)).await;
         assert_eq!(groups[0].get(&name).await.unwrap().map(|shared| shared.value).as_deref(), Some("run 2"));
         assert_eq!(job.runs(), 2, "{name}");
