@@ -85,6 +85,14 @@ async fn locks([a, b]: [LockReplica; 2]) -> Result<(), BackendError> {
     }
 }
 
+/// Asserts that the ACL log is empty. On Redis 6, a script learns only by trying that it may not run the optional `INFO`.
+async fn assert_nothing_denied(server: &Server) {
+    let is_redis_6 = server.run::<String>(&["INFO", "server"]).await.contains("redis_version:6.");
+    let mut denied: Vec<Vec<redis::Value>> = server.run(&["ACL", "LOG"]).await;
+    denied.retain(|entry| !(is_redis_6 && entry.contains(&redis::Value::BulkString(b"info".to_vec()))));
+    assert!(denied.is_empty(), "{denied:?}");
+}
+
 #[tokio::test]
 async fn documented_rights_suffice() {
     let server = Server::start();
@@ -92,8 +100,7 @@ async fn documented_rights_suffice() {
     assert!(rights.len() > 20, "{rights:?}");
     let url = limited(&server, &rights).await;
     all_operations(&url).await.unwrap();
-    let denied: Vec<redis::Value> = server.run(&["ACL", "LOG"]).await;
-    assert!(denied.is_empty(), "{denied:?}");
+    assert_nothing_denied(&server).await;
 }
 
 #[tokio::test]
@@ -109,8 +116,7 @@ async fn documented_rights_suffice_on_a_cluster() {
     all_operations(&url).await.unwrap();
     Redis::connect(&url, "shop").await.unwrap().check().await.unwrap();
     for server in &cluster.servers {
-        let denied: Vec<redis::Value> = server.run(&["ACL", "LOG"]).await;
-        assert!(denied.is_empty(), "{denied:?}");
+        assert_nothing_denied(server).await;
     }
 }
 
