@@ -1,6 +1,6 @@
-//! The protocols of flights and locks as pure values: no IO, no clock, no randomness, no async.
+//! The protocols of flights, locks and permits as pure values: no IO, no clock, no randomness, no async.
 //!
-//! They are described in `docs/internals/protocol.md` and `docs/internals/locks.md`.
+//! They are described in `protocol.md`, `locks.md` and `permits.md` of `docs/internals`.
 //!
 //! The feature `models` belongs to the package in `tests/models`, which compiles this module alone with its exhaustive model checks.
 
@@ -12,6 +12,7 @@ pub mod lease;
 pub mod lock;
 #[cfg_attr(not(feature = "redis"), allow(dead_code, reason = "`Memory` needs no copies"))]
 pub mod near;
+pub mod permits;
 pub mod purges;
 pub mod quorum;
 pub mod store;

@@ -1,0 +1,100 @@
+//! The permits of one limit in the store. `permits.lua` does the same in Redis.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use super::{
+    super::time::{Instant, Store},
+    Grant, Reply, Report,
+};
+
+/// The last report of each replica, with the grants since.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Pool<M> {
+    members: BTreeMap<M, Member>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct Member {
+    seq: u64,
+    at: Instant<Store>,
+    granted: u64,
+    held: u64,
+    ranks: VecDeque<u64>,
+}
+
+impl<M> Default for Pool<M> {
+    fn default() -> Self {
+        Self { members: BTreeMap::new() }
+    }
+}
+
+impl<M: Copy + Ord> Pool<M> {
+    /// Applies the report of a replica, and gives away all free permits. Returns the reply, and the messages for other replicas.
+    ///
+    /// `is_connected` returns whether a replica receives messages, if the store can tell.
+    pub fn report(
+        &mut self,
+        now: Instant<Store>,
+        from: M,
+        report: &Report,
+        is_connected: impl Fn(M) -> Option<bool>,
+    ) -> (Reply, Vec<(M, Grant)>) {
+        self.expire(now, report, &is_connected);
+        let is_new = !self.members.contains_key(&from);
+        self.update(now, from, report);
+
+        let mut told: Vec<M> = if is_new { self.members.keys().copied().collect() } else { Vec::new() };
+        // A grant to a replica that has just died would stay unused until its lease ends.
+        let waits =
+            |id: M, member: &Member| now.since(member.at) < report.leases.short && is_connected(id) != Some(false);
+        let mut used: u64 = self.members.values().map(|member| member.held).sum();
+        while used < report.limit {
+            let waiting =
+                self.members.iter_mut().filter(|(id, member)| !member.ranks.is_empty() && waits(**id, member));
+            let Some((id, member)) = waiting.min_by_key(|(_, member)| member.ranks[0]) else { break };
+            member.ranks.pop_front();
+            member.granted += 1;
+            member.held += 1;
+            used += 1;
+            told.push(*id);
+        }
+
+        let others = self.members.iter().filter(|(id, member)| **id != from && waits(**id, member));
+        let rival = others.filter_map(|(_, member)| member.ranks.front()).min();
+        let rival = if used > report.limit { Some(0) } else { rival.map(|rank| rank.saturating_sub(now.as_micros())) };
+        let replicas = self.members.len() as u64;
+        let grant = |member: &Member| Grant { seq: member.seq, granted: member.granted, replicas };
+        let messages = self.members.iter().filter(|(id, _)| **id != from && told.contains(id));
+        let messages = messages.map(|(id, member)| (*id, grant(member))).collect();
+        (Reply { grant: grant(&self.members[&from]), is_new, rival }, messages)
+    }
+
+    /// Frees the permits of replicas that no longer report.
+    fn expire(&mut self, now: Instant<Store>, report: &Report, is_connected: impl Fn(M) -> Option<bool>) {
+        let leases = report.leases;
+        self.members.retain(|_, member| now.since(member.at) < leases.member);
+        for (id, member) in &mut self.members {
+            let age = now.since(member.at);
+            let has_ended = age >= leases.long || age >= leases.short && is_connected(*id) != Some(true);
+            if has_ended {
+                // Its next report restores the total without the grants that it has not seen.
+                *member = Member { granted: 0, held: 0, ranks: VecDeque::new(), ..*member };
+            }
+        }
+    }
+
+    fn update(&mut self, now: Instant<Store>, from: M, report: &Report) {
+        let before = self.members.get(&from);
+        if before.is_some_and(|member| member.seq > report.seq) {
+            return;
+        }
+
+        // These grants are on their way to the first waiters of the report.
+        let unseen = before.map_or(0, |member| member.granted.saturating_sub(report.seen));
+        let ranks = report.ranks.iter().skip(usize::try_from(unseen).unwrap_or(usize::MAX));
+        let ranks = ranks.map(|rank| now.as_micros() + rank).collect();
+        let member =
+            Member { seq: report.seq, at: now, granted: report.seen + unseen, held: report.held + unseen, ranks };
+        self.members.insert(from, member);
+    }
+}

@@ -1,0 +1,195 @@
+use super::{super::time::Instant, *};
+
+const MS: u64 = 1000;
+
+/// Replicas and their pool, on a network without delay.
+struct Fleet {
+    now: u64,
+    pool: Pool<usize>,
+    shares: Vec<Share>,
+    /// The replicas whose reports fail.
+    cut_off: Vec<usize>,
+    /// The replicas that have stopped, and whether they are still connected.
+    stopped: Vec<(usize, bool)>,
+    reports: usize,
+}
+
+impl Fleet {
+    fn new(replicas: usize, limit: u64) -> Self {
+        let shares = vec![Share::new(limit, Leases::USUAL); replicas];
+        let mut fleet = Self { now: MS, pool: Pool::default(), shares, cut_off: vec![], stopped: vec![], reports: 0 };
+        fleet.settle();
+        fleet
+    }
+
+    /// Exchanges reports until none is due.
+    fn settle(&mut self) {
+        let now = Instant::from_micros(self.now);
+        let stopped = |at| self.stopped.iter().find(|(other, _)| *other == at).map(|(_, is_connected)| *is_connected);
+        let next = |shares: &mut [Share]| {
+            let mut running = shares.iter_mut().enumerate().filter(|(at, _)| stopped(*at).is_none());
+            running.find_map(|(at, share)| Some((at, share.poll_report(now)?)))
+        };
+        while let Some((from, report)) = next(&mut self.shares) {
+            self.reports += 1;
+            if self.cut_off.contains(&from) {
+                self.shares[from].replied(now, None);
+                continue;
+            }
+            let is_connected = |at| stopped(at).or(Some(true));
+            let (reply, messages) = self.pool.report(Instant::from_micros(self.now), from, &report, is_connected);
+            self.shares[from].replied(now, Some(reply));
+            messages.into_iter().for_each(|(to, grant)| self.shares[to].granted(now, grant));
+        }
+    }
+
+    fn wait(&mut self, millis: u64) {
+        for _ in 0..millis / 10 {
+            self.now += 10 * MS;
+            self.settle();
+        }
+    }
+
+    fn enqueue(&mut self, at: usize, priority: Priority, count: usize) {
+        for _ in 0..count {
+            self.shares[at].enqueue(priority, Instant::from_micros(self.now));
+        }
+        self.settle();
+    }
+
+    fn release(&mut self, at: usize) {
+        self.shares[at].release(Instant::from_micros(self.now));
+        self.settle();
+    }
+
+    fn held(&self) -> Vec<u64> {
+        self.shares.iter().map(Share::held).collect()
+    }
+}
+
+/// Fails if a replica with a long queue keeps its permit, or if a refresh goes before a client.
+#[test]
+fn permit_goes_to_the_highest_priority_then_to_the_earliest_arrival() {
+    let mut fleet = Fleet::new(4, 1);
+    let arrivals = [
+        (0, Priority::Client),
+        (1, Priority::Refresh),
+        (2, Priority::Client),
+        (0, Priority::Client),
+        (3, Priority::Nested),
+    ];
+    for (at, priority) in arrivals {
+        fleet.enqueue(at, priority, 1);
+        fleet.wait(400);
+    }
+
+    for expected in [0, 3, 2, 0, 1] {
+        assert_eq!(fleet.held().iter().position(|held| *held > 0), Some(expected));
+        fleet.release(expected);
+    }
+    assert_eq!(fleet.held(), [0; 4]);
+}
+
+#[test]
+fn permit_stays_on_its_replica_if_the_arrivals_are_close() {
+    let mut fleet = Fleet::new(2, 1);
+    fleet.enqueue(0, Priority::Client, 1);
+    fleet.enqueue(1, Priority::Client, 1);
+    fleet.wait(50);
+    fleet.enqueue(0, Priority::Client, 1);
+
+    fleet.shares[0].release(Instant::from_micros(fleet.now));
+    assert_eq!(fleet.held(), [1, 0], "before any report");
+}
+
+/// Fails if waiters poll.
+#[test]
+fn long_queue_costs_no_more_reports_than_a_short_one() {
+    let reports = |waiters| {
+        let mut fleet = Fleet::new(2, 4);
+        fleet.enqueue(0, Priority::Client, waiters);
+        let before = fleet.reports;
+        fleet.wait(3000);
+        fleet.reports - before
+    };
+    assert_eq!([reports(5), reports(5000)], [10, 10]);
+}
+
+#[test]
+fn permits_of_a_silent_replica_are_free_sooner_if_it_is_gone() {
+    for (is_connected, millis) in [(false, 1500), (true, 5300)] {
+        let mut fleet = Fleet::new(2, 2);
+        fleet.enqueue(0, Priority::Client, 10);
+        fleet.enqueue(1, Priority::Client, 10);
+        fleet.stopped.push((0, is_connected));
+
+        fleet.wait(millis - 400);
+        assert_eq!(fleet.held()[1], 0);
+        fleet.wait(400);
+        assert_eq!(fleet.held()[1], 2);
+    }
+}
+
+/// Fails if the first replica does not learn of later ones, or if the first one back takes all permits while the others are still alone.
+#[test]
+fn replicas_keep_to_their_share_without_the_store_and_shortly_after() {
+    let mut fleet = Fleet::new(3, 10);
+    fleet.cut_off = vec![0, 1, 2];
+    (0..3).for_each(|at| fleet.enqueue(at, Priority::Client, 50));
+    assert_eq!(fleet.held(), [3, 3, 3]);
+
+    fleet.pool = Pool::default();
+    fleet.cut_off = vec![1, 2];
+    fleet.wait(600);
+    fleet.release(0);
+    assert_eq!(fleet.held(), [3, 3, 3]);
+
+    fleet.cut_off.clear();
+    fleet.wait(2000);
+    assert_eq!(fleet.held().iter().sum::<u64>(), 10);
+}
+
+#[test]
+fn share_is_one_if_there_are_more_replicas_than_permits() {
+    let mut fleet = Fleet::new(3, 2);
+    fleet.cut_off = vec![0, 1, 2];
+    (0..3).for_each(|at| fleet.enqueue(at, Priority::Client, 5));
+    assert_eq!(fleet.held(), [1, 1, 1]);
+}
+
+/// Fails if a permit beyond the limit is passed on, on its own replica or on another one.
+#[test]
+fn overdrawn_permit_is_paid_back_first() {
+    for first in [0, 1] {
+        let mut fleet = Fleet::new(2, 1);
+        fleet.enqueue(0, Priority::Client, 5);
+        fleet.enqueue(1, Priority::Client, 5);
+        fleet.shares[1].overdraw();
+        fleet.wait(300);
+
+        fleet.release(first);
+        assert_eq!(fleet.held().iter().sum::<u64>(), 1);
+    }
+}
+
+/// Fails if a replica starves behind a store whose replies all come after their lease.
+#[test]
+fn replica_does_without_a_store_that_is_late_twice() {
+    let Fleet { mut pool, mut shares, .. } = Fleet::new(2, 4);
+    let share = &mut shares[0];
+    (0..4).for_each(|_| _ = share.enqueue(Priority::Client, Instant::ZERO));
+
+    for (second, held) in [(1, 0), (3, 2)] {
+        let report = share.poll_report(Instant::from_micros(second * 1000 * MS)).unwrap();
+        let (reply, _) = pool.report(Instant::from_micros(second * 1000 * MS), 0, &report, |_| None);
+        share.replied(Instant::from_micros((second + 2) * 1000 * MS), Some(reply));
+        assert_eq!(share.held(), held);
+    }
+}
+
+#[test]
+fn grant_survives_its_message() {
+    let grant = Grant { seq: 1, granted: 2, replicas: 3 };
+    assert_eq!(Grant::decode(&grant.encode()), Some(grant));
+    assert_eq!(Grant::decode(&grant.encode()[1..]), None);
+}
