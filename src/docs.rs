@@ -12,6 +12,7 @@
 //! | run something once, or by one process at a time | [`locks`] |
 //! | test a service with the layer | [`testing`] |
 //! | connect to Redis with TLS, Sentinel or a cluster, and limit its users | [`redis`] |
+//! | protect the database from a Redis outage and a cold start | [`database`] |
 //! | watch the service, deploy and stop it | [`operations`] |
 //! | judge the risks | [`security`], [`failure_modes`] |
 //! | judge the costs | [`performance`] |
@@ -42,6 +43,7 @@ guide!(group, "../docs/group.md");
 guide!(locks, "../docs/locks.md");
 guide!(testing, "../docs/testing.md");
 guide!(redis, "../docs/redis.md");
+guide!(database, "../docs/database.md");
 guide!(operations, "../docs/operations.md");
 guide!(security, "../docs/security.md");
 guide!(failure_modes, "../docs/failure-modes.md");

@@ -47,7 +47,8 @@
 //!
 //! - One execution per key at a time, unless Redis loses data or a process is paused for longer than its lease.
 //! - A caller that is dropped, fails or panics does not affect the others.
-//! - Without Redis, work still runs, and is coalesced within each process.
+//! - Without Redis, work still runs, and is coalesced within each process. Two settings [protect the database](docs::database) then, and
+//!   during a cold start.
 //!
 //! The [guides](docs) explain each task, and [failure modes](docs::failure_modes) the effect of each failure.
 //!
@@ -93,7 +94,7 @@ pub mod protocol;
 mod semantics;
 
 pub use self::{
-    group::Group,
+    group::{ExecutionLimit, Group},
     key::{Digest, Key, KeyBuilder},
     middleware::{
         BodyKey, BypassReason, GrpcSingleflightLayer, Handle, HttpCaching, Identity, Invalidation, Limits, NotCached,

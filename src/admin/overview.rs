@@ -8,7 +8,7 @@ use std::{
 
 use serde_json::{Value, json};
 
-use crate::monitor::{Cause, Counts, Demand, Flight, Report, STEP, SlowExecution, Subject};
+use crate::monitor::{Cause, Counts, Demand, Flight, Limit, Report, STEP, SlowExecution, Subject};
 
 /// The duration of the history.
 const HISTORY: Duration = Duration::from_secs(300);
@@ -35,6 +35,7 @@ pub(super) fn overview(application: &str, own: Report, others: Vec<(Duration, Re
         "application": application,
         "replicas": reports.iter().map(|report| replica(report, report.id == own_id)).collect::<Vec<_>>(),
         "layers": layers(&reports),
+        "limits": limits(&reports),
         "history": { "step_s": STEP.as_secs(), "points": history(&reports, now_ms) },
         "flights": flights(&reports),
         "hottest": hottest(&reports),
@@ -83,6 +84,22 @@ fn layers(reports: &[Report]) -> Vec<Value> {
         json!({ "name": name, "requests": requests, "executions": executions[0].1, "early_refreshes": early })
     };
     sums.into_iter().map(layer).collect()
+}
+
+/// Returns each limit with the permits and the queues of all replicas.
+fn limits(reports: &[Report]) -> Vec<Value> {
+    let mut by_name = BTreeMap::<_, Vec<&Limit>>::new();
+    for limit in reports.iter().flat_map(|report| &report.limits) {
+        by_name.entry(&limit.name).or_default().push(limit);
+    }
+    let limit = |(name, parts): (&String, Vec<&Limit>)| {
+        let sum = |count: fn(&Limit) -> u64| parts.iter().fold(0, |sum: u64, part| sum.saturating_add(count(part)));
+        json!({
+            "name": name, "permits": parts.iter().map(|part| part.permits).max(), "in_use": sum(|part| part.in_use),
+            "queued": sum(|part| part.queued), "alone": sum(|part| part.alone.into()),
+        })
+    };
+    by_name.into_iter().take(MAX_ROWS).map(limit).collect()
 }
 
 fn history(reports: &[Report], now_ms: u64) -> Vec<Value> {

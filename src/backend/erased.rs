@@ -4,7 +4,8 @@ use std::{future::Future, pin::Pin, sync::Arc, time::Duration};
 
 use super::{
     AtHand, Backend, BackendError, Begin, Begun, Completed, Fence, Found, Handover, KeptLease, LeaderSign, Owner,
-    ProcessState, Purge, Reason, Record, Renewed, Superseded, Watch, transport::Transport,
+    ProcessState, Purge, Reason, Record, Renewed, Superseded, Watch, outage::OutageCache, permits::PermitStore,
+    transport::Transport,
 };
 use crate::key::Key;
 
@@ -38,6 +39,8 @@ pub(crate) trait DynBackend: Send + Sync {
     fn purge(&self, purge: Purge) -> Reply<'_, ()>;
     fn can_purge(&self) -> bool;
     fn transport(&self) -> Option<Arc<dyn Transport>>;
+    fn outage_cache(&self) -> Option<&dyn OutageCache>;
+    fn permit_store(&self) -> Option<Arc<dyn PermitStore>>;
     fn sync_purges(&self) -> Pin<Box<dyn Future<Output = ()> + Send + '_>>;
     fn get<'a>(&'a self, key: &'a Key) -> Reply<'a, Option<Found>>;
 }
@@ -126,6 +129,14 @@ impl<B: Backend> DynBackend for B {
 
     fn transport(&self) -> Option<Arc<dyn Transport>> {
         Backend::transport(self)
+    }
+
+    fn outage_cache(&self) -> Option<&dyn OutageCache> {
+        Backend::outage_cache(self)
+    }
+
+    fn permit_store(&self) -> Option<Arc<dyn PermitStore>> {
+        Backend::permit_store(self)
     }
 
     fn sync_purges(&self) -> Pin<Box<dyn Future<Output = ()> + Send + '_>> {

@@ -6,7 +6,7 @@ use std::{
 
 use super::{
     AtHand, BackendError, Begin, Completed, ErrorKind, Fence, Found, KeptLease, LeaderSign, Owner, ProcessState, Purge,
-    Reason, Record, Renewed, Watch, transport::Transport,
+    Reason, Record, Renewed, Watch, outage::OutageCache, permits::PermitStore, transport::Transport,
 };
 use crate::{key::Key, protocol::lease};
 
@@ -197,6 +197,18 @@ pub trait Backend: Send + Sync + 'static {
     /// Returns the way on which streamed bodies reach other replicas. Default: none, so that each replica runs such work itself.
     #[doc(hidden)]
     fn transport(&self) -> Option<Arc<dyn Transport>> {
+        None
+    }
+
+    /// Returns the copies that are served while the store is unavailable. Default: none.
+    #[doc(hidden)]
+    fn outage_cache(&self) -> Option<&dyn OutageCache> {
+        None
+    }
+
+    /// Returns the store of the permits for executions. Default: none, so that a limit applies to each process.
+    #[doc(hidden)]
+    fn permit_store(&self) -> Option<Arc<dyn PermitStore>> {
         None
     }
 

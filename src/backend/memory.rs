@@ -1,5 +1,6 @@
 mod lock_table;
 mod locks;
+mod permits;
 mod store;
 mod transport;
 
@@ -17,6 +18,7 @@ use super::{
     AtHand, Backend, BackendError, Begin, Begun, Completed, Fence, Found, Handover, Notice, Owner, ProcessState, Purge,
     Reason, Record, Renewed, Superseded, Watches,
     lock::LockMessage,
+    permits::PermitStore,
     record::fresh_until_refresh,
     transport::{Ports, Transport},
 };
@@ -253,6 +255,10 @@ impl Backend for Memory {
     }
 
     fn transport(&self) -> Option<Arc<dyn Transport>> {
+        Some(Arc::new(self.clone()))
+    }
+
+    fn permit_store(&self) -> Option<Arc<dyn PermitStore>> {
         Some(Arc::new(self.clone()))
     }
 

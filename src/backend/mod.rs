@@ -32,8 +32,12 @@ mod memory;
 #[cfg(feature = "redis")]
 #[expect(clippy::disallowed_methods, reason = "measures the age of copies")]
 mod near_cache;
+#[doc(hidden)]
+pub mod outage;
 #[expect(clippy::disallowed_methods, reason = "measures the delay of a timer")]
 mod patient_timer;
+#[doc(hidden)]
+pub mod permits;
 mod process_state;
 mod purges;
 mod record;

@@ -1,24 +1,32 @@
 //! Copies of records in the memory of this process, for a store on another machine. [`near`](crate::protocol::near) decides how long they
-//! are usable.
+//! are hits.
+//!
+//! The same copies are the [`OutageCache`], together with results that the store has not received. For that purpose a copy survives the
+//! loss of a connection, and ends when the store has proved that it is back: changes in between went unnoticed.
 
 use std::{
     fmt,
-    num::NonZeroUsize,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicU32, AtomicU64, Ordering},
     },
+    time::Duration,
 };
 
 use quick_cache::{Weighter, sync::Cache};
 use tokio::time::Instant;
 
-use super::{AtHand, Fence, Found, KnownPurges, Tags, at_hand::KeptPayload, record::fresh_until_refresh};
+use super::{
+    AtHand, Fence, Found, KnownPurges, Lifetimes, Record, Tags,
+    at_hand::KeptPayload,
+    outage::{Mark, OutageCache},
+    record::fresh_until_refresh,
+};
 use crate::{
     key::{Digest, Key},
     monitor::NearMonitor,
     protocol::{
-        near::{Inboxes, Known},
+        near::{BOUND, Inboxes, Known},
         time,
     },
 };
@@ -32,10 +40,24 @@ const USUAL_SIZE: usize = 64 * 1024;
 /// The number of counters for changes. Keys that share one lose their copies together.
 const COUNTERS: usize = 1 << 16;
 
+/// A copy that only serves outages is replaced by a read of the same record after this time, so that most hits do not write.
+const RECOPY: Duration = Duration::from_secs(1);
+
+/// What the copies are for.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct NearSettings {
+    /// The bytes for hits without a round trip. With zero, there are no such hits.
+    pub(super) hit_bytes: usize,
+    /// The TTL and the bytes for outages.
+    pub(super) outage: Option<(Duration, usize)>,
+}
+
 /// The copies of one process.
 pub(super) struct NearCache {
     copies: Cache<Key, Arc<NearCopy>, ByBytes>,
-    changes: Box<[AtomicU32]>,
+    serves_hits: bool,
+    changes: Counters,
+    outage: Option<Outage>,
     inboxes: Mutex<Inboxes>,
     /// Those of the inboxes. A hit needs no lock.
     connections: AtomicU64,
@@ -44,14 +66,35 @@ pub(super) struct NearCache {
     monitor: NearMonitor,
 }
 
+struct Outage {
+    ttl: Duration,
+    /// Like the changes, but a write counts once. Its retries during an outage must not end the copies of later work.
+    writes: Counters,
+    proved: Mutex<Proved>,
+}
+
+/// The last time that all servers were known to deliver their messages.
+#[derive(Clone, Copy, Default)]
+struct Proved {
+    connections: u64,
+    /// Until then, all changes on these connections have arrived.
+    at: Option<Instant>,
+}
+
+struct Counters(Box<[AtomicU32]>);
+
 struct NearCopy {
-    known: Known,
+    /// With the changes for a copy of a record, and with the writes for a result that the store has not received.
+    mark: Mark,
     counter: u16,
+    /// [`Fence::NONE`] if the store has not received it.
     fence: Fence,
     /// The earliest possible time at which the record was stored.
     stored: Instant,
-    /// The end of its fresh time, or the time at which it should be refreshed.
+    /// The end of the time in which it is a hit: of its fresh time, or when it should be refreshed.
     until: Instant,
+    lifetimes: Lifetimes,
+    cost: Duration,
     tags: Tags,
     payload: Arc<KeptPayload>,
 }
@@ -73,18 +116,45 @@ impl Weighter<Key, Arc<NearCopy>> for ByBytes {
     }
 }
 
+impl Counters {
+    fn new() -> Self {
+        Self((0..COUNTERS).map(|_| AtomicU32::new(0)).collect())
+    }
+
+    fn get(&self, counter: u16) -> u32 {
+        self.0[usize::from(counter)].load(Ordering::Acquire)
+    }
+
+    fn count(&self, primary: Digest) {
+        self.0[usize::from(counter_of(primary))].fetch_add(1, Ordering::Release);
+    }
+}
+
+impl Outage {
+    fn proved(&self) -> MutexGuard<'_, Proved> {
+        self.proved.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
 impl NearCache {
-    pub(super) fn new(bytes: NonZeroUsize) -> Self {
-        let bytes = bytes.get();
-        Self {
+    /// Returns `None` if the settings need no copies.
+    pub(super) fn new(NearSettings { hit_bytes, outage }: NearSettings) -> Option<Self> {
+        let bytes = hit_bytes.max(outage.map_or(0, |(_, bytes)| bytes));
+        (bytes > 0).then(|| Self {
             copies: Cache::with_weighter(bytes / USUAL_SIZE, bytes as u64, ByBytes),
-            changes: (0..COUNTERS).map(|_| AtomicU32::new(0)).collect(),
+            serves_hits: hit_bytes > 0,
+            changes: Counters::new(),
+            outage: outage.map(|(ttl, _)| Outage { ttl, writes: Counters::new(), proved: Mutex::default() }),
             inboxes: Mutex::default(),
             connections: AtomicU64::new(0),
             usable_until: AtomicU64::new(0),
             origin: Instant::now(),
             monitor: NearMonitor::default(),
-        }
+        })
+    }
+
+    pub(super) fn for_outages(&self) -> Option<&dyn OutageCache> {
+        self.outage.as_ref().map(|_| self as _)
     }
 
     /// Call this before a record is read or written whose copy may be kept.
@@ -93,27 +163,38 @@ impl NearCache {
         Exchange { known: self.known(counter), counter, sent: Instant::now() }
     }
 
-    /// Keeps a copy of a fresh record.
+    /// Keeps a copy of a record, if it is fresh or may serve an outage.
     pub(super) fn keep(&self, key: &Key, exchange: Exchange, found: &Found) {
         let Exchange { known, counter, sent } = exchange;
+        let is_same = |copy: Arc<NearCopy>| {
+            (copy.fence, copy.mark.known) == (found.fence, known) && sent.duration_since(copy.mark.at) < RECOPY
+        };
+        if !self.serves_hits && self.copies.get(key).is_some_and(is_same) {
+            return;
+        }
+
         let stored = sent.checked_sub(found.age).unwrap_or(sent);
         let Some(until) = stored.checked_add(fresh_until_refresh(&found.lifetimes, found.cost)) else { return };
-        if until > Instant::now() {
+        if until > Instant::now() || self.outage.is_some() && found.is_usable() {
+            let Found { fence, lifetimes, cost, .. } = *found;
+            let mark = Mark { at: sent, known };
+            let tags = found.tags.clone();
             let payload = KeptPayload::new(found.payload.clone());
-            let (fence, tags) = (found.fence, found.tags.clone());
-            let copy = NearCopy { known, counter, fence, stored, until, tags, payload };
+            let copy = NearCopy { mark, counter, fence, stored, until, lifetimes, cost, tags, payload };
             self.copies.insert(key.clone(), Arc::new(copy));
         }
     }
 
-    /// Returns the copy of a record, if it is usable.
+    /// Returns the copy of a record, if it is a hit.
     pub(super) fn get(&self, key: &Key, purges: &KnownPurges) -> Option<AtHand> {
-        let copy = self.copies.get(key)?;
+        let copy = self.serves_hits.then(|| self.copies.get(key))??;
         let now = Instant::now();
         // Read first: the other numbers are then at least as new as this proof.
         let usable_until = time::Instant::from_micros(self.usable_until.load(Ordering::Acquire));
-        if copy.known != self.known(copy.counter) || copy.until <= now || purges.is_purged(&copy.tags) {
-            self.copies.remove_if(key, |current| Arc::ptr_eq(current, &copy));
+        if copy.mark.known != self.known(copy.counter) || copy.until <= now || purges.is_purged(&copy.tags) {
+            if self.outage.is_none() {
+                self.remove(key, &copy);
+            }
             return None;
         }
         if self.local(now) >= usable_until {
@@ -124,9 +205,14 @@ impl NearCache {
         Some(AtHand { fence: copy.fence, age, payload: Arc::clone(&copy.payload) })
     }
 
-    /// A record of this primary key or of its variants was changed.
+    fn remove(&self, key: &Key, copy: &Arc<NearCopy>) {
+        self.copies.remove_if(key, |current| Arc::ptr_eq(current, copy));
+    }
+
+    /// The store reports that a record of this primary key or of its variants was changed.
     pub(super) fn changed(&self, primary: Digest) {
-        self.changes[usize::from(counter_of(primary))].fetch_add(1, Ordering::Release);
+        self.changes.count(primary);
+        self.outage.iter().for_each(|outage| outage.writes.count(primary));
     }
 
     /// Returns this point on the clock of the cache.
@@ -136,7 +222,7 @@ impl NearCache {
 
     fn known(&self, counter: u16) -> Known {
         let connections = self.connections.load(Ordering::Acquire);
-        Known { connections, changes: self.changes[usize::from(counter)].load(Ordering::Acquire) }
+        Known { connections, changes: self.changes.get(counter) }
     }
 
     fn change_inboxes<R>(&self, change: impl FnOnce(&mut Inboxes) -> R) -> R {
@@ -145,6 +231,58 @@ impl NearCache {
         self.connections.store(inboxes.connections(), Ordering::Release);
         self.usable_until.store(inboxes.usable_until().as_micros(), Ordering::Release);
         result
+    }
+}
+
+impl OutageCache for NearCache {
+    fn mark(&self, key: &Key) -> Mark {
+        let connections = self.connections.load(Ordering::Acquire);
+        let changes = self.outage.as_ref().map_or(0, |outage| outage.writes.get(counter_of(key.primary_digest())));
+        Mark { at: Instant::now(), known: Known { connections, changes } }
+    }
+
+    fn keep(&self, key: &Key, mark: Mark, record: Record) {
+        let Record { lifetimes, cost, tags, payload, .. } = record;
+        let counter = counter_of(key.primary_digest());
+        let payload = KeptPayload::new(payload);
+        // It is never a hit, because its work had no lease, or has lost it.
+        let now = Instant::now();
+        let copy =
+            NearCopy { mark, counter, fence: Fence::NONE, stored: now, until: now, lifetimes, cost, tags, payload };
+        self.copies.insert(key.clone(), Arc::new(copy));
+    }
+
+    fn recall(&self, key: &Key) -> Option<(Found, Mark)> {
+        let outage = self.outage.as_ref()?;
+        let copy = self.copies.get(key)?;
+        // Read first: a write that comes after the following checks then also ends a result that stands in for this copy.
+        let writes = outage.writes.get(copy.counter);
+        let proved = *outage.proved();
+        let Mark { mut at, known } = copy.mark;
+
+        let is_stored = copy.fence != Fence::NONE;
+        if is_stored && known.connections == proved.connections {
+            at = at.max(proved.at.unwrap_or(at));
+        }
+        let changes = if is_stored { self.changes.get(copy.counter) } else { writes };
+        let age = copy.stored.elapsed();
+        let has_ended = known.changes != changes
+            || known.connections < proved.connections
+            || at.elapsed() >= outage.ttl
+            || age >= copy.lifetimes.total();
+        if has_ended {
+            self.remove(key, &copy);
+            return None;
+        }
+
+        let NearCopy { fence, lifetimes, cost, .. } = *copy;
+        let (tags, payload) = (copy.tags.clone(), copy.payload.bytes().clone());
+        let found = Found { fence, age, lifetimes, cost, trace: None, tags, payload };
+        Some((found, Mark { at, known: Known { changes: writes, ..known } }))
+    }
+
+    fn end(&self, key: &Key) {
+        self.changed(key.primary_digest());
     }
 }
 
@@ -167,14 +305,14 @@ pub(super) struct Change<'a> {
 impl<'a> Change<'a> {
     pub(super) fn start(cache: &'a NearCache, key: &Key) -> Self {
         let primary = key.primary_digest();
-        cache.changed(primary);
+        cache.changes.count(primary);
         Self { cache, primary }
     }
 }
 
 impl Drop for Change<'_> {
     fn drop(&mut self) {
-        self.cache.changed(self.primary);
+        self.cache.changes.count(self.primary);
     }
 }
 
@@ -198,10 +336,24 @@ impl NearInbox {
     }
 
     /// A message to this replica itself has arrived. `sent` is its content: the time at which it was sent.
-    pub(super) fn proved(&self, sent: time::Instant<time::Local>) {
+    ///
+    /// Unless the replica `knows_purges`, it has heard of a purge that it has not read yet.
+    pub(super) fn proved(&self, sent: time::Instant<time::Local>, knows_purges: bool) {
+        let cache = &*self.cache;
         // Any client that may publish can forge the message.
-        let sent = sent.min(self.cache.local(Instant::now()));
-        self.cache.change_inboxes(|inboxes| inboxes.proved(self.server, sent));
+        let sent = sent.min(cache.local(Instant::now()));
+        cache.change_inboxes(|inboxes| {
+            inboxes.proved(self.server, sent);
+
+            let until = inboxes.usable_until();
+            if let Some(outage) = cache.outage.as_ref().filter(|_| until > time::Instant::ZERO) {
+                let mut proved = outage.proved();
+                let before = proved.at.filter(|_| proved.connections == inboxes.connections());
+                let oldest = cache.origin + until.before(BOUND).since(time::Instant::ZERO);
+                let at = if knows_purges { Some(oldest) } else { before };
+                *proved = Proved { connections: inboxes.connections(), at };
+            }
+        });
     }
 }
 

@@ -63,6 +63,10 @@ pub(crate) struct StoredValue<T> {
     pub(crate) stored_at: Instant,
     /// It was stored for waiting callers only. It may be older than an invalidation.
     pub(crate) for_waiters: bool,
+    /// The age up to which it is fresh.
+    pub(crate) fresh: Duration,
+    /// It comes from the cache for outages.
+    pub(crate) is_outage_copy: bool,
     pub(crate) fence: Fence,
     /// It should be refreshed, so that no caller waits when it expires.
     pub(crate) expires_soon: bool,
@@ -71,6 +75,15 @@ pub(crate) struct StoredValue<T> {
     pub(crate) tags: Tags,
     /// The trace of the work that returned it.
     pub(crate) trace: Option<TraceId>,
+}
+
+impl<T> StoredValue<T> {
+    /// Returns the source for a caller that receives it now, fresh or stale.
+    #[expect(clippy::disallowed_methods, reason = "measures its age")]
+    pub(crate) fn source(&self) -> Source {
+        let age = self.stored_at.elapsed();
+        Source::stored(age, age >= self.fresh, self.is_outage_copy)
+    }
 }
 
 /// Reports that the work has answered its caller and continues.
@@ -235,6 +248,29 @@ pub enum Source {
     },
     /// This caller's own work, which ran without coordination.
     Uncoordinated(Uncoordinated),
+    /// A copy from the [cache for outages](crate::backend::redis::RedisBuilder::outage_cache), because the store did not answer.
+    OutageHit {
+        /// The time since it was stored.
+        age: Duration,
+        /// It is within a stale window.
+        stale: bool,
+    },
+}
+
+impl Source {
+    /// Returns the source of a stored value.
+    pub(crate) fn stored(age: Duration, stale: bool, is_outage_copy: bool) -> Self {
+        match stale {
+            _ if is_outage_copy => Self::OutageHit { age, stale },
+            true => Self::Stale { age },
+            false => Self::Hit { age },
+        }
+    }
+
+    /// Returns the age, if the value is stored and fresh.
+    pub(crate) fn fresh_age(self) -> Option<Duration> {
+        if let Self::Hit { age } | Self::OutageHit { age, stale: false } = self { Some(age) } else { None }
+    }
 }
 
 impl From<Source> for RequestOutcome {
@@ -245,6 +281,7 @@ impl From<Source> for RequestOutcome {
             Source::JoinedElsewhere => Self::Followed,
             Source::Hit { .. } => Self::Hit,
             Source::Stale { .. } => Self::Stale,
+            Source::OutageHit { stale, .. } => Self::OutageHit { stale },
             Source::Uncoordinated(reason) => Self::Bypassed(reason.label()),
         }
     }

@@ -13,6 +13,7 @@ use std::{
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch},
     task::{JoinError, JoinHandle},
+    time::Instant,
 };
 
 use super::nesting::LedKeys;
@@ -23,7 +24,28 @@ const WINDOW: usize = 512;
 
 /// The place of an id in the window while its value is stored. It is free when the last clone is dropped.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Place(Arc<OnceLock<OwnedSemaphorePermit>>);
+pub(super) struct Place {
+    window: Arc<OnceLock<OwnedSemaphorePermit>>,
+    /// `None` if its query needs no permit.
+    query: Option<QueryStart>,
+}
+
+/// The time at which a query has received its permit.
+#[derive(Clone, Debug, Default)]
+pub(super) struct QueryStart(Arc<OnceLock<Instant>>);
+
+impl Place {
+    /// Returns since when its query works, if that had to queue. It is now while the query still waits.
+    pub(super) fn query_start(&self) -> Option<Instant> {
+        Some(self.query.as_ref()?.0.get().copied().unwrap_or_else(Instant::now))
+    }
+}
+
+impl QueryStart {
+    pub(super) fn set(&self) {
+        self.0.get_or_init(Instant::now);
+    }
+}
 
 /// The reason why a query returned no value for an id.
 #[derive(Debug)]
@@ -100,12 +122,13 @@ pub(super) struct Query<E> {
     window: Arc<Semaphore>,
     failures: mpsc::UnboundedReceiver<Result<E, JoinError>>,
     task: JoinHandle<()>,
+    start: Option<QueryStart>,
 }
 
 impl<E: Send + 'static> Query<E> {
     /// Starts a task that calls `load` once, with the requested ids. It ends when every [`Loader`] is dropped. If the store
     /// accepts no value for `patience`, the caller no longer waits for it.
-    pub(super) fn start<K, T, F, Fut, V>(load: F, patience: Duration) -> (Self, Loader<K, T>)
+    pub(super) fn start<K, T, F, Fut, V>(load: F, patience: Duration, start: Option<QueryStart>) -> (Self, Loader<K, T>)
     where
         K: Clone + Eq + Hash + Send + 'static,
         T: Send + 'static,
@@ -119,7 +142,7 @@ impl<E: Send + 'static> Query<E> {
         let window = Arc::new(Semaphore::new(WINDOW));
         let replies = Replies { window: Arc::clone(&window), patience, failures: failed };
         let task = tokio::spawn(in_current_span(run(received, count, load, replies)));
-        (Self { undecided: Arc::new(undecided), window, failures, task }, Loader(requests))
+        (Self { undecided: Arc::new(undecided), window, failures, task, start }, Loader(requests))
     }
 
     /// Returns the ticket of an id that is undecided until its flight reports otherwise.
@@ -128,7 +151,7 @@ impl<E: Send + 'static> Query<E> {
             undecided: Arc::clone(&self.undecided),
             is_undecided: false,
             reading: None,
-            place: Place::default(),
+            place: Place { query: self.start.clone(), ..Place::default() },
         };
         ticket.set_undecided(true);
         ticket
@@ -210,7 +233,7 @@ impl<E> Replies<E> {
         // The flight of each id then tells the store, whether it has a value or not.
         for Request { id, reply, place, .. } in missing {
             match patient_timeout(patience, Arc::clone(&window).acquire_owned()).await {
-                Some(Ok(permit)) => drop(place.0.set(permit)),
+                Some(Ok(permit)) => drop(place.window.set(permit)),
                 _ => window.close(),
             }
             if let Some(values) = &mut values {

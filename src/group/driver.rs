@@ -12,17 +12,20 @@ use std::{
 use tokio::time::Instant;
 
 use super::{
+    admission::Admission,
     answer::{Announcement, Answer, EarlierPurges, Start, StoredValue, Uncoordinated},
     batch::Place,
     budget::Permit,
     execution::Execution,
+    holder::Holding,
     hosted::Hosted,
     lease_counter::LeaseCounter,
-    local_flight::{LocalFlight, Waiter},
+    local_flight::{LocalFlight, State, Waiter},
+    outage::{Copies, FlightCopies},
     purges::Purges,
     results::Results,
     running::{Running, WorkHistory},
-    steps::{Action, Event, Next, Previous},
+    steps::{Action, Event, Next, Previous, Queued},
     store_client::{Request, StoreClient, StoreReply},
     table::Table,
 };
@@ -32,6 +35,7 @@ use crate::{
     protocol::{
         flight::{CallerAnswer, CallerId, Input, Origin, Output, WorkOutcome},
         lease::{Begun, RecordInfo},
+        time::{self, Local},
     },
 };
 
@@ -71,9 +75,21 @@ pub(super) struct Driver<T: Clone + Send + Sync + 'static> {
     reserved: Option<Permit>,
     /// The limit for `detached`, from the caller whose work runs.
     max_detached: usize,
+    /// Exists while work waits for a permit, or for a look at the cache for outages.
+    queue: Option<Box<Queue<T>>>,
+    /// `None` without a cache for outages.
+    outage: Option<Box<FlightCopies<T>>>,
     is_over: bool,
     leases: LeaseCounter,
     _unfinished: UnfinishedTask,
+}
+
+/// The work of a flight that has not started.
+struct Queue<T> {
+    step: Queued,
+    admission: Admission,
+    /// The caller whose work refreshes a value. It has its answer, and is no longer among the waiters.
+    refresher: Option<(CallerId, Waiter<T>)>,
 }
 
 impl<T: Clone + Send + Sync + 'static> Unpin for Driver<T> {}
@@ -96,8 +112,11 @@ impl<T: Clone + Send + Sync + 'static> Future for Driver<T> {
             };
             match event {
                 Event::Replied(reply, last_caller) => this.replied(reply, last_caller),
-                Event::Worked(execution, result) => {
-                    let (refreshes, started) = (execution.refreshes, execution.started);
+                Event::Worked(mut execution, result) => {
+                    if let Some(start) = this.place.as_ref().and_then(Place::query_start) {
+                        execution.started = execution.started.max(start);
+                    }
+                    let (refreshes, started, marks) = (execution.refreshes, execution.started, execution.marks.take());
                     let (mut ended, outcome) = execution.end(result);
                     let pauses = &this.table.refresh_pauses;
                     if outcome == WorkOutcome::Value {
@@ -113,6 +132,10 @@ impl<T: Clone + Send + Sync + 'static> Future for Driver<T> {
                         history.record(ended.cost, ended.value.is_some() && !this.flight.state().work_waits);
                     }
                     let caller = ended.caller;
+                    if let (Some(outage), Some(marks)) = (&mut this.outage, marks) {
+                        let lease = this.flight.state().flight.led_under();
+                        outage.worked((&ended, outcome), &marks, lease);
+                    }
                     this.results.ended = Some(ended);
                     this.handle(Input::Worked(caller, outcome));
                     this.release_outrun();
@@ -131,10 +154,12 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
         table: Arc<Table<T>>,
         store: StoreClient<T>,
         purges: Purges<T>,
+        copies: Option<Arc<Copies<T>>>,
         history: Option<Arc<WorkHistory>>,
         unfinished: UnfinishedTask,
     ) -> Self {
         Self {
+            outage: copies.map(|copies| FlightCopies::new(copies, flight.key.clone())),
             flight,
             table,
             store,
@@ -153,6 +178,7 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
             detached: None,
             reserved: None,
             max_detached: 0,
+            queue: None,
             is_over: false,
             leases: LeaseCounter::default(),
             _unfinished: unfinished,
@@ -189,7 +215,8 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
             Some(due) if next.awaits_store => self.timer.poll(cx, due.max(self.extended_to.unwrap_or(due))),
             due => {
                 let looks = self.hosted().map(|hosted| hosted.next_look).min();
-                self.timer.poll_exact(cx, due.into_iter().chain(looks).min()?)
+                let queue = self.queue.as_ref().and_then(|queue| queue.admission.due);
+                self.timer.poll_exact(cx, due.into_iter().chain(looks).chain(queue).min()?)
             }
         };
         expiry.is_ready().then_some(Event::TimedOut)
@@ -206,6 +233,11 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
         let now = self.flight.now();
         let (is_overdue, others_wait) = {
             let mut state = self.flight.state();
+            // The time that the query of a batch spends in the queue is not work.
+            let worked = self.place.as_ref().and_then(Place::query_start).map(|start| instant.duration_since(start));
+            if let Some(worked) = worked.filter(|worked| *worked < self.store.timing.max_work) {
+                state.flight.set_timing(now.before(worked), self.store.timing);
+            }
             state.flight.handle_timeout(now);
             (state.flight.is_overdue(), state.waiters.values().any(|waiter| waiter.work.is_some()))
         };
@@ -255,6 +287,12 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
 
         if let StoreReply::Completed(..) | StoreReply::Unstorable(_) | StoreReply::Aborted(..) = reply {
             self.place = None;
+        }
+
+        match (&mut self.outage, &reply) {
+            (Some(outage), StoreReply::Completed(_, None)) => outage.not_stored(self.results.ended.as_ref()),
+            (Some(outage), StoreReply::Completed(..) | StoreReply::Unstorable(_)) => outage.settled(),
+            _ => {}
         }
 
         let input = match reply {
@@ -343,49 +381,25 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
         }
     }
 
-    fn next_actions(&mut self, cx: &Context<'_>) -> (Vec<Action<T>>, Next) {
-        // Dropped after the lock, because it is a value of the caller.
-        let _announced;
-        let mut state = self.flight.state();
+    fn next_actions(&mut self, cx: &mut Context<'_>) -> (Vec<Action<T>>, Next) {
+        // Dropped after the lock, because they contain values of the caller.
+        let (_announced, _queue);
+        let flight = Arc::clone(&self.flight);
+        let mut state = flight.state();
         // Under the lock, so that every later change wakes this task.
         state.register_waker(cx.waker());
         let now = self.flight.now();
         let mut actions = Vec::new();
-        while let Some(output) = state.flight.poll_output() {
-            actions.push(match output {
-                Output::Answer { callers, answer } => {
-                    let waiter = |caller| Some((caller, state.waiters.remove(caller)?));
-                    let waiters = callers.into_iter().filter_map(waiter).collect();
-                    Action::Answer(waiters, answer, state.announced.clone())
-                }
-                Output::Work { caller } => {
-                    let waiter = state.waiters.get_mut(caller).expect("the caller waits until its work starts");
-                    let work = waiter.work.take().expect("a waiting caller has its work until it starts");
-                    let led = mem::take(&mut waiter.led);
-                    let (span, is_job) = (waiter.span.clone(), waiter.is_job);
-                    (self.store.timing, self.max_detached) = (waiter.timing, waiter.max_detached);
-                    self.place = waiter.ticket.as_ref().map(|ticket| ticket.place.clone());
-                    // The caller of a refresh has its answer already.
-                    let refreshes = self.previous.as_ref().is_some_and(|old| old.is_served);
-                    let host = (waiter.hosts_work && !refreshes).then(|| waiter.answer.for_host());
-                    state.flight.set_timing(now, self.store.timing);
-                    Action::Work { caller, work, led, span, lease: state.flight.led_under(), is_job, host }
-                }
-                Output::Begin { .. } => {
-                    let first = state.waiters.values().next().map(|waiter| waiter.timing);
-                    if let Some(first) = first {
-                        self.store.timing = first;
-                        // The next leader can be a strict caller, who needs a longer one.
-                        let leases = state.waiters.values().map(|waiter| waiter.timing.first_lease);
-                        self.store.timing.first_lease = leases.max().unwrap_or(first.first_lease);
-                        state.flight.set_timing(now, self.store.timing);
-                    }
-                    Action::Confirm(output, state.unsure_of_purges())
-                }
-                Output::Renew { .. } | Output::Complete { .. } => Action::Confirm(output, state.unsure_of_purges()),
-                output => Action::Other(output),
-            });
+        loop {
+            while let Some(output) = state.flight.poll_output() {
+                actions.extend(self.action_for(&mut state, now, output));
+            }
+            if self.queue.is_none() || !self.poll_queue(cx, &mut state, now, &mut actions) {
+                break;
+            }
         }
+        _queue = self.queue.take_if(|_| state.flight.next_queued().is_none());
+
         if actions.is_empty() {
             let waiting = state.update_waiters();
             actions.extend((!waiting.is_empty()).then_some(Action::Wait(waiting)));
@@ -403,11 +417,133 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
         )
     }
 
+    /// Returns the action for a command, with the callers that it concerns. Returns `None` for work that has to wait.
+    fn action_for(&mut self, state: &mut State<T>, now: time::Instant<Local>, output: Output) -> Option<Action<T>> {
+        Some(match output {
+            Output::Answer { callers, answer } => {
+                let waiter = |caller| Some((caller, state.waiters.remove(caller)?));
+                let mut waiters: Vec<_> = callers.into_iter().filter_map(waiter).collect();
+                if let (Some(queue), Some(queued)) = (&mut self.queue, state.flight.next_queued())
+                    && let Some((_, waiter)) = waiters.iter_mut().find(|(caller, _)| *caller == queued)
+                {
+                    queue.refresher = Some((queued, waiter.for_refresh()));
+                }
+                Action::Answer(waiters, answer, state.announced.clone())
+            }
+            Output::Work { caller } => return self.start_or_queue(state, now, caller),
+            Output::Begin { .. } => {
+                let first = state.waiters.values().next().map(|waiter| waiter.timing);
+                if let Some(first) = first {
+                    self.store.timing = first;
+                    // The next leader can be a strict caller, who needs a longer one.
+                    let leases = state.waiters.values().map(|waiter| waiter.timing.first_lease);
+                    self.store.timing.first_lease = leases.max().unwrap_or(first.first_lease);
+                    state.flight.set_timing(now, self.store.timing);
+                }
+                Action::Confirm(output, state.unsure_of_purges())
+            }
+            Output::Renew { .. } | Output::Complete { .. } => Action::Confirm(output, state.unsure_of_purges()),
+            output => Action::Other(output),
+        })
+    }
+
+    fn start_or_queue(
+        &mut self,
+        state: &mut State<T>,
+        now: time::Instant<Local>,
+        caller: CallerId,
+    ) -> Option<Action<T>> {
+        let lease = state.flight.led_under();
+        let mut refresher = self.queue.as_mut().and_then(|queue| queue.refresher.take_if(|(id, _)| *id == caller));
+        let waiter = refresher.as_mut().map(|(_, waiter)| waiter).or_else(|| state.waiters.get_mut(caller));
+        let waiter = waiter.expect("the caller waits until its work starts");
+        (self.store.timing, self.max_detached) = (waiter.timing, waiter.max_detached);
+
+        let may_recall = self.outage.is_some() && lease == Some(Err(Uncoordinated::Unavailable));
+        let step = self.queue.as_mut().map(|queue| mem::replace(&mut queue.step, Queued::Waiting));
+        let permit = match step {
+            Some(Queued::Admitted(permit)) => permit,
+            _ if !may_recall && waiter.queueing.is_none() => None,
+            _ => {
+                let new =
+                    || Box::new(Queue { step: Queued::Waiting, admission: Admission::default(), refresher: None });
+                self.queue.get_or_insert_with(new).step = if may_recall { Queued::Unchecked } else { Queued::Waiting };
+                state.flight.handle(now, Input::Queued { caller });
+                return None;
+            }
+        };
+
+        let work = waiter.work.take().expect("a waiting caller has its work until it starts");
+        let led = mem::take(&mut waiter.led);
+        let (span, is_job) = (waiter.span.clone(), waiter.is_job);
+        self.place = waiter.ticket.as_ref().map(|ticket| ticket.place.clone());
+        // The caller of a refresh has its answer already.
+        let refreshes = self.previous.as_ref().is_some_and(|old| old.is_served);
+        let host = (waiter.hosts_work && !refreshes).then(|| waiter.answer.for_host());
+        state.flight.set_timing(now, self.store.timing);
+        Some(Action::Work { caller, work, led, span, lease, is_job, host, permit })
+    }
+
+    /// Takes the next step for queued work. Returns whether the flight may have new commands.
+    fn poll_queue(
+        &mut self,
+        cx: &mut Context<'_>,
+        state: &mut State<T>,
+        now: time::Instant<Local>,
+        actions: &mut Vec<Action<T>>,
+    ) -> bool {
+        let (Some(queue), Some(caller)) = (&mut self.queue, state.flight.next_queued()) else { return false };
+        if let Queued::Unchecked = queue.step {
+            // Outside the lock, because the codec of the application decodes the copy.
+            queue.step = Queued::Waiting;
+            actions.push(Action::Recall);
+            return false;
+        }
+
+        let refresher = queue.refresher.as_mut().filter(|(id, _)| *id == caller).map(|(_, waiter)| waiter);
+        let waiter = refresher.or_else(|| state.waiters.get_mut(caller));
+        let queueing = waiter.and_then(|waiter| waiter.queueing.as_deref().cloned());
+        let refreshes_until = state.flight.serves_stale_until().and_then(|until| self.flight.instant_of(until));
+        let permit = match queueing.map(|queueing| queue.admission.poll(cx, &queueing, refreshes_until)) {
+            None => None,
+            Some(Poll::Pending) => return false,
+            Some(Poll::Ready(Ok(permit))) => Some(permit),
+            Some(Poll::Ready(Err(reason))) => {
+                let refused = state.waiters.remove(caller).map(|waiter| vec![(caller, waiter)]);
+                actions.extend(refused.map(|refused| Action::Answer(refused, CallerAnswer::Refused(reason), None)));
+                state.flight.handle(now, Input::Leave { caller });
+                return true;
+            }
+        };
+
+        queue.step = Queued::Admitted(permit);
+        state.flight.handle(now, Input::Permitted);
+        true
+    }
+
+    /// Answers the callers from the cache for outages, or gives the queued work an old copy to start from.
+    fn recall(&mut self) {
+        let copy = self.outage.as_mut().and_then(|outage| outage.recall(self.results.ended.as_ref()));
+        let stored = copy.map(|copy| copy.stored.clone());
+        if copy.is_some_and(|copy| copy.is_usable) {
+            self.previous = None;
+            self.results.stale = stored;
+            self.handle(Input::Recalled);
+        } else {
+            self.previous = stored.map(|value| Previous { value, is_served: false });
+        }
+    }
+
     fn execute(&mut self, action: Action<T>, waker: &Waker) {
         let request = match action {
             Action::Answer(mut waiters, answer, announced) => {
                 match answer {
                     CallerAnswer::Value(Origin::Stored) => self.refresh_early(&mut waiters),
+                    CallerAnswer::Stale if self.results.stale.as_ref().is_some_and(|stale| stale.is_outage_copy) => {
+                        if let (Some(outage), Some((_, first))) = (&mut self.outage, waiters.first_mut()) {
+                            outage.served(first);
+                        }
+                    }
                     CallerAnswer::Uncoordinated(Uncoordinated::Poisoned) => self.flight.monitor.released(),
                     _ => {}
                 }
@@ -421,7 +557,9 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
                     .iter()
                     .for_each(|span| span.start(self.flight.monitor.name(), || self.flight.key.digest()));
             }
-            Action::Work { caller, work, led, span, lease, is_job, host } => {
+            Action::Recall => return self.recall(),
+            Action::Work { caller, work, mut led, span, lease, is_job, host, permit } => {
+                let marks = self.outage.as_mut().filter(|_| !is_job).map(|outage| outage.start());
                 if let Some((_, kept)) = &*self.flight.sent.lease() {
                     kept.lengthen(self.store.timing.lease);
                 }
@@ -446,7 +584,12 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
                 let is_brief = self.history.as_ref().is_some_and(|history| history.is_brief());
                 let is_brief = is_brief && !self.has_waited && led.is_empty() && !refreshes;
                 let started = Instant::now();
-                let work = trace.carry(led.start(&*self.table, &self.flight.key, self.flight.waits(), || work(start)));
+                let holding = permit.map(|permit| (Holding::new(permit, &mut led.holder), self.store.timing.max_work));
+                let work = || match holding {
+                    Some((holding, max_work)) => Box::pin(holding.run(max_work, work(start))),
+                    None => work(start),
+                };
+                let work = trace.carry(led.start(&*self.table, &self.flight.key, self.flight.waits(), work));
                 let task = match host {
                     Some(caller) => {
                         let (hosted, host) = Hosted::new(work, started);
@@ -464,6 +607,7 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
                     is_job,
                     refreshes,
                     uncoordinated,
+                    marks,
                     announces,
                 });
                 return;
@@ -541,7 +685,8 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
         }
         if let Some((flight, permit)) = self.table.refresh_early(&self.flight, fence, waiters) {
             let (table, store, purges) = (Arc::clone(&self.table), self.store.refreshing(fence), self.purges.clone());
-            let mut driver = Self::new(flight, table, store, purges, None, self._unfinished.another());
+            let copies = self.outage.as_ref().map(|outage| Arc::clone(&outage.copies));
+            let mut driver = Self::new(flight, table, store, purges, copies, None, self._unfinished.another());
             driver.reserved = Some(permit);
             tokio::spawn(driver);
         }

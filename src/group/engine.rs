@@ -2,7 +2,7 @@ use std::{
     fmt,
     future::{Future, poll_fn},
     pin::pin,
-    sync::Arc,
+    sync::{Arc, Weak},
     time::Duration,
 };
 
@@ -12,9 +12,13 @@ use super::{
     answer::{Answer, AtHand, EarlierPurges, Uncoordinated, Work},
     batch::Ticket,
     driver::{Driver, EXTENSION},
+    holder::NestedCall,
+    limit::ExecutionLimit,
+    limiter::Limiter,
     local_flight::{Received, WaiterHandle},
     nesting::{Cycle, LedKeys, is_led_here},
-    options::Options,
+    options::{DETACHED, Options},
+    outage::Copies,
     purges::{Purges, TagsOf},
     retries::RetryQueue,
     running::WorkHistory,
@@ -39,9 +43,6 @@ const FIRST_LEASE: Duration = Duration::from_millis(750);
 
 /// If a leader or the store fails, followers wait for less than a second longer than for the work.
 const TRUST: Duration = Duration::from_millis(800);
-
-/// The time limit of work without a waiting caller.
-const DETACHED: Duration = Duration::from_secs(60);
 
 /// Coalesces work by key, within this process and across replicas. Clones share everything.
 pub(crate) struct Engine<T> {
@@ -101,6 +102,22 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         Self { tags: Arc::new(tags), ..self }
     }
 
+    /// Returns the limiter for a setting of the layer or group with this name.
+    pub(crate) fn limiter(&self, limit: ExecutionLimit, name: &str) -> Arc<Limiter> {
+        Limiter::get(&self.backend, limit, name)
+    }
+
+    /// Returns the cache for outages, if the backend has one.
+    pub(super) fn copies(&self) -> Option<Copies<T>> {
+        self.backend.outage_cache()?;
+        let (backend, codec, table) = (Arc::clone(&self.backend), Arc::clone(&self.codec), Arc::clone(&self.table));
+        Some(Copies { backend, codec, purges: self.flight_purges(), table })
+    }
+
+    fn flight_purges(&self) -> Purges<T> {
+        Purges { known: Arc::clone(&self.purges), tags: Arc::clone(&self.tags) }
+    }
+
     /// Returns the value of `key`, if it is fresh and in the memory of this process. Such a hit needs neither a flight nor an exchange.
     ///
     /// Returns `None` within the work of `key`, which needs a new value.
@@ -140,13 +157,27 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         ticket: Option<Ticket>,
     ) -> (Answer<T>, Option<WaiterHandle<T>>) {
         let joined = Instant::now();
-        let arrival = Arrival { earlier_purges: EarlierPurges::AtLeast(self.purges.last()), rejoins: false };
-        match self.join(key, work, options, ticket, arrival).await {
+        let nested = options
+            .limit
+            .as_ref()
+            .and_then(|limiter| NestedCall::new(limiter, LedKeys::current().holder))
+            .map(Arc::new);
+        let arrival = |earlier_purges, rejoins| Arrival {
+            earlier_purges,
+            rejoins,
+            nested: nested.as_ref().map_or_else(Weak::new, Arc::downgrade),
+        };
+        let first = arrival(EarlierPurges::AtLeast(self.purges.last()), false);
+        let answered = match self.join(key, work, options, ticket, first).await {
             (Answer::Outdated(work, earlier_purges), Some(waiter)) => {
                 let options = Options { waited: options.waited + joined.elapsed(), ..options.clone() };
-                Box::pin(self.join_again(waiter, work, options, earlier_purges)).await
+                Box::pin(self.join_again(waiter, work, options, arrival(earlier_purges, true))).await
             }
             answered => answered,
+        };
+        match nested {
+            None => answered,
+            Some(nested) => Box::pin(async move { (nested.end().await, answered).1 }).await,
         }
     }
 
@@ -156,21 +187,21 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         mut waiter: WaiterHandle<T>,
         mut work: Work<T>,
         mut options: Options,
-        mut earlier_purges: EarlierPurges,
+        mut arrival: Arrival,
     ) -> (Answer<T>, Option<WaiterHandle<T>>) {
         loop {
             let (key, joined) = (waiter.flight.key.clone(), Instant::now());
             drop(waiter);
             // The next flight counts this caller as confirmed by what it has learned so far.
-            if let EarlierPurges::AtLeast(last) = &mut earlier_purges {
+            if let EarlierPurges::AtLeast(last) = &mut arrival.earlier_purges {
                 *last = self.purges.last();
             }
 
-            let answered = self.join(key, work, &options, None, Arrival { earlier_purges, rejoins: true }).await;
+            let answered = self.join(key, work, &options, None, arrival.clone()).await;
             options.waited += joined.elapsed();
             match answered {
                 (Answer::Outdated(again, learned), Some(next)) => {
-                    (waiter, work, earlier_purges) = (next, again, learned);
+                    (waiter, work, arrival.earlier_purges) = (next, again, learned);
                 }
                 answered => return answered,
             }
@@ -189,8 +220,9 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         arrival: Arrival,
     ) -> impl Future<Output = (Answer<T>, Option<WaiterHandle<T>>)> + Send + use<T> {
         let joined = self.enter(key, work, options, ticket, arrival);
-        let (strict, refuses_late) = (options.strict, options.strict || options.refuses_late);
-        let limit = options.wait_timeout.map(|limit| (limit, limit.saturating_sub(options.waited)));
+        let (strict, refuses_late) = (options.strict, options.refuses());
+        // A second execution is what a limit is there to prevent, so the timeout then only ends the time in its queue.
+        let limit = options.wait_timeout.zip(options.time_left()).filter(|_| refuses_late || options.limit.is_none());
         async move {
             let mut waiter = match joined {
                 Ok(waiter) => waiter,
@@ -248,9 +280,9 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
             let flight = Arc::clone(&waiter.flight);
             let (backend, codec) = (Arc::clone(&self.backend), Arc::clone(&self.codec));
             let store = StoreClient::new(backend, codec, flight.key.clone(), timing, Arc::clone(&self.retries));
-            let purges = Purges { known: Arc::clone(&self.purges), tags: Arc::clone(&self.tags) };
+            let (purges, copies) = (self.flight_purges(), self.copies().map(Arc::new));
             let (table, history) = (Arc::clone(&self.table), self.history.clone());
-            let driver = Driver::new(flight, table, store, purges, history, self.unfinished.start());
+            let driver = Driver::new(flight, table, store, purges, copies, history, self.unfinished.start());
             waiter.host(Box::pin(driver));
         }
         Ok(waiter)

@@ -14,7 +14,7 @@ use super::{
     running::Running,
 };
 use crate::{
-    backend::{Lifetimes, PurgeNumber, Tags},
+    backend::{Lifetimes, PurgeNumber, Tags, outage::Mark},
     monitor::WorkTrace,
     protocol::flight::{CallerId, Uncoordinated, WorkOutcome},
 };
@@ -36,8 +36,17 @@ pub(super) struct Execution<T> {
     pub(super) refreshes: bool,
     /// The reason why it runs without coordination.
     pub(super) uncoordinated: Option<Uncoordinated>,
+    /// `None` without a cache for outages.
+    pub(super) marks: Option<Box<Marks>>,
     /// Notified when the work has answered its caller, which may still use it.
     pub(super) announces: Arc<Notify>,
+}
+
+/// How current the result of work is, for the cache for outages.
+pub(super) struct Marks {
+    pub(super) start: Mark,
+    /// That of the copy from which the work starts, in case it fails and returns that copy.
+    pub(super) previous: Option<Mark>,
 }
 
 /// Work that has ended.

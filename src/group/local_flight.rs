@@ -6,7 +6,7 @@ use std::{
     panic::{AssertUnwindSafe, catch_unwind},
     pin::Pin,
     sync::{
-        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
+        Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak,
         atomic::{AtomicBool, Ordering},
     },
     task::{Context, Poll, Waker, ready},
@@ -18,10 +18,12 @@ use tokio::{
 };
 
 use super::{
+    admission::Queueing,
     answer::{Announce, Announcement, Answer, EarlierPurges, Served, Work},
     batch::Ticket,
     budget::Permit,
     callers::Callers,
+    holder::NestedCall,
     hosted,
     nesting::{LedKeys, Wait, Waits},
 };
@@ -167,6 +169,34 @@ pub(super) struct Waiter<T> {
     pub(super) takes_offers: bool,
     /// Dropping the last clone tells the work that its announcement has reached everybody.
     pub(super) unserved: Option<Arc<oneshot::Sender<()>>>,
+    /// `None` if its work needs no permit.
+    pub(super) queueing: Option<Box<Queueing>>,
+    pub(super) nested: Weak<NestedCall>,
+}
+
+impl<T> Waiter<T> {
+    /// Takes the work out of a caller that is answered, for a refresh.
+    pub(super) fn for_refresh(&mut self) -> Self {
+        Self {
+            work: self.work.take(),
+            answer: Reply::new().0,
+            permit: None,
+            ticket: None,
+            refreshes_early: false,
+            led: mem::take(&mut self.led),
+            span: self.span.clone(),
+            timing: self.timing,
+            max_detached: self.max_detached,
+            earlier_purges: self.earlier_purges,
+            rejoins: false,
+            is_job: self.is_job,
+            hosts_work: false,
+            takes_offers: false,
+            unserved: None,
+            queueing: self.queueing.take(),
+            nested: Weak::new(),
+        }
+    }
 }
 
 impl<T> LocalFlight<T> {
@@ -200,23 +230,8 @@ impl<T> LocalFlight<T> {
                 work(start)
             })
         };
-        let waiter = Waiter {
-            work: caller.work.take().map(counted),
-            answer: Reply::new().0,
-            permit: None,
-            ticket: None,
-            refreshes_early: false,
-            led: mem::take(&mut caller.led),
-            span: caller.span.clone(),
-            timing: caller.timing,
-            max_detached: caller.max_detached,
-            earlier_purges: caller.earlier_purges,
-            rejoins: false,
-            is_job: false,
-            hosts_work: false,
-            takes_offers: false,
-            unserved: None,
-        };
+        let mut waiter = caller.for_refresh();
+        waiter.work = waiter.work.map(counted);
         flight.update(|state| {
             let (caller, _) = state.add(waiter);
             ((), Some(Input::Refresh { caller }))
@@ -332,6 +347,7 @@ impl<T> State<T> {
         if is_undecided {
             Vec::new()
         } else {
+            self.waiters.values().filter_map(|waiter| waiter.nested.upgrade()).for_each(|nested| nested.wait());
             self.waiters.values().filter_map(|waiter| waiter.span.to_start()).collect()
         }
     }

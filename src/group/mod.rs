@@ -26,7 +26,10 @@
 //!
 //! While Redis is unavailable, `run` runs the work once in each process, and `run_strict` returns an error.
 
+#[expect(clippy::disallowed_methods, reason = "compares the time with the timeout of a caller")]
+mod admission;
 mod answer;
+#[expect(clippy::disallowed_methods, reason = "notes the start of a query")]
 mod batch;
 mod budget;
 mod callers;
@@ -39,14 +42,23 @@ mod engine;
 mod error;
 #[expect(clippy::disallowed_methods, reason = "the duration of the work is measured")]
 mod execution;
+#[expect(clippy::disallowed_methods, reason = "queues in the order of arrival")]
+mod holder;
 mod hosted;
 mod key;
 mod lease_counter;
+mod limit;
+#[expect(clippy::disallowed_methods, reason = "is the clock of a share")]
+mod limiter;
 #[expect(clippy::disallowed_methods, reason = "the clock of a flight starts with its first caller")]
 mod local_flight;
 mod monitored_codec;
 mod nesting;
+#[expect(clippy::disallowed_methods, reason = "finds the arrival of a caller")]
 mod options;
+#[expect(clippy::disallowed_methods, reason = "measures the duration of a refresh")]
+mod outage;
+mod permitted;
 mod purges;
 #[expect(clippy::disallowed_methods, reason = "measures the time since a refresh has failed")]
 mod refresh_pauses;
@@ -70,13 +82,16 @@ pub(crate) use self::{
     answer::{Announce, Announcement, Answer, AtHand, Served, Start, StoredValue, Work, WorkResult},
     budget::{Budget, Permit},
     engine::Engine,
+    limiter::Limiter,
     local_flight::WaiterHandle,
     options::Options,
+    permitted::{release_permit, with_permit},
 };
 pub use self::{
     answer::{Shared, Source, Uncoordinated},
     error::StrictError,
     key::GroupKey,
+    limit::ExecutionLimit,
     run::Group,
 };
 #[cfg(feature = "admin")]

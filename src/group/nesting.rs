@@ -6,6 +6,7 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
+use super::holder::Holder;
 use crate::key::Key;
 
 tokio::task_local! {
@@ -14,7 +15,11 @@ tokio::task_local! {
 
 /// The keys whose work a task runs, directly or for other work.
 #[derive(Clone, Default)]
-pub(super) struct LedKeys(Option<Arc<Level>>);
+pub(super) struct LedKeys {
+    level: Option<Arc<Level>>,
+    /// The permit of the innermost work that has one.
+    pub(super) holder: Option<Arc<Holder>>,
+}
 
 /// A key with the address of its table.
 type Led = (usize, Key);
@@ -52,24 +57,29 @@ impl LedKeys {
 
     /// Returns whether the task runs no work.
     pub(super) fn is_empty(&self) -> bool {
-        self.0.is_none()
+        self.level.is_none()
     }
 
     /// Returns the keys of several ids that one caller requested.
     pub(super) fn merged(all: impl IntoIterator<Item = Self>) -> Self {
-        let levels: Vec<_> = all.into_iter().filter_map(|led| led.0).collect();
+        let mut holder = None;
+        let levels = all.into_iter().filter_map(|led| {
+            holder = led.holder;
+            led.level
+        });
+        let levels: Vec<_> = levels.collect();
         let Some(first) = levels.first() else { return Self::default() };
         let (key, outer) = (first.key.clone(), first.outer.clone());
         let batch =
             Some(levels.iter().flat_map(|level| level.batch.iter().flatten().chain([&level.key])).cloned().collect());
         let waits = Arc::default();
         let _awaited_by = levels.iter().map(|level| Wait::new(&level.waits, &waits)).collect();
-        Self(Some(Arc::new(Level { key, batch, outer, waits, _awaited_by })))
+        Self { level: Some(Arc::new(Level { key, batch, outer, waits, _awaited_by })), holder }
     }
 
     /// Notes that this work, if the task runs any, waits for the flight with these waits.
     pub(super) fn wait_for<'a>(&self, flight: impl FnOnce() -> &'a Arc<Waits>) -> Result<Option<Wait>, Cycle> {
-        let Some(level) = &self.0 else { return Ok(None) };
+        let Some(level) = &self.level else { return Ok(None) };
         // Noted before the search, so that one of two concurrent calls finds the other.
         let flight = flight();
         let wait = Wait::new(&level.waits, flight);
@@ -100,20 +110,16 @@ impl LedKeys {
         start: S,
     ) -> impl Future<Output = F::Output> + use<T, S, F> {
         let key = (address(table), key.clone());
-        let led = Self(Some(Arc::new(Level {
-            key,
-            batch: None,
-            outer: self,
-            waits: Arc::clone(waits),
-            _awaited_by: Vec::new(),
-        })));
+        let holder = self.holder.clone();
+        let level = Level { key, batch: None, outer: self, waits: Arc::clone(waits), _awaited_by: Vec::new() };
+        let led = Self { level: Some(Arc::new(level)), holder };
         let work = LED.sync_scope(led.clone(), start);
         led.carry(work)
     }
 
     fn contains(&self, led: &Led) -> bool {
         let mut next = self;
-        while let Some(level) = &next.0 {
+        while let Some(level) = &next.level {
             if level.key == *led || level.batch.as_ref().is_some_and(|batch| batch.contains(led)) {
                 return true;
             }
@@ -150,7 +156,7 @@ impl Drop for Wait {
 
 /// Returns whether the current task runs the work of `key`.
 pub(super) fn is_led_here<T>(table: &T, key: &Key) -> bool {
-    LED.try_with(|led| led.0.is_some() && led.contains(&(address(table), key.clone()))).unwrap_or(false)
+    LED.try_with(|led| led.level.is_some() && led.contains(&(address(table), key.clone()))).unwrap_or(false)
 }
 
 fn address<T>(value: &T) -> usize {

@@ -1,7 +1,10 @@
 //! The settings of a flight, and the limits of a process.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
+use tokio::time::Instant;
+
+use super::limiter::Limiter;
 use crate::protocol::flight::Ancestors;
 
 /// The shortest lease. A third of it must leave time for a renewal.
@@ -15,6 +18,9 @@ const MAX_WAITERS_PER_KEY: usize = MAX_WAITERS / 4;
 
 /// Enough to refresh stale values, and low enough that clients which disconnect do not pile up work.
 const MAX_DETACHED: usize = 256;
+
+/// The time limit of work without a waiting caller.
+pub(super) const DETACHED: Duration = Duration::from_secs(60);
 
 /// The settings of one call.
 #[derive(Clone, Debug)]
@@ -39,6 +45,10 @@ pub(crate) struct Options {
     pub(crate) takes_offers: bool,
     /// The flights on other replicas whose work makes this call.
     pub(crate) within: Ancestors,
+    /// The limit of concurrent executions.
+    pub(crate) limit: Option<Arc<Limiter>>,
+    /// The work is a part of a query, which takes one permit for all its ids.
+    pub(crate) is_in_batch: bool,
     pub(crate) max_waiters_per_key: usize,
     pub(crate) max_waiters: usize,
     pub(crate) max_detached: usize,
@@ -58,6 +68,8 @@ impl Default for Options {
             hosts_work: false,
             takes_offers: false,
             within: Ancestors::default(),
+            limit: None,
+            is_in_batch: false,
             max_waiters_per_key: MAX_WAITERS_PER_KEY,
             max_waiters: MAX_WAITERS,
             max_detached: MAX_DETACHED,
@@ -66,6 +78,22 @@ impl Default for Options {
 }
 
 impl Options {
+    /// Returns whether a caller that cannot wait is refused, instead of running its own work.
+    pub(super) fn refuses(&self) -> bool {
+        self.strict || self.refuses_late
+    }
+
+    /// Returns the rest of the wait timeout.
+    pub(super) fn time_left(&self) -> Option<Duration> {
+        self.wait_timeout.map(|limit| limit.saturating_sub(self.waited))
+    }
+
+    /// Returns when the caller began to wait.
+    pub(super) fn arrival(&self) -> Instant {
+        let now = Instant::now();
+        now.checked_sub(self.waited).unwrap_or(now)
+    }
+
     pub(crate) fn set_lease_ttl(&mut self, lease_ttl: Duration) {
         assert!(
             lease_ttl >= MIN_LEASE_TTL,

@@ -65,7 +65,8 @@ impl<T: Clone + Send + 'static> Results<T> {
             }
             CallerAnswer::Stale => {
                 let (value, age) = stored(&self.stale);
-                Answer::Value(value, Source::Stale { age })
+                let copy = self.stale.as_ref().filter(|stale| stale.is_outage_copy);
+                Answer::Value(value, copy.map_or(Source::Stale { age }, StoredValue::source))
             }
             CallerAnswer::Running(reason) => Answer::Running(reason),
             CallerAnswer::Announced | CallerAnswer::Offered => {

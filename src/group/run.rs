@@ -15,13 +15,14 @@ use tokio::{sync::oneshot, task::JoinSet};
 
 use super::{
     answer::{Answer, AtHand, Shared, SharedError, Source, Start, Uncoordinated, Work, WorkResult},
-    batch::{NotLoaded, Query, Ticket, resume},
+    batch::{NotLoaded, Query, QueryStart, Ticket, resume},
     config::Config,
     engine::Engine,
     error::StrictError,
     key::GroupKey,
     nesting::LedKeys,
     options::Options,
+    permitted::with_permit,
 };
 use crate::{
     backend::{BackendError, Lifetimes, Record},
@@ -278,12 +279,18 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
             async move {
                 let values = query.await;
                 execution.set(if values.is_ok() { ExecutionResult::Shared } else { ExecutionResult::Failed });
-                values
+                values.map(Vec::from_iter)
             }
         }));
-        let next_query = move || {
-            let load = Arc::clone(&load);
-            move |ids| load.lock().unwrap_or_else(PoisonError::into_inner)(ids)
+        let next_query = move |start: Option<QueryStart>| {
+            let (load, config) = (Arc::clone(&load), Arc::clone(&self.config));
+            move |ids| async move {
+                let query = || {
+                    start.inspect(QueryStart::set);
+                    load.lock().unwrap_or_else(PoisonError::into_inner)(ids)
+                };
+                with_permit(&config.options, query).await.expect("only strict calls are refused")
+            }
         };
 
         let mut known = HashSet::new();
@@ -293,12 +300,13 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
             let mut missing: Vec<K> = ids.drain(..ids.len().min(MAX_BATCH)).collect();
             for _ in 0..COALESCED_QUERIES {
                 if !missing.is_empty() {
-                    missing = self.coalesce_batch(missing, next_query(), &mut values).await?;
+                    let start = self.config.options.limit.as_ref().map(|_| QueryStart::default());
+                    missing = self.coalesce_batch(missing, next_query(start.clone()), start, &mut values).await?;
                 }
             }
             if !missing.is_empty() {
                 let wanted: HashSet<K> = missing.iter().cloned().collect();
-                values.extend(next_query()(missing).await?.into_iter().filter(|(id, _)| wanted.contains(id)));
+                values.extend(next_query(None)(missing).await?.into_iter().filter(|(id, _)| wanted.contains(id)));
             }
         }
         Ok(values)
@@ -309,6 +317,7 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
         &self,
         ids: Vec<K>,
         load: impl FnOnce(Vec<K>) -> Fut + Send + 'static,
+        start: Option<QueryStart>,
         values: &mut HashMap<K, T>,
     ) -> Result<Vec<K>, E>
     where
@@ -317,7 +326,7 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
         V: IntoIterator<Item = (K, T)> + 'static,
         E: Send + 'static,
     {
-        let (query, loader) = Query::start(load, self.engine.budget().saturating_mul(2));
+        let (query, loader) = Query::start(load, self.engine.budget().saturating_mul(2), start);
         let mut calls = JoinSet::new();
         // Another thread can run the first call before the last one has its ticket.
         let begins = query.ticket();
@@ -398,7 +407,13 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
                 result
             })
         });
-        let options = Options { strict, is_job: strict, shares_errors: erase.is_some(), ..self.config.options.clone() };
+        let options = Options {
+            strict,
+            is_job: strict,
+            shares_errors: erase.is_some(),
+            is_in_batch: is_batch,
+            ..self.config.options.clone()
+        };
         let alone = match self.engine.coalesce_with_ticket(key, work, &options, ticket).await.0 {
             Answer::Value(value, source) => {
                 monitored.set(|| source.into());
@@ -428,8 +443,9 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
 
         if let Some((work, reason)) = alone {
             monitored.set(|| Source::Uncoordinated(reason).into());
-            if let WorkResult::Value { value, .. } | WorkResult::ForWaiters(value) = work(Start::without_flight()).await
-            {
+            let options = Options { limit: options.limit.filter(|_| !is_batch), ..options };
+            let result = with_permit(&options, || work(Start::without_flight())).await.map_err(StrictError::Refused)?;
+            if let WorkResult::Value { value, .. } | WorkResult::ForWaiters(value) = result {
                 return Ok(Shared { value, source: Source::Uncoordinated(reason) });
             }
         }
@@ -492,7 +508,7 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     ///
     /// # Errors
     ///
-    /// If the store does not answer.
+    /// If the store does not answer, and its cache for outages has no copy.
     ///
     /// # Cancel safety
     ///

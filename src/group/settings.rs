@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use super::{config::Config, engine::Engine, monitored_codec::MonitoredCodec, run::Group};
+use super::{config::Config, engine::Engine, limit::ExecutionLimit, monitored_codec::MonitoredCodec, run::Group};
 use crate::{backend::Backend, codec::Codec, monitor::CodecMonitor};
 
 #[cfg(feature = "json")]
@@ -85,7 +85,8 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     /// Sets how long a caller waits for the work of another one. Default: no limit.
     ///
     /// After that, its own work runs as well. A process runs one such extra execution per key at a time, and the first result
-    /// serves all that still wait. [`run_strict`](Self::run_strict) returns an error instead.
+    /// serves all that still wait. [`run_strict`](Self::run_strict) returns an error instead. With
+    /// [`max_executions`](Self::max_executions) there is no extra execution, and this limits the time in its queue.
     ///
     /// # Panics
     ///
@@ -106,6 +107,25 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     #[must_use]
     pub fn max_work(self, max_work: Duration) -> Self {
         self.set(|config| config.options.set_max_work(max_work))
+    }
+
+    /// Limits how many executions run concurrently on all replicas together, so that a cold cache cannot overload the database. Default: no
+    /// limit.
+    ///
+    /// Pass a number, or an [`ExecutionLimit`] that other groups and layers share. Further work waits in a queue, in about the order of
+    /// arrival. Hits and callers that wait for the work of another one take no permit, and a query of [`run_many`](Self::run_many) takes one.
+    ///
+    /// After [`wait_timeout`](Self::wait_timeout), or if [`max_waiters`](Self::max_waiters) are queued, the work starts beyond the limit, and
+    /// [`run_strict`](Self::run_strict) returns an error. Work returns its permit after [`max_work`](Self::max_work) at the latest.
+    /// [Protecting the database](crate::docs::database#everything-is-cold) has the details.
+    ///
+    /// # Panics
+    ///
+    /// If it is zero.
+    #[must_use]
+    pub fn max_executions(self, limit: impl Into<ExecutionLimit>) -> Self {
+        let limiter = self.engine.limiter(limit.into(), &String::from_utf8_lossy(&self.config.name));
+        self.set(|config| config.options.limit = Some(limiter))
     }
 
     /// Sets the version of `T`. Values that were stored under another version are ignored. Default: 1.

@@ -5,6 +5,7 @@ use tokio::time::Instant;
 use super::{
     answer::{Announcement, Panic, StoredValue, Uncoordinated, Work, WorkResult},
     execution::Execution,
+    limiter::ExecutionPermit,
     local_flight::{HostReply, Waiter},
     nesting::LedKeys,
     store_client::StoreReply,
@@ -47,12 +48,25 @@ pub(super) enum Action<T> {
         lease: Option<Result<Fence, Uncoordinated>>,
         is_job: bool,
         host: Option<HostReply<T>>,
+        permit: Option<ExecutionPermit>,
     },
+    /// Look for a copy in the cache for outages, which may spare the queued work.
+    Recall,
     /// A command that can confirm callers. It also asks for the purges, if they are unknown for the callers up to this one.
     Confirm(Output, Option<CallerId>),
     /// Callers wait from now on.
     Wait(Vec<CallerSpan>),
     Other(Output),
+}
+
+/// The next step of queued work.
+pub(super) enum Queued {
+    /// The cache for outages has not been read for it.
+    Unchecked,
+    /// It waits for a permit, if it needs one.
+    Waiting,
+    /// It starts with the next command.
+    Admitted(Option<ExecutionPermit>),
 }
 
 /// A stored value from which the work may start.

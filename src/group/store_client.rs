@@ -84,6 +84,8 @@ pub(super) fn decode<T: 'static>(codec: &dyn Codec<T>, found: &Found) -> Option<
         value,
         stored_at,
         for_waiters: found.lifetimes.usable().is_zero(),
+        fresh: found.lifetimes.fresh,
+        is_outage_copy: false,
         fence: found.fence,
         expires_soon: found.expires_soon(),
         cost: found.cost,

@@ -19,6 +19,7 @@ use crate::{
 impl<T: Clone + Send + Sync + 'static> Engine<T> {
     /// Stores a record, and invalidates the running flights of the key and its variants.
     pub(crate) async fn put(&self, key: &Key, record: Record) -> Result<(), BackendError> {
+        self.end_outage_copies(key);
         let result = self.retries.write(&self.backend, key, self.backend.put(key, record)).await;
         self.invalidate_flights(key);
         result
@@ -34,12 +35,29 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         Ok(self.read(key).await?.and_then(|found| decode(&*self.codec, &found)))
     }
 
+    /// Returns the value in the cache for outages at any age. Call it only if the store has not answered.
+    pub(crate) fn outage_copy(&self, key: &Key) -> Option<StoredValue<T>> {
+        Some(self.copies()?.recall(key)?.stored)
+    }
+
+    /// A write ends them here and not in the backend, which also sends the retries of old writes.
+    fn end_outage_copies(&self, key: &Key) {
+        self.backend.outage_cache().inspect(|cache| cache.end(key));
+    }
+
     /// Returns the stored value, fresh or stale.
     pub(crate) async fn get(&self, key: &Key) -> Result<Option<Shared<T>>, BackendError> {
         if let Some(AtHand { value, age, .. }) = self.at_hand(key) {
             return Ok(Some(Shared { value, source: Source::Hit { age } }));
         }
-        let found = self.read(key).await?.filter(Found::is_usable);
+        let found = match self.read(key).await {
+            Ok(found) => found.filter(Found::is_usable),
+            Err(error) => {
+                let copy = self.copies().and_then(|copies| copies.recall(key)).filter(|copy| copy.is_usable);
+                let copy = copy.ok_or(error)?.stored;
+                return Ok(Some(Shared { source: copy.source(), value: copy.value }));
+            }
+        };
         Ok(found.and_then(|found| {
             let age = found.age;
             let source = if found.is_fresh() { Source::Hit { age } } else { Source::Stale { age } };
@@ -62,6 +80,7 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
     ///
     /// After an error, this is retried until the store has received it. It starts with this call, and continues if the future is dropped.
     pub(crate) fn invalidate(&self, key: &Key) -> impl Future<Output = Result<(), BackendError>> + Send + use<T> {
+        self.end_outage_copies(key);
         let (sender, received) = oneshot::channel();
         let (engine, primary) = (self.clone(), key.clone());
         tokio::spawn(self.unfinished.start().run(async move {

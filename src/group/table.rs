@@ -1,16 +1,18 @@
 //! The running flights of this process, by key.
 
 use std::{
-    collections::{HashMap, hash_map::RandomState},
+    collections::{HashMap, HashSet, hash_map::RandomState},
     hash::BuildHasher,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
 };
 
 use super::{
+    admission::Queueing,
     answer::{EarlierPurges, Work},
     batch::Ticket,
     budget::{Budget, Permit},
     early_refresh::NearExpiry,
+    holder::NestedCall,
     local_flight::{LocalFlight, Reply, Waiter, WaiterHandle},
     nesting::LedKeys,
     options::Options,
@@ -38,11 +40,13 @@ pub(super) struct NewCaller<'a, T> {
 }
 
 /// What is known about the time at which a caller arrived.
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 pub(super) struct Arrival {
     pub(super) earlier_purges: EarlierPurges,
     /// It has been in another flight of the key, which has left the table since.
     pub(super) rejoins: bool,
+    /// It is a part of work that holds a permit of the same limit. The caller keeps it alive.
+    pub(super) nested: Weak<NestedCall>,
 }
 
 type Shard<T> = HashMap<Key, Arc<LocalFlight<T>>>;
@@ -61,6 +65,8 @@ pub(super) struct Table<T> {
     pub(super) refreshing: Arc<Budget>,
     pub(super) near_expiry: NearExpiry,
     pub(super) refresh_pauses: RefreshPauses,
+    /// The keys whose stale copy in the cache for outages is being refreshed.
+    pub(super) outage_refreshes: Mutex<HashSet<Key>>,
 }
 
 impl<T> Default for Table<T> {
@@ -76,6 +82,7 @@ impl<T> Default for Table<T> {
             refreshing,
             near_expiry: NearExpiry::default(),
             refresh_pauses: RefreshPauses::default(),
+            outage_refreshes: Mutex::default(),
         }
     }
 }
@@ -95,7 +102,7 @@ impl<T> Table<T> {
         monitor: &Monitor,
         caller: NewCaller<'_, T>,
     ) -> Result<(WaiterHandle<T>, bool), Work<T>> {
-        let NewCaller { work, timing, options, ticket, arrival: Arrival { earlier_purges, rejoins } } = caller;
+        let NewCaller { work, timing, options, ticket, arrival: Arrival { earlier_purges, rejoins, nested } } = caller;
         let (sender, answer) = Reply::new();
         let (span, mut is_undecided, mut is_new) = (CallerSpan::current(), true, false);
         let mut waiter = Waiter {
@@ -115,6 +122,8 @@ impl<T> Table<T> {
             hosts_work: options.hosts_work,
             takes_offers: options.takes_offers,
             unserved: None,
+            queueing: Queueing::new(options, nested.strong_count() > 0),
+            nested: nested.clone(),
         };
         let mut shard = self.shard(&key);
         let flight = shard.entry(key).or_insert_with_key(|key| {
@@ -142,6 +151,7 @@ impl<T> Table<T> {
             joined.map_err(|waiter| waiter.work.expect("the work of a new caller has not started"))?;
         if !is_undecided {
             span.start(monitor.name(), || flight.key.digest());
+            nested.upgrade().inspect(|nested| nested.wait());
         }
         if let Some(inline) = inline {
             inline.spawn();

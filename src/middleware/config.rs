@@ -1,6 +1,9 @@
 //! The settings of a layer.
 
+use std::sync::Arc;
+
 use http::{Request, request};
+use tokio::time::Instant;
 
 use super::{
     invalidation::Invalidation,
@@ -10,6 +13,7 @@ use super::{
     scope::Scope,
     tags::TagConfig,
 };
+use crate::group::{Limiter, Options};
 
 /// The settings of a layer, by topic.
 #[derive(Clone, Debug)]
@@ -19,6 +23,8 @@ pub(super) struct Config {
     pub(super) cache: CacheConfig,
     pub(super) tags: TagConfig,
     pub(super) limits: Limits,
+    /// The limit of concurrent executions.
+    pub(super) limit: Option<Arc<Limiter>>,
     pub(super) invalidation: Invalidation,
     pub(super) semantics: ResponseSemantics,
     /// Waiting requests receive a slow or large body while it is produced.
@@ -38,6 +44,7 @@ impl Config {
             cache: CacheConfig::default(),
             tags: TagConfig::default(),
             limits: Limits::default(),
+            limit: None,
             invalidation: Invalidation::default(),
             semantics,
             stream_followers: true,
@@ -45,6 +52,12 @@ impl Config {
             cache_status: None,
             scope: None,
         }
+    }
+
+    /// Returns the options for a call of the inner service, for a request that has waited since `start`.
+    #[expect(clippy::disallowed_methods, reason = "measures how long the request has waited")]
+    pub(super) fn options(&self, start: Instant) -> Options {
+        Options { waited: start.elapsed(), limit: self.limit.clone(), ..self.limits.options.clone() }
     }
 
     /// Copies the head of a request, if the tags of its response depend on it.

@@ -21,6 +21,7 @@ use super::{
 };
 use crate::{
     backend::Backend,
+    group::ExecutionLimit,
     semantics::{grpc::response::ShareableCodes, headers::header_name},
 };
 
@@ -166,6 +167,17 @@ impl GrpcSingleflightLayer {
     /// Sets limits of time and memory: see [`Limits`].
     pub fn limits(self, limits: Limits) -> Self {
         self.set(|config| config.limits = limits)
+    }
+
+    /// Limits how many cache misses run concurrently on all replicas together, like
+    /// [`SingleflightLayer::max_executions`](super::SingleflightLayer::max_executions).
+    ///
+    /// # Panics
+    ///
+    /// If it is zero.
+    pub fn max_executions(self, limit: impl Into<ExecutionLimit>) -> Self {
+        let limiter = self.context.limiter(limit.into());
+        self.set(|config| config.limit = Some(limiter))
     }
 
     /// Carries task-local values into calls that outlive their request, like [`SingleflightLayer::scope`](super::SingleflightLayer::scope).

@@ -19,7 +19,7 @@ use super::{
     service::{Http, HttpWithBody, Singleflight},
     tags::TagHeader,
 };
-use crate::backend::Backend;
+use crate::{backend::Backend, group::ExecutionLimit};
 
 /// Coalesces identical HTTP requests, on one replica and across replicas.
 ///
@@ -214,6 +214,22 @@ impl<M> SingleflightLayer<M> {
     /// Sets limits of time and memory: see [`Limits`].
     pub fn limits(self, limits: Limits) -> Self {
         self.set(|config| config.limits = limits)
+    }
+
+    /// Limits how many cache misses reach the inner service concurrently, on all replicas together, so that a cold cache cannot overload the
+    /// database. Default: no limit.
+    ///
+    /// Pass a number, or an [`ExecutionLimit`] that other layers and groups share. Further misses wait in a queue, in about the order of
+    /// arrival. Hits and followers take no permit, nor do requests that are never coalesced, such as writes. [`Limits::wait_timeout`] and
+    /// [`Limits::max_waiting`] bound the queue, and [`Limits::overload`] decides what happens beyond them.
+    /// [Protecting the database](crate::docs::database#everything-is-cold) has the details.
+    ///
+    /// # Panics
+    ///
+    /// If it is zero.
+    pub fn max_executions(self, limit: impl Into<ExecutionLimit>) -> Self {
+        let limiter = self.context.limiter(limit.into());
+        self.set(|config| config.limit = Some(limiter))
     }
 
     /// Sends a body that exceeds [`Limits::max_body`], or takes longer than half a second, to the waiting requests of all replicas while

@@ -67,7 +67,8 @@ impl Limits {
     /// Sets how long a request waits for the response of another one. Default: no limit.
     ///
     /// After that, it is an [overload](Self::overload): it is refused, or sent to the inner service as well. A replica sends one
-    /// such extra request per key at a time, and the first response serves all that still wait.
+    /// such extra request per key at a time, and the first response serves all that still wait. With
+    /// [`max_executions`](super::SingleflightLayer::max_executions) there is no extra request, and this limits the time in its queue.
     ///
     /// # Panics
     ///
@@ -180,7 +181,8 @@ impl Limits {
 
     /// Sets how many requests may wait at the same time. Further ones are an [overload](Self::overload). Default: 262 144.
     ///
-    /// Requests for one key use at most 65 536 of them.
+    /// Requests for one key use at most 65 536 of them. As many again may wait for a permit of
+    /// [`max_executions`](super::SingleflightLayer::max_executions).
     ///
     /// # Panics
     ///

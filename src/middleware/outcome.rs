@@ -41,6 +41,13 @@ pub enum Outcome {
     },
     /// The request was sent to the inner service without coordination.
     Bypassed(BypassReason),
+    /// The backend did not answer, and the response is from the [cache for outages](crate::backend::redis::RedisBuilder::outage_cache).
+    OutageHit {
+        /// The time since it was cached.
+        age: Duration,
+        /// It is within a stale window.
+        stale: bool,
+    },
 }
 
 /// The reason why a request was not coalesced.
@@ -139,6 +146,7 @@ impl From<Outcome> for RequestOutcome {
             Outcome::Joined { elsewhere: true } => Self::Followed,
             Outcome::Hit { .. } => Self::Hit,
             Outcome::Stale { .. } => Self::Stale,
+            Outcome::OutageHit { stale, .. } => Self::OutageHit { stale },
             Outcome::Bypassed(reason @ BypassReason::OnlyIfCached) => Self::Refused(reason.text()),
             Outcome::Bypassed(reason) => Self::Bypassed(reason.text()),
         }
@@ -153,6 +161,7 @@ impl From<Source> for Outcome {
             Source::JoinedElsewhere => Self::Joined { elsewhere: true },
             Source::Hit { age } => Self::Hit { age },
             Source::Stale { age } => Self::Stale { age },
+            Source::OutageHit { age, stale } => Self::OutageHit { age, stale },
             Source::Uncoordinated(reason) => Self::Bypassed(reason.into()),
         }
     }
@@ -180,6 +189,7 @@ impl fmt::Display for Outcome {
             Self::Joined { elsewhere: true } => f.write_str("joined elsewhere"),
             Self::Hit { .. } => f.write_str("hit"),
             Self::Stale { .. } => f.write_str("stale"),
+            Self::OutageHit { .. } => f.write_str("outage hit"),
             Self::Bypassed(reason) => write!(f, "bypassed: {reason}"),
         }
     }

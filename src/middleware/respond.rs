@@ -56,7 +56,7 @@ pub(super) fn shared<R: Body<Data = Bytes>>(
 ) -> Response<ResponseBody<R>> {
     let fresh = stored.freshness().fresh_for();
     let time_in_cache = match source {
-        Source::Hit { age } | Source::Stale { age } => Some(age),
+        Source::Hit { age } | Source::Stale { age } | Source::OutageHit { age, .. } => Some(age),
         _ => None,
     };
     let response = replay(config, stored, time_in_cache);

@@ -7,7 +7,7 @@ pub(super) use self::silent::{Gauge, Series, describe};
 
 /// The names and descriptions of all metrics. `docs/operations.md` explains them.
 #[cfg(feature = "metrics")]
-const METRICS: [(Kind, &str, &str); 27] = [
+const METRICS: [(Kind, &str, &str); 32] = [
     (Kind::Counter, "singleflight_requests_total", "Requests by outcome"),
     (
         Kind::Counter,
@@ -26,6 +26,10 @@ const METRICS: [(Kind, &str, &str); 27] = [
     (Kind::Counter, "singleflight_backend_reconnects_total", "Connections that replaced a lost one"),
     (Kind::Counter, "singleflight_near_hits_total", "Results from the near cache"),
     (Kind::Counter, "singleflight_lock_lost_total", "Locks that ended before their holder released them"),
+    (Kind::Counter, "singleflight_permit_overruns_total", "Executions that started beyond their limit, by reason"),
+    (Kind::Gauge, "singleflight_permits", "Executions that a limit allows on all replicas together"),
+    (Kind::Gauge, "singleflight_permits_in_use", "Permits of a limit that this replica holds"),
+    (Kind::Gauge, "singleflight_permit_queue", "Executions that wait for a permit on this replica"),
     (Kind::Gauge, "singleflight_in_flight", "Executions that run now"),
     (Kind::Gauge, "singleflight_waiters", "Requests that wait for the execution of another one"),
     (Kind::Gauge, "singleflight_detached", "Executions that run without a waiting client"),
@@ -35,6 +39,7 @@ const METRICS: [(Kind, &str, &str); 27] = [
     (Kind::Gauge, "singleflight_backend_breaker_open", "1 while requests bypass this server"),
     (Kind::Histogram, "singleflight_execution_seconds", "Duration of executions"),
     (Kind::Histogram, "singleflight_wait_seconds", "Time that requests waited for the execution of another one"),
+    (Kind::Histogram, "singleflight_permit_wait_seconds", "Time that executions waited for a permit"),
     (Kind::Histogram, "singleflight_response_bytes", "Size of recorded response bodies"),
     (Kind::Histogram, "singleflight_backend_seconds", "Duration of exchanges with the backend"),
     (Kind::Histogram, "singleflight_lock_wait_seconds", "Time until a lock was taken"),

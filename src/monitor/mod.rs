@@ -24,6 +24,9 @@ mod handles;
 #[expect(clippy::disallowed_methods, reason = "measures how long requests take")]
 mod layer;
 #[cfg(feature = "__monitor")]
+#[expect(clippy::disallowed_methods, reason = "metrics renew their handles by the time")]
+mod limit;
+#[cfg(feature = "__monitor")]
 #[expect(clippy::disallowed_methods, reason = "measures how long locks are held")]
 mod lock;
 #[cfg(feature = "__monitor")]
@@ -65,7 +68,7 @@ pub(crate) const IS_ENABLED: bool = cfg!(feature = "__monitor");
 pub use self::trace_id::TraceId;
 #[cfg(feature = "admin")]
 pub(crate) use self::{
-    activity::{Cause, Counts, Demand, Flight, Report, STEP, SlowExecution, Subject, Target},
+    activity::{Cause, Counts, Demand, Flight, Limit, Report, STEP, SlowExecution, Subject, Target},
     fleet::Fleet,
     process::{Process, WaitingRequests},
 };
@@ -74,9 +77,10 @@ pub(crate) use self::{
     codec_failures::CodecMonitor,
     counts::{change, count_purge, invalidation, lease, retry_overflow, stream},
     layer::{Claim, Execution, Monitor, Request},
+    limit::LimitMonitor,
     lock::{LockHold, LockMonitor},
 };
 pub(crate) use self::{
-    outcome::{ExecutionResult, LeaseEvent, RequestOutcome, StreamEvent},
+    outcome::{ExecutionResult, LeaseEvent, LimitUsage, RequestOutcome, StreamEvent},
     span::{CallerSpan, WorkTrace, in_current_span},
 };

@@ -13,6 +13,8 @@ pub(crate) enum RequestOutcome {
     Hit,
     /// It received a stale stored result.
     Stale,
+    /// It received a copy from the cache for outages.
+    OutageHit { stale: bool },
     /// The client left before the response.
     Cancelled,
     /// It was not coordinated, for this reason.
@@ -27,8 +29,8 @@ impl RequestOutcome {
             Self::Led => "led",
             Self::Joined => "joined",
             Self::Followed => "followed",
-            Self::Hit => "hit",
-            Self::Stale => "stale",
+            Self::Hit | Self::OutageHit { stale: false } => "hit",
+            Self::Stale | Self::OutageHit { stale: true } => "stale",
             Self::Cancelled => "cancelled",
             Self::Bypassed(_) => "bypassed",
             Self::Refused(_) => "refused",
@@ -38,6 +40,7 @@ impl RequestOutcome {
     pub(super) fn reason(self) -> Option<&'static str> {
         match self {
             Self::Bypassed(reason) | Self::Refused(reason) => Some(reason),
+            Self::OutageHit { .. } => Some("outage"),
             _ => None,
         }
     }
@@ -102,4 +105,15 @@ pub(crate) enum StreamEvent<'a> {
     Resumed,
     /// The body of a client has ended with an error.
     Cut,
+}
+
+/// The state of a limit of executions on this replica.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct LimitUsage {
+    /// The permits of the fleet.
+    pub(crate) limit: u64,
+    pub(crate) held: u64,
+    pub(crate) queued: u64,
+    /// The permits that the replica gives itself, while the store is unavailable.
+    pub(crate) alone: Option<u64>,
 }

@@ -14,8 +14,9 @@ use tokio::time::Instant;
 #[cfg(feature = "redis")]
 use super::backend::BackendMonitor;
 use super::{
-    activity::{Clock, LayerActivity, Report},
+    activity::{Clock, LayerActivity, Limit, Report},
     layer::Monitor,
+    limit::{LimitMonitor, NamedLimit},
 };
 use crate::key::Digest;
 
@@ -32,6 +33,7 @@ pub(crate) struct Process {
     clock: Clock,
     layers: Mutex<Vec<Weak<LayerActivity>>>,
     flights: Mutex<Vec<Weak<dyn WaitingRequests>>>,
+    limits: Mutex<Vec<Weak<NamedLimit>>>,
     #[cfg(feature = "redis")]
     backend: OnceLock<(String, i64, BackendMonitor)>,
 }
@@ -45,6 +47,7 @@ impl Default for Process {
             clock: Clock::new(),
             layers: Mutex::default(),
             flights: Mutex::default(),
+            limits: Mutex::default(),
             #[cfg(feature = "redis")]
             backend: OnceLock::new(),
         }
@@ -57,6 +60,11 @@ impl Process {
         register(&self.layers, Arc::downgrade(monitor.activity()));
         let flights: Weak<T> = Arc::downgrade(flights);
         register(&self.flights, flights);
+    }
+
+    /// Adds a limit of executions.
+    pub(crate) fn add_limit(&self, monitor: &LimitMonitor) {
+        register(&self.limits, Arc::downgrade(&monitor.0));
     }
 
     /// Sets the name of the application, its database, and the backend whose connections are reported.
@@ -99,6 +107,11 @@ impl Process {
         for flights in living(&self.flights) {
             let waiting = flights.waiting().into_iter().filter(|(_, waiting)| *waiting > 0);
             report.waiting.extend(waiting.map(|(key, waiting)| (key.to_string(), waiting as u64)));
+        }
+        for limit in living(&self.limits) {
+            let usage = *limit.usage.lock().unwrap_or_else(PoisonError::into_inner);
+            let (name, alone) = (limit.name.to_string(), usage.alone.is_some());
+            report.limits.push(Limit { name, permits: usage.limit, in_use: usage.held, queued: usage.queued, alone });
         }
         report.shorten();
         report

@@ -4,7 +4,7 @@ use std::{fmt, future::Future, sync::Arc, time::Duration};
 
 use tokio::time::Instant;
 
-use super::outcome::{ExecutionResult, LeaseEvent, RequestOutcome, StreamEvent};
+use super::outcome::{ExecutionResult, LeaseEvent, LimitUsage, RequestOutcome, StreamEvent};
 use crate::key::Key;
 
 #[derive(Clone, Debug)]
@@ -80,6 +80,18 @@ impl Execution {
     }
 
     pub(crate) fn delegate(&mut self) {}
+}
+
+pub(crate) struct LimitMonitor;
+
+impl LimitMonitor {
+    pub(crate) fn new(_: &str) -> Self {
+        Self
+    }
+
+    pub(crate) fn set(&self, _: LimitUsage) {}
+    pub(crate) fn waited(&self, _: Duration) {}
+    pub(crate) fn skipped(&self, _: &'static str) {}
 }
 
 pub(crate) struct CodecMonitor;

@@ -74,6 +74,15 @@ pub enum Input {
     },
     /// The store answered a begin, or did not.
     Begun(Attempt, Result<Begun, Unanswered>),
+    /// The work of this caller, which the flight has just asked for, cannot start yet.
+    Queued {
+        /// Its number.
+        caller: CallerId,
+    },
+    /// One piece of queued work may start.
+    Permitted,
+    /// The store is unavailable, and this process has a copy that all callers may receive instead of the queued work.
+    Recalled,
     /// The work of this caller has answered it and continues.
     Announced {
         /// Its number.
@@ -214,7 +223,7 @@ pub enum Output {
 pub enum CallerAnswer {
     /// The result.
     Value(Origin),
-    /// The stale record.
+    /// The stale record, or the [recalled](Input::Recalled) copy.
     Stale,
     /// The caller's own work has answered it and continues, without a lease if there is a reason.
     Running(Option<Uncoordinated>),

@@ -64,6 +64,8 @@ mod lock_histories;
 #[cfg(feature = "contract")]
 mod locks;
 #[cfg(feature = "contract")]
+#[cfg(feature = "json")]
+mod max_executions;
 mod memory;
 mod monitoring;
 mod slow_backend;

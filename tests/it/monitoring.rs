@@ -276,3 +276,27 @@ async fn calls_of_a_group_count() {
     metrics.assert_executions(&[("shared", 1), ("bypassed", 1), ("failed", 1)]);
     assert_eq!(metrics.sum("singleflight_requests_total", &[("layer", "users")]), 5.0);
 }
+
+/// Fails if a gauge keeps a permit or a waiter that is gone, or if work beyond the limit is not counted.
+#[tokio::test(start_paused = true)]
+async fn permits_and_their_queue_are_counted() {
+    let (metrics, _recorder) = Metrics::install();
+    let limits = Limits::new().wait_timeout(millis(1500));
+    let layer = SingleflightLayer::new(Memory::new(), "shop").max_executions(2).limits(limits);
+    let app = app(&layer, &Calls::default(), respond);
+    let gauges = || {
+        let names = ["singleflight_permits", "singleflight_permits_in_use", "singleflight_permit_queue"];
+        names.map(|name| metrics.sum(name, &[("limit", "shop")]))
+    };
+
+    for page in 0..5 {
+        spawn(&app, get(&format!("http://a.test/{page}")));
+    }
+    sleep(millis(500)).await;
+    assert_eq!(gauges(), [2.0, 2.0, 3.0]);
+
+    sleep(secs(3)).await;
+    assert_eq!(gauges(), [2.0, 0.0, 0.0]);
+    assert_eq!(metrics.sum("singleflight_permit_wait_seconds_sum", &[]), 2.0);
+    metrics.assert("singleflight_permit_overruns_total", "reason", &[("wait_timeout", 1)]);
+}

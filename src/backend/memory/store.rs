@@ -18,6 +18,7 @@ use crate::{
     key::Key,
     protocol::{
         lease::{Inbox, RecordInfo},
+        permits::Pool,
         purges::PurgeList,
         store::{Notices, Slot},
         time,
@@ -57,6 +58,8 @@ pub(super) struct Store {
     /// The variants among the entries, by their primary key.
     pub(super) families: HashMap<Key, HashSet<Key>>,
     pub(super) locks: LockTable,
+    /// The permits of each limit. A member is a replica and its port.
+    pub(super) pools: HashMap<Key, Pool<(Inbox, u64)>>,
     pub(super) purges: PurgeList,
     pub(super) replicas: BTreeMap<Inbox, Replica>,
     pub(super) next_inbox: u32,
@@ -88,6 +91,7 @@ impl Store {
             unswept: FEW,
             families: HashMap::new(),
             locks: LockTable::default(),
+            pools: HashMap::new(),
             purges: PurgeList::of_store(),
             replicas: BTreeMap::new(),
             next_inbox: 0,

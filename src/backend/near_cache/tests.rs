@@ -10,7 +10,6 @@ use tokio::{
 };
 
 use super::*;
-use crate::{backend::Lifetimes, protocol::near::BOUND};
 
 /// The simulated time of one history.
 const TIME: Duration = Duration::from_secs(60);
@@ -110,7 +109,7 @@ async fn deliver(world: Shared, cache: Arc<NearCache>) {
                 pause(&world, 60).await;
                 match world.borrow_mut().messages.pop_front() {
                     Some(Message::Changed(primary)) => cache.changed(primary),
-                    Some(Message::Proof(sent)) => inbox.proved(sent),
+                    Some(Message::Proof(sent)) => inbox.proved(sent, true),
                     None => {}
                 }
             }
@@ -129,7 +128,7 @@ fn copies_are_not_used_for_too_long_in_any_history() {
         let world = Rc::new(RefCell::new(world));
         let tasks = LocalSet::new();
         tasks.block_on(&runtime, async {
-            let cache = Arc::new(NearCache::new(NonZeroUsize::new(1 << 20).unwrap()));
+            let cache = Arc::new(NearCache::new(NearSettings { hit_bytes: 1 << 20, outage: None }).unwrap());
             let key = Key::builder("test").finish();
             let parts = [
                 spawn_local(read(Rc::clone(&world), Arc::clone(&cache), key.clone())),
@@ -147,4 +146,63 @@ fn copies_are_not_used_for_too_long_in_any_history() {
         hits = world.borrow().hits;
     }
     assert!(hits.iter().all(|hits| *hits > 1000), "too few hits: {hits:?}");
+}
+
+/// Returns a cache for outages of 10 s with a proven connection, and a copy of a record that is fresh for an hour.
+fn copy_for_outages() -> (Arc<NearCache>, NearInbox, Key) {
+    let settings = NearSettings { hit_bytes: 0, outage: Some((Duration::from_secs(10), 1 << 20)) };
+    let cache = Arc::new(NearCache::new(settings).unwrap());
+    let inbox = NearInbox::new(Arc::clone(&cache));
+    inbox.proved(cache.local(Instant::now()), true);
+
+    let key = Key::builder("test").finish();
+    let lifetimes = Lifetimes { fresh: Duration::from_secs(3600), ..Lifetimes::default() };
+    let (age, cost, trace, tags) = (Duration::ZERO, Duration::ZERO, None, Tags::default());
+    let found = Found { fence: Fence(1), age, lifetimes, cost, trace, tags, payload: Bytes::new() };
+    NearCache::keep(&cache, &key, cache.start(&key), &found);
+    (cache, inbox, key)
+}
+
+/// Fails if the time counts from the read, from the arrival of a proof, or from a proof of a replica that has missed a purge.
+#[tokio::test(start_paused = true)]
+async fn copy_serves_an_outage_for_its_ttl_after_the_last_proof() {
+    for (knows_purges, seconds) in [(true, 14), (false, 10)] {
+        let (start, (cache, inbox, key)) = (Instant::now(), copy_for_outages());
+        assert!(cache.get(&key, &KnownPurges::default()).is_none(), "it is no hit without a near cache");
+        sleep(Duration::from_secs(5)).await;
+        inbox.proved(cache.local(start + Duration::from_secs(4)), knows_purges);
+
+        while cache.recall(&key).is_some() {
+            sleep(Duration::from_millis(500)).await;
+        }
+        assert_eq!(start.elapsed(), Duration::from_secs(seconds));
+    }
+}
+
+/// Fails if copies end before the store is really back, which would be a stampede, or if they outlast that.
+#[tokio::test(start_paused = true)]
+async fn copy_for_outages_ends_with_the_first_proof_on_a_new_connection() {
+    let (cache, inbox, key) = copy_for_outages();
+    inbox.connected();
+    assert!(cache.recall(&key).is_some());
+
+    inbox.proved(cache.local(Instant::now()), true);
+    assert!(cache.recall(&key).is_none());
+}
+
+#[tokio::test(start_paused = true)]
+async fn result_is_no_copy_if_its_key_was_written_during_its_work() {
+    for (writes, is_kept) in [(0, true), (1, false)] {
+        let (cache, _inbox, key) = copy_for_outages();
+        let mark = cache.mark(&key);
+        (0..writes).for_each(|_| cache.changed(key.primary_digest()));
+        // The retry of an earlier write.
+        drop(Change::start(&cache, &key));
+
+        let lifetimes = Lifetimes { fresh: TIME, ..Lifetimes::default() };
+        let record =
+            Record { lifetimes, cost: Duration::ZERO, trace: None, tags: Tags::default(), payload: Bytes::new() };
+        OutageCache::keep(&*cache, &key, mark, record);
+        assert_eq!(cache.recall(&key).is_some(), is_kept);
+    }
 }

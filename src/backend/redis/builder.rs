@@ -1,6 +1,6 @@
 //! Creating a [`Redis`] handle.
 
-use std::{fmt, future::Future, num::NonZeroUsize, sync::Arc, time::Duration};
+use std::{fmt, future::Future, sync::Arc, time::Duration};
 
 use tokio::runtime::Handle;
 
@@ -26,7 +26,11 @@ use super::{
 #[cfg(feature = "admin")]
 use crate::monitor::Process;
 use crate::{
-    backend::{BUDGET, BackendError, ErrorKind, ProcessState, Watches, near_cache::NearCache, transport::Ports},
+    backend::{
+        BUDGET, BackendError, ErrorKind, ProcessState, Watches,
+        near_cache::{NearCache, NearSettings},
+        transport::Ports,
+    },
     monitor::BackendMonitor,
 };
 
@@ -94,7 +98,7 @@ impl Redis {
 pub struct RedisBuilder {
     application: String,
     settings: RedisSettings,
-    near_cache: Option<NonZeroUsize>,
+    near_cache: NearSettings,
     credentials: Option<CredentialSource>,
     sentinel_credentials: Option<Credentials>,
     address_map: Option<AddressMap>,
@@ -116,7 +120,7 @@ impl RedisBuilder {
         Self {
             application,
             settings,
-            near_cache: None,
+            near_cache: NearSettings::default(),
             credentials: None,
             sentinel_credentials: None,
             address_map: None,
@@ -201,7 +205,32 @@ impl RedisBuilder {
     /// `near_cache(64 << 20)` sets 64 MiB. A copy needs the uncompressed size of its result, its key, and 256 bytes. Decoded values of a
     /// [`Group`](crate::Group) need additional memory.
     pub fn near_cache(mut self, bytes: usize) -> Self {
-        self.near_cache = NonZeroUsize::new(bytes);
+        self.near_cache.hit_bytes = bytes;
+        self
+    }
+
+    /// Keeps caching in the memory of this process while Redis is unavailable or too slow, with up to `bytes` of copies. Default: none, so
+    /// that an outage sends all traffic to your database.
+    ///
+    /// The replica keeps copies of what it reads from Redis and of what it computes, and serves them only when Redis does not answer. A copy
+    /// is served within its own TTL and stale windows, and for at most `ttl` after it was last known to be current. Invalidations and
+    /// purges by this replica apply immediately, but **those by other replicas stay unseen for up to `ttl`**. The copies end when Redis is
+    /// back. See [Protecting the database](crate::docs::database#redis-is-down).
+    ///
+    /// The [`near_cache`](Self::near_cache) uses the same copies, and the greater of the two sizes applies. With a `ttl` or size of zero,
+    /// there is no cache for outages.
+    ///
+    /// ```no_run
+    /// # fn example() -> Result<(), Box<dyn std::error::Error>> {
+    /// use std::time::Duration;
+    /// use tower_singleflight::backend::Redis;
+    ///
+    /// let redis = Redis::builder("shop").outage_cache(Duration::from_secs(60), 64 << 20).connect_lazy("redis://127.0.0.1/")?;
+    /// # Ok(()) }
+    /// ```
+    #[doc(alias = "gutter")]
+    pub fn outage_cache(mut self, ttl: Duration, bytes: usize) -> Self {
+        self.near_cache.outage = (!ttl.is_zero() && bytes > 0).then_some((ttl, bytes));
         self
     }
 
@@ -366,7 +395,7 @@ impl RedisBuilder {
         let local = Local {
             names,
             purges,
-            near: near_cache.map(|bytes| Arc::new(NearCache::new(bytes))),
+            near: NearCache::new(near_cache).map(Arc::new),
             settings,
             watches,
             lock_watches,

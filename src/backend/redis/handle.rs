@@ -16,7 +16,7 @@ use crate::{
     backend::{
         AtHand, Backend, BackendError, Begin, Begun, Completed, ErrorKind, Fence, Found, Handover, KeptLease,
         LeaderSign, Owner, ProcessState, Purge, PurgeNumber, Reason, Record, Renewed, Superseded, Watch,
-        transport::Transport,
+        outage::OutageCache, permits::PermitStore, transport::Transport,
     },
     key::Key,
     monitor::exchange,
@@ -258,7 +258,9 @@ impl Backend for Redis {
         let begin = async {
             let exchange = self.0.local.start(key);
             let begun = self.0.begin(key, begin).await?;
-            self.0.local.keep(key, exchange, if let Begun::Hit(found) = &begun { Some(found) } else { None });
+            if let Begun::Hit(found) | Begun::Stale(found) = &begun {
+                self.0.local.keep(key, exchange, Some(found));
+            }
             Ok(begun)
         };
         exchange("begin", begin, label).await
@@ -331,6 +333,14 @@ impl Backend for Redis {
     }
 
     fn transport(&self) -> Option<Arc<dyn Transport>> {
+        Some(Arc::new(self.clone()))
+    }
+
+    fn outage_cache(&self) -> Option<&dyn OutageCache> {
+        self.0.local.near.as_ref()?.for_outages()
+    }
+
+    fn permit_store(&self) -> Option<Arc<dyn PermitStore>> {
         Some(Arc::new(self.clone()))
     }
 

@@ -58,6 +58,7 @@ mod no_reports;
 mod no_tls;
 #[expect(clippy::disallowed_methods, reason = "measures the age of records, and chooses a random owner for `put`")]
 mod operations;
+mod permits;
 #[expect(clippy::disallowed_methods, reason = "measures the time between two pings")]
 mod probes;
 #[expect(clippy::disallowed_methods, reason = "the messages contain the time")]

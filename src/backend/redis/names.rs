@@ -82,6 +82,11 @@ impl Names {
         format!("{}{}:{}:{number}", self.of(key, ":b:", 0), hex(&to.replica), to.port)
     }
 
+    /// Returns the name of the permits of a limit.
+    pub(super) fn permits(&self, limit: &Key) -> String {
+        self.of(limit, ":e", 0)
+    }
+
     /// Returns the names of a lock and of its fence floor. The second is never the name of a lock, because those end with a brace.
     pub(super) fn lock(&self, key: &LockKey) -> [String; 2] {
         let names = |tag: &str| ["", ":f"].map(|kind| [&self.base, tag, &*key.name, kind].concat());

@@ -176,7 +176,9 @@ async fn receive(stream: &mut PubSubStream, local: &Local, near: Option<&NearInb
             Some(Message::Purged(update)) => purges.receive(&update, watches),
             Some(Message::PurgedSomewhere(number)) if number > purges.last() => purges.set_outdated(),
             Some(Message::Changed(primary)) => local.near.iter().for_each(|near| near.changed(primary)),
-            Some(Message::Proof(sent)) => near.iter().for_each(|near| near.proved(sent)),
+            Some(Message::Proof(sent)) => {
+                near.iter().for_each(|near| near.proved(sent, !purges.is_outdated(purges.signs())));
+            }
             Some(Message::LockGranted(key, grant)) => lock_watches.notify(key, &LockMessage::Granted(grant)),
             Some(Message::PurgedSomewhere(_)) | None => {}
         }

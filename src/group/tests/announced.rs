@@ -102,7 +102,11 @@ fn announcement_of_cancelled_work_is_ignored() {
     };
     let table = Table::<u64>::default();
     let work: Work<u64> = Box::new(|_| Box::pin(pending()));
-    let arrival = Arrival { earlier_purges: EarlierPurges::AtLeast(PurgeNumber::default()), rejoins: false };
+    let arrival = Arrival {
+        earlier_purges: EarlierPurges::AtLeast(PurgeNumber::default()),
+        rejoins: false,
+        nested: std::sync::Weak::new(),
+    };
     let caller = NewCaller { work, timing, options: &Options::default(), ticket: None, arrival };
     let Ok((waiter, _)) = table.join(Key::builder("test").finish(), &Monitor::new("test"), caller) else { panic!() };
     let announce = waiter.flight.announce(7, Arc::default(), PurgeNumber::default());

@@ -21,7 +21,10 @@ use crate::middleware::{
     respond::{confirm, overloaded, replay, with_outcome},
     response::{cache_status::Forwarded, stored::StoredResponse},
 };
-use crate::monitor::{ExecutionResult, Request as MonitoredRequest, RequestOutcome};
+use crate::{
+    group::{Uncoordinated, with_permit},
+    monitor::{ExecutionResult, Request as MonitoredRequest, RequestOutcome},
+};
 
 /// Sends a request to an inner layer, which decides about it.
 pub(super) async fn delegate<S, B, R>(
@@ -42,6 +45,7 @@ pub(super) async fn bypass<S, B, R>(
     conditions: RequestConditions,
     Call { inner, mut request, .. }: Call<S, B>,
     reason: BypassReason,
+    start: Instant,
     monitored: &mut MonitoredRequest,
 ) -> Result<Response<ResponseBody<R>>, S::Error>
 where
@@ -54,9 +58,28 @@ where
         monitored.set(|| RequestOutcome::Refused(reason.text()));
         return Ok(refusal);
     }
-    conditions.restore(request.headers_mut(), Instant::now());
-    insert_outcome(&mut request, Outcome::Bypassed(reason));
-    call_alone(context, inner, request, reason, monitored).await
+
+    let mut options = context.config.options(start);
+    // The work that this request is a part of has the permit, perhaps in another process.
+    options.limit.take_if(|_| reason == BypassReason::Nested);
+    let call = || {
+        conditions.restore(request.headers_mut(), Instant::now());
+        insert_outcome(&mut request, Outcome::Bypassed(reason));
+        call_alone(context, inner, request, reason, monitored)
+    };
+    let result = with_permit(&options, call).await;
+    result.unwrap_or_else(|reason| Ok(refuse_queued(context, reason, monitored)))
+}
+
+/// Returns the response for a request that has not received a permit.
+fn refuse_queued<R: Body<Data = Bytes>>(
+    context: &Context,
+    reason: Uncoordinated,
+    monitored: &mut MonitoredRequest,
+) -> Response<ResponseBody<R>> {
+    let reason = BypassReason::from(reason);
+    monitored.set(|| RequestOutcome::Refused(reason.text()));
+    overloaded(&context.config, reason).expect("only `Overload::Refuse` refuses a request")
 }
 
 /// Sends a request to the inner service for its own client only.
@@ -88,6 +111,7 @@ pub(super) async fn validate<S, B, R>(
     conditions: &RequestConditions,
     mut call: Box<Call<S, B>>,
     stored: StoredResponse,
+    start: Instant,
     monitored: &mut MonitoredRequest,
 ) -> Result<Response<ResponseBody<R>>, S::Error>
 where
@@ -101,7 +125,11 @@ where
     insert_outcome(&mut call.request, outcome);
     let Call { inner, request, .. } = *call;
     let inner = |request| send_conditional(inner, request, stored.clone());
-    let (head, body) = send(context, inner, request, reason, monitored).await?.into_parts();
+    let sent = with_permit(&config.options(start), || send(context, inner, request, reason, monitored)).await;
+    let (head, body) = match sent {
+        Ok(response) => response?.into_parts(),
+        Err(reason) => return Ok(refuse_queued(context, reason, monitored)),
+    };
     let (mut response, forwarded) = if !is_conditional || head.status != StatusCode::NOT_MODIFIED {
         (Response::from_parts(head, ResponseBody::untouched(body)), Forwarded::Stale)
     } else {

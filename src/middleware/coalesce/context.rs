@@ -18,7 +18,7 @@ use super::{recent::Recent, refusals::Refusals, variants::Variants};
 use crate::{
     backend::Backend,
     codec::Codec,
-    group::{Budget, Engine},
+    group::{Budget, Engine, ExecutionLimit, Limiter},
     key::Key,
     middleware::{
         body::{
@@ -112,6 +112,11 @@ impl Context {
             abandoned_changes,
             cancelled_changes,
         }
+    }
+
+    /// Returns the limiter for a setting of this layer.
+    pub(crate) fn limiter(&self, limit: ExecutionLimit) -> Arc<Limiter> {
+        self.engine.limiter(limit, &self.config.keys.layer)
     }
 
     /// Returns the key that has the response for a request with these headers.

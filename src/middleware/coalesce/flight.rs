@@ -86,13 +86,7 @@ where
     if let Some(scope) = &config.scope {
         work = scope.around(work);
     }
-    let mut options = Options {
-        waited: start.elapsed(),
-        within,
-        hosts_work: true,
-        takes_offers: true,
-        ..config.limits.options.clone()
-    };
+    let mut options = Options { within, hosts_work: true, takes_offers: true, ..config.options(start) };
     if warm_up.is_some() {
         (work, options) = WarmUpRequest::restrict(work, options);
     }

@@ -13,7 +13,7 @@ use super::{
     broadcast::PartialResponse, context::Context, leader_answer::LeaderAnswer, pending_request::PendingRequest,
 };
 use crate::{
-    group::{Announcement, Answer, Options, Source, Start, Uncoordinated, WaiterHandle, Work},
+    group::{Announcement, Answer, Options, Source, Start, Uncoordinated, WaiterHandle, Work, with_permit},
     key::Key,
     middleware::{
         body::{
@@ -150,7 +150,7 @@ impl<S: Send + 'static, B: Send + 'static, R: InnerBody, E: Send + 'static> OwnR
                 },
                 Answer::Running(_) | Answer::NotShared => self.receiver.await.ok()?,
                 Answer::Uncoordinated(work, _) => {
-                    tokio::spawn(work(Start::without_flight()));
+                    tokio::spawn(async move { with_permit(&options, || work(Start::without_flight())).await.is_ok() });
                     self.receiver.await.ok()?
                 }
                 _ => return None,

@@ -20,7 +20,7 @@ use super::{
     sharing::Leader,
 };
 use crate::{
-    group::{Start, StoredValue, UNKNOWN_FLIGHT, Uncoordinated, WorkResult},
+    group::{Start, StoredValue, UNKNOWN_FLIGHT, Uncoordinated, WorkResult, release_permit},
     middleware::{
         body::{
             recorder::{InnerBody, Recorded, Recording, least_length},
@@ -237,6 +237,9 @@ impl Leader<'_> {
         };
         let mut cacheability = self.cacheability(&head, time);
         let stream = self.as_stream(&head, &cacheability, audience.is_stream_call);
+        if let (Some(_), Some(limiter)) = (&stream, &self.context.config.limit) {
+            release_permit(limiter);
+        }
         // Even if it ends at once, it must not be stored: a client would reconnect, and receive the finished stream again and again.
         let is_recorded =
             stream.is_none() || !audience.is_stream_call && matches!(cacheability, Cacheability::Cacheable(_));

@@ -127,7 +127,7 @@ pub(super) fn from_get<R: Body<Data = Bytes>>(
         CacheLookup::OnError(stored, source) => (stored, source, false),
         CacheLookup::Refused | CacheLookup::Nothing => return None,
     };
-    if is_usable && (matches!(source, Source::Hit { .. }) || conditions.only_if_cached) {
+    if is_usable && (source.fresh_age().is_some() || conditions.only_if_cached) {
         return answer(stored, source);
     }
 
@@ -140,7 +140,7 @@ pub(super) fn from_get<R: Body<Data = Bytes>>(
     None
 }
 
-/// Returns the cached response for a request, if there is one.
+/// Returns the cached response for a request above a limit, if there is one.
 pub(super) async fn find_response<R: Body<Data = Bytes>>(
     context: &Context,
     base: &Key,
@@ -148,7 +148,12 @@ pub(super) async fn find_response<R: Body<Data = Bytes>>(
     headers: &HeaderMap,
 ) -> Option<Response<ResponseBody<R>>> {
     let directives = context.config.cache.request_directives(headers);
-    let CacheLookup::Usable(stored, source) = find(context, base, headers, &directives).await else { return None };
+    let (stored, source) = match find(context, base, headers, &directives).await {
+        CacheLookup::Usable(stored, source) => (stored, source),
+        // The refusal would be an error.
+        CacheLookup::OnError(stored, source) if context.config.limits.options.refuses_late => (stored, source),
+        _ => return None,
+    };
     Some(confirm(conditions, shared(&context.config, stored, source), SystemTime::now))
 }
 
@@ -161,47 +166,71 @@ pub(super) async fn find(
 ) -> CacheLookup {
     // A response in flight was requested before this request came.
     let otherwise = if request.no_cache { CacheLookup::Refused } else { CacheLookup::Nothing };
-    let Some(AtHand { value, age, fence }) = find_stored(context, base, headers).await else { return otherwise };
+    let found = match find_stored(context, base, headers).await {
+        Ok(found) => found.map(|found| (found, false)),
+        Err(Unanswered) => find_outage_copy(context, base, headers).map(|found| (found, true)),
+    };
+    let Some((AtHand { value, age, fence }, is_outage_copy)) = found else { return otherwise };
+
+    let source = |stale| Source::stored(age, stale, is_outage_copy);
     match value.freshness().reuse(age, request) {
         Reuse::Fresh if is_refreshed_by(&flights(headers, base), fence) => otherwise,
-        Reuse::Fresh => CacheLookup::Usable(value, Source::Hit { age }),
+        Reuse::Fresh => CacheLookup::Usable(value, source(false)),
         // A gateway that refreshes its own copy needs a new response.
         Reuse::Stale if flights(headers, base) != Ancestors::default() => otherwise,
-        Reuse::Stale => CacheLookup::Usable(value, Source::Stale { age }),
+        Reuse::Stale => CacheLookup::Usable(value, source(true)),
         Reuse::IfError | Reuse::IfValidated => match value.freshness().reuse(age, &RequestDirectives::default()) {
             // A flight would answer with this response.
             Reuse::Fresh | Reuse::Stale => CacheLookup::Refused,
             Reuse::IfError
                 if !request.no_cache && !context.refusals.was_gone(&context.variant_of(base, headers), fence) =>
             {
-                CacheLookup::OnError(value, Source::Stale { age })
+                CacheLookup::OnError(value, source(true))
             }
             Reuse::IfError | Reuse::IfValidated => otherwise,
         },
     }
 }
 
+/// The backend has not answered in time.
+pub(super) struct Unanswered;
+
 /// Reads the variant for a request with these headers, within the time limit for the backend.
-pub(super) async fn find_stored(context: &Context, base: &Key, headers: &HeaderMap) -> Option<AtHand<StoredResponse>> {
+pub(super) async fn find_stored(
+    context: &Context,
+    base: &Key,
+    headers: &HeaderMap,
+) -> Result<Option<AtHand<StoredResponse>>, Unanswered> {
     let at_hand = context.engine.at_hand(&context.variant_of(base, headers));
     if let Some(found) = at_hand.filter(|found| found.value.serves(headers)) {
-        return Some(found);
+        return Ok(Some(found));
     }
     if context.engine.is_slow(base) {
-        return None;
+        return Err(Unanswered);
     }
     let find = async {
         for _ in 0..MAX_VARIANT_LOOKUPS {
             let key = context.variant_of(base, headers);
-            let stored = context.engine.get_at_any_age(&key).await.ok()??;
+            let Some(stored) = context.engine.get_at_any_age(&key).await.map_err(|_| Unanswered)? else { break };
             if stored.value.serves(headers) {
-                let StoredValue { value, stored_at, fence, for_waiters, .. } = stored;
-                return (!for_waiters).then(|| AtHand { value, age: stored_at.elapsed(), fence });
+                return Ok(for_later_requests(stored));
             }
             context.remember_variant(base, &key, &stored.value);
-            stored.value.selection()?;
+            if stored.value.selection().is_none() {
+                break;
+            }
         }
-        None
+        Ok(None)
     };
-    context.engine.within_budget(base, find).await.flatten()
+    context.engine.within_budget(base, find).await.unwrap_or(Err(Unanswered))
+}
+
+fn find_outage_copy(context: &Context, base: &Key, headers: &HeaderMap) -> Option<AtHand<StoredResponse>> {
+    let copy = context.engine.outage_copy(&context.variant_of(base, headers))?;
+    for_later_requests(copy).filter(|copy| copy.value.serves(headers))
+}
+
+fn for_later_requests(stored: StoredValue<StoredResponse>) -> Option<AtHand<StoredResponse>> {
+    let StoredValue { value, stored_at, fence, for_waiters, .. } = stored;
+    (!for_waiters).then(|| AtHand { value, age: stored_at.elapsed(), fence })
 }

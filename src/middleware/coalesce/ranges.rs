@@ -24,7 +24,6 @@ use super::{
     steps::coalesce,
 };
 use crate::{
-    group::Source,
     key::Key,
     middleware::{
         body::response_body::ResponseBody,
@@ -89,12 +88,12 @@ where
     let mut standby = Standby::none();
     if conditions.has_range() {
         let whole = find(context, &base, headers, &RequestDirectives::default()).await;
-        let is_cached = matches!(whole, CacheLookup::Usable(_, Source::Hit { .. }));
+        let is_cached = matches!(whole, CacheLookup::Usable(_, source) if source.fresh_age().is_some());
         if let Some(response) = from_get(context, (&base, headers), &conditions, whole, &mut standby) {
             return Ok(response);
         }
         if is_cached {
-            return bypass(context, conditions, *call, BypassReason::Range, monitored).await;
+            return bypass(context, conditions, *call, BypassReason::Range, start, monitored).await;
         }
     }
     let listed = listed(context, &base, headers).await.unwrap_or_default();
@@ -144,7 +143,7 @@ async fn plan<R: Body<Data = Bytes>>(
 ) -> RangePlan<R> {
     let has_range = conditions.has_range();
     // A whole response can be revalidated, or replace an error.
-    if !has_range && (listed.parts.is_empty() || find_stored(context, base, request).await.is_some()) {
+    if !has_range && (listed.parts.is_empty() || matches!(find_stored(context, base, request).await, Ok(Some(_)))) {
         return RangePlan::Usual;
     }
     let (mut removed, now) =

@@ -41,7 +41,7 @@ where
     if is_led_for(call.request.extensions(), &key) {
         // The same layer has counted it.
         monitored.delegate();
-        return Box::pin(bypass(context, conditions, *call, BypassReason::Nested, monitored)).await;
+        return Box::pin(bypass(context, conditions, *call, BypassReason::Nested, start, monitored)).await;
     }
     if context.is_delegated(&key) {
         monitored.delegate();
@@ -74,7 +74,7 @@ where
             monitored.set(|| RequestOutcome::Refused(reason.text()));
             return Ok(refused(reason));
         }
-        Lookup::Bypass(reason) => bypass(context, conditions, *call, reason, monitored).await,
+        Lookup::Bypass(reason) => bypass(context, conditions, *call, reason, start, monitored).await,
         Lookup::Coalesce(base) => in_flights(context, base, conditions, call, start, monitored).await,
     };
     standby.or(context, result)
@@ -104,7 +104,7 @@ where
             Step::Reply(response) => return Ok(*response),
             Step::Delegated(response) => return response.await,
             Step::Validate(call, stored) if context.config.cache.stores_no_cache() => {
-                return Box::pin(validate(context, &conditions, call, stored, monitored)).await;
+                return Box::pin(validate(context, &conditions, call, stored, start, monitored)).await;
             }
             Step::Validate(call, _) => (call, BypassReason::Uncacheable),
             Step::Retry(next) => {
@@ -122,14 +122,14 @@ where
             monitored.set(|| RequestOutcome::Refused(reason.text()));
             return Ok(refused(reason));
         }
-        if reason == BypassReason::Overloaded {
+        if reason == BypassReason::Overloaded || reason == BypassReason::WaitTimeout && context.config.limit.is_some() {
             // A cached response needs no room.
             let response = Box::pin(find_response(context, &base, &conditions, call.request.headers())).await;
             if let Some(response) = response {
                 return Ok(response);
             }
         }
-        return Box::pin(bypass(context, conditions, *call, reason, monitored)).await;
+        return Box::pin(bypass(context, conditions, *call, reason, start, monitored)).await;
     }
-    Box::pin(bypass(context, conditions, *call, BypassReason::Variants, monitored)).await
+    Box::pin(bypass(context, conditions, *call, BypassReason::Variants, start, monitored)).await
 }

@@ -65,6 +65,9 @@ impl CacheStatus {
             Outcome::Hit { age } | Outcome::Stale { age } => {
                 [name, "; hit; ttl=", &remaining_ttl(fresh, age).to_string()].concat()
             }
+            Outcome::OutageHit { age, .. } => {
+                format!("{name}; hit; ttl={}; detail=\"outage\"", remaining_ttl(fresh, age))
+            }
             Outcome::Bypassed(BypassReason::NoCache) => format!("{name}; fwd={}", forwarded.text()),
             Outcome::Bypassed(reason) => {
                 format!("{name}; fwd={}; detail=\"{}\"", forward_reason(reason), reason.text())

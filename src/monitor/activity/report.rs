@@ -51,8 +51,8 @@ impl Counts {
             RequestOutcome::Led => 1,
             RequestOutcome::Joined => 2,
             RequestOutcome::Followed => 3,
-            RequestOutcome::Hit => 4,
-            RequestOutcome::Stale => 5,
+            RequestOutcome::Hit | RequestOutcome::OutageHit { stale: false } => 4,
+            RequestOutcome::Stale | RequestOutcome::OutageHit { stale: true } => 5,
             RequestOutcome::Bypassed(_) => 6,
             RequestOutcome::Cancelled => 7,
             RequestOutcome::Refused(_) => 8,
@@ -111,6 +111,19 @@ pub(crate) struct Report {
     pub(crate) slowest: Vec<SlowExecution>,
     pub(crate) bypassed: Vec<Cause>,
     pub(crate) not_cached: Vec<Cause>,
+    pub(crate) limits: Vec<Limit>,
+}
+
+/// A limit of executions, with the permits and the queue of one replica.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Limit {
+    pub(crate) name: String,
+    pub(crate) permits: u64,
+    pub(crate) in_use: u64,
+    pub(crate) queued: u64,
+    /// The replica keeps to its share, because the store is unavailable.
+    pub(crate) alone: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -208,6 +221,7 @@ impl Report {
         top(&mut self.connections, MAX_LIST, |_| ());
         top(&mut self.breakers, MAX_LIST, |_| ());
         top(&mut self.layers, MAX_LIST, |layer| Reverse(layer.counts.requests()));
+        top(&mut self.limits, MAX_TOP, |limit| Reverse(limit.queued));
         top(&mut self.history, MAX_STEPS, |(step, _)| Reverse(*step));
         top(&mut self.flights, MAX_LIST, |flight| Reverse(flight.age_ms));
         top(&mut self.waiting, MAX_LIST, |(_, waiting)| Reverse(*waiting));

@@ -72,6 +72,10 @@ impl Flight {
     /// Lets the running work end for its confirmed callers, here and on other replicas. Its result is not stored, and all other callers
     /// start another flight.
     pub(super) fn supersede(&mut self) {
+        if self.is_all_queued() {
+            return self.start_over();
+        }
+
         let (joins, confirmed) = (self.joins, self.confirmed);
         let Phase::Leading(leading) = &mut self.phase else { return };
         let lease = core::mem::replace(&mut leading.lease, Err(Uncoordinated::Superseded));

@@ -59,6 +59,7 @@ impl Flight {
         self.phase = Phase::Leading(Leading {
             lease,
             runners,
+            queued: BTreeSet::new(),
             is_job,
             only_fails: true,
             started: now,
@@ -254,8 +255,8 @@ impl Flight {
         let Phase::Leading(leading) = &mut self.phase else { return };
         leading.overdue_at = now.after(self.timing.max_work);
         let is_strict = |id: &CallerId| self.callers.get(id).is_some_and(|caller| caller.strict);
-        // The work of a strict caller must not run twice, however long it takes.
-        if leading.runners.iter().any(is_strict) {
+        // The work of a strict caller must not run twice, however long it takes. And time in the queue is not work.
+        if leading.runners.iter().any(is_strict) || !leading.queued.is_empty() {
             return;
         }
         leading.overdue.clone_from(&leading.runners);
@@ -303,7 +304,8 @@ impl Flight {
 
     /// Takes back the commands to run work that have not been executed yet.
     pub(super) fn withdraw_unstarted(&mut self) {
-        let Phase::Leading(Leading { runners, .. }) = &mut self.phase else { return };
+        let Phase::Leading(Leading { runners, queued, .. }) = &mut self.phase else { return };
+        runners.retain(|runner| !queued.remove(runner));
         self.outputs.retain(|output| !matches!(output, Output::Work { caller } if runners.remove(caller)));
     }
 

@@ -17,6 +17,7 @@ mod failures;
 mod lead;
 mod offers;
 mod phase;
+mod queue;
 mod settle;
 #[cfg(test)]
 mod tests;
@@ -240,6 +241,9 @@ impl Flight {
             Input::Leave { caller } => self.leave(now, caller),
             Input::Impatient { caller } => self.impatient(now, caller),
             Input::Begun(attempt, begun) => self.begun(now, attempt, begun),
+            Input::Queued { caller } => self.queued(caller),
+            Input::Permitted => self.permitted(now),
+            Input::Recalled => self.recalled(),
             Input::Announced { caller, open } => self.announced(now, caller, open),
             Input::Offered(fence) => self.offered(now, fence),
             Input::Worked(caller, outcome) => self.worked(now, caller, outcome),
@@ -380,8 +384,9 @@ impl Flight {
             _ => {}
         }
         let unstarted = self.outputs.iter().position(|output| *output == Output::Work { caller });
-        if let (Some(unstarted), Phase::Leading(leading)) = (unstarted, &mut self.phase) {
-            self.outputs.remove(unstarted);
+        if let Phase::Leading(leading) = &mut self.phase
+            && (leading.queued.remove(&caller) || unstarted.and_then(|at| self.outputs.remove(at)).is_some())
+        {
             leading.runners.remove(&caller);
             if leading.runners.is_empty() {
                 // The caller left before its work started: the next caller leads under the same lease.

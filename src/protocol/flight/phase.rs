@@ -65,6 +65,8 @@ pub(super) struct Leading {
     pub(super) lease: Result<Lease, Uncoordinated>,
     /// The callers whose work runs: one, or several after failures in a row.
     pub(super) runners: BTreeSet<CallerId>,
+    /// The runners whose work has not started, because it waits for a permit.
+    pub(super) queued: BTreeSet<CallerId>,
     /// The runner is a strict caller, even if it has left since.
     pub(super) is_job: bool,
     /// All work that has ended has failed.

@@ -11,8 +11,8 @@ use super::{
     event::{Event, Trail},
     mutation::Mutation,
     world::{
-        Address, Arrival, Confirmation, FIRST, Fault, Found, Holder, Message, Op, Person, Request, Response, Setup,
-        TIMING, Value, Work, World, inbox, local_time,
+        Address, Arrival, BEFORE, Confirmation, FIRST, Fault, Found, Holder, Message, Op, Person, Request, Response,
+        Setup, TIMING, Value, Work, World, inbox, local_time,
     },
 };
 
@@ -64,6 +64,7 @@ impl Driver<'_> {
                 announced: None,
                 offer: None,
                 landed: None,
+                is_permitted: false,
                 armed: false,
                 is_cut_off: false,
                 arming: None,
@@ -257,6 +258,24 @@ impl Driver<'_> {
         Ok(())
     }
 
+    /// Gives a permit to the queued work of a flight.
+    pub fn permit(&mut self, at: Address) -> Checked {
+        self.trail.saw(Event::Permitted);
+        self.world.holder(at).into_iter().for_each(|holder| holder.is_permitted = true);
+        self.handle(at, Input::Permitted)?;
+        self.world.holder(at).into_iter().for_each(|holder| holder.is_permitted = false);
+        Ok(())
+    }
+
+    /// Lets a flight find a copy for outages. How old that may be is not a matter of the flight.
+    pub fn recall(&mut self, at: Address) -> Checked {
+        self.trail.saw(Event::Recalled);
+        let (value, now) = (Value { by: BEFORE, epoch: self.world.ledger.epoch, failed_since: None }, self.world.now);
+        let copy = Found { value, fence: Fence::NONE, stored: now, sent: now, fresh: true };
+        self.world.holder(at).into_iter().for_each(|holder| holder.found = Some(copy));
+        self.handle(at, Input::Recalled)
+    }
+
     /// Evicts work that runs without a caller.
     pub fn no_room(&mut self, at: Address) -> Checked {
         self.handle(at, Input::Evict)
@@ -309,6 +328,10 @@ impl Driver<'_> {
                 let refreshes = holder.refreshes;
                 self.advance(at, Confirmation::None, Confirmation::Asked);
                 Op::Begin { attempt, followed, refreshes, is_superseded }
+            }
+            Output::Work { caller } if self.setup.limited && !core::mem::take(&mut holder.is_permitted) => {
+                holder.flight.handle(local_time(now), Input::Queued { caller });
+                return Ok(());
             }
             Output::Work { caller } => {
                 let is_late = !holder.works.is_empty() && self.setup.max_work.is_some();

@@ -52,4 +52,8 @@ pub(super) enum Event {
     LeaseGivenBack,
     /// A flight leads although the record is fresh.
     RefreshedEarly,
+    /// Queued work has received a permit.
+    Permitted,
+    /// Callers have received a copy for outages.
+    Recalled,
 }

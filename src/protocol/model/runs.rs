@@ -30,6 +30,7 @@ pub(super) const CALM: Setup = Setup {
     inline: true,
     deaf: false,
     streams: false,
+    limited: false,
     max_work: None,
     faults: &[],
     past: Past::Nothing,
@@ -175,6 +176,15 @@ configurations! {
     streamed: STREAMED => [TookAnnouncement TookOffer Rejoined];
     streamed_without_result: Setup { callers: PAIR, outcomes: &[WorkOutcome::Declined], ..STREAMED } => [TookOffer LeftTable];
     leaving: LEAVING => [Evicted Outlived TakenOver];
+    queued: Setup { limited: true, horizon: 1, ..LEAVING } => [Permitted TakenOver LeaseGivenBack];
+    queued_invalidated: Setup { limited: true, ..INVALIDATED_STALE } => [Permitted Rejoined Stale];
+    queued_without_store: Setup {
+        callers: &[(0, true), (0, false), (1, false)],
+        limited: true,
+        faults: &[(&[Fault::Refuse], 1)],
+        horizon: 2,
+        ..CALM
+    } => [Permitted Recalled Refused];
     strict: Setup {
         callers: &[(0, true), (0, false), (1, true)],
         faults: &[(&[Fault::Refuse, Fault::GiveUp], 1)],

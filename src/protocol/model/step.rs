@@ -3,7 +3,7 @@
 use super::{
     super::{
         explore::{Broken, Model},
-        flight::{Input, Unanswered, WorkOutcome},
+        flight::{Input, Unanswered, Uncoordinated, WorkOutcome},
         lease::Notice,
     },
     driver::Driver,
@@ -23,6 +23,10 @@ pub(super) enum Action {
     Announce(Address, usize),
     /// A flight receives the offer with this number.
     Offer(Address, usize),
+    /// The queued work of a flight receives a permit.
+    Permit(Address),
+    /// A flight without a store finds a copy for outages.
+    Recall(Address),
     Fire(Address),
     /// The store receives the request with this number.
     Execute(usize),
@@ -40,7 +44,7 @@ pub(super) enum Action {
 impl Action {
     /// Returns whether the action is certain to happen: not a fault, a new caller, or an offer, which can be lost.
     fn is_progress(self) -> bool {
-        !matches!(self, Self::Join(_) | Self::Offer(..) | Self::Fault(..) | Self::NoRoom(_))
+        !matches!(self, Self::Join(_) | Self::Offer(..) | Self::Recall(_) | Self::Fault(..) | Self::NoRoom(_))
     }
 }
 
@@ -87,6 +91,11 @@ fn actions(world: &World, setup: &Setup) -> Vec<Action> {
         {
             actions.extend(setup.outcomes.iter().map(|outcome| Action::Work(at, number, *outcome)));
         }
+    }
+    for (at, holder) in flights().filter(|(_, holder)| holder.flight.next_queued().is_some()) {
+        actions.push(Action::Permit(at));
+        let is_cut_off = holder.flight.led_under() == Some(Err(Uncoordinated::Unavailable));
+        actions.extend((is_cut_off && holder.flight.is_all_queued()).then_some(Action::Recall(at)));
     }
     actions.extend((0..world.requests.0.len()).map(Action::Execute));
     actions.extend((0..world.responses.0.len()).map(Action::Answer));
@@ -215,6 +224,8 @@ fn step(world: &mut World, setup: &Setup, trail: &mut Trail, action: Action) -> 
         Action::Work(at, number, outcome) => driver.worked(at, number, outcome),
         Action::Announce(at, number) => driver.announce(at, number),
         Action::Offer(at, number) => driver.offered(at, number),
+        Action::Permit(at) => driver.permit(at),
+        Action::Recall(at) => driver.recall(at),
         Action::Fire(at) => driver.fire(at),
         Action::Answer(number) => {
             let response = driver.world.responses.0.remove(number);

@@ -105,6 +105,8 @@ pub(super) struct Setup {
     pub deaf: bool,
     /// Work can announce its result before its end, and offer it to the other replica.
     pub streams: bool,
+    /// Work waits for a permit, which comes at any time. Without a store, a copy for outages may answer its callers instead.
+    pub limited: bool,
     /// The time limit of work, or `None` if all work ends earlier.
     pub max_work: Option<Duration>,
     /// The kinds of faults, and how many of them may happen.
@@ -232,6 +234,8 @@ pub(super) struct Holder {
     pub offer: Option<(Fence, Value)>,
     /// The last notice of a result.
     pub landed: Option<(Fence, u64)>,
+    /// The next work has its permit.
+    pub is_permitted: bool,
     /// Notices reach the flight.
     pub armed: bool,
     /// The store has not answered one of its requests in time.

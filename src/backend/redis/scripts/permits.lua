@@ -1,0 +1,108 @@
+-- Applies the report of a replica to the permits of a limit, and gives away the free ones. `Pool` in protocol/permits does the same.
+--
+-- KEYS  permits: a hash with one field per replica
+-- ARGV  1 the replica: the name of its channel for packets (24 digits), and its port in digits
+--       2 prefix of these channels
+--       3 numbers of 8 bytes: number of the report, limit, grants seen, permits held, the three leases (us), ranks (us from now)
+-- Returns {number of the last report, total of grants, replicas, 1 if the replica is new, lowest rank elsewhere (optional)}
+--
+-- A field has numbers of 8 bytes too: number of the report, its time, total of grants, permits held, and the ranks as reported.
+
+local HEAD, now, own = '>I8I8I8I8', clock(), ARGV[1]
+local seq, limit, seen, held, short, long, membership, first_rank = struct.unpack('>I8I8I8I8I8I8I8', ARGV[3])
+
+local function channel(name)
+  return ARGV[2] .. string.sub(name, 1, 24)
+end
+
+-- Returns nil if the server cannot tell: the permission is missing, or it does not even count the replica that reports.
+local function is_connected(member)
+  if not member.is_asked then
+    local reply = redis.pcall('PUBSUB', 'NUMSUB', channel(member.name), channel(own))
+    member.is_asked = true
+    if not reply.err and reply[4] > 0 then
+      member.is_connected = reply[2] > 0
+    end
+  end
+  return member.is_connected
+end
+
+-- Returns the rank of the first waiter of a replica that can receive a grant.
+local function first(member)
+  if member.next <= #member.text and now - member.at < short and (member.name == own or is_connected(member) ~= false) then
+    return member.at + struct.unpack('>I8', member.text, member.next)
+  end
+end
+
+local fields, members, me = ours('HGETALL', KEYS[1]), {}, nil
+-- The first write, for a full server. It changes nothing.
+redis.call('HDEL', KEYS[1], '')
+for index = 1, #fields, 2 do
+  local member = { name = fields[index], text = fields[index + 1] }
+  if #member.text >= 32 and #member.text % 8 == 0 and string.find(member.name, '^%x+$') and tonumber(string.sub(member.name, 25)) then
+    member.seq, member.at, member.granted, member.held, member.next = struct.unpack(HEAD, member.text)
+  end
+  -- A time far in the future was written by another program, or before the clock was set back.
+  if not member.at or math.abs(now - member.at) >= membership then
+    redis.call('HDEL', KEYS[1], member.name)
+  else
+    local age, is_active = now - member.at, member.held > 0 or member.next <= #member.text
+    if is_active and (age >= long or age >= short and is_connected(member) ~= true) then
+      member.granted, member.held, member.text, member.is_changed = 0, 0, '', true
+    end
+    members[#members + 1] = member
+    me = member.name == own and member or me
+  end
+end
+
+local is_new = not me
+if is_new then
+  me = { name = own, seq = 0, granted = 0 }
+  members[#members + 1] = me
+end
+if me.seq <= seq then
+  -- These grants are on their way to the first waiters of the report.
+  local unseen = math.max(me.granted - seen, 0)
+  me.seq, me.at, me.granted, me.held = seq, now, seen + unseen, held + unseen
+  me.text, me.next, me.is_changed = ARGV[3], first_rank + 8 * unseen, true
+end
+
+local used = 0
+for _, member in ipairs(members) do
+  used = used + member.held
+end
+while used < limit do
+  local best, lowest
+  for _, member in ipairs(members) do
+    local rank = first(member)
+    if rank and (not lowest or rank < lowest) then
+      best, lowest = member, rank
+    end
+  end
+  if not best then
+    break
+  end
+  best.next, best.granted, best.held, used = best.next + 8, best.granted + 1, best.held + 1, used + 1
+  best.is_changed, best.is_told = true, true
+end
+
+local rival = used > limit and 0 or nil
+for _, member in ipairs(members) do
+  if member.is_changed then
+    local head = struct.pack(HEAD, member.seq, member.at, member.granted, member.held)
+    redis.call('HSET', KEYS[1], member.name, head .. string.sub(member.text, math.floor(member.next)))
+  end
+  if member ~= me then
+    local rank = first(member)
+    if rank then
+      rival = math.min(rival or math.huge, math.max(rank - now, 0))
+    end
+    if member.is_told or is_new then
+      -- A packet, as in message.rs.
+      local port = tonumber(string.sub(member.name, 25))
+      redis.call('PUBLISH', channel(member.name), '\14' .. struct.pack('>I8I8I8I8', port, member.seq, member.granted, #members))
+    end
+  end
+end
+redis.call('PEXPIRE', KEYS[1], int(math.ceil(membership / 1000)))
+return { math.floor(me.seq), math.floor(me.granted), #members, is_new and 1 or 0, rival and math.floor(rival) or nil }

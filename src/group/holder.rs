@@ -1,0 +1,148 @@
+//! The permit of running work, and its nested calls.
+//!
+//! Work never holds a permit while it waits for a call with the same limit: it returns the permit, and takes one again before it continues.
+//! So nested work cannot deadlock, wherever the work that it waits for is queued.
+
+use std::{
+    future::Future,
+    pin::pin,
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use tokio::time::{Instant, timeout};
+
+use super::limiter::{ExecutionPermit, Limiter};
+use crate::protocol::permits::Priority;
+
+/// The permit of running work, as its nested calls find it.
+pub(super) struct Holder {
+    limiter: Arc<Limiter>,
+    state: Mutex<HolderState>,
+    /// That of the work that has requested this one.
+    outer: Option<Arc<Holder>>,
+}
+
+struct HolderState {
+    permit: Option<ExecutionPermit>,
+    /// The number of nested calls that the work waits for.
+    waits: usize,
+    /// The work needs no permit any more.
+    is_over: bool,
+}
+
+/// Ends the need for a permit when it is dropped.
+pub(super) struct Holding(Arc<Holder>);
+
+/// A nested call, for which the outer work returns its permit as soon as it has to wait.
+pub(super) struct NestedCall {
+    outer: Arc<Holder>,
+    is_waiting: AtomicBool,
+}
+
+impl Holder {
+    fn state(&self) -> MutexGuard<'_, HolderState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the permit for good, if it is one of this limit.
+    pub(super) fn release(&self, limiter: &Arc<Limiter>) {
+        if Arc::ptr_eq(&self.limiter, limiter) {
+            self.end();
+        }
+    }
+
+    fn end(&self) {
+        let mut state = self.state();
+        state.is_over = true;
+        state.permit = None;
+    }
+
+    /// Keeps a permit, if the work continues and has none.
+    fn resume(&self, permit: ExecutionPermit) {
+        let mut state = self.state();
+        if state.needs_permit() {
+            state.permit = Some(permit);
+        }
+    }
+}
+
+impl HolderState {
+    fn needs_permit(&self) -> bool {
+        self.waits == 0 && !self.is_over && self.permit.is_none()
+    }
+}
+
+impl Holding {
+    /// Adds a permit to what the work knows about itself.
+    pub(super) fn new(permit: ExecutionPermit, innermost: &mut Option<Arc<Holder>>) -> Self {
+        let limiter = Arc::clone(permit.limiter());
+        let state = Mutex::new(HolderState { permit: Some(permit), waits: 0, is_over: false });
+        let holder = Arc::new(Holder { limiter, state, outer: innermost.take() });
+        *innermost = Some(Arc::clone(&holder));
+        Self(holder)
+    }
+
+    /// Runs the work. After `max_work` it counts as hanging, and others may use its permit.
+    pub(super) async fn run<F: Future>(self, max_work: Duration, work: F) -> F::Output {
+        let mut work = pin!(work);
+        if let Ok(output) = timeout(max_work, &mut work).await {
+            return output;
+        }
+        drop(self);
+        work.await
+    }
+}
+
+impl Drop for Holding {
+    fn drop(&mut self) {
+        self.0.end();
+    }
+}
+
+impl NestedCall {
+    /// Returns `None` unless the innermost work with a permit, or work around it, has one of this limit.
+    pub(super) fn new(limiter: &Arc<Limiter>, innermost: Option<Arc<Holder>>) -> Option<Self> {
+        let mut holders = std::iter::successors(innermost, |holder| holder.outer.clone());
+        let outer = holders.find(|holder| Arc::ptr_eq(&holder.limiter, limiter))?;
+        let is_over = outer.state().is_over;
+        (!is_over).then(|| Self { outer, is_waiting: AtomicBool::new(false) })
+    }
+
+    /// The call waits for other work, or for a permit.
+    pub(super) fn wait(&self) {
+        let mut state = self.outer.state();
+        if !self.is_waiting.swap(true, Ordering::Relaxed) {
+            state.waits += 1;
+            state.permit = None;
+        }
+    }
+
+    /// The call has its answer. Waits until the outer work may continue.
+    pub(super) async fn end(&self) {
+        if self.stop_waiting()
+            && let Some(turn) = self.outer.limiter.enqueue(Priority::Nested, Instant::now(), usize::MAX)
+        {
+            self.outer.resume(turn.await);
+        }
+    }
+
+    /// Returns whether the outer work needs a permit now.
+    fn stop_waiting(&self) -> bool {
+        let mut state = self.outer.state();
+        state.waits -= usize::from(self.is_waiting.swap(false, Ordering::Relaxed));
+        state.needs_permit()
+    }
+}
+
+/// The outer work continues immediately if it has cancelled the call.
+impl Drop for NestedCall {
+    fn drop(&mut self) {
+        if self.stop_waiting() {
+            self.outer.resume(self.outer.limiter.overdraw());
+        }
+    }
+}

@@ -1,0 +1,53 @@
+//! [`ExecutionLimit`], the setting of `max_executions`.
+
+use std::sync::Arc;
+
+/// A limit of concurrent executions on all replicas together, for the `max_executions` of a layer or a [`Group`](crate::Group).
+///
+/// Layers and groups with the same name of a limit share its permits, as they share a database. A plain number is a limit that has the name
+/// of its layer or group. [Protecting the database](crate::docs::database#everything-is-cold) describes the queue and its bounds.
+///
+/// ```
+/// # #[cfg(feature = "json")] {
+/// use tower_singleflight::{ExecutionLimit, Group, SingleflightLayer, backend::Memory};
+///
+/// let backend = Memory::new();
+/// let postgres = ExecutionLimit::named("postgres", 20);
+/// let pages = SingleflightLayer::new(backend.clone(), "pages").max_executions(postgres.clone());
+/// let users = Group::<String>::new(backend.clone(), "users").max_executions(postgres);
+/// let exports = SingleflightLayer::new(backend, "exports").max_executions(2);
+/// # }
+/// ```
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[doc(alias = "semaphore")]
+#[doc(alias = "bulkhead")]
+#[doc(alias = "PoolCounter")]
+pub struct ExecutionLimit {
+    pub(super) name: Option<Arc<str>>,
+    pub(super) executions: usize,
+}
+
+impl ExecutionLimit {
+    /// Returns a limit that several layers and groups can share.
+    ///
+    /// Use one number per name. If they differ, the last one in a process applies there, and the fleet runs up to the greatest.
+    ///
+    /// # Panics
+    ///
+    /// If `executions` is zero.
+    pub fn named(name: impl Into<Arc<str>>, executions: usize) -> Self {
+        Self { name: Some(name.into()), ..executions.into() }
+    }
+}
+
+impl From<usize> for ExecutionLimit {
+    /// Returns a limit that has the name of its layer or group.
+    ///
+    /// # Panics
+    ///
+    /// If `executions` is zero.
+    fn from(executions: usize) -> Self {
+        assert!(executions > 0, "`max_executions` is zero, so no work would run: set at least 1, or set no limit");
+        Self { name: None, executions }
+    }
+}

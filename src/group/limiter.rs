@@ -1,0 +1,284 @@
+//! The queue and the permits of one limit in this process: a [`Share`] with a clock, and a task that reports it to the store.
+
+use std::{
+    collections::HashMap,
+    fmt,
+    future::{Future, pending},
+    pin::Pin,
+    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    task::{Context, Poll, ready},
+    time::Duration,
+};
+
+use tokio::{
+    runtime::Handle,
+    sync::{Notify, oneshot},
+    time::{Instant, sleep_until},
+};
+
+use super::{answer::Uncoordinated, limit::ExecutionLimit};
+use crate::{
+    backend::{AnyBackend, permits::PermitStore, transport::Arrival},
+    key::Key,
+    monitor::{LimitMonitor, LimitUsage},
+    protocol::{
+        permits::{Grant, Leases, Priority, Reply, Share, Ticket},
+        time::{self, Local},
+    },
+};
+
+/// The clock of a limiter starts here, because a caller can have arrived before it existed.
+const START: Duration = Duration::from_secs(3600);
+
+/// The limiters over one backend handle, by name.
+#[derive(Default)]
+struct Limiters(Mutex<HashMap<Arc<str>, Weak<Limiter>>>);
+
+/// One limit in this process. Its task ends when the last layer, waiter and permit are gone.
+pub(crate) struct Limiter(Arc<Shared>);
+
+struct Shared {
+    key: Key,
+    /// `None` if the backend has no permits, and the limit applies to each process.
+    store: Option<Arc<dyn PermitStore>>,
+    origin: Instant,
+    state: Mutex<State>,
+    /// Tells the task that its next report is due earlier.
+    changed: Notify,
+    monitor: LimitMonitor,
+}
+
+struct State {
+    share: Share,
+    waiters: HashMap<Ticket, oneshot::Sender<()>>,
+    has_task: bool,
+    is_closed: bool,
+}
+
+/// A place in the queue, and the future of its permit. Dropping it leaves the queue.
+pub(super) struct Turn {
+    limiter: Arc<Limiter>,
+    /// `None` after the permit was taken.
+    ticket: Option<Ticket>,
+    admitted: oneshot::Receiver<()>,
+    queued_at: Instant,
+}
+
+/// The right to run one execution, until it is dropped.
+pub(super) struct ExecutionPermit(Arc<Limiter>);
+
+impl Limiter {
+    /// Returns the limiter of this process for a limit. `owner` is the name of the layer or group.
+    pub(super) fn get(backend: &AnyBackend, limit: ExecutionLimit, owner: &str) -> Arc<Self> {
+        let name = limit.name.unwrap_or_else(|| owner.into());
+        let executions = limit.executions as u64;
+
+        let limiters = backend.process_state().get::<Limiters>();
+        let mut limiters = limiters.0.lock().unwrap_or_else(PoisonError::into_inner);
+        limiters.retain(|_, limiter| limiter.strong_count() > 0);
+        let limiter =
+            limiters.get(&name).and_then(Weak::upgrade).unwrap_or_else(|| Self::new(backend, &name, executions));
+        limiters.insert(name, Arc::downgrade(&limiter));
+        drop(limiters);
+
+        limiter.0.change(|state, _| state.share.set_limit(executions));
+        // An idle replica reports too, so that the others know the size of the fleet.
+        limiter.0.start_task();
+        limiter
+    }
+
+    fn new(backend: &AnyBackend, name: &str, executions: u64) -> Arc<Self> {
+        let store = backend.permit_store();
+        let mut share = Share::new(executions, Leases::USUAL);
+        if store.is_none() {
+            share.replied(time::Instant::ZERO, None);
+        }
+
+        let monitor = LimitMonitor::new(name);
+        #[cfg(feature = "admin")]
+        backend.process_state().get::<crate::monitor::Process>().add_limit(&monitor);
+        Arc::new(Self(Arc::new(Shared {
+            key: Key::builder("limit").part(name).finish(),
+            store,
+            origin: Instant::now(),
+            state: Mutex::new(State { share, waiters: HashMap::new(), has_task: false, is_closed: false }),
+            changed: Notify::new(),
+            monitor,
+        })))
+    }
+
+    /// Queues work whose caller arrived at `since`. Returns `None` if `max_queued` wait already.
+    pub(super) fn enqueue(self: &Arc<Self>, priority: Priority, since: Instant, max_queued: usize) -> Option<Turn> {
+        self.0.start_task();
+        let (sender, admitted) = oneshot::channel();
+        let ticket = self.0.change(|state, _| {
+            let ticket =
+                (state.share.queued() < max_queued).then(|| state.share.enqueue(priority, self.0.local(since)))?;
+            state.waiters.insert(ticket, sender);
+            Some(ticket)
+        })?;
+        Some(Turn { limiter: Arc::clone(self), ticket: Some(ticket), admitted, queued_at: Instant::now() })
+    }
+
+    /// Returns a permit beyond the limit, for work that runs in any case.
+    pub(super) fn overdraw(self: &Arc<Self>) -> ExecutionPermit {
+        self.0.change(|state, _| state.share.overdraw());
+        ExecutionPermit(Arc::clone(self))
+    }
+
+    /// Like [`overdraw`](Self::overdraw), for work that has left the queue for this reason.
+    pub(super) fn skip_queue(self: &Arc<Self>, reason: Uncoordinated) -> ExecutionPermit {
+        self.0.monitor.skipped(reason.label());
+        self.overdraw()
+    }
+}
+
+impl Drop for Limiter {
+    fn drop(&mut self) {
+        self.0.state().is_closed = true;
+        self.0.changed.notify_one();
+    }
+}
+
+impl fmt::Debug for Limiter {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Limiter").field(&self.0.state().share.limit()).finish()
+    }
+}
+
+impl Shared {
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn local(&self, at: Instant) -> time::Instant<Local> {
+        let start = time::Instant::ZERO.after(START);
+        start.after(at.saturating_duration_since(self.origin)).before(self.origin.saturating_duration_since(at))
+    }
+
+    /// Changes the state, and wakes the admitted waiters and the task.
+    fn change<R>(&self, change: impl FnOnce(&mut State, time::Instant<Local>) -> R) -> R {
+        let mut state = self.state();
+        let before = state.share.poll_timeout();
+        let result = change(&mut state, self.local(Instant::now()));
+
+        let State { share, waiters, .. } = &mut *state;
+        let admitted: Vec<_> =
+            std::iter::from_fn(|| share.poll_admitted()).filter_map(|ticket| waiters.remove(&ticket)).collect();
+        let is_due_earlier = share.poll_timeout() < before;
+        let alone = share.alone().filter(|_| self.store.is_some());
+        // Under the lock, so that two changes cannot be reported in the wrong order.
+        self.monitor.set(LimitUsage { limit: share.limit(), held: share.held(), queued: share.queued() as u64, alone });
+        drop(state);
+
+        for waiter in admitted.into_iter().rev() {
+            // A turn that is being dropped returns the permit itself.
+            let _ = waiter.send(());
+        }
+        if is_due_earlier {
+            self.changed.notify_one();
+        }
+        result
+    }
+
+    /// Starts the task, unless it runs or there is no runtime yet.
+    fn start_task(self: &Arc<Self>) {
+        let Some(store) = &self.store else { return };
+        let Ok(runtime) = Handle::try_current() else { return };
+        if !std::mem::replace(&mut self.state().has_task, true) {
+            runtime.spawn(Reporter(Arc::clone(self)).run(Arc::clone(store)));
+        }
+    }
+}
+
+/// The task of a limiter.
+struct Reporter(Arc<Shared>);
+
+impl Reporter {
+    async fn run(self, store: Arc<dyn PermitStore>) {
+        let shared = &*self.0;
+        let store = &*store;
+        let mut port = store.port();
+        let number = port.address.port;
+        let mut request: Option<Pin<Box<dyn Future<Output = Option<Reply>> + Send + '_>>> = None;
+        loop {
+            let (report, due, is_closed) =
+                shared.change(|state, now| (state.share.poll_report(now), state.share.poll_timeout(), state.is_closed));
+            if let Some(report) = report {
+                request = Some(Box::pin(async move { store.report(&shared.key, number, &report).await.ok() }));
+            } else if is_closed && request.is_none() {
+                return;
+            }
+
+            let due = due.map(|due| shared.origin + due.since(shared.local(shared.origin)));
+            tokio::select! {
+                biased;
+                reply = or_pending(request.as_mut()) => {
+                    request = None;
+                    shared.change(|state, now| state.share.replied(now, reply));
+                }
+                arrival = port.next() => {
+                    if let Arrival::Packet(message) = arrival && let Some(grant) = Grant::decode(&message) {
+                        shared.change(|state, now| state.share.granted(now, grant));
+                    }
+                }
+                () = shared.changed.notified() => {}
+                () = or_pending(due.map(sleep_until)) => {}
+            }
+        }
+    }
+}
+
+/// If the task ends with its runtime, waiters on other runtimes continue with the share of this replica. The next one starts another task.
+impl Drop for Reporter {
+    fn drop(&mut self) {
+        self.0.change(|state, now| {
+            state.has_task = false;
+            if state.share.queued() > 0 || state.share.poll_timeout().is_none() {
+                state.share.replied(now, None);
+            }
+        });
+    }
+}
+
+async fn or_pending<F: Future>(future: Option<F>) -> F::Output {
+    match future {
+        Some(future) => future.await,
+        None => pending().await,
+    }
+}
+
+impl Future for Turn {
+    type Output = ExecutionPermit;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<ExecutionPermit> {
+        ready!(Pin::new(&mut self.admitted).poll(cx)).expect("the limiter keeps the sender of each waiter");
+        self.ticket = None;
+        self.limiter.0.monitor.waited(self.queued_at.elapsed());
+        Poll::Ready(ExecutionPermit(Arc::clone(&self.limiter)))
+    }
+}
+
+impl Drop for Turn {
+    fn drop(&mut self) {
+        let Some(ticket) = self.ticket else { return };
+        self.limiter.0.change(|state, now| {
+            state.waiters.remove(&ticket);
+            if !state.share.cancel(ticket) {
+                state.share.release(now);
+            }
+        });
+    }
+}
+
+impl ExecutionPermit {
+    pub(super) fn limiter(&self) -> &Arc<Limiter> {
+        &self.0
+    }
+}
+
+impl Drop for ExecutionPermit {
+    fn drop(&mut self) {
+        self.0.0.change(|state, now| state.share.release(now));
+    }
+}

@@ -1,0 +1,224 @@
+//! The engine's side of the [cache for outages](OutageCache): reading copies, keeping results, and refreshing stale copies.
+
+use std::{
+    sync::{Arc, PoisonError},
+    time::Duration,
+};
+
+use tokio::time::{Instant, timeout};
+
+use super::{
+    answer::{Start, StoredValue, Uncoordinated, Work, WorkResult},
+    execution::{Ended, Marks},
+    local_flight::Waiter,
+    options::{DETACHED, Options},
+    permitted::queue_and_run,
+    purges::Purges,
+    store_client::decode,
+    table::Table,
+};
+use crate::{
+    backend::{
+        AnyBackend, Fence, Lifetimes, Record, Tags,
+        outage::{Mark, OutageCache},
+    },
+    codec::Codec,
+    key::Key,
+    protocol::{flight::WorkOutcome, permits::Priority},
+};
+
+/// The cache for outages, for the values of one engine.
+pub(super) struct Copies<T> {
+    pub(super) backend: AnyBackend,
+    pub(super) codec: Arc<dyn Codec<T>>,
+    pub(super) purges: Purges<T>,
+    pub(super) table: Arc<Table<T>>,
+}
+
+/// A value from the cache for outages.
+pub(super) struct Recalled<T> {
+    pub(super) stored: StoredValue<T>,
+    /// It is fresh or stale, and not only kept as the input of work.
+    pub(super) is_usable: bool,
+    mark: Mark,
+}
+
+/// What one flight has to do with the cache for outages.
+pub(super) struct FlightCopies<T> {
+    pub(super) copies: Arc<Copies<T>>,
+    key: Key,
+    /// The copy that callers receive, or from which the work starts.
+    recalled: Option<Recalled<T>>,
+    /// The last result is kept with this mark, if the store does not receive it.
+    unstored: Option<Mark>,
+}
+
+/// The refresh of a stale copy. A key has one at a time.
+struct Refresh<T> {
+    copies: Arc<Copies<T>>,
+    key: Key,
+    /// Also while the work runs, so that a panic or a timeout pauses the refreshes too.
+    has_failed: bool,
+}
+
+impl<T: Clone + Send + Sync + 'static> Copies<T> {
+    fn cache(&self) -> &dyn OutageCache {
+        self.backend.outage_cache().expect("only a backend with a cache for outages has copies")
+    }
+
+    fn mark(&self, key: &Key) -> Mark {
+        self.cache().mark(key)
+    }
+
+    pub(super) fn recall(&self, key: &Key) -> Option<Recalled<T>> {
+        let (found, mark) = self.cache().recall(key).filter(|(found, _)| !self.purges.is_purged(&found.tags))?;
+        let stored = StoredValue { is_outage_copy: true, ..decode(&*self.codec, &found)? };
+        Some(Recalled { stored, is_usable: found.is_usable(), mark })
+    }
+
+    fn keep(&self, key: &Key, mark: Mark, value: &T, lifetimes: Lifetimes, cost: Duration, tags: Tags) {
+        if let Ok(payload) = self.codec.encode(value) {
+            self.cache().keep(key, mark, Record { lifetimes, cost, trace: None, tags, payload });
+        }
+    }
+
+    fn end(&self, key: &Key) {
+        self.cache().end(key);
+    }
+
+    /// Refreshes a stale copy with the work of a caller that receives it, unless that is under way or has just failed.
+    ///
+    /// This is no flight. Callers that joined one would receive the copy without asking whether the store is back.
+    fn refresh(self: &Arc<Self>, key: &Key, old: Recalled<T>, caller: &mut Waiter<T>) {
+        if self.table.refresh_pauses.contains(key.digest()) {
+            return;
+        }
+        let Some(room) = self.table.refreshing.take(caller.max_detached) else { return };
+        let Some(refresh) = Refresh::start(self, key) else { return };
+        let Some(work) = caller.work.take() else { return };
+
+        let limit = caller.queueing.as_ref().map(|queueing| Arc::clone(queueing.limiter()));
+        // A refresh is dropped rather than run beyond the limit.
+        let options = Options { limit, refuses_late: true, wait_timeout: Some(DETACHED), ..Options::default() };
+        tokio::spawn(async move {
+            let run = || timeout(DETACHED, refresh.run(old, work));
+            match &options.limit {
+                Some(limiter) => drop(queue_and_run(limiter, &options, Priority::Refresh, run).await),
+                None => drop(run().await),
+            }
+            drop(room);
+        });
+    }
+}
+
+impl<T: Clone + Send + Sync + 'static> FlightCopies<T> {
+    pub(super) fn new(copies: Arc<Copies<T>>, key: Key) -> Box<Self> {
+        Box::new(Self { copies, key, recalled: None, unstored: None })
+    }
+
+    /// Looks for a copy, because the store has not answered.
+    pub(super) fn recall(&mut self, last: Option<&Ended<T>>) -> Option<&Recalled<T>> {
+        // A store that hangs has not even refused the last result yet.
+        self.not_stored(last);
+        self.recalled = self.copies.recall(&self.key);
+        self.recalled.as_ref()
+    }
+
+    /// Refreshes the copy that this caller receives, if it is stale.
+    pub(super) fn served(&mut self, caller: &mut Waiter<T>) {
+        if let Some(stale) = self.recalled.take().filter(|copy| copy.stored.source().fresh_age().is_none()) {
+            self.copies.refresh(&self.key, stale, caller);
+        }
+    }
+
+    /// Returns the marks for work that starts now.
+    pub(super) fn start(&mut self) -> Box<Marks> {
+        Box::new(Marks { start: self.copies.mark(&self.key), previous: self.recalled.take().map(|copy| copy.mark) })
+    }
+
+    /// Decides about the result of work that has just ended under this lease.
+    pub(super) fn worked(
+        &mut self,
+        (ended, outcome): (&Ended<T>, WorkOutcome),
+        marks: &Marks,
+        lease: Option<Result<Fence, Uncoordinated>>,
+    ) {
+        let is_cut_off = lease == Some(Err(Uncoordinated::Unavailable));
+        if is_cut_off && matches!(outcome, WorkOutcome::Uncacheable { evicts: true, .. }) {
+            self.copies.end(&self.key);
+        }
+
+        // Work that has failed may return the previous value instead of its error.
+        let has_failed = self.copies.table.refresh_pauses.contains(self.key.digest());
+        let mark = if has_failed { marks.previous } else { Some(marks.start) };
+        let is_current = is_cut_off || matches!(lease, Some(Ok(_)));
+        self.unstored = mark.filter(|_| is_current && outcome == WorkOutcome::Value);
+        if is_cut_off {
+            self.not_stored(Some(ended));
+        }
+    }
+
+    /// The store has answered about the last result.
+    pub(super) fn settled(&mut self) {
+        self.unstored = None;
+    }
+
+    /// Keeps the last result, unless the store has answered about it.
+    pub(super) fn not_stored(&mut self, last: Option<&Ended<T>>) {
+        if let (Some(mark), Some(Ended { value: Some((value, lifetimes)), at, cost, tags, .. })) =
+            (self.unstored.take(), last)
+        {
+            self.copies.keep(&self.key, mark, value, lifetimes.after(at.elapsed()), *cost, tags.clone());
+        }
+    }
+}
+
+impl<T: Clone + Send + Sync + 'static> Refresh<T> {
+    fn start(copies: &Arc<Copies<T>>, key: &Key) -> Option<Self> {
+        let is_new = copies.table.outage_refreshes.lock().unwrap_or_else(PoisonError::into_inner).insert(key.clone());
+        is_new.then(|| Self { copies: Arc::clone(copies), key: key.clone(), has_failed: false })
+    }
+
+    async fn run(mut self, old: Recalled<T>, work: Work<T>) {
+        let Self { copies, key, has_failed } = &mut self;
+        let pauses = &copies.table.refresh_pauses;
+        let (started, mark, last_purge) = (Instant::now(), copies.mark(key), copies.purges.last());
+        // After `last_purge`, and after the queue: the work must not return a value that has ended meanwhile.
+        if copies.recall(key).is_none() {
+            return;
+        }
+
+        let start = Start {
+            previous: Some(old.stored),
+            refreshes: true,
+            uncoordinated: Some(Uncoordinated::Unavailable),
+            last_purge,
+            ..Start::without_flight()
+        };
+        *has_failed = true;
+        let result = work(start).await;
+        *has_failed = false;
+
+        match result {
+            WorkResult::Value { value, fresh, stale, keep, earlier_cost } => {
+                pauses.succeeded(key.digest(), started);
+                let mark = if pauses.contains(key.digest()) { old.mark } else { mark };
+                let lifetimes = Lifetimes { fresh, stale, keep: fresh.saturating_add(stale).saturating_add(keep) };
+                let tags = Tags { tags: (copies.purges.tags)(&value), last_purge };
+                copies.keep(key, mark, &value, lifetimes, started.elapsed().max(earlier_cost), tags);
+            }
+            WorkResult::Uncacheable { evicts: true, .. } => copies.end(key),
+            WorkResult::Declined => {}
+            _ => *has_failed = true,
+        }
+    }
+}
+
+impl<T> Drop for Refresh<T> {
+    fn drop(&mut self) {
+        if self.has_failed {
+            self.copies.table.refresh_pauses.failed(self.key.digest(), Duration::ZERO);
+        }
+        self.copies.table.outage_refreshes.lock().unwrap_or_else(PoisonError::into_inner).remove(&self.key);
+    }
+}

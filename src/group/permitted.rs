@@ -1,0 +1,65 @@
+//! Permits for work that runs outside a flight.
+
+use std::{future::Future, sync::Arc};
+
+use tokio::time::timeout;
+
+use super::{
+    answer::Uncoordinated,
+    holder::{Holding, NestedCall},
+    limiter::Limiter,
+    nesting::LedKeys,
+    options::Options,
+};
+use crate::protocol::permits::Priority;
+
+/// Returns the permit of the work that this task runs, because the rest of it may never end.
+pub(crate) fn release_permit(limiter: &Arc<Limiter>) {
+    LedKeys::current().holder.inspect(|holder| holder.release(limiter));
+}
+
+/// Runs work outside a flight, with a permit if there is a limit. Returns the reason if the caller is refused instead.
+///
+/// Cancel safe.
+pub(crate) async fn with_permit<F: Future>(
+    options: &Options,
+    work: impl FnOnce() -> F,
+) -> Result<F::Output, Uncoordinated> {
+    match &options.limit {
+        None => Ok(work().await),
+        Some(limiter) => Box::pin(queue_and_run(limiter, options, Priority::Client, work)).await,
+    }
+}
+
+/// Like [`with_permit`]. The priority applies unless the work is nested.
+pub(super) async fn queue_and_run<F: Future>(
+    limiter: &Arc<Limiter>,
+    options: &Options,
+    priority: Priority,
+    work: impl FnOnce() -> F,
+) -> Result<F::Output, Uncoordinated> {
+    let nested = NestedCall::new(limiter, LedKeys::current().holder);
+    let priority = if nested.is_some() { Priority::Nested } else { priority };
+    let turn = limiter.enqueue(priority, options.arrival(), options.max_waiters);
+    nested.iter().for_each(NestedCall::wait);
+
+    let permit = match (turn, options.time_left()) {
+        (None, _) => Err(Uncoordinated::Overloaded),
+        (Some(turn), None) => Ok(turn.await),
+        (Some(turn), Some(left)) => timeout(left, turn).await.map_err(|_| Uncoordinated::WaitTimeout),
+    };
+    let permit = permit.or_else(|reason| if options.refuses() { Err(reason) } else { Ok(limiter.skip_queue(reason)) });
+
+    let output = match permit {
+        Ok(permit) => {
+            let mut led = LedKeys::current();
+            let holding = Holding::new(permit, &mut led.holder);
+            Ok(holding.run(options.max_work, led.carry(async { work().await })).await)
+        }
+        Err(reason) => Err(reason),
+    };
+    if let Some(nested) = &nested {
+        nested.end().await;
+    }
+    output
+}

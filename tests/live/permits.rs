@@ -1,0 +1,144 @@
+//! The permits of `max_executions` in Redis.
+
+use std::time::Duration;
+
+use rand::{RngExt, SeedableRng, rngs::StdRng};
+use tower_singleflight::{
+    Key,
+    backend::{
+        Backend, Memory, Redis,
+        permits::{Leases, Report},
+    },
+};
+
+use crate::support::{
+    Server,
+    calls::{LONG, PATIENCE},
+    fleet::{APP, Job, answers, call, group, until},
+    server::documented_acl,
+};
+
+const MINUTE: u64 = 60_000_000;
+
+async fn connect(url: &str) -> Redis {
+    Redis::builder(APP).budget(PATIENCE).command_timeout(PATIENCE).connect(url).await.unwrap()
+}
+
+/// Returns the number of replicas that Redis knows for the only limit.
+async fn members(server: &Server) -> usize {
+    let names: Vec<String> = server.run(&["KEYS", "sf2:*:e"]).await;
+    let Some(name) = names.first() else { return 0 };
+    server.run(&["HLEN", name]).await
+}
+
+/// Ranks are minutes apart, and leases are endless or over, so that the two clocks make no difference.
+#[tokio::test]
+async fn script_replies_like_the_model_in_random_histories() {
+    let server = Server::start();
+    let (redis, memory) = (connect(&server.url()).await, Memory::new());
+    let stores = [redis.permit_store().unwrap(), memory.permit_store().unwrap()];
+    let mut grants = 0;
+    for seed in 0..20 {
+        let mut random = StdRng::seed_from_u64(seed);
+        let key = Key::builder("limit").part(seed.to_string()).finish();
+        let (mut seqs, mut seen) = ([5_u64; 3], [0; 3]);
+        for step in 0..50 {
+            let at = random.random_range(0..3);
+            seqs[at] += 1;
+            let seq = seqs[at] - if random.random_ratio(1, 10) { 3 } else { 0 };
+            // No two ranks of a history are equal.
+            let mut ranks: Vec<_> = (0..random.random_range(0..4))
+                .map(|place| (random.random_range(1..9) * 1000 + step * 4 + place) * 60 * MINUTE / 100)
+                .collect();
+            ranks.sort_unstable();
+            let long = if random.random_ratio(1, 15) { Duration::ZERO } else { LONG };
+            let leases = Leases { short: LONG, long, member: LONG };
+            let report = Report { seq, limit: 4, seen: seen[at], held: random.random_range(0..3), ranks, leases };
+
+            let mut replies = Vec::new();
+            for store in &stores {
+                let reply = store.report(&key, at as u64, &report).await.unwrap();
+                let rival = reply.rival.map(|rank| (rank + 30 * MINUTE / 100) / (60 * MINUTE / 100));
+                replies.push((
+                    reply.grant.granted.max(seen[at]),
+                    reply.grant.seq,
+                    reply.grant.replicas,
+                    reply.is_new,
+                    rival,
+                ));
+            }
+            assert_eq!(replies[0], replies[1], "seed {seed}, step {step}: {report:?}");
+            if random.random() {
+                grants += replies[0].0 - seen[at];
+                seen[at] = replies[0].0;
+            }
+        }
+    }
+    assert!(grants > 100, "{grants}");
+}
+
+/// Fails if the released permissions do not suffice, with or without `PUBSUB NUMSUB`.
+#[tokio::test]
+async fn replicas_share_the_permits_with_the_documented_acl() {
+    for numsub in ["+pubsub|numsub", "-pubsub"] {
+        let server = Server::start_with(&[]);
+        let acl = documented_acl("shop").into_iter().map(|word| word.replace("sf2:shop:", "sf2:live:"));
+        let acl: Vec<_> = acl.chain([numsub.to_owned()]).collect();
+        let () = server.run(&acl.iter().map(String::as_str).collect::<Vec<_>>()).await;
+        let url = format!("redis://shop:password@127.0.0.1:{}/", server.port());
+        let groups = [connect(&url).await, connect(&url).await].map(|redis| group(redis).max_executions(4));
+        until(2, async || members(&server).await).await;
+
+        // More than its share, which is all that it would take without the script.
+        let job = Job::held();
+        let mut calls: Vec<_> = (0..20_u8).map(|key| call(&groups[0], [key], &job)).collect();
+        job.started(4).await;
+        calls.extend((20..40_u8).map(|key| call(&groups[1], [key], &job)));
+        job.release();
+        answers(calls).await;
+        assert_eq!((job.runs(), job.peak()), (40, 4));
+    }
+}
+
+#[tokio::test]
+async fn replicas_keep_to_their_share_without_redis() {
+    let mut server = Server::start_with(&[]);
+    let mut groups = Vec::new();
+    for replica in 1..=3 {
+        groups.push(group(connect(&server.url()).await).max_executions(7));
+        until(replica, async || members(&server).await).await;
+    }
+    // Each has had a reply since the last one joined.
+    for group in &groups {
+        answers([call(group, "first", &Job::quick())]).await;
+    }
+    server.kill();
+
+    for group in &groups {
+        let job = Job::held();
+        let calls: Vec<_> = (0..20_u8).map(|key| call(group, [key], &job)).collect();
+        job.started(2).await;
+        job.release();
+        answers(calls).await;
+        assert_eq!((job.runs(), job.peak()), (20, 2));
+    }
+}
+
+/// Fails if a value that another program has left under the name of the permits blocks all work, or is kept.
+#[tokio::test]
+async fn foreign_data_is_replaced() {
+    let server = Server::start();
+    let store = connect(&server.url()).await.permit_store().unwrap();
+    let key = Key::builder("limit").finish();
+    let name = format!("sf2:{APP}:{{{}}}:e", key.digest());
+    let report = Report { seq: 1, limit: 1, seen: 0, held: 0, ranks: vec![0], leases: Leases::USUAL };
+
+    let member = format!("{}1", "0".repeat(24));
+    for command in [&["SET", &name, "x"][..], &["HSET", &name, "x", "y"], &["HSET", &name, &member, &"z".repeat(32)]] {
+        let _: redis::Value = server.run(&["DEL", &name]).await;
+        let _: redis::Value = server.run(command).await;
+        let reply = store.report(&key, 1, &report).await.unwrap();
+        assert_eq!((reply.grant.granted, reply.grant.replicas), (1, 1), "{command:?}");
+        assert!(server.run::<i64>(&["PTTL", &name]).await > 0);
+    }
+}
