@@ -10,6 +10,7 @@ mod shutdown;
 use std::{
     io::{Write, stdout},
     net::SocketAddr,
+    num::NonZeroUsize,
     sync::Arc,
     time::Duration,
 };
@@ -42,8 +43,11 @@ async fn main() -> Result<(), BoxError> {
     let metrics = flags.metrics.then(metrics::record).transpose()?;
     // Connects in the background, so that the replica starts without Redis too.
     let connect = |url| {
-        let budget = Duration::from_millis(flags.redis_budget_ms);
-        Redis::builder("shop").budget(budget).near_cache(flags.near_cache_mb << 20).connect_lazy(url)
+        Redis::builder("shop")
+            .budget(Duration::from_millis(flags.redis_budget_ms))
+            .near_cache(flags.near_cache_mb << 20)
+            .outage_cache(Duration::from_millis(flags.outage_ttl_ms), 64 << 20)
+            .connect_lazy(url)
     };
     let redis = flags.redis.as_deref().map(connect).transpose().map_err(|error| format!("--redis: {error}"))?;
     if let Some(redis) = redis.clone() {
@@ -57,6 +61,10 @@ async fn main() -> Result<(), BoxError> {
     let singleflight = singleflight
         .ttl(Duration::from_millis(flags.result_ttl_ms))
         .limits(Limits::new().lease_ttl(Duration::from_millis(flags.lock_ttl_ms)));
+    let singleflight = match flags.max_executions {
+        Some(executions) => singleflight.max_executions(executions.get()),
+        None => singleflight,
+    };
     let replica = Arc::new(Replica::new(flags.replica, Duration::from_millis(flags.work_ms), cleanup.label("cleanup")));
     let app = Router::new()
         .route("/report/{id}", get(replica::report).delete(replica::delete))
@@ -127,6 +135,12 @@ struct Flags {
     /// Memory for copies of cached results, which then need no exchange with Redis. With 0, there are none.
     #[arg(long, value_name = "N", default_value_t = 0)]
     near_cache_mb: usize,
+    /// Time for which this replica serves its own copies of cached reports while Redis is unavailable. With 0, it keeps none.
+    #[arg(long, value_name = "N", default_value_t = 60_000)]
+    outage_ttl_ms: u64,
+    /// Number of reports on which all replicas together work concurrently. Default: no limit.
+    #[arg(long, value_name = "N")]
+    max_executions: Option<NonZeroUsize>,
     /// Name of this replica in its reports. By default its process id.
     #[arg(long, value_name = "NAME", default_value_t = std::process::id().to_string())]
     replica: String,

@@ -108,8 +108,8 @@ pub async fn count_outcome(State(replica): State<Arc<Replica>>, response: Respon
     match outcome {
         Outcome::Led => stats.led += 1,
         Outcome::Joined { .. } => stats.joined += 1,
-        Outcome::Hit { .. } => stats.hits += 1,
-        Outcome::Stale { .. } => stats.stale += 1,
+        Outcome::Hit { .. } | Outcome::OutageHit { stale: false, .. } => stats.hits += 1,
+        Outcome::Stale { .. } | Outcome::OutageHit { .. } => stats.stale += 1,
         Outcome::Bypassed(_) => stats.bypassed += 1,
         _ => {}
     }

@@ -11,13 +11,13 @@ services:
 
   one:
     build: *build
-    command: ["--replica", "one", "--redis", "redis://redis", "--result-ttl-ms", "1000", "--metrics"]
+    command: ["--replica", "one", "--redis", "redis://redis", "--result-ttl-ms", "1000", "--max-executions", "4", "--metrics"]
     ports: ["3000:3000"]
     depends_on: [redis]
 
   two:
     build: *build
-    command: ["--replica", "two", "--redis", "redis://redis", "--result-ttl-ms", "1000", "--metrics"]
+    command: ["--replica", "two", "--redis", "redis://redis", "--result-ttl-ms", "1000", "--max-executions", "4", "--metrics"]
     ports: ["3001:3000"]
     depends_on: [redis]
 

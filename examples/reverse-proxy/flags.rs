@@ -1,6 +1,10 @@
 //! The command line.
 
-use std::{net::SocketAddr, num::NonZeroU32, time::Duration};
+use std::{
+    net::SocketAddr,
+    num::{NonZeroU32, NonZeroUsize},
+    time::Duration,
+};
 
 use clap::{ArgAction, Parser, ValueEnum};
 use http::{
@@ -36,6 +40,12 @@ pub struct Flags {
     /// Memory for copies of cached results, which then need no exchange with Redis. With 0, there are none.
     #[arg(long, value_name = "N", default_value_t = 0)]
     pub near_cache_mb: usize,
+    /// Time for which this proxy serves its own copies of responses while Redis is unavailable. With 0, it keeps none.
+    #[arg(long, value_name = "N", default_value = "0", value_parser = milliseconds)]
+    pub outage_ttl_ms: Duration,
+    /// Number of cache misses that all proxies together send to the upstream concurrently. Default: no limit.
+    #[arg(long, value_name = "N")]
+    pub max_executions: Option<NonZeroUsize>,
     /// Rule for how long a response is cached.
     #[arg(long, value_enum, default_value_t = Policy::Route)]
     pub policy: Policy,
@@ -135,6 +145,10 @@ impl Flags {
             .invalidation(invalidation)
             .stale_while_revalidate(self.stale_while_revalidate_ms)
             .stale_if_error(self.stale_if_error_ms.unwrap_or(with_rfc(MINUTE)));
+        let layer = match self.max_executions {
+            Some(executions) => layer.max_executions(executions.get()),
+            None => layer,
+        };
         if !follows_origin {
             return match self.flag_for_origin() {
                 Some(flag) => Err(format!("{flag} has no effect with `--policy route`: add `--policy origin`")),

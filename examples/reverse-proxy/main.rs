@@ -43,7 +43,11 @@ async fn main() -> Result<(), BoxError> {
     let flags = Flags::parse();
     // Connects in the background, so that the proxy starts without Redis too.
     let connect = |url| {
-        Redis::builder(NAME).budget(flags.redis_budget_ms).near_cache(flags.near_cache_mb << 20).connect_lazy(url)
+        Redis::builder(NAME)
+            .budget(flags.redis_budget_ms)
+            .near_cache(flags.near_cache_mb << 20)
+            .outage_cache(flags.outage_ttl_ms, 64 << 20)
+            .connect_lazy(url)
     };
     let redis = flags.redis.as_deref().map(connect).transpose().map_err(|error| format!("--redis: {error}"))?;
     if let Some(redis) = redis.clone() {

@@ -12,6 +12,7 @@ mod shutdown;
 use std::{
     io::{Write, stdout},
     net::SocketAddr,
+    num::NonZeroUsize,
     time::Duration,
 };
 
@@ -31,13 +32,13 @@ async fn main() -> Result<(), BoxError> {
     let memory = Memory::new();
     let work = Duration::from_millis(flags.work_ms);
     let Some(listen) = flags.listen else {
-        let layers = [redis(&flags)?, redis(&flags)?].map(|redis| layer(redis.as_ref(), &memory));
+        let layers = [redis(&flags)?, redis(&flags)?].map(|redis| layer(redis.as_ref(), &memory, &flags));
         demo::run(layers, work).await?;
         println!("try: cargo run --example tonic -- --listen 127.0.0.1:50051");
         return Ok(());
     };
     let redis = redis(&flags)?;
-    let layer = layer(redis.as_ref(), &memory);
+    let layer = layer(redis.as_ref(), &memory, &flags);
     let incoming = TcpIncoming::bind(listen).map_err(|error| format!("--listen {listen}: {error}"))?;
     let address = incoming.local_addr()?;
     println!("listening on http://{address}");
@@ -63,8 +64,11 @@ async fn main() -> Result<(), BoxError> {
 fn redis(flags: &Flags) -> Result<Option<Redis>, BoxError> {
     // Connects in the background, so that the server starts without Redis too.
     let connect = |url| {
-        let budget = Duration::from_millis(flags.redis_budget_ms);
-        Redis::builder("greeter").budget(budget).near_cache(flags.near_cache_mb << 20).connect_lazy(url)
+        Redis::builder("greeter")
+            .budget(Duration::from_millis(flags.redis_budget_ms))
+            .near_cache(flags.near_cache_mb << 20)
+            .outage_cache(Duration::from_millis(flags.outage_ttl_ms), 64 << 20)
+            .connect_lazy(url)
     };
     let redis = flags.redis.as_deref().map(connect).transpose().map_err(|error| format!("--redis: {error}"))?;
     if let Some(redis) = redis.clone() {
@@ -74,12 +78,16 @@ fn redis(flags: &Flags) -> Result<Option<Redis>, BoxError> {
 }
 
 /// Returns the layer of one server.
-fn layer(redis: Option<&Redis>, memory: &Memory) -> GrpcSingleflightLayer {
+fn layer(redis: Option<&Redis>, memory: &Memory, flags: &Flags) -> GrpcSingleflightLayer {
     let layer = match redis {
         Some(redis) => GrpcSingleflightLayer::new(redis.clone(), "greeter"),
         None => GrpcSingleflightLayer::new(memory.replica(), "greeter"),
     };
-    layer.methods(["/greeter.Greeter/SayHello"])
+    let layer = layer.methods(["/greeter.Greeter/SayHello"]);
+    match flags.max_executions {
+        Some(executions) => layer.max_executions(executions.get()),
+        None => layer,
+    }
 }
 
 /// Serves slow greetings, or shows the executions for many calls.
@@ -97,6 +105,12 @@ struct Flags {
     /// Memory for copies of cached results, which then need no exchange with Redis. With 0, there are none.
     #[arg(long, value_name = "N", default_value_t = 0)]
     near_cache_mb: usize,
+    /// Time for which a server serves its own copies of cached results while Redis is unavailable. With 0, it keeps none.
+    #[arg(long, value_name = "N", default_value_t = 0)]
+    outage_ttl_ms: u64,
+    /// Number of greetings on which all servers together work concurrently. Default: no limit.
+    #[arg(long, value_name = "N")]
+    max_executions: Option<NonZeroUsize>,
     /// Duration of the work for a greeting.
     #[arg(long, value_name = "N", default_value_t = 500)]
     work_ms: u64,

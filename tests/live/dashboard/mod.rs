@@ -59,7 +59,8 @@ fn alerts_fire_only_after_their_fault() {
 async fn dashboard_shows_faults_and_the_exact_share_of_executions_spared() {
     example::build();
     let mut server = Server::start_with(&[]);
-    let args = ["--metrics", "--work-ms", "20", "--result-ttl-ms", "100", "--lock-ttl-ms", "900"];
+    let args =
+        ["--metrics", "--work-ms", "20", "--result-ttl-ms", "100", "--lock-ttl-ms", "900", "--max-executions", "64"];
     let replicas = [Replica::start("r1", &server.url(), &args).await, Replica::start("r2", &server.url(), &args).await];
     let places = replicas.each_ref().map(Replica::place);
     let start = now();

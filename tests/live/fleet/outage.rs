@@ -1,4 +1,4 @@
-//! Redis starts after the replicas.
+//! Redis starts after the replicas, or dies.
 
 use std::time::Instant;
 
@@ -47,6 +47,24 @@ async fn replicas_coalesce_separately_until_redis_starts() {
             assert_eq!(["led", "joined here", "joined elsewhere"].map(|outcome| count(&replies, outcome)), [1, 4, 10]);
             assert_eq!(fleet.executions().await - before, round);
         }
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn production_example_counts_the_hits_of_its_cache_for_outages() {
+    within(60, async {
+        let mut server = Server::start();
+        server.kill();
+        let fleet = Fleet::on(server, 1, &["--metrics", "--result-ttl-ms", "600000"]).await;
+        let mut client = fleet.replicas[0].client().await;
+        for expected in [UNCOORDINATED, "outage hit", "outage hit"] {
+            assert_eq!(client.get("/report/1").await.unwrap().outcome, expected);
+        }
+
+        let metrics = client.get("/metrics").await.unwrap().body;
+        let hits = r#"singleflight_requests_total{layer="reports",outcome="hit",reason="outage"} 2"#;
+        assert!(String::from_utf8_lossy(&metrics).contains(hits), "{metrics:?}");
     })
     .await;
 }

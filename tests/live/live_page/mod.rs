@@ -67,6 +67,23 @@ async fn page_shows_flights_of_other_replicas_and_purges() {
     assert!(again.contains("\"execution\":2"), "{again}");
 }
 
+/// Fails if the permits or the queue of the other replica are missing.
+#[tokio::test]
+async fn page_shows_the_permits_and_the_queue_of_all_replicas() {
+    example::build();
+    let (server, client) = (Server::start(), Client::new());
+    let args = ["--redis", &server.url(), "--live-page", "--max-executions", "3", "--work-ms", "50000"];
+    let replicas = [Example::start("axum", &args).await, Example::start("axum", &args).await];
+    let browser = Browser::start().await;
+    browser.goto(&format!("http://{}/singleflight", replicas[0].place)).await;
+    browser.wait_until("document.querySelector('#health').textContent === '2 replicas'").await;
+
+    let request = |report: usize| client.get(format!("http://{}/report/{report}", replicas[report % 2].place)).send();
+    let _requests: JoinSet<_> = (0..10).map(request).collect();
+    let row = "[...document.querySelectorAll('#limits:not([hidden]) td')].map(cell => cell.textContent).join()";
+    browser.wait_until(&format!("{row} === 'reports,3 of 3,7,work waits for permits'")).await;
+}
+
 /// Publishes a report of another replica to everything that asks, until the page shows it.
 async fn forge(server: &Server, browser: &Browser, reports: &[Value], condition: &str) {
     let is_shown = async || browser.execute(&format!("return !!({condition})")).await == json!(true);
