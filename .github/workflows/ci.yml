@@ -40,6 +40,8 @@ jobs:
             run: ./test live
           - name: servers
             run: ./test servers
+          - name: postgres
+            run: ./test postgres
           - name: chaos
             run: ./test chaos
           - name: compat

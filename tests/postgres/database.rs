@@ -1,0 +1,110 @@
+//! A private PostgreSQL on a free port.
+
+use std::{
+    fs,
+    io::{self, BufRead, BufReader},
+    os::unix::{fs::chown, process::CommandExt},
+    path::{Path, PathBuf},
+    process::{Child, Command, Stdio},
+    thread,
+};
+
+use rustix::process::{Pid, Signal, geteuid, kill_process};
+use sqlx::{Connection, PgConnection};
+use tempfile::TempDir;
+
+use crate::server::free_port;
+
+/// PostgreSQL refuses to run as root.
+const NOBODY: u32 = 65_534;
+
+/// Dropping it ends the server.
+pub struct Postgres {
+    process: Child,
+    pub url: String,
+    _directory: TempDir,
+}
+
+/// A query as PostgreSQL has seen it, with times in microseconds.
+pub struct Query {
+    pub key: i32,
+    pub replica: i32,
+    pub started: i64,
+    pub ended: i64,
+}
+
+/// Returns a command for a program of the server. Debian keeps them out of `PATH`.
+fn command(program: &str, directory: &Path) -> Command {
+    let versions = fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
+    let installed = versions.map(|version| version.path().join("bin").join(program)).filter(|path| path.exists()).max();
+    let mut command = Command::new(installed.unwrap_or_else(|| PathBuf::from(program)));
+    command.current_dir(directory).env("LC_ALL", "C").arg("-D").arg(directory).stdout(Stdio::null());
+    if geteuid().is_root() {
+        chown(directory, Some(NOBODY), Some(NOBODY)).unwrap();
+        command.uid(NOBODY).gid(NOBODY);
+    }
+    command
+}
+
+impl Postgres {
+    /// Starts a server with an empty table of queries.
+    pub async fn start(max_connections: usize) -> Self {
+        let directory = TempDir::new().unwrap();
+        let created =
+            command("initdb", directory.path()).args(["--no-sync", "--auth=trust", "--username=shop"]).status();
+        assert!(created.expect("PostgreSQL is installed: run `./test postgres`").success());
+
+        // Another process can take the port before the server starts.
+        let (process, port) =
+            (0..20).find_map(|_| launch(directory.path(), max_connections)).expect("the server starts");
+        let url = format!("postgres://shop@127.0.0.1:{port}/postgres");
+        let postgres = Self { process, url, _directory: directory };
+        let table = "CREATE UNLOGGED TABLE queries (key int, replica int, started timestamptz, ended timestamptz)";
+        sqlx::query(table).execute(&mut postgres.connect().await).await.unwrap();
+        postgres
+    }
+
+    async fn connect(&self) -> PgConnection {
+        PgConnection::connect(&self.url).await.unwrap()
+    }
+
+    /// Returns all queries in the order of their start.
+    pub async fn queries(&self) -> Vec<Query> {
+        let select = "SELECT key, replica, (extract(epoch FROM started) * 1e6)::int8, (extract(epoch FROM ended) * 1e6)::int8 \
+                      FROM queries ORDER BY started";
+        let rows = sqlx::query_as(select).fetch_all(&mut self.connect().await).await.unwrap();
+        rows.into_iter().map(|(key, replica, started, ended)| Query { key, replica, started, ended }).collect()
+    }
+}
+
+fn launch(directory: &Path, max_connections: usize) -> Option<(Child, u16)> {
+    let port = free_port();
+    let settings = [
+        format!("port={port}"),
+        format!("max_connections={max_connections}"),
+        "listen_addresses=127.0.0.1".into(),
+        "unix_socket_directories=".into(),
+        "logging_collector=off".into(),
+        "autovacuum=off".into(),
+        "fsync=off".into(),
+    ];
+    let mut command = command("postgres", directory);
+    let mut process =
+        command.args(settings.map(|setting| format!("--{setting}"))).stderr(Stdio::piped()).spawn().unwrap();
+
+    let mut log = BufReader::new(process.stderr.take().expect("its log is piped"));
+    if (&mut log).lines().map_while(Result::ok).any(|line| line.contains("ready to accept connections")) {
+        thread::spawn(move || io::copy(&mut log, &mut io::sink()));
+        return Some((process, port));
+    }
+    process.wait().unwrap();
+    None
+}
+
+impl Drop for Postgres {
+    fn drop(&mut self) {
+        // The immediate shutdown, which also ends the processes of the connections.
+        let _ = kill_process(Pid::from_child(&self.process), Signal::QUIT);
+        let _ = self.process.wait();
+    }
+}
