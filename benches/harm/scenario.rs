@@ -53,6 +53,17 @@ pub struct Scenario {
     pub arrivals: Arrivals,
     pub writes: Option<Duration>,
     pub redis: Redis,
+    /// The number of pages that are requested in turn. With more than one, there are no writes.
+    pub pages: u32,
+    pub protection: Protection,
+}
+
+/// A setting that protects the database.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Protection {
+    None,
+    OutageCache,
+    MaxExecutions(u32),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -108,12 +119,45 @@ impl Scenario {
             // Without the layer, each request blocks one of four threads.
             let share = if work.end == End::Blocking { 8 } else { 1 };
             let thinned = move |all: Arrivals| Arrivals { requests: all.requests / share, gap: all.gap * share, ..all };
-            ARRIVALS
-                .into_iter()
-                .map(thinned)
-                .flat_map(move |arrivals| WRITES.map(|writes| Self { work, arrivals, writes, redis }))
+            ARRIVALS.into_iter().map(thinned).flat_map(move |arrivals| {
+                WRITES.map(|writes| Self { work, arrivals, writes, redis, pages: 1, protection: Protection::None })
+            })
         };
-        WORK.into_iter().flat_map(move |work| REDIS.into_iter().flat_map(move |redis| with(work, redis)))
+        WORK.into_iter()
+            .flat_map(move |work| REDIS.into_iter().flat_map(move |redis| with(work, redis)))
+            .chain(Self::protected())
+    }
+
+    /// Returns an outage of 30 s, and cold starts.
+    fn protected() -> impl Iterator<Item = Self> {
+        let outage = Self {
+            work: Work { name: "outage", time: millis(20), end: End::Success },
+            arrivals: Arrivals { name: "30 s", requests: 3000, gap: millis(10) },
+            writes: None,
+            redis: Redis::Dead,
+            pages: 50,
+            protection: Protection::OutageCache,
+        };
+        let cold = |redis| Self {
+            work: Work { name: "cold", time: millis(200), end: End::Success },
+            arrivals: Arrivals { name: "burst", requests: 800, gap: Duration::ZERO },
+            redis,
+            pages: 400,
+            protection: Protection::MaxExecutions(10),
+            ..outage
+        };
+        [outage, Self { writes: WRITES[1], pages: 1, ..outage }].into_iter().chain(REDIS.map(cold))
+    }
+
+    /// Returns whether the database has received more than its protection allows.
+    pub fn is_unprotected(self, executions: u32, peak: u32) -> bool {
+        match self.protection {
+            Protection::None => false,
+            Protection::OutageCache => self.writes.is_none() && executions > 2 * self.pages,
+            // When Redis fails, a replica may start its share while the other one still uses all permits.
+            Protection::MaxExecutions(limit) if matches!(self.redis, Redis::Paused(_)) => peak > limit + limit / 2,
+            Protection::MaxExecutions(limit) => peak > limit,
+        }
     }
 
     /// Returns the longest wait that guarantee 3 allows.
@@ -123,7 +167,15 @@ impl Scenario {
             End::Streamed(stream) => (stream.gap * stream.chunks as u32).min(millis(500)),
             _ => Duration::ZERO,
         };
-        3 * (self.work.time + body) + Duration::from_secs(1)
+        // The user has asked for the queue. Without Redis, each replica runs each page.
+        let queue = match self.protection {
+            Protection::MaxExecutions(limit) if matches!(self.redis, Redis::Near | Redis::Away(_)) => {
+                self.pages / limit
+            }
+            Protection::MaxExecutions(limit) => 2 * self.pages / limit,
+            Protection::None | Protection::OutageCache => 0,
+        };
+        3 * (self.work.time + body) + queue * self.work.time + Duration::from_secs(1)
     }
 }
 

@@ -1,4 +1,4 @@
-//! The service: one page of a database, on replicas that each have their own runtime.
+//! The service: pages of a database, on replicas that each have their own runtime.
 
 use std::{
     panic::resume_unwind,
@@ -28,7 +28,7 @@ use tokio::{
 use tower::ServiceExt;
 use tower_singleflight::{SingleflightLayer, backend::Redis};
 
-use crate::scenario::{End, Stream, Work};
+use crate::scenario::{End, Protection, Stream, Work};
 
 /// The length of each body, which is a version with leading zeros.
 pub const LENGTH: usize = 2000;
@@ -111,23 +111,34 @@ async fn read_chunked(mut body: Body, stream: Stream, is_slow: bool) -> Option<u
 
 impl Replica {
     /// Starts a replica, with the layer if there is an address of Redis.
-    pub async fn start(database: &Arc<Database>, work: Work, redis: Option<String>) -> Self {
+    pub async fn start(database: &Arc<Database>, work: Work, protection: Protection, redis: Option<String>) -> Self {
         let (read, written) = (Arc::clone(database), Arc::clone(database));
         let write = move || async move { page(written.version.fetch_add(1, SeqCst) + 1) };
-        let mut app = Router::new().route("/page", get(move || read.read(work)).put(write));
+        let mut app = Router::new().route("/{page}", get(move || read.read(work)).put(write));
 
         let runtime = Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
         if let Some(url) = redis {
-            let redis = runtime.spawn(async move { Redis::connect(&url, "harm").await }).await.unwrap().unwrap();
-            app = app.layer(SingleflightLayer::new(redis, "pages").ttl(Duration::from_secs(60)));
+            let layer = async move {
+                let ttl = Duration::from_secs(60);
+                let outage_ttl = if protection == Protection::OutageCache { ttl } else { Duration::ZERO };
+                let redis = Redis::builder("harm").outage_cache(outage_ttl, 1 << 20).connect(&url).await.unwrap();
+                let layer = SingleflightLayer::new(redis, "pages").ttl(ttl);
+                if let Protection::MaxExecutions(limit) = protection {
+                    layer.max_executions(limit as usize)
+                } else {
+                    layer
+                }
+            };
+            app = app.layer(runtime.spawn(layer).await.unwrap());
         }
         Self { runtime: Some(runtime), app, end: work.end }
     }
 
     /// Sends a request. Its result is the status, the version unless the body is cut, and the time of the head.
-    pub fn send(&self, method: Method, is_slow: bool) -> JoinHandle<(StatusCode, Option<u32>, Instant)> {
+    pub fn send(&self, method: Method, page: u32, is_slow: bool) -> JoinHandle<(StatusCode, Option<u32>, Instant)> {
         let end = if method == Method::GET { self.end } else { End::Success };
-        let request = Request::builder().method(method).uri("/page").header("host", "harm.test").body(Body::empty());
+        let request =
+            Request::builder().method(method).uri(format!("/{page}")).header("host", "harm.test").body(Body::empty());
         let response = self.app.clone().oneshot(request.unwrap());
         self.runtime.as_ref().expect("it runs until it is dropped").spawn(async move {
             let Ok(response) = response.await;

@@ -16,7 +16,7 @@ use tokio::{
 };
 
 use crate::{
-    scenario::{End, Redis, Scenario},
+    scenario::{End, Protection, Redis, Scenario},
     service::{Database, Replica},
     support::{Proxy, Server},
 };
@@ -55,12 +55,15 @@ impl Figures {
     }
 
     pub fn is_harm(self, without: Self, scenario: Scenario) -> bool {
-        self.wrong > 0 || self.slowest > scenario.bound() || self.executions > without.executions
+        self.wrong > 0
+            || self.slowest > scenario.bound()
+            || self.executions > without.executions
+            || scenario.is_unprotected(self.executions, self.peak)
     }
 }
 
 pub async fn run(scenario: Scenario, has_layer: bool) -> Figures {
-    let Scenario { work, arrivals, writes, redis } = scenario;
+    let Scenario { work, arrivals, writes, redis, pages, protection } = scenario;
     let mut server = tokio::task::spawn_blocking(|| Server::start_with(&[])).await.unwrap();
     let proxy = Proxy::start(server.port()).await;
     let second = if let Redis::Away(distance) = redis {
@@ -71,12 +74,16 @@ pub async fn run(scenario: Scenario, has_layer: bool) -> Figures {
     };
 
     let database = Arc::<Database>::default();
-    let replica = |url| Replica::start(&database, work, has_layer.then_some(url));
+    let replica = |url| Replica::start(&database, work, protection, has_layer.then_some(url));
     let fleet = Arc::new(Fleet {
         replicas: [replica(server.url()).await, replica(second).await],
         acknowledged: [0, 0].map(AtomicU32::new),
     });
 
+    if let Protection::MaxExecutions(_) = protection {
+        // Until the replicas know each other.
+        sleep(RECOVERY).await;
+    }
     if redis == Redis::Dead {
         server.kill();
     }
@@ -103,7 +110,7 @@ pub async fn run(scenario: Scenario, has_layer: bool) -> Figures {
         let mut reads = JoinSet::new();
         for number in 0..arrivals.requests {
             sleep_until(start + arrivals.gap * number).await;
-            reads.spawn(Arc::clone(&fleet).read(number as usize % 2, work.end, number % 4 < 2));
+            reads.spawn(Arc::clone(&fleet).read(number as usize % 2, number / 2 % pages, work.end, number % 4 < 2));
         }
         reads.join_all().await.into_iter().fold(Figures::default(), Figures::and)
     };
@@ -116,10 +123,10 @@ pub async fn run(scenario: Scenario, has_layer: bool) -> Figures {
 }
 
 impl Fleet {
-    async fn read(self: Arc<Self>, replica: usize, end: End, is_slow: bool) -> Figures {
+    async fn read(self: Arc<Self>, replica: usize, page: u32, end: End, is_slow: bool) -> Figures {
         let (start, acknowledged) = (Instant::now(), self.acknowledged[replica].load(SeqCst));
         let expected = if end == End::Unavailable { StatusCode::SERVICE_UNAVAILABLE } else { StatusCode::OK };
-        let (is_right, answered) = match self.replicas[replica].send(Method::GET, is_slow).await {
+        let (is_right, answered) = match self.replicas[replica].send(Method::GET, page, is_slow).await {
             Ok((status, version, answered)) => {
                 (status == expected && version.is_some_and(|version| version >= acknowledged), answered)
             }
@@ -133,7 +140,7 @@ impl Fleet {
         for replica in (0..2).cycle() {
             sleep(pause).await;
             let sent = Instant::now();
-            let Ok((_, Some(version), _)) = self.replicas[replica].send(Method::PUT, false).await else {
+            let Ok((_, Some(version), _)) = self.replicas[replica].send(Method::PUT, 0, false).await else {
                 panic!("a write has failed")
             };
             self.acknowledged[replica].store(version, SeqCst);
