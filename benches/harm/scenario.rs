@@ -169,10 +169,8 @@ impl Scenario {
         };
         // The user has asked for the queue. Without Redis, each replica runs each page.
         let queue = match self.protection {
-            Protection::MaxExecutions(limit) if matches!(self.redis, Redis::Near | Redis::Away(_)) => {
-                self.pages / limit
-            }
-            Protection::MaxExecutions(limit) => 2 * self.pages / limit,
+            Protection::MaxExecutions(limit) if self.redis == Redis::Dead => 2 * self.pages / limit,
+            Protection::MaxExecutions(limit) => self.pages / limit,
             Protection::None | Protection::OutageCache => 0,
         };
         3 * (self.work.time + body) + queue * self.work.time + Duration::from_secs(1)

@@ -14,7 +14,7 @@ use tower_singleflight::{
 use crate::support::{
     Server,
     calls::{LONG, PATIENCE},
-    fleet::{APP, Job, answers, call, group, until},
+    fleet::{APP, Job, answers, call, group, group_key, until, until_followed},
     server::documented_acl,
 };
 
@@ -122,6 +122,32 @@ async fn replicas_keep_to_their_share_without_redis() {
         answers(calls).await;
         assert_eq!((job.runs(), job.peak()), (20, 2));
     }
+}
+
+/// Fails if work that was queued during an outage runs once per replica after it.
+#[tokio::test]
+async fn queued_work_is_coalesced_again_when_redis_is_back() {
+    let mut server = Server::start_with(&[]);
+    let groups = [connect(&server.url()).await, connect(&server.url()).await];
+    let groups = groups.map(|redis| group(redis).ttl(LONG).max_executions(1));
+    server.kill();
+    let blockers = Job::held();
+    let mut calls: Vec<_> = groups.iter().map(|group| call(group, "blocker", &blockers)).collect();
+    blockers.started(2).await;
+    let job = Job::quick();
+    calls.extend(groups.iter().flat_map(|group| (0..10_u8).map(|key| call(group, [key], &job))));
+    // It fails after the earlier commands of its replica.
+    for group in &groups {
+        group.get("any".as_bytes()).await.unwrap_err();
+    }
+
+    server.restart().await;
+    for key in 0..10_u8 {
+        until_followed(&server, &group_key([key]), 1).await;
+    }
+    blockers.release();
+    answers(calls).await;
+    assert_eq!(job.runs(), 10);
 }
 
 /// Fails if a value that another program has left under the name of the permits blocks all work, or is kept.

@@ -141,7 +141,7 @@ impl Flight {
                         Some(at.after(self.timing.budget))
                     }
                     Ok(Renewal::Sent(_) | Renewal::Ended) => None,
-                    Err(_) => self.handover.and_then(|handover| handover.due),
+                    Err(_) => self.begins_again_at().or(self.handover.and_then(|handover| handover.due)),
                 };
                 store.into_iter().chain(*detached_until).chain([*overdue_at]).min()
             }
@@ -263,6 +263,9 @@ impl Flight {
     pub fn handle_timeout(&mut self, now: Instant) {
         if self.poll_timeout().is_none_or(|due| due > now) {
             return;
+        }
+        if self.begins_again_at().is_some_and(|due| due <= now) {
+            return self.begin(now);
         }
         match &mut self.phase {
             Phase::Idle => {}

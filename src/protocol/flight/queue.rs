@@ -23,6 +23,14 @@ impl Flight {
         matches!(&self.phase, Phase::Leading(leading) if !leading.queued.is_empty() && leading.queued == leading.runners)
     }
 
+    /// Returns when to ask the store again, if the work is queued without a lease. A queue can outlast an outage by far.
+    pub(super) fn begins_again_at(&self) -> Option<Instant> {
+        let Phase::Leading(Leading { lease: Err(Uncoordinated::Unavailable), started, .. }) = self.phase else {
+            return None;
+        };
+        self.is_all_queued().then(|| started.after(self.timing.trust))
+    }
+
     pub(super) fn queued(&mut self, caller: CallerId) {
         if let Phase::Leading(leading) = &mut self.phase
             && leading.runners.contains(&caller)

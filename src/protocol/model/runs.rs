@@ -185,6 +185,14 @@ configurations! {
         horizon: 2,
         ..CALM
     } => [Permitted Recalled Refused];
+    queued_beyond_an_outage: Setup {
+        callers: &[(0, false), (0, false)],
+        limited: true,
+        faults: &[(&[Fault::Refuse, Fault::GiveUp], 2)],
+        horizon: 9,
+        beat: 8,
+        ..CALM
+    } => [Permitted Uncoordinated Joined];
     strict: Setup {
         callers: &[(0, true), (0, false), (1, true)],
         faults: &[(&[Fault::Refuse, Fault::GiveUp], 1)],
