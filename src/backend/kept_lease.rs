@@ -41,7 +41,7 @@ impl KeptLease {
         Self(Arc::new(Lease { key: key.clone(), owner, schedule }))
     }
 
-    /// Sets the length of renewals, now that work runs.
+    /// Sets the length of renewals, now that the flight leads.
     pub(crate) fn lengthen(&self, length: Duration) {
         self.0.schedule().length = length;
     }

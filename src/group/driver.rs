@@ -458,6 +458,10 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
         let waiter = refresher.as_mut().map(|(_, waiter)| waiter).or_else(|| state.waiters.get_mut(caller));
         let waiter = waiter.expect("the caller waits until its work starts");
         (self.store.timing, self.max_detached) = (waiter.timing, waiter.max_detached);
+        // Also for queued work, whose short first lease would otherwise be renewed again and again.
+        if let Some((_, kept)) = &*self.flight.sent.lease() {
+            kept.lengthen(self.store.timing.lease);
+        }
 
         let may_recall = self.outage.is_some() && lease == Some(Err(Uncoordinated::Unavailable));
         let step = self.queue.as_mut().map(|queue| mem::replace(&mut queue.step, Queued::Waiting));
@@ -560,9 +564,6 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
             Action::Recall => return self.recall(),
             Action::Work { caller, work, mut led, span, lease, is_job, host, permit } => {
                 let marks = self.outage.as_mut().filter(|_| !is_job).map(|outage| outage.start());
-                if let Some((_, kept)) = &*self.flight.sent.lease() {
-                    kept.lengthen(self.store.timing.lease);
-                }
                 let (fence, uncoordinated) = (lease.and_then(Result::ok), lease.and_then(Result::err));
                 let (announces, last_purge) = (Arc::default(), self.purges.last());
                 let announce = self.flight.announce(caller, Arc::clone(&announces), last_purge);
