@@ -13,7 +13,10 @@ use std::{
     time::Duration,
 };
 
-use tokio::time::{Instant, timeout};
+use tokio::{
+    runtime::Handle,
+    time::{Instant, sleep, timeout},
+};
 
 use super::limiter::{ExecutionPermit, Limiter};
 use crate::protocol::permits::Priority;
@@ -35,7 +38,10 @@ struct HolderState {
 }
 
 /// Ends the need for a permit when it is dropped.
-pub(super) struct Holding(Arc<Holder>);
+pub(super) struct Holding {
+    holder: Arc<Holder>,
+    unfinished_since: Option<Instant>,
+}
 
 /// A nested call, for which the outer work returns its permit as soon as it has to wait.
 pub(super) struct NestedCall {
@@ -51,14 +57,14 @@ impl Holder {
     /// Returns the permit for good, if it is one of this limit.
     pub(super) fn release(&self, limiter: &Arc<Limiter>) {
         if Arc::ptr_eq(&self.limiter, limiter) {
-            self.end();
+            drop(self.end());
         }
     }
 
-    fn end(&self) {
+    fn end(&self) -> Option<ExecutionPermit> {
         let mut state = self.state();
         state.is_over = true;
-        state.permit = None;
+        state.permit.take()
     }
 
     /// Keeps a permit, if the work continues and has none.
@@ -83,15 +89,21 @@ impl Holding {
         let state = Mutex::new(HolderState { permit: Some(permit), waits: 0, is_over: false });
         let holder = Arc::new(Holder { limiter, state, outer: innermost.take() });
         *innermost = Some(Arc::clone(&holder));
-        Self(holder)
+        Self { holder, unfinished_since: None }
     }
 
     /// Runs the work. After `max_work` it counts as hanging, and others may use its permit.
-    pub(super) async fn run<F: Future>(self, max_work: Duration, work: F) -> F::Output {
+    pub(super) async fn run<F: Future>(mut self, max_work: Duration, work: F) -> F::Output {
         let mut work = pin!(work);
-        if let Ok(output) = timeout(max_work, &mut work).await {
+        let started = Instant::now();
+        self.unfinished_since = Some(started);
+        let output = timeout(max_work, &mut work).await;
+        self.unfinished_since = None;
+        if let Ok(output) = output {
+            self.holder.limiter.note_work(started.elapsed());
             return output;
         }
+
         drop(self);
         work.await
     }
@@ -99,7 +111,15 @@ impl Holding {
 
 impl Drop for Holding {
     fn drop(&mut self) {
-        self.0.end();
+        let permit = self.holder.end();
+        // The database does not notice that the work was cancelled. Clients that time out would otherwise multiply the limit.
+        let left = self.unfinished_since.map(|since| self.holder.limiter.usual_work().saturating_sub(since.elapsed()));
+        if let (Some(permit), Some(left), Ok(runtime)) = (permit, left, Handle::try_current()) {
+            runtime.spawn(async move {
+                sleep(left).await;
+                drop(permit);
+            });
+        }
     }
 }
 

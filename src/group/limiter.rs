@@ -51,6 +51,8 @@ struct Shared {
 struct State {
     share: Share,
     waiters: HashMap<Ticket, oneshot::Sender<()>>,
+    /// The moving average of the duration of work that has ended.
+    usual_work: Option<Duration>,
     has_task: bool,
     is_closed: bool,
 }
@@ -101,7 +103,13 @@ impl Limiter {
             key: Key::builder("limit").part(name).finish(),
             store,
             origin: Instant::now(),
-            state: Mutex::new(State { share, waiters: HashMap::new(), has_task: false, is_closed: false }),
+            state: Mutex::new(State {
+                share,
+                waiters: HashMap::new(),
+                usual_work: None,
+                has_task: false,
+                is_closed: false,
+            }),
             changed: Notify::new(),
             monitor,
         })))
@@ -118,6 +126,17 @@ impl Limiter {
             Some(ticket)
         })?;
         Some(Turn { limiter: Arc::clone(self), ticket: Some(ticket), admitted, queued_at: Instant::now() })
+    }
+
+    /// Notes the duration of work that has ended.
+    pub(super) fn note_work(&self, time: Duration) {
+        let usual = &mut self.0.state().usual_work;
+        *usual = Some(usual.map_or(time, |usual| usual - usual / 8 + time / 8));
+    }
+
+    /// Returns how long work usually takes. Before any has ended, that is a guess.
+    pub(super) fn usual_work(&self) -> Duration {
+        self.0.state().usual_work.unwrap_or(Duration::from_secs(1))
     }
 
     /// Returns a permit beyond the limit, for work that runs in any case.

@@ -379,6 +379,22 @@ async fn misses_queue_even_if_they_cannot_be_shared() {
     assert!((10..=12).contains(&start.elapsed().as_secs()), "{:?}", start.elapsed());
 }
 
+/// A database goes on with a query whose client has left. Fails if its permit is passed on meanwhile.
+#[tokio::test(start_paused = true)]
+async fn cancelled_work_keeps_its_permit_for_the_usual_time() {
+    let database = Database::default();
+    let [group] = groups(1, |group| group.max_detached(0));
+    database.call(&group, 0).await.unwrap();
+
+    for id in 1..20 {
+        let database = database.clone();
+        let work = async move || tokio::spawn(database.query(id, secs(1))).await.unwrap();
+        let _ = timeout(millis(300), group.run(id, work)).await;
+    }
+    assert!(database.started().len() > 3);
+    assert_eq!(database.peak(), 1);
+}
+
 /// Fails if a body that may come from a cursor runs without a permit, or if an event stream keeps its permit.
 #[tokio::test(start_paused = true)]
 async fn permit_lasts_until_the_end_of_a_shared_body_that_is_no_event_stream() {
