@@ -20,6 +20,7 @@ use tower_singleflight::{
 use crate::support::{
     Proxy, Server,
     calls::{LONG, PATIENCE, until_ok},
+    cluster::Cluster,
     fleet::{APP, Job, MS, answers, call, group, strict, until},
 };
 
@@ -154,6 +155,25 @@ async fn copies_end_when_redis_is_back() {
     for key in ["read", "computed"] {
         assert_eq!(run(&cut_off, key, "newest").await.value, "newest");
     }
+}
+
+/// Fails if the copies end when the node accepts connections, which is seconds before it serves its slots.
+#[tokio::test]
+async fn copies_last_until_a_restarted_cluster_serves_again() {
+    let mut cluster = Cluster::start(1, 0).await;
+    let group = replica(&cluster.url()).await;
+    until_hit(&group, "key", "old").await;
+    cluster.servers[0].kill();
+    cluster.servers[0].restart().await;
+
+    until(true, async || {
+        let is_down = cluster.servers[0].run::<String>(&["CLUSTER", "INFO"]).await.contains("cluster_state:fail");
+        let copy = group.get("key".as_bytes()).await;
+        let is_still_down = cluster.servers[0].run::<String>(&["CLUSTER", "INFO"]).await.contains("cluster_state:fail");
+        assert!(!is_down || !is_still_down || is_copy(&copy.unwrap().unwrap(), "old"));
+        !is_down
+    })
+    .await;
 }
 
 #[tokio::test]

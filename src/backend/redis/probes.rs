@@ -45,11 +45,15 @@ impl WriteProbe {
         *self.key.lock().unwrap_or_else(PoisonError::into_inner) = Some(key);
     }
 
+    pub(super) fn key(&self) -> Option<String> {
+        self.key.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
     /// Sends probes, until it is dropped.
     pub(super) async fn run(&self, connection: &Connection, monitor: &BackendMonitor) {
         let mut missing = 0;
         loop {
-            let key = self.key.lock().unwrap_or_else(PoisonError::into_inner).clone();
+            let key = self.key();
             let mut probe = redis::cmd(if key.is_some() { "EVAL" } else { "PING" });
             if let Some(key) = key {
                 probe.arg(SCRIPT).arg(1).arg(key);

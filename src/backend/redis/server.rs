@@ -92,7 +92,7 @@ impl Server {
         let watchdog = Arc::new(Watchdog::new(endpoint, Arc::clone(&leases)));
         let proofs = local.near.clone().map(|near| {
             let (inbox, commands) = (subscription.state.clone(), Arc::clone(&commands));
-            Arc::new(BackgroundTask::spawn(prove(near, local.clone(), inbox, commands)))
+            Arc::new(BackgroundTask::spawn(prove(near, local.clone(), inbox, commands, Arc::clone(&writes))))
         });
         let (clock, probe) = (Arc::default(), Arc::new(probe));
         Self {
