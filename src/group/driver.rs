@@ -392,7 +392,7 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
         let mut actions = Vec::new();
         loop {
             while let Some(output) = state.flight.poll_output() {
-                actions.extend(self.action_for(&mut state, now, output));
+                self.add_action(&mut state, now, output, &mut actions);
             }
             if self.queue.is_none() || !self.poll_queue(cx, &mut state, now, &mut actions) {
                 break;
@@ -417,9 +417,15 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
         )
     }
 
-    /// Returns the action for a command, with the callers that it concerns. Returns `None` for work that has to wait.
-    fn action_for(&mut self, state: &mut State<T>, now: time::Instant<Local>, output: Output) -> Option<Action<T>> {
-        Some(match output {
+    /// Adds the action for a command, with the callers that it concerns. There is none for work that has to wait.
+    fn add_action(
+        &mut self,
+        state: &mut State<T>,
+        now: time::Instant<Local>,
+        output: Output,
+        actions: &mut Vec<Action<T>>,
+    ) {
+        let action = match output {
             Output::Answer { callers, answer } => {
                 let waiter = |caller| Some((caller, state.waiters.remove(caller)?));
                 let mut waiters: Vec<_> = callers.into_iter().filter_map(waiter).collect();
@@ -430,7 +436,7 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
                 }
                 Action::Answer(waiters, answer, state.announced.clone())
             }
-            Output::Work { caller } => return self.start_or_queue(state, now, caller),
+            Output::Work { caller } => return actions.extend(self.start_or_queue(state, now, caller)),
             Output::Begin { .. } => {
                 let first = state.waiters.values().next().map(|waiter| waiter.timing);
                 if let Some(first) = first {
@@ -444,7 +450,8 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
             }
             Output::Renew { .. } | Output::Complete { .. } => Action::Confirm(output, state.unsure_of_purges()),
             output => Action::Other(output),
-        })
+        };
+        actions.push(action);
     }
 
     fn start_or_queue(

@@ -156,29 +156,46 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         options: &Options,
         ticket: Option<Ticket>,
     ) -> (Answer<T>, Option<WaiterHandle<T>>) {
+        if let Some(nested) =
+            options.limit.as_ref().and_then(|limiter| NestedCall::new(limiter, LedKeys::current().holder))
+        {
+            return Box::pin(self.coalesce_nested(Arc::new(nested), key, work, options, ticket)).await;
+        }
+
         let joined = Instant::now();
-        let nested = options
-            .limit
-            .as_ref()
-            .and_then(|limiter| NestedCall::new(limiter, LedKeys::current().holder))
-            .map(Arc::new);
-        let arrival = |earlier_purges, rejoins| Arrival {
-            earlier_purges,
-            rejoins,
-            nested: nested.as_ref().map_or_else(Weak::new, Arc::downgrade),
-        };
-        let first = arrival(EarlierPurges::AtLeast(self.purges.last()), false);
-        let answered = match self.join(key, work, options, ticket, first).await {
+        match self.join(key, work, options, ticket, self.arrival(Weak::new())).await {
             (Answer::Outdated(work, earlier_purges), Some(waiter)) => {
-                let options = Options { waited: options.waited + joined.elapsed(), ..options.clone() };
-                Box::pin(self.join_again(waiter, work, options, arrival(earlier_purges, true))).await
+                let arrival = Arrival { earlier_purges, rejoins: true, nested: Weak::new() };
+                Box::pin(self.join_again(waiter, work, options, joined, arrival)).await
+            }
+            answered => answered,
+        }
+    }
+
+    /// The same for a call by work that holds a permit of the same limit. It is apart, so that other calls have a smaller future.
+    async fn coalesce_nested(
+        &self,
+        nested: Arc<NestedCall>,
+        key: Key,
+        work: Work<T>,
+        options: &Options,
+        ticket: Option<Ticket>,
+    ) -> (Answer<T>, Option<WaiterHandle<T>>) {
+        let joined = Instant::now();
+        let answered = match self.join(key, work, options, ticket, self.arrival(Arc::downgrade(&nested))).await {
+            (Answer::Outdated(work, earlier_purges), Some(waiter)) => {
+                let arrival = Arrival { earlier_purges, rejoins: true, nested: Arc::downgrade(&nested) };
+                self.join_again(waiter, work, options, joined, arrival).await
             }
             answered => answered,
         };
-        match nested {
-            None => answered,
-            Some(nested) => Box::pin(async move { (nested.end().await, answered).1 }).await,
-        }
+
+        nested.end().await;
+        answered
+    }
+
+    fn arrival(&self, nested: Weak<NestedCall>) -> Arrival {
+        Arrival { earlier_purges: EarlierPurges::AtLeast(self.purges.last()), rejoins: false, nested }
     }
 
     /// Joins until the caller receives a result that was neither invalidated nor purged before its call.
@@ -186,9 +203,11 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         &self,
         mut waiter: WaiterHandle<T>,
         mut work: Work<T>,
-        mut options: Options,
+        options: &Options,
+        first_joined: Instant,
         mut arrival: Arrival,
     ) -> (Answer<T>, Option<WaiterHandle<T>>) {
+        let mut options = Options { waited: options.waited + first_joined.elapsed(), ..options.clone() };
         loop {
             let (key, joined) = (waiter.flight.key.clone(), Instant::now());
             drop(waiter);

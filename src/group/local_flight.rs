@@ -347,8 +347,11 @@ impl<T> State<T> {
         if is_undecided {
             Vec::new()
         } else {
-            self.waiters.values().filter_map(|waiter| waiter.nested.upgrade()).for_each(|nested| nested.wait());
-            self.waiters.values().filter_map(|waiter| waiter.span.to_start()).collect()
+            let starts_to_wait = |waiter: &Waiter<T>| {
+                waiter.nested.upgrade().inspect(|nested| nested.wait());
+                waiter.span.to_start()
+            };
+            self.waiters.values().filter_map(starts_to_wait).collect()
         }
     }
 

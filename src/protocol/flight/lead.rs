@@ -305,7 +305,9 @@ impl Flight {
     /// Takes back the commands to run work that have not been executed yet.
     pub(super) fn withdraw_unstarted(&mut self) {
         let Phase::Leading(Leading { runners, queued, .. }) = &mut self.phase else { return };
-        runners.retain(|runner| !queued.remove(runner));
+        while let Some(caller) = queued.pop_first() {
+            runners.remove(&caller);
+        }
         self.outputs.retain(|output| !matches!(output, Output::Work { caller } if runners.remove(caller)));
     }
 
