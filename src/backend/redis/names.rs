@@ -65,6 +65,15 @@ impl Names {
         self.of(key, ":s", 0)
     }
 
+    /// Returns both names. The second is a copy of the first, because the digits take longer to write.
+    pub(super) fn record_and_state(&self, key: &Key) -> (String, String) {
+        let record = self.record(key);
+        let mut state = record.clone();
+        state.pop();
+        state.push('s');
+        (record, state)
+    }
+
     /// Returns the name of the state that all variants of a primary key share: the state of the primary key.
     pub(super) fn family(&self, key: &Key) -> Option<String> {
         key.is_variant().then(|| self.state(key.primary()))
@@ -188,6 +197,7 @@ mod tests {
         assert_eq!(names.state(&key), format!("sf2:shop:{{{hex}}}:s"));
         assert_eq!(names.upload(&key, Owner(1)), format!("sf2:shop:{{{hex}}}:t:{:032x}", 1));
         assert_eq!(names.family(&key), None);
+        assert_eq!(names.record_and_state(&key), (names.record(&key), names.state(&key)));
         let variant = key.variant("a");
         let hex = format!("{{{hex}}}{}", variant.digest());
         assert_eq!(names.record(&variant), format!("sf2:shop:{hex}:r"));

@@ -1,6 +1,6 @@
 //! The scripts for one key. Each is one round trip to Redis.
 
-use std::time::Duration;
+use std::{borrow::Cow, time::Duration};
 
 use redis::{Cmd, Value};
 use tokio::time::Instant;
@@ -29,6 +29,11 @@ struct SeenRecord {
     age: Duration,
 }
 
+/// Returns the digits of a fence. Most begins have none, and need no allocation for it.
+fn digits(fence: Fence) -> Cow<'static, str> {
+    if fence == Fence::NONE { "0".into() } else { fence.0.to_string().into() }
+}
+
 impl Server {
     /// Deletes the record with the fence `purged`, which the caller has found to be purged.
     pub(super) async fn begin(&self, key: &Key, begin: Begin, purged: Fence) -> Result<Begun, Failure> {
@@ -39,9 +44,9 @@ impl Server {
         let connection = if reads_result { self.connection_for_result(key) } else { self.connection_for(key) };
         let (name, state, family) = self.names_of(key);
         let owner = hex(&begin.owner.0.to_be_bytes());
-        let (lease, followed, retention) = (micros(begin.lease), begin.followed.0.to_string(), self.state_retention());
+        let (lease, followed, retention) = (micros(begin.lease), digits(begin.followed), self.state_retention());
         let purges = &self.local.purges;
-        let (refreshes, purged) = (begin.refreshes.0.to_string(), purged.0.to_string());
+        let (refreshes, purged) = (digits(begin.refreshes), digits(purged));
         let mut read = begin.expects_record.then(|| purges.read_with(&name));
         for attempt in 1..=ATTEMPTS {
             self.health.check()?;
@@ -267,7 +272,8 @@ impl Server {
 
     /// Returns the names of a key's record and state, and for a variant that of the state of its primary key.
     fn names_of(&self, key: &Key) -> (String, String, Option<String>) {
-        (self.local.names.record(key), self.local.names.state(key), self.local.names.family(key))
+        let (record, state) = self.local.names.record_and_state(key);
+        (record, state, self.local.names.family(key))
     }
 
     pub(super) fn state_retention(&self) -> &str {
