@@ -10,6 +10,7 @@
 //! | use gRPC, and clients of other services | [`grpc_and_clients`] |
 //! | share database queries, batches and other work | [`group`] |
 //! | run something once, or by one process at a time | [`locks`] |
+//! | prove that a route is safe before it shares, and read settings from a file | [`rollout`] |
 //! | test a service with the layer | [`testing`] |
 //! | connect to Redis with TLS, Sentinel or a cluster, and limit its users | [`redis`] |
 //! | protect the database from a Redis outage and a cold start | [`database`] |
@@ -41,6 +42,7 @@ guide!(invalidation, "../docs/invalidation.md");
 guide!(grpc_and_clients, "../docs/grpc-and-clients.md");
 guide!(group, "../docs/group.md");
 guide!(locks, "../docs/locks.md");
+guide!(rollout, "../docs/rollout.md");
 guide!(testing, "../docs/testing.md");
 guide!(redis, "../docs/redis.md");
 guide!(database, "../docs/database.md");

@@ -34,7 +34,8 @@
 //! | [`Mutex`] | critical sections: work that must not run at the same time as other work |
 //!
 //! All of them need a [`backend`]: [`Redis`](backend::Redis) for several replicas, [`Memory`](backend::Memory) for one
-//! process and for tests.
+//! process and for tests. [Shadow mode](docs::rollout) shows what a layer or group would share before it does, and [`settings`] reads
+//! their configuration from a file.
 //!
 //! # Terms
 //!
@@ -57,10 +58,11 @@
 //! - `redis` (default): [`backend::Redis`].
 //! - `json` (default): [`Group::new`] with values that implement `serde::Serialize`, and [`BodyKey::json`].
 //! - `axum` (default): support for `Router::nest` of axum 0.8, and `Option<Outcome>` as an extractor.
+//! - `tracing` (default): reports in the log why work is not saved, and adds spans for requests that lead or wait.
 //! - `graphql`: [`BodyKey::graphql`].
 //! - `tls-rustls` or `tls-native`: encrypted connections to Redis. `tls-rustls-no-provider` is for applications that use `aws-lc-rs`.
 //! - `metrics`: counts requests, executions and failures with the facade [`metrics`](https://docs.rs/metrics).
-//! - `tracing`: reports in the log why Redis is not used, and adds spans for requests that lead or wait.
+//! - `metrics-0_24`: the same for exporters that [use version 0.24](docs::operations#which-metrics-feature) of it, such as axum-prometheus.
 //! - `admin`: a [live page](admin) about all replicas.
 //! - `contract`: [tests](backend::contract) for your own backend.
 //! - `full`: all features but `tls-native`.
@@ -92,9 +94,10 @@ mod protocol;
 #[allow(unreachable_pub, reason = "its models are private")]
 pub mod protocol;
 mod semantics;
+pub mod settings;
 
 pub use self::{
-    group::{ExecutionLimit, Group},
+    group::{ExecutionLimit, Group, Mode},
     key::{Digest, Key, KeyBuilder},
     middleware::{
         BodyKey, BypassReason, GrpcSingleflightLayer, Handle, HttpCaching, Identity, Invalidation, Limits, NotCached,

@@ -1,7 +1,7 @@
 //! The costs of calls through a group, compared with a baseline in the same run: `cargo bench --bench flight`.
 //!
 //! `cargo bench --bench flight -- hits` runs one part: `local`, `exchanges`, `delay`, `hits`, `latency`, `misses`, `compression`,
-//! `hot-key`, `near`, `tags` or `cluster`.
+//! `hot-key`, `near`, `modes`, `tags` or `cluster`.
 
 mod cluster;
 mod compression;
@@ -9,6 +9,7 @@ mod hot_key;
 mod json;
 mod local;
 mod misses;
+mod modes;
 mod near;
 mod redis;
 #[path = "../../tests/live/support/mod.rs"]
@@ -36,6 +37,9 @@ fn main() {
         }
         if wanted("near") {
             near::run().await;
+        }
+        if wanted("modes") {
+            modes::run().await;
         }
         if wanted("tags") {
             tags::run().await;

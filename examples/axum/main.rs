@@ -2,6 +2,8 @@
 //!
 //! Run it with `cargo run --example axum`. It needs no Redis. See README.md in this directory.
 
+#[path = "../log.rs"]
+mod log;
 mod metrics;
 mod replica;
 #[path = "../shutdown.rs"]
@@ -25,17 +27,16 @@ use tokio::net::TcpListener;
 #[cfg(feature = "admin")]
 use tower_singleflight::admin::LivePage;
 use tower_singleflight::{
-    Limits, Mutex, SingleflightLayer, WarmUp,
-    backend::{Memory, Redis},
+    Limits, Mode, Mutex, SingleflightLayer, WarmUp,
+    backend::{Memory, MemoryOrRedis, Redis},
 };
-use tracing_subscriber::{EnvFilter, filter::LevelFilter};
 
 use self::replica::Replica;
 
 #[tokio::main]
 async fn main() -> Result<(), BoxError> {
     let flags = Flags::parse();
-    write_log();
+    log::write(flags.mode);
     if flags.metrics && !cfg!(feature = "metrics") {
         return Err("--metrics: build this example with `--features metrics`".into());
     }
@@ -53,12 +54,10 @@ async fn main() -> Result<(), BoxError> {
     if let Some(redis) = redis.clone() {
         tokio::spawn(async move { redis.check().await.inspect_err(|error| eprintln!("--redis: {error:?}")) });
     }
-    let memory = Memory::new();
-    let (singleflight, cleanup) = match &redis {
-        Some(redis) => (SingleflightLayer::new(redis.clone(), "reports"), Mutex::new(redis.clone(), "cleanup")),
-        None => (SingleflightLayer::new(memory.clone(), "reports"), Mutex::new(memory.clone(), "cleanup")),
-    };
-    let singleflight = singleflight
+    let backend = redis.map_or_else(|| Memory::new().into(), MemoryOrRedis::from);
+    let cleanup = Mutex::new(backend.clone(), "cleanup");
+    let singleflight = SingleflightLayer::new(backend.clone(), "reports")
+        .mode(flags.mode)
         .ttl(Duration::from_millis(flags.result_ttl_ms))
         .limits(Limits::new().lease_ttl(Duration::from_millis(flags.lock_ttl_ms)));
     let singleflight = match flags.max_executions {
@@ -76,11 +75,7 @@ async fn main() -> Result<(), BoxError> {
         .with_state(replica)
         .merge(metrics.unwrap_or_default());
     #[cfg(feature = "admin")]
-    let app = match (flags.live_page, &redis) {
-        (false, _) => app,
-        (true, Some(redis)) => app.nest_service("/singleflight", LivePage::new(redis.clone())),
-        (true, None) => app.nest_service("/singleflight", LivePage::new(memory)),
-    };
+    let app = if flags.live_page { app.nest_service("/singleflight", LivePage::new(backend.clone())) } else { app };
 
     // Other replicas can start at the same time: each report runs once.
     let reports = (1..=flags.warm_up).map(|report| format!("http://localhost/report/{report}"));
@@ -95,17 +90,9 @@ async fn main() -> Result<(), BoxError> {
     // A script may close the output after the first line.
     let _ = writeln!(stdout(), "try: curl -iw '\\n' {url}/report/7 & curl -iw '\\n' {url}/report/7 & wait");
     axum::serve(listener, app).with_graceful_shutdown(shutdown::signal()).await?;
-    if let Some(redis) = redis {
-        // Other replicas may wait for reports whose clients have left.
-        redis.drain(Duration::from_secs(10)).await;
-    }
+    // Other replicas may wait for reports whose clients have left.
+    backend.drain(Duration::from_secs(10)).await;
     Ok(())
-}
-
-/// Writes warnings, and what `RUST_LOG` selects, to the standard error stream. The feature `tracing` adds the messages of the crate.
-fn write_log() {
-    let filter = EnvFilter::builder().with_default_directive(LevelFilter::WARN.into()).from_env_lossy();
-    tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).init();
 }
 
 /// Serves slow reports, and runs concurrent requests for the same report once on all replicas.
@@ -117,6 +104,9 @@ struct Flags {
     /// Redis that the replicas share. Without it, requests are coalesced within this process.
     #[arg(long, value_name = "URL")]
     redis: Option<String>,
+    /// `on`, `off`, or `shadow`: shares nothing, and reports what `on` would share.
+    #[arg(long, default_value_t = Mode::On)]
+    mode: Mode,
     /// Duration of the work for a report.
     #[arg(long, value_name = "N", default_value_t = 200)]
     work_ms: u64,

@@ -6,12 +6,12 @@ use std::{
     time::Duration,
 };
 
-use clap::{ArgAction, Parser, ValueEnum};
+use clap::{ArgAction, CommandFactory, FromArgMatches, Parser, ValueEnum, parser::ValueSource};
 use http::{
     HeaderName, Uri,
     uri::{Authority, Scheme},
 };
-use tower_singleflight::{HttpCaching, Identity, Invalidation, Limits, SingleflightLayer};
+use tower_singleflight::{HttpCaching, Identity, Invalidation, Limits, Mode, SingleflightLayer};
 
 /// Sends requests to one upstream, and only one of several identical concurrent requests.
 #[derive(Parser)]
@@ -46,6 +46,9 @@ pub struct Flags {
     /// Number of cache misses that all proxies together send to the upstream concurrently. Default: no limit.
     #[arg(long, value_name = "N")]
     pub max_executions: Option<NonZeroUsize>,
+    /// `on`, `off`, or `shadow`: shares nothing, and reports what `on` would share.
+    #[arg(long, default_value_t = Mode::On)]
+    pub mode: Mode,
     /// Rule for how long a response is cached.
     #[arg(long, value_enum, default_value_t = Policy::Route)]
     pub policy: Policy,
@@ -119,6 +122,43 @@ pub struct Flags {
 }
 
 impl Flags {
+    /// Parses the command line, and warns of flags that have no effect.
+    pub fn read() -> Self {
+        let matches = Self::command().get_matches();
+        let flags = Self::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+        for (names, remedy) in flags.without_effect() {
+            for name in names.iter().filter(|name| matches.value_source(name) == Some(ValueSource::CommandLine)) {
+                eprintln!("warning: --{} has no effect {remedy}", name.replace('_', "-"));
+            }
+        }
+        flags
+    }
+
+    /// Returns the flags that the other ones leave without an effect, each with the remedy.
+    fn without_effect(&self) -> Vec<(&'static [&'static str], &'static str)> {
+        let mut flags = Vec::<(&[_], _)>::new();
+        if self.redis.is_none() {
+            flags.push((&["redis_budget_ms", "near_cache_mb", "outage_ttl_ms"], "without Redis: add `--redis`"));
+        }
+        if self.rfc && matches!(self.policy, Policy::Route) {
+            flags.push((&["policy"], "with `--rfc`, which sets `--policy origin`: remove one of them"));
+        }
+        if self.follows_origin() {
+            flags.push((
+                &["ttl_ms"],
+                "with `--policy origin`: send `Cache-Control` from the upstream, or use `--policy route`",
+            ));
+        } else {
+            let names = &["targeted", "max_ttl_ms", "max_stale_ms", "revalidation_window_ms"];
+            flags.push((names, "with `--policy route`: add `--policy origin`"));
+        }
+        flags
+    }
+
+    fn follows_origin(&self) -> bool {
+        self.rfc || matches!(self.policy, Policy::Origin)
+    }
+
     /// Returns the rules for sharing and caching.
     pub fn configure(&self, layer: SingleflightLayer) -> Result<SingleflightLayer, String> {
         let mut identity = Identity::new();
@@ -128,7 +168,6 @@ impl Flags {
         if self.ignore_cookies.unwrap_or(self.rfc) {
             identity = identity.ignore_header("cookie");
         }
-        let follows_origin = self.rfc || matches!(self.policy, Policy::Origin);
         let mut invalidation = Invalidation::new();
         if self.collections.unwrap_or(self.rfc) {
             invalidation = invalidation.collections();
@@ -149,7 +188,7 @@ impl Flags {
             Some(executions) => layer.max_executions(executions.get()),
             None => layer,
         };
-        if !follows_origin {
+        if !self.follows_origin() {
             return match self.flag_for_origin() {
                 Some(flag) => Err(format!("{flag} has no effect with `--policy route`: add `--policy origin`")),
                 None => Ok(layer.ttl(self.ttl_ms)),

@@ -13,6 +13,8 @@ mod http2_body;
 mod http2_client;
 mod http2_server;
 mod informational;
+#[path = "../log.rs"]
+mod log;
 mod reuse;
 mod server;
 #[path = "../shutdown.rs"]
@@ -27,20 +29,20 @@ use std::{
 };
 
 use axum::Router;
-use clap::Parser;
 use http::uri::Authority;
 use tokio::{net::TcpListener, time::sleep};
 use tower::{BoxError, Layer};
 use tower_singleflight::{
     SingleflightLayer,
-    backend::{Memory, Redis},
+    backend::{Memory, MemoryOrRedis, Redis},
 };
 
 use self::{dedicated::Dedicated, flags::Flags, hop::NAME};
 
 #[tokio::main]
 async fn main() -> Result<(), BoxError> {
-    let flags = Flags::parse();
+    let flags = Flags::read();
+    log::write(flags.mode);
     // Connects in the background, so that the proxy starts without Redis too.
     let connect = |url| {
         Redis::builder(NAME)
@@ -57,11 +59,9 @@ async fn main() -> Result<(), BoxError> {
         Some(upstream) => upstream.clone(),
         None => start_slow_upstream().await?,
     };
-    let layer = match &redis {
-        Some(redis) => SingleflightLayer::new(redis.clone(), NAME),
-        None => SingleflightLayer::new(Memory::new(), NAME),
-    };
-    let layer = layer
+    let backend = redis.map_or_else(|| Memory::new().into(), MemoryOrRedis::from);
+    let layer = SingleflightLayer::new(backend.clone(), NAME)
+        .mode(flags.mode)
         // On such a connection, a request without `Authorization` has a user as well.
         .key(|key| if key.head().extensions.get::<Dedicated>().is_some() { key.bypass() } else { key })
         .stream_followers(flags.stream_followers)
@@ -76,10 +76,8 @@ async fn main() -> Result<(), BoxError> {
     // A script may close the output after the first line.
     let _ = writeln!(stdout(), "try: curl -i {url}/ & curl -i {url}/ & wait");
     server::serve(listener, layer.layer(upstream::new(upstream, &flags)), shutdown::signal()).await;
-    if let Some(redis) = redis {
-        // Other proxies may wait for responses whose clients have left.
-        redis.drain(Duration::from_secs(10)).await;
-    }
+    // Other proxies may wait for responses whose clients have left.
+    backend.drain(Duration::from_secs(10)).await;
     Ok(())
 }
 

@@ -8,7 +8,7 @@ use std::{
 
 use serde_json::{Value, json};
 
-use crate::monitor::{Cause, Counts, Demand, Flight, Limit, Report, STEP, SlowExecution, Subject};
+use crate::monitor::{Cause, Counts, Demand, Flight, Limit, Prediction, Report, STEP, SlowExecution, Subject};
 
 /// The duration of the history.
 const HISTORY: Duration = Duration::from_secs(300);
@@ -42,6 +42,7 @@ pub(super) fn overview(application: &str, own: Report, others: Vec<(Duration, Re
         "slowest": slowest(&reports),
         "bypassed": causes(reports.iter().flat_map(|report| &report.bypassed)),
         "not_cached": causes(reports.iter().flat_map(|report| &report.not_cached)),
+        "shadow": predictions(&reports),
     })
 }
 
@@ -175,6 +176,21 @@ fn causes<'a>(causes: impl Iterator<Item = &'a Cause>) -> Vec<Value> {
     sums.sort_by_key(|(_, (count, _))| Reverse(*count));
     let cause = |((layer, reason, header), (count, path))| json!({ "layer": layer, "reason": reason, "header": header, "path": path, "count": count });
     sums.into_iter().take(MAX_ROWS).map(cause).collect()
+}
+
+/// Returns what shadow mode has found for each route, on all replicas together.
+fn predictions(reports: &[Report]) -> Vec<Prediction> {
+    let mut sums = BTreeMap::<_, Prediction>::new();
+    for prediction in reports.iter().flat_map(|report| &report.shadow) {
+        let key = (&prediction.layer, &prediction.route);
+        sums.entry(key).and_modify(|sum| sum.add(prediction)).or_insert_with(|| prediction.clone());
+    }
+
+    let mut sums: Vec<_> = sums.into_values().collect();
+    sums.sort_by_key(Prediction::rank);
+    sums.truncate(2 * MAX_ROWS);
+    sums.iter_mut().for_each(Prediction::shorten);
+    sums
 }
 
 /// Adds the subject to the other values of a row. A row shows the key only if there is no path.

@@ -54,6 +54,11 @@ pub enum Handover {
 /// A backend may invalidate each variant, as [`Memory`](super::Memory) does. It may also compare the fences of each
 /// variant with a number that all of them share, as the Redis backend does. `docs/internals/protocol.md` in the repository explains
 /// why both are equivalent. A backend that loses the list of variants must also lose their records.
+#[diagnostic::on_unimplemented(
+    message = "`{Self}` is not a backend of tower-singleflight",
+    note = "pass a `Memory`, a `Redis` or a `MemoryOrRedis` by value: they are cheap to clone, and need no `Arc`",
+    note = "`Redis::connect(..)` needs `.await?`, and `Redis::connect_lazy(..)` needs `?`"
+)]
 pub trait Backend: Send + Sync + 'static {
     /// Returns the state that the callers of this process share. It is the same for every clone of the handle.
     fn process_state(&self) -> &ProcessState;

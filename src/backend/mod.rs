@@ -1,4 +1,5 @@
 //! The stores that replicas share: the [`Backend`] trait, [`Memory`] for one process, and [`Redis`] for several.
+//! [`MemoryOrRedis`] chooses between them at runtime.
 //!
 //! For each key, a backend keeps at most one record (a stored result) and the state of the running flight. All operations
 //! are atomic, and may be retried:
@@ -29,6 +30,7 @@ mod interface;
 mod kept_lease;
 pub(crate) mod lock;
 mod memory;
+mod memory_or_redis;
 #[cfg(feature = "redis")]
 #[expect(clippy::disallowed_methods, reason = "measures the age of copies")]
 mod near_cache;
@@ -53,12 +55,15 @@ use self::interface::BUDGET;
 #[doc(hidden)]
 pub use self::kept_lease::{KeptLease, LeaderSign};
 #[cfg(feature = "redis")]
+pub(crate) use self::memory_or_redis::is_memory;
+#[cfg(feature = "redis")]
 pub use self::redis::Redis;
 pub use self::{
     at_hand::AtHand,
     error::{BackendError, ErrorKind},
     interface::{Backend, Begun, Handover, Superseded},
     memory::Memory,
+    memory_or_redis::MemoryOrRedis,
     process_state::ProcessState,
     record::{Found, Record},
     watch::{Notice, Watch, Watches},

@@ -12,6 +12,10 @@ pub type CodecError = Box<dyn Error + Send + Sync>;
 ///
 /// A value that does not encode is returned to the callers that wait in this process, and is not stored. Both failures are
 /// [counted and logged](crate::docs::group#values-and-codecs).
+#[diagnostic::on_unimplemented(
+    message = "`{Self}` cannot encode and decode `{T}`",
+    note = "`Json` and `Postcard` need a type with `#[derive(Serialize, Deserialize)]`, and `Raw` needs `Bytes`"
+)]
 pub trait Codec<T>: Send + Sync + 'static {
     /// Returns the bytes of `value`, or an error if they would decode as another value.
     fn encode(&self, value: &T) -> Result<Bytes, CodecError>;

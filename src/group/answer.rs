@@ -4,6 +4,7 @@ use std::{any::Any, future::Future, pin::Pin, sync::Arc, time::Duration};
 
 use tokio::{sync::oneshot, time::Instant};
 
+use super::mode::Mode;
 pub use crate::protocol::flight::Uncoordinated;
 use crate::{
     backend::{Fence, Found, PurgeNumber, Tag, Tags, TraceId},
@@ -248,6 +249,8 @@ pub enum Source {
     },
     /// This caller's own work, which ran without coordination.
     Uncoordinated(Uncoordinated),
+    /// This caller's own work, because the group is in this [mode](super::Group::mode).
+    Bypassed(Mode),
     /// A copy from the [cache for outages](crate::backend::redis::RedisBuilder::outage_cache), because the store did not answer.
     OutageHit {
         /// The time since it was stored.
@@ -283,6 +286,7 @@ impl From<Source> for RequestOutcome {
             Source::Stale { .. } => Self::Stale,
             Source::OutageHit { stale, .. } => Self::OutageHit { stale },
             Source::Uncoordinated(reason) => Self::Bypassed(reason.label()),
+            Source::Bypassed(mode) => Self::Bypassed(mode.text()),
         }
     }
 }

@@ -1,6 +1,6 @@
 use std::{fmt, sync::Arc, time::Duration};
 
-use super::{answer::WorkResult, options::Options};
+use super::{answer::WorkResult, options::Options, rollout::Rollout};
 
 /// Returns the TTL of a value, or `None` for the default.
 type TtlBy<T> = dyn Fn(&T) -> Option<Duration> + Send + Sync;
@@ -17,6 +17,7 @@ pub(super) struct Config<T> {
     /// Asked after `ttl_by`.
     pub(super) negative_ttl: Arc<TtlBy<T>>,
     pub(super) options: Options,
+    pub(super) rollout: Rollout,
 }
 
 impl<T> Clone for Config<T> {
@@ -27,6 +28,7 @@ impl<T> Clone for Config<T> {
             ttl_by: Arc::clone(&self.ttl_by),
             negative_ttl: Arc::clone(&self.negative_ttl),
             options: self.options.clone(),
+            rollout: self.rollout.clone(),
             ..*self
         }
     }
@@ -41,6 +43,7 @@ impl<T> fmt::Debug for Config<T> {
             .field("ttl", &self.ttl)
             .field("stale_while_revalidate", &self.stale_while_revalidate)
             .field("options", &self.options)
+            .field("rollout", &self.rollout)
             .finish_non_exhaustive()
     }
 }
@@ -56,6 +59,7 @@ impl<T> Config<T> {
             ttl_by: Arc::new(|_| None),
             negative_ttl: Arc::new(|_| None),
             options: Options::default(),
+            rollout: Rollout::default(),
         }
     }
 

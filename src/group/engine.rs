@@ -56,6 +56,8 @@ pub(crate) struct Engine<T> {
     /// `None` if all work needs a task.
     pub(super) history: Option<Arc<WorkHistory>>,
     pub(crate) monitor: Monitor,
+    /// It uses the cache for outages, if the backend has one.
+    pub(super) has_copies: bool,
 }
 
 impl<T> Clone for Engine<T> {
@@ -70,6 +72,7 @@ impl<T> Clone for Engine<T> {
             tags: self.tags.clone(),
             history: self.history.clone(),
             monitor: self.monitor.clone(),
+            has_copies: self.has_copies,
         }
     }
 }
@@ -89,7 +92,7 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         backend.process_state().get::<Process>().add(&monitor, &table);
         let retries = backend.process_state().get();
         let (purges, tags): (_, Arc<TagsOf<T>>) = (backend.process_state().get(), Arc::new(|_| Vec::new()));
-        Self { backend, codec, table, unfinished, retries, purges, tags, history: None, monitor }
+        Self { backend, codec, table, unfinished, retries, purges, tags, history: None, monitor, has_copies: true }
     }
 
     /// Lets work that ends at once run without a task. It can then see the task-local values of its caller.
@@ -109,7 +112,7 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
 
     /// Returns the cache for outages, if the backend has one.
     pub(super) fn copies(&self) -> Option<Copies<T>> {
-        self.backend.outage_cache()?;
+        self.backend.outage_cache().filter(|_| self.has_copies)?;
         let (backend, codec, table) = (Arc::clone(&self.backend), Arc::clone(&self.codec), Arc::clone(&self.table));
         Some(Copies { backend, codec, purges: self.flight_purges(), table })
     }

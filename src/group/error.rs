@@ -1,8 +1,12 @@
+use std::convert::Infallible;
+
 use thiserror::Error;
 
 use super::answer::Uncoordinated;
 
 /// The error of [`Group::run_strict`](super::Group::run_strict).
+///
+/// It implements `Error` if `E` does. For `anyhow::Error` and `Box<dyn Error>`, which do not, use [`flatten`](Self::flatten).
 #[derive(Debug, Error)]
 pub enum StrictError<E> {
     /// The caller's own work failed.
@@ -14,4 +18,25 @@ pub enum StrictError<E> {
     /// The caller's own work was not started, because it could have been a second execution.
     #[error("one execution could not be guaranteed: {0}")]
     Refused(Uncoordinated),
+}
+
+impl<E: From<StrictError<Infallible>>> StrictError<E> {
+    /// Returns the error of the work as it is, and converts the others into its type. `?` then works with `anyhow`, `eyre` and
+    /// `Box<dyn Error>`.
+    ///
+    /// ```
+    /// # use tower_singleflight::{Group, group::StrictError};
+    /// type Error = Box<dyn std::error::Error + Send + Sync>;
+    ///
+    /// async fn import(jobs: &Group<u64>) -> Result<u64, Error> {
+    ///     jobs.run_strict("import", || async { Ok::<_, Error>(7) }).await.map_err(StrictError::flatten)
+    /// }
+    /// ```
+    pub fn flatten(self) -> E {
+        match self {
+            Self::Work(error) => error,
+            Self::NotStored(reason) => StrictError::NotStored(reason).into(),
+            Self::Refused(reason) => StrictError::Refused(reason).into(),
+        }
+    }
 }

@@ -22,6 +22,10 @@ use crate::key::KeyBuilder;
 ///     }
 /// }
 /// ```
+#[diagnostic::on_unimplemented(
+    message = "`{Self}` is not a key of a `Group`",
+    note = "use an integer, text, bytes or a tuple of them, such as `id.to_string()`, or implement `GroupKey` for your own type"
+)]
 pub trait GroupKey {
     /// Returns `key` with the parts of this value added.
     fn add_to(&self, key: KeyBuilder) -> KeyBuilder;

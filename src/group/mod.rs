@@ -52,6 +52,8 @@ mod limit;
 mod limiter;
 #[expect(clippy::disallowed_methods, reason = "the clock of a flight starts with its first caller")]
 mod local_flight;
+mod mode;
+mod modes;
 mod monitored_codec;
 mod nesting;
 #[expect(clippy::disallowed_methods, reason = "finds the arrival of a caller")]
@@ -65,9 +67,12 @@ mod refresh_pauses;
 #[expect(clippy::disallowed_methods, reason = "measures the age of stored values")]
 mod results;
 mod retries;
+mod rollout;
 mod run;
 mod running;
 mod settings;
+#[expect(clippy::disallowed_methods, reason = "a flight takes as long as the work of its request")]
+mod shadow;
 mod steps;
 #[expect(clippy::disallowed_methods, reason = "owners are random, and ages become points on the local clock")]
 mod store_client;
@@ -77,6 +82,7 @@ mod tagged;
 #[cfg(all(test, feature = "json"))]
 #[expect(clippy::disallowed_methods, reason = "the tests measure on a paused clock")]
 mod tests;
+mod unshared;
 
 pub(crate) use self::{
     answer::{Announce, Announcement, Answer, AtHand, Served, Start, StoredValue, Work, WorkResult},
@@ -84,14 +90,18 @@ pub(crate) use self::{
     engine::Engine,
     limiter::Limiter,
     local_flight::WaiterHandle,
-    options::Options,
+    mode::ModeSwitch,
+    options::{MIN_LEASE_TTL, Options},
     permitted::{release_permit, with_permit},
+    rollout::Rollout,
+    shadow::{Fingerprint, Observed, Reporter, Sample, Shadow, Sharing, shadow_key},
 };
 pub use self::{
     answer::{Shared, Source, Uncoordinated},
     error::StrictError,
     key::GroupKey,
     limit::ExecutionLimit,
+    mode::{Mode, UnknownMode},
     run::Group,
 };
 #[cfg(feature = "admin")]

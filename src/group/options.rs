@@ -8,7 +8,7 @@ use super::limiter::Limiter;
 use crate::protocol::flight::Ancestors;
 
 /// The shortest lease. A third of it must leave time for a renewal.
-const MIN_LEASE_TTL: Duration = Duration::from_millis(10);
+pub(crate) const MIN_LEASE_TTL: Duration = Duration::from_millis(10);
 
 /// Far above the bursts that are worth coalescing. It limits the memory if work hangs.
 const MAX_WAITERS: usize = 1 << 18;

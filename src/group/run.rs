@@ -23,6 +23,7 @@ use super::{
     nesting::LedKeys,
     options::Options,
     permitted::with_permit,
+    unshared::Unshared,
 };
 use crate::{
     backend::{BackendError, Lifetimes, Record},
@@ -282,6 +283,7 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
                 values.map(Vec::from_iter)
             }
         }));
+        let without_permit = Arc::clone(&load);
         let next_query = move |start: Option<QueryStart>| {
             let (load, config) = (Arc::clone(&load), Arc::clone(&self.config));
             move |ids| async move {
@@ -298,6 +300,11 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
         let mut values = HashMap::with_capacity(ids.len());
         while !ids.is_empty() {
             let mut missing: Vec<K> = ids.drain(..ids.len().min(MAX_BATCH)).collect();
+            if let Some(unshared) = self.unshared() {
+                let query = |ids| without_permit.lock().unwrap_or_else(PoisonError::into_inner)(ids);
+                values.extend(unshared.run_many(missing, |id| self.key(id), query).await?);
+                continue;
+            }
             for _ in 0..COALESCED_QUERIES {
                 if !missing.is_empty() {
                     let start = self.config.options.limit.as_ref().map(|_| QueryStart::default());
@@ -368,6 +375,14 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
         };
         let (ticket, is_late) = batch.unzip();
         let (erase, restore) = sharing.unzip();
+
+        // A batch that has started stays in its mode.
+        if !strict
+            && ticket.is_none()
+            && let Some(unshared) = self.unshared()
+        {
+            return Box::pin(async move { unshared.run(&key, work()).await }).await.map_err(StrictError::Work);
+        }
 
         let mut monitored = self.engine.monitor.request(|| "");
         if !strict && let Some(AtHand { value, age, .. }) = self.engine.at_hand(&key) {
@@ -492,7 +507,7 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
 
     async fn replace(&self, key: Key, value: &T) -> Result<(), BackendError> {
         let (fresh, stale) = self.config.lifetimes(value);
-        if fresh.is_zero() && stale.is_zero() {
+        if fresh.is_zero() && stale.is_zero() || self.unshared().is_some() {
             return self.engine.invalidate(&key).await;
         }
         let payload = match self.engine.encode(value) {
@@ -514,7 +529,15 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     ///
     /// Cancel safe.
     pub async fn get(&self, key: impl GroupKey) -> Result<Option<Shared<T>>, BackendError> {
+        if self.unshared().is_some() {
+            return Ok(None);
+        }
         self.engine.get(&self.key(key)).await
+    }
+
+    /// Returns `None` in the mode "on".
+    fn unshared(&self) -> Option<Unshared<'_, T>> {
+        Unshared::of(&self.engine, &self.config)
     }
 
     /// Starts the invalidations of `key` under the other versions. The future waits for them.

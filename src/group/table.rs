@@ -88,6 +88,11 @@ impl<T> Default for Table<T> {
 }
 
 impl<T> Table<T> {
+    /// Returns a table whose callers and flights appear in no metric.
+    pub(super) fn without_gauges() -> Self {
+        Self { waiters: Arc::default(), detached: Arc::default(), refreshing: Arc::default(), ..Self::default() }
+    }
+
     /// Locks the shard of a key. The variants of a key are in the same shard.
     fn shard(&self, key: &Key) -> MutexGuard<'_, Shard<T>> {
         let shard = self.hasher.hash_one(key.primary()) as usize % SHARDS;

@@ -8,12 +8,12 @@ use tokio::time::Instant;
 use super::{
     invalidation::Invalidation,
     limits::Limits,
-    request::{grpc_key::MethodPattern, identity::Identity, key::Keys},
+    request::{grpc_key::MethodPattern, identity::Identity, key::Keys, target::head_of},
     response::{cache_status::CacheStatus, caching::CacheConfig, semantics::ResponseSemantics},
     scope::Scope,
     tags::TagConfig,
 };
-use crate::group::{Limiter, Options};
+use crate::group::{Limiter, Options, Rollout};
 
 /// The settings of a layer, by topic.
 #[derive(Clone, Debug)]
@@ -33,6 +33,7 @@ pub(super) struct Config {
     pub(super) stream_methods: Vec<MethodPattern>,
     pub(super) cache_status: Option<CacheStatus>,
     pub(super) scope: Option<Scope>,
+    pub(super) rollout: Rollout,
 }
 
 impl Config {
@@ -51,6 +52,7 @@ impl Config {
             stream_methods: Vec::new(),
             cache_status: None,
             scope: None,
+            rollout: Rollout::default(),
         }
     }
 
@@ -62,16 +64,7 @@ impl Config {
 
     /// Copies the head of a request, if the tags of its response depend on it.
     pub(super) fn copy_head<B>(&self, request: &Request<B>) -> Option<request::Parts> {
-        if !self.tags.needs_request() && !self.invalidation.collections {
-            return None;
-        }
-        let (mut head, ()) = Request::new(()).into_parts();
-        head.method.clone_from(request.method());
-        head.uri.clone_from(request.uri());
-        head.version = request.version();
-        head.headers.clone_from(request.headers());
-        head.extensions.clone_from(request.extensions());
-        Some(head)
+        (self.tags.needs_request() || self.invalidation.collections).then(|| head_of(request))
     }
 
     /// Returns whether a response that bypasses gets or loses headers.

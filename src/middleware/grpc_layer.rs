@@ -14,14 +14,15 @@ use super::{
     request::{
         grpc_key::{CallKeys, MethodPattern},
         identity::Identity,
+        key::RequestKey,
     },
-    response::semantics::ResponseSemantics,
+    response::{cache_status::CacheStatus, semantics::ResponseSemantics},
     scope::{InnerCall, Scope},
     service::{Grpc, Singleflight},
 };
 use crate::{
     backend::Backend,
-    group::ExecutionLimit,
+    group::{ExecutionLimit, Mode, ModeSwitch, Sample},
     semantics::{grpc::response::ShareableCodes, headers::header_name},
 };
 
@@ -41,7 +42,7 @@ use crate::{
 /// // tonic::transport::Server::builder().layer(layer).add_service(..)
 /// ```
 ///
-/// Two calls are equal if their method, message, encodings and declared [metadata](Self::metadata) are equal.
+/// Two calls are equal if their [host](Self::key), method, message, encodings and declared [metadata](Self::metadata) are equal.
 /// All callers receive the same message, metadata and trailers. Each caller keeps its own deadline.
 /// A status other than `OK` is returned only to the call that produced it, and waiting calls try again.
 ///
@@ -71,12 +72,13 @@ impl GrpcSingleflightLayer {
 
     /// Adds methods to coalesce: `/hello.Greeter/SayHello`, or with `*` at the end all methods with this prefix.
     ///
-    /// The methods must be unary and only read. For server streams, see [`share_streams`](Self::share_streams).
+    /// The methods must be unary and only read. For server streams, see [`share_streams`](Self::share_streams). The log warns of a
+    /// path that no call has.
     ///
     /// # Panics
     ///
     /// If a path has another form.
-    pub fn methods<'a>(self, paths: impl IntoIterator<Item = &'a str>) -> Self {
+    pub fn methods(self, paths: impl IntoIterator<Item: AsRef<str>>) -> Self {
         self.set_calls(|calls| calls.methods.extend(patterns("methods", paths)))
     }
 
@@ -88,7 +90,7 @@ impl GrpcSingleflightLayer {
     /// # Panics
     ///
     /// If a path has another form.
-    pub fn share_streams<'a>(self, paths: impl IntoIterator<Item = &'a str>) -> Self {
+    pub fn share_streams(self, paths: impl IntoIterator<Item: AsRef<str>>) -> Self {
         let methods = patterns("share_streams", paths);
         self.set(|config| config.stream_methods.extend(methods.clone()))
             .set_calls(|calls| calls.methods.extend(methods))
@@ -99,8 +101,24 @@ impl GrpcSingleflightLayer {
     /// # Panics
     ///
     /// If a name is not a valid header name.
-    pub fn metadata<'a>(self, names: impl IntoIterator<Item = &'a str>) -> Self {
-        self.set_calls(|calls| calls.metadata.extend(names.into_iter().map(|name| header_name("metadata", name))))
+    pub fn metadata(self, names: impl IntoIterator<Item: AsRef<str>>) -> Self {
+        self.set_calls(|calls| {
+            calls.metadata.extend(names.into_iter().map(|name| header_name("metadata", name.as_ref())))
+        })
+    }
+
+    /// Changes which calls are equal. A further call adds to the earlier ones.
+    ///
+    /// Of the methods of [`RequestKey`], those about the host, `header`, `part` and `bypass` apply. The method and the message always
+    /// count, and forwarding headers do not.
+    ///
+    /// ```
+    /// # use tower_singleflight::{GrpcSingleflightLayer, backend::Memory};
+    /// // Clients address each pod by its own name, which is in `:authority`.
+    /// let layer = GrpcSingleflightLayer::new(Memory::new(), "shop").key(|key| key.ignore_host());
+    /// ```
+    pub fn key(self, key: impl Fn(RequestKey<'_>) -> RequestKey<'_> + Send + Sync + 'static) -> Self {
+        self.set(|config| config.keys.add(key))
     }
 
     /// Sets the maximum size of a request message. A larger call passes through. Default: 64 KiB.
@@ -137,6 +155,17 @@ impl GrpcSingleflightLayer {
         self.set(|config| config.cache.stale_while_revalidate = window)
     }
 
+    /// Sets how long after its TTL a reply replaces an error of the inner service, or the status `UNKNOWN`, `DEADLINE_EXCEEDED`,
+    /// `INTERNAL`, `UNAVAILABLE` or `DATA_LOSS`. Default: 0.
+    pub fn stale_if_error(self, window: Duration) -> Self {
+        self.set(|config| config.cache.stale_if_error = window)
+    }
+
+    /// Adds the metadata `cache-status` (RFC 9211) to replies, with the layer's name and the reason for a bypass. Default: off.
+    pub fn cache_status(self, cache_status: bool) -> Self {
+        self.set(|config| config.cache_status = CacheStatus::new(&config.keys.layer).filter(|_| cache_status))
+    }
+
     /// Sets the tags of a reply, in addition to those in its metadata `cache-groups`. Default: none.
     ///
     /// The closure receives the heads of the call and of the reply. [`Handle::purge_tag`] removes all replies with a tag.
@@ -154,7 +183,24 @@ impl GrpcSingleflightLayer {
         self.set(|config| config.tags.set(tags))
     }
 
-    /// Returns a handle that purges cached replies by tag.
+    /// Sets the [mode](crate::docs::rollout) in which the layer starts. Default: [`Mode::On`].
+    ///
+    /// The layer and its later clones get their own switch, so that routes can be rolled out one at a time. Call
+    /// [`handle`](Self::handle) afterwards to [change it](Handle::set_mode) at runtime.
+    pub fn mode(self, mode: Mode) -> Self {
+        self.set(|config| config.rollout.switch = ModeSwitch::new(mode))
+    }
+
+    /// Sets the share of keys that shadow mode observes. All replicas choose the same keys. Default: 1, all of them.
+    ///
+    /// # Panics
+    ///
+    /// Unless `share` is above 0 and at most 1.
+    pub fn shadow_sample(self, share: f64) -> Self {
+        self.set(|config| config.rollout.sample = Sample::new(share))
+    }
+
+    /// Returns a handle that purges cached replies by tag, and changes the mode.
     pub fn handle(&self) -> Handle {
         Handle(Arc::clone(&self.context))
     }
@@ -188,6 +234,14 @@ impl GrpcSingleflightLayer {
         self.set(|config| config.scope = Some(Scope::new(scope)))
     }
 
+    pub(crate) fn map_identity(self, map: impl FnOnce(Identity) -> Identity) -> Self {
+        self.set(|config| config.identity = map(config.identity.clone()))
+    }
+
+    pub(crate) fn map_limits(self, map: impl FnOnce(Limits) -> Limits) -> Self {
+        self.set(|config| config.limits = map(config.limits.clone()))
+    }
+
     /// Services that exist already keep their settings.
     fn set(mut self, set: impl FnOnce(&mut Config)) -> Self {
         set(&mut Arc::make_mut(&mut self.context).config);
@@ -200,12 +254,20 @@ impl GrpcSingleflightLayer {
     }
 }
 
-fn patterns<'a>(setting: &str, paths: impl IntoIterator<Item = &'a str>) -> Vec<MethodPattern> {
+pub(crate) fn is_method_pattern(path: &str) -> bool {
+    MethodPattern::new(path).is_some()
+}
+
+pub(crate) fn is_shareable_code(code: u32) -> bool {
+    ShareableCodes::default().add(code)
+}
+
+fn patterns(setting: &str, paths: impl IntoIterator<Item: AsRef<str>>) -> Vec<MethodPattern> {
     let pattern = |path: &str| match MethodPattern::new(path) {
         Some(pattern) => pattern,
         None => panic!("`{setting}` needs paths such as \"/hello.Greeter/Say*\", and got {path:?}"),
     };
-    paths.into_iter().map(pattern).collect()
+    paths.into_iter().map(|path| pattern(path.as_ref())).collect()
 }
 
 impl<S> Layer<S> for GrpcSingleflightLayer {

@@ -7,10 +7,11 @@ use http::{Request, Uri, Version};
 use super::{coalesce::context::Context, response::semantics::ResponseSemantics};
 use crate::{
     backend::{BackendError, ErrorKind, Purge, Tag},
+    group::Mode,
     monitor::invalidation,
 };
 
-/// Invalidates the cached responses of a layer.
+/// Invalidates the cached responses of a layer, and changes its mode.
 ///
 /// Returned by [`SingleflightLayer::handle`](super::SingleflightLayer::handle). Another process, such as a background job,
 /// makes a layer with the same backend, name and key for it. Cloning is cheap.
@@ -127,6 +128,18 @@ impl Handle {
     /// If the future is dropped, the deletion continues.
     pub async fn purge_all(&self) -> Result<(), BackendError> {
         self.0.engine.purge(Purge::All).await
+    }
+
+    /// Changes the [mode](crate::docs::rollout) of the layer in this process. Requests that have started keep their mode.
+    ///
+    /// It also applies to clones of the layer, unless they have set their own [`mode`](super::SingleflightLayer::mode).
+    pub fn set_mode(&self, mode: Mode) {
+        self.0.config.rollout.switch.set(mode);
+    }
+
+    /// Returns the current mode of the layer.
+    pub fn current_mode(&self) -> Mode {
+        self.0.config.rollout.mode()
     }
 }
 

@@ -46,6 +46,7 @@ use super::{
 };
 use crate::{
     backend::Purge,
+    group::Mode,
     key::Key,
     monitor::{Execution, ExecutionResult, in_current_span, invalidation},
     semantics::{
@@ -275,9 +276,11 @@ impl<F: Future<Output: Send> + Send + 'static> Drop for Change<F> {
 const MAX_ABANDONED: Duration = Duration::from_secs(60);
 
 /// Sends a request that may change its URI, and invalidates the cached responses before the client receives a 2xx or 3xx.
-/// With `is_rejection`, the body of the response can show that nothing has changed.
+/// With `is_rejection`, the body of the response can show that nothing has changed. Unless the `mode` is "on", the request and the
+/// response stay as they are, and nothing is stored.
 pub(super) fn change<S, B, R>(
     context: Arc<Context>,
+    mode: Mode,
     mut inner: S,
     mut request: Request<B>,
     is_rejection: Option<ResponseCheck>,
@@ -291,7 +294,8 @@ where
     R: Body<Data = Bytes, Error: Into<BoxError> + Send> + Send + 'static,
 {
     offer_count(&mut request, &execution);
-    if is_rejection.is_some() {
+    let is_on = mode == Mode::On;
+    if is_on && is_rejection.is_some() {
         accept_decodable(request.headers_mut());
     }
     let (head, body) = request.into_parts();
@@ -327,7 +331,7 @@ where
                 // An inner layer has decided about the response by its own settings.
                 let is_decided = response.extensions().get::<Outcome>().is_some();
                 match changed.equivalent_get(status, response.headers()) {
-                    Some(get) if !is_decided => {
+                    Some(get) if is_on && !is_decided => {
                         Box::pin(store_posted(&changed.context, get, response, time, execution.target())).await
                     }
                     _ => response.map(ResponseBody::untouched),
@@ -335,7 +339,8 @@ where
             }
         };
         let outcome = Outcome::Bypassed(BypassReason::Method);
-        Ok(with_outcome(response, outcome, Duration::ZERO, changed.context.config.cache_status.as_ref()))
+        let cache_status = changed.context.config.cache_status.as_ref().filter(|_| is_on);
+        Ok(with_outcome(response, outcome, Duration::ZERO, cache_status))
     }));
     Change { target, call: Some(call), is_sent }
 }

@@ -19,7 +19,10 @@ use super::{
     service::{Http, HttpWithBody, Singleflight},
     tags::TagHeader,
 };
-use crate::{backend::Backend, group::ExecutionLimit};
+use crate::{
+    backend::Backend,
+    group::{ExecutionLimit, Mode, ModeSwitch, Sample},
+};
 
 /// Coalesces identical HTTP requests, on one replica and across replicas.
 ///
@@ -193,12 +196,7 @@ impl<M> SingleflightLayer<M> {
 
     /// Changes which requests are equal: see [`RequestKey`]. A further call adds to the earlier ones.
     pub fn key(self, key: impl Fn(RequestKey<'_>) -> RequestKey<'_> + Send + Sync + 'static) -> Self {
-        self.set(|config| {
-            config.keys.refine = Some(match config.keys.refine.take() {
-                Some(earlier) => Arc::new(move |request| key(earlier(request))),
-                None => Arc::new(key),
-            });
-        })
+        self.set(|config| config.keys.add(key))
     }
 
     /// Sets which requests identify a user, and which users share responses: see [`Identity`].
@@ -287,9 +285,45 @@ impl<M> SingleflightLayer<M> {
         self.set(|config| config.scope = Some(Scope::new(scope)))
     }
 
-    /// Returns a handle that invalidates cached responses.
+    /// Sets the [mode](crate::docs::rollout) in which the layer starts. Default: [`Mode::On`].
+    ///
+    /// The layer and its later clones get their own switch, so that routes can be rolled out one at a time. Call
+    /// [`handle`](Self::handle) afterwards to [change it](Handle::set_mode) at runtime.
+    ///
+    /// ```
+    /// # use tower_singleflight::{Mode, SingleflightLayer, backend::Memory};
+    /// let layer = SingleflightLayer::new(Memory::new(), "shop").mode(Mode::Shadow);
+    /// let handle = layer.handle();
+    /// handle.set_mode(Mode::On);
+    /// ```
+    pub fn mode(self, mode: Mode) -> Self {
+        self.set(|config| config.rollout.switch = ModeSwitch::new(mode))
+    }
+
+    /// Sets the share of keys that shadow mode observes. All replicas choose the same keys. Default: 1, all of them.
+    ///
+    /// # Panics
+    ///
+    /// Unless `share` is above 0 and at most 1.
+    pub fn shadow_sample(self, share: f64) -> Self {
+        self.set(|config| config.rollout.sample = Sample::new(share))
+    }
+
+    /// Returns a handle that invalidates cached responses, and changes the mode.
     pub fn handle(&self) -> Handle {
         Handle(Arc::clone(&self.context))
+    }
+
+    pub(crate) fn map_identity(self, map: impl FnOnce(Identity) -> Identity) -> Self {
+        self.set(|config| config.identity = map(config.identity.clone()))
+    }
+
+    pub(crate) fn map_limits(self, map: impl FnOnce(Limits) -> Limits) -> Self {
+        self.set(|config| config.limits = map(config.limits.clone()))
+    }
+
+    pub(crate) fn map_http_caching(self, map: impl FnOnce(HttpCaching) -> HttpCaching) -> Self {
+        self.set(|config| config.cache.http = Some(map(config.cache.http.take().unwrap_or_default())))
     }
 
     /// Services that exist already keep their settings.

@@ -31,13 +31,15 @@
 //!
 //! # Guides
 //!
-//! [Getting started](crate::docs::getting_started), [keys and identity](crate::docs::keys), [caching](crate::docs::caching),
+//! [Getting started](crate::docs::getting_started), [rollout](crate::docs::rollout),
+//! [keys and identity](crate::docs::keys), [caching](crate::docs::caching),
 //! [large and streamed responses](crate::docs::streams), [invalidation](crate::docs::invalidation),
 //! [gRPC and clients](crate::docs::grpc_and_clients) and
 //! [failure modes](crate::docs::failure_modes).
 
 mod adapters;
 mod body;
+mod causes;
 #[expect(clippy::disallowed_methods, reason = "ages count from now, and dates need the wall clock")]
 mod coalesce;
 mod config;
@@ -63,6 +65,7 @@ mod scope;
 mod service;
 mod stream;
 mod tags;
+mod unshared;
 mod warm_up;
 #[expect(clippy::disallowed_methods, reason = "measures for how long the store does not answer")]
 mod warm_up_request;
@@ -86,6 +89,10 @@ pub use self::{
     service::{Grpc, Http, HttpWithBody, Singleflight},
     tags::TagHeader,
     warm_up::{NotCached, WarmUp},
+};
+pub(crate) use self::{
+    grpc_layer::{is_method_pattern, is_shareable_code},
+    request::{identity::cookies::is_name as is_cookie_name, pattern::is_valid as is_path_pattern},
 };
 #[cfg(feature = "admin")]
 pub(crate) use self::{

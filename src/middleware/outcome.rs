@@ -5,7 +5,7 @@ use std::{fmt, time::Duration};
 use http::Request;
 
 use crate::{
-    group::{Source, Uncoordinated},
+    group::{Mode, Source, Uncoordinated},
     monitor::RequestOutcome,
 };
 
@@ -105,6 +105,10 @@ pub enum BypassReason {
     /// A [limit](super::Limits) was exceeded. With [`Overload::Refuse`](super::Overload::Refuse) the inner service was not
     /// called.
     Overloaded,
+    /// The layer is [off](Mode::Off).
+    Off,
+    /// The layer is in [shadow mode](Mode::Shadow).
+    Shadow,
 }
 
 impl BypassReason {
@@ -134,7 +138,14 @@ impl BypassReason {
             Self::LeaseLost => "lease lost",
             Self::Deadline => "deadline exceeded",
             Self::Overloaded => "overloaded",
+            Self::Off => "off",
+            Self::Shadow => "shadow",
         }
+    }
+
+    /// Returns the reason in a mode that shares nothing.
+    pub(super) fn of_mode(mode: Mode) -> Self {
+        if mode == Mode::Shadow { Self::Shadow } else { Self::Off }
     }
 }
 
@@ -163,6 +174,7 @@ impl From<Source> for Outcome {
             Source::Stale { age } => Self::Stale { age },
             Source::OutageHit { age, stale } => Self::OutageHit { age, stale },
             Source::Uncoordinated(reason) => Self::Bypassed(reason.into()),
+            Source::Bypassed(mode) => Self::Bypassed(BypassReason::of_mode(mode)),
         }
     }
 }

@@ -13,7 +13,7 @@ use http::{Extensions, Method, Request};
 
 use crate::{
     key::Key,
-    monitor::{Claim, Execution, IS_ENABLED},
+    monitor::{Claim, Execution, IS_COUNTING},
     semantics::grpc::message::is_grpc,
 };
 
@@ -112,14 +112,14 @@ impl Handover {
 
 /// Lets an inner layer count a request that this one has not coalesced.
 pub(super) fn offer_count<B>(request: &mut Request<B>, execution: &Execution) {
-    if IS_ENABLED {
+    if IS_COUNTING {
         request.extensions_mut().insert(execution.claim());
     }
 }
 
 /// Returns a future that ends the flights of all outer layers, or `None` if there are none.
 pub(super) fn take_over<B>(request: &mut Request<B>, layer: usize) -> Option<impl Future<Output = ()> + Send + use<B>> {
-    if IS_ENABLED && let Some(claim) = request.extensions_mut().remove::<Claim>() {
+    if IS_COUNTING && let Some(claim) = request.extensions_mut().remove::<Claim>() {
         claim.take();
     }
     let outer = request.extensions_mut().get_mut::<OuterLayers>()?;

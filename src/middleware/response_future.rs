@@ -17,11 +17,14 @@ use tower::{Service, util::Oneshot};
 
 use super::{
     body::response_body::ResponseBody,
-    coalesce::context::Context,
+    coalesce::{context::Context, shadowed::Shadowed},
     outcome::{BypassReason, Outcome},
     respond::with_outcome,
 };
-use crate::monitor::{Execution, ExecutionResult, Request as MonitoredRequest};
+use crate::{
+    group::Reporter,
+    monitor::{Execution, ExecutionResult, Request as MonitoredRequest},
+};
 
 /// The future of a response of [`Singleflight`](super::Singleflight).
 #[pin_project]
@@ -45,6 +48,8 @@ where
         /// `None` if the headers of the response stay as they are.
         context: Option<Arc<Context>>,
         monitored: Option<(MonitoredRequest, Execution)>,
+        /// Receives the response in shadow mode.
+        reporter: Option<Reporter<Shadowed>>,
     },
     Coalesced(Coalesced<R, S::Error>),
     Answered(Option<(Response<ResponseBody<R>>, MonitoredRequest)>),
@@ -64,7 +69,15 @@ where
         monitored: (MonitoredRequest, Execution),
     ) -> Self {
         let response = Oneshot::new(inner, request);
-        Self(Kind::Bypassed { response, reason, context, monitored: Some(monitored) })
+        Self(Kind::Bypassed { response, reason, context, monitored: Some(monitored), reporter: None })
+    }
+
+    /// Lets shadow mode see the response to a request that bypasses.
+    pub(super) fn observed_by(mut self, observer: Option<Reporter<Shadowed>>) -> Self {
+        if let Kind::Bypassed { reporter, .. } = &mut self.0 {
+            *reporter = observer;
+        }
+        self
     }
 
     /// Returns the response of the inner service as it is.
@@ -114,13 +127,16 @@ where
 
     fn poll(self: Pin<&mut Self>, cx: &mut TaskContext<'_>) -> Poll<Self::Output> {
         match self.project().0.project() {
-            KindProjection::Bypassed { response, reason, context, monitored } => {
+            KindProjection::Bypassed { response, reason, context, monitored, reporter } => {
                 let response = ready!(response.poll(cx));
                 if let Some((monitored, mut execution)) = monitored.take() {
                     monitored.record();
                     execution.set(ExecutionResult::of_bypass(&response));
                 }
-                let mut response = response?.map(ResponseBody::untouched);
+                let mut response = match reporter.take() {
+                    Some(reporter) => Shadowed::tap(reporter, response)?,
+                    None => response?.map(ResponseBody::untouched),
+                };
                 if let Some(context) = context {
                     context.config.tags.remove_headers(response.headers_mut());
                 }

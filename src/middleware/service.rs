@@ -30,12 +30,13 @@ use super::{
         body_key::BodyKey,
         classify::header_with_reason,
         grpc_key::CallKeys,
-        target::{original, original_path},
+        target::{head_of, original, original_path},
     },
     respond::{deadline_exceeded, not_cached},
     response_future::ResponseFuture,
+    unshared::Unshared,
 };
-use crate::{monitor::Request as MonitoredRequest, semantics::grpc::timeout::timeout};
+use crate::{group::Mode, monitor::Request as MonitoredRequest, semantics::grpc::timeout::timeout};
 
 /// HTTP requests without content. The inner service receives their bodies unchanged.
 #[derive(Clone, Debug, Default)]
@@ -108,6 +109,10 @@ where
         if let Some(taken_over) = take_over(&mut request, self.context.address()) {
             return ResponseFuture::after(taken_over, self.clone(), request);
         }
+        if let Some(unshared) = Unshared::of(&self.context) {
+            return unshared
+                .call(self.inner.clone(), request, |request| without_content::route(&self.context.config, request));
+        }
         serve(&self.context, &self.inner, without_content::route(&self.context.config, request))
     }
 }
@@ -134,6 +139,9 @@ where
         }
         if let Some(taken_over) = take_over(&mut request, self.context.address()) {
             return ResponseFuture::after(taken_over, self.clone(), request);
+        }
+        if let Some(unshared) = Unshared::of(&self.context) {
+            return unshared.call_with_content(self.inner.clone(), request, &self.mode.0);
         }
         if !self.mode.0.is_candidate(&request) {
             let route = content::route_without_content(&self.context.config, &self.mode.0, request);
@@ -173,8 +181,11 @@ where
         if let Some(taken_over) = take_over(&mut request, self.context.address()) {
             return ResponseFuture::after(taken_over, self.clone(), request);
         }
-        let (head, body) = request.into_parts();
-        if let Some(reason) = call::bypass_reason(&self.context.config, &self.mode.0, &head) {
+        if let Some(unshared) = Unshared::of(&self.context) {
+            return unshared.call_grpc(self.inner.clone(), request, &self.mode.0);
+        }
+        let (mut head, body) = request.into_parts();
+        if let Some(reason) = call::bypass_reason(&self.context, &self.mode.0, &mut head) {
             let request = Request::from_parts(head, RequestBody::untouched(body));
             return serve(&self.context, &self.inner, Route::Bypass(request, reason));
         }
@@ -222,6 +233,7 @@ where
         Route::Bypass(mut request, reason) => {
             let mut monitored = context.monitor.request(|| original_path(&request));
             monitored.set_header(|| header_with_reason(request.headers(), &context.config.identity, reason));
+            context.causes.inspect_bypass(&context.config, reason, || head_of(&request));
             let execution = monitored.call_alone(reason.text());
             offer_count(&mut request, &execution);
             let context = context.config.changes_headers().then(|| Arc::clone(context));
@@ -244,7 +256,7 @@ where
                     Route::Bypass(request, _) | Route::Change(request, _) | Route::Coalesce(request, ..) => {
                         original_path(request)
                     }
-                    Route::NotCached => "",
+                    Route::NotCached(_) => "",
                 });
                 let response = respond(&context, inner, route, &mut monitored).await;
                 finish(&context, monitored, response)
@@ -269,7 +281,7 @@ where
         Route::Bypass(request, reason) => call_alone(context, inner, request, reason, monitored).await,
         Route::Change(request, is_rejection) => {
             let execution = monitored.call_alone(BypassReason::Method.text());
-            change(Arc::clone(context), inner, request, is_rejection, execution).await
+            change(Arc::clone(context), Mode::On, inner, request, is_rejection, execution).await
         }
         Route::Coalesce(request, key, conditions) => match answer_at_hand(context, &key, &conditions, &request) {
             Some(response) => Ok(response),
@@ -281,7 +293,7 @@ where
                 coalesce(context, key, conditions, call, Instant::now(), monitored).await
             }
         },
-        Route::NotCached => Ok(not_cached()),
+        Route::NotCached(_) => Ok(not_cached()),
     }
 }
 

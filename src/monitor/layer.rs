@@ -16,7 +16,7 @@ use super::{
     activity::{LayerActivity, RunningExecution, Target},
     log::log,
     metrics::{Gauge, Series, describe},
-    outcome::{ExecutionResult, RequestOutcome},
+    outcome::{ExecutionResult, IS_COUNTING, RequestOutcome},
     repeats::Repeats,
     span,
 };
@@ -29,12 +29,13 @@ pub(crate) struct Monitor(Arc<Named>);
 struct Named {
     name: Box<str>,
     activity: Arc<LayerActivity>,
-    requests: Cache<RequestOutcome, 32>,
+    requests: Cache<RequestOutcome, 36>,
     executions: Cache<ExecutionResult, 6>,
     execution_seconds: Series,
     in_flight: Series,
     described: Once,
     warnings: Repeats,
+    is_muted: bool,
 }
 
 /// Counters by the value of their label. There are as many places as values.
@@ -59,6 +60,15 @@ impl<K: Copy + PartialEq, const N: usize> Cache<K, N> {
 impl Monitor {
     /// Returns the monitor of a layer or group with this name.
     pub(crate) fn new(name: &str) -> Self {
+        Self::named(name, false)
+    }
+
+    /// Returns a monitor that reports nothing about flights, for those of shadow mode.
+    pub(crate) fn muted(name: &str) -> Self {
+        Self::named(name, true)
+    }
+
+    fn named(name: &str, is_muted: bool) -> Self {
         Self(Arc::new(Named {
             name: name.into(),
             activity: Arc::new(LayerActivity::new(name)),
@@ -68,6 +78,7 @@ impl Monitor {
             in_flight: Series::new("singleflight_in_flight", &[]),
             described: Once::new(),
             warnings: Repeats::new(),
+            is_muted,
         }))
     }
 
@@ -83,23 +94,26 @@ impl Monitor {
 
     /// Starts a request for a path, which is empty for the call of a group.
     pub(crate) fn request<'a>(&self, path: impl FnOnce() -> &'a str) -> Request {
-        let (monitor, started) = (self.clone(), Instant::now());
-        let target = self.0.activity.target(path, started);
-        Request { monitor, started, target, header: None, outcome: Some(RequestOutcome::Cancelled), claim: None }
+        let counted = IS_COUNTING.then(|| {
+            let (monitor, started) = (self.clone(), Instant::now());
+            let target = self.0.activity.target(path, started);
+            CountedRequest { monitor, started, target, header: None, claim: None }
+        });
+        Request { outcome: Some(RequestOutcome::Cancelled), counted }
     }
 
     /// Starts an execution: a call of the inner service, or the work of a group. Other requests can wait for `key`.
     pub(crate) fn execution<'a>(&self, path: impl FnOnce() -> &'a str, key: Option<&Key>) -> Execution {
-        self.execution_of(self.0.activity.target(path, Instant::now()), key)
+        Execution(IS_COUNTING.then(|| self.execution_of(self.0.activity.target(path, Instant::now()), key)))
     }
 
-    fn execution_of(&self, target: Target, key: Option<&Key>) -> Execution {
+    fn execution_of(&self, target: Target, key: Option<&Key>) -> CountedExecution {
         let (monitor, started) = (self.clone(), Instant::now());
         let in_flight = self.0.in_flight.frequent_gauge(started);
         in_flight.increment(1);
         let running = self.0.activity.start(started, target.clone(), key);
         let result = Some(ExecutionResult::Abandoned);
-        Execution { monitor, started, in_flight, target, running, result, claim: Claim::default() }
+        CountedExecution { monitor, started, in_flight, target, running, result, claim: Claim::default() }
     }
 
     /// Records the size of a response body.
@@ -109,6 +123,9 @@ impl Monitor {
 
     /// Counts the refresh of a stored result before it expires.
     pub(crate) fn early_refresh(&self) {
+        if self.0.is_muted {
+            return;
+        }
         Series::new("singleflight_early_refreshes_total", &[("layer", &self.0.name)]).counter().increment(1);
         self.0.activity.early_refresh();
     }
@@ -137,7 +154,7 @@ impl Monitor {
 
     /// Warns that callers run their own work, because that of others has failed.
     pub(crate) fn released(&self) {
-        if self.0.warnings.is_new("released") {
+        if !self.0.is_muted && self.0.warnings.is_new("released") {
             log!(
                 WARN,
                 "work of {:?} keeps failing with an error that cannot be shared, so each waiting caller runs its own: use \
@@ -161,7 +178,7 @@ impl Monitor {
 
     /// Warns that work has exceeded its time limit.
     pub(crate) fn overdue(&self, max_work: Duration) {
-        if self.0.warnings.is_new("overdue") {
+        if !self.0.is_muted && self.0.warnings.is_new("overdue") {
             log!(
                 WARN,
                 "work of {:?} takes longer than {max_work:?}, so another caller runs it too: if it hangs, look for keys whose work \
@@ -187,13 +204,19 @@ impl fmt::Debug for Monitor {
 /// A request, which is counted when this is dropped.
 #[derive(Debug)]
 pub(crate) struct Request {
+    /// `None` if another layer counts the request.
+    outcome: Option<RequestOutcome>,
+    /// `None` if only its span receives the outcome.
+    counted: Option<CountedRequest>,
+}
+
+#[derive(Debug)]
+struct CountedRequest {
     monitor: Monitor,
     started: Instant,
     target: Target,
     /// The header because of which it bypassed.
     header: Option<String>,
-    /// `None` if another layer counts the request.
-    outcome: Option<RequestOutcome>,
     claim: Option<Claim>,
 }
 
@@ -222,24 +245,28 @@ impl Request {
 
     /// Sets the header because of which the request bypasses.
     pub(crate) fn set_header(&mut self, header: impl FnOnce() -> Option<String>) {
-        if cfg!(feature = "admin") && self.outcome.is_some() {
-            self.header = header();
+        if cfg!(feature = "admin")
+            && self.outcome.is_some()
+            && let Some(counted) = &mut self.counted
+        {
+            counted.header = header();
         }
     }
 
     /// Returns the time at which the request arrived.
     pub(crate) fn started(&self) -> Instant {
-        self.started
+        self.counted.as_ref().map_or_else(Instant::now, |counted| counted.started)
     }
 
     /// Starts a call of the inner service for this request only.
     pub(crate) fn call_alone(&mut self, reason: &'static str) -> Execution {
         self.set(|| RequestOutcome::Bypassed(reason));
-        let mut execution = self.monitor.execution_of(self.target.clone(), None);
+        let Some(counted) = self.counted.as_mut().filter(|_| IS_COUNTING) else { return Execution(None) };
+        let mut execution = Execution(Some(counted.monitor.execution_of(counted.target.clone(), None)));
         if self.outcome.is_none() {
             execution.delegate();
         }
-        self.claim = Some(execution.claim());
+        counted.claim = Some(execution.claim());
         execution
     }
 
@@ -256,10 +283,17 @@ impl Request {
 
 impl Drop for Request {
     fn drop(&mut self) {
-        if thread::panicking() {
+        if IS_COUNTING && thread::panicking() {
             self.set(|| RequestOutcome::Led);
         }
-        let Some(outcome) = self.outcome else { return };
+        if IS_COUNTING && let (Some(outcome), Some(counted)) = (self.outcome, &mut self.counted) {
+            counted.count(outcome);
+        }
+    }
+}
+
+impl CountedRequest {
+    fn count(&mut self, outcome: RequestOutcome) {
         if self.claim.as_ref().is_some_and(Claim::is_taken) {
             return;
         }
@@ -282,7 +316,9 @@ impl Drop for Request {
 }
 
 /// An execution, which is counted when this is dropped.
-pub(crate) struct Execution {
+pub(crate) struct Execution(Option<CountedExecution>);
+
+struct CountedExecution {
     monitor: Monitor,
     started: Instant,
     in_flight: Gauge,
@@ -296,28 +332,30 @@ pub(crate) struct Execution {
 impl Execution {
     /// Sets the result, unless there is one. Without it, the execution was cancelled or has panicked.
     pub(crate) fn set(&mut self, result: ExecutionResult) {
-        if self.result == Some(ExecutionResult::Abandoned) {
-            self.result = Some(result);
+        if let Some(counted) = self.0.as_mut().filter(|counted| counted.result == Some(ExecutionResult::Abandoned)) {
+            counted.result = Some(result);
         }
     }
 
     /// Returns the path that is executed.
     pub(crate) fn target(&self) -> Target {
-        self.target.clone()
+        self.0.as_ref().map(|counted| counted.target.clone()).unwrap_or_default()
     }
 
     /// Lets another layer count the execution.
     pub(crate) fn delegate(&mut self) {
-        self.result = None;
+        if let Some(counted) = &mut self.0 {
+            counted.result = None;
+        }
     }
 
     /// Returns the claim for the extensions of the request.
     pub(crate) fn claim(&self) -> Claim {
-        self.claim.clone()
+        self.0.as_ref().map(|counted| counted.claim.clone()).unwrap_or_default()
     }
 }
 
-impl Drop for Execution {
+impl Drop for CountedExecution {
     fn drop(&mut self) {
         self.in_flight.decrement(1);
         let result = self.result.filter(|_| !self.claim.is_taken());

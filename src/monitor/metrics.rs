@@ -1,13 +1,15 @@
-//! Counters, gauges and histograms of the facade `metrics`. Without that feature, they do nothing.
+//! Counters, gauges and histograms of the facade `metrics`, for each of its versions that a feature enables.
 
-#[cfg(feature = "metrics")]
-pub(super) use self::enabled::{Gauge, Series, describe};
+use tokio::time::Instant;
+
 #[cfg(not(feature = "metrics"))]
-pub(super) use self::silent::{Gauge, Series, describe};
+use self::silent as v0_25;
+#[cfg(not(feature = "metrics-0_24"))]
+use self::silent as v0_24;
 
 /// The names and descriptions of all metrics. `docs/operations.md` explains them.
-#[cfg(feature = "metrics")]
-const METRICS: [(Kind, &str, &str); 32] = [
+#[cfg(feature = "__metrics")]
+const METRICS: [(Kind, &str, &str); 37] = [
     (Kind::Counter, "singleflight_requests_total", "Requests by outcome"),
     (
         Kind::Counter,
@@ -26,6 +28,19 @@ const METRICS: [(Kind, &str, &str); 32] = [
     (Kind::Counter, "singleflight_backend_reconnects_total", "Connections that replaced a lost one"),
     (Kind::Counter, "singleflight_near_hits_total", "Results from the near cache"),
     (Kind::Counter, "singleflight_lock_lost_total", "Locks that ended before their holder released them"),
+    (Kind::Counter, "singleflight_shadow_requests_total", "Requests that shadow mode has observed"),
+    (
+        Kind::Counter,
+        "singleflight_shadow_executions_total",
+        "Executions that the mode \"on\" would need for them, by reason",
+    ),
+    (
+        Kind::Counter,
+        "singleflight_shadow_comparisons_total",
+        "Results that were compared with the one that would be shared",
+    ),
+    (Kind::Counter, "singleflight_shadow_mismatches_total", "Results that differ from the one that would be shared"),
+    (Kind::Counter, "singleflight_shadow_skipped_total", "Requests that shadow mode had no room to observe"),
     (Kind::Counter, "singleflight_permit_overruns_total", "Executions that started beyond their limit, by reason"),
     (Kind::Gauge, "singleflight_permits", "Executions that a limit allows on all replicas together"),
     (Kind::Gauge, "singleflight_permits_in_use", "Permits of a limit that this replica holds"),
@@ -48,7 +63,7 @@ const METRICS: [(Kind, &str, &str); 32] = [
 
 /// Counters of rare events, with the values of their label. They start at zero, because Prometheus sees no increase when a counter
 /// appears with its first event.
-#[cfg(feature = "metrics")]
+#[cfg(feature = "__metrics")]
 const EVENTS: [(&str, &str, &[&str]); 4] = [
     ("singleflight_streams_total", "event", &["no_room", "disk_failed", "detached", "resumed", "cut"]),
     ("singleflight_purges_total", "kind", &["tag", "all"]),
@@ -56,7 +71,7 @@ const EVENTS: [(&str, &str, &[&str]); 4] = [
     ("singleflight_backend_failures_total", "kind", &["config", "unavailable", "timeout", "refused", "protocol"]),
 ];
 
-#[cfg(feature = "metrics")]
+#[cfg(feature = "__metrics")]
 #[derive(Clone, Copy)]
 enum Kind {
     Counter,
@@ -67,92 +82,183 @@ enum Kind {
 /// The labels of a metric.
 type Labels<'a> = &'a [(&'static str, &'a str)];
 
-#[cfg(feature = "metrics")]
-mod enabled {
-    pub(crate) use metrics::Gauge;
-    use metrics::{Counter, Histogram, Key, Label, Level, Metadata, with_recorder};
-    use tokio::time::Instant;
+/// A metric with its labels.
+pub(super) struct Series(v0_25::Series, v0_24::Series);
 
-    use super::{EVENTS, Kind, Labels, METRICS};
-    use crate::monitor::handles::{Handles, find, next_id};
+pub(super) struct Counter(v0_25::Counter, v0_24::Counter);
 
-    static METADATA: Metadata<'_> = Metadata::new("tower_singleflight", Level::INFO, None);
+pub(super) struct Gauge(v0_25::Gauge, v0_24::Gauge);
 
-    /// A metric with its labels.
-    pub(crate) struct Series {
-        key: Key,
-        id: u64,
+pub(super) struct Histogram(v0_25::Histogram, v0_24::Histogram);
+
+impl Series {
+    pub(super) fn new(name: &'static str, labels: Labels<'_>) -> Self {
+        Self(v0_25::Series::new(name, labels), v0_24::Series::new(name, labels))
     }
 
-    thread_local! {
-        static COUNTERS: Handles<Counter> = const { Handles::new(Vec::new()) };
-        static GAUGES: Handles<Gauge> = const { Handles::new(Vec::new()) };
-        static HISTOGRAMS: Handles<Histogram> = const { Handles::new(Vec::new()) };
+    pub(super) fn counter(&self) -> Counter {
+        Counter(self.0.counter(), self.1.counter())
     }
 
-    /// Returns the address of the current recorder.
-    fn recorder() -> usize {
-        with_recorder(|recorder| std::ptr::from_ref(recorder).cast::<()>().addr())
+    pub(super) fn gauge(&self) -> Gauge {
+        Gauge(self.0.gauge(), self.1.gauge())
     }
 
-    impl Series {
-        pub(crate) fn new(name: &'static str, labels: Labels<'_>) -> Self {
-            let labels: Vec<_> = labels.iter().map(|(name, value)| Label::new(*name, (*value).to_owned())).collect();
-            Self { key: Key::from_parts(name, labels), id: next_id() }
-        }
-
-        pub(crate) fn counter(&self) -> Counter {
-            with_recorder(|recorder| recorder.register_counter(&self.key, &METADATA))
-        }
-
-        pub(crate) fn gauge(&self) -> Gauge {
-            with_recorder(|recorder| recorder.register_gauge(&self.key, &METADATA))
-        }
-
-        pub(crate) fn histogram(&self) -> Histogram {
-            with_recorder(|recorder| recorder.register_histogram(&self.key, &METADATA))
-        }
-
-        /// Returns the counter faster, if this series lives long and changes often.
-        pub(crate) fn frequent_counter(&self, now: Instant) -> Counter {
-            find(&COUNTERS, self.id, recorder(), now, || self.counter())
-        }
-
-        /// Like [`frequent_counter`](Self::frequent_counter).
-        pub(crate) fn frequent_gauge(&self, now: Instant) -> Gauge {
-            find(&GAUGES, self.id, recorder(), now, || self.gauge())
-        }
-
-        /// Like [`frequent_counter`](Self::frequent_counter).
-        pub(crate) fn frequent_histogram(&self, now: Instant) -> Histogram {
-            find(&HISTOGRAMS, self.id, recorder(), now, || self.histogram())
-        }
+    pub(super) fn histogram(&self) -> Histogram {
+        Histogram(self.0.histogram(), self.1.histogram())
     }
 
-    /// Passes the descriptions of all metrics to the current recorder, and registers the metrics that start at zero.
-    pub(crate) fn describe() {
-        with_recorder(|recorder| {
-            for (kind, name, description) in METRICS {
-                let describe = match kind {
-                    Kind::Counter => metrics::Recorder::describe_counter,
-                    Kind::Gauge => metrics::Recorder::describe_gauge,
-                    Kind::Histogram => metrics::Recorder::describe_histogram,
-                };
-                describe(recorder, name.into(), None, description.into());
-            }
-        });
-        for (name, label, values) in EVENTS {
-            for value in values {
-                drop(Series::new(name, &[(label, value)]).counter());
-            }
-        }
-        for name in ["singleflight_waiters", "singleflight_detached", "singleflight_buffered_bytes"] {
-            drop(Series::new(name, &[]).gauge());
-        }
+    /// Returns the counter faster, if this series lives long and changes often.
+    pub(super) fn frequent_counter(&self, now: Instant) -> Counter {
+        Counter(self.0.frequent_counter(now), self.1.frequent_counter(now))
+    }
+
+    /// Like [`frequent_counter`](Self::frequent_counter).
+    pub(super) fn frequent_gauge(&self, now: Instant) -> Gauge {
+        Gauge(self.0.frequent_gauge(now), self.1.frequent_gauge(now))
+    }
+
+    /// Like [`frequent_counter`](Self::frequent_counter).
+    pub(super) fn frequent_histogram(&self, now: Instant) -> Histogram {
+        Histogram(self.0.frequent_histogram(now), self.1.frequent_histogram(now))
     }
 }
 
-#[cfg(not(feature = "metrics"))]
+impl Counter {
+    pub(super) fn increment(&self, by: u64) {
+        self.0.increment(by);
+        self.1.increment(by);
+    }
+}
+
+impl Gauge {
+    pub(super) fn increment(&self, by: impl Into<f64>) {
+        let by = by.into();
+        self.0.increment(by);
+        self.1.increment(by);
+    }
+
+    pub(super) fn decrement(&self, by: impl Into<f64>) {
+        let by = by.into();
+        self.0.decrement(by);
+        self.1.decrement(by);
+    }
+
+    #[cfg(feature = "redis")]
+    pub(super) fn set(&self, value: impl Into<f64>) {
+        let value = value.into();
+        self.0.set(value);
+        self.1.set(value);
+    }
+}
+
+impl Histogram {
+    pub(super) fn record(&self, value: f64) {
+        self.0.record(value);
+        self.1.record(value);
+    }
+}
+
+/// Passes the descriptions of all metrics to the current recorders, and registers the metrics that start at zero.
+pub(super) fn describe() {
+    v0_25::describe();
+    v0_24::describe();
+}
+
+/// Makes the module for one version of the facade. The versions have the same interface, but each has its own recorder.
+#[cfg(feature = "__metrics")]
+macro_rules! facade {
+    ($module:ident, $facade:ident) => {
+        mod $module {
+            use tokio::time::Instant;
+            pub(super) use $facade::{Counter, Gauge, Histogram};
+            use $facade::{Key, Label, Level, Metadata, Recorder, with_recorder};
+
+            use crate::monitor::{
+                handles::{Handles, find, next_id},
+                metrics::{EVENTS, Kind, Labels, METRICS},
+            };
+
+            static METADATA: Metadata<'_> = Metadata::new("tower_singleflight", Level::INFO, None);
+
+            pub(super) struct Series {
+                key: Key,
+                id: u64,
+            }
+
+            thread_local! {
+                static COUNTERS: Handles<Counter> = const { Handles::new(Vec::new()) };
+                static GAUGES: Handles<Gauge> = const { Handles::new(Vec::new()) };
+                static HISTOGRAMS: Handles<Histogram> = const { Handles::new(Vec::new()) };
+            }
+
+            /// Returns the address of the current recorder.
+            fn recorder() -> usize {
+                with_recorder(|recorder| std::ptr::from_ref(recorder).cast::<()>().addr())
+            }
+
+            impl Series {
+                pub(super) fn new(name: &'static str, labels: Labels<'_>) -> Self {
+                    let labels: Vec<_> =
+                        labels.iter().map(|(name, value)| Label::new(*name, (*value).to_owned())).collect();
+                    Self { key: Key::from_parts(name, labels), id: next_id() }
+                }
+
+                pub(super) fn counter(&self) -> Counter {
+                    with_recorder(|recorder| recorder.register_counter(&self.key, &METADATA))
+                }
+
+                pub(super) fn gauge(&self) -> Gauge {
+                    with_recorder(|recorder| recorder.register_gauge(&self.key, &METADATA))
+                }
+
+                pub(super) fn histogram(&self) -> Histogram {
+                    with_recorder(|recorder| recorder.register_histogram(&self.key, &METADATA))
+                }
+
+                pub(super) fn frequent_counter(&self, now: Instant) -> Counter {
+                    find(&COUNTERS, self.id, recorder(), now, || self.counter())
+                }
+
+                pub(super) fn frequent_gauge(&self, now: Instant) -> Gauge {
+                    find(&GAUGES, self.id, recorder(), now, || self.gauge())
+                }
+
+                pub(super) fn frequent_histogram(&self, now: Instant) -> Histogram {
+                    find(&HISTOGRAMS, self.id, recorder(), now, || self.histogram())
+                }
+            }
+
+            pub(super) fn describe() {
+                with_recorder(|recorder| {
+                    for (kind, name, description) in METRICS {
+                        let describe = match kind {
+                            Kind::Counter => Recorder::describe_counter,
+                            Kind::Gauge => Recorder::describe_gauge,
+                            Kind::Histogram => Recorder::describe_histogram,
+                        };
+                        describe(recorder, name.into(), None, description.into());
+                    }
+                });
+                for (name, label, values) in EVENTS {
+                    for value in values {
+                        drop(Series::new(name, &[(label, value)]).counter());
+                    }
+                }
+                for name in ["singleflight_waiters", "singleflight_detached", "singleflight_buffered_bytes"] {
+                    drop(Series::new(name, &[]).gauge());
+                }
+            }
+        }
+    };
+}
+
+#[cfg(feature = "metrics")]
+facade!(v0_25, metrics);
+#[cfg(feature = "metrics-0_24")]
+facade!(v0_24, metrics_0_24);
+
+#[cfg(not(all(feature = "metrics", feature = "metrics-0_24")))]
 #[cfg_attr(not(feature = "redis"), allow(dead_code, reason = "only connections set a gauge"))]
 mod silent {
     use tokio::time::Instant;
@@ -163,7 +269,9 @@ mod silent {
     #[derive(Clone, Copy)]
     pub(crate) struct Silent;
 
+    pub(crate) use Silent as Counter;
     pub(crate) use Silent as Gauge;
+    pub(crate) use Silent as Histogram;
     pub(crate) use Silent as Series;
 
     impl Silent {

@@ -18,8 +18,10 @@ mod counts;
 #[expect(clippy::disallowed_methods, reason = "measures the age of reports")]
 #[cfg_attr(not(feature = "redis"), allow(dead_code, reason = "replicas on other backends receive no questions"))]
 mod fleet;
-#[cfg(feature = "metrics")]
+#[cfg(feature = "__metrics")]
 mod handles;
+#[expect(clippy::disallowed_methods, reason = "limits the messages of a minute")]
+mod hints;
 #[cfg(feature = "__monitor")]
 #[expect(clippy::disallowed_methods, reason = "measures how long requests take")]
 mod layer;
@@ -46,6 +48,9 @@ mod process;
 #[cfg(feature = "__monitor")]
 #[expect(clippy::disallowed_methods, reason = "measures the time since a message")]
 mod repeats;
+#[cfg(feature = "__monitor")]
+#[expect(clippy::disallowed_methods, reason = "measures the time since a message")]
+mod shadow;
 #[cfg(not(feature = "__monitor"))]
 #[cfg_attr(not(feature = "redis"), allow(dead_code, reason = "some functions are only for connections"))]
 #[expect(clippy::disallowed_methods, reason = "returns the time at which a request arrived")]
@@ -68,7 +73,7 @@ pub(crate) const IS_ENABLED: bool = cfg!(feature = "__monitor");
 pub use self::trace_id::TraceId;
 #[cfg(feature = "admin")]
 pub(crate) use self::{
-    activity::{Cause, Counts, Demand, Flight, Limit, Report, STEP, SlowExecution, Subject, Target},
+    activity::{Cause, Counts, Demand, Flight, Limit, Prediction, Report, STEP, SlowExecution, Subject, Target},
     fleet::Fleet,
     process::{Process, WaitingRequests},
 };
@@ -79,8 +84,10 @@ pub(crate) use self::{
     layer::{Claim, Execution, Monitor, Request},
     limit::LimitMonitor,
     lock::{LockHold, LockMonitor},
+    shadow::{ShadowMonitor, ShadowRoute},
 };
 pub(crate) use self::{
-    outcome::{ExecutionResult, LeaseEvent, LimitUsage, RequestOutcome, StreamEvent},
+    hints::{Hints, Inspections, Severity},
+    outcome::{ExecutionResult, IS_COUNTING, LeaseEvent, LimitUsage, Mismatch, RequestOutcome, StreamEvent},
     span::{CallerSpan, WorkTrace, in_current_span},
 };

@@ -8,7 +8,7 @@ use crate::key::Key;
 #[derive(Debug)]
 pub(super) struct LayerActivity;
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Target;
 
 #[derive(Clone, Copy, Debug)]

@@ -1,5 +1,8 @@
 //! The events that are counted: the ends of requests, executions and leases.
 
+/// True if the metrics or the live page count each request. The log alone, which is on by default, must add next to nothing to one.
+pub(crate) const IS_COUNTING: bool = cfg!(any(feature = "__metrics", feature = "admin"));
+
 /// The way in which a request was answered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RequestOutcome {
@@ -116,4 +119,14 @@ pub(crate) struct LimitUsage {
     pub(crate) queued: u64,
     /// The permits that the replica gives itself, while the store is unavailable.
     pub(crate) alone: Option<u64>,
+}
+
+/// A result that differs from the one that its request would have received.
+pub(crate) struct Mismatch<'a> {
+    /// Executions that ran at the same time have differed, so the data has hardly changed between them.
+    pub(crate) is_concurrent: bool,
+    /// The names of the parts that differ, such as `body`.
+    pub(crate) result: Vec<&'a str>,
+    /// The names of the request headers and cookies that differ.
+    pub(crate) request: Vec<&'a str>,
 }

@@ -17,6 +17,7 @@ use super::{
     activity::{Clock, LayerActivity, Limit, Report},
     layer::Monitor,
     limit::{LimitMonitor, NamedLimit},
+    shadow::ShadowMonitor,
 };
 use crate::key::Digest;
 
@@ -34,6 +35,7 @@ pub(crate) struct Process {
     layers: Mutex<Vec<Weak<LayerActivity>>>,
     flights: Mutex<Vec<Weak<dyn WaitingRequests>>>,
     limits: Mutex<Vec<Weak<NamedLimit>>>,
+    shadows: Mutex<Vec<Weak<ShadowMonitor>>>,
     #[cfg(feature = "redis")]
     backend: OnceLock<(String, i64, BackendMonitor)>,
 }
@@ -48,6 +50,7 @@ impl Default for Process {
             layers: Mutex::default(),
             flights: Mutex::default(),
             limits: Mutex::default(),
+            shadows: Mutex::default(),
             #[cfg(feature = "redis")]
             backend: OnceLock::new(),
         }
@@ -65,6 +68,11 @@ impl Process {
     /// Adds a limit of executions.
     pub(crate) fn add_limit(&self, monitor: &LimitMonitor) {
         register(&self.limits, Arc::downgrade(&monitor.0));
+    }
+
+    /// Adds the shadow mode of a layer or a group.
+    pub(crate) fn add_shadow(&self, monitor: &Arc<ShadowMonitor>) {
+        register(&self.shadows, Arc::downgrade(monitor));
     }
 
     /// Sets the name of the application, its database, and the backend whose connections are reported.
@@ -113,6 +121,7 @@ impl Process {
             let (name, alone) = (limit.name.to_string(), usage.alone.is_some());
             report.limits.push(Limit { name, permits: usage.limit, in_use: usage.held, queued: usage.queued, alone });
         }
+        report.shadow = living(&self.shadows).iter().flat_map(|shadow| shadow.predictions()).collect();
         report.shorten();
         report
     }

@@ -4,13 +4,13 @@ use std::{fmt, future::Future, sync::Arc, time::Duration};
 
 use tokio::time::Instant;
 
-use super::outcome::{ExecutionResult, LeaseEvent, LimitUsage, RequestOutcome, StreamEvent};
+use super::outcome::{ExecutionResult, LeaseEvent, LimitUsage, Mismatch, RequestOutcome, StreamEvent};
 use crate::key::Key;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Monitor(());
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Target;
 
 #[derive(Debug)]
@@ -28,6 +28,10 @@ impl Claim {
 
 impl Monitor {
     pub(crate) fn new(_: &str) -> Self {
+        Self(())
+    }
+
+    pub(crate) fn muted(_: &str) -> Self {
         Self(())
     }
 
@@ -92,6 +96,30 @@ impl LimitMonitor {
     pub(crate) fn set(&self, _: LimitUsage) {}
     pub(crate) fn waited(&self, _: Duration) {}
     pub(crate) fn skipped(&self, _: &'static str) {}
+}
+
+pub(crate) struct ShadowMonitor;
+
+pub(crate) struct ShadowRoute;
+
+impl ShadowMonitor {
+    pub(crate) fn new(_: &str) -> Self {
+        Self
+    }
+
+    pub(crate) fn route(&self, _: &str, _: bool) -> ShadowRoute {
+        ShadowRoute
+    }
+
+    pub(crate) fn skipped(&self, _: usize) {}
+}
+
+impl ShadowRoute {
+    pub(crate) fn request(&self, _: Instant) {}
+    pub(crate) fn execution(&self, _: &'static str, _: Instant) {}
+    pub(crate) fn bypass(&self, _: &'static str) {}
+    pub(crate) fn comparison(&self, _: Instant) {}
+    pub(crate) fn mismatch(&self, _: &Mismatch<'_>) {}
 }
 
 pub(crate) struct CodecMonitor;

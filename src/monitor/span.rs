@@ -26,7 +26,14 @@ mod enabled {
 
     /// Records the outcome of a request on its span, if that has the field `singleflight`.
     pub(crate) fn record(outcome: RequestOutcome) {
-        Span::current().record("singleflight", outcome.text());
+        if has_subscriber() {
+            Span::current().record("singleflight", outcome.text());
+        }
+    }
+
+    /// Returns whether any span can be enabled. That is much cheaper than to look for the current one.
+    fn has_subscriber() -> bool {
+        LevelFilter::current() != LevelFilter::OFF
     }
 
     /// Runs a part of the current task in another one.
@@ -55,7 +62,10 @@ mod enabled {
         /// Returns the span of the current task.
         pub(crate) fn current() -> Self {
             let is_enabled = LevelFilter::current() >= LevelFilter::DEBUG;
-            Self { caller: Span::current(), own: is_enabled.then(Arc::default) }
+            Self {
+                caller: if has_subscriber() { Span::current() } else { Span::none() },
+                own: is_enabled.then(Arc::default),
+            }
         }
 
         /// Starts the span of a caller that does not receive a stored result. Later calls do nothing.

@@ -2,7 +2,7 @@ use std::{fmt, slice, sync::Arc};
 
 #[cfg(feature = "redis")]
 use crate::backend::Redis;
-use crate::backend::{Memory, lock::LockBackend};
+use crate::backend::{Memory, MemoryOrRedis, lock::LockBackend};
 
 /// A server that keeps locks: a [`Redis`](crate::backend::Redis) handle or a [`Memory`].
 ///
@@ -46,6 +46,16 @@ impl From<Redis> for Node {
 impl From<Memory> for Node {
     fn from(memory: Memory) -> Self {
         Self(Arc::new(memory))
+    }
+}
+
+impl From<MemoryOrRedis> for Node {
+    fn from(backend: MemoryOrRedis) -> Self {
+        match backend {
+            MemoryOrRedis::Memory(memory) => memory.into(),
+            #[cfg(feature = "redis")]
+            MemoryOrRedis::Redis(redis) => redis.into(),
+        }
     }
 }
 

@@ -13,6 +13,7 @@ mod group_writes;
 mod grpc;
 mod grpc_deadlines;
 mod grpc_failures;
+mod grpc_settings;
 mod grpc_streams;
 mod grpc_support;
 mod grpc_tonic;
@@ -63,11 +64,16 @@ mod live_page;
 mod lock_histories;
 #[cfg(feature = "contract")]
 mod locks;
+#[path = "../common/log.rs"]
+mod log;
 #[cfg(feature = "contract")]
 #[cfg(feature = "json")]
 mod max_executions;
 mod memory;
 mod monitoring;
+mod never_silent;
+mod settings;
+mod shadow;
 mod slow_backend;
 mod spans;
 mod stacks;

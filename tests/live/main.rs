@@ -53,6 +53,7 @@ mod reverse_proxy;
 mod round_trips;
 mod scripts;
 mod sentinel;
+mod shadow;
 mod storage;
 mod stream_page;
 mod strict;

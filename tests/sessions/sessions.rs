@@ -20,7 +20,9 @@ use axum::{
 use tokio::{task::JoinSet, time::sleep};
 use tower::ServiceExt;
 use tower_sessions::{MemoryStore, Session, SessionManagerLayer};
-use tower_singleflight::{Identity, Outcome, SingleflightLayer, backend::Memory};
+use tower_singleflight::{Identity, Mode, Outcome, SingleflightLayer, backend::Memory};
+
+use crate::log::Log;
 
 const VISITORS: usize = 20;
 
@@ -121,14 +123,14 @@ async fn private_response_is_safe_with_sessions_outside_the_layer() {
 struct User(String);
 
 /// Returns how many users receive their own page, behind authentication that moves the user into an extension.
-async fn own_pages(identity: Identity) -> usize {
+async fn own_pages(layer: SingleflightLayer) -> usize {
     let authenticate = map_request(async |mut request: Request| {
         let token = request.headers_mut().remove("authorization").unwrap();
         request.extensions_mut().insert(User(token.to_str().unwrap().to_owned()));
         request
     });
     let profile = get(async |Extension(User(name)): Extension<User>| name);
-    let app = Router::new().route("/profile", profile).layer(layer().identity(identity)).layer(authenticate);
+    let app = Router::new().route("/profile", profile).layer(layer).layer(authenticate);
 
     let mut own = 0;
     for user in (0..VISITORS).map(|number| format!("user {number}")) {
@@ -138,10 +140,50 @@ async fn own_pages(identity: Identity) -> usize {
     own
 }
 
+fn per_user() -> Identity {
+    Identity::new().partition_by(|request| request.extensions.get::<User>().map(|user| user.0.clone()))
+}
+
 #[tokio::test(start_paused = true)]
 async fn user_in_an_extension_needs_a_partition() {
-    assert_eq!(own_pages(Identity::new()).await, 1);
+    assert_eq!(own_pages(layer()).await, 1);
 
-    let per_user = Identity::new().partition_by(|request| request.extensions.get::<User>().map(|user| user.0.clone()));
-    assert_eq!(own_pages(per_user).await, VISITORS);
+    assert_eq!(own_pages(layer().identity(per_user())).await, VISITORS);
+}
+
+/// Fails if shadow mode harms a visitor, misses the token that the layer cannot see, or reports a page that is safe.
+#[tokio::test(start_paused = true)]
+async fn shadow_mode_reports_a_login_page_and_no_public_page() {
+    let log = Log::install();
+    let app = shop().layer(layer().mode(Mode::Shadow)).layer(sessions());
+    for _ in 0..VISITORS {
+        Browser::default().send(&app, "GET", "/products", String::new()).await;
+    }
+    assert_eq!(log_in(app).await, (VISITORS, VISITORS));
+    sleep(Duration::from_secs(1)).await;
+    log.assert(&[&[
+        "route \"/login\": concurrent requests would share a response although theirs differ in: body",
+        "CSRF",
+    ]]);
+
+    assert_eq!(log_in(shop().layer(sessions()).layer(layer().mode(Mode::Shadow))).await, (VISITORS, VISITORS));
+    sleep(Duration::from_secs(1)).await;
+    log.assert(&[]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn shadow_mode_reports_a_user_in_an_extension() {
+    let log = Log::install();
+    assert_eq!(own_pages(layer().mode(Mode::Shadow)).await, VISITORS);
+    sleep(Duration::from_secs(1)).await;
+    log.assert(&[&[
+        "route \"/profile\"",
+        "in: body",
+        "no request header or cookie differed",
+        "`Identity::partition_by`",
+    ]]);
+
+    assert_eq!(own_pages(layer().mode(Mode::Shadow).identity(per_user())).await, VISITORS);
+    sleep(Duration::from_secs(1)).await;
+    log.assert(&[]);
 }

@@ -11,6 +11,7 @@ use super::route::Route;
 use crate::{
     middleware::{
         body::request_body::{BodyProgress, PartialBody, RequestBody},
+        coalesce::context::Context,
         config::Config,
         outcome::BypassReason,
         request::{conditions::RequestConditions, grpc_key::CallKeys},
@@ -27,10 +28,16 @@ const MAX_END_DELAY: Duration = Duration::from_millis(100);
 /// for the first message of the server.
 const MAX_START_DELAY: Duration = Duration::from_millis(500);
 
-/// Returns the reason why a call bypasses, if its message is not needed to decide that.
-pub(crate) fn bypass_reason(config: &Config, calls: &CallKeys, head: &Parts) -> Option<BypassReason> {
+/// Returns the reason why a call bypasses, if its message is not needed to decide that. Otherwise the head is ready for [`route`].
+pub(crate) fn bypass_reason(context: &Context, calls: &CallKeys, head: &mut Parts) -> Option<BypassReason> {
+    let Context { config, causes, .. } = context;
+    let cookies = config.identity.remove_ambiguous_cookies(&mut head.headers);
     let has_partition = config.identity.partition(head).is_some();
-    calls.bypass_reason(head, &config.identity, has_partition)
+    let reason = calls.bypass_reason(&config.keys, head, &config.identity, has_partition)?;
+
+    cookies.restore(&mut head.headers);
+    causes.inspect_call(config, calls, head, reason);
+    Some(reason)
 }
 
 /// Reads the message of a call, and decides where it goes.
@@ -56,7 +63,7 @@ pub(crate) async fn route<B: Body<Data = Bytes>>(
         ResponseSemantics::Http => ShareableCodes::default(),
     };
     let key = match message {
-        Some(message) => calls.of(&config.keys.layer, codes, &head, &message).ok_or(BypassReason::NoKey),
+        Some(message) => calls.of(&config.keys, codes, &head, &message).ok_or(BypassReason::NoKey),
         None => Err(BypassReason::Content),
     };
     match key {

@@ -28,7 +28,7 @@ pub(crate) fn route_without_content<B: Body<Data = Bytes>>(
 ) -> Route<RequestBody<B>> {
     // A `QUERY` only reads, but has no key here.
     if request.method().as_str() == "QUERY" && is_only_if_cached(request.headers()) {
-        return Route::NotCached;
+        return Route::NotCached(request.map(RequestBody::untouched));
     }
     match without_content::route(config, request.map(RequestBody::untouched)) {
         Route::Change(request, _) if request.method() == Method::POST && !is_grpc(request.headers()) => {
@@ -51,6 +51,7 @@ pub(crate) async fn route<B: Body<Data = Bytes>>(
         |progress: &BodyProgress| (progress.length() <= limit as u64).then_some(config.limits.body_timeout);
     let mut body = PartialBody::read(body, frame_timeout).await;
     let content = body.content().filter(|content| content.len() <= limit);
+    let cookies = config.identity.remove_ambiguous_cookies(&mut parts.headers);
     let partition = config.identity.partition(&parts);
     let scan = scan_headers(&parts.headers, &config.identity, partition.is_some(), Content::Read);
     let only_if_cached = is_only_if_cached(&parts.headers);
@@ -76,10 +77,11 @@ pub(crate) async fn route<B: Body<Data = Bytes>>(
                 }
             };
             let is_rejection = body_key.rejection_check().filter(|_| matches!(no_key, NoKey::Unknown));
+            cookies.restore(&mut parts.headers);
             let request = Request::from_parts(parts, body.into());
             return match may_write {
                 true if config.invalidation.is_enabled => Route::Change(request, is_rejection),
-                false if only_if_cached => Route::NotCached,
+                false if only_if_cached => Route::NotCached(request),
                 _ => Route::Bypass(request, reason),
             };
         }
@@ -90,6 +92,9 @@ pub(crate) async fn route<B: Body<Data = Bytes>>(
         Some(reason) => Err(reason),
     });
     parts.method = method;
+    if target.is_err() {
+        cookies.restore(&mut parts.headers);
+    }
     let request = Request::from_parts(parts, body.into());
     match target {
         Ok(target) => {
@@ -98,7 +103,7 @@ pub(crate) async fn route<B: Body<Data = Bytes>>(
             let target = partition.map_or(target.clone(), |partition| target.variant(partition));
             Route::Coalesce(request, target.variant(key.canonical()), conditions)
         }
-        Err(_) if only_if_cached => Route::NotCached,
+        Err(_) if only_if_cached => Route::NotCached(request),
         Err(reason) => Route::Bypass(request, reason),
     }
 }

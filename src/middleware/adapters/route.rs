@@ -19,5 +19,5 @@ pub(crate) enum Route<B> {
     /// With others for the same key.
     Coalesce(Request<B>, Key, RequestConditions),
     /// The client accepts only a cached response, and there is none.
-    NotCached,
+    NotCached(Request<B>),
 }

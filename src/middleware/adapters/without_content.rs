@@ -22,6 +22,7 @@ pub(crate) fn route<B: Body>(config: &Config, request: Request<B>) -> Route<B> {
         return Route::Change(request, None);
     }
     let (mut head, body) = request.into_parts();
+    let cookies = config.identity.remove_ambiguous_cookies(&mut head.headers);
     let partition = config.identity.partition(&head);
     let key = scan(&head, &body, &config.identity, partition.is_some()).and_then(|scan| {
         let key = config.keys.of(&head, &config.identity, scan)?;
@@ -31,6 +32,9 @@ pub(crate) fn route<B: Body>(config: &Config, request: Request<B>) -> Route<B> {
         };
         Ok((key, scan.has_conditions, scan.has_cache_control))
     });
+    if key.is_err() {
+        cookies.restore(&mut head.headers);
+    }
     match key {
         Ok((key, has_conditions, has_cache_control)) => {
             let only_if_cached = has_cache_control && is_only_if_cached(&head.headers);
@@ -41,7 +45,9 @@ pub(crate) fn route<B: Body>(config: &Config, request: Request<B>) -> Route<B> {
             }
             Route::Coalesce(Request::from_parts(head, body), key, conditions)
         }
-        Err(_) if head.method.is_safe() && is_only_if_cached(&head.headers) => Route::NotCached,
+        Err(_) if head.method.is_safe() && is_only_if_cached(&head.headers) => {
+            Route::NotCached(Request::from_parts(head, body))
+        }
         Err(reason) => Route::Bypass(Request::from_parts(head, body), reason),
     }
 }

@@ -11,5 +11,7 @@ pub(super) mod response_body;
 mod source;
 pub(super) mod spool;
 pub(super) mod storage;
+#[expect(clippy::disallowed_methods, reason = "a body is observed until a deadline")]
+pub(super) mod tap;
 #[cfg(test)]
 pub(super) mod test_body;

@@ -22,6 +22,7 @@ use super::{
     follower::Follower,
     frames::at_least,
     spool::reader::{MAX_FRAME, Next, Reader},
+    tap::Tap,
 };
 use crate::{
     group::WaiterHandle,
@@ -45,6 +46,8 @@ pub struct ResponseBody<B: Body> {
 enum Kind<B: Body> {
     /// The body of the inner service.
     Untouched(#[pin] B),
+    /// The same, while shadow mode observes it.
+    Tapped(#[pin] B, Box<Tap>),
     /// A complete body in memory.
     Complete { data: Bytes, trailers: Option<HeaderMap> },
     /// The body of the inner service, through its spool.
@@ -76,6 +79,10 @@ impl<B: Body> ResponseBody<B> {
 impl<B: Body<Data = Bytes>> ResponseBody<B> {
     pub(crate) fn untouched(body: B) -> Self {
         Self::new(Kind::Untouched(body))
+    }
+
+    pub(crate) fn tapped(body: B, tap: Tap) -> Self {
+        Self::new(Kind::Tapped(body, Box::new(tap)))
     }
 
     pub(crate) fn complete(data: Bytes, trailers: Option<HeaderMap>) -> Self {
@@ -111,7 +118,7 @@ impl<B: Body<Data = Bytes>> ResponseBody<B> {
         match &self.kind {
             Kind::Complete { .. } | Kind::Following(_) => true,
             Kind::Led { reader, .. } => !reader.is_stopped(),
-            Kind::Untouched(_) | Kind::Rest(_) => false,
+            Kind::Untouched(_) | Kind::Tapped(..) | Kind::Rest(_) => false,
         }
     }
 
@@ -150,7 +157,7 @@ impl<B: Body<Data = Bytes, Error: Into<BoxError>>> Body for ResponseBody<B> {
 
     fn is_end_stream(&self) -> bool {
         match &self.kind {
-            Kind::Untouched(body) => body.is_end_stream(),
+            Kind::Untouched(body) | Kind::Tapped(body, _) => body.is_end_stream(),
             Kind::Complete { data, trailers } => data.is_empty() && trailers.is_none(),
             Kind::Led { reader, .. } => reader.is_at_end(),
             Kind::Following(follower) => locked(follower).is_end_stream(),
@@ -161,7 +168,7 @@ impl<B: Body<Data = Bytes, Error: Into<BoxError>>> Body for ResponseBody<B> {
 
     fn size_hint(&self) -> SizeHint {
         match &self.kind {
-            Kind::Untouched(body) => body.size_hint(),
+            Kind::Untouched(body) | Kind::Tapped(body, _) => body.size_hint(),
             Kind::Complete { data, trailers: None } => SizeHint::with_exact(data.len() as u64),
             // A server declares an exact length, and HTTP/1 has trailers only after a body without one.
             Kind::Complete { data, trailers: Some(_) } => at_least(data.len() as u64),
@@ -177,6 +184,11 @@ impl<B: Body<Data = Bytes, Error: Into<BoxError>>> Kind<B> {
         let mut kind = self;
         match kind.as_mut().project() {
             KindProjection::Untouched(body) => body.poll_frame(cx).map_err(Into::into),
+            KindProjection::Tapped(mut body, tap) => {
+                let frame = ready!(body.as_mut().poll_frame(cx));
+                tap.see(frame.as_ref(), body.is_end_stream());
+                Poll::Ready(frame).map_err(Into::into)
+            }
             KindProjection::Rest(Some(body)) => body.as_mut().poll_frame(cx).map_err(Into::into),
             KindProjection::Rest(None) => Poll::Ready(None),
             KindProjection::Complete { data, .. } if !data.is_empty() => {

@@ -17,7 +17,7 @@ use crate::middleware::{
     body::response_body::ResponseBody,
     outcome::{BypassReason, Outcome, insert_outcome},
     outer_layers::offer_count,
-    request::{classify::header_with_reason, conditions::RequestConditions},
+    request::{classify::header_with_reason, conditions::RequestConditions, target::head_of},
     respond::{confirm, overloaded, replay, with_outcome},
     response::{cache_status::Forwarded, stored::StoredResponse},
 };
@@ -155,6 +155,7 @@ async fn send<B, R, E, F: Future<Output = Result<Response<R>, E>>>(
     monitored: &mut MonitoredRequest,
 ) -> Result<Response<R>, E> {
     monitored.set_header(|| header_with_reason(request.headers(), &context.config.identity, reason));
+    context.causes.inspect_bypass(&context.config, reason, || head_of(&request));
     let mut execution = monitored.call_alone(reason.text());
     offer_count(&mut request, &execution);
     let response = inner(request).await;

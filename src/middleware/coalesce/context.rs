@@ -26,8 +26,12 @@ use crate::{
             response_body::ResponseBody,
             storage::{Space, Storage},
         },
+        causes::Causes,
         config::Config,
-        response::stored::{CodecWithAge, ResponseCodec, StoredResponse},
+        response::{
+            selection::Selection,
+            stored::{CodecWithAge, ResponseCodec, StoredResponse},
+        },
         stream::Mirrors,
     },
     monitor::Monitor,
@@ -42,6 +46,7 @@ const MIN_REVALIDATION: Duration = Duration::from_secs(10);
 pub(crate) struct Context {
     pub(crate) config: Config,
     pub(crate) monitor: Monitor,
+    pub(in crate::middleware) causes: Arc<Causes>,
     pub(crate) engine: Arc<Engine<StoredResponse>>,
     variants: Arc<Variants>,
     pub(super) refusals: Arc<Refusals>,
@@ -100,6 +105,7 @@ impl Context {
         Self {
             config,
             monitor,
+            causes: Arc::default(),
             engine,
             variants,
             refusals,
@@ -127,8 +133,12 @@ impl Context {
     /// Remembers which headers selected the response that was found under `key`.
     pub(super) fn remember_variant(&self, base: &Key, key: &Key, stored: &StoredResponse) {
         if let Some(selection) = stored.selection() {
-            self.variants.remember(base, key, selection);
+            self.remember_selection(base, key, selection);
         }
+    }
+
+    pub(super) fn remember_selection(&self, base: &Key, key: &Key, selection: &Selection) {
+        self.variants.remember(base, key, selection);
     }
 
     /// Remembers that an inner layer handles requests for this key.

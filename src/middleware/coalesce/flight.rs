@@ -19,7 +19,10 @@ use crate::middleware::{
     body::response_body::ResponseBody,
     nested_flights::flights,
     outcome::{BypassReason, Outcome},
-    request::{conditions::RequestConditions, target::original_path},
+    request::{
+        conditions::RequestConditions,
+        target::{head_of, original_path},
+    },
     respond::{confirm, shared, with_outcome},
     response::stored::StoredResponse,
     warm_up_request::WarmUpRequest,
@@ -180,6 +183,7 @@ where
             let Some((mut call, headers)) = pending.send() else { return WorkResult::Declined };
             #[cfg(feature = "admin")]
             let host = crate::middleware::request::target::host_of(call.request.uri(), &headers);
+            context.causes.inspect_key(&context.config, &headers, || head_of(&call.request));
             let method = call.request.method().clone();
             let (refreshes, head) = (start.refreshes, context.config.copy_head(&call.request));
             let mut execution = context.monitor.execution(|| original_path(&call.request), Some(&key));

@@ -42,6 +42,7 @@ use crate::{
     monitor::{Execution, ExecutionResult},
     semantics::{
         freshness::{Freshness, ResponseTime},
+        grpc::response::is_server_failure,
         partial::{continues, inherit},
         shareable::is_stream,
         status::{Denial, is_stale_if_error, retry_after},
@@ -116,7 +117,9 @@ impl Leader<'_> {
         drop(flight);
         let time = ResponseTime { received_at: SystemTime::now(), delay: sent.elapsed() };
 
-        let has_failed = result.as_ref().map_or(true, |response| is_stale_if_error(response.status()));
+        let has_failed = result.as_ref().map_or(true, |response| {
+            is_stale_if_error(response.status()) || is_grpc && is_server_failure(response.headers())
+        });
         // Only a lease comes with the stored response.
         if has_failed && start.uncoordinated == Some(Uncoordinated::Poisoned) {
             let engine = &self.context.engine;
@@ -158,13 +161,16 @@ impl Leader<'_> {
 
         let replaced = cached.as_ref().filter(|cached| cached.is_cached());
         let body = if let Some(cached) = replaced
-            && self.checks_body(&head)
+            && (self.checks_body(&head)
+                || is_grpc && !is_stream_call && !cached.stored().freshness().stale_if_error.is_zero())
             && !is_stream(&head.headers)
             && let Ok(length) = declared_length(&head)
         {
             let (body, recorded) = Box::pin(self.context.record_whole(body, length)).await;
             let verdict = self.verdict(&head, &recorded);
-            if verdict == Verdict::Failure
+            let has_failed_late =
+                is_grpc && matches!(&recorded, Recorded::Complete((_, Some(trailers))) if is_server_failure(trailers));
+            if (verdict == Verdict::Failure || has_failed_late)
                 && let Some((stored, age)) = cached.instead_of_error(self.context.config.limits.uncacheable_ttl)
             {
                 self.context.engine.pause_refreshes(self.key, Duration::ZERO);

@@ -19,6 +19,7 @@ pub(super) mod ranges;
 mod recent;
 mod refusals;
 mod revalidate;
+pub(super) mod shadowed;
 mod sharing;
 mod steps;
 mod variants;

@@ -71,14 +71,19 @@ pub(crate) fn header_with_reason(headers: &HeaderMap, identity: &Identity, reaso
     let name = match reason {
         BypassReason::Range => Some(&header::RANGE),
         BypassReason::Directive => Some(&header::CACHE_CONTROL),
-        _ => {
-            let has_reason = |(name, line): &(&HeaderName, &HeaderValue)| {
-                line_reason((name, HeaderKind::of(name)), line, identity, false, Content::Forbidden) == Some(reason)
-            };
-            headers.iter().find(has_reason).map(|(name, _)| name)
-        }
+        _ => lines_with_reason(headers, identity).find(|line| line.2 == reason).map(|(name, ..)| name),
     };
     name.map(ToString::to_string)
+}
+
+/// Returns the lines because of which a request without a partition bypasses, each with its reason.
+pub(crate) fn lines_with_reason<'h>(
+    headers: &'h HeaderMap,
+    identity: &Identity,
+) -> impl Iterator<Item = (&'h HeaderName, &'h HeaderValue, BypassReason)> {
+    headers.iter().filter_map(|(name, line)| {
+        Some((name, line, line_reason((name, HeaderKind::of(name)), line, identity, false, Content::Forbidden)?))
+    })
 }
 
 /// Returns the reason why a request with this line bypasses.

@@ -1,13 +1,21 @@
 //! The gRPC calls that are coalesced, and their keys.
 
+use std::{
+    fmt,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+};
+
 use http::{HeaderMap, HeaderName, Method, request::Parts};
 use sha2::{Digest as _, Sha256};
 
 use super::{
     classify::{Content, header_reason},
     identity::Identity,
-    key::bounded,
-    target::{host, original},
+    key::{Keys, bounded},
+    target::original,
 };
 use crate::{
     key::Key,
@@ -34,6 +42,8 @@ pub(crate) struct CallKeys {
 pub(crate) struct MethodPattern {
     path: Box<str>,
     is_prefix: bool,
+    /// Shared by its clones.
+    has_matched: Arc<AtomicBool>,
 }
 
 impl MethodPattern {
@@ -43,33 +53,63 @@ impl MethodPattern {
         let (service, method) = path.strip_prefix('/')?.split_once('/')?;
         let has_method = is_prefix || !method.is_empty();
         let is_valid = !service.is_empty() && has_method && !method.contains('/') && !path.contains('*');
-        is_valid.then(|| Self { path: path.into(), is_prefix })
+        is_valid.then(|| Self { path: path.into(), is_prefix, has_matched: Arc::default() })
     }
 
     pub(crate) fn matches(&self, path: &str) -> bool {
         if self.is_prefix { path.starts_with(&*self.path) } else { *path == *self.path }
     }
+
+    /// Like [`matches`](Self::matches), and remembers a match.
+    fn receives(&self, path: &str) -> bool {
+        let matches = self.matches(path);
+        // Only the first call writes to memory that all threads read.
+        if matches && !self.has_matched() {
+            self.has_matched.store(true, Ordering::Relaxed);
+        }
+        matches
+    }
+
+    pub(super) fn has_matched(&self) -> bool {
+        self.has_matched.load(Ordering::Relaxed)
+    }
+}
+
+impl fmt::Display for MethodPattern {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}{}", self.path, if self.is_prefix { "*" } else { "" })
+    }
 }
 
 impl CallKeys {
     /// Returns the reason why a call bypasses, if its head is sufficient to decide that.
-    pub(crate) fn bypass_reason(&self, head: &Parts, identity: &Identity, has_partition: bool) -> Option<BypassReason> {
+    pub(crate) fn bypass_reason(
+        &self,
+        keys: &Keys,
+        head: &Parts,
+        identity: &Identity,
+        has_partition: bool,
+    ) -> Option<BypassReason> {
         let path = head.uri.path();
-        if head.method != Method::POST || !self.methods.iter().any(|pattern| pattern.matches(path)) {
+        // Patterns may overlap, and each must learn of its match.
+        let is_listed = self.methods.iter().filter(|pattern| pattern.receives(path)).count() > 0;
+        if head.method != Method::POST || !is_listed {
             return Some(BypassReason::Method);
         }
         if !is_grpc(&head.headers) {
             return Some(BypassReason::Content);
         }
         let reason = header_reason(&head.headers, identity, has_partition, Content::Read)?;
-        let is_known = reason == BypassReason::Identity && identity.is_known_from(&self.metadata, &head.headers);
+        let in_key = || [self.metadata.clone(), keys.added_headers(head)].concat();
+        let is_known = reason == BypassReason::Identity && identity.is_known_from(&in_key(), &head.headers);
         if is_known { None } else { Some(reason) }
     }
 
-    /// Returns the key of a call with this message, or `None` if its host is ambiguous.
-    pub(crate) fn of(&self, layer: &str, codes: ShareableCodes, head: &Parts, message: &[u8]) -> Option<Key> {
+    /// Returns the key of a call with this message, or `None` if its host is ambiguous or the application excludes it.
+    pub(crate) fn of(&self, keys: &Keys, codes: ShareableCodes, head: &Parts, message: &[u8]) -> Option<Key> {
         let uri = original(head);
-        let key = Key::builder(DOMAIN).part(layer).part(bounded(host(head, uri)?.as_bytes()));
+        let chosen = keys.of_call(head)?;
+        let key = Key::builder(DOMAIN).part(&*keys.layer).part(bounded(chosen.host.as_bytes()));
         // As the client sent it, and as a router may have changed it.
         let key = [uri, &head.uri].into_iter().fold(key, |key, uri| {
             let path = uri.path_and_query().map_or("", |path| path.as_str());
@@ -82,7 +122,8 @@ impl CallKeys {
             .into_iter()
             .chain(metadata)
             .fold(key, |key, name| key.part(name).group(head.headers.get_all(name)));
-        Some(key.group(accepted_encodings(&head.headers)).finish())
+        let key = key.group(accepted_encodings(&head.headers));
+        Some(chosen.variant.iter().fold(key, |key, variant| key.part(bounded(variant.canonical()))).finish())
     }
 }
 

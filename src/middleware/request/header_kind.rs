@@ -187,6 +187,16 @@ pub(crate) fn is_forwarding(name: &HeaderName) -> bool {
     }
 }
 
+/// Returns whether a browser requests a part of a page with this header. Such requests are meant to have their own key.
+pub(crate) fn selects_fragment(name: &HeaderName) -> bool {
+    name.as_str().starts_with("hx-") || matches!(name.as_str(), "turbo-frame" | "x-pjax" | "x-requested-with")
+}
+
+/// Returns whether a forwarding header may contain the path and the query of the request.
+pub(super) fn may_contain_query(name: &HeaderName) -> bool {
+    ["-path", "-uri", "-url"].iter().any(|ending| name.as_str().ends_with(ending))
+}
+
 fn contains_target(name: &str) -> bool {
     let Some(rest) = name.strip_prefix("x-") else {
         return matches!(

@@ -1,6 +1,6 @@
 //! Requests that identify a user.
 
-mod cookies;
+pub(crate) mod cookies;
 
 use std::{fmt, sync::Arc};
 
@@ -102,7 +102,8 @@ impl Identity {
 
     /// Ignores cookies by name. `*` at the end stands for any suffix: `_ga_*`. Only for cookies that no handler reads.
     ///
-    /// A `Cookie` header that is not written as in RFC 6265 still identifies a user.
+    /// If the value of such a cookie contains a comma, a blank, a quote or JSON, some servers read it as several cookies. The layer
+    /// therefore removes it from a request whose response may be shared. Any other malformed `Cookie` header identifies a user.
     ///
     /// # Panics
     ///
@@ -140,6 +141,32 @@ impl Identity {
         self
     }
 
+    /// Removes the ignored cookies in which a server may find another cookie, such as `_ga=1, sid=2`.
+    pub(crate) fn remove_ambiguous_cookies(&self, headers: &mut HeaderMap) -> SentCookies {
+        let ignored = &self.ignored_cookies;
+        if ignored.is_empty()
+            || !headers.get_all(COOKIE).iter().any(|line| cookies::has_ambiguous(ignored, line.as_bytes()))
+        {
+            return SentCookies(Vec::new());
+        }
+
+        let sent: Vec<_> = headers.get_all(COOKIE).iter().cloned().collect();
+        headers.remove(COOKIE);
+        for line in &sent {
+            if let Some(rest) = cookies::without_ambiguous(ignored, line.as_bytes()) {
+                let mut rest = HeaderValue::from_bytes(&rest).expect("parts of a header are a valid header");
+                rest.set_sensitive(line.is_sensitive());
+                headers.append(COOKIE, rest);
+            }
+        }
+        SentCookies(sent)
+    }
+
+    /// Returns the names of the cookies in a line that are not ignored, and `None` for text without a valid name.
+    pub(crate) fn unignored_cookies<'l>(&self, line: &'l HeaderValue) -> impl Iterator<Item = Option<&'l str>> {
+        cookies::unignored(&self.ignored_cookies, line.as_bytes())
+    }
+
     /// Returns the suffix of the key for the partition of a request.
     pub(crate) fn partition(&self, head: &Parts) -> Option<Vec<u8>> {
         let partition = self.partition.as_ref()?(head)?;
@@ -166,7 +193,7 @@ impl Identity {
 
     /// Returns whether a header is ignored because the partition replaces it. A request without a partition has no such
     /// replacement, so the header counts.
-    pub(super) fn is_ignored_for_partition(&self, name: &HeaderName) -> bool {
+    pub(crate) fn is_ignored_for_partition(&self, name: &HeaderName) -> bool {
         self.partition.is_some() && self.setting(name) == Some(false) && HeaderKind::of(name) == HeaderKind::Identity
     }
 
@@ -209,6 +236,20 @@ impl Identity {
     /// Returns whether the response to a request with these headers is shared only if it permits that.
     pub(crate) fn has_credentials(&self, headers: &HeaderMap) -> bool {
         self.rfc9111_authorization && headers.contains_key(AUTHORIZATION)
+    }
+}
+
+/// The `Cookie` lines as the client sent them. Empty if nothing was removed.
+#[must_use]
+pub(crate) struct SentCookies(Vec<HeaderValue>);
+
+impl SentCookies {
+    /// Gives a request that shares nothing its cookies back.
+    pub(crate) fn restore(self, headers: &mut HeaderMap) {
+        if !self.0.is_empty() {
+            headers.remove(COOKIE);
+            headers.extend(self.0.into_iter().map(|line| (COOKIE, line)));
+        }
     }
 }
 

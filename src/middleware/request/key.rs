@@ -4,9 +4,10 @@ use std::{borrow::Cow, fmt, sync::Arc};
 
 use http::{HeaderName, HeaderValue, Uri, header::FORWARDED, request::Parts};
 use sha2::{Digest as _, Sha256};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{
-    header_kind::{is_forwarding, without_addresses},
+    header_kind::{is_forwarding, may_contain_query, without_addresses},
     identity::Identity,
     pattern::{captures, is_valid},
     query::{decoded, is_named, name},
@@ -14,7 +15,7 @@ use super::{
     target::{host, mount, original, plain_host, sent_authorities, strips},
 };
 use crate::{
-    key::{Key, KeyBuilder},
+    key::{Digest, Key, KeyBuilder},
     middleware::outcome::BypassReason,
     semantics::headers::header_name,
 };
@@ -51,7 +52,8 @@ const DOMAIN: &str = "http request 4";
 ///   which browsers request a part of a page;
 /// - headers with `_` or `.` in their name, because some servers read it as `-`.
 ///
-/// Remove them with [`ignore_forwarded`](Self::ignore_forwarded).
+/// Remove them with [`ignore_forwarded`](Self::ignore_forwarded). The log names one that gives requests for the same URI different
+/// keys. Query parameters that the key ignores are also ignored in a forwarded copy of the URI, such as `X-Envoy-Original-Path`.
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct RequestKey<'a> {
@@ -61,10 +63,10 @@ pub struct RequestKey<'a> {
     scan: Scan<'a>,
     host: Option<Cow<'a, str>>,
     /// Takes the place of the path, with the values of its parameters.
-    pattern: Option<(&'a str, Vec<&'a str>)>,
+    pattern: Option<(Box<str>, Vec<&'a str>)>,
     /// The pairs that count, if that is not the whole query.
     query: Option<Vec<&'a str>>,
-    unforwarded: Vec<&'a str>,
+    unforwarded: Vec<&'a HeaderName>,
     /// The headers that the application has added.
     headers: Vec<HeaderName>,
     variant: Option<KeyBuilder>,
@@ -139,12 +141,14 @@ impl<'a> RequestKey<'a> {
     }
 
     /// Removes query parameters by name. `*` at the end stands for any suffix: `utm_*`.
-    pub fn ignore_query<'n>(self, names: impl IntoIterator<Item = &'n str>) -> Self {
+    pub fn ignore_query(self, names: impl IntoIterator<Item: AsRef<str>>) -> Self {
         let names: Vec<_> = names.into_iter().collect();
-        self.select_query(|pair| !names.iter().any(|name| is_named(pair, name)))
+        self.select_query(|pair| !names.iter().any(|name| is_named(pair, name.as_ref())))
     }
 
     /// Removes all query parameters but these. `*` at the end stands for any suffix.
+    ///
+    /// `only_query([])` removes the whole query. For owned names, pass `names.iter().map(String::as_str)`.
     pub fn only_query<'n>(self, names: impl IntoIterator<Item = &'n str>) -> Self {
         let names: Vec<_> = names.into_iter().collect();
         self.select_query(|pair| names.iter().any(|name| is_named(pair, name)))
@@ -167,10 +171,11 @@ impl<'a> RequestKey<'a> {
     /// # Panics
     ///
     /// If the pattern is not valid.
-    pub fn path_pattern(mut self, pattern: &'a str) -> Self {
+    pub fn path_pattern(mut self, pattern: impl AsRef<str>) -> Self {
+        let pattern = pattern.as_ref();
         if let Some(parameters) = captures(pattern, self.uri.path()) {
             let counted = parameters.into_iter().filter(|(name, _)| !name.starts_with('_'));
-            self.pattern = Some((pattern, counted.map(|(_, value)| value).collect()));
+            self.pattern = Some((pattern.into(), counted.map(|(_, value)| value).collect()));
         } else {
             assert!(is_valid(pattern), "`path_pattern`: {pattern:?} is not a pattern such as \"/users/{{id}}\"");
         }
@@ -180,8 +185,12 @@ impl<'a> RequestKey<'a> {
     /// Removes headers in which a proxy forwards the host, scheme or path, and headers with `_` or `.`.
     ///
     /// Only for headers that the proxy sets on every request, whatever the client sent, or that the handler does not read.
-    pub fn ignore_forwarded(mut self, names: impl IntoIterator<Item = &'a str>) -> Self {
-        self.unforwarded.extend(names);
+    pub fn ignore_forwarded(mut self, names: impl IntoIterator<Item: AsRef<str>>) -> Self {
+        if self.scan.has_forwarding {
+            let headers = &self.head.headers;
+            let present = |name: &str| headers.keys().find(|present| name.eq_ignore_ascii_case(present.as_str()));
+            self.unforwarded.extend(names.into_iter().filter_map(|name| present(name.as_ref())));
+        }
         self
     }
 
@@ -214,7 +223,7 @@ impl<'a> RequestKey<'a> {
             // A path starts with a slash, so it never equals this.
             Some((pattern, values)) => {
                 let values = values.iter().map(|value| bounded(value.as_bytes()));
-                values.fold(key.part("pattern").part(pattern), KeyBuilder::part)
+                values.fold(key.part("pattern").part(&**pattern), KeyBuilder::part)
             }
         };
         // A URI without the parameters that are removed has the same key for all layers of this name.
@@ -253,22 +262,38 @@ impl<'a> RequestKey<'a> {
         if !self.scan.has_forwarding {
             return;
         }
-        let ignored =
-            |name: &HeaderName| self.unforwarded.iter().any(|other| other.eq_ignore_ascii_case(name.as_str()));
-        let headers = &self.head.headers;
-        let names = headers.keys().filter(|name| is_forwarding(name) && !ignored(name));
-        let mut names: Vec<_> = names.collect();
-        names.sort_unstable_by_key(|name| name.as_str());
-        for name in names {
-            let lines = headers.get_all(name).iter().map(HeaderValue::as_bytes);
-            if *name != FORWARDED {
+        for name in self.forwarded_names() {
+            let lines = self.head.headers.get_all(name).iter().map(HeaderValue::as_bytes);
+            if *name != FORWARDED && (self.query.is_none() || !may_contain_query(name)) {
                 self.add("header", name.as_str(), lines);
                 continue;
             }
-            let lines: Vec<_> = lines.map(without_addresses).collect();
-            if lines.iter().flatten().any(|&byte| byte != b',') {
+            let lines: Vec<_> = lines.map(|line| self.forwarded_value(name, line)).collect();
+            if *name != FORWARDED || lines.iter().flat_map(|line| line.iter()).any(|&byte| byte != b',') {
                 self.add("header", name.as_str(), lines);
             }
+        }
+    }
+
+    fn forwarded_names(&self) -> Vec<&'a HeaderName> {
+        let names = self.head.headers.keys().filter(|name| is_forwarding(name) && !self.unforwarded.contains(name));
+        let mut names: Vec<_> = names.collect();
+        names.sort_unstable_by_key(|name| name.as_str());
+        names
+    }
+
+    /// Returns the part of a forwarded line that counts. A proxy's copy of the request's query counts like the query itself.
+    fn forwarded_value<'l>(&self, name: &HeaderName, line: &'l [u8]) -> Cow<'l, [u8]> {
+        if *name == FORWARDED {
+            return without_addresses(line).into();
+        }
+        let (Some(pairs), Some(sent)) = (&self.query, self.uri.query()) else { return line.into() };
+        match line.strip_suffix(sent.as_bytes()).and_then(|rest| rest.strip_suffix(b"?")) {
+            Some(path) if may_contain_query(name) && !path.contains(&b'?') => match pairs.as_slice() {
+                [] => path.into(),
+                pairs => [path, b"?", pairs.join("&").as_bytes()].concat().into(),
+            },
+            _ => line.into(),
         }
     }
 
@@ -315,6 +340,12 @@ impl<'a> RequestKey<'a> {
 /// The closure of `SingleflightLayer::key`.
 type Refine = dyn Fn(RequestKey<'_>) -> RequestKey<'_> + Send + Sync;
 
+/// The parts of a [`RequestKey`] that apply to a gRPC call.
+pub(crate) struct CallKey<'a> {
+    pub(super) host: Cow<'a, str>,
+    pub(super) variant: Option<Key>,
+}
+
 /// Makes the keys of a layer.
 #[derive(Clone)]
 pub(crate) struct Keys {
@@ -325,6 +356,14 @@ pub(crate) struct Keys {
 }
 
 impl Keys {
+    /// Adds a closure after the earlier ones.
+    pub(crate) fn add(&mut self, key: impl Fn(RequestKey<'_>) -> RequestKey<'_> + Send + Sync + 'static) {
+        self.refine = Some(match self.refine.take() {
+            Some(earlier) => Arc::new(move |request| key(earlier(request))),
+            None => Arc::new(key),
+        });
+    }
+
     /// Returns the key of a request before it is finished, or `None` if its host is ambiguous.
     fn start<'a>(&self, head: &'a Parts, scan: Scan<'a>) -> Option<RequestKey<'a>> {
         let key = RequestKey::new(head, scan)?;
@@ -364,6 +403,33 @@ impl Keys {
     /// Returns the key that invalidates a URI, or `None` if its host is ambiguous. A request that bypasses has one, too.
     pub(crate) fn primary_of(&self, head: &Parts) -> Option<Key> {
         Some(self.start(head, Scan::of(&head.headers))?.primary(&self.layer))
+    }
+
+    /// Returns the digest of a request's URI, and a hash of each forwarding header that is part of its key by default.
+    pub(crate) fn forwarded<'a>(&self, head: &'a Parts) -> Option<(Digest, Vec<(&'a HeaderName, u64)>)> {
+        let key = self.start(head, Scan::of(&head.headers))?;
+        let hash = |name: &HeaderName| {
+            let lines = head.headers.get_all(name).iter().map(|line| key.forwarded_value(name, line.as_bytes()));
+            lines.fold(0, |hash, line| xxh3_64_with_seed(&line, hash))
+        };
+        let names = key.forwarded_names().into_iter().filter(|name| !key.headers.contains(name));
+        Some((key.primary(&self.layer).digest(), names.map(|name| (name, hash(name))).collect()))
+    }
+
+    /// Returns the headers that the application has added to the key of a request.
+    pub(crate) fn added_headers(&self, head: &Parts) -> Vec<HeaderName> {
+        let key = self.refine.as_ref().and_then(|_| self.start(head, Scan::of(&head.headers)));
+        key.map(|key| key.headers).unwrap_or_default()
+    }
+
+    /// Returns what the application has made of the key of a gRPC call, or `None` if the call has no key.
+    pub(crate) fn of_call<'a>(&self, head: &'a Parts) -> Option<CallKey<'a>> {
+        if self.refine.is_none() {
+            return Some(CallKey { host: host(head, original(head))?, variant: None });
+        }
+        let key = self.start(head, Scan::of(&head.headers)).filter(|key| !key.bypasses)?;
+        let variant = key.variant.map(KeyBuilder::finish);
+        Some(CallKey { host: key.host.unwrap_or_default(), variant })
     }
 
     /// Returns whether the host of a URI is part of its key, or whether it has no key.

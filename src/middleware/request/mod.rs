@@ -4,10 +4,13 @@ pub(super) mod body_key;
 pub(super) mod classify;
 pub(super) mod conditions;
 pub(super) mod grpc_key;
+#[expect(clippy::disallowed_methods, reason = "measures the time without a matching call")]
+pub(super) mod grpc_methods;
 pub(super) mod header_kind;
 pub(super) mod identity;
 pub(super) mod key;
-mod pattern;
+pub(super) mod pattern;
 pub(super) mod query;
+pub(super) mod route_name;
 pub(super) mod scan;
 pub(super) mod target;

@@ -30,7 +30,7 @@ pub(super) fn captures<'p, 'v>(mut pattern: &'p str, mut path: &'v str) -> Optio
 }
 
 /// Returns whether a pattern matches any path.
-pub(super) fn is_valid(pattern: &str) -> bool {
+pub(crate) fn is_valid(pattern: &str) -> bool {
     // With its braces unescaped, a valid pattern matches itself.
     pattern.starts_with('/') && captures(pattern, &pattern.replace("{{", "{").replace("}}", "}")).is_some()
 }

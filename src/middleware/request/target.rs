@@ -91,6 +91,17 @@ pub(crate) fn host_of(uri: &Uri, headers: &http::HeaderMap) -> Option<http::uri:
     uri.authority().cloned().or_else(from_header)
 }
 
+/// Returns a copy of the head of a request.
+pub(crate) fn head_of<B>(request: &Request<B>) -> Parts {
+    let (mut head, ()) = Request::new(()).into_parts();
+    head.method.clone_from(request.method());
+    head.uri.clone_from(request.uri());
+    head.version = request.version();
+    head.headers.clone_from(request.headers());
+    head.extensions.clone_from(request.extensions());
+    head
+}
+
 /// Returns the path as the client sent it.
 pub(crate) fn original_path<B>(request: &Request<B>) -> &str {
     sent_uri(request.uri(), request.extensions()).path()

@@ -3,7 +3,7 @@
 //! Another version may add and remove fields: unknown ones are ignored, and missing ones are empty. Any client that may publish
 //! to the channels of the application can forge a report, so its size is limited. The page shows its texts as text.
 
-use std::cmp::Reverse;
+use std::{cmp::Reverse, collections::BTreeMap};
 
 use serde::{Deserialize, Serialize};
 
@@ -17,6 +17,10 @@ pub(super) const MAX_STEPS: usize = 60;
 
 /// The maximum length of the lists of which the page shows the top.
 const MAX_TOP: usize = 30;
+
+/// The maximum number of routes in shadow mode, and of the names that have differed for each.
+const MAX_ROUTES: usize = 100;
+const MAX_NAMES: usize = 6;
 
 /// The maximum length of all other lists.
 const MAX_LIST: usize = 200;
@@ -111,6 +115,7 @@ pub(crate) struct Report {
     pub(crate) slowest: Vec<SlowExecution>,
     pub(crate) bypassed: Vec<Cause>,
     pub(crate) not_cached: Vec<Cause>,
+    pub(crate) shadow: Vec<Prediction>,
     pub(crate) limits: Vec<Limit>,
 }
 
@@ -201,6 +206,63 @@ pub(crate) struct Cause {
     pub(crate) count: u64,
 }
 
+/// What shadow mode has found for a route, which is empty for a group.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Prediction {
+    pub(crate) layer: String,
+    pub(crate) route: String,
+    pub(crate) requests: u64,
+    /// The executions that the mode "on" would need, by reason.
+    pub(crate) executions: BTreeMap<String, u64>,
+    pub(crate) comparisons: u64,
+    /// The mismatches between concurrent requests.
+    pub(crate) concurrent: u64,
+    pub(crate) over_time: u64,
+    /// The number of mismatches in which each part of the result differed.
+    pub(crate) result: BTreeMap<String, u64>,
+    /// The same for the headers and cookies of the requests.
+    pub(crate) request: BTreeMap<String, u64>,
+}
+
+impl Prediction {
+    /// Adds the findings of another replica.
+    pub(crate) fn add(&mut self, other: &Self) {
+        for (sum, more) in [
+            (&mut self.requests, other.requests),
+            (&mut self.comparisons, other.comparisons),
+            (&mut self.concurrent, other.concurrent),
+            (&mut self.over_time, other.over_time),
+        ] {
+            *sum = sum.saturating_add(more);
+        }
+        for (sums, more) in [
+            (&mut self.executions, &other.executions),
+            (&mut self.result, &other.result),
+            (&mut self.request, &other.request),
+        ] {
+            for (name, count) in more {
+                let sum = sums.entry(name.clone()).or_default();
+                *sum = sum.saturating_add(*count);
+            }
+        }
+    }
+
+    /// Sorts routes with mismatches first, and then the busy ones.
+    pub(crate) fn rank(&self) -> Reverse<(bool, bool, u64)> {
+        Reverse((self.concurrent > 0, self.over_time > 0, self.requests))
+    }
+
+    /// Keeps the most frequent names.
+    pub(crate) fn shorten(&mut self) {
+        for counts in [&mut self.result, &mut self.request] {
+            let mut names: Vec<_> = std::mem::take(counts).into_iter().collect();
+            top(&mut names, MAX_NAMES, |(_, count)| Reverse(*count));
+            counts.extend(names);
+        }
+    }
+}
+
 impl Report {
     pub(crate) fn encode(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("texts and numbers can be encoded")
@@ -229,6 +291,8 @@ impl Report {
         top(&mut self.slowest, MAX_TOP, |execution| Reverse(execution.ms));
         top(&mut self.bypassed, MAX_TOP, |cause| Reverse(cause.count));
         top(&mut self.not_cached, MAX_TOP, |cause| Reverse(cause.count));
+        top(&mut self.shadow, MAX_ROUTES, Prediction::rank);
+        self.shadow.iter_mut().for_each(Prediction::shorten);
     }
 }
 

@@ -16,6 +16,11 @@ pub(crate) fn is_grpc(headers: &HeaderMap) -> bool {
     matches!(suffix, Some([] | [b'+' | b';', ..]))
 }
 
+/// Returns whether the content type is `application/grpc-web`, in any of its forms.
+pub(crate) fn is_grpc_web(headers: &HeaderMap) -> bool {
+    single_line(headers, CONTENT_TYPE).is_some_and(|line| line.as_bytes().starts_with(b"application/grpc-web"))
+}
+
 /// The first bytes of a body, which contain the length of its first message.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct MessagePrefix {

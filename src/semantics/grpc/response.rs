@@ -81,6 +81,13 @@ impl ShareableCodes {
     }
 }
 
+/// Returns whether headers or trailers report a failure of the server, which corresponds to a 5xx: `UNKNOWN`, `DEADLINE_EXCEEDED`,
+/// `INTERNAL`, `UNAVAILABLE` or `DATA_LOSS`.
+pub(crate) fn is_server_failure(fields: &HeaderMap) -> bool {
+    single_line(fields, "grpc-status")
+        .is_some_and(|code| matches!(code.as_bytes(), b"2" | b"4" | b"13" | b"14" | b"15"))
+}
+
 /// Returns the status code of a response, or `None` if it is missing or ambiguous.
 fn grpc_status(headers: &HeaderMap, body: &[u8], trailers: Option<&HeaderMap>) -> Option<u32> {
     let fields = match trailers {

@@ -105,6 +105,8 @@ impl BodyKey {
     /// If none of the pointers matches, the request bypasses the layer and invalidates nothing. With the feature `tracing`, that logs
     /// a warning, because a pointer is probably misspelt.
     ///
+    /// For owned pointers, pass `pointers.iter().map(String::as_str)`.
+    ///
     /// ```
     /// # use tower_singleflight::BodyKey;
     /// // Ignores the member `session`.

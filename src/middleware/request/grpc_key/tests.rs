@@ -2,6 +2,10 @@ use http::Request;
 
 use super::*;
 
+fn keys(layer: &str) -> Keys {
+    Keys { layer: layer.into(), refine: None, shares_streams: false }
+}
+
 fn calls() -> CallKeys {
     CallKeys { methods: Vec::new(), metadata: vec!["x-tenant".parse().unwrap()], max_message: 99 }
 }
@@ -15,7 +19,7 @@ fn head(uri: &str, lines: &[(&str, &str)]) -> Parts {
 }
 
 fn key(uri: &str, lines: &[(&str, &str)], message: &[u8]) -> Key {
-    calls().of("test", ShareableCodes::default(), &head(uri, lines), message).unwrap()
+    calls().of(&keys("test"), ShareableCodes::default(), &head(uri, lines), message).unwrap()
 }
 
 /// Fails if a part is missing in the key, or two parts run together.
@@ -67,13 +71,13 @@ fn other_headers_do_not_count() {
 fn replicas_with_different_shared_codes_have_different_keys() {
     let mut more = ShareableCodes::default();
     assert!(more.add(5));
-    let of = |codes| calls().of("test", codes, &head(URI, &[]), b"a");
+    let of = |codes| calls().of(&keys("test"), codes, &head(URI, &[]), b"a");
     assert_ne!(of(more), of(ShareableCodes::default()));
 }
 
 #[test]
 fn servers_of_one_layer_have_one_key() {
-    let of = |layer, uri| calls().of(layer, ShareableCodes::default(), &head(uri, &[]), b"a").unwrap();
+    let of = |layer, uri| calls().of(&keys(layer), ShareableCodes::default(), &head(uri, &[]), b"a").unwrap();
     let key = of("greeter", "http://10.0.0.7:5000/hello.Greeter/Say");
     assert_eq!(key, of("greeter", "http://localhost:5001/hello.Greeter/Say"));
     assert_eq!(key, of("greeter", "/hello.Greeter/Say"));
@@ -100,7 +104,7 @@ fn only_listed_methods_are_coalesced() {
     let reason = |method: &str, uri: &str, content_type: &str, line: (&str, &str)| {
         let request = Request::builder().method(method).uri(uri).header("content-type", content_type);
         let (head, ()) = request.header(line.0, line.1).body(()).unwrap().into_parts();
-        calls.bypass_reason(&head, &Identity::new(), false)
+        calls.bypass_reason(&keys("test"), &head, &Identity::new(), false)
     };
     let (grpc, none) = ("application/grpc", ("te", "trailers"));
     for content_type in [grpc, "application/grpc+proto", "application/grpc;charset=utf-8"] {

@@ -17,6 +17,36 @@ pub(super) fn without<'l>(ignored: &[Box<str>], line: &'l [u8]) -> Vec<&'l [u8]>
     }
 }
 
+/// Returns whether a line has an `ignored` cookie whose value servers read in different ways.
+pub(super) fn has_ambiguous(ignored: &[Box<str>], line: &[u8]) -> bool {
+    pairs(line).any(|pair| is_ambiguous(ignored, pair))
+}
+
+/// Returns a line without those cookies, or `None` if nothing is left. A browser never sends `;` within a cookie.
+pub(super) fn without_ambiguous(ignored: &[Box<str>], line: &[u8]) -> Option<Vec<u8>> {
+    let rest: Vec<_> = pairs(line).filter(|pair| !is_ambiguous(ignored, pair)).collect();
+    (!rest.is_empty()).then(|| rest.join(&b"; "[..]))
+}
+
+fn is_ambiguous(ignored: &[Box<str>], pair: &[u8]) -> bool {
+    name(pair).is_none() && has_ignored_name(ignored, pair)
+}
+
+/// Returns the names of the cookies that are not `ignored`, and `None` for text without a valid name, which may be a value.
+pub(super) fn unignored<'l>(ignored: &[Box<str>], line: &'l [u8]) -> impl Iterator<Item = Option<&'l str>> {
+    let valid = |pair| str::from_utf8(split(pair)?.0).ok().filter(|name| is_name(name));
+    pairs(line).filter(|pair| !has_ignored_name(ignored, pair)).map(valid)
+}
+
+fn has_ignored_name(ignored: &[Box<str>], pair: &[u8]) -> bool {
+    split(pair).is_some_and(|(name, _)| ignored.iter().any(|ignored| is_named(name, ignored)))
+}
+
+fn split(pair: &[u8]) -> Option<(&[u8], &[u8])> {
+    let end = pair.iter().position(|&byte| byte == b'=')?;
+    Some((&pair[..end], &pair[end + 1..]))
+}
+
 fn pairs(line: &[u8]) -> impl Iterator<Item = &[u8]> {
     line.split(|&byte| byte == b';').map(|pair| pair.strip_prefix(b" ").unwrap_or(pair))
 }
@@ -27,8 +57,7 @@ fn is_ignored(ignored: &[Box<str>], pair: &[u8]) -> bool {
 
 /// Returns the name of a cookie, or `None` without a valid value.
 fn name(pair: &[u8]) -> Option<&[u8]> {
-    let (name, value) = pair.split_at(pair.iter().position(|&byte| byte == b'=')?);
-    let value = &value[1..];
+    let (name, value) = split(pair)?;
     let value = value.strip_prefix(b"\"").and_then(|value| value.strip_suffix(b"\"")).unwrap_or(value);
     value.iter().all(is_octet).then_some(name)
 }
@@ -42,7 +71,7 @@ fn is_named(name: &[u8], pattern: &str) -> bool {
 }
 
 /// Returns whether `name` is a valid cookie name.
-pub(super) fn is_name(name: &str) -> bool {
+pub(crate) fn is_name(name: &str) -> bool {
     !name.is_empty() && name.as_bytes().iter().all(|byte| is_octet(byte) && *byte != b'=')
 }
 

@@ -1,0 +1,40 @@
+//! The methods of a group about its [`Mode`].
+
+use super::{
+    mode::{Mode, ModeSwitch},
+    run::Group,
+    shadow::Sample,
+};
+
+impl<T: Clone + Send + Sync + 'static> Group<T> {
+    /// Sets the [mode](crate::docs::rollout) in which the group starts. Default: [`Mode::On`].
+    ///
+    /// In the other modes, each caller runs its own work, [`get`](Self::get) finds nothing, and [`put`](Self::put) only invalidates.
+    /// [`run_strict`](Self::run_strict) is always coordinated, because a job must not run twice.
+    ///
+    /// The group and its later clones get their own switch for [`set_mode`](Self::set_mode).
+    #[must_use]
+    pub fn mode(self, mode: Mode) -> Self {
+        self.set(|config| config.rollout.switch = ModeSwitch::new(mode))
+    }
+
+    /// Sets the share of keys that shadow mode observes. All replicas choose the same keys. Default: 1, all of them.
+    ///
+    /// # Panics
+    ///
+    /// Unless `share` is above 0 and at most 1.
+    #[must_use]
+    pub fn shadow_sample(self, share: f64) -> Self {
+        self.set(|config| config.rollout.sample = Sample::new(share))
+    }
+
+    /// Changes the mode of this group and its clones, in this process. Calls that have started keep their mode.
+    pub fn set_mode(&self, mode: Mode) {
+        self.config.rollout.switch.set(mode);
+    }
+
+    /// Returns the current mode.
+    pub fn current_mode(&self) -> Mode {
+        self.config.rollout.mode()
+    }
+}

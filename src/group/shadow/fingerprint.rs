@@ -1,0 +1,99 @@
+//! What shadow mode stores in place of a result.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    backend::Tag,
+    codec::{Codec, CodecError},
+};
+
+/// Begins each payload. No stored response and no value of this crate's codecs does.
+const MAGIC: &[u8] = b"\xfeshadow 1";
+
+/// The maximum number of names in each list. Clients choose the headers of requests.
+const MAX_NAMES: usize = 96;
+
+/// The maximum length of a name.
+const MAX_NAME: usize = 64;
+
+/// Hashes of a result and of its request, from which neither can be restored.
+#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Fingerprint {
+    /// The hash of the whole result, or `None` if it cannot be compared, such as a 304.
+    pub(crate) digest: Option<u64>,
+    /// The hashes of its parts, such as the body or a header.
+    pub(crate) result: Hashes,
+    /// The same for the request.
+    pub(crate) request: Hashes,
+    /// Tells which requests the result is for, in the encoding of its layer. Empty for all.
+    pub(crate) selection: Vec<u8>,
+    /// Not encoded, because the backend's record contains them.
+    #[serde(skip)]
+    pub(crate) tags: Vec<Tag>,
+}
+
+/// Short hashes by name. They only name a difference. With 16 bits, they identify no value, not even an IP address.
+#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Hashes(BTreeMap<String, u16>);
+
+impl Hashes {
+    /// Adds a value. Several values with one name count in their order.
+    pub(crate) fn add(&mut self, name: &str, value: &[u8]) {
+        if name.len() <= MAX_NAME && (self.0.len() < MAX_NAMES || self.0.contains_key(name)) {
+            let hash = self.0.entry(name.to_owned()).or_default();
+            *hash = xxhash_rust::xxh3::xxh3_64_with_seed(value, u64::from(*hash)) as u16;
+        }
+    }
+
+    /// Returns the names that have another value in `other`, or that only one of them has.
+    pub(crate) fn differences<'a>(&'a self, other: &'a Self) -> Vec<&'a str> {
+        let names: BTreeSet<_> = self.0.keys().chain(other.0.keys()).collect();
+        names.into_iter().filter(|name| self.0.get(*name) != other.0.get(*name)).map(String::as_str).collect()
+    }
+}
+
+pub(super) struct FingerprintCodec;
+
+impl Codec<Arc<Fingerprint>> for FingerprintCodec {
+    fn encode(&self, fingerprint: &Arc<Fingerprint>) -> Result<Bytes, CodecError> {
+        Ok(postcard::to_extend(&**fingerprint, MAGIC.to_vec())?.into())
+    }
+
+    fn decode(&self, payload: Bytes) -> Result<Arc<Fingerprint>, CodecError> {
+        let encoded = payload.strip_prefix(MAGIC).ok_or("the record is not a fingerprint of this version")?;
+        Ok(Arc::new(postcard::from_bytes(encoded)?))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn hashes(lines: &[(&str, &str)]) -> Hashes {
+        let mut hashes = Hashes::default();
+        lines.iter().for_each(|(name, value)| hashes.add(name, value.as_bytes()));
+        hashes
+    }
+
+    #[test]
+    fn changed_added_and_removed_names_differ() {
+        let one = hashes(&[("same", "1"), ("changed", "1"), ("removed", "1"), ("list", "1"), ("list", "3")]);
+        let other = hashes(&[("same", "1"), ("changed", "2"), ("added", "1"), ("list", "2"), ("list", "3")]);
+        assert_eq!(one.differences(&other), ["added", "changed", "list", "removed"]);
+    }
+
+    /// Fails if a client can make a record large.
+    #[test]
+    fn invented_names_are_bounded() {
+        let mut hashes = hashes(&[(&"x".repeat(MAX_NAME + 1), "")]);
+        assert!(hashes.0.is_empty());
+        (0..1000).for_each(|name| hashes.add(&name.to_string(), b""));
+        assert_eq!(hashes.0.len(), MAX_NAMES);
+    }
+}

@@ -1,0 +1,18 @@
+//! Shadow mode: finds out what would be shared, while each caller runs its own work.
+//!
+//! Beside each request, a task takes part in a real flight, under a variant of the request's key. The result of that flight is not the
+//! response, but its [`Fingerprint`]. So the prediction follows the same protocol as the mode "on", across replicas, with its
+//! lifetimes, refreshes, invalidations and purges. No request waits for it.
+
+mod fingerprint;
+mod overlaps;
+mod prediction;
+mod sample;
+mod trial;
+
+pub(crate) use self::{
+    fingerprint::Fingerprint,
+    prediction::Shadow,
+    sample::Sample,
+    trial::{Observed, Reporter, Sharing, shadow_key},
+};

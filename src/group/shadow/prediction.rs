@@ -1,0 +1,233 @@
+//! Runs the flights of fingerprints, and reports what they show.
+
+use std::{sync::Arc, time::Duration};
+
+use tokio::{
+    runtime::Handle,
+    time::{Instant, sleep},
+};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::{
+    fingerprint::{Fingerprint, FingerprintCodec},
+    overlaps::{Execution, Overlaps},
+    trial::{End, Observed, Reporter, Sharing, Trial},
+};
+#[cfg(feature = "admin")]
+use crate::monitor::Process;
+use crate::{
+    group::{
+        answer::{Answer, Source, Uncoordinated, Work, WorkResult},
+        budget::Budget,
+        engine::Engine,
+        options::Options,
+        table::Table,
+    },
+    key::Key,
+    monitor::{Mismatch, Monitor, ShadowMonitor, ShadowRoute},
+};
+
+/// The maximum number of requests that a layer or group observes at a time. It bounds the memory while the store or the work hangs.
+const MAX_TRIALS: usize = 16_384;
+
+/// The number of keys that a request tries, because only a result shows which requests it is for.
+const MAX_KEYS: usize = 3;
+
+/// The resolution of tokio's timers.
+const TICK: Duration = Duration::from_millis(1);
+
+/// The shadow mode of a layer or group, and of its clones.
+pub(crate) struct Shadow {
+    engine: Engine<Arc<Fingerprint>>,
+    pub(crate) monitor: Arc<ShadowMonitor>,
+    trials: Arc<Budget>,
+    overlaps: Overlaps,
+}
+
+impl Shadow {
+    /// Returns the shadow mode on the backend of `real`.
+    pub(crate) fn new<T: Clone + Send + Sync + 'static>(real: &Engine<T>) -> Arc<Self> {
+        let name = real.monitor.name();
+        let mut engine = Engine::new(Arc::clone(&real.backend), Arc::new(FingerprintCodec), name)
+            .with_brief_work()
+            .with_tags(|fingerprint: &Arc<Fingerprint>| fingerprint.tags.clone());
+        // No real request waits or is refreshed, so the usual metrics and warnings must not say so.
+        engine.table = Arc::new(Table::without_gauges());
+        engine.monitor = Monitor::muted(name);
+        // During an outage, the room for copies belongs to the routes that are on.
+        engine.has_copies = false;
+
+        let monitor = Arc::new(ShadowMonitor::new(name));
+        #[cfg(feature = "admin")]
+        real.process_state().get::<Process>().add_shadow(&monitor);
+        Arc::new(Self { engine, monitor, trials: Arc::default(), overlaps: Overlaps::new() })
+    }
+
+    /// Starts to observe a request of a layer or group with these options. Returns `None` if too many are observed.
+    pub(crate) fn observe<O: Observed>(
+        self: &Arc<Self>,
+        request: O,
+        route: ShadowRoute,
+        options: &Options,
+    ) -> Option<Reporter<O>> {
+        // A service may be called outside the runtime that polls its future.
+        let runtime = Handle::try_current().ok()?;
+        let Some(permit) = self.trials.take(MAX_TRIALS) else {
+            self.monitor.skipped(MAX_TRIALS);
+            return None;
+        };
+        let (trial, reporter) = Trial::start(request, route, permit);
+        // The other limits protect the real work, so a fingerprint takes no permit of `max_executions`.
+        let Options { lease_ttl, wait_timeout, max_work, max_detached, .. } = *options;
+        let options = Options { lease_ttl, wait_timeout, max_work, max_detached, ..Options::default() };
+
+        let shadow = Arc::clone(self);
+        runtime.spawn(async move { shadow.predict(&trial, &options).await });
+        Some(reporter)
+    }
+
+    /// Counts a request, and compares its result with the one that it would have received.
+    async fn predict<O: Observed>(&self, trial: &Arc<Trial<O>>, options: &Options) {
+        let prediction = self.find(trial, options).await;
+        let end = trial.end().await;
+        if end.is_some_and(|end| trial.request.is_delegated(&end.output)) {
+            return;
+        }
+
+        trial.route.request(trial.started);
+        match (prediction, end) {
+            (Prediction::Received { key, shared, has_joined }, Some(end)) => {
+                self.compare(trial, end, &key, &shared, has_joined);
+            }
+            (Prediction::Uncacheable, end) => {
+                // The cause lies in the results, and this one may show it.
+                let reason = match end.map(|end| trial.request.sharing(&end.output)) {
+                    Some(Sharing::Refused { reason, .. }) => reason,
+                    _ => Uncoordinated::Uncacheable.label(),
+                };
+                trial.route.execution(reason, trial.started);
+            }
+            (Prediction::Alone(reason), _) => trial.route.execution(reason, trial.started),
+            (Prediction::Received { .. } | Prediction::Answered | Prediction::Led, _) => {}
+        }
+    }
+
+    /// Finds out how a request would be answered.
+    async fn find<O: Observed>(&self, trial: &Arc<Trial<O>>, options: &Options) -> Prediction {
+        let request = &trial.request;
+        if let Some(key) = request.looks_first()
+            && Box::pin(self.is_stored(request, &key)).await
+        {
+            return Prediction::Answered;
+        }
+        if let Some(reason) = request.bypasses() {
+            return Prediction::Alone(reason);
+        }
+
+        for _ in 0..MAX_KEYS {
+            let key = request.key();
+            let answer = match self.engine.at_hand(&key) {
+                Some(found) => Answer::Value(found.value, Source::Hit { age: found.age }),
+                None => Box::pin(self.engine.coalesce(key.clone(), lead(trial, &key), options)).await.0,
+            };
+            match answer {
+                Answer::Value(shared, source) => match source {
+                    _ if !request.accepts(&key, &shared) => {}
+                    Source::Led | Source::Uncoordinated(_) => return Prediction::Led,
+                    source => {
+                        let has_joined = matches!(source, Source::JoinedHere | Source::JoinedElsewhere);
+                        return Prediction::Received { key, shared, has_joined };
+                    }
+                },
+                Answer::Uncoordinated(_, Uncoordinated::Uncacheable) => return Prediction::Uncacheable,
+                Answer::Uncoordinated(_, reason) | Answer::Refused(reason) => return Prediction::Alone(reason.label()),
+                _ => return Prediction::Led,
+            }
+        }
+        Prediction::Alone("variants")
+    }
+
+    async fn is_stored(&self, request: &impl Observed, key: &Key) -> bool {
+        let found = self.engine.within_budget(key, self.engine.get(key)).await.and_then(Result::ok).flatten();
+        found.is_some_and(|found| matches!(found.source, Source::Hit { .. }) && request.accepts(key, &found.value))
+    }
+
+    fn compare<O: Observed>(
+        &self,
+        trial: &Trial<O>,
+        end: &End<O::Output>,
+        key: &Key,
+        shared: &Fingerprint,
+        has_joined: bool,
+    ) {
+        let (Some(digest), Some(shared_digest)) = (trial.request.digest(&end.output), shared.digest) else { return };
+        let execution = Execution { key: xxh3_64(key.canonical()), digest, started: trial.started, ended: end.at };
+        let is_concurrent = self.overlaps.differs_from_concurrent(execution) || has_joined;
+        trial.route.comparison(trial.started);
+        if digest == shared_digest {
+            return;
+        }
+
+        let own = trial.request.fingerprint(&end.output);
+        let (result, request) = (own.result.differences(&shared.result), own.request.differences(&shared.request));
+        trial.route.mismatch(&Mismatch { is_concurrent, result, request });
+    }
+}
+
+/// The way in which a request would be answered.
+enum Prediction {
+    /// With the result of another one.
+    Received { key: Key, shared: Arc<Fingerprint>, has_joined: bool },
+    /// With a part of a stored result, which cannot be compared with its own.
+    Answered,
+    /// By its own work in a flight, which has counted the execution.
+    Led,
+    /// By its own work without a flight, because recent results could not be shared.
+    Uncacheable,
+    /// By its own work without a flight, for this reason.
+    Alone(&'static str),
+}
+
+/// Returns the work of a flight: it takes as long as the request's own work, and returns the fingerprint of its result.
+fn lead<O: Observed>(trial: &Arc<Trial<O>>, key: &Key) -> Work<Arc<Fingerprint>> {
+    let (trial, key) = (Arc::clone(trial), key.clone());
+    Box::new(move |start| {
+        Box::pin(async move {
+            let began = Instant::now();
+            let previous = start.previous.as_ref().filter(|_| start.refreshes);
+            if previous.is_some_and(|previous| !trial.request.accepts(&key, &previous.value)) {
+                return WorkResult::Declined;
+            }
+            let Some(End { output, at }) = trial.end().await else {
+                trial.route.execution("cancelled", began);
+                return WorkResult::Declined;
+            };
+            if trial.request.is_delegated(output) {
+                return WorkResult::Declined;
+            }
+
+            // The own work had a head start, at least of the round trip that made this request the leader.
+            let rest = at.duration_since(trial.started).saturating_sub(began.elapsed());
+            if rest >= TICK {
+                sleep(rest).await;
+            }
+
+            let sharing = trial.request.sharing(output);
+            let reason = match (&sharing, start.uncoordinated) {
+                (Sharing::Stored { .. }, Some(reason)) => reason.label(),
+                (Sharing::Stored { .. }, None) if start.refreshes => "refresh",
+                _ => sharing.reason(),
+            };
+            trial.route.execution(reason, began);
+            match sharing {
+                Sharing::Stored { fresh, stale, tags } => {
+                    let value = Arc::new(trial.fingerprint(output, tags));
+                    WorkResult::Value { value, fresh, stale, keep: Duration::ZERO, earlier_cost: Duration::ZERO }
+                }
+                Sharing::Waiting { tags, .. } => WorkResult::ForWaiters(Arc::new(trial.fingerprint(output, tags))),
+                Sharing::Refused { pause, .. } => WorkResult::Uncacheable { ttl: pause, evicts: true },
+                Sharing::Failed => WorkResult::Failed(None),
+            }
+        })
+    })
+}

@@ -1,0 +1,138 @@
+//! The calls of a group in the modes "off" and "shadow".
+
+use std::{collections::HashMap, future::Future, hash::Hash, sync::Arc};
+
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::{
+    answer::{Shared, Source},
+    config::Config,
+    engine::Engine,
+    mode::Mode,
+    purges::TagsOf,
+    shadow::{Fingerprint, Observed, Reporter, Sharing, shadow_key},
+};
+use crate::{codec::Codec, key::Key, monitor::ExecutionResult};
+
+/// A group that shares nothing.
+pub(super) struct Unshared<'a, T> {
+    engine: &'a Engine<T>,
+    config: &'a Arc<Config<T>>,
+    mode: Mode,
+}
+
+impl<'a, T: Clone + Send + Sync + 'static> Unshared<'a, T> {
+    /// Returns `None` in the mode "on".
+    pub(super) fn of(engine: &'a Engine<T>, config: &'a Arc<Config<T>>) -> Option<Self> {
+        let mode = config.rollout.mode();
+        (mode != Mode::On).then_some(Self { engine, config, mode })
+    }
+
+    /// Runs the work of one caller.
+    pub(super) async fn run<E>(&self, key: &Key, work: impl Future<Output = Result<T, E>>) -> Result<Shared<T>, E> {
+        let mut monitored = self.engine.monitor.request(|| "");
+        let mut execution = monitored.call_alone(self.mode.text());
+        let reporter = self.observe(key);
+
+        let result = work.await;
+        execution.set(ExecutionResult::of_bypass(&result));
+        if let Some(reporter) = reporter {
+            reporter.report(result.as_ref().map_or(Output::Failed, |value| Output::Value(value.clone())));
+        }
+        result.map(|value| Shared { value, source: Source::Bypassed(self.mode) })
+    }
+
+    /// Loads `ids` with one query, which counts its own execution.
+    pub(super) async fn run_many<K, Fut, V, E>(
+        &self,
+        ids: Vec<K>,
+        key_of: impl Fn(&K) -> Key,
+        load: impl FnOnce(Vec<K>) -> Fut,
+    ) -> Result<Vec<(K, T)>, E>
+    where
+        K: Clone + Eq + Hash,
+        Fut: Future<Output = Result<V, E>>,
+        V: IntoIterator<Item = (K, T)>,
+    {
+        let start = |id: &K| {
+            self.engine.monitor.request(|| "").set(|| Source::Bypassed(self.mode).into());
+            (id.clone(), self.observe(&key_of(id)))
+        };
+        let mut wanted: HashMap<_, _> = ids.iter().map(start).collect();
+
+        let loaded = load(ids).await.map(|loaded| {
+            let mut values = Vec::new();
+            for (id, value) in loaded {
+                let Some(reporter) = wanted.get_mut(&id) else { continue };
+                if let Some(reporter) = reporter.take() {
+                    reporter.report(Output::Value(value.clone()));
+                }
+                values.push((id, value));
+            }
+            values
+        });
+        for reporter in wanted.into_values().flatten() {
+            reporter.report(if loaded.is_ok() { Output::Absent } else { Output::Failed });
+        }
+        loaded
+    }
+
+    fn observe(&self, key: &Key) -> Option<Reporter<Call<T>>> {
+        let rollout = &self.config.rollout;
+        let shadow = rollout.shadow(self.mode, self.engine).filter(|_| rollout.sample.contains(|| key.canonical()))?;
+        let call = Call {
+            key: shadow_key(key),
+            config: Arc::clone(self.config),
+            codec: Arc::clone(&self.engine.codec),
+            tags: Arc::clone(&self.engine.tags),
+        };
+        shadow.observe(call, shadow.monitor.route("", true), &self.config.options)
+    }
+}
+
+/// A call in shadow mode.
+struct Call<T> {
+    key: Key,
+    config: Arc<Config<T>>,
+    codec: Arc<dyn Codec<T>>,
+    tags: Arc<TagsOf<T>>,
+}
+
+enum Output<T> {
+    Value(T),
+    /// A query has returned no value for the id.
+    Absent,
+    Failed,
+}
+
+impl<T: Send + Sync + 'static> Observed for Call<T> {
+    type Output = Output<T>;
+
+    fn key(&self) -> Key {
+        self.key.clone()
+    }
+
+    fn digest(&self, output: &Output<T>) -> Option<u64> {
+        match output {
+            Output::Value(value) => Some(xxh3_64(&self.codec.encode(value).ok()?)),
+            Output::Absent => Some(0),
+            Output::Failed => None,
+        }
+    }
+
+    fn fingerprint(&self, output: &Output<T>) -> Fingerprint {
+        let mut fingerprint = Fingerprint::default();
+        fingerprint.result.add("value", &self.digest(output).unwrap_or_default().to_be_bytes());
+        fingerprint
+    }
+
+    fn sharing(&self, output: &Output<T>) -> Sharing {
+        let Output::Value(value) = output else { return Sharing::Failed };
+        let tags = (self.tags)(value);
+        match self.config.lifetimes(value) {
+            _ if self.digest(output).is_none() => Sharing::Waiting { reason: "codec", tags },
+            (fresh, stale) if fresh.is_zero() && stale.is_zero() => Sharing::Waiting { reason: "no_ttl", tags },
+            (fresh, stale) => Sharing::Stored { fresh, stale, tags },
+        }
+    }
+}

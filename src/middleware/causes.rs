@@ -1,0 +1,176 @@
+//! Names the headers, cookies and methods that keep a layer from saving work, each with the setting that mends it.
+
+use std::{
+    collections::HashMap,
+    sync::{Mutex, PoisonError},
+};
+
+use http::{
+    HeaderMap, HeaderName,
+    header::{AUTHORIZATION, COOKIE},
+    request::Parts,
+};
+
+use super::{
+    config::Config,
+    outcome::BypassReason,
+    request::{
+        classify::lines_with_reason,
+        grpc_key::CallKeys,
+        grpc_methods::UnlistedCalls,
+        header_kind::{is_forwarding, selects_fragment},
+    },
+    response::semantics::ResponseSemantics,
+};
+use crate::{
+    key::Digest,
+    monitor::{Hints, Inspections, Severity},
+    semantics::grpc::message::{is_grpc, is_grpc_web},
+};
+
+/// The maximum length of a name in the log.
+const MAX_NAME: usize = 100;
+
+/// The number of pairs of a URI and a header at which all are forgotten.
+const MAX_VALUES: usize = 4096;
+
+/// The causes that a layer and its clones have found.
+#[derive(Debug, Default)]
+pub(super) struct Causes {
+    hints: Hints,
+    unlisted: UnlistedCalls,
+    bypasses: Inspections,
+    misses: Inspections,
+    /// The hash of the last value of each forwarded header, by the key of its URI.
+    values: Mutex<HashMap<(Digest, HeaderName), u64>>,
+}
+
+impl Causes {
+    /// Names the headers and cookies because of which an HTTP request bypasses, if a setting can change that.
+    pub(super) fn inspect_bypass(&self, config: &Config, reason: BypassReason, head: impl FnOnce() -> Parts) {
+        if matches!(config.semantics, ResponseSemantics::Http) && self.is_due(reason) {
+            self.name_all(config, &head(), &[]);
+        }
+    }
+
+    /// The same for a gRPC call. One of an unlisted method may show that a listed one is misspelt.
+    pub(super) fn inspect_call(&self, config: &Config, calls: &CallKeys, head: &Parts, reason: BypassReason) {
+        if reason == BypassReason::Method && is_grpc(&head.headers) {
+            self.unlisted.inspect(&config.keys.layer, &self.hints, &calls.methods, head.uri.path());
+        } else if reason == BypassReason::Content && is_grpc_web(&head.headers) && self.bypasses.is_due() {
+            let layer = &config.keys.layer;
+            self.hints.write(
+                "grpc-web",
+                Severity::Warning,
+                format_args!("gRPC-Web calls bypass the layer {layer:?}: put `GrpcWebLayer` outside it, so that it receives them as gRPC"),
+            );
+        } else if self.is_due(reason) {
+            self.name_all(config, head, &calls.metadata);
+        }
+    }
+
+    fn is_due(&self, reason: BypassReason) -> bool {
+        matches!(reason, BypassReason::Identity | BypassReason::Override) && self.bypasses.is_due()
+    }
+
+    fn name_all(&self, config: &Config, head: &Parts, metadata: &[HeaderName]) {
+        let Config { keys, identity, .. } = config;
+        let layer = &keys.layer;
+        let in_key = keys.added_headers(head);
+        let has_partition = identity.partition(head).is_some();
+
+        for (name, line, reason) in lines_with_reason(&head.headers, identity) {
+            match reason {
+                BypassReason::Identity if has_partition || in_key.contains(name) || metadata.contains(name) => {}
+                BypassReason::Identity if identity.is_ignored_for_partition(name) => self.hints.write(
+                    ("partition", name),
+                    Severity::Warning,
+                    format_args!(
+                        "requests bypass the layer {layer:?}, because they have the header {name:?} and no partition: return one from \
+                         `Identity::partition_by`, and put the middleware that finds the user outside the layer"
+                    ),
+                ),
+                BypassReason::Identity if *name == COOKIE => {
+                    identity.unignored_cookies(line).for_each(|cookie| self.name_cookie(layer, cookie));
+                }
+                BypassReason::Identity | BypassReason::Override => self.name_header(layer, name, reason),
+                _ => {}
+            }
+        }
+    }
+
+    fn name_cookie(&self, layer: &str, name: Option<&str>) {
+        match name.filter(|name| name.len() <= MAX_NAME) {
+            Some(name) => self.hints.write(
+                ("cookie", name),
+                Severity::Warning,
+                format_args!(
+                    "requests bypass the layer {layer:?}, because their cookie {name:?} may identify a user: if no handler reads it, \
+                     set `Identity::ignore_cookies([{name:?}])`"
+                ),
+            ),
+            None => self.hints.write(
+                "malformed cookie",
+                Severity::Warning,
+                format_args!(
+                    "requests bypass the layer {layer:?}, because their header \"cookie\" is malformed: if no handler reads any cookie, \
+                     set `Identity::ignore_header(\"cookie\")`"
+                ),
+            ),
+        }
+    }
+
+    fn name_header(&self, layer: &str, name: &HeaderName, reason: BypassReason) {
+        if name.as_str().len() > MAX_NAME {
+            return;
+        }
+        let (effect, otherwise) = match reason {
+            BypassReason::Override => ("replace the method or the URI", ""),
+            _ => ("identify a user", "; to share per user, set `Identity::partition_by`"),
+        };
+        // Few services are surprised by that one.
+        let severity = if *name == AUTHORIZATION { Severity::Info } else { Severity::Warning };
+        self.hints.write(
+            ("header", name),
+            severity,
+            format_args!(
+                "requests bypass the layer {layer:?}, because their header {name:?} may {effect}: if no handler reads it, set \
+                 `Identity::ignore_header({name:?})`{otherwise}"
+            ),
+        );
+    }
+
+    /// Names the headers that are in the key by default, and have given requests for one URI different keys.
+    ///
+    /// It is called for misses, so hits pay nothing. `head` returns the head of the request with these headers.
+    pub(super) fn inspect_key(&self, config: &Config, headers: &HeaderMap, head: impl FnOnce() -> Parts) {
+        let is_http = matches!(config.semantics, ResponseSemantics::Http);
+        if !is_http || !self.misses.is_due() || !headers.keys().any(is_forwarding) {
+            return;
+        }
+        let head = head();
+        let Some((uri, forwarded)) = config.keys.forwarded(&head) else { return };
+
+        let layer = &config.keys.layer;
+        for (name, hash) in forwarded {
+            if !selects_fragment(name) && name.as_str().len() <= MAX_NAME && self.has_changed(uri, name, hash) {
+                self.hints.write(
+                    ("key", name),
+                    Severity::Warning,
+                    format_args!(
+                        "requests for one URI do not share a response in the layer {layer:?}, because their header {name:?} differs and \
+                         is part of the key: if no handler reads it, set `RequestKey::ignore_forwarded([{name:?}])`"
+                    ),
+                );
+            }
+        }
+    }
+
+    fn has_changed(&self, uri: Digest, name: &HeaderName, hash: u64) -> bool {
+        let mut values = self.values.lock().unwrap_or_else(PoisonError::into_inner);
+        if values.len() >= MAX_VALUES {
+            values.clear();
+        }
+        values.insert((uri, name.clone()), hash).is_some_and(|last| last != hash)
+    }
+}

@@ -1,0 +1,341 @@
+//! A request in shadow mode: what a leader would decide about its response, and the fingerprint of both.
+
+use std::{
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
+
+use bytes::{Bytes, BytesMut};
+use http::{
+    HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode,
+    header::{COOKIE, SET_COOKIE},
+    request, response,
+};
+use http_body::Body;
+use tokio::time::Instant;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::{context::Context, sharing::Leader};
+use crate::{
+    backend::Tag,
+    group::{Fingerprint, Observed, Reporter, Sharing, shadow_key},
+    key::Key,
+    middleware::{
+        body::{
+            response_body::ResponseBody,
+            tap::{Content, Tap, Tapped},
+        },
+        outcome::{BypassReason, Outcome},
+        request::conditions::RequestConditions,
+        response::{
+            body_check::Verdict,
+            caching::{Cacheability, declared_length, refusal},
+            selection::Selection,
+            semantics::ResponseSemantics,
+        },
+    },
+    monitor::Target,
+    semantics::{
+        cache_control::ResponseDirectives,
+        freshness::{Freshness, ResponseTime},
+        grpc::response::ResponseClass,
+        headers::{describes_request, must_not_copy},
+        shareable::is_stream,
+        vary::Vary,
+    },
+};
+
+/// A request that would be coalesced.
+pub(in crate::middleware) struct Shadowed {
+    context: Arc<Context>,
+    /// The key of the fingerprints for its URI.
+    base: Key,
+    /// As a leader would send it.
+    head: request::Parts,
+    conditions: RequestConditions,
+    target: Target,
+}
+
+/// Its own response, or `None` after an error of the inner service.
+type Output = Option<OwnResponse>;
+
+pub(in crate::middleware) struct OwnResponse {
+    head: response::Parts,
+    time: ResponseTime,
+    body: Tapped,
+    /// The time from the head to the end of the body.
+    body_time: Duration,
+}
+
+impl Shadowed {
+    pub(in crate::middleware) fn new(
+        context: Arc<Context>,
+        key: &Key,
+        head: request::Parts,
+        conditions: RequestConditions,
+        target: Target,
+    ) -> Self {
+        Self { context, base: shadow_key(key), head, conditions, target }
+    }
+
+    /// Returns the result of the inner service as it is, and reports it when its client has read it.
+    pub(in crate::middleware) fn tap<R: Body<Data = Bytes>, E>(
+        reporter: Reporter<Self>,
+        result: Result<Response<R>, E>,
+    ) -> Result<Response<ResponseBody<R>>, E> {
+        let (head, body) = match result {
+            Ok(response) => response.into_parts(),
+            Err(error) => {
+                reporter.report(None);
+                return Err(error);
+            }
+        };
+        let request = reporter.request();
+        let config = &request.context.config;
+        let received = Instant::now();
+        let time = ResponseTime { received_at: SystemTime::now(), delay: received - reporter.started() };
+
+        let is_grpc = matches!(config.semantics, ResponseSemantics::Grpc(_));
+        let is_empty = request.head.method == Method::HEAD || body.is_end_stream();
+        let is_unshared_stream = !config.keys.shares_streams && is_stream(&head.headers);
+        let content = (is_grpc || !config.cache.body_checks.is_empty()).then(|| Content {
+            data: BytesMut::new(),
+            max_length: config.limits.max_body,
+            permit: request.context.storage.recorded.hold(),
+            max_buffered: config.limits.max_buffered,
+        });
+        // After that, no request would wait for this body or join it.
+        let deadline = received.checked_add(match config.stream_followers {
+            _ if is_unshared_stream => Duration::ZERO,
+            true => config.limits.join_window.max(config.limits.body_timeout),
+            false => config.limits.body_timeout,
+        });
+
+        let copy = head.clone();
+        let report = move |body| {
+            reporter.report(Some(OwnResponse { head: copy, time, body, body_time: received.elapsed() }));
+        };
+        let mut tap = Tap::new(declared_length(&head).ok().flatten(), content, deadline, report);
+        if is_empty {
+            tap.complete(None);
+            return Ok(Response::from_parts(head, ResponseBody::untouched(body)));
+        }
+        Ok(Response::from_parts(head, ResponseBody::tapped(body, tap)))
+    }
+
+    /// Returns the key for the method of the request. The response to a `HEAD` never answers a `GET`.
+    fn base_of_method(&self) -> Key {
+        if self.conditions.is_head { self.base.variant("HEAD") } else { self.base.clone() }
+    }
+
+    fn leader(&self) -> Leader<'_> {
+        Leader {
+            context: &self.context,
+            key: &self.base,
+            method: self.head.method.clone(),
+            headers: &self.head.headers,
+            head: Some(self.head.clone()),
+            part: None,
+            has_credentials: self.conditions.has_credentials,
+            refreshes: false,
+            target: self.target.clone(),
+        }
+    }
+
+    /// Returns whether the inner service has applied a condition or a range, which a leader would not have sent.
+    fn is_partial(&self, head: &response::Parts) -> bool {
+        self.conditions.removed().is_some() && matches!(head.status.as_u16(), 206 | 304 | 416)
+    }
+
+    /// Passes each part of a response that matters to its client to `visit`, with its name.
+    fn visit(&self, own: &OwnResponse, mut visit: impl FnMut(&str, &[u8])) {
+        let config = &self.context.config;
+        let directives = ResponseDirectives::of(&own.head.headers, config.cache.targeted_headers());
+        let mut visit_all = |headers: &HeaderMap| {
+            let is_removed =
+                |name| directives.excluded_headers().chain(config.tags.removed_headers()).any(|other| other == name);
+            for (name, line) in headers.iter().filter(|(name, _)| is_relevant(name, headers) && !is_removed(*name)) {
+                visit(name.as_str(), line.as_bytes());
+            }
+        };
+        visit_all(&own.head.headers);
+        if let Tapped::Complete { hash, trailers, .. } = &own.body {
+            trailers.iter().for_each(visit_all);
+            visit("body", &hash.to_be_bytes());
+        }
+        visit("status", own.head.status.as_str().as_bytes());
+    }
+
+    /// Returns who would receive a response with a shareable head, now that its body is known.
+    fn sharing_by_body(&self, own: &OwnResponse, freshness: Freshness, tags: Vec<Tag>) -> Sharing {
+        let config = &self.context.config;
+        let limits = &config.limits;
+        let is_checked = self.leader().checks_body(&own.head);
+        let is_in_time = own.body_time <= limits.body_timeout;
+        let (content, trailers) = match &own.body {
+            Tapped::Broken => return Sharing::Failed,
+            Tapped::Complete { length, content, trailers, .. } if *length <= limits.max_body && is_in_time => {
+                (content, trailers)
+            }
+            Tapped::Unfinished if is_in_time => return Sharing::Waiting { reason: "cancelled", tags },
+            _ if config.stream_followers && !is_checked => return Sharing::Waiting { reason: "too_large", tags },
+            _ => return self.refused("too_large"),
+        };
+
+        let freshness = match (config.semantics, content) {
+            (ResponseSemantics::Http, _) if !is_checked => freshness,
+            (_, None) => return self.refused("no_room"),
+            (ResponseSemantics::Http, Some(content)) => {
+                match config.cache.body_checks.verdict(&own.head, content, limits.max_body) {
+                    Verdict::Failure => return Sharing::Failed,
+                    // A leader would have asked for a coding that it can read.
+                    Verdict::Passed | Verdict::Unreadable => freshness,
+                }
+            }
+            (ResponseSemantics::Grpc(codes), Some(content)) => {
+                match codes.classify(own.head.status, &own.head.headers, content, trailers.as_ref()) {
+                    ResponseClass::Shareable => freshness,
+                    ResponseClass::Negative => freshness.limited_to(config.cache.negative_ttl()),
+                    _ => return self.refused("grpc_status"),
+                }
+            }
+        };
+        match (freshness.fresh_for(), freshness.stale_for()) {
+            (Duration::ZERO, Duration::ZERO) => Sharing::Waiting { reason: "no_ttl", tags },
+            (fresh, stale) => Sharing::Stored { fresh, stale, tags },
+        }
+    }
+
+    fn refused(&self, reason: &'static str) -> Sharing {
+        Sharing::Refused { reason, pause: self.context.config.limits.uncacheable_ttl }
+    }
+}
+
+impl Observed for Shadowed {
+    type Output = Output;
+
+    fn key(&self) -> Key {
+        self.context.variant_of(&self.base_of_method(), &self.head.headers)
+    }
+
+    fn looks_first(&self) -> Option<Key> {
+        self.conditions.looks_first().then(|| self.context.variant_of(&self.base, &self.head.headers))
+    }
+
+    fn bypasses(&self) -> Option<&'static str> {
+        let directives = self.context.config.cache.request_directives(&self.head.headers);
+        let reason = if self.conditions.only_if_cached {
+            BypassReason::OnlyIfCached
+        } else if self.conditions.has_range() {
+            BypassReason::Range
+        } else if directives.no_cache || directives.max_age == Some(Duration::ZERO) {
+            BypassReason::Directive
+        } else {
+            return None;
+        };
+        Some(reason.text())
+    }
+
+    fn accepts(&self, key: &Key, shared: &Fingerprint) -> bool {
+        if shared.selection.is_empty() {
+            return true;
+        }
+        let selection =
+            postcard::from_bytes(&shared.selection).ok().and_then(|encoded| Selection::decode(encoded).ok());
+        let Some(selection) = selection else { return false };
+
+        let own = self.base_of_method();
+        let base = if key.canonical().starts_with(own.canonical()) { &own } else { &self.base };
+        self.context.remember_selection(base, key, &selection);
+        selection.matches(&self.head.headers)
+    }
+
+    fn digest(&self, output: &Output) -> Option<u64> {
+        let own = output.as_ref()?;
+        if !matches!(own.body, Tapped::Complete { .. }) || self.is_partial(&own.head) {
+            return None;
+        }
+        // A sum, because the order of headers has no meaning.
+        let mut sum = 0_u64;
+        self.visit(own, |name, value| {
+            sum = sum.wrapping_add(xxh3_64_with_seed(value, xxh3_64_with_seed(name.as_bytes(), 0)));
+        });
+        Some(sum)
+    }
+
+    fn fingerprint(&self, output: &Output) -> Fingerprint {
+        let mut fingerprint = Fingerprint::default();
+        let Some(own) = output else { return fingerprint };
+        self.visit(own, |name, value| fingerprint.result.add(name, value));
+
+        // Request ids always differ, and would hide the header that matters.
+        for (name, line) in self.head.headers.iter().filter(|(name, _)| !describes_request(name.as_str())) {
+            match *name {
+                COOKIE => cookies(line).for_each(|(name, value)| fingerprint.request.add(&name, value)),
+                _ => fingerprint.request.add(name.as_str(), line.as_bytes()),
+            }
+        }
+
+        if Vary::of(&own.head.headers) != Vary::OnEverything
+            && let Some(selection) = self.leader().selection(&own.head, None)
+        {
+            fingerprint.selection = postcard::to_stdvec(&selection.encode()).expect("names and bytes can be encoded");
+        }
+        fingerprint
+    }
+
+    fn sharing(&self, output: &Output) -> Sharing {
+        let Some(own) = output else { return Sharing::Failed };
+        let config = &self.context.config;
+        let leader = self.leader();
+        let mut head = own.head.clone();
+        if self.is_partial(&head) {
+            head.status = StatusCode::OK;
+        }
+        leader.repair(&mut head, own.time);
+
+        let cacheability = leader.cacheability(&head, own.time);
+        let is_stream_call = config.stream_methods.iter().any(|method| method.matches(self.head.uri.path()));
+        let is_shared_stream = leader.as_stream(&head, &cacheability, is_stream_call).is_some();
+        let freshness = match cacheability {
+            Cacheability::Cacheable(freshness) if !is_stream_call => Some(freshness),
+            _ if is_shared_stream => None,
+            Cacheability::Cacheable(freshness) => Some(freshness),
+            Cacheability::WaitingOnly(freshness) => Some(freshness.limited_to(Duration::ZERO)),
+            Cacheability::Failed(_) => return Sharing::Failed,
+            Cacheability::Uncacheable { .. } => return self.refused(refusal(&config.cache, &head).0),
+        };
+        let Ok(tags) = leader.tags(&head, &[]) else { return self.refused("tags") };
+        let Some(freshness) = freshness else { return Sharing::Waiting { reason: "stream", tags } };
+        if freshness.is_always_validated {
+            return self.refused(BypassReason::NoCache.text());
+        }
+        self.sharing_by_body(own, freshness, tags)
+    }
+
+    fn is_delegated(&self, output: &Output) -> bool {
+        output.as_ref().is_some_and(|own| own.head.extensions.get::<Outcome>().is_some())
+    }
+}
+
+/// Returns whether a client would notice if it received this header from the response to another request.
+///
+/// Times and lifetimes always differ, and the length follows from the body. A client that does not receive its cookie notices that.
+fn is_relevant(name: &HeaderName, headers: &HeaderMap) -> bool {
+    let text = name.as_str();
+    let is_time = matches!(text, "age" | "cache-control" | "date" | "expires" | "last-modified" | "x-runtime")
+        || ["-duration", "-latency", "-time"].iter().any(|ending| text.ends_with(ending));
+    let is_incidental = is_time || matches!(text, "cache-status" | "content-length" | "x-cache");
+    *name == SET_COOKIE || !is_incidental && !must_not_copy(name, headers)
+}
+
+/// Returns the cookies of a line, each with a name for the log. Text without `=` may be a value, so it names nothing.
+fn cookies(line: &HeaderValue) -> impl Iterator<Item = (String, &[u8])> {
+    line.as_bytes().split(|&byte| byte == b';').map(<[u8]>::trim_ascii).map(|pair| {
+        let name = pair.iter().position(|&byte| byte == b'=').map(|end| &pair[..end]);
+        match name.filter(|name| name.iter().all(u8::is_ascii_graphic)) {
+            Some(name) => (format!("cookie {}", String::from_utf8_lossy(name)), pair),
+            None => (COOKIE.to_string(), pair),
+        }
+    })
+}

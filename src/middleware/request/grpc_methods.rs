@@ -1,0 +1,62 @@
+//! Warns of a listed gRPC method that no call has, because its name is probably misspelt.
+
+use std::{
+    sync::{
+        OnceLock,
+        atomic::{AtomicU32, Ordering},
+    },
+    time::Duration,
+};
+
+use tokio::time::Instant;
+
+use super::grpc_key::MethodPattern;
+use crate::monitor::{Hints, Inspections, Severity};
+
+/// A method is reported after this many calls of unlisted ones, or after [`PATIENCE`], unless a call shows the mistake earlier.
+const CALLS: u32 = 100;
+
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// The maximum length of a path in the log.
+const MAX_PATH: usize = 200;
+
+/// The calls of methods that a layer does not list.
+#[derive(Debug, Default)]
+pub(crate) struct UnlistedCalls {
+    inspections: Inspections,
+    count: AtomicU32,
+    first: OnceLock<Instant>,
+}
+
+impl UnlistedCalls {
+    /// Counts a call of `path`, and warns of the `methods` that have had none.
+    pub(crate) fn inspect(&self, layer: &str, hints: &Hints, methods: &[MethodPattern], path: &str) {
+        if methods.iter().all(MethodPattern::has_matched) || !self.inspections.is_due() || path.len() > MAX_PATH {
+            return;
+        }
+        let count = self.count.fetch_add(1, Ordering::Relaxed).saturating_add(1);
+        let is_overdue = count >= CALLS || self.first.get_or_init(Instant::now).elapsed() >= PATIENCE;
+
+        for method in methods.iter().filter(|method| !method.has_matched()) {
+            if is_overdue || is_similar(&method.to_string(), path) {
+                hints.write(
+                    ("method", method.to_string()),
+                    Severity::Warning,
+                    format_args!(
+                        "the method \"{method}\" of the layer {layer:?} has matched no call so far, while calls such as {path:?} pass \
+                         through: write it in `methods` as \"/package.Service/Method\", spelt as in the .proto file"
+                    ),
+                );
+            }
+        }
+    }
+}
+
+/// Returns whether a pattern would match a path but for the package, the case or underscores.
+fn is_similar(pattern: &str, path: &str) -> bool {
+    let plain =
+        |text: &str| text.rsplit('.').next().unwrap_or(text).trim_start_matches('/').replace('_', "").to_lowercase();
+    let (pattern, path) = (plain(pattern), plain(path));
+    pattern.strip_suffix('*').map_or(pattern == path, |prefix| path.starts_with(prefix))
+}

@@ -1,0 +1,68 @@
+//! The name under which shadow mode reports a request.
+
+use std::borrow::Cow;
+
+use http::request::Parts;
+
+use super::target::original;
+use crate::{middleware::response::semantics::ResponseSemantics, semantics::grpc::message::is_grpc};
+
+/// The number of segments in a name that is derived from a path.
+const MAX_SEGMENTS: usize = 3;
+
+/// A longer segment is probably a token or a title.
+const MAX_WORD: usize = 24;
+
+/// The maximum length of the path of a gRPC method.
+const MAX_METHOD: usize = 200;
+
+/// Returns the route of a request, and whether the application has declared it.
+pub(crate) fn route_name(head: &Parts, semantics: ResponseSemantics) -> (Cow<'_, str>, bool) {
+    let path = original(head).path();
+    if matches!(semantics, ResponseSemantics::Grpc(_)) && is_grpc(&head.headers) && path.len() <= MAX_METHOD {
+        return (path.into(), false);
+    }
+    #[cfg(feature = "axum")]
+    if let Some(route) = head.extensions.get::<axum::extract::MatchedPath>() {
+        return (route.as_str().into(), true);
+    }
+    (pattern_of(path).into(), false)
+}
+
+/// Guesses the route of a path, without the ids and tokens in it.
+fn pattern_of(path: &str) -> String {
+    let is_version = |segment: &str| segment.strip_prefix('v').is_some_and(|number| number.parse::<u8>().is_ok());
+    let is_letter = |byte: u8| byte.is_ascii_lowercase() || matches!(byte, b'-' | b'_' | b'.');
+    let is_word = |segment: &str| segment.len() <= MAX_WORD && segment.bytes().all(is_letter) || is_version(segment);
+
+    let mut pattern = String::with_capacity(32);
+    for (index, segment) in path.strip_prefix('/').unwrap_or(path).split('/').enumerate() {
+        pattern.push('/');
+        if index == MAX_SEGMENTS {
+            pattern.push('*');
+            break;
+        }
+        pattern.push_str(if is_word(segment) { segment } else { "{id}" });
+    }
+    pattern
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pattern_contains_no_id() {
+        for (path, pattern) in [
+            ("/", "/"),
+            ("", "/"),
+            ("/products/7", "/products/{id}"),
+            ("/api/v2/users/7/orders", "/api/v2/users/*"),
+            ("/reset/XyZabc", "/reset/{id}"),
+            ("/users/ada%40a.test/", "/users/{id}/"),
+            ("/blog/a-title-that-is-longer-than-a-word", "/blog/{id}"),
+        ] {
+            assert_eq!(pattern_of(path), pattern);
+        }
+    }
+}

@@ -1,0 +1,317 @@
+//! Reports what shadow mode finds, for each route.
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock},
+    time::Duration,
+};
+
+use tokio::time::Instant;
+
+#[cfg(feature = "admin")]
+use super::activity::Prediction;
+use super::{log::log, metrics::Series, outcome::Mismatch};
+
+/// The maximum number of routes that are derived from paths, which clients can invent.
+const MAX_DERIVED_ROUTES: usize = 100;
+
+/// The route of the requests beyond that.
+const OTHER: &str = "other";
+
+/// The time between two messages with the same cause.
+const INTERVAL: Duration = Duration::from_secs(60);
+
+/// The maximum number of names that are counted for a route.
+const MAX_NAMES: usize = 64;
+
+/// The maximum number of names in a message.
+const LOGGED_NAMES: usize = 12;
+
+/// The time after its last request for which the live page shows a route.
+#[cfg(feature = "admin")]
+const SHOWN: Duration = Duration::from_secs(300);
+
+/// The findings of one layer or group.
+pub(crate) struct ShadowMonitor {
+    layer: Arc<str>,
+    routes: RwLock<Routes>,
+    skipped: Mutex<Option<Instant>>,
+}
+
+#[derive(Default)]
+struct Routes {
+    all: HashMap<Box<str>, ShadowRoute>,
+    derived: usize,
+}
+
+/// The findings for one route. Clones count together.
+#[derive(Clone)]
+pub(crate) struct ShadowRoute(Arc<Route>);
+
+struct Route {
+    layer: Arc<str>,
+    name: Box<str>,
+    requests: Series,
+    comparisons: Series,
+    findings: Mutex<Findings>,
+}
+
+struct Findings {
+    requests: u64,
+    comparisons: u64,
+    executions: BTreeMap<&'static str, (u64, Series)>,
+    concurrent: Mismatches,
+    over_time: Mismatches,
+    /// The number of mismatches in which each part of the result differed.
+    result: BTreeMap<String, u64>,
+    /// The same for the headers and cookies of the requests.
+    request: BTreeMap<String, u64>,
+    last_request: Instant,
+    last_summary: Instant,
+}
+
+#[derive(Default)]
+struct Mismatches {
+    count: u64,
+    logged: Option<Instant>,
+}
+
+/// Returns whether a message should be written now, and notes the time if so.
+fn is_due(logged: &mut Option<Instant>) -> bool {
+    let now = Instant::now();
+    let is_due = logged.is_none_or(|logged| now.duration_since(logged) >= INTERVAL);
+    if is_due {
+        *logged = Some(now);
+    }
+    is_due
+}
+
+impl ShadowMonitor {
+    pub(crate) fn new(layer: &str) -> Self {
+        Self { layer: layer.into(), routes: RwLock::default(), skipped: Mutex::default() }
+    }
+
+    /// Returns the route with this name, which is empty for a group. The application has chosen a name that `is_declared`.
+    pub(crate) fn route(&self, name: &str, is_declared: bool) -> ShadowRoute {
+        let name = {
+            let routes = self.routes.read().unwrap_or_else(PoisonError::into_inner);
+            let has_room = is_declared || routes.derived < MAX_DERIVED_ROUTES;
+            let name = if has_room || routes.all.contains_key(name) { name } else { OTHER };
+            if let Some(route) = routes.all.get(name) {
+                return route.clone();
+            }
+            name
+        };
+
+        let new = ShadowRoute::new(&self.layer, name);
+        let mut routes = self.routes.write().unwrap_or_else(PoisonError::into_inner);
+        routes.derived += usize::from(!is_declared && !routes.all.contains_key(name));
+        routes.all.entry(name.into()).or_insert(new).clone()
+    }
+
+    /// Counts a request that is not observed, because `limit` others are.
+    pub(crate) fn skipped(&self, limit: usize) {
+        Series::new("singleflight_shadow_skipped_total", &[("layer", &self.layer)]).counter().increment(1);
+        if is_due(&mut self.skipped.lock().unwrap_or_else(PoisonError::into_inner)) {
+            log!(
+                WARN,
+                "shadow mode of {:?} observes {limit} requests at a time and skips further ones, so it predicts too low an offload \
+                 ratio: lower `shadow_sample`",
+                self.layer
+            );
+        }
+    }
+
+    /// Returns the findings for the routes with recent requests.
+    #[cfg(feature = "admin")]
+    pub(super) fn predictions(&self) -> Vec<Prediction> {
+        let routes = self.routes.read().unwrap_or_else(PoisonError::into_inner);
+        routes.all.values().filter_map(ShadowRoute::prediction).collect()
+    }
+}
+
+impl ShadowRoute {
+    fn new(layer: &Arc<str>, name: &str) -> Self {
+        let series = |metric| Series::new(metric, &[("layer", layer), ("route", name)]);
+        let now = Instant::now();
+        let findings = Findings {
+            requests: 0,
+            comparisons: 0,
+            executions: BTreeMap::new(),
+            concurrent: Mismatches::default(),
+            over_time: Mismatches::default(),
+            result: BTreeMap::new(),
+            request: BTreeMap::new(),
+            last_request: now,
+            last_summary: now,
+        };
+        let route = Self(Arc::new(Route {
+            layer: Arc::clone(layer),
+            name: name.into(),
+            requests: series("singleflight_shadow_requests_total"),
+            comparisons: series("singleflight_shadow_comparisons_total"),
+            findings: Mutex::new(findings),
+        }));
+
+        // Prometheus sees no increase when a counter appears with its first event.
+        for is_concurrent in [true, false] {
+            route.mismatches(is_concurrent).counter().increment(0);
+        }
+        route
+    }
+
+    fn findings(&self) -> MutexGuard<'_, Findings> {
+        self.0.findings.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn mismatches(&self, is_concurrent: bool) -> Series {
+        let kind = if is_concurrent { "concurrent" } else { "over_time" };
+        let labels = [("layer", &*self.0.layer), ("route", &self.0.name), ("kind", kind)];
+        Series::new("singleflight_shadow_mismatches_total", &labels)
+    }
+
+    /// Returns the layer and the route, as the log names them.
+    fn subject(&self) -> String {
+        match &*self.0.name {
+            "" => format!("{:?}", self.0.layer),
+            route => format!("{:?}, route {route:?}", self.0.layer),
+        }
+    }
+
+    /// Counts a request, and writes a summary to the log once a minute.
+    pub(crate) fn request(&self, now: Instant) {
+        self.0.requests.frequent_counter(now).increment(1);
+        let mut findings = self.findings();
+        let summary = (now.saturating_duration_since(findings.last_summary) >= INTERVAL).then(|| {
+            findings.last_summary = now;
+            findings.summary()
+        });
+        findings.requests += 1;
+        findings.last_request = now;
+        drop(findings);
+
+        if let Some(summary) = summary {
+            log!(INFO, "shadow mode of {}: {summary}", self.subject());
+        }
+    }
+
+    /// Counts an execution that the mode "on" would need as well.
+    pub(crate) fn execution(&self, reason: &'static str, now: Instant) {
+        let new = || {
+            let labels = [("layer", &*self.0.layer), ("route", &self.0.name), ("reason", &label(reason))];
+            (0, Series::new("singleflight_shadow_executions_total", &labels))
+        };
+        let mut findings = self.findings();
+        let (count, series) = findings.executions.entry(reason).or_insert_with(new);
+        *count += 1;
+        series.frequent_counter(now).increment(1);
+    }
+
+    /// Counts a request that would bypass.
+    pub(crate) fn bypass(&self, reason: &'static str) {
+        let now = Instant::now();
+        self.request(now);
+        self.execution(reason, now);
+    }
+
+    /// Counts a result that was compared with the one that its request would have received.
+    pub(crate) fn comparison(&self, now: Instant) {
+        self.0.comparisons.frequent_counter(now).increment(1);
+        self.findings().comparisons += 1;
+    }
+
+    pub(crate) fn mismatch(&self, mismatch: &Mismatch<'_>) {
+        self.mismatches(mismatch.is_concurrent).counter().increment(1);
+        let mut findings = self.findings();
+        count_names(&mut findings.result, &mismatch.result);
+        count_names(&mut findings.request, &mismatch.request);
+        let kind = if mismatch.is_concurrent { &mut findings.concurrent } else { &mut findings.over_time };
+        kind.count += 1;
+        let is_logged = is_due(&mut kind.logged);
+        drop(findings);
+
+        if is_logged {
+            log!(WARN, "shadow mode of {}: {}", self.subject(), explanation(mismatch, self.0.name.is_empty()));
+        }
+    }
+
+    #[cfg(feature = "admin")]
+    fn prediction(&self) -> Option<Prediction> {
+        let findings = self.findings();
+        (findings.requests > 0 && findings.last_request.elapsed() < SHOWN).then(|| Prediction {
+            layer: self.0.layer.to_string(),
+            route: self.0.name.to_string(),
+            requests: findings.requests,
+            executions: findings.executions.iter().map(|(reason, (count, _))| (label(reason), *count)).collect(),
+            comparisons: findings.comparisons,
+            concurrent: findings.concurrent.count,
+            over_time: findings.over_time.count,
+            result: findings.result.clone(),
+            request: findings.request.clone(),
+        })
+    }
+}
+
+impl Findings {
+    fn summary(&self) -> String {
+        let executions: u64 = self.executions.values().map(|(count, _)| count).sum();
+        let ratio = 100.0 * (1.0 - executions as f64 / self.requests.max(1) as f64).max(0.0);
+        let reasons = self.executions.iter().map(|(reason, (count, _))| format!("{count} {}", label(reason)));
+        format!(
+            "the offload ratio would be {ratio:.1} % for {} requests on this replica (executions: {}); of {} shared results, {} \
+             differed between concurrent requests and {} over time",
+            self.requests,
+            if executions == 0 { "none".to_owned() } else { reasons.collect::<Vec<_>>().join(", ") },
+            self.comparisons,
+            self.concurrent.count,
+            self.over_time.count,
+        )
+    }
+}
+
+/// Returns a reason as the metrics spell it.
+fn label(reason: &str) -> String {
+    reason.replace([' ', '-'], "_")
+}
+
+fn count_names(counts: &mut BTreeMap<String, u64>, names: &[&str]) {
+    for name in names {
+        if let Some(count) = counts.get_mut(*name) {
+            *count += 1;
+        } else if counts.len() < MAX_NAMES {
+            counts.insert((*name).to_owned(), 1);
+        }
+    }
+}
+
+/// Returns what has differed, and the remedy.
+fn explanation(mismatch: &Mismatch<'_>, is_group: bool) -> String {
+    let list = |names: &[&str]| names[..names.len().min(LOGGED_NAMES)].join(", ");
+    if is_group {
+        return match mismatch.is_concurrent {
+            true => "concurrent calls would share a value although theirs differ: add all that the work depends on to the key".into(),
+            false => "a cached value would differ from the current one: if it has changed, invalidate it or shorten the TTL; \
+                      otherwise add all that the work depends on to the key"
+                .into(),
+        };
+    }
+
+    let result = list(&mismatch.result);
+    let finding = match mismatch.is_concurrent {
+        true => format!("concurrent requests would share a response although theirs differ in: {result}"),
+        false => format!(
+            "a cached response would differ from the current one in: {result}; if the page has changed over time, invalidate it or \
+             shorten the TTL"
+        ),
+    };
+    let requests = match list(&mismatch.request) {
+        names if names.is_empty() => "no request header or cookie differed".to_owned(),
+        names => {
+            format!("the requests differed in: {names}; add those that the handler reads with `RequestKey::header`")
+        }
+    };
+    format!(
+        "{finding}; {requests}; for a user in an extension set `Identity::partition_by`, and for a CSRF token or a nonce send \
+         `Cache-Control: private`"
+    )
+}

@@ -1,0 +1,97 @@
+//! The settings of a backend.
+
+use std::{fmt, num::NonZeroUsize};
+
+use serde::Deserialize;
+
+#[cfg(feature = "redis")]
+use super::values::With;
+use super::values::{Limit, Time};
+use crate::backend::{BackendError, MemoryOrRedis};
+#[cfg(feature = "redis")]
+use crate::backend::{Redis, is_memory, redis::RedisBuilder};
+
+/// The settings of a [`MemoryOrRedis`].
+///
+/// | fields | |
+/// |---|---|
+/// | `address` | required: `memory://`, or the [address of Redis](crate::docs::redis) |
+/// | `application` | required: the name of the application on that Redis |
+/// | `connect_timeout`, `budget`, `command_timeout`, `body_timeout`, `state_retention`, `breaker_pause`, `inline_limit`, `near_cache`, and `outage_cache` with `ttl` and `bytes` | as in [`RedisBuilder`]; `memory://` ignores them, so that only the address differs between environments |
+#[derive(Clone, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[cfg_attr(not(feature = "redis"), expect(dead_code, reason = "the same file is valid for a build without Redis"))]
+pub struct BackendSettings {
+    address: String,
+    application: String,
+    connect_timeout: Option<Limit>,
+    budget: Option<Limit>,
+    command_timeout: Option<Limit>,
+    body_timeout: Option<Limit>,
+    state_retention: Option<Limit>,
+    breaker_pause: Option<Limit>,
+    inline_limit: Option<NonZeroUsize>,
+    near_cache: Option<usize>,
+    outage_cache: Option<OutageSettings>,
+}
+
+#[derive(Clone, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[cfg_attr(not(feature = "redis"), expect(dead_code, reason = "the same file is valid for a build without Redis"))]
+struct OutageSettings {
+    ttl: Time,
+    bytes: usize,
+}
+
+impl BackendSettings {
+    /// Returns the backend, like [`MemoryOrRedis::connect`].
+    ///
+    /// # Errors
+    ///
+    /// If a setting is wrong, or Redis is unavailable.
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe.
+    pub async fn connect(&self) -> Result<MemoryOrRedis, BackendError> {
+        #[cfg(feature = "redis")]
+        if !is_memory(&self.address) {
+            return self.redis_builder().connect(&self.address).await.map(MemoryOrRedis::from);
+        }
+        self.connect_lazy()
+    }
+
+    /// Returns the backend without waiting for Redis, like [`MemoryOrRedis::connect_lazy`].
+    ///
+    /// # Errors
+    ///
+    /// If a setting is wrong.
+    pub fn connect_lazy(&self) -> Result<MemoryOrRedis, BackendError> {
+        #[cfg(feature = "redis")]
+        if !is_memory(&self.address) {
+            return self.redis_builder().connect_lazy(&self.address).map(MemoryOrRedis::from);
+        }
+        MemoryOrRedis::connect_lazy(&self.address, &self.application)
+    }
+
+    #[cfg(feature = "redis")]
+    fn redis_builder(&self) -> RedisBuilder {
+        Redis::builder(&self.application)
+            .with(&self.connect_timeout, |redis, time| redis.connect_timeout(time.0))
+            .with(&self.budget, |redis, time| redis.budget(time.0))
+            .with(&self.command_timeout, |redis, time| redis.command_timeout(time.0))
+            .with(&self.body_timeout, |redis, time| redis.body_timeout(time.0))
+            .with(&self.state_retention, |redis, time| redis.state_retention(time.0))
+            .with(&self.breaker_pause, |redis, time| redis.breaker_pause(time.0))
+            .with(&self.inline_limit, |redis, bytes| redis.inline_limit(bytes.get()))
+            .with(&self.near_cache, |redis, bytes| redis.near_cache(*bytes))
+            .with(&self.outage_cache, |redis, cache| redis.outage_cache(cache.ttl.0, cache.bytes))
+    }
+}
+
+/// Leaves out the address, which may contain a password.
+impl fmt::Debug for BackendSettings {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("BackendSettings").field("application", &self.application).finish_non_exhaustive()
+    }
+}

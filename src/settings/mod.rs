@@ -1,0 +1,36 @@
+//! Settings from a file or the environment, in any format of [serde](https://serde.rs).
+//!
+//! ```
+//! # #[cfg(feature = "json")]
+//! # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! use tower_singleflight::{SingleflightLayer, settings::{BackendSettings, LayerSettings}};
+//!
+//! #[derive(serde::Deserialize)]
+//! struct Config {
+//!     backend: BackendSettings,
+//!     catalog: LayerSettings,
+//! }
+//!
+//! let config: Config = serde_json::from_str(r#"{
+//!     "backend": { "address": "memory://", "application": "shop" },
+//!     "catalog": { "mode": "shadow", "ttl": "1m 30s", "key": { "ignore_query": ["utm_*"] } }
+//! }"#)?;
+//! let layer = SingleflightLayer::new(config.backend.connect_lazy()?, "catalog").settings(&config.catalog);
+//! # Ok(()) }
+//! # #[cfg(not(feature = "json"))] fn main() {}
+//! ```
+//!
+//! - Each field has the name and the meaning of the method that it calls. A missing field leaves its setting as it is, and a list adds
+//!   to what the code has set. Settings that are closures stay in the code.
+//! - Durations are text with units: `"250ms"`, `"5s"`, `"1m 30s"`, `"2h"`. Sizes are numbers of bytes.
+//! - `max_executions` is a number, or `{ name = "postgres", executions = 20 }` for a [limit that several share](crate::ExecutionLimit).
+//! - An unknown field or an invalid value is an error of deserialization, so applying settings never panics.
+
+mod backend;
+mod group;
+mod grpc;
+mod http;
+mod sections;
+mod values;
+
+pub use self::{backend::BackendSettings, group::GroupSettings, grpc::GrpcSettings, http::LayerSettings};

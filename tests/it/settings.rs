@@ -1,0 +1,174 @@
+//! Settings from a file, and a backend from an address.
+
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+use tower_singleflight::{
+    ExecutionLimit, Group, GrpcSingleflightLayer, HttpCaching, Identity, Limits, Mode, Mutex, Overload,
+    SingleflightLayer,
+    backend::{ErrorKind, Memory, MemoryOrRedis},
+    settings::{BackendSettings, GroupSettings, GrpcSettings, LayerSettings},
+};
+
+use crate::{
+    grpc_support as grpc,
+    http_support::{Calls, app, call_number, get, is_hit, layer, millis, request, secs, send},
+};
+
+fn read<T: DeserializeOwned>(file: Value) -> T {
+    serde_json::from_value(file).unwrap()
+}
+
+/// Fails if a field sets nothing, or another setting than its method.
+#[test]
+fn fields_equal_their_methods() {
+    let settings = read(json!({
+        "mode": "shadow", "max_executions": { "name": "postgres", "executions": 20 }, "shadow_sample": 0.5, "ttl": "1m 30s", "stale_while_revalidate": "2s", "stale_if_error": "1h",
+        "cache_status": true, "stream_followers": false,
+        "identity": { "headers": ["x-a"], "ignore_headers": ["x-b*"], "ignore_cookies": ["_ga"], "rfc9111_authorization": true },
+        "limits": {
+            "wait_timeout": "250ms", "max_work": "3s", "lease_ttl": "4s", "uncacheable_ttl": "5s", "body_timeout": "6s", "max_body": 7,
+            "max_buffered": 8, "max_spooled": 9, "spool_dir": "spool", "join_window": "10s", "max_waiting": 11, "max_detached": 12,
+            "overload": { "refuse": { "retry_after": "13s" } },
+        },
+        "http_caching": {
+            "max_ttl": "1s", "max_stale": "2s", "revalidation_window": "3s", "targeted_headers": ["x-c"], "heuristic_ttl": "4s",
+            "cache_errors": true, "store_no_cache": true, "cache_ranges": true, "cache_post": true, "normalize_headers": true,
+            "request_directives": true,
+        },
+    }));
+    let limits = Limits::new().wait_timeout(millis(250)).max_work(secs(3)).lease_ttl(secs(4)).uncacheable_ttl(secs(5));
+    let limits = limits.body_timeout(secs(6)).max_body(7).max_buffered(8).max_spooled(9).spool_dir("spool");
+    let limits = limits.join_window(secs(10)).max_waiting(11).max_detached(12);
+    let caching = HttpCaching::new().max_ttl(secs(1)).max_stale(secs(2)).revalidation_window(secs(3));
+    let caching = caching.targeted_headers(["x-c"]).heuristic_ttl(secs(4)).cache_errors(true).store_no_cache(true);
+    let by_methods = layer()
+        .mode(Mode::Shadow)
+        .shadow_sample(0.5)
+        .max_executions(ExecutionLimit::named("postgres", 20))
+        .ttl(secs(90))
+        .stale_while_revalidate(secs(2))
+        .stale_if_error(secs(3600))
+        .cache_status(true)
+        .stream_followers(false)
+        .identity(Identity::new().ignore_header("x-b*").header("x-a").ignore_cookies(["_ga"]).rfc9111_authorization())
+        .limits(limits.overload(Overload::Refuse { retry_after: secs(13) }))
+        .http_caching(caching.cache_ranges(true).cache_post(true).normalize_headers(true).request_directives(true));
+    assert_eq!(format!("{:?}", layer().settings(&settings)), format!("{by_methods:?}"));
+    assert_eq!(format!("{:?}", by_methods.clone().settings(&read(json!({})))), format!("{by_methods:?}"));
+
+    let settings = read(json!({
+        "mode": "off", "shadow_sample": 0.5, "ttl": "1s", "stale_while_revalidate": "2s", "lease_ttl": "3s", "wait_timeout": "4s",
+        "max_work": "5s", "max_waiters": 6, "max_detached": 7, "max_executions": 8,
+    }));
+    let group = || Group::<u8>::new(Memory::new(), "users");
+    let by_methods =
+        group().mode(Mode::Off).shadow_sample(0.5).ttl(secs(1)).stale_while_revalidate(secs(2)).lease_ttl(secs(3));
+    let by_methods =
+        by_methods.wait_timeout(secs(4)).max_work(secs(5)).max_waiters(6).max_detached(7).max_executions(8);
+    assert_eq!(format!("{:?}", group().settings(&settings)), format!("{by_methods:?}"));
+}
+
+/// Fails if a file drops the partition of the code, which would share pages between users.
+#[tokio::test(start_paused = true)]
+async fn key_and_identity_add_to_the_code() {
+    let settings = read(json!({
+        "ttl": "1m",
+        "identity": { "ignore_cookies": ["_ga"] },
+        "key": {
+            "headers": ["x-plan"], "ignore_query": ["utm_*"], "sort_query": true, "ignore_forwarded": ["correlation_id"],
+            "path_patterns": ["/a/{_version}"], "ignore_host": true,
+        },
+    }));
+    let per_user = Identity::new().partition_by(|request| request.headers.get("x-who").cloned());
+    let app = app(&layer().identity(per_user).settings(&settings), &Calls::default(), call_number);
+
+    for (uri, line, is_shared) in [
+        ("http://a.test/a/1?x=1&y=2", ("accept", "*/*"), false),
+        ("http://b.test/a/2?y=2&utm_a=1&x=1", ("cookie", "_ga=1"), true),
+        ("http://a.test/a/1?x=1&y=2", ("correlation_id", "1"), true),
+        ("http://a.test/a/1?x=1&y=2", ("x-plan", "gold"), false),
+        ("http://a.test/a/1?x=1&y=2", ("x-who", "ada"), false),
+    ] {
+        assert_eq!(is_hit(&send(&app, request("GET", uri, &[line], "")).await), is_shared, "{uri} {line:?}");
+    }
+}
+
+/// The closure owns the strings, as after reading them from a file.
+#[tokio::test(start_paused = true)]
+async fn key_accepts_owned_strings() {
+    let (pattern, names) = (String::from("/a/{_version}"), vec![String::from("utm_*"), String::from("correlation_id")]);
+    let layer =
+        layer().ttl(secs(60)).key(move |key| key.path_pattern(&pattern).ignore_query(&names).ignore_forwarded(&names));
+    let app = app(&layer, &Calls::default(), call_number);
+    send(&app, get("/a/1")).await;
+    assert!(is_hit(&send(&app, request("GET", "/a/2?utm_a=1", &[("correlation_id", "1")], "")).await));
+}
+
+#[tokio::test(start_paused = true)]
+async fn grpc_layer_reads_its_methods() {
+    let settings = read(
+        json!({ "methods": ["/hello.Greeter/Say*"], "metadata": ["x-region"], "ttl": "5s", "key": { "ignore_host": true } }),
+    );
+    let layer = GrpcSingleflightLayer::new(Memory::new(), "test").settings(&settings);
+    let server = grpc::server(&layer, &Calls::default(), |_, _, _| grpc::ok("hello"));
+    for (host, region, is_shared) in [("a", "eu", false), ("b", "eu", true), ("a", "us", false)] {
+        let mut call = grpc::request(&[("x-region", region)], grpc::message("ada"));
+        *call.uri_mut() = format!("http://{host}.test/hello.Greeter/SayHello").parse().unwrap();
+        assert_eq!(is_hit(&grpc::send(&server, call).await), is_shared);
+    }
+}
+
+/// Fails if a mistake is ignored, or panics later when it is applied.
+#[test]
+fn mistakes_are_errors_with_a_remedy() {
+    fn error<T: DeserializeOwned + std::fmt::Debug>(file: Value) -> String {
+        serde_json::from_value::<T>(file).unwrap_err().to_string()
+    }
+    let [http, grpc, group, backend] =
+        [error::<LayerSettings>, error::<GrpcSettings>, error::<GroupSettings>, error::<BackendSettings>];
+    let memory = |name: &str, value: Value| json!({ "address": "memory://", "application": "shop", name: value });
+    for (error, expected) in [
+        (http(json!({ "tll": "5s" })), "unknown field `tll`, expected one of `mode`"),
+        (http(json!({ "limits": { "max_bodies": 1 } })), "unknown field `max_bodies`"),
+        (http(json!({ "key": { "ignore": [] } })), "unknown field `ignore`"),
+        (http(json!({ "ttl": 5 })), "expected a duration with a unit"),
+        (http(json!({ "ttl": "5" })), "\"5\" is not a duration such as \"250ms\""),
+        (http(json!({ "mode": "dry" })), "`on`, `off`, `shadow`"),
+        (http(json!({ "shadow_sample": 10 })), "above 0 and up to 1"),
+        (http(json!({ "limits": { "wait_timeout": "0s" } })), "use more than zero"),
+        (http(json!({ "limits": { "max_body": 0 } })), "nonzero"),
+        (http(json!({ "key": { "headers": ["a b"] } })), "is not a header name"),
+        (http(json!({ "key": { "path_patterns": ["/{id"] } })), "is not a pattern"),
+        (http(json!({ "identity": { "ignore_cookies": ["a=b"] } })), "is not a cookie name"),
+        (http(json!({ "max_executions": 0 })), "a number above 0, or the fields"),
+        (grpc(json!({ "methods": ["SayHello"] })), "is not a method such as"),
+        (grpc(json!({ "share_codes": [14] })), "use 3, 5"),
+        (group(json!({ "lease_ttl": "1ms" })), "at least 10ms"),
+        (backend(json!({ "address": "memory://" })), "missing field `application`"),
+        (backend(memory("breaker_pause", json!("0s"))), "use more than zero"),
+        (backend(memory("inline_limit", json!(0))), "nonzero"),
+    ] {
+        assert!(error.contains(expected), "{error}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn memory_address_serves_layers_and_locks() {
+    let settings: BackendSettings = read(json!({ "address": "memory://", "application": "shop", "budget": "1s" }));
+    let backend = settings.connect().await.unwrap();
+    let app = app(&SingleflightLayer::new(backend.clone(), "test").ttl(secs(60)), &Calls::default(), call_number);
+    send(&app, get("/")).await;
+    assert!(is_hit(&send(&app, get("/")).await));
+
+    let _guard = Mutex::new(backend.clone(), "job").lock().await.unwrap();
+    assert!(Mutex::new(backend, "job").try_lock().await.is_err());
+}
+
+#[test]
+fn wrong_address_is_an_error_without_the_password() {
+    let error = MemoryOrRedis::connect_lazy("memory", "shop").unwrap_err();
+    assert_eq!((error.kind(), error.to_string().contains("exactly \"memory://\"")), (ErrorKind::Config, true));
+
+    let settings: BackendSettings = read(json!({ "address": "rdis://:s3cret@127.0.0.1/", "application": "shop" }));
+    assert!(!format!("{settings:?} {:?}", settings.connect_lazy().unwrap_err()).contains("s3cret"));
+}

@@ -1,0 +1,11 @@
+//! The recipes of the guides, with the real third-party crates.
+
+mod clients;
+mod errors;
+mod grpc_web;
+#[path = "../common/log.rs"]
+mod log;
+mod prometheus;
+mod routers;
+mod sessions;
+mod settings;
