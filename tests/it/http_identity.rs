@@ -55,7 +55,7 @@ async fn check_responses(fleet: &[Router; 2], name: &str, users: &[&'static str]
 /// Fails if a header that was added is ignored, or if `ignore_cookies` ignores other cookies.
 #[tokio::test(start_paused = true)]
 async fn request_that_identifies_a_user_bypasses() {
-    let cookies = ["_ga=1; sid=ada", "sid=bob; _ga=1", "sid=eve", "_ga=1, sid=ann", "", "_ga", ANONYMOUS];
+    let cookies = ["_ga=1; sid=ada", "sid=bob; _ga=1", "sid=eve", "theme=1, sid=ann", "", "_ga", ANONYMOUS];
     for (name, users) in [("x-color", &USERS[..]), ("authorization", &USERS), ("cookie", &cookies)] {
         let identity = Identity::new().header("x-color").ignore_cookies(["_ga"]);
         let fleet = fleet(&Calls::default(), identity, move |request, _| header_or_anonymous(request, name));
