@@ -103,7 +103,7 @@ impl GrpcSingleflightLayer {
     /// If a name is not a valid header name.
     pub fn metadata(self, names: impl IntoIterator<Item: AsRef<str>>) -> Self {
         self.set_calls(|calls| {
-            calls.metadata.extend(names.into_iter().map(|name| header_name("metadata", name.as_ref())))
+            calls.metadata.extend(names.into_iter().map(|name| header_name("metadata", name.as_ref())));
         })
     }
 

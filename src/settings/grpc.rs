@@ -46,6 +46,10 @@ struct KeySettings {
 impl GrpcSingleflightLayer {
     /// Applies [settings from a file](crate::settings). Those that it lacks stay as they are.
     pub fn settings(self, settings: &GrpcSettings) -> Self {
+        #[expect(
+            clippy::redundant_closure_for_method_calls,
+            reason = "the method alone is not generic over the lifetime of the key"
+        )]
         let layer = if settings.key.ignore_host { self.key(|key| key.ignore_host()) } else { self };
         layer
             .methods(settings.methods.iter().map(|path| &path.0))

@@ -20,6 +20,10 @@ fn to_pod(pod: usize) -> Request<Body> {
 }
 
 #[tokio::test(start_paused = true)]
+#[allow(
+    clippy::redundant_closure_for_method_calls,
+    reason = "the method alone is not generic over the lifetime of the key"
+)]
 async fn pods_share_a_call_if_the_key_ignores_the_host() {
     let executions = async |set: fn(GrpcSingleflightLayer) -> GrpcSingleflightLayer| {
         let calls = Calls::default();
@@ -32,6 +36,10 @@ async fn pods_share_a_call_if_the_key_ignores_the_host() {
 
 /// Fails if a closure that changes nothing gives other keys than none, or if one that adds to the key is ignored.
 #[tokio::test(start_paused = true)]
+#[allow(
+    clippy::redundant_closure_for_method_calls,
+    reason = "the method alone is not generic over the lifetime of the key"
+)]
 async fn key_adds_metadata_and_excludes_calls() {
     let plain = layer(&Memory::new()).ttl(secs(60));
     let server = |layer: GrpcSingleflightLayer| server(&layer, &Calls::default(), |_, _, _| ok("hello"));
