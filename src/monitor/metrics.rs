@@ -144,7 +144,6 @@ impl Gauge {
         self.1.decrement(by);
     }
 
-    #[cfg(feature = "redis")]
     pub(super) fn set(&self, value: impl Into<f64>) {
         let value = value.into();
         self.0.set(value);
