@@ -19,6 +19,7 @@ use super::{
     response::{cache_status::CacheStatus, semantics::ResponseSemantics},
     scope::{InnerCall, Scope},
     service::{Grpc, Singleflight},
+    strings::Strings,
 };
 use crate::{
     backend::Backend,
@@ -78,7 +79,7 @@ impl GrpcSingleflightLayer {
     /// # Panics
     ///
     /// If a path has another form.
-    pub fn methods(self, paths: impl IntoIterator<Item: AsRef<str>>) -> Self {
+    pub fn methods(self, paths: impl Strings) -> Self {
         self.set_calls(|calls| calls.methods.extend(patterns("methods", paths)))
     }
 
@@ -90,7 +91,7 @@ impl GrpcSingleflightLayer {
     /// # Panics
     ///
     /// If a path has another form.
-    pub fn share_streams(self, paths: impl IntoIterator<Item: AsRef<str>>) -> Self {
+    pub fn share_streams(self, paths: impl Strings) -> Self {
         let methods = patterns("share_streams", paths);
         self.set(|config| config.stream_methods.extend(methods.clone()))
             .set_calls(|calls| calls.methods.extend(methods))
@@ -101,7 +102,7 @@ impl GrpcSingleflightLayer {
     /// # Panics
     ///
     /// If a name is not a valid header name.
-    pub fn metadata(self, names: impl IntoIterator<Item: AsRef<str>>) -> Self {
+    pub fn metadata(self, names: impl Strings) -> Self {
         self.set_calls(|calls| {
             calls.metadata.extend(names.into_iter().map(|name| header_name("metadata", name.as_ref())));
         })
@@ -262,7 +263,7 @@ pub(crate) fn is_shareable_code(code: u32) -> bool {
     ShareableCodes::default().add(code)
 }
 
-fn patterns(setting: &str, paths: impl IntoIterator<Item: AsRef<str>>) -> Vec<MethodPattern> {
+fn patterns(setting: &str, paths: impl Strings) -> Vec<MethodPattern> {
     let pattern = |path: &str| match MethodPattern::new(path) {
         Some(pattern) => pattern,
         None => panic!("`{setting}` needs paths such as \"/hello.Greeter/Say*\", and got {path:?}"),

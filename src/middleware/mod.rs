@@ -64,6 +64,7 @@ mod scope;
 #[expect(clippy::disallowed_methods, reason = "the timeout of a gRPC call counts from its arrival")]
 mod service;
 mod stream;
+mod strings;
 mod tags;
 mod unshared;
 mod warm_up;
@@ -87,6 +88,7 @@ pub use self::{
     response_future::ResponseFuture,
     scope::InnerCall,
     service::{Grpc, Http, HttpWithBody, Singleflight},
+    strings::Strings,
     tags::TagHeader,
     warm_up::{NotCached, WarmUp},
 };

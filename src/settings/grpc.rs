@@ -52,9 +52,9 @@ impl GrpcSingleflightLayer {
         )]
         let layer = if settings.key.ignore_host { self.key(|key| key.ignore_host()) } else { self };
         layer
-            .methods(settings.methods.iter().map(|path| &path.0))
-            .share_streams(settings.share_streams.iter().map(|path| &path.0))
-            .metadata(settings.metadata.iter().map(|name| &name.0))
+            .methods(settings.methods.iter().map(|path| path.0.as_str()))
+            .share_streams(settings.share_streams.iter().map(|path| path.0.as_str()))
+            .metadata(settings.metadata.iter().map(|name| name.0.as_str()))
             .with(&settings.mode, |layer, mode| layer.mode(*mode))
             .with(&settings.shadow_sample, |layer, share| layer.shadow_sample(share.0))
             .with(&settings.share_codes, |layer, codes| layer.share_codes(codes.iter().map(|code| code.0)))

@@ -106,8 +106,8 @@ impl KeySettings {
         if self.ignore_host {
             key = key.ignore_host();
         }
-        key.with(&self.only_query, |key, names| key.only_query(names.iter().map(String::as_str)))
-            .ignore_forwarded(self.ignore_forwarded.iter().map(|name| &name.0))
+        key.with(&self.only_query, |key, names| key.only_query(names))
+            .ignore_forwarded(self.ignore_forwarded.iter().map(|name| name.0.as_str()))
     }
 }
 

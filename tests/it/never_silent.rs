@@ -189,11 +189,11 @@ async fn cookies_of_a_user_stay() {
 async fn grpc_method_that_never_matches_is_named_once() {
     let log = Log::install();
     let server = |methods: &[&str]| {
-        let layer = GrpcSingleflightLayer::new(Memory::new(), "test").methods(methods);
+        let layer = GrpcSingleflightLayer::new(Memory::new(), "test").methods(methods.iter().copied());
         grpc::server(&layer, &Default::default(), |_, _, _| grpc::ok("hello"))
     };
     let call = async |server: &grpc::App, times| {
-        drop(grpc::burst(std::slice::from_ref(server), times, |_| grpc::say_hello("ada")).await)
+        drop(grpc::burst(std::slice::from_ref(server), times, |_| grpc::say_hello("ada")).await);
     };
 
     for method in ["/Greeter/SayHello", "/hello.Greeter/say_hello", "/hello.v1.Greeter/Say*"] {

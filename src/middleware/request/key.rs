@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     key::{Digest, Key, KeyBuilder},
-    middleware::outcome::BypassReason,
+    middleware::{outcome::BypassReason, strings::Strings},
     semantics::headers::header_name,
 };
 
@@ -141,17 +141,17 @@ impl<'a> RequestKey<'a> {
     }
 
     /// Removes query parameters by name. `*` at the end stands for any suffix: `utm_*`.
-    pub fn ignore_query(self, names: impl IntoIterator<Item: AsRef<str>>) -> Self {
+    pub fn ignore_query(self, names: impl Strings) -> Self {
         let names: Vec<_> = names.into_iter().collect();
         self.select_query(|pair| !names.iter().any(|name| is_named(pair, name.as_ref())))
     }
 
     /// Removes all query parameters but these. `*` at the end stands for any suffix.
     ///
-    /// `only_query([])` removes the whole query. For owned names, pass `names.iter().map(String::as_str)`.
-    pub fn only_query<'n>(self, names: impl IntoIterator<Item = &'n str>) -> Self {
+    /// `only_query([])` removes the whole query.
+    pub fn only_query(self, names: impl Strings) -> Self {
         let names: Vec<_> = names.into_iter().collect();
-        self.select_query(|pair| names.iter().any(|name| is_named(pair, name)))
+        self.select_query(|pair| names.iter().any(|name| is_named(pair, name.as_ref())))
     }
 
     /// Ignores the order of the query parameters. Repeated parameters keep their order.
@@ -171,8 +171,7 @@ impl<'a> RequestKey<'a> {
     /// # Panics
     ///
     /// If the pattern is not valid.
-    pub fn path_pattern(mut self, pattern: impl AsRef<str>) -> Self {
-        let pattern = pattern.as_ref();
+    pub fn path_pattern(mut self, pattern: &str) -> Self {
         if let Some(parameters) = captures(pattern, self.uri.path()) {
             let counted = parameters.into_iter().filter(|(name, _)| !name.starts_with('_'));
             self.pattern = Some((pattern.into(), counted.map(|(_, value)| value).collect()));
@@ -185,7 +184,7 @@ impl<'a> RequestKey<'a> {
     /// Removes headers in which a proxy forwards the host, scheme or path, and headers with `_` or `.`.
     ///
     /// Only for headers that the proxy sets on every request, whatever the client sent, or that the handler does not read.
-    pub fn ignore_forwarded(mut self, names: impl IntoIterator<Item: AsRef<str>>) -> Self {
+    pub fn ignore_forwarded(mut self, names: impl Strings) -> Self {
         if self.scan.has_forwarding {
             let headers = &self.head.headers;
             let present = |name: &str| headers.keys().find(|present| name.eq_ignore_ascii_case(present.as_str()));

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use http::HeaderName;
 
-use crate::semantics::headers::header_name;
+use crate::{middleware::strings::Strings, semantics::headers::header_name};
 
 /// Caching by the response's headers, as in RFC 9111.
 ///
@@ -83,9 +83,9 @@ impl HttpCaching {
     /// # Panics
     ///
     /// If a name is not a valid header name.
-    pub fn targeted_headers<'a>(self, names: impl IntoIterator<Item = &'a str>) -> Self {
-        let name = |name| header_name("HttpCaching::targeted_headers", name);
-        Self { targeted_headers: names.into_iter().map(name).collect(), ..self }
+    pub fn targeted_headers(self, names: impl Strings) -> Self {
+        let names = names.into_iter().map(|name| header_name("HttpCaching::targeted_headers", name.as_ref()));
+        Self { targeted_headers: names.collect(), ..self }
     }
 
     /// Caches a response without a declared lifetime for a tenth of the time since its `Last-Modified`, up to `max`. Default: zero.

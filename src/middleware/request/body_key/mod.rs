@@ -21,6 +21,8 @@ use sha2::{Digest as _, Sha256};
 
 #[cfg(feature = "graphql")]
 use crate::key::KeyBuilder;
+#[cfg(feature = "json")]
+use crate::middleware::strings::Strings;
 use crate::{
     key::Key,
     semantics::{grpc::message::is_grpc, headers::parse_digits},
@@ -119,12 +121,12 @@ impl BodyKey {
     ///
     /// [RFC 6901]: https://www.rfc-editor.org/rfc/rfc6901
     #[cfg(feature = "json")]
-    pub fn json<'a>(pointers: impl IntoIterator<Item = &'a str>) -> Self {
+    pub fn json(pointers: impl Strings) -> Self {
         let pointer = |text: &str| match json::Pointer::new(text) {
             Some(pointer) => (text.to_owned(), pointer),
             None => panic!("`BodyKey::json`: {text:?} is not a JSON pointer such as \"/page\""),
         };
-        Self::new(Kind::Json(pointers.into_iter().map(pointer).collect()))
+        Self::new(Kind::Json(pointers.into_iter().map(|text| pointer(text.as_ref())).collect()))
     }
 
     /// Compares [GraphQL] requests: the document, the variables and `Accept`. A request only reads if all operations of its
