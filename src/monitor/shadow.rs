@@ -6,7 +6,10 @@ use std::{
     time::Duration,
 };
 
-use tokio::time::Instant;
+use tokio::{
+    runtime::Handle,
+    time::{Instant, sleep},
+};
 
 #[cfg(feature = "admin")]
 use super::activity::Prediction;
@@ -25,7 +28,7 @@ const INTERVAL: Duration = Duration::from_secs(60);
 const MAX_NAMES: usize = 64;
 
 /// The maximum number of names in a message.
-const LOGGED_NAMES: usize = 12;
+const LOGGED_NAMES: usize = 32;
 
 /// The time after its last request for which the live page shows a route.
 #[cfg(feature = "admin")]
@@ -44,9 +47,9 @@ struct Routes {
     derived: usize,
 }
 
-/// The findings for one route. Clones count together.
+/// The findings for one route. Clones count together. For [`OTHER`], it also has the route of its request, which the log names.
 #[derive(Clone)]
-pub(crate) struct ShadowRoute(Arc<Route>);
+pub(crate) struct ShadowRoute(Arc<Route>, Option<Arc<str>>);
 
 struct Route {
     layer: Arc<str>,
@@ -67,7 +70,7 @@ struct Findings {
     /// The same for the headers and cookies of the requests.
     request: BTreeMap<String, u64>,
     last_request: Instant,
-    last_summary: Instant,
+    is_summary_due: bool,
 }
 
 #[derive(Default)]
@@ -93,6 +96,12 @@ impl ShadowMonitor {
 
     /// Returns the route with this name, which is empty for a group. The application has chosen a name that `is_declared`.
     pub(crate) fn route(&self, name: &str, is_declared: bool) -> ShadowRoute {
+        let ShadowRoute(route, _) = self.counted_route(name, is_declared);
+        let own_name = (*route.name != *name).then(|| name.into());
+        ShadowRoute(route, own_name)
+    }
+
+    fn counted_route(&self, name: &str, is_declared: bool) -> ShadowRoute {
         let name = {
             let routes = self.routes.read().unwrap_or_else(PoisonError::into_inner);
             let has_room = is_declared || routes.derived < MAX_DERIVED_ROUTES;
@@ -143,15 +152,18 @@ impl ShadowRoute {
             result: BTreeMap::new(),
             request: BTreeMap::new(),
             last_request: now,
-            last_summary: now,
+            is_summary_due: false,
         };
-        let route = Self(Arc::new(Route {
-            layer: Arc::clone(layer),
-            name: name.into(),
-            requests: series("singleflight_shadow_requests_total"),
-            comparisons: series("singleflight_shadow_comparisons_total"),
-            findings: Mutex::new(findings),
-        }));
+        let route = Self(
+            Arc::new(Route {
+                layer: Arc::clone(layer),
+                name: name.into(),
+                requests: series("singleflight_shadow_requests_total"),
+                comparisons: series("singleflight_shadow_comparisons_total"),
+                findings: Mutex::new(findings),
+            }),
+            None,
+        );
 
         // Prometheus sees no increase when a counter appears with its first event.
         for is_concurrent in [true, false] {
@@ -172,27 +184,34 @@ impl ShadowRoute {
 
     /// Returns the layer and the route, as the log names them.
     fn subject(&self) -> String {
-        match &*self.0.name {
+        match self.1.as_deref().unwrap_or(&self.0.name) {
             "" => format!("{:?}", self.0.layer),
             route => format!("{:?}, route {route:?}", self.0.layer),
         }
     }
 
-    /// Counts a request, and writes a summary to the log once a minute.
+    /// Counts a request. A summary follows within a minute, even if it is the last one.
     pub(crate) fn request(&self, now: Instant) {
         self.0.requests.frequent_counter(now).increment(1);
         let mut findings = self.findings();
-        let summary = (now.saturating_duration_since(findings.last_summary) >= INTERVAL).then(|| {
-            findings.last_summary = now;
-            findings.summary()
-        });
         findings.requests += 1;
         findings.last_request = now;
+        let was_due = std::mem::replace(&mut findings.is_summary_due, true);
         drop(findings);
 
-        if let Some(summary) = summary {
-            log!(INFO, "shadow mode of {}: {summary}", self.subject());
+        if !was_due && let Ok(runtime) = Handle::try_current() {
+            runtime.spawn(Self(Arc::clone(&self.0), None).summarize());
         }
+    }
+
+    async fn summarize(self) {
+        sleep(INTERVAL).await;
+        let mut findings = self.findings();
+        findings.is_summary_due = false;
+        let summary = findings.summary();
+        drop(findings);
+
+        log!(INFO, "shadow mode of {}: {summary}", self.subject());
     }
 
     /// Counts an execution that the mode "on" would need as well.
@@ -258,8 +277,8 @@ impl Findings {
         let ratio = 100.0 * (1.0 - executions as f64 / self.requests.max(1) as f64).max(0.0);
         let reasons = self.executions.iter().map(|(reason, (count, _))| format!("{count} {}", label(reason)));
         format!(
-            "the offload ratio would be {ratio:.1} % for {} requests on this replica (executions: {}); of {} shared results, {} \
-             differed between concurrent requests and {} over time",
+            "the offload ratio would be {ratio:.1} % for {} requests on this replica (executions: {}); compared results: {}, of which \
+             {} differed between concurrent requests and {} over time",
             self.requests,
             if executions == 0 { "none".to_owned() } else { reasons.collect::<Vec<_>>().join(", ") },
             self.comparisons,
@@ -286,7 +305,10 @@ fn count_names(counts: &mut BTreeMap<String, u64>, names: &[&str]) {
 
 /// Returns what has differed, and the remedy.
 fn explanation(mismatch: &Mismatch<'_>, is_group: bool) -> String {
-    let list = |names: &[&str]| names[..names.len().min(LOGGED_NAMES)].join(", ");
+    let list = |names: &[&str]| match names.split_at_checked(LOGGED_NAMES) {
+        Some((first, rest)) if !rest.is_empty() => format!("{} and {} more", first.join(", "), rest.len()),
+        _ => names.join(", "),
+    };
     if is_group {
         return match mismatch.is_concurrent {
             true => "concurrent calls would share a value although theirs differ: add all that the work depends on to the key".into(),
@@ -307,7 +329,10 @@ fn explanation(mismatch: &Mismatch<'_>, is_group: bool) -> String {
     let requests = match list(&mismatch.request) {
         names if names.is_empty() => "no request header or cookie differed".to_owned(),
         names => {
-            format!("the requests differed in: {names}; add those that the handler reads with `RequestKey::header`")
+            format!(
+                "the requests differed in: {names}; if the handler reads one, add the header with `RequestKey::header`, or no longer \
+                 ignore the cookie"
+            )
         }
     };
     format!(

@@ -225,3 +225,10 @@ async fn grpc_method_that_never_matches_is_named_once() {
     grpc::send(&right, grpc::request(&[("l5d-client-id", "web")], grpc::message("ada"))).await;
     log.assert(&[&["`Identity::ignore_header(\"l5d-client-id\")`"]]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn cookie_without_a_name_is_not_logged() {
+    let log = Log::install();
+    send(&cached(layer()), get_with(URI, "cookie", "c2VjcmV0IHRva2VuIHh5eg==")).await;
+    log.assert(&[&["WARN", "is malformed"]]);
+}

@@ -22,6 +22,9 @@ const MAX_NAMES: usize = 96;
 /// The maximum length of a name.
 const MAX_NAME: usize = 64;
 
+/// Stands for all names beyond these limits, so that a difference among them is still reported.
+const FURTHER: &str = "further headers or cookies";
+
 /// Hashes of a result and of its request, from which neither can be restored.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Fingerprint {
@@ -45,10 +48,9 @@ pub(crate) struct Hashes(BTreeMap<String, u16>);
 impl Hashes {
     /// Adds a value. Several values with one name count in their order.
     pub(crate) fn add(&mut self, name: &str, value: &[u8]) {
-        if name.len() <= MAX_NAME && (self.0.len() < MAX_NAMES || self.0.contains_key(name)) {
-            let hash = self.0.entry(name.to_owned()).or_default();
-            *hash = xxhash_rust::xxh3::xxh3_64_with_seed(value, u64::from(*hash)) as u16;
-        }
+        let has_room = name.len() <= MAX_NAME && (self.0.len() < MAX_NAMES || self.0.contains_key(name));
+        let hash = self.0.entry(if has_room { name } else { FURTHER }.to_owned()).or_default();
+        *hash = xxhash_rust::xxh3::xxh3_64_with_seed(value, u64::from(*hash)) as u16;
     }
 
     /// Returns the names that have another value in `other`, or that only one of them has.
@@ -88,12 +90,16 @@ mod tests {
         assert_eq!(one.differences(&other), ["added", "changed", "list", "removed"]);
     }
 
-    /// Fails if a client can make a record large.
+    /// Fails if a client can make a record large, or if a difference beyond the limit goes unnoticed.
     #[test]
     fn invented_names_are_bounded() {
-        let mut hashes = hashes(&[(&"x".repeat(MAX_NAME + 1), "")]);
-        assert!(hashes.0.is_empty());
-        (0..1000).for_each(|name| hashes.add(&name.to_string(), b""));
-        assert_eq!(hashes.0.len(), MAX_NAMES);
+        let [one, other] = ["1", "2"].map(|value| {
+            let mut hashes = Hashes::default();
+            (0..1000).for_each(|name| hashes.add(&name.to_string(), b""));
+            hashes.add("last", value.as_bytes());
+            hashes
+        });
+        assert_eq!((one.0.len(), one.differences(&other)), (MAX_NAMES + 1, vec![FURTHER]));
+        assert_eq!(hashes(&[(&"x".repeat(MAX_NAME + 1), "")]).0.into_keys().collect::<Vec<_>>(), [FURTHER]);
     }
 }

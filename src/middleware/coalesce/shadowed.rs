@@ -26,7 +26,7 @@ use crate::{
             tap::{Content, Tap, Tapped},
         },
         outcome::{BypassReason, Outcome},
-        request::conditions::RequestConditions,
+        request::{conditions::RequestConditions, identity::cookies::name_for_log},
         response::{
             body_check::Verdict,
             caching::{Cacheability, declared_length, refusal},
@@ -331,11 +331,8 @@ fn is_relevant(name: &HeaderName, headers: &HeaderMap) -> bool {
 
 /// Returns the cookies of a line, each with a name for the log. Text without `=` may be a value, so it names nothing.
 fn cookies(line: &HeaderValue) -> impl Iterator<Item = (String, &[u8])> {
-    line.as_bytes().split(|&byte| byte == b';').map(<[u8]>::trim_ascii).map(|pair| {
-        let name = pair.iter().position(|&byte| byte == b'=').map(|end| &pair[..end]);
-        match name.filter(|name| name.iter().all(u8::is_ascii_graphic)) {
-            Some(name) => (format!("cookie {}", String::from_utf8_lossy(name)), pair),
-            None => (COOKIE.to_string(), pair),
-        }
+    line.as_bytes().split(|&byte| byte == b';').map(<[u8]>::trim_ascii).map(|pair| match name_for_log(pair) {
+        Some(name) => (format!("cookie {name}"), pair),
+        None => (COOKIE.to_string(), pair),
     })
 }

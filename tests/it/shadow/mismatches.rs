@@ -161,8 +161,26 @@ async fn log_has_a_summary_and_one_warning_per_minute() {
     log.assert(&[&["WARN", "route \"/report\"", "no request header or cookie differed", "Cache-Control: private"]]);
 
     sleep(secs(15)).await;
+    log.assert(&[&["INFO", "would be 98.0 % for 50 requests", "1 miss", "49 over time"]]);
     read(&app, get(URI)).await;
-    log.assert(&[&["INFO", "would be 98.0 % for 50 requests", "1 miss", "49 over time"], &["WARN"]]);
+    log.assert(&[&["WARN"]]);
+}
+
+/// Fails if a scanner, or many cookies, hide the route or the number of candidates for the cause.
+#[tokio::test(start_paused = true)]
+async fn mismatch_is_named_beyond_the_limits_of_routes_and_names() {
+    let (log, memory) = (Log::install(), Memory::new());
+    let layer = shadow(&memory).identity(Identity::new().ignore_cookies(["c*"]));
+    let app = app(&layer, &Calls::default(), call_number);
+    let word =
+        |number: u32| number.to_string().bytes().map(|digit| char::from(digit - b'0' + b'a')).collect::<String>();
+    texts(send_all((0..120).map(|number| (app.clone(), get(&format!("http://a.test/{}", word(number)))))).await).await;
+
+    for value in 0..2 {
+        let cookies: Vec<_> = (0..40).map(|name| format!("c{name}={value}")).collect();
+        read(&app, get_with("http://a.test/account", "cookie", &cookies.join("; "))).await;
+    }
+    log.assert(&[&["WARN", "route \"/account\"", "and 8 more"]]);
 }
 
 /// Fails if clients can invent routes without a bound, or push a declared route out.

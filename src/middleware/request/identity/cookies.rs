@@ -34,8 +34,14 @@ fn is_ambiguous(ignored: &[Box<str>], pair: &[u8]) -> bool {
 
 /// Returns the names of the cookies that are not `ignored`, and `None` for text without a valid name, which may be a value.
 pub(super) fn unignored<'l>(ignored: &[Box<str>], line: &'l [u8]) -> impl Iterator<Item = Option<&'l str>> {
-    let valid = |pair| str::from_utf8(split(pair)?.0).ok().filter(|name| is_name(name));
-    pairs(line).filter(|pair| !has_ignored_name(ignored, pair)).map(valid)
+    pairs(line).filter(|pair| !has_ignored_name(ignored, pair)).map(name_for_log)
+}
+
+/// Returns the name of a cookie, unless that text may be a value: a long one with nothing but `=` after it looks like Base64.
+pub(crate) fn name_for_log(pair: &[u8]) -> Option<&str> {
+    let (name, value) = split(pair)?;
+    let may_be_value = name.len() >= 16 && value.iter().all(|byte| *byte == b'=');
+    str::from_utf8(name).ok().filter(|name| is_name(name) && !may_be_value)
 }
 
 fn has_ignored_name(ignored: &[Box<str>], pair: &[u8]) -> bool {
