@@ -140,6 +140,9 @@ impl Flags {
         if self.redis.is_none() {
             flags.push((&["redis_budget_ms", "near_cache_mb", "outage_ttl_ms"], "without Redis: add `--redis`"));
         }
+        if self.mode != Mode::On {
+            flags.push((&["outage_ttl_ms", "max_executions"], "until you set `--mode on`"));
+        }
         if self.rfc && matches!(self.policy, Policy::Route) {
             flags.push((&["policy"], "with `--rfc`, which sets `--policy origin`: remove one of them"));
         }

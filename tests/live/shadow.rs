@@ -126,6 +126,7 @@ async fn proxy_warns_of_flags_without_an_effect_and_logs_mismatches() {
         ),
         (&["--max-ttl-ms", "5"], "--max-ttl-ms has no effect with `--policy route`: add `--policy origin`"),
         (&["--near-cache-mb", "5"], "--near-cache-mb has no effect without Redis: add `--redis`"),
+        (&["--mode", "off", "--max-executions", "2"], "--max-executions has no effect until you set `--mode on`"),
         (&["--rfc", "--policy", "route"], "--policy has no effect with `--rfc`"),
     ] {
         let _proxy = start(args).await;
