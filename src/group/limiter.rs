@@ -4,6 +4,7 @@ use std::{
     collections::HashMap,
     fmt,
     future::{Future, pending},
+    panic::RefUnwindSafe,
     pin::Pin,
     sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
     task::{Context, Poll, ready},
@@ -36,6 +37,9 @@ struct Limiters(Mutex<HashMap<Arc<str>, Weak<Limiter>>>);
 
 /// One limit in this process. Its task ends when the last layer, waiter and permit are gone.
 pub(crate) struct Limiter(Arc<Shared>);
+
+// The public `Limits` holds one, and must stay unwind safe. All that changes is behind a lock, under which no code of the user runs.
+impl RefUnwindSafe for Limiter {}
 
 struct Shared {
     key: Key,
