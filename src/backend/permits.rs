@@ -1,4 +1,4 @@
-//! The store of the permits that limit the executions of a fleet. [`permits`](crate::protocol::permits) is its protocol.
+//! The store of the permits that limit the executions of a fleet. `protocol::permits` is its protocol.
 
 use super::transport::{Port, Sent};
 use crate::key::Key;
