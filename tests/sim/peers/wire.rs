@@ -33,7 +33,7 @@ pub fn connection() -> (Wire, Wire) {
 }
 
 impl Wire {
-    /// Makes reading fail after this time without a byte from the peer.
+    /// Makes reading fail after this time without a byte in either direction.
     pub fn with_max_silence(mut self, time: Duration) -> Self {
         self.max_silence = Some((time, Box::pin(sleep(time))));
         self
@@ -64,7 +64,12 @@ impl AsyncRead for Wire {
 
 impl AsyncWrite for Wire {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(cx, bytes)
+        let written = Pin::new(&mut self.stream).poll_write(cx, bytes);
+        // A slow reader can keep a connection from its pool for long. The next request must not inherit that silence.
+        if let (Poll::Ready(_), Some((time, end))) = (&written, &mut self.max_silence) {
+            end.as_mut().reset(Instant::now() + *time);
+        }
+        written
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
