@@ -42,6 +42,7 @@ guide!(invalidation, "../docs/invalidation.md");
 guide!(grpc_and_clients, "../docs/grpc-and-clients.md");
 guide!(group, "../docs/group.md");
 guide!(locks, "../docs/locks.md");
+guide!(idempotency, "../docs/idempotency.md");
 guide!(rollout, "../docs/rollout.md");
 guide!(testing, "../docs/testing.md");
 guide!(redis, "../docs/redis.md");

@@ -96,6 +96,8 @@ pub mod protocol;
 mod semantics;
 pub mod settings;
 
+#[cfg(feature = "idempotency")]
+pub use self::middleware::idempotency::{self, IdempotencyLayer};
 pub use self::{
     group::{ExecutionLimit, Group, Mode},
     key::{Digest, Key, KeyBuilder},

@@ -217,6 +217,13 @@ pub trait Backend: Send + Sync + 'static {
         None
     }
 
+    /// Returns the store of idempotency keys. Default: none, so that `IdempotencyLayer` refuses this backend.
+    #[cfg(feature = "idempotency")]
+    #[doc(hidden)]
+    fn attempt_store(&self) -> Option<Arc<dyn super::attempts::AttemptStore>> {
+        None
+    }
+
     /// Deletes the record of `key` and of all its variants. The result of a running flight is neither stored nor returned
     /// to later callers.
     fn invalidate(&self, key: &Key) -> impl Future<Output = Result<(), BackendError>> + Send;

@@ -1,3 +1,5 @@
+#[cfg(feature = "idempotency")]
+mod attempts;
 mod lock_table;
 mod locks;
 mod permits;
@@ -255,6 +257,11 @@ impl Backend for Memory {
     }
 
     fn transport(&self) -> Option<Arc<dyn Transport>> {
+        Some(Arc::new(self.clone()))
+    }
+
+    #[cfg(feature = "idempotency")]
+    fn attempt_store(&self) -> Option<Arc<dyn super::attempts::AttemptStore>> {
         Some(Arc::new(self.clone()))
     }
 

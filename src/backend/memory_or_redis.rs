@@ -220,6 +220,11 @@ impl Backend for MemoryOrRedis {
         either!(self, backend => backend.outage_cache())
     }
 
+    #[cfg(feature = "idempotency")]
+    fn attempt_store(&self) -> Option<Arc<dyn super::attempts::AttemptStore>> {
+        either!(self, backend => backend.attempt_store())
+    }
+
     fn permit_store(&self) -> Option<Arc<dyn PermitStore>> {
         either!(self, backend => backend.permit_store())
     }

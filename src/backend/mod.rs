@@ -19,6 +19,9 @@
 //! [`Begun::Lead`]: Begun
 
 mod at_hand;
+#[cfg(feature = "idempotency")]
+#[doc(hidden)]
+pub mod attempts;
 mod backoff;
 #[cfg(any(test, feature = "contract"))]
 #[allow(clippy::unwrap_used, reason = "these are tests")]

@@ -45,6 +45,8 @@ mod coalesce;
 mod config;
 mod grpc_layer;
 mod handle;
+#[cfg(feature = "idempotency")]
+pub mod idempotency;
 #[cfg(feature = "admin")]
 #[expect(clippy::disallowed_methods, reason = "shows the age of responses")]
 mod inspect;

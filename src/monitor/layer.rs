@@ -176,6 +176,22 @@ impl Monitor {
         }
     }
 
+    /// Writes a warning, once a minute while its cause lasts.
+    #[cfg(feature = "idempotency")]
+    pub(crate) fn warn(&self, message: &'static str) {
+        if self.0.warnings.is_new(message) {
+            log!(WARN, "layer {:?}: {message}", self.name());
+        }
+    }
+
+    /// The same with the error that has caused it.
+    #[cfg(feature = "idempotency")]
+    pub(crate) fn warn_of(&self, message: &'static str, error: &dyn fmt::Display) {
+        if self.0.warnings.is_new(message) {
+            log!(WARN, "layer {:?}: {message}: {error}", self.name());
+        }
+    }
+
     /// Warns that work has exceeded its time limit.
     pub(crate) fn overdue(&self, max_work: Duration) {
         if !self.0.is_muted && self.0.warnings.is_new("overdue") {

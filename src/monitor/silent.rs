@@ -50,6 +50,10 @@ impl Monitor {
     pub(crate) fn early_refresh(&self) {}
     pub(crate) fn released(&self) {}
     pub(crate) fn cycle(&self) {}
+    #[cfg(feature = "idempotency")]
+    pub(crate) fn warn(&self, _: &'static str) {}
+    #[cfg(feature = "idempotency")]
+    pub(crate) fn warn_of(&self, _: &'static str, _: &dyn fmt::Display) {}
     pub(crate) fn overdue(&self, _: Duration) {}
     pub(crate) fn no_pointer_matches(&self, _: &impl fmt::Debug) {}
     pub(crate) fn response_bytes(&self, _: usize) {}

@@ -1,9 +1,11 @@
-//! The protocols of flights, locks and permits as pure values: no IO, no clock, no randomness, no async.
+//! The protocols of flights, locks, permits and idempotency keys as pure values: no IO, no clock, no randomness, no async.
 //!
-//! They are described in `protocol.md`, `locks.md` and `permits.md` of `docs/internals`.
+//! They are described in `protocol.md`, `locks.md`, `permits.md` and `idempotency.md` of `docs/internals`.
 //!
 //! The feature `models` belongs to the package in `tests/models`, which compiles this module alone with its exhaustive model checks.
 
+#[cfg(any(feature = "idempotency", feature = "models"))]
+pub mod attempts;
 mod events;
 #[cfg(feature = "models")]
 mod explore;

@@ -71,7 +71,7 @@ pub(crate) fn must_not_copy(name: &HeaderName, headers: &HeaderMap) -> bool {
 
 /// "The Connection header field and fields whose names are listed in it are required [..] to be removed before
 /// forwarding the message" (RFC 9111 §3.1).
-fn is_of_connection(name: &HeaderName, headers: &HeaderMap) -> bool {
+pub(crate) fn is_of_connection(name: &HeaderName, headers: &HeaderMap) -> bool {
     matches!(name.as_str(), "connection" | "keep-alive" | "te" | "transfer-encoding" | "upgrade")
         // "The Transfer-Encoding overrides the Content-Length" (RFC 9112 §6.3).
         || *name == CONTENT_LENGTH && headers.contains_key(TRANSFER_ENCODING)

@@ -46,10 +46,10 @@ pub(super) struct Replica {
 
 pub(super) struct Store {
     pub(super) origin: tokio::time::Instant,
-    capacity: usize,
+    pub(super) capacity: usize,
     /// The number of entries at which room is made. It exceeds the capacity while too many entries must stay.
     limit: usize,
-    max_bytes: usize,
+    pub(super) max_bytes: usize,
     /// The bytes that can be written before the records are measured again.
     free_bytes: usize,
     pub(super) entries: HashMap<Key, Entry>,
@@ -60,9 +60,22 @@ pub(super) struct Store {
     pub(super) locks: LockTable,
     /// The permits of each limit. A member is a replica and its port.
     pub(super) pools: HashMap<Key, Pool<(Inbox, u64)>>,
+    #[cfg(feature = "idempotency")]
+    pub(super) attempts: AttemptTable,
     pub(super) purges: PurgeList,
     pub(super) replicas: BTreeMap<Inbox, Replica>,
     pub(super) next_inbox: u32,
+}
+
+/// The idempotency keys. They count against the limits of the store separately, so that cached results never take their room.
+#[cfg(feature = "idempotency")]
+#[derive(Default)]
+pub(super) struct AttemptTable {
+    pub(super) entries: HashMap<Key, crate::protocol::attempts::Entry>,
+    /// The size of all their responses.
+    pub(super) bytes: usize,
+    /// When expired keys were last removed.
+    pub(super) swept: Option<time::Instant<time::Store>>,
 }
 
 #[derive(Default)]
@@ -92,6 +105,8 @@ impl Store {
             families: HashMap::new(),
             locks: LockTable::default(),
             pools: HashMap::new(),
+            #[cfg(feature = "idempotency")]
+            attempts: AttemptTable::default(),
             purges: PurgeList::of_store(),
             replicas: BTreeMap::new(),
             next_inbox: 0,

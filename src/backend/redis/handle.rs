@@ -205,7 +205,7 @@ impl fmt::Debug for Redis {
 }
 
 /// Returns the label for the result of an exchange.
-fn label<T>(result: &Result<T, BackendError>) -> &'static str {
+pub(super) fn label<T>(result: &Result<T, BackendError>) -> &'static str {
     result.as_ref().map_or_else(|error| error.kind().label(), |_| "ok")
 }
 
@@ -338,6 +338,11 @@ impl Backend for Redis {
 
     fn outage_cache(&self) -> Option<&dyn OutageCache> {
         self.0.local.near.as_ref()?.for_outages()
+    }
+
+    #[cfg(feature = "idempotency")]
+    fn attempt_store(&self) -> Option<Arc<dyn crate::backend::attempts::AttemptStore>> {
+        Some(Arc::new(self.clone()))
     }
 
     fn permit_store(&self) -> Option<Arc<dyn PermitStore>> {

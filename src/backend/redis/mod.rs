@@ -16,6 +16,8 @@
 
 mod address;
 mod address_text;
+#[cfg(feature = "idempotency")]
+mod attempts;
 mod awaited;
 mod background_task;
 mod batched_reads;

@@ -96,6 +96,12 @@ impl Names {
         self.of(limit, ":e", 0)
     }
 
+    /// Returns the name of the entry of an idempotency key.
+    #[cfg(feature = "idempotency")]
+    pub(super) fn attempts(&self, key: &Key) -> String {
+        self.of(key, ":i", 0)
+    }
+
     /// Returns the names of a lock and of its fence floor. The second is never the name of a lock, because those end with a brace.
     pub(super) fn lock(&self, key: &LockKey) -> [String; 2] {
         let names = |tag: &str| ["", ":f"].map(|kind| [&self.base, tag, &*key.name, kind].concat());

@@ -43,6 +43,8 @@ script!(HAND_OVER, "scripts/flight.lua", "scripts/superseded.lua", "scripts/hand
 script!(FOLLOW_SUPERSEDED, "scripts/flight.lua", "scripts/superseded.lua", "scripts/follow_superseded.lua");
 script!(OFFER, "scripts/flight.lua", "scripts/superseded.lua", "scripts/offer.lua");
 script!(PERMITS, "scripts/permits.lua");
+#[cfg(feature = "idempotency")]
+script!(ATTEMPTS, "scripts/attempts.lua");
 script!(CHECK, "scripts/check.lua");
 script!(RESTART, "scripts/purges.lua", "scripts/restart.lua");
 script!(PURGE, "scripts/purges.lua", "scripts/purge.lua");

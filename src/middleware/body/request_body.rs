@@ -110,9 +110,24 @@ impl<B: Body<Data = Bytes>> PartialBody<B> {
 
     /// Returns the whole content in one piece, or `None` if the body was not read to its end or has trailers.
     pub(crate) fn content(&mut self) -> Option<&Bytes> {
-        if !matches!(self.tail, Tail::End) {
-            return None;
-        }
+        matches!(self.tail, Tail::End).then(|| self.joined())
+    }
+
+    /// Returns the whole content and the trailers, or `None` if the body was not read to its end.
+    #[cfg(feature = "idempotency")]
+    pub(crate) fn content_and_trailers(&mut self) -> Option<(Bytes, Option<&HeaderMap>)> {
+        let content = matches!(self.tail, Tail::End | Tail::Trailers(_)).then(|| self.joined().clone())?;
+        Some((content, if let Tail::Trailers(trailers) = &self.tail { Some(trailers) } else { None }))
+    }
+
+    /// Returns the length that was read, plus that which the rest declares.
+    #[cfg(feature = "idempotency")]
+    pub(crate) fn min_length(&self) -> u64 {
+        let rest = if let Tail::Unread(body) = &self.tail { body.size_hint().lower() } else { 0 };
+        self.chunks.iter().fold(rest, |length, chunk| length.saturating_add(chunk.len() as u64))
+    }
+
+    fn joined(&mut self) -> &Bytes {
         if self.chunks.len() != 1 {
             let mut content = BytesMut::new();
             for chunk in self.chunks.drain(..) {
@@ -120,7 +135,7 @@ impl<B: Body<Data = Bytes>> PartialBody<B> {
             }
             self.chunks.push_back(content.freeze());
         }
-        self.chunks.front()
+        &self.chunks[0]
     }
 }
 

@@ -1,0 +1,150 @@
+//! The layer and its settings.
+
+use std::{fmt, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use http::{request, response};
+use tower_layer::Layer;
+
+use super::{
+    handle::IdempotencyHandle,
+    lease::Keys,
+    service::{Config, Idempotency},
+};
+use crate::{backend::Backend, group::MIN_LEASE_TTL};
+
+/// Runs the handler once for each `Idempotency-Key`, and replays its response to retries on any replica.
+///
+/// It applies to all requests with that header, except those with a safe method such as `GET`. Unlike
+/// [`SingleflightLayer`](crate::SingleflightLayer), it fails closed: without Redis the client receives 503, and the handler does not run.
+/// Read the [guide](crate::docs::idempotency) before you rely on it.
+///
+/// ```
+/// use axum::{Router, routing::post};
+/// use tower_singleflight::{IdempotencyLayer, backend::Memory};
+///
+/// /// Your authentication middleware, outside this layer, inserts it.
+/// #[derive(Clone)]
+/// struct Account(String);
+///
+/// let idempotency = IdempotencyLayer::new(Memory::new(), "payments", |head| {
+///     head.extensions.get::<Account>().map(|account| account.0.clone())
+/// });
+/// let app: Router = Router::new().route("/payments", post(async || "paid")).layer(idempotency.require_key(true));
+/// ```
+#[derive(Clone)]
+#[must_use]
+pub struct IdempotencyLayer(Config);
+
+impl IdempotencyLayer {
+    /// Returns a layer whose keys are stored under `name`, which must be the same on all replicas.
+    ///
+    /// `scope` returns the authenticated user or tenant of a request. Equal keys of different scopes are unrelated, so nobody can replay
+    /// the response of another by guessing a key. A request with a key and without a scope, or with an empty one, receives 400.
+    ///
+    /// # Panics
+    ///
+    /// Panics if `backend` is a custom backend. Only `Redis` and `Memory` can store idempotency keys.
+    pub fn new<T: AsRef<[u8]>>(
+        backend: impl Backend,
+        name: &str,
+        scope: impl Fn(&request::Parts) -> Option<T> + Send + Sync + 'static,
+    ) -> Self {
+        Self(Config {
+            keys: Keys::new(&backend, name),
+            scope: Arc::new(move |head| scope(head).map(|scope| Bytes::copy_from_slice(scope.as_ref()))),
+            is_exempt: Arc::new(|_| false),
+            requires_key: false,
+            reruns: false,
+            wait_timeout: Duration::from_secs(10),
+            max_request_body: 1 << 20,
+            max_response_body: 1 << 20,
+        })
+    }
+
+    /// Answers a `POST` or `PATCH` without a key with 400. Default: `false`, so that such a request runs without protection.
+    pub fn require_key(mut self, is_required: bool) -> Self {
+        self.0.requires_key = is_required;
+        self
+    }
+
+    /// Sets how long a key is remembered after its request has ended. A later retry runs the handler again. Default: 24 hours.
+    ///
+    /// # Panics
+    ///
+    /// Panics if `retention` is zero.
+    pub fn retention(mut self, retention: Duration) -> Self {
+        assert!(!retention.is_zero(), "`retention` is zero, so each retry would run again: set how long clients retry");
+        self.0.keys.retention = retention;
+        self
+    }
+
+    /// Sets how long a duplicate waits for the first request before it receives 409. With zero, it does not wait. Default: 10 s.
+    pub fn wait_timeout(mut self, timeout: Duration) -> Self {
+        self.0.wait_timeout = timeout;
+        self
+    }
+
+    /// Sets how long a replica may be silent before the outcome of its running requests counts as unknown. Handlers may run for longer,
+    /// because the lease is renewed. Default: 5 s.
+    ///
+    /// # Panics
+    ///
+    /// Panics if `ttl` is shorter than 10 ms.
+    pub fn lease_ttl(mut self, ttl: Duration) -> Self {
+        assert!(
+            ttl >= MIN_LEASE_TTL,
+            "`lease_ttl` is {ttl:?}, which leaves no time to renew the lease: set at least {MIN_LEASE_TTL:?}"
+        );
+        self.0.keys.lease_ttl = ttl;
+        self
+    }
+
+    /// Sets the size in bytes above which a request with a key receives 413. Default: 1 MiB.
+    pub fn max_request_body(mut self, bytes: usize) -> Self {
+        self.0.max_request_body = bytes;
+        self
+    }
+
+    /// Sets the size in bytes of the largest response body that is stored. A larger one still reaches its client, but retries are told
+    /// that the outcome is unknown. Default: 1 MiB.
+    pub fn max_response_body(mut self, bytes: usize) -> Self {
+        self.0.max_response_body = bytes;
+        self
+    }
+
+    /// Names the responses after which the handler has certainly had **no effect**, such as a failed validation. They are not stored, and
+    /// the key can be used again, also for a corrected request. Default: none, so that errors are replayed too.
+    pub fn exempt(mut self, is_exempt: impl Fn(&response::Parts) -> bool + Send + Sync + 'static) -> Self {
+        self.0.is_exempt = Arc::new(is_exempt);
+        self
+    }
+
+    /// Runs the handler again for a retry whose outcome is unknown. Default: `false`.
+    ///
+    /// Enable it only if the handler checks the [key](super::IdempotencyKey) in its own transaction. The first attempt may have had its
+    /// effect, and may even still be running.
+    pub fn rerun_unknown(mut self, reruns: bool) -> Self {
+        self.0.reruns = reruns;
+        self
+    }
+
+    /// Returns the handle through which the application resolves unknown outcomes. Call it after [`retention`](Self::retention).
+    pub fn handle(&self) -> IdempotencyHandle {
+        IdempotencyHandle(self.0.keys.clone())
+    }
+}
+
+impl<S> Layer<S> for IdempotencyLayer {
+    type Service = Idempotency<S>;
+
+    fn layer(&self, inner: S) -> Idempotency<S> {
+        Idempotency { inner, config: Arc::new(self.0.clone()) }
+    }
+}
+
+impl fmt::Debug for IdempotencyLayer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("IdempotencyLayer").field(&self.0.keys).finish()
+    }
+}

@@ -1,0 +1,301 @@
+//! The way of a request: check it, mark its key, and run the handler or replay its response.
+
+use std::{
+    fmt,
+    panic::resume_unwind,
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, request, response};
+use http_body::Body;
+use tokio::{
+    spawn,
+    task::JoinError,
+    time::{Instant, timeout},
+};
+use tower::{Service, ServiceExt};
+
+use super::{
+    lease::{Keys, Lease},
+    problem::Problem,
+    record::{decode, encode},
+    request::{IDEMPOTENCY_KEY, IdempotencyKey, fingerprint, parse_key},
+};
+use crate::{
+    backend::{
+        Fence,
+        attempts::{Ending, Reply},
+    },
+    key::Key,
+    middleware::{
+        body::{
+            request_body::{PartialBody, RequestBody},
+            response_body::ResponseBody,
+        },
+        request::target::original_path,
+    },
+    monitor::{ExecutionResult, RequestOutcome, in_current_span},
+};
+
+static REPLAYED: HeaderName = HeaderName::from_static("idempotent-replayed");
+
+/// The time after which a waiting duplicate asks again. A dead replica sends no notice, and a notice can be lost.
+const CHECK: Duration = Duration::from_secs(1);
+
+/// A body that stands still for this time is not buffered any further.
+const STALLED: Duration = Duration::from_secs(30);
+
+/// The body of a response from [`Idempotency`], if the inner service returns `B`.
+pub type IdempotentBody<B> = ResponseBody<RequestBody<B>>;
+
+type ScopeOf = dyn Fn(&request::Parts) -> Option<Bytes> + Send + Sync;
+
+#[derive(Clone)]
+pub(super) struct Config {
+    pub(super) keys: Keys,
+    pub(super) scope: Arc<ScopeOf>,
+    pub(super) is_exempt: Arc<dyn Fn(&response::Parts) -> bool + Send + Sync>,
+    pub(super) requires_key: bool,
+    pub(super) reruns: bool,
+    pub(super) wait_timeout: Duration,
+    pub(super) max_request_body: usize,
+    pub(super) max_response_body: usize,
+}
+
+/// The service that [`IdempotencyLayer`](super::IdempotencyLayer) makes. The inner service receives [`RequestBody`].
+///
+/// It is always ready: the inner service becomes ready when it is called. The handler of a request with a key runs in its own task, so
+/// dropping the future of the request does not cancel it.
+#[derive(Clone)]
+pub struct Idempotency<S> {
+    pub(super) inner: S,
+    pub(super) config: Arc<Config>,
+}
+
+impl<S: fmt::Debug> fmt::Debug for Idempotency<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Idempotency").field("inner", &self.inner).field("keys", &self.config.keys).finish()
+    }
+}
+
+impl<S, B, R> Service<Request<B>> for Idempotency<S>
+where
+    S: Service<Request<RequestBody<B>>, Response = Response<R>, Future: Send, Error: Send> + Clone + Send + 'static,
+    B: Body<Data = Bytes, Error: Send> + Send + 'static,
+    R: Body<Data = Bytes, Error: Send> + Send + 'static,
+{
+    type Response = Response<IdempotentBody<R>>;
+    type Error = S::Error;
+    type Future = Pin<Box<dyn Future<Output = Result<Self::Response, S::Error>> + Send>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: Request<B>) -> Self::Future {
+        let method = request.method();
+        let needs_key = self.config.requires_key && matches!(*method, Method::POST | Method::PATCH);
+        if !method.is_safe() && (needs_key || request.headers().contains_key(&IDEMPOTENCY_KEY)) {
+            return Box::pin(serve(Arc::clone(&self.config), self.inner.clone(), request));
+        }
+
+        if !method.is_safe() {
+            let mut monitored = self.config.keys.monitor.request(|| original_path(&request));
+            monitored.set(|| RequestOutcome::Bypassed(Problem::MISSING_KEY.name));
+        }
+        let response = self.inner.clone().oneshot(request.map(RequestBody::untouched));
+        Box::pin(async move { Ok(response.await?.map(|body| ResponseBody::untouched(RequestBody::untouched(body)))) })
+    }
+}
+
+/// A request that has passed all checks that need no store.
+struct Admitted<B: Body> {
+    request: Request<RequestBody<B>>,
+    names: IdempotencyKey,
+    key: Key,
+    fingerprint: [u8; 32],
+}
+
+/// What the store has decided about a request.
+enum Turn {
+    Run { lease: Lease, fence: Fence, is_rerun: bool },
+    Replay(Bytes, RequestOutcome),
+    Unknown(Fence),
+    Refuse(Problem),
+}
+
+async fn serve<S, B, R>(
+    config: Arc<Config>,
+    inner: S,
+    request: Request<B>,
+) -> Result<Response<IdempotentBody<R>>, S::Error>
+where
+    S: Service<Request<RequestBody<B>>, Response = Response<R>, Future: Send, Error: Send> + Send + 'static,
+    B: Body<Data = Bytes, Error: Send> + Send + 'static,
+    R: Body<Data = Bytes, Error: Send> + Send + 'static,
+{
+    let mut monitored = config.keys.monitor.request(|| original_path(&request));
+    let mut conclude = |outcome| {
+        monitored.set(|| outcome);
+        monitored.record();
+    };
+    let Admitted { mut request, names, key, fingerprint } = match admit(&config, request).await {
+        Ok(admitted) => admitted,
+        Err(problem) => {
+            conclude(RequestOutcome::Refused(problem.name));
+            return Ok(problem.into_response());
+        }
+    };
+
+    let (problem, unknown) = match take_turn(&config, &key, fingerprint).await {
+        Turn::Run { lease, fence, is_rerun } => {
+            conclude(RequestOutcome::Led);
+            request.extensions_mut().insert(IdempotencyKey { fence, is_rerun, ..names });
+            let task = config.keys.unfinished.start().run(run(Arc::clone(&config), lease, inner, request));
+            // The task is only cancelled when the runtime shuts down.
+            let failure = |error: JoinError| error.try_into_panic().unwrap_or_else(|error| Box::new(error));
+            return spawn(in_current_span(task)).await.unwrap_or_else(|error| resume_unwind(failure(error)));
+        }
+        Turn::Replay(record, outcome) => match decode(&record) {
+            Some(mut response) => {
+                conclude(outcome);
+                response.headers_mut().insert(&REPLAYED, HeaderValue::from_static("true"));
+                return Ok(response);
+            }
+            None => {
+                config.keys.monitor.warn("a stored response cannot be read: check that nothing else writes its keys");
+                (Problem::OUTCOME_UNKNOWN, None)
+            }
+        },
+        Turn::Unknown(fence) => {
+            config
+                .keys
+                .monitor
+                .warn("the outcome of a request is unknown: resolve its key through `IdempotencyHandle`");
+            (Problem::OUTCOME_UNKNOWN, Some(IdempotencyKey { fence, ..names }))
+        }
+        Turn::Refuse(problem) => (problem, None),
+    };
+
+    conclude(RequestOutcome::Refused(problem.name));
+    let mut response = problem.into_response();
+    if let Some(names) = unknown {
+        response.extensions_mut().insert(names);
+    }
+    Ok(response)
+}
+
+async fn admit<B: Body<Data = Bytes>>(config: &Config, request: Request<B>) -> Result<Admitted<B>, Problem> {
+    let (head, body) = request.into_parts();
+    if !head.headers.contains_key(&IDEMPOTENCY_KEY) {
+        return Err(Problem::MISSING_KEY);
+    }
+    let key = parse_key(&head.headers).ok_or(Problem::MALFORMED_KEY)?;
+    let Some(scope) = (config.scope)(&head).filter(|scope| !scope.is_empty()) else {
+        config.keys.monitor.warn("a request has an idempotency key and no scope: authenticate it outside this layer");
+        return Err(Problem::MISSING_SCOPE);
+    };
+    let names = IdempotencyKey { scope, key, fence: Fence::NONE, is_rerun: false };
+
+    let mut body = buffer(body, config.max_request_body).await;
+    let (content, _) = whole(&mut body, config.max_request_body)?;
+    let key = config.keys.key(&names.scope, &names.key);
+    let fingerprint = fingerprint(&key, &head, &content);
+    Ok(Admitted { request: Request::from_parts(head, body.into()), names, key, fingerprint })
+}
+
+/// Asks the store, and waits while another attempt runs.
+async fn take_turn(config: &Config, key: &Key, fingerprint: [u8; 32]) -> Turn {
+    let arrival = Instant::now();
+    let mut has_waited = false;
+    // Armed before the store is asked, so that the end of the other attempt cannot slip in between.
+    let mut watch = config.keys.store.watch(key);
+    loop {
+        let mut lease = Lease::new(&config.keys, key, fingerprint);
+        match lease.begin(config.reruns).await {
+            Ok(Reply::Owned { fence, is_rerun }) => return Turn::Run { lease, fence, is_rerun },
+            Ok(Reply::Completed(record)) if has_waited => return Turn::Replay(record, RequestOutcome::Followed),
+            Ok(Reply::Completed(record)) => return Turn::Replay(record, RequestOutcome::Hit),
+            Ok(Reply::Unknown(fence)) => return Turn::Unknown(fence),
+            Ok(Reply::Mismatch) => return Turn::Refuse(Problem::KEY_REUSED),
+            Err(error) if !has_waited => {
+                config.keys.monitor.warn_of("requests with an idempotency key receive 503", &error);
+                return Turn::Refuse(Problem::UNAVAILABLE);
+            }
+            Ok(Reply::Running | Reply::Unused) | Err(_) => drop(lease),
+        }
+
+        let left = config.wait_timeout.saturating_sub(arrival.elapsed());
+        if left.is_zero() {
+            return Turn::Refuse(Problem::IN_PROGRESS);
+        }
+        let _ = timeout(left.min(CHECK), watch.next()).await;
+        has_waited = true;
+    }
+}
+
+/// Runs the handler, and stores its response. If it fails or panics, dropping the lease reports that the outcome is unknown.
+async fn run<S, B, R>(
+    config: Arc<Config>,
+    mut lease: Lease,
+    mut inner: S,
+    request: Request<B>,
+) -> Result<Response<IdempotentBody<R>>, S::Error>
+where
+    S: Service<Request<B>, Response = Response<R>>,
+    R: Body<Data = Bytes>,
+{
+    let monitor = &config.keys.monitor;
+    lease.renew_during(inner.ready()).await?;
+
+    lease.start_handler();
+    let mut execution = monitor.execution(|| original_path(&request), None);
+    let response = lease.renew_during(inner.call(request)).await;
+    let (head, body) = response.inspect_err(|_| execution.set(ExecutionResult::Failed))?.into_parts();
+
+    let (body, ending) = if (config.is_exempt)(&head) {
+        (RequestBody::untouched(body), Ending::Withdrawn)
+    } else {
+        let mut body = lease.renew_during(buffer(body, config.max_response_body)).await;
+        let ending = match whole(&mut body, config.max_response_body) {
+            Ok((content, trailers)) => Ending::Response(encode(&head, &content, trailers)),
+            Err(_) => {
+                monitor.warn(
+                    "a response is not stored, because its body broke off, stalled or exceeds `max_response_body`",
+                );
+                Ending::Unknown
+            }
+        };
+        (body.into(), ending)
+    };
+    execution.set(if let Ending::Response(_) = ending {
+        ExecutionResult::Shared
+    } else {
+        ExecutionResult::Uncacheable
+    });
+    drop(execution);
+
+    lease.end(ending).await;
+    Ok(Response::from_parts(head, ResponseBody::untouched(body)))
+}
+
+/// Reads a body to its end, unless it exceeds `limit` or stalls.
+async fn buffer<B: Body<Data = Bytes>>(body: B, limit: usize) -> PartialBody<B> {
+    let declared = body.size_hint().lower();
+    PartialBody::read(body, |read| (read.length().max(declared) <= limit as u64).then_some(STALLED)).await
+}
+
+/// Returns the content and the trailers of a body that was read to its end.
+fn whole<B: Body<Data = Bytes>>(
+    body: &mut PartialBody<B>,
+    limit: usize,
+) -> Result<(Bytes, Option<&HeaderMap>), Problem> {
+    if body.min_length() > limit as u64 {
+        return Err(Problem::BODY_TOO_LARGE);
+    }
+    body.content_and_trailers().ok_or(Problem::INCOMPLETE_BODY)
+}
