@@ -49,6 +49,10 @@ pub struct Flags {
     /// `on`, `off`, or `shadow`: shares nothing, and reports what `on` would share.
     #[arg(long, default_value_t = Mode::On)]
     pub mode: Mode,
+    /// Send a write with an `Idempotency-Key` to the upstream once, and replay its response. This header names the user or tenant, so
+    /// clients must not be able to forge it. Needs `--features idempotency`.
+    #[arg(long, value_name = "HEADER")]
+    pub idempotency_scope: Option<HeaderName>,
     /// Rule for how long a response is cached.
     #[arg(long, value_enum, default_value_t = Policy::Route)]
     pub policy: Policy,

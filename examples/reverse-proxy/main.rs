@@ -12,6 +12,8 @@ mod http1_writer;
 mod http2_body;
 mod http2_client;
 mod http2_server;
+#[cfg(feature = "idempotency")]
+mod idempotency;
 mod informational;
 #[path = "../log.rs"]
 mod log;
@@ -69,13 +71,15 @@ async fn main() -> Result<(), BoxError> {
         .cache_status(true);
     let layer = flags.configure(layer)?;
 
+    let upstream = upstream::new(upstream, &flags, &backend)?;
+
     let listener =
         TcpListener::bind(flags.listen).await.map_err(|error| format!("--listen {}: {error}", flags.listen))?;
     let url = format!("http://{}", listener.local_addr()?);
     println!("listening on {url}");
     // A script may close the output after the first line.
     let _ = writeln!(stdout(), "try: curl -i {url}/ & curl -i {url}/ & wait");
-    server::serve(listener, layer.layer(upstream::new(upstream, &flags)), shutdown::signal()).await;
+    server::serve(listener, layer.layer(upstream), shutdown::signal()).await;
     // Other proxies may wait for responses whose clients have left.
     backend.drain(Duration::from_secs(10)).await;
     Ok(())

@@ -24,6 +24,7 @@ use hyper_util::{
 };
 use tokio::{net::TcpStream, select, time::sleep};
 use tower::{BoxError, Service, ServiceExt, util::BoxCloneSyncService};
+use tower_singleflight::backend::MemoryOrRedis;
 
 use crate::{
     body::{Forwarded, Received, Requested, forward},
@@ -63,6 +64,11 @@ impl Service<Request<Requested>> for Upstream {
 
     fn call(&mut self, request: Request<Requested>) -> Self::Future {
         let Self { client, informational } = self.clone();
+        #[cfg(feature = "idempotency")]
+        if let Some(layer) = client.idempotency.clone().filter(|_| !request.method().is_safe()) {
+            let response = crate::idempotency::send(layer, client, request, informational);
+            return Box::pin(async move { Ok(response.await.unwrap_or_else(Failure::into_response)) });
+        }
         Box::pin(async move { Ok(client.send(request, informational).await.unwrap_or_else(Failure::into_response)) })
     }
 }
@@ -76,7 +82,12 @@ type PoolConnector = BoxCloneSyncService<Uri, TokioIo<Pooled>, BoxError>;
 ///
 /// It turns a failure into a response, because the layer shares a repeated 5xx with all waiting requests. An error would be
 /// returned only to the request that caused it, and each waiting request would try again.
-pub fn new(authority: Authority, flags: &Flags) -> Upstream {
+#[cfg_attr(not(feature = "idempotency"), expect(unused_variables, reason = "the backend stores idempotency keys"))]
+pub fn new(authority: Authority, flags: &Flags, backend: &MemoryOrRedis) -> Result<Upstream, BoxError> {
+    if cfg!(not(feature = "idempotency")) && flags.idempotency_scope.is_some() {
+        return Err("--idempotency-scope needs a feature: build the proxy with `--features idempotency`".into());
+    }
+
     let upstream = uri(authority.clone(), PathAndQuery::from_static("/"));
     let mut connector = HttpConnector::new();
     connector.set_connect_timeout(Some(CONNECT_TIMEOUT));
@@ -98,22 +109,26 @@ pub fn new(authority: Authority, flags: &Flags) -> Upstream {
         authority,
         response_timeout: flags.upstream_timeout_ms,
         body_timeout: flags.body_timeout_ms,
+        #[cfg(feature = "idempotency")]
+        idempotency: flags.idempotency_scope.clone().map(|scope| crate::idempotency::layer(backend.clone(), scope)),
     });
-    Upstream { client, informational: None }
+    Ok(Upstream { client, informational: None })
 }
 
-struct UpstreamClient {
+pub struct UpstreamClient {
     pool: Client<PoolConnector, Forwarded>,
     http2: Option<Arc<Http2Client>>,
     connector: Connector,
     authority: Authority,
     response_timeout: Duration,
-    body_timeout: Duration,
+    pub body_timeout: Duration,
+    #[cfg(feature = "idempotency")]
+    idempotency: Option<tower_singleflight::IdempotencyLayer>,
 }
 
 impl UpstreamClient {
     /// Sends a request, and returns the response when its headers have arrived.
-    async fn send(
+    pub async fn send(
         &self,
         mut request: Request<Requested>,
         informational: Option<Sender>,

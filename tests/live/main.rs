@@ -24,6 +24,7 @@ mod greeter;
 mod histories;
 mod hung;
 mod hyper_server;
+mod idempotency;
 mod idle;
 mod invalid_results;
 mod leftovers;

@@ -1,0 +1,63 @@
+//! Compares `attempts.lua` with its model, which `Memory` executes.
+
+use std::{collections::HashSet, mem::discriminant, time::Duration};
+
+use rand::{RngExt, SeedableRng, rngs::StdRng};
+use tower_singleflight::{
+    Key,
+    backend::{
+        Backend, Fence, Memory, Owner,
+        attempts::{Attempt, Ending, Operation, Reply},
+    },
+};
+
+use super::patient_redis;
+use crate::support::{Server, calls::LONG};
+
+fn any_operation(random: &mut StdRng) -> Operation {
+    let owner = random.random_range(0..5);
+    let attempt = Attempt { owner: Owner(owner), request: [u8::from(owner == 0); 32] };
+    let response = vec![random.random()].into();
+    // A lease has either ended at once or does not end, so the two clocks do not matter.
+    let lease = if random.random() { LONG } else { Duration::ZERO };
+    match random.random_range(0..16) {
+        0..8 => Operation::Begin { attempt, lease, reruns: random.random() },
+        8 => Operation::End(attempt, Ending::Response(response)),
+        9..12 => Operation::End(attempt, Ending::Withdrawn),
+        12 => Operation::End(attempt, Ending::Unknown),
+        13 => Operation::Resolve(Some(response)),
+        14 => Operation::Resolve(None),
+        _ => Operation::Read,
+    }
+}
+
+/// Replaces a fence by the number of times that it has grown.
+fn ranked(mut reply: Reply, last: &mut (Fence, u64)) -> Reply {
+    if let Reply::Owned { fence, .. } | Reply::Unknown(fence) = &mut reply {
+        assert!(*fence >= last.0, "a fence went back");
+        *last = (*fence, last.1 + u64::from(*fence > last.0));
+        *fence = Fence(last.1);
+    }
+    reply
+}
+
+#[tokio::test]
+async fn script_replies_as_the_model_does() {
+    let server = Server::start();
+    let redis = patient_redis(&server.url()).await.attempt_store().unwrap();
+    let model = Memory::new().attempt_store().unwrap();
+    let mut seen = HashSet::new();
+    for seed in 0..300_u64 {
+        let mut random = StdRng::seed_from_u64(seed);
+        let key = Key::builder("history").part(seed.to_be_bytes()).finish();
+        let [mut model_fence, mut redis_fence] = [(Fence::NONE, 0); 2];
+        for step in 0..12 {
+            let operation = any_operation(&mut random);
+            let expected = ranked(model.apply(&key, &operation, LONG).await.unwrap(), &mut model_fence);
+            let reply = ranked(redis.apply(&key, &operation, LONG).await.unwrap(), &mut redis_fence);
+            assert_eq!(reply, expected, "seed {seed}, step {step}: {operation:?}");
+            seen.insert(discriminant(&reply));
+        }
+    }
+    assert_eq!(seen.len(), 6, "each kind of reply occurs");
+}
