@@ -1,31 +1,34 @@
 //! Guides by task.
 //!
-//! | to | read |
+//! | To | Read |
 //! |---|---|
-//! | add the layer to a service, and see it work | [`getting_started`] |
-//! | share more or fewer requests: queries, languages, users, `POST` | [`keys`] |
-//! | cache responses, and serve stale ones | [`caching`] |
+//! | add the layer to a service and see it work | [`getting_started`] |
+//! | choose which requests share a response: queries, languages, users, `POST` | [`keys`] |
+//! | cache responses and serve stale ones | [`caching`], [`http_rules`] |
 //! | share large downloads, slow bodies and event streams | [`streams`] |
-//! | remove cached responses after a change | [`invalidation`] |
-//! | use gRPC, and clients of other services | [`grpc_and_clients`] |
-//! | share database queries, batches and other work | [`group`] |
-//! | run something once, or by one process at a time | [`locks`] |
-//! | prove that a route is safe before it shares, and read settings from a file | [`rollout`] |
-//! | test a service with the layer | [`testing`] |
-//! | connect to Redis with TLS, Sentinel or a cluster, and limit its users | [`redis`] |
+//! | invalidate cached responses after a write | [`invalidation`] |
+//! | coalesce gRPC calls and outgoing requests | [`grpc_and_clients`] |
+//! | coalesce database queries, batches and other work | [`group`] |
+//! | take a distributed lock, or run a job once | [`locks`] |
+//! | try the layer in shadow mode, and read settings from a file | [`rollout`] |
+//! | test a service that uses the layer | [`testing`] |
+//! | connect to Redis with TLS, Sentinel, Cluster or an ACL user | [`redis`] |
+//! | use another backend than Redis | [`custom_backends`] |
 //! | protect the database from a Redis outage and a cold start | [`database`] |
-//! | watch the service, deploy and stop it | [`operations`] |
-//! | judge the risks | [`security`], [`failure_modes`] |
-//! | judge the costs | [`performance`] |
+//! | set up metrics, logs and traces, and troubleshoot | [`observability`] |
+//! | deploy, warm up and shut down | [`deployment`] |
+//! | look up a setting and its default | [`configuration`] |
+//! | learn what is guaranteed, and what happens when something fails | [`guarantees`], [`security`] |
+//! | see the benchmarks | [`performance`] |
 //! | upgrade this crate | [`stability`] |
-//! | replace another package | [`coming_from`] |
+//! | migrate from another package | [`coming_from`] |
 //!
-//! Contributors find the protocols in `docs/internals` of the repository.
+//! The protocols are described for contributors in `docs/internals` of the repository.
 
-/// Makes a page of a guide. Its code needs all features.
+/// Turns a guide into a page of the documentation. Its snippets are compiled only with all features.
 ///
-/// `links.md` defines the links of all guides. In Markdown the first definition counts, so the guides can define the same links for
-/// readers of the repository.
+/// `links.md` defines the links of all guides for rustdoc. The first definition of a Markdown link wins, so each guide can define the
+/// same names as relative paths for readers of the repository.
 macro_rules! guide {
     ($name:ident, $file:literal) => {
         #[cfg_attr(any(not(doctest), feature = "full"), doc = include_str!("docs/links.md"))]
@@ -37,6 +40,7 @@ macro_rules! guide {
 guide!(getting_started, "../docs/getting-started.md");
 guide!(keys, "../docs/keys.md");
 guide!(caching, "../docs/caching.md");
+guide!(http_rules, "../docs/http-rules.md");
 guide!(streams, "../docs/streams.md");
 guide!(invalidation, "../docs/invalidation.md");
 guide!(grpc_and_clients, "../docs/grpc-and-clients.md");
@@ -44,14 +48,23 @@ guide!(group, "../docs/group.md");
 guide!(locks, "../docs/locks.md");
 guide!(rollout, "../docs/rollout.md");
 guide!(testing, "../docs/testing.md");
+guide!(custom_backends, "../docs/custom-backends.md");
 guide!(redis, "../docs/redis.md");
 guide!(database, "../docs/database.md");
-guide!(operations, "../docs/operations.md");
+guide!(observability, "../docs/observability.md");
+guide!(deployment, "../docs/deployment.md");
 guide!(security, "../docs/security.md");
-guide!(failure_modes, "../docs/failure-modes.md");
+guide!(guarantees, "../docs/guarantees.md");
+guide!(configuration, "../docs/configuration.md");
 guide!(performance, "../docs/performance.md");
 guide!(stability, "../docs/stability.md");
 guide!(coming_from, "../docs/coming-from.md");
+
+/// This guide has been split into [`observability`] and [`deployment`].
+pub mod operations {}
+
+/// This guide has been replaced by [`guarantees`].
+pub mod failure_modes {}
 
 #[cfg(all(doctest, feature = "full"))]
 #[doc = include_str!("../README.md")]
