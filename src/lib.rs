@@ -1,7 +1,8 @@
-//! Tower middleware that runs identical requests once, across all replicas of a service.
+//! Tower middleware for request coalescing (singleflight) and caching across all replicas of a service.
 //!
-//! While one replica calls the handler, the others wait, and receive its response through Redis. With a TTL, later requests
-//! receive it too.
+//! When a hot key expires, every replica recomputes it at the same time: a cache stampede, or thundering herd. With this layer,
+//! one replica calls the handler while the others wait and receive its response through Redis. With a TTL, the response is also
+//! cached for later requests.
 //!
 //! ```
 //! # #[cfg(feature = "axum")]
@@ -28,44 +29,59 @@
 //!
 //! | type | use |
 //! |---|---|
-//! | [`SingleflightLayer`] | requests to an HTTP service or client; [`middleware`] explains what is shared |
-//! | [`GrpcSingleflightLayer`] | calls of gRPC methods that only read |
-//! | [`Group`] | any other work that has a key and a result, such as a query or a nightly job |
-//! | [`Mutex`] | critical sections: work that must not run at the same time as other work |
+//! | [`SingleflightLayer`] | Requests to an HTTP service or client. The [`middleware`] module explains what is shared. |
+//! | [`GrpcSingleflightLayer`] | Calls to read-only gRPC methods. |
+//! | [`Group`] | Any other work that has a key and a result, such as a database query or a nightly job. |
+//! | [`Mutex`] | A distributed lock, for critical sections that must not overlap. |
 //!
-//! All of them need a [`backend`]: [`Redis`](backend::Redis) for several replicas, [`Memory`](backend::Memory) for one
-//! process and for tests. [Shadow mode](docs::rollout) shows what a layer or group would share before it does, and [`settings`] reads
-//! their configuration from a file.
+//! All of them need a [`backend`]: [`Redis`](backend::Redis) for several replicas, or [`Memory`](backend::Memory) for a single
+//! process and for tests. [Shadow mode](docs::rollout) shows what a layer or group would share before you turn it on, and
+//! [`settings`] loads their [configuration](docs::configuration) from a file.
 //!
 //! # Terms
 //!
 //! - A **flight** is one shared execution for a key. Its **leader** runs the work, and the **followers** wait for the result.
-//! - A leader holds a **lease** and renews it. If the leader dies, a follower takes over within a second.
-//! - A **hit** is a cached response, and a **stale** one is past its TTL.
-//! - A request that **bypasses** is sent to the inner service, and shares nothing.
+//! - A leader holds a **lease** and keeps renewing it. If the leader's process dies, a follower takes over within a second.
+//! - A **hit** is a response served from the cache. A **stale** response is one that is past its TTL.
+//! - A request that **bypasses** the layer goes straight to the inner service and shares nothing.
 //!
 //! # Guarantees
 //!
-//! - One execution per key at a time, unless Redis loses data or a process is paused for longer than its lease.
-//! - A caller that is dropped, fails or panics does not affect the others.
-//! - Without Redis, work still runs, and is coalesced within each process. Two settings [protect the database](docs::database) then, and
-//!   during a cold start.
+//! When two of these conflict, the earlier one wins.
 //!
-//! The [guides](docs) explain each task, and [failure modes](docs::failure_modes) the effect of each failure.
+//! - **Right.** A request never receives a result that had expired, or whose invalidation had been acknowledged, before the
+//!   request arrived, unless you opt in with a stale window, a near cache or an outage cache. Results are shared only between
+//!   equal keys. Requests with recognized credentials bypass the layer; any other identity must be part of the key.
+//! - **Bounded.** Memory, disk and the load on Redis have stated bounds. So does the load on your database, if you [set a
+//!   limit](docs::database).
+//! - **Never much worse than no layer.** Before its response head, a request waits for at most three execution times, including
+//!   its own, plus one second. If Redis is down, layers and groups fail open: work still runs, and is coalesced within each
+//!   process.
+//! - **Once.** Requests that may share a successful result cause one execution across all replicas, as long as Redis and the
+//!   leader are healthy and the budgets for streamed bodies hold.
+//! - **Never silent.** When the layer stops saving work, a metric counts it and a log line names the remedy.
+//!
+//! There are exceptions. For example, work can run more than once when a leader dies, hangs or is paused, when Redis is
+//! unreachable or loses data, when the key is invalidated while its work runs, or when a caller reaches a wait limit. The
+//! [guarantees guide](docs::guarantees) lists each exception with its bound. A caller that is dropped does not cancel the work
+//! that others wait for, and if the work fails or panics, a waiting caller retries it.
+//!
+//! The other [guides](docs) cover one task each.
 //!
 //! # Features
 //!
 //! - `redis` (default): [`backend::Redis`].
 //! - `json` (default): [`Group::new`] with values that implement `serde::Serialize`, and [`BodyKey::json`].
 //! - `axum` (default): support for `Router::nest` of axum 0.8, and `Option<Outcome>` as an extractor.
-//! - `tracing` (default): reports in the log why work is not saved, and adds spans for requests that lead or wait.
+//! - `tracing` (default): logs why work was not saved, and adds spans for requests that lead or wait.
 //! - `graphql`: [`BodyKey::graphql`].
-//! - `tls-rustls` or `tls-native`: encrypted connections to Redis. `tls-rustls-no-provider` is for applications that use `aws-lc-rs`.
-//! - `metrics`: counts requests, executions and failures with the facade [`metrics`](https://docs.rs/metrics).
-//! - `metrics-0_24`: the same for exporters that [use version 0.24](docs::operations#which-metrics-feature) of it, such as axum-prometheus.
-//! - `admin`: a [live page](admin) about all replicas.
-//! - `contract`: [tests](backend::contract) for your own backend.
-//! - `full`: all features but `tls-native`.
+//! - `tls-rustls` or `tls-native`: TLS connections to Redis. `tls-rustls-no-provider` is for applications that use `aws-lc-rs`.
+//! - `metrics`: counts requests, executions and failures through the [`metrics`](https://docs.rs/metrics) facade.
+//! - `metrics-0_24`: the same for exporters that [use version 0.24](docs::observability#which-metrics-feature) of the facade,
+//!   such as axum-prometheus.
+//! - `admin`: a [live page](admin) that shows all replicas.
+//! - `contract`: a [test suite](backend::contract) for [custom backends](docs::custom_backends).
+//! - `full`: all features except `tls-native`.
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
 #![cfg_attr(
