@@ -29,8 +29,8 @@ use crate::{
 
 /// Coalesces identical unary gRPC calls, on one replica and across replicas.
 ///
-/// On the wire a call that reads looks like one that writes or streams. So only the [methods](Self::methods) that you list are
-/// coalesced, and all others pass through.
+/// On the wire, a read-only call looks the same as one that writes or streams. The layer therefore coalesces only the
+/// [methods](Self::methods) that you list, and passes all others through.
 ///
 /// ```
 /// use std::time::Duration;
@@ -43,12 +43,12 @@ use crate::{
 /// // tonic::transport::Server::builder().layer(layer).add_service(..)
 /// ```
 ///
-/// Two calls are equal if their [host](Self::key), method, message, encodings and declared [metadata](Self::metadata) are equal.
-/// All callers receive the same message, metadata and trailers. Each caller keeps its own deadline.
-/// A status other than `OK` is returned only to the call that produced it, and waiting calls try again.
+/// Two calls are identical if their [host](Self::key), method, message, encodings and declared [metadata](Self::metadata) are
+/// equal. All callers receive the same message, metadata and trailers, but each keeps its own deadline. By default, a status
+/// other than `OK` is returned only to the call that produced it, and the waiting calls retry.
 ///
-/// A call with `authorization` or a similar header passes through, unless [`Identity`] changes that. Callers that
-/// differ only in their TLS certificate share responses: separate them with [`Identity::partition_by`].
+/// A call with `authorization` or a similar header bypasses the layer, unless [`Identity`] says otherwise. Callers that differ
+/// only in their TLS client certificate share responses, so separate them with [`Identity::partition_by`].
 #[derive(Clone)]
 #[must_use]
 pub struct GrpcSingleflightLayer {
@@ -59,8 +59,8 @@ pub struct GrpcSingleflightLayer {
 impl GrpcSingleflightLayer {
     /// Returns a layer that coalesces no calls until [methods](Self::methods) are listed.
     ///
-    /// `name` is part of the keys: replicas with the same name share responses, and layers with different names do not. Around
-    /// clients, use one name per upstream.
+    /// `name` is part of every key: layers with the same name share responses across replicas, and layers with different names do
+    /// not. When wrapping a client, use one name per upstream.
     ///
     /// # Panics
     ///
@@ -71,26 +71,27 @@ impl GrpcSingleflightLayer {
         Self { context: Arc::new(context), calls: Arc::new(calls) }
     }
 
-    /// Adds methods to coalesce: `/hello.Greeter/SayHello`, or with `*` at the end all methods with this prefix.
+    /// Adds methods to coalesce, such as `/hello.Greeter/SayHello`. A trailing `*` matches all methods with that prefix.
     ///
-    /// The methods must be unary and only read. For server streams, see [`share_streams`](Self::share_streams). The log warns of a
-    /// path that no call has.
+    /// The methods must be unary and read-only. For server streaming, see [`share_streams`](Self::share_streams). The layer logs
+    /// a warning about a path that matches no call.
     ///
     /// # Panics
     ///
-    /// If a path has another form.
+    /// If a path is not in one of these forms.
     pub fn methods(self, paths: impl Strings) -> Self {
         self.set_calls(|calls| calls.methods.extend(patterns("methods", paths)))
     }
 
-    /// Adds server-streaming methods to coalesce, in the same form as [`methods`](Self::methods). They must only read.
+    /// Adds server-streaming methods to coalesce, in the same form as [`methods`](Self::methods). They must be read-only.
     ///
-    /// Equal calls share one stream with its final status, whatever that is. One that joins within [`Limits::join_window`] receives it from
-    /// its start. Streams are not cached. See [large and streamed responses](crate::docs::streams).
+    /// Identical calls share one stream, including its final status, whatever that is. A call that joins within
+    /// [`Limits::join_window`] receives the stream from the beginning. Streams are not cached. See [large and streamed
+    /// responses](crate::docs::streams).
     ///
     /// # Panics
     ///
-    /// If a path has another form.
+    /// If a path is not in a form that [`methods`](Self::methods) accepts.
     pub fn share_streams(self, paths: impl Strings) -> Self {
         let methods = patterns("share_streams", paths);
         self.set(|config| config.stream_methods.extend(methods.clone()))
@@ -108,10 +109,10 @@ impl GrpcSingleflightLayer {
         })
     }
 
-    /// Changes which calls are equal. A further call adds to the earlier ones.
+    /// Customizes the key, which decides which calls count as identical. Repeated calls to this method accumulate.
     ///
-    /// Of the methods of [`RequestKey`], those about the host, `header`, `part` and `bypass` apply. The method and the message always
-    /// count, and forwarding headers do not.
+    /// Only the host methods of [`RequestKey`], `header`, `part` and `bypass` have an effect. The gRPC method and the message are
+    /// always part of the key, and forwarding headers are not.
     ///
     /// ```
     /// # use tower_singleflight::{GrpcSingleflightLayer, backend::Memory};
@@ -122,7 +123,7 @@ impl GrpcSingleflightLayer {
         self.set(|config| config.keys.add(key))
     }
 
-    /// Sets the maximum size of a request message. A larger call passes through. Default: 64 KiB.
+    /// Sets the maximum size of a request message. A larger call bypasses the layer. Default: 64 KiB.
     ///
     /// # Panics
     ///
@@ -136,8 +137,8 @@ impl GrpcSingleflightLayer {
     ///
     /// # Panics
     ///
-    /// If a code is not `INVALID_ARGUMENT` (3), `NOT_FOUND` (5), `ALREADY_EXISTS` (6), `FAILED_PRECONDITION` (9),
-    /// `OUT_OF_RANGE` (11) or `UNIMPLEMENTED` (12). The others are about one call.
+    /// If a code is not `INVALID_ARGUMENT` (3), `NOT_FOUND` (5), `ALREADY_EXISTS` (6), `FAILED_PRECONDITION` (9), `OUT_OF_RANGE`
+    /// (11) or `UNIMPLEMENTED` (12). The other codes are specific to a single call.
     pub fn share_codes(self, codes: impl IntoIterator<Item = u32>) -> Self {
         let mut shareable = ShareableCodes::default();
         for code in codes {
@@ -146,30 +147,30 @@ impl GrpcSingleflightLayer {
         self.set(|config| config.semantics = ResponseSemantics::Grpc(shareable))
     }
 
-    /// Sets how long a response is cached. Default: 0, which shares it only with calls that already wait.
+    /// Sets how long a response is cached. Default: 0, which shares it only with calls that are already waiting.
     pub fn ttl(self, ttl: Duration) -> Self {
         self.set(|config| config.cache.ttl = ttl)
     }
 
-    /// Sets how long after its TTL a response is served while one replica refreshes it. Default: 0.
+    /// Sets how long a response is still served after its TTL, while one replica refreshes it in the background. Default: 0.
     pub fn stale_while_revalidate(self, window: Duration) -> Self {
         self.set(|config| config.cache.stale_while_revalidate = window)
     }
 
-    /// Sets how long after its TTL a reply replaces an error of the inner service, or the status `UNKNOWN`, `DEADLINE_EXCEEDED`,
-    /// `INTERNAL`, `UNAVAILABLE` or `DATA_LOSS`. Default: 0.
+    /// Sets how long after its TTL a stale response is served in place of an inner service error or the status `UNKNOWN`,
+    /// `DEADLINE_EXCEEDED`, `INTERNAL`, `UNAVAILABLE` or `DATA_LOSS`. Default: 0.
     pub fn stale_if_error(self, window: Duration) -> Self {
         self.set(|config| config.cache.stale_if_error = window)
     }
 
-    /// Adds the metadata `cache-status` (RFC 9211) to replies, with the layer's name and the reason for a bypass. Default: off.
+    /// Adds `cache-status` metadata (RFC 9211) to responses, with the layer's name and the reason for any bypass. Default: off.
     pub fn cache_status(self, cache_status: bool) -> Self {
         self.set(|config| config.cache_status = CacheStatus::new(&config.keys.layer).filter(|_| cache_status))
     }
 
-    /// Sets the tags of a reply, in addition to those in its metadata `cache-groups`. Default: none.
+    /// Sets the tags of a response, in addition to those in its `cache-groups` metadata. Default: none.
     ///
-    /// The closure receives the heads of the call and of the reply. [`Handle::purge_tag`] removes all replies with a tag.
+    /// The closure receives the request head and the response head. [`Handle::purge_tag`] removes all responses with a tag.
     ///
     /// ```
     /// # use tower_singleflight::{GrpcSingleflightLayer, backend::Memory};
@@ -186,13 +187,13 @@ impl GrpcSingleflightLayer {
 
     /// Sets the [mode](crate::docs::rollout) in which the layer starts. Default: [`Mode::On`].
     ///
-    /// The layer and its later clones get their own switch, so that routes can be rolled out one at a time. Call
-    /// [`handle`](Self::handle) afterwards to [change it](Handle::set_mode) at runtime.
+    /// The layer and any clones made from it afterwards get their own mode switch, so routes can be rolled out one at a time. To
+    /// [change the mode](Handle::set_mode) at runtime, call [`handle`](Self::handle) after this method.
     pub fn mode(self, mode: Mode) -> Self {
         self.set(|config| config.rollout.switch = ModeSwitch::new(mode))
     }
 
-    /// Sets the share of keys that shadow mode observes. All replicas choose the same keys. Default: 1, all of them.
+    /// Sets the fraction of keys that shadow mode samples. All replicas sample the same keys. Default: 1, which is all keys.
     ///
     /// # Panics
     ///
@@ -201,7 +202,7 @@ impl GrpcSingleflightLayer {
         self.set(|config| config.rollout.sample = Sample::new(share))
     }
 
-    /// Returns a handle that purges cached replies by tag, and changes the mode.
+    /// Returns a handle for purging cached responses by tag and changing the mode at runtime.
     pub fn handle(&self) -> Handle {
         Handle(Arc::clone(&self.context))
     }
@@ -211,23 +212,24 @@ impl GrpcSingleflightLayer {
         self.set(|config| config.identity = identity)
     }
 
-    /// Sets limits of time and memory: see [`Limits`].
+    /// Sets timeouts and memory limits: see [`Limits`].
     pub fn limits(self, limits: Limits) -> Self {
         self.set(|config| config.limits = limits)
     }
 
-    /// Limits how many cache misses run concurrently on all replicas together, like
+    /// Limits how many cache misses run concurrently across all replicas, like
     /// [`SingleflightLayer::max_executions`](super::SingleflightLayer::max_executions).
     ///
     /// # Panics
     ///
-    /// If it is zero.
+    /// If the limit is zero.
     pub fn max_executions(self, limit: impl Into<ExecutionLimit>) -> Self {
         let limiter = self.context.limiter(limit.into());
         self.set(|config| config.limit = Some(limiter))
     }
 
-    /// Carries task-local values into calls that outlive their request, like [`SingleflightLayer::scope`](super::SingleflightLayer::scope).
+    /// Propagates task-local values into calls that outlive their request, like
+    /// [`SingleflightLayer::scope`](super::SingleflightLayer::scope).
     pub fn scope<F>(self, scope: impl Fn(InnerCall) -> F + Send + Sync + 'static) -> Self
     where
         F: Future<Output = ()> + Send + 'static,

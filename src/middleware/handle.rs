@@ -11,26 +11,27 @@ use crate::{
     monitor::invalidation,
 };
 
-/// Invalidates the cached responses of a layer, and changes its mode.
+/// A handle for invalidating a layer's cached responses and changing its mode at runtime.
 ///
-/// Returned by [`SingleflightLayer::handle`](super::SingleflightLayer::handle). Another process, such as a background job,
-/// makes a layer with the same backend, name and key for it. Cloning is cheap.
+/// Returned by [`SingleflightLayer::handle`](super::SingleflightLayer::handle). To get one in another process, such as a
+/// background job, build a layer there with the same backend, name and key. Cloning is cheap.
 #[derive(Clone)]
 pub struct Handle(pub(super) Arc<Context>);
 
 impl Handle {
-    /// Invalidates the cached responses for a URI on all replicas, whatever their language, user or other part of the key.
+    /// Invalidates the cached responses for a URI on all replicas, including all variants by language, user or any other part of
+    /// the key.
     ///
-    /// Write the URI as this service receives it, with its host and query: `https://shop.example/products/7`. Without the host, it needs a layer
-    /// that [ignores the host](super::RequestKey::ignore_host). The scheme and the port matter only for a layer around a client.
-    /// Requests in flight still receive their response, but later requests do not.
+    /// Write the URI as this service receives it, with its host and query: `https://shop.example/products/7`. You can omit the
+    /// host only if the layer [ignores it](super::RequestKey::ignore_host). The scheme and port matter only when the layer wraps
+    /// a client. Requests that are already in flight still receive their response, but it is not served to later requests.
     ///
     /// # Errors
     ///
-    /// If the URI is not valid or lacks its host.
+    /// If the URI is invalid or has no host.
     ///
-    /// If Redis cannot be reached, clients may still receive the old responses. The invalidation is retried in the background until
-    /// Redis has received it, and `drain` of the backend waits for that.
+    /// If Redis is unreachable, in which case clients may still receive the old responses. The invalidation is retried in the
+    /// background, with backoff, until it succeeds or the process exits. The backend's `drain` waits for these retries.
     ///
     /// # Panics
     ///
@@ -74,14 +75,14 @@ impl Handle {
         server.and(client)
     }
 
-    /// Deletes all responses with a [tag](super::SingleflightLayer::tags), on all replicas and in all groups and layers of the
-    /// application. Responses that are in flight are not shared with later requests if they have the tag.
+    /// Purges all responses with a [tag](super::SingleflightLayer::tags), on all replicas and in all groups and layers of the
+    /// application. In-flight responses that have the tag are not shared with later requests.
     ///
-    /// It takes one exchange with Redis, for any number of responses.
+    /// A purge takes one round trip to Redis, however many responses it affects.
     ///
     /// # Errors
     ///
-    /// If Redis cannot be reached, as [`invalidate`](Self::invalidate).
+    /// If Redis is unreachable, as for [`invalidate`](Self::invalidate).
     ///
     /// # Panics
     ///
@@ -89,16 +90,16 @@ impl Handle {
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped, the deletion continues.
+    /// If the future is dropped, the purge continues.
     pub async fn purge_tag(&self, tag: impl AsRef<str>) -> Result<(), BackendError> {
         self.purge_tags([tag]).await
     }
 
-    /// Like [`purge_tag`](Self::purge_tag), for several tags in one step.
+    /// Like [`purge_tag`](Self::purge_tag), but purges several tags in one operation.
     ///
     /// # Errors
     ///
-    /// If Redis cannot be reached, as [`invalidate`](Self::invalidate).
+    /// If Redis is unreachable, as for [`invalidate`](Self::invalidate).
     ///
     /// # Panics
     ///
@@ -106,18 +107,18 @@ impl Handle {
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped, the deletion continues.
+    /// If the future is dropped, the purge continues.
     pub async fn purge_tags(&self, tags: impl IntoIterator<Item: AsRef<str>>) -> Result<(), BackendError> {
         let tags = tags.into_iter().map(|tag| Tag::new(tag.as_ref())).collect();
         self.0.engine.purge(Purge::Tags(tags)).await
     }
 
-    /// Deletes all responses and values of the application, on all replicas and in all groups and layers. Locks stay, and so
-    /// do the results of [strict jobs](crate::Group::run_strict).
+    /// Purges all responses and values of the application, on all replicas and in all groups and layers. Locks and the results of
+    /// [strict jobs](crate::Group::run_strict) are kept.
     ///
     /// # Errors
     ///
-    /// If Redis cannot be reached, as [`invalidate`](Self::invalidate).
+    /// If Redis is unreachable, as for [`invalidate`](Self::invalidate).
     ///
     /// # Panics
     ///
@@ -125,14 +126,14 @@ impl Handle {
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped, the deletion continues.
+    /// If the future is dropped, the purge continues.
     pub async fn purge_all(&self) -> Result<(), BackendError> {
         self.0.engine.purge(Purge::All).await
     }
 
-    /// Changes the [mode](crate::docs::rollout) of the layer in this process. Requests that have started keep their mode.
+    /// Changes the layer's [mode](crate::docs::rollout) in this process. Requests that have already started keep their mode.
     ///
-    /// It also applies to clones of the layer, unless they have set their own [`mode`](super::SingleflightLayer::mode).
+    /// The change also applies to clones of the layer, unless they have set their own [`mode`](super::SingleflightLayer::mode).
     pub fn set_mode(&self, mode: Mode) {
         self.0.config.rollout.switch.set(mode);
     }

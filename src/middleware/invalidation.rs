@@ -4,17 +4,17 @@ use std::{fmt, sync::Arc};
 
 use http::{Uri, request::Parts};
 
-/// The cached responses that a successful `POST`, `PUT`, `PATCH` or `DELETE` invalidates.
+/// Configures which cached responses a successful `POST`, `PUT`, `PATCH` or `DELETE` invalidates.
 ///
-/// By default it invalidates its own URI, the URI in `Location` of a 201, and the URI in `Content-Location` of a 2xx, if they have
-/// the same host, on all replicas. Only a 2xx or 3xx response invalidates (RFC 9111 §4.4). `MOVE` and `COPY` also invalidate their
-/// `Destination`.
+/// By default, a write invalidates its own URI on all replicas. It also invalidates the `Location` of a 201 and the
+/// `Content-Location` of a 2xx, if they are on the same host. Only a 2xx or 3xx response triggers invalidation (RFC 9111 §4.4).
+/// `MOVE` and `COPY` also invalidate their `Destination`.
 ///
-/// It also purges the responses with a [tag](super::SingleflightLayer::tags) in its header `Cache-Group-Invalidation` (RFC 9875), if they
-/// have the same host and layer name.
+/// If the response to the write lists [tags](super::SingleflightLayer::tags) in a `Cache-Group-Invalidation` header (RFC 9875),
+/// the responses with those tags are purged too, provided they have the same host and layer name.
 ///
-/// If the client leaves and the call is cancelled by [a limit](super::Limits::max_detached), its result is not known. The URI is
-/// then invalidated as well, once a second at most.
+/// If the client disconnects and [a limit](super::Limits::max_detached) cancels the call, the outcome of the write is unknown.
+/// The URI is then invalidated anyway, at most once per second.
 ///
 /// ```
 /// # use tower_singleflight::{Invalidation, SingleflightLayer, backend::Memory};
@@ -45,32 +45,32 @@ impl Invalidation {
         Self::default()
     }
 
-    /// Disables invalidation by requests. [`Handle::invalidate`](super::Handle::invalidate) still works.
+    /// Disables automatic invalidation on writes. [`Handle::invalidate`](super::Handle::invalidate) still works.
     pub fn none() -> Self {
         Self { is_enabled: false, collections: false, also: None }
     }
 
-    /// Also invalidates all paths below one that `DELETE`, `MOVE` or `COPY` removes or replaces, as in WebDAV.
+    /// Also invalidates everything below a path that `DELETE`, `MOVE` or `COPY` removes or replaces, as for WebDAV collections.
     ///
-    /// It needs the status 201, 202, 204 or 207, or a 200 with `Content-Length: 0`, and never applies to `/`. Responses get a
-    /// [tag](super::SingleflightLayer::tags) for each of their parent paths, so on a cluster a hit needs a second exchange.
+    /// This requires status 201, 202, 204 or 207, or a 200 with `Content-Length: 0`, and never applies to `/`. Responses get a
+    /// [tag](super::SingleflightLayer::tags) for each of their parent paths, so on Redis Cluster a hit needs a second round trip.
     ///
     /// # Panics
     ///
-    /// After [`none`](Self::none).
+    /// If called on [`none`](Self::none).
     pub fn collections(self) -> Self {
         assert!(self.is_enabled, "`Invalidation::none` disables `collections`: use `Invalidation::new`");
         Self { collections: true, ..self }
     }
 
-    /// Invalidates further URIs, as clients request them. A URI without a host has the host of the request.
+    /// Invalidates additional URIs, written as clients request them. A URI without a host takes the host of the request.
     ///
-    /// Below axum's `Router::nest` the URI in the request lacks the prefix: use `OriginalUri` from its extensions.
-    /// A string that is not a URI is ignored.
+    /// Inside axum's `Router::nest`, the request's URI lacks the prefix, so read `OriginalUri` from its extensions. Strings that
+    /// are not valid URIs are ignored.
     ///
     /// # Panics
     ///
-    /// After [`none`](Self::none).
+    /// If called on [`none`](Self::none).
     pub fn also<I>(self, uris: impl Fn(&Parts) -> I + Send + Sync + 'static) -> Self
     where
         I: IntoIterator<Item: TryInto<Uri>>,

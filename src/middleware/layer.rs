@@ -26,8 +26,9 @@ use crate::{
 
 /// Coalesces identical HTTP requests, on one replica and across replicas.
 ///
-/// While a request is in flight, others with the same [key](RequestKey) wait for its response. With a [TTL](Self::ttl)
-/// the response is also cached. The [module](super) explains which requests and responses are shared.
+/// While a request is in flight, others with the same [key](RequestKey) wait for its response instead of calling the handler,
+/// which prevents a cache stampede. With a [TTL](Self::ttl), the response is also cached. The [module documentation](super)
+/// explains which requests and responses are shared.
 ///
 /// ```
 /// use std::time::Duration;
@@ -41,7 +42,7 @@ use crate::{
 /// let app: Router = Router::new().route("/products/{id}", get(async || "a product")).layer(cached);
 /// ```
 ///
-/// Cloning is cheap. `M` is the kind of traffic, and is inferred.
+/// Cloning is cheap. The type parameter `M` marks the kind of traffic and is inferred.
 #[derive(Clone)]
 #[must_use]
 pub struct SingleflightLayer<M = Http> {
@@ -52,9 +53,9 @@ pub struct SingleflightLayer<M = Http> {
 impl SingleflightLayer {
     /// Returns a layer that coalesces requests and caches nothing.
     ///
-    /// `name` is part of the keys: layers with the same name share responses, and invalidate them for each other, whatever their
-    /// other settings. Use one name per service, and clone the layer for routes with other settings. Around clients, use one name
-    /// per upstream.
+    /// `name` is part of every key: layers with the same name share responses and invalidate each other's, regardless of their
+    /// other settings. Use one name per service, and clone the layer for routes that need different settings. When wrapping a
+    /// client, use one name per upstream.
     ///
     /// # Panics
     ///
@@ -63,10 +64,10 @@ impl SingleflightLayer {
         Self { context: Arc::new(named(backend, name, ResponseSemantics::Http)), mode: Http::default() }
     }
 
-    /// Also coalesces `POST` and `QUERY` requests that only read, by their content.
+    /// Also coalesces read-only `POST` and `QUERY` requests, keyed by their request body.
     ///
-    /// Only for routes where all such requests read. The inner service then receives [`RequestBody`](super::RequestBody), which
-    /// axum's and tonic's routers accept.
+    /// Use this only on routes where all such requests are read-only. The inner service then receives a
+    /// [`RequestBody`](super::RequestBody), which the routers of axum and tonic accept.
     ///
     /// ```
     /// use axum::{Router, routing::post};
@@ -95,35 +96,38 @@ pub(super) fn named(backend: impl Backend, name: &str, semantics: ResponseSemant
 }
 
 impl<M> SingleflightLayer<M> {
-    /// Sets how long a response is cached. Default: 0, which shares it only with requests that already wait.
+    /// Sets how long a response is cached. Default: 0, which shares it only with requests that are already waiting.
     ///
-    /// A response can shorten this with `Cache-Control` or `Expires`. Errors are not cached, not even a 404. To cache them, see
-    /// [`share`](Self::share).
+    /// A response can shorten this with `Cache-Control` or `Expires`. By default, error responses are not cached, not even a 404.
+    /// For negative caching, return [`Share::For`] from [`share`](Self::share), or use [`http_caching`](Self::http_caching),
+    /// which caches a 404 that declares a lifetime. Server errors are cached only with [`HttpCaching::cache_errors`].
     ///
-    /// A response that is requested often is refreshed shortly before it expires. So clients usually do not wait for the handler,
-    /// unless it takes longer than half of this time, or a minute. [`Limits::max_detached`](super::Limits::max_detached) limits these
-    /// refreshes.
+    /// A frequently requested response is refreshed in the background shortly before it expires (refresh-ahead), so clients
+    /// usually do not wait for the handler unless it takes longer than half the TTL or a minute.
+    /// [`Limits::max_detached`](super::Limits::max_detached) limits these refreshes.
     pub fn ttl(self, ttl: Duration) -> Self {
         self.set(|config| config.cache.ttl = ttl)
     }
 
-    /// Sets how long after its TTL a response is served while one replica refreshes it. Default: 0.
+    /// Sets how long a response is still served after its TTL, while one replica refreshes it in the background. Default: 0.
     ///
-    /// Without a TTL, every response is served in this way until the window ends.
+    /// Without a TTL, every response is stale from the start, and is served this way until the window ends.
     #[doc(alias = "warmup_window")]
     pub fn stale_while_revalidate(self, window: Duration) -> Self {
         self.set(|config| config.cache.stale_while_revalidate = window)
     }
 
-    /// Sets how long after its TTL a response replaces an error: 500, 502, 503, 504 or an error of the inner service. A page that is
-    /// [removed or locked](crate::docs::caching#removed-and-locked-pages) loses its stale copy. Default: 0.
+    /// Sets how long after its TTL a stale response is served in place of a 500, 502, 503, 504 or an error of the inner service.
+    /// A resource that has been [removed or locked](crate::docs::caching#removed-and-locked-pages) loses its stale copy.
+    /// Default: 0.
     pub fn stale_if_error(self, window: Duration) -> Self {
         self.set(|config| config.cache.stale_if_error = window)
     }
 
-    /// Lets `Cache-Control` of the response decide whether it is shared and how long it is cached, as in RFC 9111. The TTL is then
-    /// the default for responses without a lifetime. The windows for stale responses are defaults too, unless a response has
-    /// `must-revalidate`, `proxy-revalidate` or `s-maxage`.
+    /// Lets the response's `Cache-Control` decide whether it is shared and how long it is cached, as in RFC 9111.
+    ///
+    /// The TTL then becomes the default for responses that declare no lifetime. The stale windows become defaults too, unless a
+    /// response has `must-revalidate`, `proxy-revalidate` or `s-maxage`.
     pub fn http_caching(self, http_caching: HttpCaching) -> Self {
         self.set(|config| config.cache.http = Some(http_caching))
     }
@@ -145,24 +149,26 @@ impl<M> SingleflightLayer<M> {
         self.set(|config| config.cache.share = Some(Arc::new(share)))
     }
 
-    /// Treats a 2xx response as a failure if `is_failure` returns `true` for its head and its complete body. A further call adds to
-    /// the earlier ones. Default: only the status counts, and the `errors` of GraphQL with its [`BodyKey`].
+    /// Treats a 2xx response as a failure if `is_failure` returns `true` for its head and complete body. Repeated calls add
+    /// further checks. Default: only the status counts, plus GraphQL `errors` if the layer has the GraphQL [`BodyKey`].
     ///
-    /// Like a 500, such a response is not cached, waiting requests retry, and [`stale_if_error`](Self::stale_if_error) replaces it.
+    /// Such a response is handled like a 500: it is not cached, waiting requests retry, and
+    /// [`stale_if_error`](Self::stale_if_error) replaces it.
     ///
     /// ```
     /// # use tower_singleflight::{SingleflightLayer, backend::Memory};
     /// let layer = SingleflightLayer::new(Memory::new(), "legacy").failure_if(|_head, body| body.starts_with(br#"{"ok":false"#));
     /// ```
     ///
-    /// The closure receives the body uncompressed. For that, the layer reduces the `Accept-Encoding` of the leader's request to
-    /// `identity`, or to `gzip` with the feature `graphql`, and shares no response in another coding. Waiting requests receive
-    /// complete bodies only, and so does the leader's client while a cached copy exists. Ranges and `HEAD` are not checked.
+    /// The closure receives the uncompressed body. To make that possible, the layer restricts the `Accept-Encoding` of the
+    /// leader's request to `identity` (or to `gzip` with the `graphql` feature), and does not share responses in any other
+    /// encoding. Waiting requests receive only complete bodies, and so does the leader's client while a cached copy exists. Range
+    /// and `HEAD` requests are not checked.
     pub fn failure_if(self, is_failure: impl Fn(&Parts, &[u8]) -> bool + Send + Sync + 'static) -> Self {
         self.set(|config| config.cache.body_checks.add(is_failure))
     }
 
-    /// Sets the tags of a response, in addition to those in its header `Cache-Groups`. Default: none.
+    /// Sets the tags (surrogate keys) of a response, in addition to those in its `Cache-Groups` header. Default: none.
     ///
     /// [`Handle::purge_tag`] removes all responses with a tag. Layers and groups on one backend share their tags. A response with more
     /// than 500 tags is not shared.
@@ -184,7 +190,7 @@ impl<M> SingleflightLayer<M> {
         self.set(|config| config.tags.set(tags))
     }
 
-    /// Also reads tags from a header of the response, and removes it before the client receives the response.
+    /// Also reads tags from a response header, which is removed before the response reaches the client.
     ///
     /// ```
     /// # use tower_singleflight::{SingleflightLayer, TagHeader, backend::Memory};
@@ -194,7 +200,7 @@ impl<M> SingleflightLayer<M> {
         self.set(|config| config.tags.add_header(header))
     }
 
-    /// Changes which requests are equal: see [`RequestKey`]. A further call adds to the earlier ones.
+    /// Customizes the cache key, which decides which requests count as identical (see [`RequestKey`]). Repeated calls accumulate.
     pub fn key(self, key: impl Fn(RequestKey<'_>) -> RequestKey<'_> + Send + Sync + 'static) -> Self {
         self.set(|config| config.keys.add(key))
     }
@@ -209,39 +215,43 @@ impl<M> SingleflightLayer<M> {
         self.set(|config| config.invalidation = invalidation)
     }
 
-    /// Sets limits of time and memory: see [`Limits`].
+    /// Sets timeouts and memory limits: see [`Limits`].
     pub fn limits(self, limits: Limits) -> Self {
         self.set(|config| config.limits = limits)
     }
 
-    /// Limits how many cache misses reach the inner service concurrently, on all replicas together, so that a cold cache cannot overload the
-    /// database. Default: no limit.
+    /// Limits how many cache misses reach the inner service concurrently across all replicas, so that a cold cache cannot
+    /// overload the database. Default: no limit.
     ///
-    /// Pass a number, or an [`ExecutionLimit`] that other layers and groups share. Further misses wait in a queue, in about the order of
-    /// arrival. Hits and followers take no permit, nor do requests that are never coalesced, such as writes. [`Limits::wait_timeout`] and
-    /// [`Limits::max_waiting`] bound the queue, and [`Limits::overload`] decides what happens beyond them.
-    /// [Protecting the database](crate::docs::database#everything-is-cold) has the details.
+    /// Pass a number, or an [`ExecutionLimit`] to share the limit with other layers and groups. Misses above the limit are
+    /// queued, roughly in order of arrival. Hits and followers take no permit, nor do requests that are never coalesced, such as
+    /// writes. [`Limits::wait_timeout`] and [`Limits::max_waiting`] bound the queue, and [`Limits::overload`] decides what
+    /// happens beyond those bounds. See [Protecting the database](crate::docs::database#everything-is-cold) for details.
     ///
     /// # Panics
     ///
-    /// If it is zero.
+    /// If the limit is zero.
     pub fn max_executions(self, limit: impl Into<ExecutionLimit>) -> Self {
         let limiter = self.context.limiter(limit.into());
         self.set(|config| config.limit = Some(limiter))
     }
 
-    /// Sends a body that exceeds [`Limits::max_body`], or takes longer than half a second, to the waiting requests of all replicas while
-    /// it is produced. Default: on. See [large and streamed responses](crate::docs::streams).
+    /// Streams a large or slow body to the waiting requests on all replicas while it is being produced. This applies to a body
+    /// that exceeds [`Limits::max_body`] or takes longer than half a second. Default: on. See [large and streamed
+    /// responses](crate::docs::streams).
     ///
-    /// With `false`, they receive only complete responses up to that size, and wait for them up to [`Limits::body_timeout`].
+    /// With `false`, waiting requests receive only complete responses up to that size, and wait up to [`Limits::body_timeout`]
+    /// for them.
     pub fn stream_followers(self, stream_followers: bool) -> Self {
         self.set(|config| config.stream_followers = stream_followers)
     }
 
-    /// Also shares event streams (`text/event-stream`, `multipart/x-mixed-replace`) and JSON streams such as NDJSON. Default: off.
+    /// Also shares server-sent events (`text/event-stream`), `multipart/x-mixed-replace` and JSON streams such as NDJSON.
+    /// Default: off.
     ///
-    /// Waiting requests start immediately, and one that joins within [`Limits::join_window`] receives the stream from its start. If the
-    /// leader's replica dies, a stream that differs on each run ends with an error on all replicas.
+    /// Waiting requests start receiving the stream immediately, and a request that joins within [`Limits::join_window`] receives
+    /// it from the beginning. If the leader's replica dies, a stream that differs from run to run ends with an error on all
+    /// replicas.
     ///
     /// ```
     /// # use axum::{Router, routing::get};
@@ -254,7 +264,7 @@ impl<M> SingleflightLayer<M> {
         self.set(|config| config.keys.shares_streams = share_streams)
     }
 
-    /// Adds the header `Cache-Status` (RFC 9211) to responses, with the layer's name and the reason for a bypass. Default: off.
+    /// Adds a `Cache-Status` header (RFC 9211) to responses, with the layer's name and the reason for any bypass. Default: off.
     pub fn cache_status(self, cache_status: bool) -> Self {
         self.set(|config| {
             let name = CacheStatus::new(&config.keys.layer);
@@ -262,11 +272,11 @@ impl<M> SingleflightLayer<M> {
         })
     }
 
-    /// Carries context, such as a `task_local!` of outer middleware, into calls of the inner service that outlive their request.
+    /// Propagates context, such as a `task_local!` set by outer middleware, into inner service calls that outlive their request.
     ///
-    /// The inner service runs within the request that leads, and sees its task-local values. It runs in a task of its own for a refresh in
-    /// the background, and after that request is dropped. `scope` is called within each request that may lead, and its future runs only
-    /// if the inner service does. It must await the call.
+    /// The inner service normally runs within the leading request and sees its task-local values. It runs in a separate task
+    /// during a background refresh, and after the leading request has been dropped. `scope` is called within each request that
+    /// may lead, but the future it returns runs only if the inner service does. That future must await the call.
     ///
     /// ```
     /// # use tower_singleflight::{SingleflightLayer, backend::Memory};
@@ -277,7 +287,7 @@ impl<M> SingleflightLayer<M> {
     /// let layer = SingleflightLayer::new(Memory::new(), "shop").scope(|call| REQUEST_ID.scope(REQUEST_ID.get(), call));
     /// ```
     ///
-    /// A value on which the response depends, such as a tenant, must also be part of the [key](Self::key).
+    /// Any value that the response depends on, such as a tenant, must also be part of the [key](Self::key).
     pub fn scope<F>(self, scope: impl Fn(InnerCall) -> F + Send + Sync + 'static) -> Self
     where
         F: Future<Output = ()> + Send + 'static,
@@ -287,8 +297,8 @@ impl<M> SingleflightLayer<M> {
 
     /// Sets the [mode](crate::docs::rollout) in which the layer starts. Default: [`Mode::On`].
     ///
-    /// The layer and its later clones get their own switch, so that routes can be rolled out one at a time. Call
-    /// [`handle`](Self::handle) afterwards to [change it](Handle::set_mode) at runtime.
+    /// The layer and any clones made from it afterwards get their own mode switch, so routes can be rolled out one at a time. To
+    /// [change the mode](Handle::set_mode) at runtime, call [`handle`](Self::handle) after this method.
     ///
     /// ```
     /// # use tower_singleflight::{Mode, SingleflightLayer, backend::Memory};
@@ -300,7 +310,7 @@ impl<M> SingleflightLayer<M> {
         self.set(|config| config.rollout.switch = ModeSwitch::new(mode))
     }
 
-    /// Sets the share of keys that shadow mode observes. All replicas choose the same keys. Default: 1, all of them.
+    /// Sets the fraction of keys that shadow mode samples. All replicas sample the same keys. Default: 1, which is all keys.
     ///
     /// # Panics
     ///
@@ -309,7 +319,7 @@ impl<M> SingleflightLayer<M> {
         self.set(|config| config.rollout.sample = Sample::new(share))
     }
 
-    /// Returns a handle that invalidates cached responses, and changes the mode.
+    /// Returns a handle for invalidating cached responses and changing the mode at runtime.
     pub fn handle(&self) -> Handle {
         Handle(Arc::clone(&self.context))
     }

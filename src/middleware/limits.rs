@@ -4,9 +4,9 @@ use std::{path::Path, sync::Arc, time::Duration};
 
 use crate::group::Options;
 
-/// Limits of time and memory for a layer.
+/// Timeouts and memory limits for a layer.
 ///
-/// The limits of memory and of waiting requests count for all layers over clones of one backend.
+/// Memory use and waiting requests are counted together for all layers that use clones of the same backend handle.
 ///
 /// ```
 /// # use std::time::Duration;
@@ -28,14 +28,14 @@ pub struct Limits {
     pub(super) overload: Overload,
 }
 
-/// The handling of a request that exceeds a limit.
+/// What happens to a request that exceeds a limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Overload {
-    /// The request bypasses: it is sent to the inner service.
+    /// The request bypasses the layer and goes to the inner service (fail open).
     #[default]
     Bypass,
-    /// The request is refused with 503, or `UNAVAILABLE` for gRPC. The inner service is not called.
+    /// The request is rejected with 503, or `UNAVAILABLE` for gRPC, without calling the inner service (load shedding).
     Refuse {
         /// The value of `Retry-After`, rounded up to whole seconds.
         retry_after: Duration,
@@ -64,11 +64,12 @@ impl Limits {
         Self::default()
     }
 
-    /// Sets how long a request waits for the response of another one. Default: no limit.
+    /// Sets how long a request waits for another request's response. Default: no limit.
     ///
-    /// After that, it is an [overload](Self::overload): it is refused, or sent to the inner service as well. A replica sends one
-    /// such extra request per key at a time, and the first response serves all that still wait. With
-    /// [`max_executions`](super::SingleflightLayer::max_executions) there is no extra request, and this limits the time in its queue.
+    /// After the timeout, the request counts as an [overload](Self::overload): it is either rejected or also sent to the inner
+    /// service. Each replica sends one such extra request per key at a time, and the first response serves everyone still
+    /// waiting. With [`max_executions`](super::SingleflightLayer::max_executions), no extra request is sent, and this timeout
+    /// limits the time spent in its queue.
     ///
     /// # Panics
     ///
@@ -78,10 +79,10 @@ impl Limits {
         self
     }
 
-    /// Sets after which time the inner service counts as hanging. Another request is then sent to it as well, and the first
-    /// response serves all that wait. Default: 60 s.
+    /// Sets how long the inner service may run before it is considered hung. Another request is then sent to it, and the first
+    /// response serves everyone waiting. Default: 60 s.
     ///
-    /// The client whose request hangs still waits for its own response. A timeout outside the layer ends that.
+    /// The client whose request hangs keeps waiting for its own response. To limit that, add a timeout outside the layer.
     ///
     /// # Panics
     ///
@@ -91,10 +92,11 @@ impl Limits {
         self
     }
 
-    /// Sets how long other requests wait if the host of the leader vanishes, for example in a power failure. Default: 5 s.
+    /// Sets the longest failover delay when a leader dies without closing its connections, for example in a power failure.
+    /// Default: 5 s.
     ///
-    /// If only the process dies, they wait for less than a second. A living leader renews its lease, however long the inner
-    /// service takes.
+    /// If only the process dies, a follower takes over in less than a second. A live leader keeps renewing its lease, so the
+    /// inner service may take longer than this.
     ///
     /// # Panics
     ///
@@ -104,16 +106,17 @@ impl Limits {
         self
     }
 
-    /// Sets how long requests for a key do not wait for each other after two uncacheable responses in a row. A response that
-    /// can be shared ends this time. Default: 10 s.
+    /// Sets how long requests for a key stop waiting for each other after two uncacheable responses in a row (hit-for-miss). A
+    /// shareable response ends this period early. Default: 10 s.
     pub fn uncacheable_ttl(mut self, ttl: Duration) -> Self {
         self.uncacheable_ttl = ttl;
         self
     }
 
-    /// Sets how long after its headers a response body may take to be cached. Default: 5 s.
+    /// Sets how long a response body may take, counted from its headers, and still be cached. Default: 5 s.
     ///
-    /// A slower body is still [shared](crate::docs::streams). Requests that can only receive a complete body wait this long for it.
+    /// A slower body is still [shared](crate::docs::streams). Requests that can only receive a complete body wait up to this long
+    /// for it.
     ///
     /// # Panics
     ///
@@ -126,7 +129,8 @@ impl Limits {
 
     /// Sets the maximum size of a cached response body. Default: 1 MiB.
     ///
-    /// A larger one is still [shared](crate::docs::streams), so do not raise this for that. A cached body is in memory as a whole.
+    /// A larger body is still [shared](crate::docs::streams), so you need not raise this limit to coalesce large responses. A
+    /// cached body is held in memory in full.
     ///
     /// # Panics
     ///
@@ -137,12 +141,12 @@ impl Limits {
         self
     }
 
-    /// Sets how many bytes of incomplete response bodies are buffered at a time. Default: 256 MiB.
+    /// Sets the total number of bytes that may be buffered for incomplete response bodies. Default: 256 MiB.
     ///
-    /// As much again can be kept for clients that read a common body more slowly than others, and for responses that are combined
-    /// from [ranges](super::HttpCaching::cache_ranges).
+    /// The same amount again may be held for clients that read a shared body more slowly than others, and for responses that are
+    /// assembled from [ranges](super::HttpCaching::cache_ranges).
     ///
-    /// When less than [`max_body`](Self::max_body) is left, new cache misses are an [overload](Self::overload).
+    /// When less than [`max_body`](Self::max_body) remains, new cache misses count as an [overload](Self::overload).
     ///
     /// # Panics
     ///
@@ -153,36 +157,37 @@ impl Limits {
         self
     }
 
-    /// Sets how many bytes of large bodies a replica keeps in a temporary file, for clients that are slower or later than others.
-    /// Default: 1 GiB. With zero, it uses no file.
+    /// Sets how many bytes of large bodies a replica spools to a temporary file for clients that read slowly or join late.
+    /// Default: 1 GiB. Zero disables the file.
     ///
-    /// A body that declares a greater length than there is room for is not shared. Without room for one that is under way, its fast clients
-    /// wait for its slow ones.
+    /// A body whose declared length exceeds the available space is not shared. If space runs out partway through a body, its fast
+    /// clients wait for its slow ones.
     pub fn max_spooled(mut self, bytes: usize) -> Self {
         self.max_spooled = bytes;
         self
     }
 
-    /// Sets the directory of that file. Default: the system's temporary directory, such as `$TMPDIR`.
+    /// Sets the directory of the spool file. Default: the system's temporary directory, such as `$TMPDIR`.
     ///
-    /// Choose a disk if that directory is in memory. The file has no name, and never outlives the process.
+    /// If that directory is backed by memory, choose one on disk. The file has no name and never outlives the process.
     pub fn spool_dir(mut self, directory: impl AsRef<Path>) -> Self {
         self.spool_dir = Some(directory.as_ref().into());
         self
     }
 
-    /// Sets for how long further requests can join a body that is not cached, and receive it from its start. Default: 30 s.
+    /// Sets how long new requests can join a body that is not cached, and still receive it from the beginning. Default: 30 s.
     ///
-    /// A later request starts another execution. The time also ends with the body, and shortly before [`max_work`](Self::max_work).
+    /// A later request starts another execution. The window also closes when the body ends, and shortly before
+    /// [`max_work`](Self::max_work).
     pub fn join_window(mut self, window: Duration) -> Self {
         self.join_window = window;
         self
     }
 
-    /// Sets how many requests may wait at the same time. Further ones are an [overload](Self::overload). Default: 262 144.
+    /// Sets how many requests may wait concurrently. Any more count as an [overload](Self::overload). Default: 262 144.
     ///
-    /// Requests for one key use at most 65 536 of them. As many again may wait for a permit of
-    /// [`max_executions`](super::SingleflightLayer::max_executions).
+    /// A single key can use at most 65 536 of these slots. The same number again may wait for a
+    /// [`max_executions`](super::SingleflightLayer::max_executions) permit.
     ///
     /// # Panics
     ///
@@ -192,15 +197,15 @@ impl Limits {
         self
     }
 
-    /// Sets how many requests may continue after all their clients have left. Further ones are cancelled. Default: 256.
+    /// Sets how many requests may keep running after all their clients have disconnected. Any more are cancelled. Default: 256.
     ///
-    /// Refreshes of cached responses, and requests that may change something, each have a count with the same limit.
+    /// Background refreshes and writes are each counted separately, with the same limit.
     pub fn max_detached(mut self, calls: usize) -> Self {
         self.options.max_detached = calls;
         self
     }
 
-    /// Sets the handling of requests above a limit. Default: [`Overload::Bypass`].
+    /// Sets what happens to requests that exceed a limit. Default: [`Overload::Bypass`].
     pub fn overload(mut self, overload: Overload) -> Self {
         self.options.refuses_late = matches!(overload, Overload::Refuse { .. });
         self.overload = overload;

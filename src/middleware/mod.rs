@@ -12,30 +12,30 @@
 //!
 //! `GET` and `HEAD` requests with equal [keys](RequestKey) share a response. These requests bypass the layer:
 //!
-//! - requests that identify a user, for example with `Authorization` or `Cookie`: see [`Identity`];
-//! - requests with content, unless a [`BodyKey`] is set;
-//! - requests with `Cache-Control: no-store`, `Expect`, `If-Match` or `If-Unmodified-Since`, for a protocol upgrade, or for an
-//!   event stream unless the layer [shares streams](SingleflightLayer::share_streams).
+//! - requests that identify a user, for example with `Authorization` or `Cookie` (see [`Identity`]);
+//! - requests with a body, unless a [`BodyKey`] is set;
+//! - requests with `Cache-Control: no-store`, `Expect`, `If-Match` or `If-Unmodified-Since`;
+//! - protocol upgrades, and requests for an event stream unless the layer [shares streams](SingleflightLayer::share_streams).
 //!
-//! A successful `POST`, `PUT`, `PATCH` or `DELETE` invalidates the cached responses for its URI: see [`Invalidation`]. To remove several
-//! pages at once, give them a common [tag](SingleflightLayer::tags).
+//! A successful `POST`, `PUT`, `PATCH` or `DELETE` invalidates the cached responses for its URI (see [`Invalidation`]). To purge
+//! several responses together, give them a common [tag](SingleflightLayer::tags).
 //!
-//! Conditional and `Range` headers are removed from the leader's request, because other clients need the full response.
-//! The layer answers them itself, with 304 and 206.
+//! The layer removes conditional and `Range` headers from the leader's request, because other clients need the full response. It
+//! then answers such requests itself, with 304 or 206.
 //!
 //! # Responses
 //!
-//! By default, successful responses are shared, and cached if there is a [TTL](SingleflightLayer::ttl). A response with `Vary` is shared
-//! among requests that have the same values in these headers. Shared responses lack headers about one request or connection, such as
-//! request ids, trace contexts and rate limits. [Caching](crate::docs::caching) lists the responses that are not shared.
+//! By default, successful responses are shared, and they are also cached if there is a [TTL](SingleflightLayer::ttl). A response
+//! with `Vary` is shared among requests that have the same values for the headers it lists. Headers that belong to a single
+//! request or connection, such as request IDs, trace contexts and rate limits, are stripped from shared responses. The [caching
+//! guide](crate::docs::caching) lists the responses that are not shared.
 //!
 //! # Guides
 //!
-//! [Getting started](crate::docs::getting_started), [rollout](crate::docs::rollout),
-//! [keys and identity](crate::docs::keys), [caching](crate::docs::caching),
-//! [large and streamed responses](crate::docs::streams), [invalidation](crate::docs::invalidation),
-//! [gRPC and clients](crate::docs::grpc_and_clients) and
-//! [failure modes](crate::docs::failure_modes).
+//! See [getting started](crate::docs::getting_started), [rollout](crate::docs::rollout), [keys and identity](crate::docs::keys),
+//! [caching](crate::docs::caching), [HTTP rules](crate::docs::http_rules), [large and streamed responses](crate::docs::streams),
+//! [invalidation](crate::docs::invalidation), [gRPC and clients](crate::docs::grpc_and_clients),
+//! [configuration](crate::docs::configuration) and [guarantees](crate::docs::guarantees).
 
 mod adapters;
 mod body;

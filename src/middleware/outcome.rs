@@ -9,9 +9,9 @@ use crate::{
     monitor::RequestOutcome,
 };
 
-/// The way in which the layer handled a request. It is in the extensions of every response.
+/// How the layer handled a request. Every response carries it in its extensions.
 ///
-/// If a request bypasses a layer, and another layer inside shares it, the outcome is that of the inner one.
+/// If a request bypasses an outer layer and an inner layer shares it, the response carries the outcome of the inner layer.
 ///
 /// ```
 /// # use tower_singleflight::Outcome;
@@ -22,30 +22,31 @@ use crate::{
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Outcome {
-    /// The request was sent to the inner service. Others received its response if it could be shared.
+    /// The request was the leader and called the inner service. Followers received its response if it was shareable.
     Led,
-    /// The response is that of another request, which was in flight at the same time.
+    /// The request was a follower and received the response of another request that was in flight at the same time.
     Joined {
         /// The other request ran on another replica.
         elsewhere: bool,
     },
-    /// The response was cached and fresh.
+    /// The response was a fresh cache hit.
     Hit {
         /// The time since it was cached.
         age: Duration,
     },
-    /// The response was cached and stale. One replica refreshes it.
+    /// The response was served stale from the cache while one replica refreshes it.
     Stale {
         /// The time since it was cached.
         age: Duration,
     },
     /// The request was sent to the inner service without coordination.
     Bypassed(BypassReason),
-    /// The backend did not answer, and the response is from the [cache for outages](crate::backend::redis::RedisBuilder::outage_cache).
+    /// The backend did not answer, so the response came from the [outage
+    /// cache](crate::backend::redis::RedisBuilder::outage_cache).
     OutageHit {
         /// The time since it was cached.
         age: Duration,
-        /// It is within a stale window.
+        /// The response was past its TTL, but within a stale window.
         stale: bool,
     },
 }
@@ -57,44 +58,44 @@ pub enum BypassReason {
     /// The method is not `GET` or `HEAD`, and the request has no [`BodyKey`](super::BodyKey). For gRPC: the method is not
     /// listed.
     Method,
-    /// The request has content that is not part of its key. For gRPC: it is not a single message below the size limit.
+    /// The request has a body that is not part of its key. For gRPC: the body is not a single message within the size limit.
     Content,
     /// A header identifies a user, such as `Authorization` or `Cookie`: see [`Identity`](super::Identity).
     Identity,
     /// The request has `Cache-Control: no-store`.
     NoStore,
-    /// A header may replace the method or the URI, such as `X-HTTP-Method-Override`.
+    /// A header may override the method or the URI, such as `X-HTTP-Method-Override`.
     Override,
-    /// The request asks for another protocol.
+    /// The request asks for a protocol upgrade, such as a WebSocket.
     Upgrade,
     /// The request asks for an event stream, and the layer does not [share streams](super::SingleflightLayer::share_streams).
     EventStream,
     /// The request asks for a range, and the whole response is not cached.
     Range,
-    /// The request has a condition for the inner service, such as `If-Match`.
+    /// The request has a precondition that the inner service must evaluate, such as `If-Match`.
     Conditional,
     /// The client accepts only a cached response, and there is none. The inner service was not called.
     OnlyIfCached,
-    /// The cached response does not fulfil the request's `Cache-Control`:
-    /// see [`HttpCaching::request_directives`](super::HttpCaching::request_directives).
+    /// The cached response does not satisfy the request's `Cache-Control`: see
+    /// [`HttpCaching::request_directives`](super::HttpCaching::request_directives).
     Directive,
     /// The request has `Expect`.
     Expect,
     /// The request has no key: its host is ambiguous, or [`RequestKey::bypass`](super::RequestKey::bypass) was called.
     NoKey,
-    /// The request is a part of the shared work for the same key: of the same layer, or of another service with the same layer, such
-    /// as a gateway.
+    /// The request was made from within the shared work for the same key, either through the same layer or by another service
+    /// that uses it, such as a gateway.
     Nested,
     /// A recent response for this key was uncacheable.
     Uncacheable,
-    /// The inner service must confirm the response for each request: see
+    /// The response must be revalidated with the inner service on every request: see
     /// [`HttpCaching::store_no_cache`](super::HttpCaching::store_no_cache).
     NoCache,
-    /// The responses for the URI vary on other headers each time (`Vary`).
+    /// The responses for this URI keep changing which headers they list in `Vary`.
     Variants,
-    /// The request has waited for [`wait_timeout`](super::Limits::wait_timeout).
+    /// The request reached its [`wait_timeout`](super::Limits::wait_timeout).
     WaitTimeout,
-    /// The backend did not answer in time. Waiting requests of this replica may still share the response.
+    /// The backend did not answer in time. Waiting requests on this replica may still share the response.
     BackendUnavailable,
     /// Several leaders in a row failed or died.
     RepeatedFailures,

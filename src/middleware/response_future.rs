@@ -26,7 +26,7 @@ use crate::{
     monitor::{Execution, ExecutionResult, Request as MonitoredRequest},
 };
 
-/// The future of a response of [`Singleflight`](super::Singleflight).
+/// The response future of [`Singleflight`](super::Singleflight).
 #[pin_project]
 pub struct ResponseFuture<S, B, R>(#[pin] Kind<S, B, R>)
 where

@@ -38,22 +38,23 @@ use super::{
 };
 use crate::{group::Mode, monitor::Request as MonitoredRequest, semantics::grpc::timeout::timeout};
 
-/// HTTP requests without content. The inner service receives their bodies unchanged.
+/// Marks a layer for HTTP requests whose body is not part of the key. The inner service receives request bodies unchanged.
 #[derive(Clone, Debug, Default)]
 pub struct Http(());
 
-/// HTTP requests whose content is part of their key. The inner service receives [`RequestBody`].
+/// Marks a layer for HTTP requests whose body is part of the key. The inner service receives a [`RequestBody`].
 #[derive(Clone, Debug)]
 pub struct HttpWithBody(pub(super) BodyKey);
 
-/// gRPC calls. The inner service receives [`RequestBody`].
+/// Marks a layer for gRPC calls. The inner service receives a [`RequestBody`].
 #[derive(Clone, Debug)]
 pub struct Grpc(pub(super) Arc<CallKeys>);
 
-/// A service whose identical requests share one execution.
+/// A service that coalesces identical requests into one execution.
 ///
-/// [`SingleflightLayer`](super::SingleflightLayer) and [`GrpcSingleflightLayer`](super::GrpcSingleflightLayer) make it.
-/// It is always ready: the inner service becomes ready when it is called. `M` is the kind of traffic, and is inferred.
+/// Created by [`SingleflightLayer`](super::SingleflightLayer) and [`GrpcSingleflightLayer`](super::GrpcSingleflightLayer). It is
+/// always ready, and waits for the inner service to become ready only when it needs to call it. The type parameter `M` marks the
+/// kind of traffic and is inferred.
 ///
 /// Dropping the future of a request does not affect other requests.
 #[derive(Clone)]

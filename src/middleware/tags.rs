@@ -27,12 +27,12 @@ pub struct TagHeader {
 }
 
 impl TagHeader {
-    /// Returns `Surrogate-Key`, in which white space separates the tags.
+    /// Reads whitespace-separated tags from `Surrogate-Key`.
     pub fn surrogate_key() -> Self {
         Self { name: HeaderName::from_static("surrogate-key"), separator: Separator::WhiteSpace, is_kept: false }
     }
 
-    /// Returns `Cache-Tag`, in which commas separate the tags.
+    /// Reads comma-separated tags from `Cache-Tag`.
     pub fn cache_tag() -> Self {
         Self { name: HeaderName::from_static("cache-tag"), separator: Separator::Comma, is_kept: false }
     }

@@ -14,7 +14,7 @@ use super::{
 };
 use crate::semantics::headers::header_name;
 
-/// Fills the cache of a service before it accepts requests.
+/// Warms up the cache of a service before it accepts traffic.
 ///
 /// ```
 /// use std::time::Duration;
@@ -35,14 +35,14 @@ use crate::semantics::headers::header_name;
 /// # }
 /// ```
 ///
-/// All replicas can do this at the same time, with the same pages in the same order. Each page then runs once, on one of them, and
-/// [`max_concurrent`](Self::max_concurrent) is the limit for all replicas together. Pages that are already cached do not run, not
-/// even stale ones.
+/// All replicas can warm up concurrently, with the same URIs in the same order. Each URI is then computed once, on one of them,
+/// and [`max_concurrent`](Self::max_concurrent) acts as a limit across all replicas. Responses that are already cached are
+/// skipped, even if they are stale.
 ///
-/// Use it only before the service accepts requests. A client that requests one of its pages meanwhile waits until the page is cached,
-/// without the limit of [`Limits::wait_timeout`](super::Limits::wait_timeout).
+/// Use it only before the service accepts traffic. A client that requests one of the URIs in the meantime waits until the
+/// response is cached, regardless of [`Limits::wait_timeout`](super::Limits::wait_timeout).
 ///
-/// If Redis does not answer for 5 s, the remaining pages do not run either, because their responses could not be stored.
+/// If Redis does not answer for 5 s, the remaining URIs are skipped, because their responses could not be stored.
 #[derive(Clone)]
 #[must_use = "`run` fills the cache"]
 pub struct WarmUp<S> {
@@ -52,18 +52,18 @@ pub struct WarmUp<S> {
     time_limit: Duration,
 }
 
-/// A page that a [`WarmUp`] could not cache.
+/// A response that a [`WarmUp`] could not cache.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct NotCached {
-    /// The URI of the page.
+    /// The requested URI.
     pub uri: String,
-    /// The reason, for the log.
+    /// Why the response was not cached, as text for the log.
     pub reason: String,
 }
 
 impl<S: Clone> WarmUp<S> {
-    /// Returns the warm-up of a service with a [`SingleflightLayer`](super::SingleflightLayer), such as axum's `Router`.
+    /// Creates a warm-up for a service that has a [`SingleflightLayer`](super::SingleflightLayer), such as an axum `Router`.
     pub fn new(service: &S) -> Self {
         Self {
             service: service.clone(),
@@ -75,8 +75,8 @@ impl<S: Clone> WarmUp<S> {
 
     /// Adds a header to all requests.
     ///
-    /// Clients find a cached response only if its request was equal to theirs: see [`RequestKey`](super::RequestKey). So add the
-    /// headers with which your proxy forwards the scheme or host, and those on which responses vary, such as `Accept-Language`.
+    /// A client gets a hit only if its request has the same [`RequestKey`](super::RequestKey) as the warm-up request. So add the
+    /// headers that your proxy uses to forward the scheme or host, and those that responses vary on, such as `Accept-Language`.
     ///
     /// # Panics
     ///
@@ -87,7 +87,7 @@ impl<S: Clone> WarmUp<S> {
         self
     }
 
-    /// Sets how many pages run at the same time. Default: 8.
+    /// Sets how many warm-up requests run concurrently. Default: 8.
     ///
     /// # Panics
     ///
@@ -97,14 +97,14 @@ impl<S: Clone> WarmUp<S> {
         Self { max_concurrent: pages, ..self }
     }
 
-    /// Sets how long the warm-up takes at most. The remaining pages are reported as not cached. Default: 60 s.
+    /// Sets a time limit for the whole warm-up. Any remaining URIs are reported as not cached. Default: 60 s.
     pub fn time_limit(self, time_limit: Duration) -> Self {
         Self { time_limit, ..self }
     }
 
-    /// Caches the responses to `GET` requests for these URIs, and returns the pages for which this failed.
+    /// Caches the responses to `GET` requests for these URIs, and returns those that could not be cached.
     ///
-    /// Write a URI as clients do, with its host and query: `https://shop.example/products?page=1`.
+    /// Write each URI as clients request it, with its host and query: `https://shop.example/products?page=1`.
     ///
     /// # Panics
     ///
@@ -112,7 +112,7 @@ impl<S: Clone> WarmUp<S> {
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped, no further page starts. Pages that run are still cached.
+    /// If the future is dropped, no further requests start. Those already running are still cached.
     #[must_use = "a page that is not cached is often a mistake"]
     pub async fn run<U, R: 'static>(self, uris: impl IntoIterator<Item = U>) -> Vec<NotCached>
     where
@@ -128,11 +128,11 @@ impl<S: Clone> WarmUp<S> {
         self.fill(pages).await
     }
 
-    /// Like [`run`](Self::run), with whole requests.
+    /// Like [`run`](Self::run), but takes complete requests.
     ///
-    /// For requests with content or extensions, and for clients. The service receives them unchanged, after the headers of
-    /// [`header`](Self::header) were added: a server expects the path in the URI and the host in the header `Host`, and a client the
-    /// whole URI.
+    /// Use it for requests with a body or extensions, and for clients. Apart from the headers added with
+    /// [`header`](Self::header), the service receives the requests unchanged. A server expects the path in the URI and the host
+    /// in the `Host` header, whereas a client expects an absolute URI.
     ///
     /// # Panics
     ///
@@ -140,7 +140,7 @@ impl<S: Clone> WarmUp<S> {
     ///
     /// # Cancel safety
     ///
-    /// As [`run`](Self::run).
+    /// The same as for [`run`](Self::run).
     #[must_use = "a page that is not cached is often a mistake"]
     pub async fn run_requests<B, R: 'static>(self, requests: impl IntoIterator<Item = Request<B>>) -> Vec<NotCached>
     where

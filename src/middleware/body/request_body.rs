@@ -17,8 +17,8 @@ use tokio::task::coop::consume_budget;
 use super::frames::{at_least, within};
 use crate::semantics::grpc::message::MessagePrefix;
 
-/// The body of a request for the inner service of a layer that compares content: one with a
-/// [`BodyKey`](super::super::BodyKey), or for gRPC.
+/// The request body that the inner service receives when the layer includes bodies in its keys, that is, with a
+/// [`BodyKey`](super::super::BodyKey) or for gRPC.
 ///
 /// It contains the same data and trailers as the body that the layer received, and fails with the same error.
 #[pin_project]

@@ -32,8 +32,8 @@ use crate::{
 
 /// The body of a response from [`Singleflight`](super::super::Singleflight).
 ///
-/// It fails if the body of the inner service fails. A body that is [shared while it is produced](crate::docs::streams) also fails if that
-/// breaks off, and another execution does not return the same bytes.
+/// It fails if the inner service's body fails. A body that is [streamed to followers](crate::docs::streams) also fails if the
+/// stream is interrupted and another execution does not produce the same bytes.
 #[pin_project]
 pub struct ResponseBody<B: Body> {
     #[pin]

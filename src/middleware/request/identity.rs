@@ -14,11 +14,11 @@ use sha2::{Digest as _, Sha256};
 use super::header_kind::HeaderKind;
 use crate::{key::Key, semantics::headers::header_name};
 
-/// The requests that identify a user, and the users that share responses.
+/// Configures which requests identify a user, and which users may share responses.
 ///
-/// By default a request with `Authorization`, `Cookie`, `X-Api-Key`, `X-Forwarded-User` or a similar header bypasses the
-/// layer, because its response may be meant for one user. So does a request with a header that may replace the method or the
-/// URI, such as `X-HTTP-Method-Override` or `X-Original-URL`.
+/// By default, a request with `Authorization`, `Cookie`, `X-Api-Key`, `X-Forwarded-User` or a similar header bypasses the layer,
+/// because its response may be personalized. So does a request with a header that may override the method or the URI, such as
+/// `X-HTTP-Method-Override` or `X-Original-URL`.
 ///
 /// A header identifies a user if its name contains one of these words, with or without hyphens: `account`, `appcheck`,
 /// `appid`, `assertion`, `auth`, `bearer`, `behalf`, `cert`, `claim`, `clientcn`, `clientdn`, `clientid`, `clientverify`,
@@ -27,14 +27,14 @@ use crate::{key::Key, semantics::headers::header_name};
 /// `role`, `scope`, `secret`, `session`, `signature`, `spiffe`, `sslclient`, `subject`, `tenant`, `token`, `user`, `vpce`,
 /// `workspace`, `xsid`.
 ///
-/// The layer [cannot see](crate::docs::keys#what-the-layer-cannot-see) a user who is only in the extensions of the request: use
-/// [`partition_by`](Self::partition_by).
+/// The layer [cannot see](crate::docs::keys#what-the-layer-cannot-see) an identity that exists only in the request's extensions.
+/// In that case, use [`partition_by`](Self::partition_by), or responses leak between users.
 ///
-/// These headers do not count:
+/// These headers do not identify a user:
 ///
 /// - `User-Agent` and `X-*-User-Agent`, `Sec-*`, `CMCD-*`, and headers that are [part of the key](super::key::RequestKey::header);
-/// - the address and the place of the client, such as `X-Forwarded-For` and `CF-IPCountry`, because proxies add them to every
-///   request. If a response depends on them, send `Vary` or add them to the key.
+/// - the client's address and location, such as `X-Forwarded-For` and `CF-IPCountry`, because proxies add them to every request.
+///   If a response depends on them, send `Vary` or add them to the key.
 ///
 /// ```
 /// # use tower_singleflight::{Identity, SingleflightLayer, backend::Memory};
@@ -83,9 +83,9 @@ impl Identity {
         self.set(name, true)
     }
 
-    /// Removes a header from the defaults. Requests that differ only in it share responses.
+    /// Stops treating a header as identifying a user. Requests that differ only in this header then share responses.
     ///
-    /// Only for headers that no handler reads. `*` at the end stands for any suffix: `x-amzn-oidc-*`. With
+    /// Use this only for headers that no handler reads. A trailing `*` matches any suffix, as in `x-amzn-oidc-*`. With
     /// [`partition_by`](Self::partition_by), this applies only to requests that have a partition.
     ///
     /// # Panics
@@ -100,10 +100,12 @@ impl Identity {
         self
     }
 
-    /// Ignores cookies by name. `*` at the end stands for any suffix: `_ga_*`. Only for cookies that no handler reads.
+    /// Ignores cookies by name. A trailing `*` matches any suffix, as in `_ga_*`. Use this only for cookies that no handler
+    /// reads.
     ///
-    /// If the value of such a cookie contains a comma, a blank, a quote or JSON, some servers read it as several cookies. The layer
-    /// therefore removes it from a request whose response may be shared. Any other malformed `Cookie` header identifies a user.
+    /// If the value of an ignored cookie contains a comma, a space, a quote or JSON, some servers parse it as several cookies.
+    /// The layer therefore strips it from any request whose response may be shared. Any other malformed `Cookie` header counts as
+    /// identifying a user.
     ///
     /// # Panics
     ///
@@ -117,22 +119,23 @@ impl Identity {
         self
     }
 
-    /// Lets the response decide about `Authorization`, by RFC 9111 §3.5: it is shared if it has `public`, `s-maxage` or
-    /// `must-revalidate`.
+    /// Shares the response to a request with `Authorization` if it has `public`, `s-maxage` or `must-revalidate`, as RFC 9111
+    /// §3.5 allows.
     ///
-    /// Requests with and without `Authorization` then share responses. Only for handlers that mark their responses.
+    /// Requests with and without `Authorization` then share responses. Use this only if your handlers set these directives
+    /// deliberately.
     pub fn rfc9111_authorization(mut self) -> Self {
         self.rfc9111_authorization = true;
         self
     }
 
-    /// Shares responses among requests of the same user, for which `partition` returns the same bytes.
+    /// Partitions the cache per user or tenant: requests share responses only if `partition` returns the same bytes for them.
     ///
-    /// Headers that identify a user must also be equal. To share among the users of a tenant or a role,
-    /// [ignore](Self::ignore_header) these headers.
+    /// Any headers that identify a user must also be equal. To share responses among all users of a tenant or role,
+    /// [ignore](Self::ignore_header) those headers.
     ///
-    /// For `None` the defaults decide: a request that identifies a user bypasses.
-    /// A response with `private` or `Set-Cookie` is never shared. Backends store a hash of the bytes.
+    /// If `partition` returns `None`, the defaults apply, so a request that identifies a user bypasses the layer. A response with
+    /// `private` or `Set-Cookie` is never shared. Backends store a hash of the bytes.
     pub fn partition_by<T: AsRef<[u8]>>(
         mut self,
         partition: impl Fn(&Parts) -> Option<T> + Send + Sync + 'static,

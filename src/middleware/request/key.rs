@@ -23,10 +23,10 @@ use crate::{
 /// The version of the key's layout. Replicas with different layouts share nothing, so it must stay as it was released.
 const DOMAIN: &str = "http request 4";
 
-/// The key of a request. Two requests with equal keys get the same response.
+/// The cache key of a request. Two requests with equal keys get the same response.
 ///
-/// It contains the layer's name, and of the request the host name, the path and the query, as the client sent them.
-/// Pass a closure to [`SingleflightLayer::key`](super::super::SingleflightLayer::key) to change it:
+/// By default it consists of the layer's name and the request's host name, path and query, as the client sent them. To customize
+/// it, pass a closure to [`SingleflightLayer::key`](super::super::SingleflightLayer::key):
 ///
 /// ```
 /// # use tower_singleflight::{SingleflightLayer, backend::Memory};
@@ -34,26 +34,27 @@ const DOMAIN: &str = "http request 4";
 ///     .key(|key| key.ignore_query(["utm_*"]).sort_query().header("accept-language"));
 /// ```
 ///
-/// Headers and [parts](Self::part) make *variants* of the URI's key: invalidating the URI invalidates them all.
+/// Headers and [parts](Self::part) create *variants* of the URI's key. Invalidating the URI invalidates all of them.
 ///
-/// **Host.** `localhost` and private IP addresses count as one host with any port, because replicas are addressed in this way.
-/// Other hosts count as they were sent: `shop.example:8443` and `Shop.example` are variants of `shop.example`, because a handler
-/// may put them into links. If changes arrive under another host than reads, use [`ignore_host`](Self::ignore_host). In a client
-/// over HTTP/1, the scheme, host and port of the absolute URI count.
+/// **Host.** `localhost` and private IP addresses count as a single host, regardless of port, because that is how individual
+/// replicas are addressed. Other hosts are used as sent: `shop.example:8443` and `Shop.example` are variants of `shop.example`,
+/// because a handler may put them into links. If writes arrive on a different host than reads, use
+/// [`ignore_host`](Self::ignore_host). In an HTTP/1 client, the key uses the scheme, host and port of the absolute URI.
 ///
-/// **Proxies.** Headers in which a proxy forwards or rewrites the scheme, host or path are added by default:
+/// **Proxies.** By default, the key includes the headers that proxies use to forward or rewrite the scheme, host or path:
 ///
-/// - `X-Forwarded-*`, `X-Original-*` and `X-Envoy-Original-*`, without the address of the client;
+/// - `X-Forwarded-*`, `X-Original-*` and `X-Envoy-Original-*`, except for the client's address;
 /// - `X-*-Host`, and the same with `Https`, `Path`, `Prefix`, `Proto`, `Scheme`, `Ssl`, `Uri` or `Url` as the last word;
 /// - `Forwarded`, without the addresses in `for` and `by`;
 /// - `CF-Visitor`, `CloudFront-Forwarded-Proto`, `Disguised-Host`, `Fastly-SSL`, `Fly-Forwarded-Port`, `Fly-Forwarded-Ssl`,
 ///   `Front-End-Https`, `WAS-Default-Hostname`, `WL-Proxy-SSL`, `X-HTTP-Host-Override` and `X-Script-Name`;
-/// - `HX-Request`, `HX-Target`, `HX-Boosted`, `HX-History-Restore-Request`, `Turbo-Frame`, `X-PJAX` and `X-Requested-With`, with
-///   which browsers request a part of a page;
-/// - headers with `_` or `.` in their name, because some servers read it as `-`.
+/// - `HX-Request`, `HX-Target`, `HX-Boosted`, `HX-History-Restore-Request`, `Turbo-Frame`, `X-PJAX` and `X-Requested-With`, which
+///   browsers send to request a page fragment;
+/// - headers with `_` or `.` in their name, because some servers treat those characters as `-`.
 ///
-/// Remove them with [`ignore_forwarded`](Self::ignore_forwarded). The log names one that gives requests for the same URI different
-/// keys. Query parameters that the key ignores are also ignored in a forwarded copy of the URI, such as `X-Envoy-Original-Path`.
+/// Remove them with [`ignore_forwarded`](Self::ignore_forwarded). If one of them splits requests for the same URI into different
+/// keys, the log names it. Query parameters that the key ignores are also ignored in a forwarded copy of the URI, such as
+/// `X-Envoy-Original-Path`.
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct RequestKey<'a> {
@@ -100,9 +101,10 @@ impl<'a> RequestKey<'a> {
         self.head
     }
 
-    /// Adds a header. A missing header differs from an empty one.
+    /// Adds a header to the key. A missing header differs from an empty one.
     ///
-    /// A header that is part of the key no longer [identifies a user](Identity): only requests with the same value share.
+    /// A header that is part of the key no longer [identifies a user](Identity), because only requests with the same value share
+    /// a response.
     ///
     /// # Panics
     ///
@@ -115,23 +117,23 @@ impl<'a> RequestKey<'a> {
         self
     }
 
-    /// Adds a value, such as one that an outer layer left in the extensions.
+    /// Adds an arbitrary value to the key, such as one that an outer layer stored in the extensions.
     ///
-    /// Requests that identify a user still bypass: use [`Identity::partition_by`] to add a user.
+    /// Requests that identify a user still bypass the layer. To key by user, use [`Identity::partition_by`].
     pub fn part(mut self, part: impl AsRef<[u8]>) -> Self {
         self.add("part", "", [part]);
         self
     }
 
-    /// Adds the host and port as the client sent them, even `localhost` and private IP addresses.
+    /// Adds the host and port exactly as the client sent them, even for `localhost` and private IP addresses.
     ///
-    /// Only for handlers that put them into their response, such as in links.
+    /// Use this only if the handler includes them in its response, for example in links.
     pub fn host(mut self) -> Self {
         self.add_host();
         self
     }
 
-    /// Removes the host name, for replicas with different names.
+    /// Removes the host name from the key, for replicas that are reached under different names.
     ///
     /// If a handler puts the host into its response, add [`host`](Self::host) as well. Each host then has its own response, and they
     /// are invalidated together.
@@ -140,13 +142,13 @@ impl<'a> RequestKey<'a> {
         self
     }
 
-    /// Removes query parameters by name. `*` at the end stands for any suffix: `utm_*`.
+    /// Removes query parameters from the key by name. A trailing `*` matches any suffix, as in `utm_*`.
     pub fn ignore_query(self, names: impl Strings) -> Self {
         let names: Vec<_> = names.into_iter().collect();
         self.select_query(|pair| !names.iter().any(|name| is_named(pair, name.as_ref())))
     }
 
-    /// Removes all query parameters but these. `*` at the end stands for any suffix.
+    /// Keeps only these query parameters in the key. A trailing `*` matches any suffix.
     ///
     /// `only_query([])` removes the whole query.
     pub fn only_query(self, names: impl Strings) -> Self {
@@ -163,10 +165,10 @@ impl<'a> RequestKey<'a> {
         key
     }
 
-    /// Ignores path parameters whose name starts with `_`: `/users/{id}/avatar/{_version}`.
+    /// Ignores path parameters whose name starts with `_`, as in `/users/{id}/avatar/{_version}`.
     ///
-    /// The pattern is written as for axum's router, and compared with the whole path that the client sent. The path of
-    /// a request that does not match remains part of the key.
+    /// The pattern uses axum's route syntax and is matched against the whole path that the client sent. If a request does not
+    /// match, its full path remains part of the key.
     ///
     /// # Panics
     ///
@@ -181,9 +183,9 @@ impl<'a> RequestKey<'a> {
         self
     }
 
-    /// Removes headers in which a proxy forwards the host, scheme or path, and headers with `_` or `.`.
+    /// Removes from the key the named headers that forward the host, scheme or path, or that have `_` or `.` in their name.
     ///
-    /// Only for headers that the proxy sets on every request, whatever the client sent, or that the handler does not read.
+    /// Use this only for headers that the proxy overwrites on every request, or that the handler does not read.
     pub fn ignore_forwarded(mut self, names: impl Strings) -> Self {
         if self.scan.has_forwarding {
             let headers = &self.head.headers;
@@ -193,7 +195,8 @@ impl<'a> RequestKey<'a> {
         self
     }
 
-    /// Excludes the request: it is sent to the inner service and shares nothing. A successful `PUT` still invalidates its URI.
+    /// Makes the request bypass the layer: it goes to the inner service and shares nothing. A successful `PUT` still invalidates
+    /// its URI.
     pub fn bypass(mut self) -> Self {
         self.bypasses = true;
         self

@@ -23,21 +23,23 @@ use crate::semantics::{
     validators::has_validator,
 };
 
-/// A decision of [`SingleflightLayer::share`](super::super::SingleflightLayer::share) about one response.
+/// What the closure passed to [`SingleflightLayer::share`](super::super::SingleflightLayer::share) decides for a response.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Share {
-    /// Uses the rules of the layer.
+    /// Applies the layer's usual rules.
     #[default]
     Default,
-    /// Shares the response and caches it for this time, whatever its headers declare.
+    /// Shares the response and caches it for this duration, regardless of the lifetime that its headers declare.
+    ///
+    /// Of the error statuses, only 404, 405, 410, 414 and 501 can be cached this way.
     For(Duration),
-    /// Shares the response with requests that already wait, and does not cache it.
+    /// Shares the response with requests that are already waiting, but does not cache it.
     WaitingOnly,
     /// Does not share the response.
     ///
-    /// After a 5xx, waiting requests call the inner service one to three at a time, and may wait long if it is slow. After
-    /// two responses with `Cache-Control: no-store`, they call it at once.
+    /// After a 5xx, the waiting requests retry, and after a second failure they all call the inner service concurrently, so none
+    /// waits for more than three executions. After two responses with `Cache-Control: no-store`, they call it immediately.
     Never,
 }
 

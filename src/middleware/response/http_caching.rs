@@ -6,16 +6,17 @@ use http::HeaderName;
 
 use crate::{middleware::strings::Strings, semantics::headers::header_name};
 
-/// Caching by the response's headers, as in RFC 9111.
+/// Standard HTTP caching, driven by the response's headers as in RFC 9111.
 ///
-/// `Cache-Control`, `Expires` and `Age` then decide how long a response is cached. For reverse proxies and clients, whose
-/// responses come from other services.
-/// Set it with [`SingleflightLayer::http_caching`](super::super::SingleflightLayer::http_caching).
+/// `Cache-Control`, `Expires` and `Age` decide how long a response is cached. This is meant for reverse proxies and clients,
+/// whose responses come from other services. Enable it with
+/// [`SingleflightLayer::http_caching`](super::super::SingleflightLayer::http_caching). The [HTTP rules](crate::docs::http_rules)
+/// list the details.
 ///
-/// A response is shared, also with waiting requests, only if it declares a lifetime (`max-age`, `s-maxage` or `Expires`) or
-/// `public`, or has `Last-Modified`. Others may be for one client. An `ETag` shows nothing, because frameworks add it to every
-/// response. With a [TTL](super::super::SingleflightLayer::ttl), the layer caches them for that time. With
-/// [`Share::WaitingOnly`](super::super::Share::WaitingOnly), it shares them and caches nothing.
+/// A response is shared, even with waiting requests, only if it declares a lifetime (`max-age`, `s-maxage` or `Expires`), is
+/// `public`, or has `Last-Modified`. Any other response may be meant for a single client, and an `ETag` proves nothing because
+/// frameworks add one to every response. If you set a [TTL](super::super::SingleflightLayer::ttl), the layer caches these other
+/// responses for that long. With [`Share::WaitingOnly`](super::super::Share::WaitingOnly), it shares them without caching them.
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct HttpCaching {
@@ -59,7 +60,7 @@ impl HttpCaching {
         Self::default()
     }
 
-    /// Limits the lifetime that a response declares. Default: one day.
+    /// Caps the lifetime that a response may declare. Default: one day.
     pub fn max_ttl(self, max_ttl: Duration) -> Self {
         Self { max_ttl, ..self }
     }
@@ -69,16 +70,17 @@ impl HttpCaching {
         Self { max_stale, ..self }
     }
 
-    /// Limits how long an expired response with `ETag` or `Last-Modified` is kept for revalidation. It is kept as long as it was
-    /// fresh, and for 10 s at least. Default: one hour.
+    /// Limits how long an expired response with `ETag` or `Last-Modified` is kept for revalidation. Within this limit, it is kept
+    /// for as long as it was fresh, and for at least 10 s. Default: one hour.
     ///
-    /// The next leader asks the inner service with `If-None-Match` or `If-Modified-Since`, and a 304 renews the cached response.
+    /// The next leader sends a conditional request with `If-None-Match` or `If-Modified-Since`, and a 304 renews the cached
+    /// response.
     pub fn revalidation_window(self, revalidation_window: Duration) -> Self {
         Self { revalidation_window, ..self }
     }
 
-    /// Sets headers that replace `Cache-Control`, such as `CDN-Cache-Control` (RFC 9213), the most specific one first.
-    /// Default: none.
+    /// Sets targeted headers that take precedence over `Cache-Control`, such as `CDN-Cache-Control` (RFC 9213). List the most
+    /// specific one first. Default: none.
     ///
     /// # Panics
     ///
@@ -88,63 +90,72 @@ impl HttpCaching {
         Self { targeted_headers: names.collect(), ..self }
     }
 
-    /// Caches a response without a declared lifetime for a tenth of the time since its `Last-Modified`, up to `max`. Default: zero.
+    /// Enables heuristic freshness: a response that declares no lifetime is cached for a tenth of the time since its
+    /// `Last-Modified`, up to `max`. Default: zero.
     ///
-    /// Only for services whose pages may be old: a page that has not changed for a month is then cached for three days.
+    /// Use this only if outdated responses are acceptable: a resource that has not changed for a month is cached for three days.
     pub fn heuristic_ttl(self, max: Duration) -> Self {
         Self { heuristic_ttl: max, ..self }
     }
 
-    /// Caches errors that declare a lifetime, such as a 503 with `max-age`. Default: off.
+    /// Caches error responses that declare a lifetime, such as a 503 with `max-age`. Default: off.
     ///
-    /// Only for services that declare no lifetime for errors which a client can cause: all clients would receive them.
+    /// Use this only if the service never declares a lifetime for an error that a client can provoke, because all clients would
+    /// receive that error.
     pub fn cache_errors(self, cache_errors: bool) -> Self {
         Self { caches_errors: cache_errors, ..self }
     }
 
-    /// Stores responses with `no-cache` or `max-age=0` that have a validator, and revalidates them for each request. Default: off.
+    /// Stores responses with `no-cache` or `max-age=0` that have a validator, and revalidates them on every request.
+    /// Default: off.
     ///
-    /// Each request reaches the inner service, and a 304 saves the body. It may first wait for a request that is in flight. The response is
-    /// kept for the [revalidation window](Self::revalidation_window).
+    /// Every request still reaches the inner service, possibly after waiting for one that is in flight, but a 304 saves
+    /// transferring the body. The response is kept for the [revalidation window](Self::revalidation_window).
     ///
-    /// Only for services that send `private` with pages for one user: such pages can have equal validators.
+    /// Use this only if the service marks personalized responses as `private`, because responses for different users can have
+    /// equal validators.
     pub fn store_no_cache(self, store_no_cache: bool) -> Self {
         Self { stores_no_cache: store_no_cache, ..self }
     }
 
     /// Caches the responses to `Range` requests, so that large files are cached part by part. Default: off.
     ///
-    /// Each part can be as long as [`Limits::max_body`](super::super::Limits::max_body). Parts serve smaller ranges, and parts with the same
-    /// strong validator are combined. If a short range is missing, the layer requests only that range.
+    /// Each part can be up to [`Limits::max_body`](super::super::Limits::max_body) long. A cached part also serves the smaller
+    /// ranges within it, and parts with the same strong validator are combined. If a short range is missing, the layer requests
+    /// only that range.
     ///
-    /// Only for services that follow `If-Range`, and send all bytes of a requested range. Otherwise a client can receive a 502.
+    /// Use this only if the service honours `If-Range` and sends every byte of a requested range. Otherwise a client can receive
+    /// a 502.
     pub fn cache_ranges(self, cache_ranges: bool) -> Self {
         Self { caches_ranges: cache_ranges, ..self }
     }
 
-    /// Caches a 200 to a `POST` for later `GET` requests, if it declares a lifetime and has its own URI in `Content-Location`. Default: off.
+    /// Caches a 200 response to a `POST` for later `GET` requests, if it declares a lifetime and names its own URI in
+    /// `Content-Location`. Default: off.
     ///
-    /// Its client receives the response when the body is complete. A `POST` that [identifies a user](super::super::Identity) is treated
-    /// like such a `GET`. It needs [`Invalidation`](super::super::Invalidation), which is on by default.
+    /// The client of the `POST` receives the response once the body is complete. A `POST` that [identifies a
+    /// user](super::super::Identity) is treated like a `GET` that does. This requires
+    /// [`Invalidation`](super::super::Invalidation), which is on by default.
     ///
-    /// Only for services that then send the same page as for a `GET`. The response is also cached if another change or an invalidation
-    /// happened while the `POST` ran.
+    /// Use this only if such a response is the same as the one a `GET` would return. It is cached even if another write or an
+    /// invalidation happened while the `POST` was running.
     pub fn cache_post(self, cache_post: bool) -> Self {
         Self { caches_post: cache_post, ..self }
     }
 
-    /// Changes request headers into their usual form, so that requests which mean the same receive the same response. Default: off.
+    /// Normalizes request headers so that equivalent requests receive the same response, which raises the hit ratio.
+    /// Default: off.
     ///
-    /// The lines of a header are joined, and white space is the same everywhere. `Accept-Language` and `Accept-Encoding` are sorted by
-    /// quality, and then by name. A response with `Content-Language` serves all clients that prefer this language.
+    /// Multiple lines of a header are joined, and whitespace is normalized. `Accept-Language` and `Accept-Encoding` are sorted by
+    /// quality value and then by name. A response with `Content-Language` serves all clients that prefer that language.
     ///
-    /// Only for services that read lists as in RFC 9110, and choose a language by its quality: `en,de` arrives as `de, en`. Requests that
-    /// bypass, and headers that identify a user, stay as they are.
+    /// Use this only if the service parses lists as RFC 9110 specifies and chooses a language by its quality value, because
+    /// `en,de` arrives as `de, en`. Requests that bypass the layer and headers that identify a user are left unchanged.
     pub fn normalize_headers(self, normalize_headers: bool) -> Self {
         Self { normalizes: normalize_headers, ..self }
     }
 
-    /// Follows `Cache-Control` of requests, so that clients can force executions. Default: off.
+    /// Honours `Cache-Control` in requests, which lets clients force an execution. Default: off.
     pub fn request_directives(self, request_directives: bool) -> Self {
         Self { request_directives, ..self }
     }

@@ -34,10 +34,10 @@ const DOMAIN: &str = "http content 2";
 /// The headers that describe the content, and are part of every key.
 const DESCRIPTIONS: [HeaderName; 3] = [CONTENT_TYPE, CONTENT_ENCODING, CONTENT_LANGUAGE];
 
-/// The `POST` and `QUERY` requests that only read, and the part of their content that is compared.
+/// Defines which `POST` and `QUERY` requests are read-only, and which part of their body goes into the key.
 ///
-/// Set it with [`SingleflightLayer::body_key`](super::super::SingleflightLayer::body_key). The URI, the method and the
-/// headers that describe the content are always part of the key.
+/// Set it with [`SingleflightLayer::body_key`](super::super::SingleflightLayer::body_key). The URI, the method and the headers
+/// that describe the body are always part of the key.
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct BodyKey {
@@ -81,13 +81,12 @@ impl BodyKey {
         Self { kind, max_body: 64 << 10 }
     }
 
-    /// Compares the whole content. All requests only read.
+    /// Keys requests by their whole body, and treats all of them as read-only.
     pub fn digest() -> Self {
         Self::new(Kind::Digest)
     }
 
-    /// Compares the bytes that `key` returns for the head and the content of a request. `None` if the request may change
-    /// something.
+    /// Keys requests by the bytes that `key` returns for their head and body. Return `None` for a request that may be a write.
     ///
     /// ```
     /// # use tower_singleflight::BodyKey;
@@ -98,14 +97,14 @@ impl BodyKey {
         Self::new(Kind::Closure(Arc::new(move |head, content| key(head, content).map(|key| key.as_ref().to_vec()))))
     }
 
-    /// Compares the values at these places of JSON content, given as JSON pointers ([RFC 6901]). All requests with JSON
-    /// content only read.
+    /// Keys requests by the values at these JSON pointers ([RFC 6901]), and treats all requests with a JSON body as read-only.
     ///
-    /// White space and the order of members do not count. A missing value differs from `null`, and `1` from `1.0`. Content
-    /// with a `Content-Encoding`, with more than 64 levels, or with a repeated member on the way has no key.
+    /// Whitespace and the order of object members are ignored. A missing value differs from `null`, and `1` differs from `1.0`. A
+    /// body has no key if it has a `Content-Encoding`, is nested more than 64 levels deep, or has a duplicate member along a
+    /// pointer's path.
     ///
-    /// If none of the pointers matches, the request bypasses the layer and invalidates nothing. With the feature `tracing`, that logs
-    /// a warning, because a pointer is probably misspelt.
+    /// If none of the pointers matches, the request bypasses the layer and invalidates nothing. With the `tracing` feature, this
+    /// logs a warning, because a pointer is probably misspelt.
     ///
     /// For owned pointers, pass `pointers.iter().map(String::as_str)`.
     ///
@@ -129,14 +128,14 @@ impl BodyKey {
         Self::new(Kind::Json(pointers.into_iter().map(|text| pointer(text.as_ref())).collect()))
     }
 
-    /// Compares [GraphQL] requests: the document, the variables and `Accept`. A request only reads if all operations of its
-    /// document are queries, and a batch if all its requests do.
+    /// Keys [GraphQL] requests by their document, variables and `Accept` header. A request is read-only if all operations in its
+    /// document are queries, and a batch is read-only if all its requests are.
     ///
-    /// A mutation invalidates its URI, and thus all queries sent to it by `POST`. So does a request that cannot be classified, such as
-    /// a persisted query or a compressed request, unless its response has `errors` and no `data`. The
-    /// [guide](crate::docs::keys#graphql) shows how to evict less.
+    /// A mutation invalidates its URI, and with it all queries sent there by `POST`. So does a request that cannot be classified,
+    /// such as a persisted query or a compressed request, unless its response has `errors` and no `data`. The
+    /// [guide](crate::docs::keys#graphql) shows how to invalidate more selectively.
     ///
-    /// A response with `errors` is a [failure](super::super::SingleflightLayer::failure_if), also for a `GET`.
+    /// A response with `errors` counts as a [failure](super::super::SingleflightLayer::failure_if), even for a `GET`.
     ///
     /// [GraphQL]: https://graphql.github.io/graphql-over-http/draft/
     #[cfg(feature = "graphql")]
@@ -144,7 +143,7 @@ impl BodyKey {
         Self::new(Kind::GraphQl)
     }
 
-    /// Sets the maximum size of the content. A larger request has no key. Default: 64 KiB.
+    /// Sets the maximum size of the request body. A larger request has no key. Default: 64 KiB.
     ///
     /// # Panics
     ///
