@@ -8,7 +8,7 @@ use std::{
 
 use sha2::{Digest as _, Sha256};
 
-/// The identity of shared work. Two calls with equal keys share one result.
+/// The key that identifies shared work. Two calls with equal keys share one result.
 ///
 /// A key is a list of parts. Each part is stored with its length, so `["ab", "c"]` and `["a", "bc"]` are different keys. A
 /// part can contain any bytes, and can be empty. Cloning is cheap.
@@ -33,17 +33,17 @@ struct KeyData {
 const VARIANT: u32 = u32::MAX;
 
 impl Key {
-    /// Starts a key. `domain` separates keys of different kinds.
+    /// Starts building a key. `domain` is a namespace that separates different kinds of keys.
     pub fn builder(domain: impl AsRef<[u8]>) -> KeyBuilder {
         KeyBuilder { canonical: Vec::with_capacity(128) }.part(domain)
     }
 
-    /// Returns a variant of this key, such as a page in one language.
+    /// Returns a variant of this key, such as a response in a particular language.
     ///
     /// Each variant has its own result. Invalidating the *primary* key invalidates all of its variants. Invalidating a
     /// variant leaves the others alone.
     ///
-    /// A variant of a variant has the same primary key, and differs from it by both values.
+    /// A variant of a variant has the same primary key, and is distinguished by both values.
     ///
     /// ```
     /// use tower_singleflight::Key;
@@ -68,7 +68,7 @@ impl Key {
         builder.part(value).finish_with(Some(self.primary().clone()))
     }
 
-    /// Returns the key of which this one is a variant, or this key itself.
+    /// Returns the key that this one is a variant of, or this key itself if it is not a variant.
     pub fn primary(&self) -> &Self {
         self.0.primary.as_ref().unwrap_or(self)
     }
@@ -80,7 +80,7 @@ impl Key {
 
     /// Returns the bytes that identify this key.
     ///
-    /// Each part follows its length, a big-endian number of 32 bits. A variant consists of its primary key, the number
+    /// Each part is prefixed with its length as a 32-bit big-endian integer. A variant consists of its primary key, the number
     /// `0xffff_ffff`, and its values in the same form.
     pub fn canonical(&self) -> &[u8] {
         &self.0.canonical
@@ -98,16 +98,16 @@ impl Key {
 
     /// Returns the SHA-256 of the [canonical form](Self::canonical). Computed once per key.
     ///
-    /// A backend outside this process stores it instead of the key, which can contain private data. Two keys are equal if
-    /// it is equal.
+    /// An out-of-process backend stores this hash instead of the key, which may contain private data. Two keys are equal if their
+    /// hashes are.
     pub fn sha256(&self) -> &[u8; 32] {
         self.0.sha256.get_or_init(|| Sha256::digest(&self.0.canonical).into())
     }
 
     /// Returns the first 128 bits of [`sha256`](Self::sha256).
     ///
-    /// Backends use it in names. An attacker could find two keys with the same digest, so compare `sha256` before a stored
-    /// result is used.
+    /// Backends use it to name their entries. An attacker could find two keys with the same digest, so compare `sha256` before
+    /// using a stored result.
     pub fn digest(&self) -> Digest {
         Digest::first_of(self.sha256())
     }

@@ -10,9 +10,9 @@ use super::{
 /// text contains this byte, so each codec refuses the values of the other.
 const MARKER: u8 = 0xFF;
 
-/// A codec that stores values without loss, in the binary format of [postcard](https://docs.rs/postcard).
+/// A lossless codec that uses the binary format of [postcard](https://docs.rs/postcard).
 ///
-/// Unlike JSON, it holds NaN, infinities, nested `Option`s, and maps with keys of any type.
+/// Unlike JSON, it can represent NaN, infinities, nested `Option`s, and maps with keys of any type.
 ///
 /// ```
 /// use std::collections::HashMap;
@@ -21,10 +21,10 @@ const MARKER: u8 = 0xFF;
 /// let distances: Group<HashMap<(u32, u32), f64>> = Group::with_codec(Memory::new(), "distances", Postcard);
 /// ```
 ///
-/// The format contains neither names nor types. So **change the [version](crate::Group::version) with every change of the type**, even
-/// of the order of its fields: old bytes may otherwise decode as a wrong value. For the same reason, it does not support
-/// `serde_json::Value`, or the serde attributes `untagged`, `tag`, `flatten` and `skip_serializing_if`. A `#[serde(skip)]` field comes
-/// back as its default.
+/// The format is not self-describing, so **change the [version](crate::Group::version) whenever the type changes**, even if you
+/// only reorder its fields. Otherwise old bytes may decode to a wrong value. For the same reason, it does not support
+/// `serde_json::Value` or the serde attributes `untagged`, `tag`, `flatten` and `skip_serializing_if`. A `#[serde(skip)]` field
+/// comes back as its default.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Postcard;
 

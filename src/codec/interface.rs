@@ -5,21 +5,21 @@ use bytes::Bytes;
 /// The error of a codec.
 pub type CodecError = Box<dyn Error + Send + Sync>;
 
-/// Encodes and decodes values.
+/// Serializes and deserializes the values of a [`Group`](crate::Group).
 ///
-/// A payload that does not decode is a miss, never an error for the caller. Change the
-/// [version](crate::Group::version) of a group when the type or the codec changes.
+/// A payload that fails to decode is treated as a cache miss, never as an error for the caller. Change the group's
+/// [version](crate::Group::version) whenever the type or the codec changes.
 ///
-/// A value that does not encode is returned to the callers that wait in this process, and is not stored. Both failures are
+/// A value that fails to encode is returned to the callers waiting in this process, but is not cached. Both kinds of failure are
 /// [counted and logged](crate::docs::group#values-and-codecs).
 #[diagnostic::on_unimplemented(
     message = "`{Self}` cannot encode and decode `{T}`",
     note = "`Json` and `Postcard` need a type with `#[derive(Serialize, Deserialize)]`, and `Raw` needs `Bytes`"
 )]
 pub trait Codec<T>: Send + Sync + 'static {
-    /// Returns the bytes of `value`, or an error if they would decode as another value.
+    /// Encodes `value`. Returns an error if the bytes would decode to a different value.
     fn encode(&self, value: &T) -> Result<Bytes, CodecError>;
 
-    /// Returns the value of these bytes. A codec that slices `payload` does not copy it.
+    /// Decodes a value. A codec can slice `payload` without copying it.
     fn decode(&self, payload: Bytes) -> Result<T, CodecError>;
 }

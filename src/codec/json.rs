@@ -9,14 +9,14 @@ use super::{
     losses::Losses,
 };
 
-/// A codec that stores values as JSON. It is the default of a [`Group`](crate::Group).
+/// A codec that stores values as JSON. This is the default codec of a [`Group`](crate::Group).
 ///
-/// Finite floats are exact. JSON writes NaN, infinities, `Some(None)` and `Some(())` as `null`, which would come back as another
-/// value. So a value that contains one of them fails to encode, and so does a map with tuples or structs as keys.
-/// [`Postcard`](super::Postcard) stores all of these.
+/// Finite floats round-trip exactly. JSON writes NaN, infinities, `Some(None)` and `Some(())` as `null`, which would decode to a
+/// different value, so a value that contains any of them fails to encode. So does a map with tuples or structs as keys.
+/// [`Postcard`](super::Postcard) supports all of these.
 ///
-/// The codec cannot see what the serde attributes of a type discard: a `#[serde(skip)]` field comes back as its default, and an
-/// untagged enum as the first variant that fits. [The guide](crate::docs::group#values-and-codecs) compares the codecs.
+/// The codec cannot detect what a type's serde attributes discard: a `#[serde(skip)]` field comes back as its default, and an
+/// untagged enum as the first variant that matches. [The guide](crate::docs::group#values-and-codecs) compares the codecs.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Json;
 

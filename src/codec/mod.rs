@@ -1,4 +1,4 @@
-//! The encoding of stored values: the [`Codec`] trait, [`Json`], [`Postcard`] and [`Raw`].
+//! Serialization of cached values: the [`Codec`] trait and its implementations [`Json`], [`Postcard`] and [`Raw`].
 
 mod binary;
 mod interface;

@@ -2,7 +2,7 @@ use bytes::Bytes;
 
 use super::interface::{Codec, CodecError};
 
-/// A codec for bytes, without a copy.
+/// A zero-copy codec for raw bytes.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Raw;
 

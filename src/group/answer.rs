@@ -218,7 +218,7 @@ pub(crate) struct AtHand<T> {
     pub(crate) fence: Fence,
 }
 
-/// A value and its source.
+/// A value together with where it came from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Shared<T> {
     /// The value.
@@ -227,22 +227,22 @@ pub struct Shared<T> {
     pub source: Source,
 }
 
-/// The source of a value.
+/// Where a value came from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Source {
-    /// This caller's own work. Its result was shared.
+    /// This caller was the leader: it ran the work, and the result was shared.
     Led,
     /// The work of another caller in this process.
     JoinedHere,
     /// The work of a caller on another replica.
     JoinedElsewhere,
-    /// A fresh stored value.
+    /// A fresh cache hit.
     Hit {
         /// The time since it was stored.
         age: Duration,
     },
-    /// A stale stored value, which one caller refreshes.
+    /// A stale cached value, served while one caller refreshes it.
     Stale {
         /// The time since it was stored.
         age: Duration,
@@ -251,11 +251,11 @@ pub enum Source {
     Uncoordinated(Uncoordinated),
     /// This caller's own work, because the group is in this [mode](super::Group::mode).
     Bypassed(Mode),
-    /// A copy from the [cache for outages](crate::backend::redis::RedisBuilder::outage_cache), because the store did not answer.
+    /// A copy from the [outage cache](crate::backend::redis::RedisBuilder::outage_cache), because the backend did not answer.
     OutageHit {
         /// The time since it was stored.
         age: Duration,
-        /// It is within a stale window.
+        /// The value was past its TTL, but within a stale window.
         stale: bool,
     },
 }

@@ -6,13 +6,13 @@ use super::answer::Uncoordinated;
 
 /// The error of [`Group::run_strict`](super::Group::run_strict).
 ///
-/// It implements `Error` if `E` does. For `anyhow::Error` and `Box<dyn Error>`, which do not, use [`flatten`](Self::flatten).
+/// It implements `Error` if `E` does. `anyhow::Error` and `Box<dyn Error>` do not, so use [`flatten`](Self::flatten) with those.
 #[derive(Debug, Error)]
 pub enum StrictError<E> {
     /// The caller's own work failed.
     #[error("the work failed")]
     Work(#[source] E),
-    /// The caller's own work has started, but its result was not stored. So another caller may run it again.
+    /// The caller's own work was started, but its result was not stored, so another caller may run it again.
     #[error("the work ran, but its result was not stored: {0}")]
     NotStored(Uncoordinated),
     /// The caller's own work was not started, because it could have been a second execution.
@@ -21,8 +21,8 @@ pub enum StrictError<E> {
 }
 
 impl<E: From<StrictError<Infallible>>> StrictError<E> {
-    /// Returns the error of the work as it is, and converts the others into its type. `?` then works with `anyhow`, `eyre` and
-    /// `Box<dyn Error>`.
+    /// Returns the work's error unchanged, and converts the other variants into its type, so that `?` works with `anyhow`, `eyre`
+    /// and `Box<dyn Error>`.
     ///
     /// ```
     /// # use tower_singleflight::{Group, group::StrictError};

@@ -27,7 +27,7 @@ use crate::key::KeyBuilder;
     note = "use an integer, text, bytes or a tuple of them, such as `id.to_string()`, or implement `GroupKey` for your own type"
 )]
 pub trait GroupKey {
-    /// Returns `key` with the parts of this value added.
+    /// Appends the parts of this value to `key`.
     fn add_to(&self, key: KeyBuilder) -> KeyBuilder;
 }
 

@@ -2,10 +2,12 @@
 
 use std::sync::Arc;
 
-/// A limit of concurrent executions on all replicas together, for the `max_executions` of a layer or a [`Group`](crate::Group).
+/// A concurrency limit across all replicas (a distributed semaphore), for the `max_executions` setting of a layer or a
+/// [`Group`](crate::Group).
 ///
-/// Layers and groups with the same name of a limit share its permits, as they share a database. A plain number is a limit that has the name
-/// of its layer or group. [Protecting the database](crate::docs::database#everything-is-cold) describes the queue and its bounds.
+/// Layers and groups whose limits have the same name share the same permits, typically because they share a database. A plain
+/// number converts to a limit named after its layer or group. [Protecting the database](crate::docs::database#everything-is-cold)
+/// describes the queue and its bounds.
 ///
 /// ```
 /// # #[cfg(feature = "json")] {
@@ -30,7 +32,8 @@ pub struct ExecutionLimit {
 impl ExecutionLimit {
     /// Returns a limit that several layers and groups can share.
     ///
-    /// Use one number per name. If they differ, the last one in a process applies there, and the fleet runs up to the greatest.
+    /// Use the same number wherever you use a name. If the numbers differ, each process applies the last one that it was given,
+    /// and the fleet runs up to the largest.
     ///
     /// # Panics
     ///
@@ -41,7 +44,7 @@ impl ExecutionLimit {
 }
 
 impl From<usize> for ExecutionLimit {
-    /// Returns a limit that has the name of its layer or group.
+    /// Returns a limit named after its layer or group.
     ///
     /// # Panics
     ///

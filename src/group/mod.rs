@@ -1,4 +1,5 @@
-//! [`Group`]: runs keyed work once, for all callers on all replicas. [The guide](crate::docs::group) explains it by task.
+//! [`Group`]: singleflight and caching for any keyed work, across all replicas. [The guide](crate::docs::group) covers common
+//! tasks.
 //!
 //! ```
 //! # #[cfg(feature = "json")]
@@ -15,16 +16,18 @@
 //!
 //! | call | use |
 //! |---|---|
-//! | [`run`](Group::run) | One execution for all callers of a key. With a [TTL](Group::ttl), later callers receive the stored value. |
+//! | [`run`](Group::run) | Runs the work once for all callers of a key. With a [TTL](Group::ttl), later callers receive the cached value. |
 //! | [`run_sharing_errors`](Group::run_sharing_errors) | Like `run`, and the waiting callers also receive the error of that execution. |
-//! | [`run_many`](Group::run_many) | Loads the missing values of many ids with one query. |
+//! | [`run_many`](Group::run_many) | Batch-loads the missing values for many IDs with one query. |
 //! | [`run_strict`](Group::run_strict) | Returns an error instead of running the work twice, for [jobs that run once](crate::docs::locks). |
 //! | [`run_with_source`](Group::run_with_source) | Also returns the [`Source`] of the value. |
-//! | [`get`](Group::get), [`put`](Group::put), [`invalidate`](Group::invalidate) | Read, replace and delete stored values on all replicas. |
+//! | [`get`](Group::get), [`put`](Group::put), [`invalidate`](Group::invalidate) | Read, replace and delete cached values on all replicas. |
 //!
-//! An error of `run` is returned only to the caller whose work failed. Another caller then tries, and after the second error all do.
+//! `run` returns an error only to the caller whose work failed. One waiting caller then retries with its own work, and after a
+//! second error all of them do.
 //!
-//! While Redis is unavailable, `run` runs the work once in each process, and `run_strict` returns an error.
+//! While Redis is unavailable, `run` fails open and coalesces the work within each process, whereas `run_strict` returns an
+//! error.
 
 #[expect(clippy::disallowed_methods, reason = "compares the time with the timeout of a caller")]
 mod admission;

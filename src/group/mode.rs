@@ -12,9 +12,9 @@ use std::{
 use serde::Deserialize;
 use thiserror::Error;
 
-/// Whether a layer or a group shares results. [Rollout](crate::docs::rollout) explains how to go from one mode to the next.
+/// Whether a layer or a group shares results. The [rollout guide](crate::docs::rollout) explains how to move between modes.
 ///
-/// Writes invalidate in every mode, because other replicas may be on.
+/// Writes invalidate in every mode, because other replicas may be in `On` mode.
 ///
 /// ```
 /// # use tower_singleflight::Mode;
@@ -29,8 +29,8 @@ pub enum Mode {
     On,
     /// Each request runs its own work, and nothing is stored.
     Off,
-    /// Like `Off` for the callers. The metrics, the log and the live page report the offload ratio that `On` would reach, and the
-    /// results that it would share although they differ.
+    /// A dry run, which callers cannot tell from `Off`. The metrics, the log and the live page report the offload ratio that `On`
+    /// would reach, and any results that it would have shared even though they differ.
     Shadow,
 }
 
@@ -52,7 +52,7 @@ impl fmt::Display for Mode {
     }
 }
 
-/// The error of parsing a [`Mode`].
+/// The error returned when parsing a [`Mode`] fails.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("{0:?} is not a mode: use \"on\", \"off\" or \"shadow\"")]
 pub struct UnknownMode(String);

@@ -12,13 +12,13 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     /// In the other modes, each caller runs its own work, [`get`](Self::get) finds nothing, and [`put`](Self::put) only invalidates.
     /// [`run_strict`](Self::run_strict) is always coordinated, because a job must not run twice.
     ///
-    /// The group and its later clones get their own switch for [`set_mode`](Self::set_mode).
+    /// The group and any clones made from it afterwards get their own switch for [`set_mode`](Self::set_mode).
     #[must_use]
     pub fn mode(self, mode: Mode) -> Self {
         self.set(|config| config.rollout.switch = ModeSwitch::new(mode))
     }
 
-    /// Sets the share of keys that shadow mode observes. All replicas choose the same keys. Default: 1, all of them.
+    /// Sets the fraction of keys that shadow mode samples. All replicas sample the same keys. Default: 1, which is all keys.
     ///
     /// # Panics
     ///
@@ -28,7 +28,7 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
         self.set(|config| config.rollout.sample = Sample::new(share))
     }
 
-    /// Changes the mode of this group and its clones, in this process. Calls that have started keep their mode.
+    /// Changes the mode of this group and its clones in this process. Calls that have already started keep their mode.
     pub fn set_mode(&self, mode: Mode) {
         self.config.rollout.switch.set(mode);
     }

@@ -31,17 +31,17 @@ use crate::{
     monitor::{ExecutionResult, RequestOutcome, in_current_span, invalidation},
 };
 
-/// Runs work once per key, for all callers on all replicas that request it at the same time.
+/// Coalesces concurrent calls with the same key into one execution, across all replicas.
 ///
-/// All callers of a key receive the result of one execution. With a [`ttl`](Self::ttl), later callers receive the stored
-/// result.
+/// All callers of a key receive the result of that execution, which prevents a cache stampede. With a [`ttl`](Self::ttl), the
+/// result is also cached for later callers.
 ///
-/// An error is returned only to the caller whose work failed. One of the waiting callers then runs its own work, and if that fails too,
-/// all of them do. [`run_sharing_errors`](Self::run_sharing_errors) gives them the first error instead. To cache "not found", use a
-/// `Group<Option<User>>` with [`negative_ttl`](Self::negative_ttl).
+/// An error is returned only to the caller whose work failed. One of the waiting callers then runs its own work, and if that
+/// fails too, all of them do. [`run_sharing_errors`](Self::run_sharing_errors) gives them the first error instead. To cache "not
+/// found" (negative caching), use a `Group<Option<User>>` with [`negative_ttl`](Self::negative_ttl).
 ///
-/// Cloning is cheap, and clones share everything. Groups made from clones of one backend handle share their flights in
-/// this process. Their names and [versions](Self::version) keep their keys apart.
+/// Cloning is cheap, and clones share all state. Groups created from clones of the same backend handle share their flights within
+/// this process, and their names and [versions](Self::version) keep their keys apart.
 ///
 /// All methods must be called within a tokio runtime.
 #[doc(alias = "singleflight")]
@@ -87,28 +87,28 @@ impl<T> fmt::Debug for Group<T> {
 }
 
 impl<T: Clone + Send + Sync + 'static> Group<T> {
-    /// Returns the value for `key`: from the store, from a running execution, or from `work`.
+    /// Returns the value for `key` from the cache, from an execution that is already in flight, or by running `work`.
     ///
-    /// The work runs in the task of its caller or in another one, so it must not use task-local values of its caller.
+    /// The work may run in the caller's task or in another one, so it must not rely on the caller's task-local values.
     ///
-    /// The work runs without coordination if the store does not answer, if [too many](Self::max_waiters) callers wait, or if the
-    /// work of the same key waits for this call, directly or through other keys. If that leads through another task or replica, it
-    /// waits for itself until [`max_work`](Self::max_work).
+    /// The work runs without coordination if the backend does not answer, if [too many](Self::max_waiters) callers are waiting,
+    /// or if the call is recursive: the work for the same key is waiting for it, directly or through other keys. A cycle that
+    /// passes through another task or replica is not detected, and blocks until [`max_work`](Self::max_work).
     ///
     /// # Errors
     ///
-    /// The error of this caller's own `work`.
+    /// Returns the error of this caller's own `work`.
     ///
     /// # Panics
     ///
-    /// If this caller's own `work` panics, with the same panic. Also without a tokio runtime, or if the runtime of the
-    /// work is shut down.
+    /// If this caller's own `work` panics, the panic resumes here. Also panics outside a tokio runtime, or if the runtime that
+    /// runs the work shuts down.
     ///
     /// # Cancel safety
     ///
-    /// Cancel safe. Work that has started continues for the waiting callers. Without any, it continues for up to 60 s to
-    /// store its result, within [`max_detached`](Self::max_detached). Work that runs without coordination ends with its
-    /// caller.
+    /// Cancel safe. Work that has started continues for the waiting callers. If there are none, it continues for up to 60 s so
+    /// that its result can be cached, subject to [`max_detached`](Self::max_detached). Work that runs without coordination is
+    /// cancelled with its caller.
     #[doc(alias = "Do")]
     pub async fn run<F, Fut, E>(&self, key: impl GroupKey, work: F) -> Result<T, E>
     where
@@ -119,19 +119,19 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
         self.run_with_source(key, work).await.map(|shared| shared.value)
     }
 
-    /// Like [`run`](Self::run), and also returns the source of the value.
+    /// Like [`run`](Self::run), but also reports where the value came from.
     ///
     /// # Errors
     ///
-    /// The error of this caller's own `work`.
+    /// Returns the error of this caller's own `work`.
     ///
     /// # Panics
     ///
-    /// As [`run`](Self::run).
+    /// The same as for [`run`](Self::run).
     ///
     /// # Cancel safety
     ///
-    /// As [`run`](Self::run).
+    /// The same as for [`run`](Self::run).
     pub async fn run_with_source<F, Fut, E>(&self, key: impl GroupKey, work: F) -> Result<Shared<T>, E>
     where
         F: FnOnce() -> Fut + Send + 'static,
@@ -141,10 +141,10 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
         self.call(self.key(key), || async { work().await }, Mode::Plain).await.map_err(error_of_work)
     }
 
-    /// Like [`run`](Self::run), but the callers that wait in this process also receive the error of the work.
+    /// Like [`run`](Self::run), but callers waiting in this process also receive the work's error.
     ///
-    /// A failing key then costs one execution at a time per replica. Use it if an error depends on the key alone, and not on the caller.
-    /// Errors are never stored, and a stale value stays in place.
+    /// A failing key then costs one execution at a time per replica. Use this if errors depend only on the key, not on the
+    /// caller. The error is never cached, and a stale value stays in place.
     ///
     /// ```
     /// # #[cfg(feature = "json")]
@@ -162,16 +162,16 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     ///
     /// # Errors
     ///
-    /// The error of this caller's `work`, or of the work that it waited for. A caller with another type of error, or one of `run`,
-    /// runs its own work instead.
+    /// Returns the error of this caller's `work`, or of the work that it waited for. A caller that has a different error type, or
+    /// that called `run`, runs its own work instead.
     ///
     /// # Panics
     ///
-    /// As [`run`](Self::run).
+    /// The same as for [`run`](Self::run).
     ///
     /// # Cancel safety
     ///
-    /// As [`run`](Self::run).
+    /// The same as for [`run`](Self::run).
     #[doc(alias = "try_get_with")]
     pub async fn run_sharing_errors<F, Fut, E>(&self, key: impl GroupKey, work: F) -> Result<T, Arc<E>>
     where
@@ -187,25 +187,27 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
         shared.map(|shared| shared.value).map_err(error_of_work)
     }
 
-    /// Like [`run`](Self::run), but returns an error instead of running the work twice, and waits until the result is
-    /// stored.
+    /// Like [`run`](Self::run), but fails closed: it returns an error rather than risk running the work twice, and waits until
+    /// the result is stored.
     ///
-    /// The result survives [`purge_all`](Self::purge_all) and a full [`Memory`](crate::backend::Memory), so that a job does not run again.
-    /// [`invalidate`](Self::invalidate), [`put`](Self::put) and a purge of one of its [tags](Self::tags) remove it.
+    /// The result survives [`purge_all`](Self::purge_all) and eviction from a full [`Memory`](crate::backend::Memory), so that a
+    /// job does not run again. It is removed by [`invalidate`](Self::invalidate), [`put`](Self::put) or a purge of one of its
+    /// [tags](Self::tags). The guide describes the rare failures in which [a job can still run twice](crate::docs::locks).
     ///
     /// # Errors
     ///
-    /// [`StrictError::Work`] contains the error of this caller's own `work`. Otherwise one execution cannot be guaranteed:
-    /// [`StrictError::Refused`] if `work` was not started, and [`StrictError::NotStored`] if it was. Both contain the reason. A value that
-    /// cannot be encoded is reported as [`Uncoordinated::Superseded`](super::Uncoordinated::Superseded).
+    /// [`StrictError::Work`] contains the error of this caller's own `work`. The other variants mean that a single execution
+    /// cannot be guaranteed: [`StrictError::Refused`] if `work` was not started, and [`StrictError::NotStored`] if it was. Both
+    /// contain the reason. A value that cannot be encoded is reported as
+    /// [`Uncoordinated::Superseded`](super::Uncoordinated::Superseded).
     ///
     /// # Panics
     ///
-    /// As [`run`](Self::run).
+    /// The same as for [`run`](Self::run).
     ///
     /// # Cancel safety
     ///
-    /// As [`run`](Self::run).
+    /// The same as for [`run`](Self::run).
     pub async fn run_strict<F, Fut, E>(&self, key: impl GroupKey, work: F) -> Result<T, StrictError<E>>
     where
         F: FnOnce() -> Fut + Send + 'static,
@@ -225,12 +227,12 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
         }
     }
 
-    /// Returns the values for many ids, and loads all missing ones with one query.
+    /// Returns the values for many IDs, loading all the missing ones with one batch query.
     ///
-    /// Each id is coalesced like a key of [`run`](Self::run). `load` is called with the ids that are neither stored nor
-    /// being loaded by another caller. It returns their values as a map or as pairs. It is called again for ids that
-    /// another caller failed to load, but only after its first query has succeeded. More than 32 768 ids are loaded in parts of that size, one
-    /// after the other.
+    /// Each ID is coalesced like a key of [`run`](Self::run). `load` is called with the IDs that are neither cached nor being
+    /// loaded by another caller, and returns their values as a map or as pairs. It is called again for IDs that another caller
+    /// failed to load, but only after its first query has succeeded. More than 32 768 IDs are loaded sequentially, in chunks of
+    /// that size.
     ///
     /// ```
     /// # #[cfg(feature = "json")]
@@ -248,16 +250,16 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     /// # #[cfg(not(feature = "json"))] fn main() {}
     /// ```
     ///
-    /// An id for which `load` returns no value is absent from the result, and is loaded again by the next caller. To store
-    /// the absence, use a `Group<Option<T>>` and return `None` for the id.
+    /// If `load` returns no value for an ID, that ID is missing from the result, and the next caller loads it again. To cache its
+    /// absence, use a `Group<Option<T>>` and return `None` for the ID.
     ///
     /// # Errors
     ///
-    /// The error of this caller's own `load`, as soon as one of its queries fails.
+    /// Returns the error of this caller's own `load` as soon as one of its queries fails.
     ///
     /// # Panics
     ///
-    /// If `load` panics, with the same panic. Also without a tokio runtime.
+    /// If `load` panics, the panic resumes here. Also panics outside a tokio runtime.
     ///
     /// # Cancel safety
     ///
@@ -467,13 +469,13 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
         Err(StrictError::Work(failure.try_recv().expect("work without a value leaves its error")))
     }
 
-    /// Deletes the stored value for `key` on all replicas. Work that is running is neither stored nor shared with later
-    /// callers.
+    /// Deletes the cached value for `key` on all replicas. The result of work already in flight is neither cached nor shared with
+    /// later callers.
     ///
     /// # Errors
     ///
-    /// If Redis does not answer. Callers may then still receive the old value. The deletion is retried in the background until Redis has
-    /// received it, and `drain` of the backend waits for that.
+    /// If Redis does not answer, in which case callers may still receive the old value. The invalidation is retried in the
+    /// background, with backoff, until it succeeds or the process exits. The backend's `drain` waits for these retries.
     ///
     /// # Panics
     ///
@@ -481,21 +483,23 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped, the deletion continues.
+    /// If the future is dropped, the invalidation continues.
     pub async fn invalidate(&self, key: impl GroupKey) -> Result<(), BackendError> {
         invalidation("application");
         let others = self.invalidate_other_versions(&key);
         self.engine.invalidate(&self.key(key)).await.and(others.await)
     }
 
-    /// Stores a value for `key` on all replicas. Work that is running is neither stored nor shared with later callers.
+    /// Caches a value for `key` on all replicas. The result of work already in flight is neither cached nor shared with later
+    /// callers.
     ///
-    /// [`ttl`](Self::ttl) and [`ttl_by`](Self::ttl_by) set how long it is stored. With a TTL of zero, this only deletes
-    /// the stored value.
+    /// [`ttl`](Self::ttl) and [`ttl_by`](Self::ttl_by) set how long the value is cached. With a TTL of zero, this only deletes
+    /// the cached value.
     ///
     /// # Errors
     ///
-    /// If the value cannot be encoded, or if the store does not answer. The key is then [invalidated](Self::invalidate) instead.
+    /// If the value cannot be encoded, or if the backend does not answer. The key is then [invalidated](Self::invalidate)
+    /// instead.
     ///
     /// # Cancel safety
     ///
@@ -519,11 +523,11 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
         self.engine.put(&key, Record { lifetimes, cost: Duration::ZERO, trace: None, tags, payload }).await
     }
 
-    /// Returns the stored value for `key`, fresh or stale, without running any work.
+    /// Returns the cached value for `key`, fresh or stale, without running any work.
     ///
     /// # Errors
     ///
-    /// If the store does not answer, and its cache for outages has no copy.
+    /// If the backend does not answer and its outage cache has no copy.
     ///
     /// # Cancel safety
     ///

@@ -10,16 +10,16 @@ impl<T> Group<T>
 where
     T: Clone + Send + Sync + serde::Serialize + serde::de::DeserializeOwned + 'static,
 {
-    /// Returns a group that stores its values as JSON. `name` separates its keys from those of other groups.
+    /// Creates a group that stores its values as JSON. `name` separates its keys from those of other groups.
     ///
-    /// Values that [JSON cannot hold](crate::codec::Json), such as NaN, are not stored.
+    /// Values that [JSON cannot represent](crate::codec::Json), such as NaN, are not cached.
     pub fn new(backend: impl Backend, name: impl AsRef<[u8]>) -> Self {
         Self::with_codec(backend, name, crate::codec::Json)
     }
 }
 
 impl<T: Clone + Send + Sync + 'static> Group<T> {
-    /// Returns a group that stores its values with `codec`. `name` separates its keys from those of other groups.
+    /// Creates a group that encodes its values with `codec`. `name` separates its keys from those of other groups.
     pub fn with_codec(backend: impl Backend, name: impl AsRef<[u8]>, codec: impl Codec<T>) -> Self {
         let label = String::from_utf8_lossy(name.as_ref());
         let codec = MonitoredCodec { codec, monitor: CodecMonitor::new(&label, backend.process_state().get()) };
@@ -32,11 +32,12 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
         self
     }
 
-    /// Sets how long a value is stored for later callers. Default: zero, shared with waiting callers only.
+    /// Sets how long a value is cached for later callers. Default: zero, which shares it only with callers that are already
+    /// waiting.
     ///
-    /// A value that is requested often is refreshed shortly before it expires, with the work of a caller that receives the stored
-    /// value. So callers usually do not wait, unless the work takes longer than half of the TTL, or a minute. This applies to
-    /// [`run`](Self::run), and to values without a [stale window](Self::stale_while_revalidate).
+    /// A frequently requested value is refreshed in the background shortly before it expires (refresh-ahead), using the work of a
+    /// caller that got a hit. Callers therefore usually do not wait, unless the work takes longer than half the TTL or a minute.
+    /// This applies to [`run`](Self::run), for values without a [stale window](Self::stale_while_revalidate).
     #[must_use]
     pub fn ttl(self, ttl: Duration) -> Self {
         self.set(|config| config.ttl = ttl)
@@ -49,10 +50,10 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
         self.set(|config| config.stale_while_revalidate = stale_while_revalidate)
     }
 
-    /// Sets another TTL for some values, for example for empty lists.
+    /// Chooses a TTL per value, for example a shorter one for empty lists.
     ///
-    /// If `ttl_by` returns `Some(ttl)`, the value is stored for that time and never returned stale. With zero it is not
-    /// stored, and a stale value stays in place. If it returns `None`, [`ttl`](Self::ttl) and
+    /// If `ttl_by` returns `Some(ttl)`, the value is cached for that long and is never served stale. With a TTL of zero it is not
+    /// cached, and a stale value stays in place. If `ttl_by` returns `None`, [`ttl`](Self::ttl) and
     /// [`stale_while_revalidate`](Self::stale_while_revalidate) apply. Default: `None` for all values.
     ///
     /// ```
@@ -69,10 +70,11 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
         self.set(|config| config.ttl_by = Arc::new(ttl_by))
     }
 
-    /// Sets how long other callers wait if the host of the running work vanishes, for example in a power failure. Default: 5 s.
+    /// Sets the longest failover delay when a leader dies without closing its connections, for example in a power failure.
+    /// Default: 5 s.
     ///
-    /// If only the process dies, they wait for less than a second. The work may take longer: a living replica renews its lease, even
-    /// while the work blocks its runtime.
+    /// If only the process dies, another caller takes over in less than a second. The work may take longer than the lease,
+    /// because a live replica keeps renewing it, even while the work blocks its runtime.
     ///
     /// # Panics
     ///
@@ -82,11 +84,12 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
         self.set(|config| config.options.set_lease_ttl(lease_ttl))
     }
 
-    /// Sets how long a caller waits for the work of another one. Default: no limit.
+    /// Sets how long a caller waits for another caller's work. Default: no limit.
     ///
-    /// After that, its own work runs as well. A process runs one such extra execution per key at a time, and the first result
-    /// serves all that still wait. [`run_strict`](Self::run_strict) returns an error instead. With
-    /// [`max_executions`](Self::max_executions) there is no extra execution, and this limits the time in its queue.
+    /// After the timeout, the caller runs its own work as well. Each process runs one such extra execution per key at a time, and
+    /// the first result serves everyone still waiting. [`run_strict`](Self::run_strict) returns an error instead. With
+    /// [`max_executions`](Self::max_executions), there is no extra execution, and this timeout limits the time spent in its
+    /// queue.
     ///
     /// # Panics
     ///
@@ -96,10 +99,10 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
         self.set(|config| config.options.set_wait_timeout(wait_timeout))
     }
 
-    /// Sets after which time running work counts as hanging. Another caller then runs its own as well, and the first result serves
-    /// all that wait. Default: 60 s.
+    /// Sets how long work may run before it is considered hung. Another caller then runs its own work as well, and the first
+    /// result serves everyone waiting. Default: 60 s.
     ///
-    /// Work of [`run_strict`](Self::run_strict) has no such limit.
+    /// This limit does not apply to [`run_strict`](Self::run_strict).
     ///
     /// # Panics
     ///
@@ -109,15 +112,16 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
         self.set(|config| config.options.set_max_work(max_work))
     }
 
-    /// Limits how many executions run concurrently on all replicas together, so that a cold cache cannot overload the database. Default: no
-    /// limit.
+    /// Limits how many executions run concurrently across all replicas, so that a cold cache cannot overload the database.
+    /// Default: no limit.
     ///
-    /// Pass a number, or an [`ExecutionLimit`] that other groups and layers share. Further work waits in a queue, in about the order of
-    /// arrival. Hits and callers that wait for the work of another one take no permit, and a query of [`run_many`](Self::run_many) takes one.
+    /// Pass a number, or an [`ExecutionLimit`] to share the limit with other groups and layers. Work above the limit is queued,
+    /// roughly in order of arrival. Hits and followers take no permit, and each query of [`run_many`](Self::run_many) takes one.
     ///
-    /// After [`wait_timeout`](Self::wait_timeout), or if [`max_waiters`](Self::max_waiters) are queued, the work starts beyond the limit, and
-    /// [`run_strict`](Self::run_strict) returns an error. Work returns its permit after [`max_work`](Self::max_work) at the latest.
-    /// [Protecting the database](crate::docs::database#everything-is-cold) has the details.
+    /// After [`wait_timeout`](Self::wait_timeout), or if [`max_waiters`](Self::max_waiters) callers are already queued, the work
+    /// starts despite the limit, except that [`run_strict`](Self::run_strict) returns an error. Work gives up its permit after
+    /// [`max_work`](Self::max_work) at the latest. See [Protecting the database](crate::docs::database#everything-is-cold) for
+    /// details.
     ///
     /// # Panics
     ///
@@ -128,9 +132,9 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
         self.set(|config| config.options.limit = Some(limiter))
     }
 
-    /// Sets the version of `T`. Values that were stored under another version are ignored. Default: 1.
+    /// Sets the schema version of `T`. Values that were cached under another version are ignored. Default: 1.
     ///
-    /// While replicas with two versions run, use [`also_invalidate_versions`](Self::also_invalidate_versions).
+    /// While replicas with two different versions are running, use [`also_invalidate_versions`](Self::also_invalidate_versions).
     #[must_use]
     pub fn version(self, version: u32) -> Self {
         self.set(|config| config.version = version)
@@ -139,9 +143,9 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     /// Makes [`invalidate`](Self::invalidate) and [`put`](Self::put) also delete the values of these [versions](Self::version). Default:
     /// none.
     ///
-    /// During a rolling deploy, replicas with the old and the new version each cache their own value, and a write on either must
-    /// reach both. So name the next version one release ahead, and the previous one in the release that switches. Each version costs one
-    /// more command per write.
+    /// During a rolling deploy, replicas on the old and the new version each cache their own value, and a write on either must
+    /// invalidate both. So list the next version one release ahead, and list the previous version in the release that switches.
+    /// Each version costs one extra command per write.
     ///
     /// ```
     /// # #[cfg(feature = "json")]
@@ -163,12 +167,12 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
         self.set(|config| config.also_invalidates = versions.into_iter().collect())
     }
 
-    /// Sets how many callers may wait in this process, for all keys together. Default: 262 144.
+    /// Sets how many callers may wait in this process, across all keys. Default: 262 144.
     ///
-    /// One key takes at most 65 536 of them. A caller above the limit runs its own work immediately, or receives an error
-    /// from [`run_strict`](Self::run_strict). The first caller of a key does not count.
+    /// A single key can use at most 65 536 of these slots. A caller above the limit runs its own work immediately, or receives an
+    /// error from [`run_strict`](Self::run_strict). The first caller of a key does not count.
     ///
-    /// Groups with the same `T` on clones of one backend handle share the count.
+    /// Groups with the same `T` on clones of the same backend handle are counted together.
     ///
     /// # Panics
     ///
@@ -178,12 +182,12 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
         self.set(|config| config.options.set_max_waiters(callers))
     }
 
-    /// Sets how many executions may continue in this process without a waiting caller. Default: 256.
+    /// Sets how many executions may keep running in this process with no caller waiting for them. Default: 256.
     ///
-    /// This limits work whose callers have all been dropped, and separately refreshes of stored values. Work above the limit is
-    /// cancelled. With zero, stored values are not refreshed in the background.
+    /// The limit applies separately to work whose callers have all been dropped and to background refreshes. Work above the limit
+    /// is cancelled. With zero, cached values are not refreshed in the background.
     ///
-    /// Groups with the same `T` on clones of one backend handle share the count.
+    /// Groups with the same `T` on clones of the same backend handle are counted together.
     #[must_use]
     pub fn max_detached(self, flights: usize) -> Self {
         self.set(|config| config.options.max_detached = flights)
@@ -191,10 +195,10 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
 }
 
 impl<T: Clone + Send + Sync + 'static> Group<Option<T>> {
-    /// Sets how long `None` is stored, so that lookups of something that does not exist spare the database too. Default: like other
-    /// values.
+    /// Sets how long `None` is cached (negative caching), so that lookups of missing items do not all reach the database.
+    /// Default: the same as for other values.
     ///
-    /// `None` is then never returned stale. [`ttl_by`](Self::ttl_by) takes precedence.
+    /// `None` is then never served stale. [`ttl_by`](Self::ttl_by) takes precedence.
     ///
     /// ```
     /// # #[cfg(feature = "json")] {

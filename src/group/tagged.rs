@@ -34,14 +34,14 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
         self
     }
 
-    /// Deletes all values with a [tag](Self::tags), on all replicas and in all groups and layers of the application. Work that is
-    /// running is not shared with later callers if its value has the tag.
+    /// Purges all values with a [tag](Self::tags), on all replicas and in all groups and layers of the application. The result of
+    /// work already in flight is not shared with later callers if it has the tag.
     ///
-    /// It takes one exchange with Redis, for any number of values.
+    /// A purge takes one round trip to Redis, however many values it affects.
     ///
     /// # Errors
     ///
-    /// As [`invalidate`](Self::invalidate).
+    /// The same as for [`invalidate`](Self::invalidate).
     ///
     /// # Panics
     ///
@@ -49,16 +49,16 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped, the deletion continues.
+    /// If the future is dropped, the purge continues.
     pub async fn purge_tag(&self, tag: impl AsRef<str>) -> Result<(), BackendError> {
         self.purge_tags([tag]).await
     }
 
-    /// Like [`purge_tag`](Self::purge_tag), for several tags in one step.
+    /// Like [`purge_tag`](Self::purge_tag), but purges several tags in one operation.
     ///
     /// # Errors
     ///
-    /// As [`invalidate`](Self::invalidate).
+    /// The same as for [`invalidate`](Self::invalidate).
     ///
     /// # Panics
     ///
@@ -66,18 +66,18 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped, the deletion continues.
+    /// If the future is dropped, the purge continues.
     pub async fn purge_tags(&self, tags: impl IntoIterator<Item: AsRef<str>>) -> Result<(), BackendError> {
         let tags = tags.into_iter().map(|tag| Tag::new(tag.as_ref())).collect();
         self.engine.purge(Purge::Tags(tags)).await
     }
 
-    /// Deletes all values and responses of the application, on all replicas and in all groups and layers. Locks stay, and so
-    /// do the jobs and results of [`run_strict`](Self::run_strict).
+    /// Purges all values and responses of the application, on all replicas and in all groups and layers. Locks are kept, and so
+    /// are the jobs and results of [`run_strict`](Self::run_strict).
     ///
     /// # Errors
     ///
-    /// As [`invalidate`](Self::invalidate).
+    /// The same as for [`invalidate`](Self::invalidate).
     ///
     /// # Panics
     ///
@@ -85,7 +85,7 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped, the deletion continues.
+    /// If the future is dropped, the purge continues.
     pub async fn purge_all(&self) -> Result<(), BackendError> {
         self.engine.purge(Purge::All).await
     }
