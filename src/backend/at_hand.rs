@@ -29,7 +29,7 @@ impl KeptPayload {
     }
 }
 
-/// A fresh record that needs no exchange with the store.
+/// A local hit: a fresh record that needs no round trip to the store.
 #[derive(Clone)]
 pub struct AtHand {
     /// The fence of the flight that stored it.

@@ -1,9 +1,8 @@
 use std::{error::Error, fmt};
 
-/// An error of a backend.
+/// An error returned by a backend.
 ///
-/// It has a [`kind`](Self::kind) and a [`source`](Error::source). No type of a client library is part of the public
-/// interface.
+/// It has a [`kind`](Self::kind) and a [`source`](Error::source). It exposes no types from a client library.
 pub struct BackendError {
     kind: ErrorKind,
     message: String,
@@ -58,7 +57,7 @@ impl BackendError {
         self.kind
     }
 
-    /// Returns whether the operation may have been executed without an answer.
+    /// Returns whether the operation may have been executed even though no reply arrived.
     pub fn may_have_run(&self) -> bool {
         matches!(self.kind, ErrorKind::Unknown | ErrorKind::Protocol)
     }

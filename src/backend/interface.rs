@@ -13,10 +13,10 @@ use crate::{key::Key, protocol::lease};
 /// The default of [`Backend::budget`]: longer than a healthy store needs, and short for a user.
 pub(crate) const BUDGET: Duration = Duration::from_millis(250);
 
-/// The answer of a backend to a [`Begin`].
+/// A backend's reply to a [`Begin`].
 pub type Begun = lease::Begun<Found, Watch>;
 
-/// A superseded flight that replicas had followed.
+/// A superseded flight that other replicas were following.
 #[doc(hidden)]
 pub type Superseded = lease::Superseded<Found, Watch>;
 
@@ -24,20 +24,21 @@ pub type Superseded = lease::Superseded<Found, Watch>;
 #[doc(hidden)]
 #[derive(Clone, Debug)]
 pub enum Handover {
-    /// The work still runs. The leader is heard from again within this time.
+    /// The work is still running. The leader will report again within this time.
     Running(Duration),
     /// The work of the flight with this fence has returned this result.
     Landed(Fence, Record),
 }
 
-/// A store that several replicas share.
+/// A store that several replicas share. The guide to [custom backends](crate::docs::custom_backends) explains how to implement
+/// it.
 ///
-/// An implementation is a handle that is cheap to clone. All clones share one [`ProcessState`] and one connection for
-/// notices. Every operation is atomic, and may be retried with the same arguments.
+/// An implementation is a handle that is cheap to clone. All clones share one [`ProcessState`] and one connection for notices.
+/// Every operation must be atomic, and safe to retry with the same arguments.
 ///
-/// Dropping a returned future must leave the handle usable. The operation may or may not have been executed then. Every
-/// future must end, with an error if the store does not answer. Callers apply [`budget`](Self::budget) only to the
-/// operations before their work.
+/// Dropping a returned future must leave the handle usable, whether or not the operation was executed. Every future must
+/// eventually complete, with an error if the store does not answer, because callers apply [`budget`](Self::budget) only to the
+/// operations that precede their work.
 ///
 /// # Variants
 ///
@@ -63,20 +64,21 @@ pub trait Backend: Send + Sync + 'static {
     /// Returns the state that the callers of this process share. It is the same for every clone of the handle.
     fn process_state(&self) -> &ProcessState;
 
-    /// Returns how long a caller waits for this backend before its work starts, for all operations together. After that,
-    /// calls are coalesced within the process only. Default: 250 ms.
+    /// Returns how long a caller waits for this backend, in total, before starting its work. After that, the caller fails open,
+    /// and calls are coalesced within the process only. Default: 250 ms.
     fn budget(&self) -> Duration {
         BUDGET
     }
 
-    /// Returns whether the store of `key` has just answered too late several times. Requests then do without its records. Default: `false`.
+    /// Returns whether the store that holds `key` has recently answered too late several times. Requests then proceed without its
+    /// records. Default: `false`.
     fn is_slow(&self, key: &Key) -> bool {
         let _ = key;
         false
     }
 
-    /// Returns whether a caller should keep waiting, `overtime` after its budget, because no command is late: there are several round
-    /// trips, or a large transfer makes progress. Default: `false`.
+    /// Returns whether a caller that is `overtime` past its budget should keep waiting because no single command is late: it
+    /// needs several round trips, or a large transfer is making progress. Default: `false`.
     #[doc(hidden)]
     fn is_answering(&self, key: &Key, overtime: Duration) -> bool {
         let _ = (key, overtime);
@@ -101,7 +103,7 @@ pub trait Backend: Send + Sync + 'static {
         None
     }
 
-    /// Reads the record of `key`, if this handle knows that there is a fresh one.
+    /// Reads the record for `key`, if this handle knows that a fresh one exists.
     ///
     /// The future must not change the store, so that it can be dropped at any time. It returns `None` if the record has
     /// been deleted or replaced. The caller then continues with [`begin`](Self::begin).
@@ -117,8 +119,7 @@ pub trait Backend: Send + Sync + 'static {
 
     /// Returns a usable record, or lets the caller lead or follow a flight.
     ///
-    /// The watch in `Begun::Lead` and `Begun::Follow` must be armed before
-    /// the store is asked. Otherwise a notice could be lost.
+    /// The watch in `Begun::Lead` and `Begun::Follow` must be armed before the store is queried, or a notice could be lost.
     fn begin(&self, key: &Key, begin: Begin) -> impl Future<Output = Result<Begun, BackendError>> + Send;
 
     /// Renews the lease of `owner`.
@@ -129,7 +130,8 @@ pub trait Backend: Send + Sync + 'static {
         lease: Duration,
     ) -> impl Future<Output = Result<Renewed, BackendError>> + Send;
 
-    /// Like [`renew`](Self::renew), when no caller waits for the answer. It may be delayed, and share a command with others.
+    /// Like [`renew`](Self::renew), for when no caller is waiting for the reply. It may be delayed and batched with other
+    /// renewals.
     #[doc(hidden)]
     fn renew_soon(
         &self,
@@ -140,16 +142,18 @@ pub trait Backend: Send + Sync + 'static {
         self.renew(key, owner, lease)
     }
 
-    /// Renews the lease that `owner` is about to request while its runtime is blocked, for at most `limit`. Default: does not.
+    /// Keeps renewing the lease that `owner` is about to request, even while its runtime is blocked, for at most `limit`.
+    /// Default: does nothing.
     #[doc(hidden)]
     fn keep_lease(&self, key: &Key, owner: Owner, lease: Duration, limit: Duration) -> Option<KeptLease> {
         let _ = (key, owner, lease, limit);
         None
     }
 
-    /// Finds out more cheaply than [`begin`](Self::begin) that the followed flight still has its leader. It confirms no caller.
+    /// Checks that the followed flight still has its leader, more cheaply than [`begin`](Self::begin). Followers do this
+    /// periodically. It confirms no caller.
     ///
-    /// Without a new watch, the old one stays valid. `None`, the default, leaves the question to `begin`.
+    /// If no new watch is returned, the old one stays valid. The default returns `None`, which leaves the check to `begin`.
     #[doc(hidden)]
     fn check_leader(
         &self,
@@ -170,13 +174,13 @@ pub trait Backend: Send + Sync + 'static {
         record: Record,
     ) -> impl Future<Output = Result<Completed, BackendError>> + Send;
 
-    /// Ends a flight without a result. Does nothing unless `owner` leads.
+    /// Ends a flight without a result. Does nothing unless `owner` is the leader.
     fn abort(&self, key: &Key, owner: Owner, reason: Reason) -> impl Future<Output = Result<(), BackendError>> + Send;
 
-    /// Reaches the replicas that followed `owner` before its flight was superseded, and ends its lease if it still has it. Returns
-    /// whether one of them waits.
+    /// Notifies the replicas that were following `owner` before its flight was superseded, and ends its lease if it still holds
+    /// one. Returns whether any of them is waiting.
     ///
-    /// Default: only ends the lease. The followers begin again.
+    /// Default: only ends the lease, so the followers start over.
     #[doc(hidden)]
     fn hand_over(
         &self,
@@ -199,7 +203,8 @@ pub trait Backend: Send + Sync + 'static {
         ready(Ok(None))
     }
 
-    /// Returns the way on which streamed bodies reach other replicas. Default: none, so that each replica runs such work itself.
+    /// Returns the transport that carries streamed bodies to other replicas. Default: none, so each replica runs such work
+    /// itself.
     #[doc(hidden)]
     fn transport(&self) -> Option<Arc<dyn Transport>> {
         None
@@ -211,41 +216,42 @@ pub trait Backend: Send + Sync + 'static {
         None
     }
 
-    /// Returns the store of the permits for executions. Default: none, so that a limit applies to each process.
+    /// Returns the store for execution permits. Default: none, so a limit applies per process.
     #[doc(hidden)]
     fn permit_store(&self) -> Option<Arc<dyn PermitStore>> {
         None
     }
 
-    /// Deletes the record of `key` and of all its variants. The result of a running flight is neither stored nor returned
+    /// Deletes the record for `key` and those of all its variants. The result of a running flight is neither stored nor returned
     /// to later callers.
     fn invalidate(&self, key: &Key) -> impl Future<Output = Result<(), BackendError>> + Send;
 
-    /// Invalidates `key` and all its variants, and stores a record, in one step.
+    /// Atomically invalidates `key` and all its variants, and stores a record.
     fn put(&self, key: &Key, record: Record) -> impl Future<Output = Result<(), BackendError>> + Send;
 
-    /// Deletes all records that a purge concerns: those with one of its [tags](Record::tags), or all. The results of running flights
-    /// are not returned to later callers. Locks are not affected, and strict jobs only by their tags.
+    /// Deletes the records that a purge matches: either those with one of its [tags](Record::tags), or all of them. The results
+    /// of running flights are not returned to later callers. Locks are not affected, and strict jobs are affected only through
+    /// their tags.
     ///
-    /// Default: fails, because the backend cannot purge. Only the backends of this crate can.
+    /// Default: returns an error. Only the backends in this crate support purges.
     fn purge(&self, purge: Purge) -> impl Future<Output = Result<(), BackendError>> + Send {
         drop(purge);
         let message = "this backend cannot purge by tag; use `Redis` or `Memory`";
         ready(Err(BackendError::new(ErrorKind::Config, message)))
     }
 
-    /// Returns whether [`purge`](Self::purge) can succeed once the configuration is right. Default: `false`.
+    /// Returns whether [`purge`](Self::purge) can succeed, given a correct configuration. Default: `false`.
     #[doc(hidden)]
     fn can_purge(&self) -> bool {
         false
     }
 
-    /// Lets this process learn all purges that were acknowledged before this call. Default: it knows them already.
+    /// Brings this process up to date with all purges that were acknowledged before this call. Default: does nothing.
     #[doc(hidden)]
     fn sync_purges(&self) -> impl Future<Output = ()> + Send {
         ready(())
     }
 
-    /// Returns the stored record at any age.
+    /// Returns the stored record, regardless of its age.
     fn get(&self, key: &Key) -> impl Future<Output = Result<Option<Found>, BackendError>> + Send;
 }

@@ -30,14 +30,14 @@ use crate::{
 /// The default number of keys.
 const CAPACITY: usize = 65_536;
 
-/// A backend within one process, for tests and for services with one replica.
+/// An in-process backend, for tests and for services with a single replica.
 ///
-/// It implements the whole protocol on the clock of tokio, which tests can pause. A handle and its clones are one replica.
-/// [`replica`](Self::replica) returns another replica on the same store, to test several of them without a network.
+/// It implements the whole protocol on tokio's clock, which tests can pause. A handle and its clones act as one replica.
+/// [`replica`](Self::replica) returns another replica on the same store, so you can test several replicas without a network.
 ///
-/// It stores up to 65 536 keys and 256 MiB of values by default. When it is full, it removes the keys that expire first.
-/// [Locks](crate::Mutex), running work and the results of [strict jobs](crate::Group::run_strict) are never removed before they expire,
-/// even if the store then exceeds its capacity.
+/// By default it holds up to 65 536 keys and 256 MiB of values. When it is full, it evicts the keys that expire soonest.
+/// [Locks](crate::Mutex), running work and the results of [strict jobs](crate::Group::run_strict) are never evicted before they
+/// expire, even if the store then exceeds its capacity.
 #[derive(Clone)]
 pub struct Memory {
     store: Arc<Mutex<Store>>,
@@ -59,10 +59,11 @@ impl Memory {
         Self::on(Arc::new(Mutex::new(Store::new(capacity))))
     }
 
-    /// Sets how many bytes of encoded values the store keeps, for all its replicas. Default: 256 MiB.
+    /// Sets how many bytes of encoded values the store keeps, across all its replicas. Default: 256 MiB.
     ///
-    /// At the limit, the values that expire first are removed until an eighth is free. A value of a [`Group`](crate::Group) that has been a hit is also kept decoded, which takes about as much again. A value above the
-    /// limit reaches the callers that wait for it, and is not stored.
+    /// At the limit, the values that expire soonest are evicted until an eighth of the space is free. A [`Group`](crate::Group)
+    /// value that has been a hit is also kept in decoded form, which roughly doubles its memory use. A value larger than the
+    /// limit reaches the callers waiting for it, but is not stored.
     #[must_use]
     pub fn max_bytes(self, bytes: usize) -> Self {
         self.store().set_max_bytes(bytes);
@@ -75,7 +76,7 @@ impl Memory {
         Self::on(Arc::clone(&self.store))
     }
 
-    /// Waits until all running work has ended and its results are stored. Returns after `limit` at the latest.
+    /// Waits until all running work has finished and its results are stored, for at most `limit`.
     ///
     /// # Cancel safety
     ///

@@ -24,11 +24,12 @@ use crate::key::Key;
 /// # Ok(()) }
 /// ```
 ///
-/// For further settings, use [`BackendSettings`](crate::settings::BackendSettings), or convert a handle with `into`. Cloning is cheap.
+/// For more settings, use [`BackendSettings`](crate::settings::BackendSettings), or convert a handle with `into`. Cloning is
+/// cheap.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum MemoryOrRedis {
-    /// A store within this process.
+    /// An in-process store.
     Memory(Memory),
     /// A store that replicas share.
     #[cfg(feature = "redis")]
@@ -83,7 +84,7 @@ impl MemoryOrRedis {
         }
     }
 
-    /// Returns an error if requests cannot be coalesced across replicas now, like [`Redis::check`].
+    /// Returns an error if requests cannot currently be coalesced across replicas, like [`Redis::check`].
     ///
     /// # Errors
     ///
@@ -100,7 +101,7 @@ impl MemoryOrRedis {
         }
     }
 
-    /// Waits for running work before the process exits, like [`Redis::drain`].
+    /// Waits for running work during a graceful shutdown, like [`Redis::drain`].
     ///
     /// # Cancel safety
     ///

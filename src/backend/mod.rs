@@ -1,14 +1,15 @@
-//! The stores that replicas share: the [`Backend`] trait, [`Memory`] for one process, and [`Redis`] for several.
-//! [`MemoryOrRedis`] chooses between them at runtime.
+//! Backends that coordinate replicas and store results: the [`Backend`] trait, [`Memory`] for a single process, and [`Redis`] for
+//! several. [`MemoryOrRedis`] chooses between the two at runtime. To write your own, see [custom
+//! backends](crate::docs::custom_backends).
 //!
-//! For each key, a backend keeps at most one record (a stored result) and the state of the running flight. All operations
-//! are atomic, and may be retried:
+//! For each key, a backend keeps at most one record (a stored result) and the state of the running flight. All operations are
+//! atomic and safe to retry. They map to the usual operations of a singleflight store as follows:
 //!
-//! | operation of a singleflight store | here |
+//! | operation | method |
 //! |---|---|
-//! | get the result and its TTL | [`Backend::get`], or [`Backend::begin`] with the answer [`Begun::Hit`] |
+//! | get the result and its TTL | [`Backend::get`], or [`Backend::begin`] returning [`Begun::Hit`] |
 //! | set the result | [`Backend::put`] |
-//! | try to lock | [`Backend::begin`] with the answer [`Begun::Lead`] |
+//! | try to lock | [`Backend::begin`] returning [`Begun::Lead`] |
 //! | extend the lock | [`Backend::renew`] |
 //! | unlock | [`Backend::abort`] |
 //! | set the result and unlock | [`Backend::complete`] |

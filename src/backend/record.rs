@@ -13,7 +13,7 @@ const TOO_LONG: Duration = Duration::from_secs(60);
 pub struct Record {
     /// The lifetimes of the result.
     pub lifetimes: Lifetimes,
-    /// The duration of the work.
+    /// How long the work took.
     pub cost: Duration,
     /// The trace of the work, if it is known.
     pub trace: Option<TraceId>,
@@ -32,7 +32,7 @@ pub struct Found {
     pub age: Duration,
     /// Its lifetimes, counted from when it was stored. `keep` is the total time for which the store keeps it.
     pub lifetimes: Lifetimes,
-    /// The duration of the work.
+    /// How long the work took.
     pub cost: Duration,
     /// The trace of the work, if it is known.
     pub trace: Option<TraceId>,
@@ -57,7 +57,7 @@ impl Found {
         RecordInfo { fence: self.fence, age: self.age, lifetimes: self.lifetimes }
     }
 
-    /// Returns whether the result is a hit.
+    /// Returns whether the result is still fresh.
     pub fn is_fresh(&self) -> bool {
         self.info().is_fresh()
     }

@@ -14,13 +14,13 @@ use crate::{
 /// The number of notices that may wait for one flight. Further ones are dropped, which only costs latency.
 const BACKLOG: usize = 16;
 
-/// A message of the store to the replicas that take part in a flight.
+/// A notification from the store to the replicas that take part in a flight.
 pub type Notice = lease::Notice<Found>;
 
 /// The flights of one replica that wait for notices of type `N`.
 ///
-/// It is a helper for implementors of [`Backend`](super::Backend). Call [`arm`](Self::arm) before the store is asked, and
-/// one of the other methods for each notice that arrives. Cloning is cheap.
+/// This is a helper for implementors of [`Backend`](super::Backend). Call [`arm`](Self::arm) before querying the store, and one
+/// of the other methods for each notice that arrives. Cloning is cheap.
 #[derive(Debug)]
 pub struct Watches<N = Notice>(Arc<Mutex<Table<N>>>);
 

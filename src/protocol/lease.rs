@@ -4,8 +4,8 @@ use core::{fmt, time::Duration};
 
 /// A fencing token. It orders all flights of one key: a later flight has the greater fence.
 ///
-/// The store issues it: its time in microseconds, or one more than the last fence of the key, whichever is greater. An old
-/// flight can therefore not overwrite the result of a newer one, even if the store lost the state of the key.
+/// The store issues it, as its current time in microseconds or one more than the key's last fence, whichever is greater. An old
+/// flight therefore cannot overwrite the result of a newer one, even if the store has lost the state of the key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Fence(pub u64);
 
@@ -70,7 +70,7 @@ impl Lifetimes {
         self.keep.max(self.usable())
     }
 
-    /// Returns the rest of the lifetimes after this time.
+    /// Returns the lifetimes that remain after this much time has passed.
     #[must_use]
     pub fn after(self, passed: Duration) -> Self {
         Self {
@@ -121,8 +121,8 @@ pub struct Begin {
     pub followed: Fence,
     /// The fence of a fresh record that the caller refreshes before it expires, or [`Fence::NONE`]. This record is no hit.
     pub refreshes: Fence,
-    /// `false` if the caller only asks whether its leader still lives. A backend can then save the transfer of a record, at the
-    /// price of another exchange if there is a hit.
+    /// `false` if the caller is only checking whether its leader is still alive. A backend can then skip transferring the record,
+    /// at the cost of another round trip if there is a hit.
     pub expects_record: bool,
 }
 
@@ -240,7 +240,7 @@ pub struct Uncacheable {
     pub evicts: bool,
 }
 
-/// The answer of the store to a renewal.
+/// The store's reply to a renewal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Renewed {
     /// The lease has its full length again.
@@ -249,7 +249,7 @@ pub enum Renewed {
     Lost,
 }
 
-/// The answer of the store to a completion.
+/// The store's reply to a completion.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Completed {
     /// The record is stored, by this request or by an earlier attempt of it.

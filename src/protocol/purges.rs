@@ -64,7 +64,7 @@ impl Tags {
     }
 }
 
-/// The results that a purge concerns.
+/// The results that a purge removes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Purge {
     /// Those with one of these tags.

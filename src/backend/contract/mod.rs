@@ -1,8 +1,9 @@
-//! The tests that every [`Backend`](super::Backend) must pass, for authors of backends.
+//! The conformance tests that every [`Backend`](super::Backend) must pass, for authors of [custom
+//! backends](crate::docs::custom_backends).
 //!
-//! [`backend_contract_tests!`](crate::backend_contract_tests) generates one `#[tokio::test]` for each function here. It takes
-//! an async closure that returns two replicas on one empty store, and a value that must live as long as they do. Return
-//! `()` if there is none:
+//! [`backend_contract_tests!`](crate::backend_contract_tests) generates one `#[tokio::test]` for each function in this module. It
+//! takes an async closure that returns two replicas on the same empty store, plus a guard value that is kept alive as long as
+//! they are. Return `()` if you need no guard:
 //!
 //! ```
 //! # #[cfg(test)]
@@ -16,7 +17,7 @@
 //! }
 //! ```
 //!
-//! Tests of lifetimes wait in real time.
+//! The tests for expiry wait in real time.
 
 mod failures;
 mod flights;

@@ -43,17 +43,18 @@ impl Redis {
     /// | Sentinel | `redis-sentinel://user:password@host:26379,host2:26379/primary-name` |
     /// | Cluster | `redis-cluster://user:password@host:6379,host2:6379` |
     ///
-    /// For TLS, write `rediss` instead of `redis`, or end the address with `?tls=true`. It applies to Sentinels and servers alike, and needs
-    /// the feature `tls-rustls` or `tls-native`. [Redis in production](crate::docs::redis#addresses) lists the other forms and parameters.
+    /// For TLS, write `rediss` instead of `redis`, or append `?tls=true` to the address. This applies to Sentinels and servers
+    /// alike, and requires the `tls-rustls` or `tls-native` feature. [Redis in production](crate::docs::redis#addresses) lists
+    /// the other forms and parameters.
     ///
-    /// `application` names your application on this Redis. Replicas with the same name share responses, so two different
+    /// `application` is your application's namespace on this Redis. Replicas with the same name share responses, so different
     /// applications need different names.
     ///
     /// # Errors
     ///
-    /// Fails if the address is malformed, or the server is unavailable or refuses the password. Also fails if another kind of
-    /// server answers, such as a read-only replica or a node of a cluster behind `redis://`. The name must not be empty or contain white space or one of `:{}*?[]\`. Fails
-    /// outside a tokio runtime. The error contains the remedy.
+    /// Fails if the address is malformed, if the server is unavailable or rejects the password, or if the wrong kind of server
+    /// answers, such as a read-only replica or a cluster node behind `redis://`. Also fails outside a tokio runtime, and if the
+    /// application name is empty or contains whitespace or one of `:{}*?[]\`. The error message names the remedy.
     ///
     /// # Cancel safety
     ///
@@ -62,10 +63,11 @@ impl Redis {
         Self::builder(application).connect(url).await
     }
 
-    /// Returns a handle at once, and connects in the background.
+    /// Returns a handle immediately and connects in the background.
     ///
-    /// Use it if your service must start while Redis is unavailable. Until the connection is made, each replica coalesces
-    /// requests on its own. [`check`](Self::check) returns the reason, and with the feature `tracing` it is also in your log.
+    /// Use this if your service must be able to start while Redis is unavailable. Until it is connected, each replica coalesces
+    /// requests on its own. [`check`](Self::check) reports why it is not connected, and with the `tracing` feature the reason is
+    /// also logged.
     ///
     /// # Errors
     ///
@@ -74,7 +76,7 @@ impl Redis {
         Self::builder(application).connect_lazy(url)
     }
 
-    /// Returns a builder, for settings other than the defaults.
+    /// Returns a builder for changing the default settings.
     pub fn builder(application: impl Into<String>) -> RedisBuilder {
         RedisBuilder::new(application.into())
     }
@@ -129,7 +131,7 @@ impl RedisBuilder {
         }
     }
 
-    /// Sets the time limit of one attempt to connect. Default: 2 s.
+    /// Sets the timeout for each connection attempt. Default: 2 s.
     ///
     /// # Panics
     ///
@@ -139,11 +141,12 @@ impl RedisBuilder {
         self
     }
 
-    /// Sets how long a request waits for Redis before its replica continues without it. Default: 250 ms. The command itself may take
-    /// longer, up to the [`command_timeout`](Self::command_timeout).
+    /// Sets the latency budget: how long a request waits for Redis before it fails open and continues without it. Default: 250
+    /// ms. The command itself may keep running, up to the [`command_timeout`](Self::command_timeout).
     ///
-    /// It applies to each reply, and a request waits for twice as long in all. Time in which the runtime is too busy to read one does not count. A reply that is large, or waits behind
-    /// large ones or a long pipeline, has three budgets, and more while its own bytes arrive.
+    /// The budget applies to each reply, and a request waits for at most twice the budget in total. Time during which the runtime
+    /// is too busy to read a reply does not count. A reply that is large, or queued behind large replies or a long pipeline, gets
+    /// three times the budget, and longer while its own bytes are arriving.
     ///
     /// # Panics
     ///
@@ -153,7 +156,7 @@ impl RedisBuilder {
         self
     }
 
-    /// Sets the time limit of a command. Default: 1 s.
+    /// Sets the timeout for a command. Default: 1 s.
     ///
     /// # Panics
     ///
@@ -163,7 +166,7 @@ impl RedisBuilder {
         self
     }
 
-    /// Sets the time limit of a command that transfers a body above 64 KiB. Default: 5 s.
+    /// Sets the timeout for a command that transfers a body larger than 64 KiB. Default: 5 s.
     ///
     /// # Panics
     ///
@@ -183,9 +186,9 @@ impl RedisBuilder {
         self
     }
 
-    /// Sets the largest result that waiting replicas receive by message, instead of reading it from Redis. Its size
-    /// after compression counts. Default: 8 KiB.
-    /// On a cluster, it is 1 KiB at most, because all nodes receive each message.
+    /// Sets the largest result that is sent to waiting replicas inside the Pub/Sub message, which saves them reading it from
+    /// Redis. The limit applies to the compressed size. Default: 8 KiB. On Redis Cluster it is capped at 1 KiB, because every
+    /// node receives every message.
     ///
     /// # Panics
     ///
@@ -196,29 +199,29 @@ impl RedisBuilder {
         self
     }
 
-    /// Keeps copies of responses and values in the memory of this process, up to this number of bytes. A hit then needs no exchange with
-    /// Redis. Default: none.
+    /// Enables a near cache (an in-process L1 cache) of up to `bytes` for responses and values. A local hit needs no round trip
+    /// to Redis. Default: none.
     ///
-    /// A change on another replica takes effect here when its message arrives, usually within a millisecond. If the connection to Redis is
-    /// broken, copies are used for 2 s at most. A change by this replica takes effect at once.
+    /// A write on another replica takes effect here when its notification arrives, usually within a millisecond. If the
+    /// connection to Redis is lost, local copies are served for at most 2 s. A write on this replica takes effect immediately.
     ///
-    /// `near_cache(64 << 20)` sets 64 MiB. A copy needs the uncompressed size of its result, its key, and 256 bytes. Decoded values of a
-    /// [`Group`](crate::Group) need additional memory.
+    /// For example, `near_cache(64 << 20)` allows 64 MiB. Each copy takes the uncompressed size of its result, plus its key and
+    /// 256 bytes. Decoded [`Group`](crate::Group) values use additional memory.
     pub fn near_cache(mut self, bytes: usize) -> Self {
         self.near_cache.hit_bytes = bytes;
         self
     }
 
-    /// Keeps caching in the memory of this process while Redis is unavailable or too slow, with up to `bytes` of copies. Default: none, so
-    /// that an outage sends all traffic to your database.
+    /// Enables an outage cache, which keeps caching up to `bytes` in this process while Redis is unavailable or too slow.
+    /// Default: none, so during an outage all traffic reaches your database, coalesced only within each process.
     ///
-    /// The replica keeps copies of what it reads from Redis and of what it computes, and serves them only when Redis does not answer. A copy
-    /// is served within its own TTL and stale windows, and for at most `ttl` after it was last known to be current. Invalidations and
-    /// purges by this replica apply immediately, but **those by other replicas stay unseen for up to `ttl`**. The copies end when Redis is
-    /// back. See [Protecting the database](crate::docs::database#redis-is-down).
+    /// The replica keeps copies of what it reads from Redis and what it computes, and serves them only when Redis does not
+    /// answer. A copy is served within its own TTL and stale windows, and for at most `ttl` after it was last known to be
+    /// current. Invalidations and purges on this replica apply immediately, but **those on other replicas go unnoticed for up to
+    /// `ttl`**. The copies are discarded when Redis is back. See [Protecting the database](crate::docs::database#redis-is-down).
     ///
-    /// The [`near_cache`](Self::near_cache) uses the same copies, and the greater of the two sizes applies. With a `ttl` or size of zero,
-    /// there is no cache for outages.
+    /// The [`near_cache`](Self::near_cache) uses the same copies, and the larger of the two sizes applies. A `ttl` or size of
+    /// zero disables the outage cache.
     ///
     /// ```no_run
     /// # fn example() -> Result<(), Box<dyn std::error::Error>> {
@@ -234,8 +237,8 @@ impl RedisBuilder {
         self
     }
 
-    /// Sets how long commands fail at once after 5 errors or 3 timeouts in a row. A write that Redis refuses for lack of memory or
-    /// of replicas does not count. Default: 1 s.
+    /// Sets how long the circuit breaker stays open, failing commands immediately, after 5 errors or 3 timeouts in a row. A write
+    /// that Redis rejects for lack of memory or replicas does not count. Default: 1 s.
     ///
     /// # Panics
     ///
@@ -245,14 +248,14 @@ impl RedisBuilder {
         self
     }
 
-    /// Sets a function that returns user name and password, for passwords that expire. It replaces those of the address, also for
-    /// Sentinels that ask for a login and have none of their own.
+    /// Sets a credentials provider, for passwords that expire or rotate. Its user name and password replace those in the address,
+    /// and are also used for Sentinels that require authentication and have no credentials of their own.
     ///
-    /// It is called for each attempt to connect, which is several times a second while Redis is down. Keep the token until it
-    /// expires, if your provider limits the calls.
+    /// The function is called for every connection attempt, which means several times a second while Redis is down. If your
+    /// provider is rate limited, cache the token until it expires.
     ///
-    /// Connections are replaced before their credentials end, without an effect on requests. If the function fails, the old
-    /// connection stays in use until the server closes it. For Redis on AWS with IAM:
+    /// Connections are replaced before their credentials expire, without affecting requests. If the function fails, the old
+    /// connection stays in use until the server closes it. For Redis on AWS with IAM authentication:
     ///
     /// ```no_run
     /// # async fn sign_request_for_elasticache(user: &str) -> Result<String, std::io::Error> { Ok(user.to_owned()) }
@@ -271,8 +274,8 @@ impl RedisBuilder {
     /// # Ok(()) }
     /// ```
     ///
-    /// On Azure with Entra ID, the user name is the object id of the identity. The connection ends with its token, so `valid_for` is the
-    /// rest of the token's lifetime.
+    /// On Azure with Entra ID, the user name is the identity's object ID. The connection is closed when its token expires, so set
+    /// `valid_for` to the token's remaining lifetime.
     pub fn credentials<F, E>(mut self, source: impl Fn() -> F + Send + Sync + 'static) -> Self
     where
         F: Future<Output = Result<Credentials, E>> + Send + 'static,
@@ -282,15 +285,16 @@ impl RedisBuilder {
         self
     }
 
-    /// Sets the login of the Sentinels. It replaces `sentinel_username` and `sentinel_password` in the address. For `requirepass`, the user is
-    /// `default`. Default: Sentinels that ask for a login receive that of the servers.
+    /// Sets the credentials for the Sentinels, replacing `sentinel_username` and `sentinel_password` in the address. With
+    /// `requirepass`, the user is `default`. Default: Sentinels that require authentication receive the servers' credentials.
     pub fn sentinel_credentials(mut self, credentials: Credentials) -> Self {
         self.sentinel_credentials = Some(credentials);
         self
     }
 
-    /// Sets a function that translates the addresses that a cluster or its Sentinels announce, if this process cannot reach them: behind NAT, a
-    /// tunnel, or the published ports of a container. It does not apply to the hosts in the address of the handle. Default: no change.
+    /// Sets a function that translates the addresses announced by a cluster or by Sentinels. Use it when this process cannot
+    /// reach them directly, for example behind NAT, a tunnel or a container's published ports. It does not apply to the hosts in
+    /// the URL that you connect to. Default: no translation.
     ///
     /// ```no_run
     /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
@@ -307,15 +311,15 @@ impl RedisBuilder {
         self
     }
 
-    /// Sets the certificate of the CA that has signed the server's certificate, or that certificate itself if it is self-signed, as PEM.
-    /// It has no effect if the address has no TLS. Default: the CAs that the system trusts.
+    /// Sets the PEM certificate of the CA that signed the server's certificate, or the server's own certificate if it is
+    /// self-signed. It has no effect unless the address uses TLS. Default: the CAs that the system trusts.
     #[cfg(any(feature = "tls-rustls-no-provider", feature = "tls-native"))]
     pub fn ca_certificate(mut self, pem: impl Into<Vec<u8>>) -> Self {
         self.certificates.root_cert = Some(pem.into());
         self
     }
 
-    /// Sets the certificate and the private key of this client, as PEM. They have no effect if the address has no TLS.
+    /// Sets the PEM client certificate and private key for mutual TLS. They have no effect unless the address uses TLS.
     #[cfg(any(feature = "tls-rustls-no-provider", feature = "tls-native"))]
     pub fn client_certificate(mut self, certificate: impl Into<Vec<u8>>, key: impl Into<Vec<u8>>) -> Self {
         let (client_cert, client_key) = (certificate.into(), key.into());
@@ -336,7 +340,7 @@ impl RedisBuilder {
         Self::connected(self.connect_lazy(url)?).await
     }
 
-    /// Returns a handle at once, and connects to the servers at `url` in the background.
+    /// Returns a handle immediately and connects to the servers at `url` in the background.
     ///
     /// # Errors
     ///
@@ -351,7 +355,7 @@ impl RedisBuilder {
         self.open(&address, tls)
     }
 
-    /// Connects to the server of a [`redis::Client`], for settings that this builder does not have.
+    /// Connects to the server of a [`redis::Client`], for settings that this builder does not offer.
     ///
     /// # Errors
     ///
@@ -364,7 +368,7 @@ impl RedisBuilder {
         Self::connected(self.connect_lazy_with(client)?).await
     }
 
-    /// Returns a handle at once, and connects to the server of a [`redis::Client`] in the background.
+    /// Returns a handle immediately and connects to the server of a [`redis::Client`] in the background.
     ///
     /// # Errors
     ///

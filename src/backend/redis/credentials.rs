@@ -7,7 +7,7 @@ use redis::RedisConnectionInfo;
 use super::error::Failure;
 use crate::backend::{ErrorKind, patient_timeout};
 
-/// User name and password for new connections to Redis. See [`RedisBuilder::credentials`](super::RedisBuilder::credentials).
+/// A user name and password for new connections to Redis. See [`RedisBuilder::credentials`](super::RedisBuilder::credentials).
 #[derive(Clone)]
 pub struct Credentials {
     username: String,
@@ -16,13 +16,13 @@ pub struct Credentials {
 }
 
 impl Credentials {
-    /// Returns credentials without an end. The user of a password without a user name is `default`.
+    /// Creates credentials that never expire. If you have only a password, use `default` as the user name.
     pub fn new(username: impl Into<String>, password: impl Into<String>) -> Self {
         Self { username: username.into(), password: password.into(), valid_for: None }
     }
 
-    /// Sets the time after which the server may close a connection that was made with these credentials. The connection is replaced
-    /// after three quarters of this time. Default: no end.
+    /// Sets how long the credentials are valid, after which the server may close a connection that was made with them. The
+    /// connection is replaced after three quarters of this time. Default: no expiry.
     #[must_use]
     pub fn valid_for(mut self, time: Duration) -> Self {
         self.valid_for = Some(time);

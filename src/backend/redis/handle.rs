@@ -22,7 +22,7 @@ use crate::{
     monitor::exchange,
 };
 
-/// A backend on Redis, shared by all replicas of an application.
+/// The Redis backend, shared by all replicas of an application.
 ///
 /// ```no_run
 /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
@@ -37,10 +37,10 @@ use crate::{
 /// |---|---|
 /// | [`Redis::connect`] | Fails if Redis is unavailable or the address is wrong. |
 /// | [`Redis::connect_lazy`] | Starts without Redis, and connects in the background. |
-/// | [`Redis::builder`] | Sets timeouts, certificates and passwords that expire. |
+/// | [`Redis::builder`] | Configures timeouts, certificates, rotating credentials and the near cache. |
 ///
-/// Create one handle per process and clone it: cloning is cheap, and all clones are one replica. The handle belongs to the
-/// tokio runtime on which it was created. Its connections close when the last clone is dropped.
+/// Create one handle per process and clone it. Cloning is cheap, and all clones act as one replica. The handle is bound to the
+/// tokio runtime on which it was created, and its connections close when the last clone is dropped.
 #[derive(Clone)]
 pub struct Redis(pub(super) Arc<Client>);
 
@@ -144,7 +144,7 @@ impl Client {
 }
 
 impl Redis {
-    /// Returns an error if requests cannot be coalesced across replicas now.
+    /// A health check: returns an error if requests cannot currently be coalesced across replicas.
     ///
     /// A service that starts without Redis can call it to report the reason, such as a wrong password:
     ///
@@ -158,12 +158,13 @@ impl Redis {
     /// # Ok(()) }
     /// ```
     ///
-    /// Do not let a readiness probe depend on it: requests are answered without Redis as well.
+    /// Do not make a readiness probe depend on it, because the layer fails open and answers requests without Redis.
     ///
     /// # Errors
     ///
-    /// Fails like [`connect`](Self::connect), and also if Redis refuses a command: it may be out of memory, or its user may lack a
-    /// permission. It runs a script that publishes, and names what a server lacks that is not fully compatible with Redis.
+    /// Fails like [`connect`](Self::connect), and also if Redis rejects a command, for example because it is out of memory or the
+    /// user lacks an ACL permission. The check runs a script that publishes a message. If the server is not fully compatible with
+    /// Redis, the error names what it lacks.
     ///
     /// # Cancel safety
     ///
@@ -172,11 +173,12 @@ impl Redis {
         Ok(self.0.servers.check().await?)
     }
 
-    /// Waits until other replicas have everything that they wait for: the results of work that still runs, invalidations and purges,
-    /// also those that are being retried, and released locks. Returns after `limit` at the latest.
+    /// Waits, for at most `limit`, until other replicas have everything they need from this one: the results of running work,
+    /// invalidations and purges (including those being retried), and lock releases.
     ///
-    /// Call it after the server and all background jobs have stopped, and before the process exits. Otherwise other replicas run the
-    /// work again. Choose a `limit` above the duration of the longest work, and below the time after which the process is killed.
+    /// Call it during graceful shutdown, after the server and all background jobs have stopped and before the process exits.
+    /// Otherwise other replicas run the work again. Choose a `limit` that is longer than your longest work and shorter than the
+    /// grace period before the process is killed. See [deployment](crate::docs::deployment).
     ///
     /// ```no_run
     /// # use std::time::Duration;

@@ -9,10 +9,11 @@
 //! # Ok(()) }
 //! ```
 //!
-//! Make one handle per process, and clone it: the clones share their connections.
+//! Create one handle per process and clone it. The clones share their connections.
 //!
-//! The guide [Redis in production](crate::docs::redis) describes addresses, TLS, access rights, Sentinel, clusters, and the servers and
-//! services that are known to work. [Failure modes](crate::docs::failure_modes) describes the effect of a slow or failed Redis.
+//! [Redis in production](crate::docs::redis) covers addresses, TLS, ACL permissions, Sentinel, Redis Cluster, and the servers and
+//! managed services that are known to work. The [guarantees](crate::docs::guarantees#when-redis-is-down) describe what happens
+//! when Redis is slow or down.
 
 mod address;
 mod address_text;
