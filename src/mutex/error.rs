@@ -6,27 +6,27 @@ use thiserror::Error;
 
 use crate::backend::{BackendError, ErrorKind};
 
-/// An error of a lock operation.
+/// An error returned by a lock operation.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum LockError {
     /// Another holder has the lock.
     #[error("the lock is {0}")]
     Taken(Taken),
-    /// The lease ended before it was extended. Another holder may have the lock by now.
+    /// The lease expired before it was extended. Another holder may have the lock by now.
     #[error("the lock has expired; extend it in time, turn on auto_renew, or set a longer ttl")]
     Expired,
-    /// The nodes no longer hold the lock for this token, although its lease had not ended. The lock was deleted, or the nodes
-    /// lost their data.
+    /// The nodes no longer hold the lock for this token, although its lease had not expired. Either the lock was deleted or the
+    /// nodes lost their data.
     #[error("the lock was lost before its lease ended: it was deleted, or the nodes lost their data")]
     NotHeld,
-    /// Too few nodes completed the operation, for other reasons than another holder.
+    /// Too few nodes completed the operation, for reasons other than another holder.
     #[error("{0}")]
     Quorum(QuorumError),
-    /// The lock was not acquired within the time limit of the caller.
+    /// The lock was not acquired within the caller's timeout.
     #[error("the lock was not acquired within {waited:?}")]
     TimedOut {
-        /// The time limit.
+        /// The timeout.
         waited: Duration,
         /// The error of the last attempt, or the local holder that the caller waited for.
         #[source]
@@ -46,7 +46,7 @@ pub struct Taken {
     /// The time after which the lock could be free if it is neither released nor extended. `None` if it is unknown, because
     /// other tasks of this process wait for the lock.
     pub expires_in: Option<Duration>,
-    /// The positions of the nodes that refused. Empty if the holder is in this process, because no node was asked.
+    /// The indices of the nodes that refused. Empty if the holder is in this process, because no node was asked.
     pub nodes: Vec<usize>,
 }
 
@@ -63,7 +63,7 @@ impl fmt::Display for Taken {
     }
 }
 
-/// The outcomes of an operation that fewer than a quorum of nodes completed.
+/// The per-node outcomes of an operation that did not reach a quorum.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct QuorumError {
@@ -135,14 +135,14 @@ impl fmt::Display for NodeOutcome {
     }
 }
 
-/// The reason why a text is not a valid [`Token`](super::Token).
+/// The reason why a string is not a valid [`Token`](super::Token).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum TokenError {
-    /// The text is empty.
+    /// The string is empty.
     #[error("the token is empty; use a unique text")]
     Empty,
-    /// The text is too long to be sent with every request.
+    /// The string is too long to be sent with every request.
     #[error("the token has {length} bytes; use at most {max}")]
     TooLong {
         /// The length in bytes.

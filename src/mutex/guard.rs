@@ -5,11 +5,11 @@ use tokio::{task::AbortHandle, time::Instant};
 use super::{error::LockError, held::HeldLock, token::Token};
 use crate::{monitor::LockHold, protocol::lease::Fence};
 
-/// A lock that is held.
+/// An RAII guard for a held lock.
 ///
 /// Dropping the guard releases the lock in the background, without blocking. If the process exits right after the drop, for
-/// example because `main` returns an error, the release may not be sent; the lock is then free when its lease ends. Call
-/// [`unlock`](Self::unlock) or use [`with_lock`](crate::Mutex::with_lock) to wait for the release.
+/// example because `main` returns an error, the release may never be sent, and the lock becomes free only when its lease expires.
+/// To wait for the release, call [`unlock`](Self::unlock) or use [`with_lock`](crate::Mutex::with_lock).
 ///
 /// The lock is valid until [`valid_until`](Self::valid_until), unless it is extended. Work that may take longer must watch
 /// [`lost`](Self::lost), or send its [`fence`](Self::fence) with every write.
@@ -34,13 +34,13 @@ impl MutexGuard {
         guard
     }
 
-    /// Releases the lock, and returns an error if it was not held until now.
+    /// Releases the lock, and returns an error if it had already been lost.
     ///
     /// # Errors
     ///
-    /// [`LockError::Expired`] or [`LockError::NotHeld`] if the lock ended earlier: another holder may have had it since.
-    /// [`LockError::Quorum`] if too few nodes answered; the release is then repeated in the background until the lease ends.
-    /// [`LockError::Cancelled`] if the runtime is shutting down.
+    /// [`LockError::Expired`] or [`LockError::NotHeld`] if the lock was lost earlier, so another holder may have acquired it
+    /// since. [`LockError::Quorum`] if too few nodes answered; the release is then retried in the background until the lease
+    /// expires. [`LockError::Cancelled`] if the runtime is shutting down.
     ///
     /// # Panics
     ///
@@ -61,13 +61,13 @@ impl MutexGuard {
         }
     }
 
-    /// Restarts the lease with the [TTL](crate::Mutex::ttl) of the mutex.
+    /// Renews the lease for the mutex's [TTL](crate::Mutex::ttl), counted from now.
     ///
     /// # Errors
     ///
-    /// [`LockError::Expired`] if the lock ended before; it cannot be revived. [`LockError::NotHeld`] if the nodes no longer
-    /// hold the lock for this guard. [`LockError::Quorum`] if too few nodes answered: the lock is then valid for as long as
-    /// before.
+    /// [`LockError::Expired`] if the lease has already expired; it cannot be revived. [`LockError::NotHeld`] if the nodes no
+    /// longer hold the lock for this guard. [`LockError::Quorum`] if too few nodes answered, in which case the lock stays valid
+    /// for as long as before.
     ///
     /// # Panics
     ///
@@ -80,11 +80,11 @@ impl MutexGuard {
         self.held.extend(self.held.context.config.ttl).await
     }
 
-    /// Restarts the lease with a length of `ttl`, which may be shorter than before.
+    /// Renews the lease for `ttl`, counted from now. This may shorten it.
     ///
     /// # Errors
     ///
-    /// The same as for [`extend`](Self::extend). A shorter lease counts even after an error.
+    /// The same as for [`extend`](Self::extend). A shorter lease applies even if the call fails.
     ///
     /// # Panics
     ///
@@ -98,24 +98,24 @@ impl MutexGuard {
         self.held.extend(ttl).await
     }
 
-    /// Returns the time until which the lock is certainly held if it is not extended.
+    /// Returns the time until which the lock is guaranteed to be held without an extension.
     ///
-    /// It is counted from the time at which the request was sent, and shortened by the
-    /// [drift](crate::Mutex::drift_factor).
+    /// It is counted from when the request was sent, minus the allowance for [clock drift](crate::Mutex::drift_factor).
     pub fn valid_until(&self) -> Instant {
         self.held.valid_until()
     }
 
-    /// Returns whether the lock is still certainly held, as far as this process knows. It sends no request.
+    /// Returns whether the lock is still guaranteed to be held, as far as this process knows. It sends no request.
     #[doc(alias = "owned")]
     pub fn is_valid(&self) -> bool {
         self.held.is_valid()
     }
 
-    /// Waits until the lock is no longer certainly held: its validity has ended, or the nodes have refused an extension.
+    /// Waits until the lock is no longer guaranteed to be held, because its validity has run out or the nodes have refused an
+    /// extension.
     ///
-    /// A lock that was deleted is detected by its next extension. [Automatic renewal](crate::Mutex::auto_renew) sends one
-    /// after every third of the validity time.
+    /// A deleted lock is detected by its next extension. [Automatic renewal](crate::Mutex::auto_renew) sends one after every
+    /// third of the validity time.
     ///
     /// # Panics
     ///
@@ -128,17 +128,18 @@ impl MutexGuard {
         self.held.lost().await;
     }
 
-    /// Returns the fencing token of this guard: a number that grows with every holder of the lock.
+    /// Returns this guard's fencing token, a number that increases with every new holder of the lock.
     ///
-    /// Store it with every write, and refuse writes with a smaller number than the stored one. This stops a holder that was
+    /// Store it with every write, and reject writes whose token is smaller than the stored one. This stops a holder that was
     /// paused and has not noticed that it lost the lock.
     ///
-    /// On one node, the number comes with the lock. It grows even if the lock was deleted in between. Exceptions: all data of
-    /// the node was deleted and its clock was set back, or the clock was set back by more than the time for which the node
-    /// remembers the lock ([`state_retention`](crate::backend::redis::RedisBuilder::state_retention), a minute).
+    /// With a single node, the token arrives with the lock, and increases even if the lock was deleted in between. There are two
+    /// exceptions: the node lost all its data and its clock was set back, or its clock was set back by more than the time for
+    /// which it remembers the lock ([`state_retention`](crate::backend::redis::RedisBuilder::state_retention), a minute by
+    /// default).
     ///
-    /// On several nodes, the first call sends a request that makes all later numbers greater. The numbers are ordered among
-    /// the holders that call this method.
+    /// With several nodes, the first call sends a request which ensures that all later tokens are greater. Tokens are ordered
+    /// only among the holders that call this method.
     ///
     /// # Errors
     ///
@@ -166,8 +167,8 @@ impl MutexGuard {
         &self.held.context.token
     }
 
-    /// Drops the guard without releasing the lock. Another process can take the lock over with
-    /// [`Mutex::from_token`](crate::Mutex::from_token) until the lease ends.
+    /// Consumes the guard without releasing the lock. Until the lease expires, another process can take over the lock with
+    /// [`Mutex::from_token`](crate::Mutex::from_token).
     pub fn into_token(mut self) -> Token {
         self.release_on_drop = false;
         self.hold.end(self.held.is_valid());

@@ -8,7 +8,7 @@ use crate::{
     protocol::{lease::Fence, quorum::QuorumVotes},
 };
 
-/// Details of a lock that is held.
+/// Details of a held lock.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LockInfo {
@@ -16,9 +16,9 @@ pub struct LockInfo {
     pub metadata: Option<String>,
     /// The time after which the lock is free if it is not extended.
     pub expires_in: Duration,
-    /// The greatest fence of the holder on any node.
+    /// The holder's highest fencing token on any node.
     pub fence: Fence,
-    /// The positions of the nodes that are known to hold the lock.
+    /// The indices of the nodes that are known to hold the lock.
     pub nodes: Vec<usize>,
 }
 

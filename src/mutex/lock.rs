@@ -21,9 +21,9 @@ use super::{
     token::Token,
 };
 
-/// A lock for several processes.
+/// A distributed lock, for mutual exclusion across processes.
 ///
-/// Mutexes with the same name, prefix and nodes are the same lock. Cloning is cheap. The lock is not reentrant: a task that
+/// Mutexes with the same name, prefix and nodes refer to the same lock. Cloning is cheap. The lock is not reentrant: a task that
 /// holds it and calls [`lock`](Self::lock) again waits for itself.
 ///
 /// ```
@@ -51,10 +51,10 @@ pub struct Mutex {
 }
 
 impl Mutex {
-    /// Creates a lock with this name. `nodes` is one handle, or an array or `Vec` of handles of independent servers.
+    /// Creates a lock with this name. `nodes` is a single backend handle, or an array or `Vec` of handles to independent servers.
     ///
-    /// Use an odd number of nodes: one more node does not let an odd number survive more failures. Two handles that are
-    /// connected to the same server count as two nodes, and break the guarantee.
+    /// Use an odd number of nodes, because adding one to an odd number tolerates no additional failures. Two handles connected to
+    /// the same server count as two nodes, which breaks the guarantee.
     ///
     /// # Panics
     ///
@@ -63,7 +63,7 @@ impl Mutex {
         Self { config: Arc::new(Config::new(nodes.into(), name.into().into())) }
     }
 
-    /// Waits until the lock is free, and takes it.
+    /// Waits until the lock is free, and acquires it.
     ///
     /// # Errors
     ///
@@ -85,7 +85,7 @@ impl Mutex {
         Ok(self.guard(self.acquire(self.config.wait_timeout).await?))
     }
 
-    /// Waits for the lock for at most `timeout`, and takes it. Zero makes one attempt, as [`try_lock`](Self::try_lock) does.
+    /// Waits at most `timeout` to acquire the lock. A zero timeout makes a single attempt, like [`try_lock`](Self::try_lock).
     ///
     /// # Errors
     ///
@@ -102,7 +102,7 @@ impl Mutex {
         Ok(self.guard(self.acquire(Some(timeout)).await?))
     }
 
-    /// Takes the lock if it is free, without waiting.
+    /// Acquires the lock if it is free, without waiting.
     ///
     /// # Errors
     ///
@@ -126,8 +126,8 @@ impl Mutex {
     ///
     /// # Errors
     ///
-    /// The same as for [`lock`](Self::lock), and [`LockError::Expired`] or [`LockError::NotHeld`] if the lock was lost before
-    /// `work` ended. A failed release is not an error: it is repeated in the background.
+    /// The same as for [`lock`](Self::lock), plus [`LockError::Expired`] or [`LockError::NotHeld`] if the lock was lost before
+    /// `work` finished. A failed release is not an error, and is retried in the background.
     ///
     /// # Panics
     ///
@@ -161,12 +161,12 @@ impl Mutex {
 
     /// Takes over a lock from another guard, usually in another process, and extends it.
     ///
-    /// The other guard must have been dropped with [`into_token`](MutexGuard::into_token).
+    /// The other guard must have been consumed with [`into_token`](MutexGuard::into_token).
     ///
     /// # Errors
     ///
-    /// [`LockError::NotHeld`] if the lock is not held with this token, for example because it has expired.
-    /// [`LockError::Quorum`] if too many nodes fail; the call can be repeated.
+    /// [`LockError::NotHeld`] if the lock is not held with this token, for example because it has expired. [`LockError::Quorum`]
+    /// if too many nodes fail, in which case the call can be retried.
     ///
     /// # Panics
     ///
@@ -174,7 +174,7 @@ impl Mutex {
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped, the lock may have been extended. The call can be repeated.
+    /// If the future is dropped, the lock may have been extended. The call can be retried.
     pub async fn from_token(&self, token: Token) -> Result<MutexGuard, LockError> {
         let held = HeldLock::take_over(LockContext::new(Arc::clone(&self.config), token)).await?;
         Ok(self.guard(held))

@@ -1,4 +1,4 @@
-//! [`Mutex`]: a lock for several processes. [The guide](crate::docs::locks) explains it by task.
+//! [`Mutex`]: a distributed lock. [The guide](crate::docs::locks) covers common tasks.
 //!
 //! ```
 //! # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -19,13 +19,14 @@
 //!
 //! # Guarantees
 //!
-//! - At most one holder is [valid](MutexGuard::is_valid) at a time, if no node loses a lock that it has granted, and clocks run at the
-//!   same speed except for the [drift](Mutex::drift_factor).
-//! - Callers receive the lock in FIFO order. Its release wakes the next one.
-//! - If the process of the holder dies, the lock is free when its [TTL](Mutex::ttl) ends.
+//! - At most one holder is [valid](MutexGuard::is_valid) at a time, provided that no node loses a lock it has granted, and that
+//!   clock rates differ by no more than the [drift factor](Mutex::drift_factor).
+//! - Callers acquire the lock in FIFO order, and releasing it wakes the next one.
+//! - If the holder's process dies, the lock becomes free when its [TTL](Mutex::ttl) expires.
 //! - With three or more independent nodes, the lock survives the loss of a minority of them ([Redlock]).
 //!
-//! A process that is paused for longer than the TTL may still write. A [fence](MutexGuard::fence) lets the target refuse that.
+//! A process that is paused for longer than the TTL may still write after it has lost the lock. A [fencing
+//! token](MutexGuard::fence) lets the protected resource reject such writes.
 //!
 //! [Redlock]: https://redis.io/docs/latest/develop/clients/patterns/distributed-locks/
 

@@ -4,9 +4,9 @@ use std::{fmt, slice, sync::Arc};
 use crate::backend::Redis;
 use crate::backend::{Memory, MemoryOrRedis, lock::LockBackend};
 
-/// A server that keeps locks: a [`Redis`](crate::backend::Redis) handle or a [`Memory`].
+/// A server that stores locks: a [`Redis`](crate::backend::Redis) handle or a [`Memory`].
 ///
-/// Locks use the existing connections of the handle.
+/// Locks reuse the handle's existing connections.
 #[derive(Clone)]
 pub struct Node(pub(super) Arc<dyn LockBackend>);
 

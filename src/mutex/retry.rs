@@ -1,8 +1,8 @@
 use std::{fmt, sync::Arc, time::Duration};
 
-/// The delay between attempts that fail because of nodes.
+/// The backoff policy for attempts that fail because of node errors.
 ///
-/// It does not affect callers that wait for a holder: the release wakes them at once.
+/// It does not affect callers that are waiting for another holder, because the release wakes them immediately.
 ///
 /// ```
 /// use std::time::Duration;
@@ -34,18 +34,18 @@ impl Retry {
         Self::exponential(delay, delay)
     }
 
-    /// Waits for `first`, and doubles the delay with every consecutive failure, up to `max`.
+    /// Exponential backoff: waits for `first`, and doubles the delay with every consecutive failure, up to `max`.
     pub fn exponential(first: Duration, max: Duration) -> Self {
         Self::new(Delay::Doubling { first, max })
     }
 
-    /// Calls `delay` with the number of consecutive failures, beginning with 1. `None` gives up, and so does the limit
-    /// [`max_attempts`](super::Mutex::max_attempts).
+    /// Calls `delay` with the number of consecutive failures, starting at 1. Return `None` to give up. The limit of
+    /// [`max_attempts`](super::Mutex::max_attempts) still applies.
     pub fn custom(delay: impl Fn(u32) -> Option<Duration> + Send + Sync + 'static) -> Self {
         Self::new(Delay::Custom(Arc::new(delay)))
     }
 
-    /// Shortens each delay by a random part of it, at most by `share`, so that contenders retry at different times.
+    /// Adds jitter, so that contenders retry at different times: each delay is shortened by a random fraction of at most `share`.
     ///
     /// # Panics
     ///

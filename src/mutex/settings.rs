@@ -12,7 +12,7 @@ impl Mutex {
 
     /// Sets how long the lock is held without an extension. Default: 10 s.
     ///
-    /// This is also how long other callers wait for a holder that has died. A request to a node fails after a tenth of the
+    /// This is also how long other callers wait for a holder that has died. A request to a node times out after a tenth of the
     /// TTL.
     ///
     /// # Panics
@@ -24,8 +24,8 @@ impl Mutex {
         self.set(|config| config.set_ttl(ttl))
     }
 
-    /// Sets the number of attempts after which [`lock`](Self::lock) returns the error of the last one. Default: no limit
-    /// while another holder has the lock; 8 consecutive attempts that fail because of nodes.
+    /// Sets the number of attempts after which [`lock`](Self::lock) gives up and returns the last error. Default: no limit while
+    /// another holder has the lock, and 8 consecutive attempts that fail because of node errors.
     ///
     /// # Panics
     ///
@@ -36,24 +36,26 @@ impl Mutex {
         self.set(|config| config.max_attempts = Some(attempts))
     }
 
-    /// Sets how long [`lock`](Self::lock) and [`with_lock`](Self::with_lock) wait. Zero makes one attempt. Default: no limit.
+    /// Sets how long [`lock`](Self::lock) and [`with_lock`](Self::with_lock) wait. Zero makes a single attempt. Default: no
+    /// limit.
     #[must_use]
     pub fn wait_timeout(self, timeout: Duration) -> Self {
         self.set(|config| config.wait_timeout = Some(timeout))
     }
 
-    /// Sets the delay after an attempt that failed because of nodes. Default: [`Retry::default`].
+    /// Sets the backoff after an attempt that failed because of node errors. Default: [`Retry::default`], which is exponential
+    /// from 50 ms to 1 s, with jitter.
     #[must_use]
     pub fn retry(self, retry: Retry) -> Self {
         self.set(|config| config.retry = retry)
     }
 
-    /// Sets the share of a lease that the holder does not use, because clocks may run at different speeds. Another 2 ms are
-    /// always reserved. Default: 0.01, as in Redlock's description.
+    /// Sets the fraction of a lease that the holder leaves unused to allow for clock drift. Another 2 ms are always reserved.
+    /// Default: 0.01, as in the description of Redlock.
     ///
     /// # Panics
     ///
-    /// If it is not from 0 to less than 1, or leaves nothing of the TTL.
+    /// If it is not in the range `0.0..1.0`, or leaves nothing of the TTL.
     #[must_use]
     pub fn drift_factor(self, factor: f64) -> Self {
         assert!((0.0..1.0).contains(&factor), "drift_factor is {factor}: set a share from 0 to less than 1");
@@ -62,17 +64,17 @@ impl Mutex {
         mutex
     }
 
-    /// Sets whether [`lock`](Self::lock) returns after the first attempt that fails because of nodes. Default: `false`, it
-    /// [tries again](Self::retry).
+    /// Sets whether [`lock`](Self::lock) returns after the first attempt that fails because of node errors. Default: `false`, so
+    /// it [retries](Self::retry).
     #[must_use]
     pub fn fail_fast(self, fail_fast: bool) -> Self {
         self.set(|config| config.fail_fast = fail_fast)
     }
 
-    /// Sets whether a held lock is extended in the background until its guard is dropped, after every third of its validity
-    /// time. Default: `true` in [`with_lock`](Self::with_lock), `false` for guards.
+    /// Sets whether a held lock is renewed in the background, after every third of its validity time, until its guard is dropped.
+    /// Default: `true` in [`with_lock`](Self::with_lock), `false` for guards.
     ///
-    /// A process that hangs keeps a renewed lock as long as its runtime runs.
+    /// A holder that hangs keeps a renewed lock for as long as its runtime keeps running.
     #[must_use]
     pub fn auto_renew(self, renew: bool) -> Self {
         self.set(|config| config.auto_renew = Some(renew))
@@ -86,7 +88,8 @@ impl Mutex {
         self.set(|config| config.metadata = Some(metadata.into()))
     }
 
-    /// Sets the value of the label `lock` in metrics and in the log. Default: empty, because names often contain ids.
+    /// Sets the value of the `lock` label in metrics and logs. Default: empty, because lock names often contain IDs and would
+    /// cause high cardinality.
     #[must_use]
     pub fn label(self, label: &str) -> Self {
         self.set(|config| config.monitor = LockMonitor::new(label))
@@ -100,7 +103,7 @@ impl Mutex {
         self.set(|config| config.token = Some(token))
     }
 
-    /// Sets the beginning of the lock's key on the nodes, after the prefix of the application. Default: `lock:`.
+    /// Sets the prefix of the lock's key on the nodes, which follows the application's prefix. Default: `lock:`.
     ///
     /// # Panics
     ///
@@ -118,9 +121,10 @@ impl Mutex {
 
     /// Sets how many Redis replicas of each node must acknowledge a lease (`WAIT`). Default: 0.
     ///
-    /// This makes it less likely that a failover loses the lock, but does not prevent it: a replica that has not acknowledged
-    /// the lease may still be promoted. Independent nodes prevent it. A node with too few replicas counts as failed. Redis
-    /// waits for them for up to 7.5 % of the [TTL](Self::ttl), on the connection of the handle for large bodies.
+    /// This makes it less likely that a failover loses the lock, but cannot rule it out, because a replica that has not
+    /// acknowledged the lease may still be promoted. Independent nodes do prevent it. A node with too few replicas counts as
+    /// failed. Redis waits for them for up to 7.5 % of the [TTL](Self::ttl), on the connection that the handle uses for large
+    /// bodies.
     #[must_use]
     pub fn min_replicas(self, replicas: u32) -> Self {
         self.set(|config| config.key.min_replicas = replicas)

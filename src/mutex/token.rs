@@ -7,9 +7,9 @@ const MAX_LENGTH: usize = 256;
 
 /// The secret that identifies the holder of a lock. A process that knows it can extend and release the lock.
 ///
-/// A token can be sent to another process as text, which takes the lock over with
-/// [`Mutex::from_token`](crate::Mutex::from_token). Requests with equal tokens come from the same holder. By default, every
-/// call of [`lock`](crate::Mutex::lock) creates a token of 128 random bits.
+/// A token can be sent as a string to another process, which takes over the lock with
+/// [`Mutex::from_token`](crate::Mutex::from_token). Requests with equal tokens count as coming from the same holder. By default,
+/// every call to [`lock`](crate::Mutex::lock) creates a token of 128 random bits.
 ///
 /// `Debug` prints only the first four characters.
 #[derive(Clone, PartialEq, Eq, Hash)]
