@@ -1,4 +1,4 @@
-//! A live page for operators: [`LivePage`].
+//! [`LivePage`], a live admin dashboard for operators.
 //!
 //! ```
 //! # #[cfg(all(feature = "redis", feature = "axum"))]
@@ -22,12 +22,12 @@
 //! # }
 //! ```
 //!
-//! The page shows all replicas that share the backend: the executions that run now, the requests that wait for them, and the reasons why
-//! responses are not shared. It looks up a path in the cache, and purges paths, tags or everything.
-//! [Operations](crate::docs::operations#the-live-page) explains it.
+//! The page covers all replicas that share the backend. It shows the executions in flight, the requests waiting for them, and the
+//! reasons why responses are not shared. It can also look up a path in the cache, and purge paths, tags or everything. The
+//! [observability guide](crate::docs::observability#the-live-page) describes it.
 //!
-//! **The page has no authentication.** Everyone who can open it sees the paths that clients request, and can purge everything. Put your own
-//! login around it, as above.
+//! **The page has no authentication.** Anyone who can open it sees the paths that clients request, and can purge everything. Put
+//! it behind your own authentication, as in the example above.
 
 mod overview;
 mod page;

@@ -39,16 +39,16 @@ const PAGE: &str = include_str!("page.html");
 /// A header that other websites cannot send without permission.
 const ACTION: &str = "x-singleflight-page";
 
-/// A service with a live page about all layers and groups over one backend handle.
+/// A service that serves a live dashboard of all layers and groups on one backend handle.
 ///
-/// The [module](super) has an example. The page needs your own authentication. Cloning is cheap.
+/// The [module documentation](super) has an example. You must add your own authentication. Cloning is cheap.
 #[derive(Clone)]
 pub struct LivePage {
     backend: AnyBackend,
 }
 
 impl LivePage {
-    /// Returns the page for `backend`: the handle with which the layers were made, or a clone of it.
+    /// Creates the page for `backend`, which must be the handle that the layers were created with, or a clone of it.
     pub fn new(backend: impl Backend) -> Self {
         Self { backend: Arc::new(backend) }
     }
@@ -145,7 +145,7 @@ impl<B> Service<Request<B>> for LivePage {
     }
 }
 
-/// The future of a response of [`LivePage`].
+/// The response future of [`LivePage`].
 pub struct PageFuture(Pin<Box<dyn Future<Output = Response<PageBody>> + Send>>);
 
 impl Future for PageFuture {
@@ -162,7 +162,7 @@ impl fmt::Debug for PageFuture {
     }
 }
 
-/// The body of a response of [`LivePage`].
+/// The response body of [`LivePage`].
 #[derive(Clone, Debug, Default)]
 pub struct PageBody(Full<Bytes>);
 

@@ -7,7 +7,7 @@ use self::silent as v0_25;
 #[cfg(not(feature = "metrics-0_24"))]
 use self::silent as v0_24;
 
-/// The names and descriptions of all metrics. `docs/operations.md` explains them.
+/// The names and descriptions of all metrics. `docs/observability.md` explains them.
 #[cfg(feature = "__metrics")]
 const METRICS: [(Kind, &str, &str); 37] = [
     (Kind::Counter, "singleflight_requests_total", "Requests by outcome"),

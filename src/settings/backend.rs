@@ -16,7 +16,7 @@ use crate::backend::{Redis, is_memory, redis::RedisBuilder};
 /// | fields | |
 /// |---|---|
 /// | `address` | required: `memory://`, or the [address of Redis](crate::docs::redis) |
-/// | `application` | required: the name of the application on that Redis |
+/// | `application` | required: the application's namespace on that Redis |
 /// | `connect_timeout`, `budget`, `command_timeout`, `body_timeout`, `state_retention`, `breaker_pause`, `inline_limit`, `near_cache`, and `outage_cache` with `ttl` and `bytes` | as in [`RedisBuilder`]; `memory://` ignores them, so that only the address differs between environments |
 #[derive(Clone, Deserialize)]
 #[serde(deny_unknown_fields)]

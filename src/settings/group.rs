@@ -7,7 +7,7 @@ use serde::Deserialize;
 use super::values::{Executions, Lease, Limit, Share, Time, With};
 use crate::group::{Group, Mode};
 
-/// The settings of a [`Group`], for its method [`settings`](Group::settings).
+/// The configuration of a [`Group`], applied with [`Group::settings`].
 ///
 /// All fields are optional: `mode`, `shadow_sample`, `max_executions`, `ttl`, `stale_while_revalidate`, `lease_ttl`, `wait_timeout`, `max_work`,
 /// `max_waiters` and `max_detached`.
@@ -27,7 +27,7 @@ pub struct GroupSettings {
 }
 
 impl<T: Clone + Send + Sync + 'static> Group<T> {
-    /// Applies [settings from a file](crate::settings). Those that it lacks stay as they are.
+    /// Applies [settings from a file](crate::settings). Settings that the file omits are left unchanged.
     #[must_use]
     pub fn settings(self, settings: &GroupSettings) -> Self {
         self.with(&settings.mode, |group, mode| group.mode(*mode))

@@ -10,12 +10,13 @@ use super::{
 };
 use crate::{group::Mode, middleware::GrpcSingleflightLayer};
 
-/// The settings of a [`GrpcSingleflightLayer`], for its method [`settings`](GrpcSingleflightLayer::settings). All fields are optional.
+/// The configuration of a [`GrpcSingleflightLayer`], applied with [`settings`](GrpcSingleflightLayer::settings). All fields are
+/// optional.
 ///
 /// | section | fields |
 /// |---|---|
 /// | | `mode`, `shadow_sample`, `max_executions`, `ttl`, `stale_while_revalidate`, `stale_if_error`, `cache_status`, `max_message`; the lists `methods`, `share_streams`, `metadata` and `share_codes` |
-/// | [`key`](GrpcSingleflightLayer::key) | the switch `ignore_host` |
+/// | [`key`](GrpcSingleflightLayer::key) | the boolean `ignore_host` |
 /// | `identity`, `limits` | as in [`LayerSettings`](super::LayerSettings) |
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -44,7 +45,7 @@ struct KeySettings {
 }
 
 impl GrpcSingleflightLayer {
-    /// Applies [settings from a file](crate::settings). Those that it lacks stay as they are.
+    /// Applies [settings from a file](crate::settings). Settings that the file omits are left unchanged.
     pub fn settings(self, settings: &GrpcSettings) -> Self {
         #[expect(
             clippy::redundant_closure_for_method_calls,

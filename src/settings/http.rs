@@ -11,13 +11,13 @@ use crate::{
     middleware::{HttpCaching, RequestKey, SingleflightLayer},
 };
 
-/// The settings of a [`SingleflightLayer`], for its method [`settings`](SingleflightLayer::settings). All fields are optional.
+/// The configuration of a [`SingleflightLayer`], applied with [`settings`](SingleflightLayer::settings). All fields are optional.
 ///
 /// | section | fields |
 /// |---|---|
 /// | | `mode`, `shadow_sample`, `max_executions`, `ttl`, `stale_while_revalidate`, `stale_if_error`, `cache_status`, `stream_followers`, `share_streams` |
-/// | [`key`](RequestKey) | the lists `headers`, `ignore_query`, `only_query`, `ignore_forwarded` and `path_patterns`; the switches `host`, `ignore_host` and `sort_query` |
-/// | [`identity`](crate::Identity) | the lists `headers`, `ignore_headers` and `ignore_cookies`; the switch `rfc9111_authorization` |
+/// | [`key`](RequestKey) | the lists `headers`, `ignore_query`, `only_query`, `ignore_forwarded` and `path_patterns`; the booleans `host`, `ignore_host` and `sort_query` |
+/// | [`identity`](crate::Identity) | the lists `headers`, `ignore_headers` and `ignore_cookies`; the boolean `rfc9111_authorization` |
 /// | [`limits`](crate::Limits) | one for each method; `overload` is `"bypass"` or `{ refuse = { retry_after = "1s" } }` |
 /// | [`http_caching`](HttpCaching) | one for each method; an empty section turns it on with its defaults |
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -68,7 +68,7 @@ struct CachingSettings {
 }
 
 impl<M> SingleflightLayer<M> {
-    /// Applies [settings from a file](crate::settings). Those that it lacks stay as they are.
+    /// Applies [settings from a file](crate::settings). Settings that the file omits are left unchanged.
     pub fn settings(self, settings: &LayerSettings) -> Self {
         self.with(&settings.mode, |layer, mode| layer.mode(*mode))
             .with(&settings.shadow_sample, |layer, share| layer.shadow_sample(share.0))

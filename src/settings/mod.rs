@@ -1,4 +1,6 @@
-//! Settings from a file or the environment, in any format of [serde](https://serde.rs).
+//! Configuration from a file or environment variables, in any format that [serde](https://serde.rs) supports.
+//!
+//! The [configuration reference](crate::docs::configuration) lists every setting with its default.
 //!
 //! ```
 //! # #[cfg(feature = "json")]
@@ -20,11 +22,11 @@
 //! # #[cfg(not(feature = "json"))] fn main() {}
 //! ```
 //!
-//! - Each field has the name and the meaning of the method that it calls. A missing field leaves its setting as it is, and a list adds
-//!   to what the code has set. Settings that are closures stay in the code.
-//! - Durations are text with units: `"250ms"`, `"5s"`, `"1m 30s"`, `"2h"`. Sizes are numbers of bytes.
-//! - `max_executions` is a number, or `{ name = "postgres", executions = 20 }` for a [limit that several share](crate::ExecutionLimit).
-//! - An unknown field or an invalid value is an error of deserialization, so applying settings never panics.
+//! - Each field has the same name and meaning as the builder method that it calls. A missing field leaves its setting unchanged,
+//!   and a list adds to what the code has set. Settings that take closures can only be set in code.
+//! - Durations are strings with units: `"250ms"`, `"5s"`, `"1m 30s"`, `"2h"`. Sizes are numbers of bytes.
+//! - `max_executions` is a number, or `{ name = "postgres", executions = 20 }` for a [shared limit](crate::ExecutionLimit).
+//! - An unknown field or an invalid value is a deserialization error, so applying settings never panics.
 
 mod backend;
 mod group;
