@@ -62,9 +62,13 @@
 //! - **Never silent.** When the layer stops saving work, a metric counts it and a log line names the remedy.
 //!
 //! There are exceptions. For example, work can run more than once when a leader dies, hangs or is paused, when Redis is
-//! unreachable or loses data, when the key is invalidated while its work runs, or when a caller reaches a wait limit. The
-//! [guarantees guide](docs::guarantees) lists each exception with its bound. A caller that is dropped does not cancel the work
-//! that others wait for, and if the work fails or panics, a waiting caller retries it.
+//! unreachable or loses data, when the key is invalidated while its work runs, or when a caller reaches a wait limit. A failover
+//! that loses writes can bring back an invalidated result. [Strict callers](Group::run_strict) fail closed, and the bound on
+//! waiting applies neither to them nor to the queue of an execution limit. The [guarantees guide](docs::guarantees) lists each
+//! exception with its bound.
+//!
+//! A caller that is dropped does not cancel work that others are waiting for. If the work fails or panics, a waiting caller
+//! retries it.
 //!
 //! The other [guides](docs) cover one task each.
 //!
