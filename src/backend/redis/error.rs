@@ -176,7 +176,7 @@ impl Failure {
             "WRONGPASS" => (ErrorKind::Config, WRONG_LOGIN),
             "NOPERM" => (
                 ErrorKind::Config,
-                "the redis user lacks a right; `ACL LOG` on the server names it, and \"Access rights\" in docs/redis.md lists all",
+                "the redis user lacks a right; `ACL LOG` on the server names it, and \"ACL permissions\" in docs/redis.md lists all",
             ),
             "OOM" => (ErrorKind::Refused, "redis is out of memory; raise maxmemory or set an eviction policy"),
             "NOREPLICAS" => (ErrorKind::Refused, "redis has too few replicas to accept writes; check its replicas"),
