@@ -1,4 +1,4 @@
-# Alert rules for Prometheus. docs/operations.md explains the metrics.
+# Alert rules for Prometheus. docs/observability.md explains the metrics.
 groups:
   - name: singleflight
     rules:
@@ -50,4 +50,4 @@ groups:
           summary: "Redis refuses the user, password or rights of {{ $labels.instance }}"
           description: >-
             The replica works without Redis until this is corrected. Its log contains the reason. Compare the password with that of
-            the server. `ACL LOG` on the server names a missing right, and the section "Access rights" of docs/redis.md lists all.
+            the server. `ACL LOG` on the server names a missing permission, and "ACL permissions" in docs/redis.md lists them all.
