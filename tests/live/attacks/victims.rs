@@ -109,7 +109,7 @@ async fn attackers_have_a_bounded_effect_on_others() {
         };
         let calm = measure("no attacker", 0, 1).await;
         let one = measure("1 connection", 1, 1).await;
-        // For docs/security.md.
+        // For docs/performance.md.
         measure("3 connections", 3, 1).await;
         measure("10 connections", 10, 1).await;
         measure("100 streams", 1, 100).await;
