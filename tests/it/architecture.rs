@@ -1,6 +1,7 @@
 //! Checks the sources against the rules in ARCHITECTURE.md and CONTRIBUTING.md.
 
 mod circles;
+mod configuration;
 mod links;
 mod source;
 

@@ -12,7 +12,7 @@ struct Config {
 }
 
 fn file_of_the_guide() -> &'static str {
-    let (_, rest) = include_str!("../../docs/rollout.md").split_once("```toml\n").unwrap();
+    let (_, rest) = include_str!("../../docs/configuration.md").split_once("```toml\n").unwrap();
     rest.split_once("```").unwrap().0
 }
 
