@@ -146,7 +146,7 @@ async fn options_are_off_by_default() {
 #[test]
 fn guide_lists_all_rules() {
     let rows =
-        include_str!("../../../docs/caching.md").lines().skip_while(|line| !line.starts_with("| RFC | rule | test"));
+        include_str!("../../../docs/http-rules.md").lines().skip_while(|line| !line.starts_with("| RFC | rule | test"));
     let listed = rows.skip(2).map_while(|row| row.rsplit('`').nth(1));
     assert_eq!(listed.collect::<Vec<_>>(), rules(RULES).map(|(rule, _)| rule).collect::<Vec<_>>());
 }
