@@ -10,6 +10,7 @@
 //! | coalesce gRPC calls and outgoing requests | [`grpc_and_clients`] |
 //! | coalesce database queries, batches and other work | [`group`] |
 //! | take a distributed lock, or run a job once | [`locks`] |
+//! | make a retried `POST` take effect once | [`idempotency`] |
 //! | try the layer in shadow mode, and read settings from a file | [`rollout`] |
 //! | test a service that uses the layer | [`testing`] |
 //! | connect to Redis with TLS, Sentinel, Cluster or an ACL user | [`redis`] |

@@ -31,6 +31,7 @@
 //! |---|---|
 //! | [`SingleflightLayer`] | Requests to an HTTP service or client. The [`middleware`] module explains what is shared. |
 //! | [`GrpcSingleflightLayer`] | Calls to read-only gRPC methods. |
+//! | [`IdempotencyLayer`] | Writes with an `Idempotency-Key`, which must take effect once however often they are retried. |
 //! | [`Group`] | Any other work that has a key and a result, such as a database query or a nightly job. |
 //! | [`Mutex`] | A distributed lock, for critical sections that must not overlap. |
 //!
@@ -78,6 +79,7 @@
 //! - `json` (default): [`Group::new`] with values that implement `serde::Serialize`, and [`BodyKey::json`].
 //! - `axum` (default): support for `Router::nest` of axum 0.8, and `Option<Outcome>` as an extractor.
 //! - `tracing` (default): logs why work was not saved, and adds spans for requests that lead or wait.
+//! - `idempotency`: [`IdempotencyLayer`].
 //! - `graphql`: [`BodyKey::graphql`].
 //! - `tls-rustls` or `tls-native`: TLS connections to Redis. `tls-rustls-no-provider` is for applications that use `aws-lc-rs`.
 //! - `metrics`: counts requests, executions and failures through the [`metrics`](https://docs.rs/metrics) facade.
