@@ -37,6 +37,7 @@ const MAX_WITHDRAWN: usize = 16;
 /// One request that wants to run its handler.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Attempt {
+    /// Differs for each attempt, also of one request.
     pub owner: Owner,
     /// The hash of the key, the method, the URI and the body.
     pub request: [u8; 32],
@@ -45,37 +46,49 @@ pub struct Attempt {
 /// An operation on one key. Each may arrive late, or more than once.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Operation {
-    /// Marks the key as started, or renews the lease. With `reruns`, an unknown outcome is no obstacle.
+    /// Marks the key as started, or renews the lease.
     Begin {
+        /// The attempt that asks.
         attempt: Attempt,
+        /// The time until its outcome counts as unknown.
         lease: Duration,
+        /// An unknown outcome is no obstacle.
         reruns: bool,
     },
+    /// Ends the lease of an attempt.
     End(Attempt, Ending),
     /// Replaces an unknown outcome with a response, or makes the key unused.
     Resolve(Option<Bytes>),
+    /// Changes nothing.
     Read,
 }
 
 /// What has become of an attempt.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Ending {
+    /// Retries receive this encoded response.
     Response(Bytes),
     /// It had no effect.
     Withdrawn,
+    /// It may have had an effect, and has left no response.
     Unknown,
 }
 
 /// The state of a key, as an operation has found it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Reply {
+    /// The key has no marker.
     Unused,
-    /// The key belongs to the attempt that has asked. `is_rerun` tells that an earlier attempt may have had an effect.
+    /// The key belongs to the attempt that has asked.
     Owned {
+        /// Greater than that of each earlier attempt.
         fence: Fence,
+        /// An earlier attempt may have had an effect.
         is_rerun: bool,
     },
+    /// Another attempt holds the lease.
     Running,
+    /// The key has this encoded response.
     Completed(Bytes),
     /// The attempt with this fence has left no response.
     Unknown(Fence),
