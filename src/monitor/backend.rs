@@ -5,10 +5,7 @@ use std::{
     fmt,
     future::Future,
     pin::Pin,
-    sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
     task::{Context, Poll, ready},
     time::Duration,
 };
@@ -41,7 +38,17 @@ struct State {
     connections: Mutex<Connections>,
     /// The servers whose breaker is open.
     broken: Mutex<BTreeSet<String>>,
-    has_named_policy: AtomicBool,
+    eviction: Mutex<Eviction>,
+}
+
+/// What decides the warning about an eviction policy. The connection and the layer may come in either order.
+#[derive(Debug, Default)]
+struct Eviction {
+    /// The address of a server that evicts, and its policy.
+    server: Option<(String, String)>,
+    has_idempotency_keys: bool,
+    /// The policy that the log has recommended.
+    advice: Option<&'static str>,
 }
 
 /// The connections by server and purpose, each with the reason if it is lost.
@@ -107,13 +114,35 @@ impl BackendMonitor {
         );
     }
 
-    /// Warns of an eviction policy, once.
-    pub(crate) fn risky_eviction(&self, address: &str, policy: &str) {
-        if !self.0.has_named_policy.swap(true, Ordering::Relaxed) {
+    /// Notes that a server evicts keys when it is full.
+    pub(crate) fn evicts(&self, address: &str, policy: &str) {
+        self.check_eviction(|eviction| eviction.server = Some((address.to_owned(), policy.to_owned())));
+    }
+
+    /// Notes that the servers hold idempotency keys, which no policy may evict.
+    #[cfg(feature = "idempotency")]
+    pub(crate) fn holds_idempotency_keys(&self) {
+        self.check_eviction(|eviction| eviction.has_idempotency_keys = true);
+    }
+
+    /// Applies a change, and warns once of a risky policy.
+    fn check_eviction(&self, change: impl FnOnce(&mut Eviction)) {
+        let mut eviction = self.0.eviction.lock().unwrap_or_else(PoisonError::into_inner);
+        change(&mut eviction);
+        let Some((address, policy)) = eviction.server.clone() else { return };
+        let (risk, advice) = if eviction.has_idempotency_keys {
+            ("idempotency keys, whose requests then run again", "noeviction")
+        } else {
+            // A held lock is renewed often, but it is young and expires soon. So only eviction by last use spares it.
+            ("held locks, running flights or the list of purges", "volatile-lru")
+        };
+
+        let is_new = policy != advice && eviction.advice.replace(advice) != Some(advice);
+        drop(eviction);
+        if is_new {
             log!(
                 WARN,
-                "redis at {address} has maxmemory-policy {policy}, so when it is full it may evict held locks, running flights or the \
-                 list of purges; set volatile-lru"
+                "redis at {address} has maxmemory-policy {policy}, so when it is full it may evict {risk}; set {advice}"
             );
         }
     }

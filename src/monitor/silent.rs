@@ -151,7 +151,9 @@ impl BackendMonitor {
 
     pub(crate) fn new_primary(&self, _: &str, _: &impl fmt::Display) {}
     pub(crate) fn restarted(&self, _: &str) {}
-    pub(crate) fn risky_eviction(&self, _: &str, _: &str) {}
+    pub(crate) fn evicts(&self, _: &str, _: &str) {}
+    #[cfg(feature = "idempotency")]
+    pub(crate) fn holds_idempotency_keys(&self) {}
     pub(crate) fn breaker(&self, _: &str, _: bool) {}
 
     pub(crate) fn connection(&self, _: &Arc<str>, _: &'static str) -> ConnectionMonitor {

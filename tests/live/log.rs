@@ -7,7 +7,10 @@ use std::{
 };
 
 use tokio::time::sleep;
-use tower_singleflight::backend::{Backend, Redis};
+use tower_singleflight::{
+    IdempotencyLayer,
+    backend::{Backend, Redis},
+};
 use tracing::{Level, subscriber::DefaultGuard};
 
 use crate::support::{
@@ -167,5 +170,21 @@ async fn risky_eviction_policy_is_named_once() {
 
         let lines = log.lines();
         assert_eq!(lines.matches(&format!("maxmemory-policy {policy}")).count(), warnings, "{lines}");
+    }
+}
+
+/// Fails if the policy that suits a cache passes without a warning, although it would let a payment run twice.
+#[tokio::test]
+async fn any_eviction_policy_is_named_for_idempotency_keys() {
+    for (policy, warnings) in [("volatile-lru", 1), ("noeviction", 0)] {
+        let server = Server::start_with(&["--maxmemory", "100mb", "--maxmemory-policy", policy]);
+        let (log, _subscriber) = Log::install();
+        let redis = Redis::connect(&server.url(), APP).await.unwrap();
+        for name in ["payments", "refunds"] {
+            drop(IdempotencyLayer::new(redis.clone(), name, |_| Some("ada")));
+        }
+
+        let lines = log.lines();
+        assert_eq!(lines.matches("set noeviction").count(), warnings, "{lines}");
     }
 }

@@ -193,9 +193,8 @@ impl Endpoint {
         if has_purged {
             self.events.monitor.restarted(address);
         }
-        // A held lock is renewed often, but it is young and expires soon. So only eviction by last use spares it.
-        if !matches!(policy, "" | "noeviction" | "volatile-lru") {
-            self.events.monitor.risky_eviction(address, policy);
+        if !matches!(policy, "" | "noeviction") {
+            self.events.monitor.evicts(address, policy);
         }
     }
 

@@ -178,7 +178,10 @@ impl Failure {
                 ErrorKind::Config,
                 "the redis user lacks a right; `ACL LOG` on the server names it, and \"ACL permissions\" in docs/redis.md lists all",
             ),
-            "OOM" => (ErrorKind::Refused, "redis is out of memory; raise maxmemory or set an eviction policy"),
+            "OOM" => (
+                ErrorKind::Refused,
+                "redis is out of memory; raise maxmemory, or set an eviction policy if it holds no idempotency keys",
+            ),
             "NOREPLICAS" => (ErrorKind::Refused, "redis has too few replicas to accept writes; check its replicas"),
             "LOADING" => (ErrorKind::Refused, "redis is still loading its data; try again later"),
             "BUSY" => (ErrorKind::Refused, "redis is busy with a script; check for long-running scripts"),
