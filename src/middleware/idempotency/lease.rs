@@ -24,7 +24,7 @@ const MAX_RETRIES: Duration = Duration::from_secs(3600);
 /// The idempotency keys of one layer.
 #[derive(Clone)]
 pub(super) struct Keys {
-    name: Arc<str>,
+    pub(super) name: Arc<str>,
     pub(super) store: Arc<dyn AttemptStore>,
     pub(super) unfinished: Arc<Unfinished>,
     pub(super) monitor: Monitor,

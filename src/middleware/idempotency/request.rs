@@ -1,5 +1,7 @@
 //! What identifies a request: its key, and the hash that tells a retry from another request with that key.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, request::Parts};
 use sha2::{Digest, Sha256};
@@ -17,6 +19,7 @@ const MAX_KEY: usize = 255;
 /// middleware can then [resolve](super::IdempotencyHandle) the key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IdempotencyKey {
+    pub(super) layer: Arc<str>,
     pub(super) scope: Bytes,
     pub(super) key: String,
     pub(super) fence: Fence,

@@ -99,11 +99,14 @@ where
     fn call(&mut self, request: Request<B>) -> Self::Future {
         let method = request.method();
         let needs_key = self.config.requires_key && matches!(*method, Method::POST | Method::PATCH);
-        if !method.is_safe() && (needs_key || request.headers().contains_key(&IDEMPOTENCY_KEY)) {
+        // A layer that is applied twice, such as to a router and to one of its routes, would wait for itself.
+        let outer = request.extensions().get::<IdempotencyKey>();
+        let applies = !method.is_safe() && outer.is_none_or(|key| key.layer != self.config.keys.name);
+        if applies && (needs_key || request.headers().contains_key(&IDEMPOTENCY_KEY)) {
             return Box::pin(serve(Arc::clone(&self.config), self.inner.clone(), request));
         }
 
-        if !method.is_safe() {
+        if applies {
             let mut monitored = self.config.keys.monitor.request(|| original_path(&request));
             monitored.set(|| RequestOutcome::Bypassed(Problem::MISSING_KEY.name));
         }
@@ -199,7 +202,8 @@ async fn admit<B: Body<Data = Bytes>>(config: &Config, request: Request<B>) -> R
         config.keys.monitor.warn("a request has an idempotency key and no scope: authenticate it outside this layer");
         return Err(Problem::MISSING_SCOPE);
     };
-    let names = IdempotencyKey { scope, key, fence: Fence::NONE, is_rerun: false };
+    let names =
+        IdempotencyKey { layer: Arc::clone(&config.keys.name), scope, key, fence: Fence::NONE, is_rerun: false };
 
     let mut body = buffer(body, config.max_request_body).await;
     let (content, _) = whole(&mut body, config.max_request_body)?;

@@ -121,6 +121,17 @@ async fn nested_routers_tell_their_prefixes_apart() {
 }
 
 #[tokio::test]
+async fn layer_that_is_applied_twice_does_not_wait_for_itself() {
+    let layer = layer(Memory::new()).wait_timeout(Duration::ZERO);
+    let app = Router::new().route("/201", post(async || "paid").layer(layer.clone())).layer(layer);
+    for is_replayed in [false, true] {
+        let response = app.clone().oneshot(payment("a")).await.unwrap();
+        assert_eq!(response.status(), 200);
+        assert_eq!(response.headers().contains_key("idempotent-replayed"), is_replayed);
+    }
+}
+
+#[tokio::test]
 async fn missing_or_malformed_key_receives_400() {
     on_both(async |[backend, _]| {
         let optional = layer(backend);
