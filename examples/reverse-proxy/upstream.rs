@@ -136,6 +136,11 @@ impl UpstreamClient {
         let dedicated = request.extensions_mut().remove::<Dedicated>();
         let is_websocket = request.headers().contains_key(UPGRADE);
         let http2 = if dedicated.is_none() && !is_websocket { self.http2.as_ref() } else { None };
+        // If the upstream closed a pooled connection just now, nobody could tell whether the request had an effect.
+        #[cfg(feature = "idempotency")]
+        let dedicated = dedicated.or_else(|| {
+            request.extensions().get::<tower_singleflight::idempotency::IdempotencyKey>().map(|_| Dedicated::default())
+        });
         self.address(&mut request, http2.is_some());
         let (head, body) = request.into_parts();
         let (body, sent) = forward(body.map_err(axum::Error::into_inner), self.body_timeout);

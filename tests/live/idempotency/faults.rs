@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use axum::Router;
+use axum::{Router, serve::ListenerExt};
 use tokio::net::TcpListener;
 use tower_singleflight::{backend::Redis, idempotency::KeyState};
 
@@ -137,7 +137,11 @@ async fn proxies_send_a_retried_post_upstream_once() {
             assert_ne!(uri.path(), "/crash", "the upstream closes the connection");
             format!("run {run}")
         });
-        let listener = TcpListener::bind(&upstream).await.unwrap();
+        let connections = Arc::new(AtomicUsize::new(0));
+        let count = Arc::clone(&connections);
+        let listener = TcpListener::bind(&upstream).await.unwrap().tap_io(move |_| {
+            count.fetch_add(1, Ordering::Relaxed);
+        });
         tokio::spawn(async { axum::serve(listener, app).await });
 
         let (first, second) = tokio::join!(post(0, "/pay", "ada"), post(1, "/pay", "ada"));
@@ -148,6 +152,7 @@ async fn proxies_send_a_retried_post_upstream_once() {
         assert_eq!(post(0, "/crash", "ada").await.status(), 502);
         assert!(post(1, "/crash", "ada").await.body().contains("outcome-unknown"));
         assert_eq!(runs.load(Ordering::Relaxed), 3);
+        assert_eq!(connections.load(Ordering::Relaxed), 3, "a pooled connection could close just as it is used");
     })
     .await;
 }
