@@ -10,6 +10,7 @@ use axum::{
     http::{Response, StatusCode, Uri},
     routing::get,
 };
+use cachekit::{CacheKit, CacheKitBuilder, CachekitError, interop::InteropValue};
 use tower::{ServiceBuilder, util::MapResponseLayer};
 
 use crate::{
@@ -24,6 +25,7 @@ pub const TTL: Duration = Duration::from_secs(600);
 pub enum Library {
     Singleflight,
     Amalgam,
+    Cachekit,
     TowerHttpCache,
     Hitbox,
     AxumResponseCache,
@@ -39,8 +41,15 @@ pub enum Store<'a> {
 }
 
 impl Library {
-    pub const ALL: [Self; 6] =
-        [Self::Singleflight, Self::Amalgam, Self::TowerHttpCache, Self::Hitbox, Self::AxumResponseCache, Self::Moka];
+    pub const ALL: [Self; 7] = [
+        Self::Singleflight,
+        Self::Amalgam,
+        Self::Cachekit,
+        Self::TowerHttpCache,
+        Self::Hitbox,
+        Self::AxumResponseCache,
+        Self::Moka,
+    ];
 
     /// Returns the name of the crate.
     pub fn name(self) -> &'static str {
@@ -50,6 +59,7 @@ impl Library {
             Self::Hitbox => "hitbox",
             Self::AxumResponseCache => "axum-response-cache",
             Self::Amalgam => "amalgam-cache",
+            Self::Cachekit => "cachekit-rs",
             Self::Moka => "moka",
         }
     }
@@ -58,9 +68,14 @@ impl Library {
         !matches!(self, Self::AxumResponseCache | Self::Moka)
     }
 
+    /// Returns `true` if the cache works without a server.
+    pub fn supports_process(self) -> bool {
+        self != Self::Cachekit
+    }
+
     /// Returns `true` if the handler calls the cache, so that the application decides which requests are equal and what is cached.
     pub fn is_called_by_handler(self) -> bool {
-        matches!(self, Self::Amalgam | Self::Moka)
+        matches!(self, Self::Amalgam | Self::Cachekit | Self::Moka)
     }
 
     /// Starts a replica of the application with this cache.
@@ -81,6 +96,10 @@ impl Library {
             },
             Self::AxumResponseCache => app().layer(axum_response_cache::CacheLayer::with_lifespan(TTL)),
             Self::Amalgam => amalgam(store, query.clone()).await,
+            Self::Cachekit => match store {
+                Store::Process => panic!("cachekit-rs needs a server"),
+                Store::Redis(url) => cachekit(CacheKit::production(url).await.unwrap(), query.clone()),
+            },
             Self::Moka => moka(query.clone()),
         }
     }
@@ -90,6 +109,11 @@ impl Library {
 pub async fn singleflight_with_near_cache(url: &str, query: &Query) -> Router {
     let redis = tower_singleflight::backend::Redis::builder("near").near_cache(16 << 20).connect(url).await.unwrap();
     singleflight_layers(redis, query)
+}
+
+/// Returns the application with a `cachekit-rs` that asks Redis for every hit.
+pub async fn cachekit_without_l1(url: &str, query: &Query) -> Router {
+    cachekit(CacheKit::production(url).await.unwrap().no_l1(), query.clone())
 }
 
 async fn singleflight(store: Store<'_>, query: &Query) -> Router {
@@ -185,6 +209,37 @@ async fn amalgam(store: Store<'_>, query: Query) -> Router {
         let query = query.clone();
         let page = |_| async move { Ok::<_, Infallible>(text(query.run().await, "everyone")) };
         cache.get_or_set(uri.path(), page).await.map_err(|_| StatusCode::INTERNAL_SERVER_ERROR)
+    };
+    Router::new().route("/{page}", get(page))
+}
+
+/// The macro takes the fill lock. Plain `get` and `set` do not.
+fn cachekit(builder: CacheKitBuilder, query: Query) -> Router {
+    /// Every argument of a cached function is part of its key, so the query travels with the path.
+    #[derive(Clone)]
+    struct Page {
+        uri: Uri,
+        query: Query,
+    }
+
+    impl From<Page> for InteropValue {
+        fn from(page: Page) -> Self {
+            page.uri.path().into()
+        }
+    }
+
+    // The macro accepts only a literal as the TTL.
+    const _: () = assert!(TTL.as_secs() == 600);
+
+    #[cachekit::cachekit(client = cache, ttl = 600, interop = "page", namespace = "caches")]
+    async fn load(cache: &CacheKit, page: Page) -> Result<String, CachekitError> {
+        Ok(text(page.query.run().await, "everyone"))
+    }
+
+    let cache = Arc::new(builder.build().unwrap());
+    let page = async move |uri: Uri| {
+        let page = Page { uri, query: query.clone() };
+        load(&cache, page).await.map_err(|_| StatusCode::INTERNAL_SERVER_ERROR)
     };
     Router::new().route("/{page}", get(page))
 }

@@ -10,7 +10,7 @@ use tokio::task::JoinSet;
 
 use crate::{
     app::{Query, text},
-    caches::{Library, Store, singleflight_with_near_cache},
+    caches::{Library, Store, cachekit_without_l1, singleflight_with_near_cache},
     fleet::get,
     server::Server,
     turns::{TURNS, shortest},
@@ -48,12 +48,20 @@ pub async fn run() {
     let (redis, query) = (Server::start(), Query::new(Duration::ZERO));
     let mut rows = Vec::new();
     for library in Library::ALL {
-        let in_process = library.replica(Store::Process, &query).await;
+        let in_process = match library.supports_process() {
+            true => Some(library.replica(Store::Process, &query).await),
+            false => None,
+        };
         let in_redis = match library.supports_redis() {
             true => Some(library.replica(Store::Redis(redis.url()), &query).await),
             false => None,
         };
-        rows.push(Row::new(&format!("`{}`", library.name()), Some(in_process), in_redis));
+        rows.push(Row::new(&format!("`{}`", library.name()), in_process, in_redis));
+
+        if library == Library::Cachekit {
+            let without_l1 = cachekit_without_l1(redis.url(), &query).await;
+            rows.push(Row::new("`cachekit-rs`, no L1", None, Some(without_l1)));
+        }
     }
     let near = singleflight_with_near_cache(redis.url(), &query).await;
     rows.insert(1, Row::new("`tower-singleflight`, near cache", None, Some(near)));
