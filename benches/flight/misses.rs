@@ -21,23 +21,24 @@ const TURNS: u32 = 6;
 
 const TTL: Duration = Duration::from_secs(60);
 
-const BEGIN: &str = concat!(
-    include_str!("../../src/backend/redis/scripts/lib.lua"),
-    "\n",
-    include_str!("../../src/backend/redis/scripts/flight.lua"),
-    "\n",
-    include_str!("../../src/backend/redis/scripts/variants.lua"),
-    "\n",
-    include_str!("../../src/backend/redis/scripts/begin.lua")
-);
+/// The shared functions of each script, and its own file.
+const BEGIN: [&str; 2] = [
+    concat!(
+        include_str!("../../src/backend/redis/scripts/lib.lua"),
+        include_str!("../../src/backend/redis/scripts/flight.lua"),
+        include_str!("../../src/backend/redis/scripts/variants.lua"),
+        include_str!("../../src/backend/redis/scripts/superseded.lua"),
+    ),
+    include_str!("../../src/backend/redis/scripts/begin.lua"),
+];
 
-const COMPLETE: &str = concat!(
-    include_str!("../../src/backend/redis/scripts/lib.lua"),
-    "\n",
-    include_str!("../../src/backend/redis/scripts/flight.lua"),
-    "\n",
-    include_str!("../../src/backend/redis/scripts/complete.lua")
-);
+const COMPLETE: [&str; 2] = [
+    concat!(
+        include_str!("../../src/backend/redis/scripts/lib.lua"),
+        include_str!("../../src/backend/redis/scripts/flight.lua"),
+    ),
+    include_str!("../../src/backend/redis/scripts/complete.lua"),
+];
 
 /// Compares misses with empty work, each for a new key, with the scripts of such a miss.
 pub async fn run(server: &Server) {
@@ -89,7 +90,9 @@ struct Scripts {
 
 impl Scripts {
     fn new(connection: &MultiplexedConnection) -> Self {
-        let [begin, complete] = [BEGIN, COMPLETE].map(|source| Arc::new(Script::new(source)));
+        let sources =
+            [BEGIN, COMPLETE].map(|[shared, own]| own.replace("-- The shared functions are inserted here.", shared));
+        let [begin, complete] = sources.map(|source| Arc::new(Script::new(&source)));
         Self { connection: connection.clone(), begin, complete }
     }
 
@@ -100,8 +103,7 @@ impl Scripts {
         let mut begin = self.begin.prepare_invoke();
         begin.key(&record).key(&state);
         begin.arg(&owner).arg(&inbox).arg(750_000).arg(60_000_000).arg(channel).arg(&digest);
-        let (reply, fence): (u8, u64) = begin.invoke_async(&mut self.connection).await.unwrap();
-        assert_eq!(reply, 2);
+        let fence: u64 = begin.invoke_async(&mut self.connection).await.unwrap();
         let (total, body) = (TTL.as_millis() as u64, [0; 114]);
         let mut complete = self.complete.prepare_invoke();
         complete.key(&record).key(&state);

@@ -23,6 +23,21 @@ use crate::{
 /// The lifetime of an uploaded record that no script has stored.
 const UPLOAD_TTL: Duration = Duration::from_secs(30);
 
+// The replies of `begin.lua`.
+const HIT: u64 = 1;
+const LEAD: u64 = 2;
+const FOLLOW: u64 = 3;
+const STALE: u64 = 4;
+const UNCACHEABLE: u64 = 5;
+const POISONED: u64 = 6;
+
+// The replies of `complete.lua`.
+const SUPERSEDED: u64 = 0;
+const STORED: u64 = 1;
+const UPLOAD_MISSING: u64 = 2;
+const STORED_BEFORE: u64 = 3;
+const AWAITED: u64 = 4;
+
 /// A record as `begin.lua` saw it.
 struct SeenRecord {
     fence: Fence,
@@ -78,6 +93,12 @@ impl Server {
             let signs = purges.signs();
             let (reply, body) = connection.call(None, &call, read.as_ref()).await?;
             let body = if read.is_some() { purges.record_in(body, signs) } else { body };
+            if let Value::Int(_) = reply {
+                // The usual lead is a bare fence, because an array costs Redis more to convert.
+                let fence = Fence(number(&reply, 0)?);
+                self.clock.set(sent, fence);
+                return Ok(Begun::Lead { fence, failures: 0, is_uncacheable: false, previous: None, watch });
+            }
             if read.is_none() && has_record(&reply)? {
                 read = Some(purges.read_with(&name));
                 continue;
@@ -85,31 +106,31 @@ impl Server {
             // The record can be replaced between the script and the read. Its fence shows that.
             let found = |seen: SeenRecord| self.remember(key, body, &seen, sent);
             match number(&reply, 0)? {
-                1 => {
+                HIT => {
                     if let Some(found) = found(seen(&reply, 1)?) {
                         return Ok(Begun::Hit(found));
                     }
                 }
-                2 => {
+                LEAD => {
                     let previous = if has_record(&reply)? { found(seen(&reply, 3)?) } else { None };
                     let failures = u32::try_from(number_or_zero(&reply, 2)?).unwrap_or(u32::MAX);
                     let (fence, is_uncacheable) = (Fence(number(&reply, 1)?), number_or_zero(&reply, 5)? == 1);
                     self.clock.set(sent, fence);
                     return Ok(Begun::Lead { fence, failures, is_uncacheable, previous, watch });
                 }
-                3 => {
+                FOLLOW => {
                     let left = Duration::from_micros(number(&reply, 2)?);
                     let fence = Fence(number(&reply, 1)?);
                     let head = body_at(reply, 3).and_then(|head| record::read(head, key, fence));
                     return Ok(Begun::Follow { fence, left, watch: watch.with_offer(head) });
                 }
-                4 => {
+                STALE => {
                     if let Some(found) = found(seen(&reply, 1)?) {
                         return Ok(Begun::Stale(found));
                     }
                 }
-                5 => return Ok(Begun::Uncacheable(Duration::from_micros(number(&reply, 1)?))),
-                6 => return Ok(Begun::Poisoned),
+                UNCACHEABLE => return Ok(Begun::Uncacheable(Duration::from_micros(number(&reply, 1)?))),
+                POISONED => return Ok(Begun::Poisoned),
                 _ => return Err(Failure::unexpected_reply(&reply)),
             }
         }
@@ -140,8 +161,8 @@ impl Server {
             let (keys, family) = (&[&*name, &*state], family.as_deref());
             let call = ScriptCall { script: &script::COMPLETE, keys, family, args: &args };
             match number(&self.commands.call(None, &call, None).await?.0, 0)? {
-                4 => {}
-                0 => return Ok(Completed::Superseded),
+                AWAITED => {}
+                SUPERSEDED => return Ok(Completed::Superseded),
                 _ => return Ok(Completed::Stored),
             }
         }
@@ -152,8 +173,8 @@ impl Server {
         })?;
         match number(&reply, 0)? {
             // The record may have been invalidated since the lost reply, so it is neither known nor kept.
-            3 => Ok(Completed::Stored),
-            1 => {
+            STORED_BEFORE => Ok(Completed::Stored),
+            STORED => {
                 let Record { lifetimes, cost, trace, tags, payload } = record.clone();
                 let found = Found { fence, age: Duration::ZERO, lifetimes, cost, trace, tags, payload };
                 self.local.keep(key, exchange, Some(&found));
@@ -162,8 +183,8 @@ impl Server {
                 self.local.known.insert(key.digest(), KnownRecord { fence, stored: sent, fresh_until, size });
                 Ok(Completed::Stored)
             }
-            0 => Ok(Completed::Superseded),
-            2 => Err(Failure { kind: ErrorKind::Unavailable, ..upload_lost() }),
+            SUPERSEDED => Ok(Completed::Superseded),
+            UPLOAD_MISSING => Err(Failure { kind: ErrorKind::Unavailable, ..upload_lost() }),
             _ => Err(Failure::unexpected_reply(&reply)),
         }
     }
@@ -288,8 +309,8 @@ fn seen(reply: &Value, index: usize) -> Result<SeenRecord, Failure> {
 /// Returns whether the reply to a begin describes a record.
 fn has_record(reply: &Value) -> Result<bool, Failure> {
     Ok(match number(reply, 0)? {
-        1 | 4 => true,
-        2 => number_or_zero(reply, 3)? > 0,
+        HIT | STALE => true,
+        LEAD => number_or_zero(reply, 3)? > 0,
         _ => false,
     })
 }

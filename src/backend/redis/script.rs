@@ -4,17 +4,21 @@ use std::sync::LazyLock;
 
 use redis::Cmd;
 
-/// A Lua script: `lib.lua`, followed by its own files.
+/// The line at which a script receives the shared functions, if not at its start. Lua creates each function again on every call, so a
+/// script can handle its most common case above this line.
+const SHARED_FUNCTIONS: &str = "-- The shared functions are inserted here.";
+
+/// A Lua script: `lib.lua` and other files with shared functions, and last its own file.
 #[derive(Debug)]
 pub(super) struct Script {
-    source: &'static str,
+    source: String,
     hash: String,
 }
 
 macro_rules! script {
     ($name:ident, $($file:literal),+) => {
         pub(super) static $name: LazyLock<Script> =
-            LazyLock::new(|| Script::new(concat!(include_str!("scripts/lib.lua"), $("\n", include_str!($file)),+)));
+            LazyLock::new(|| Script::new(&[include_str!("scripts/lib.lua"), $(include_str!($file)),+]));
     };
 }
 
@@ -67,8 +71,12 @@ pub(super) struct ScriptCall<'a> {
 }
 
 impl Script {
-    fn new(source: &'static str) -> Self {
-        Self { source, hash: redis::Script::new(source).get_hash().to_owned() }
+    fn new(files: &[&str]) -> Self {
+        let (own, shared) = files.split_last().expect("a script has a file");
+        let (before, after) = own.split_once(SHARED_FUNCTIONS).unwrap_or(("", own));
+        let source = [before, &shared.join("\n"), "\n", after].concat();
+
+        Self { hash: redis::Script::new(&source).get_hash().to_owned(), source }
     }
 }
 
@@ -78,7 +86,7 @@ impl ScriptCall<'_> {
     }
 
     pub(super) fn by_source(&self) -> Cmd {
-        self.command("EVAL", self.script.source)
+        self.command("EVAL", &self.script.source)
     }
 
     fn command(&self, name: &str, script: &str) -> Cmd {

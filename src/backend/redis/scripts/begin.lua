@@ -13,12 +13,27 @@
 --       9 fence of a purged record
 --      10 1 to ignore the record because the caller cannot use it: it has another key, or an unknown format
 -- Returns {1, fence, age}                                    hit
---         {2, fence, failures, previous fence or 0, its age, 1 if uncacheable} lead; only {2, fence} if the others are 0
+--         {2, fence, failures, previous fence or 0, its age, 1 if uncacheable} lead; only the fence if the others are 0
 --         {3, fence, rest of the lease (us), head or nothing} follow
 --         {4, fence, age}                                    stale, and another replica refreshes it
 --         {5, us}                                            uncacheable for this time
 --         {6}                                                poisoned: too many leaders failed or died
 -- Ages are in milliseconds.
+
+-- Most misses find neither a record nor a state. They take the lease as the end of this script does, but with one command less, and
+-- before any function is defined.
+if not KEYS[3] and not ARGV[7] and redis.call('EXISTS', KEYS[1], KEYS[2]) == 0 then
+  local call, format = redis.call, string.format
+  local time = call('TIME')
+  local now, lease = time[1] * 1000000 + time[2], ARGV[3] + 0
+  call('HSET', KEYS[2], 'f', format('%d', now), 'o', ARGV[1], 'i', ARGV[2], 'd', format('%d', now + lease), 'l', ARGV[3])
+  call('PEXPIRE', KEYS[2], format('%d', math.ceil((lease + ARGV[4]) / 1000)))
+  return now
+end
+
+-- The shared functions are inserted here.
+
+local HIT, LEAD, FOLLOW, STALE, UNCACHEABLE, POISONED = 1, 2, 3, 4, 5, 6
 
 local owner, inbox, retention = ARGV[1], ARGV[2], tonumber(ARGV[4])
 local primary = KEYS[3]
@@ -35,7 +50,7 @@ if usable then
   local followed = tonumber(ARGV[7] or 0)
   local is_fresh = record.age < record.fresh and record.fence ~= tonumber(ARGV[8])
   if (followed > 0 and record.fence >= followed) or is_fresh then
-    return { 1, record.fence, record.age }
+    return { HIT, record.fence, record.age }
   end
 end
 local stale = usable and record.age < record.fresh + record.stale
@@ -50,9 +65,9 @@ local fence, failures, dead, uncacheable = record and record.fence or 0, 0, 0, 0
 
 local function lead()
   if failures == 0 and not usable and uncacheable <= 0 then
-    return { 2, fence }
+    return math.floor(fence)
   end
-  return { 2, fence, failures, usable and record.fence or 0, usable and record.age or 0, uncacheable > 0 and 1 or 0 }
+  return { LEAD, fence, failures, usable and record.fence or 0, usable and record.age or 0, uncacheable > 0 and 1 or 0 }
 end
 
 if state.f then
@@ -106,13 +121,13 @@ if state.f then
     local left = deadline - now
     if left > 0 then
       if stale then
-        return { 4, record.fence, record.age }
+        return { STALE, record.fence, record.age }
       end
       if uncacheable > 0 then
-        return { 5, uncacheable }
+        return { UNCACHEABLE, uncacheable }
       end
       if failures >= 3 then
-        return { 6 }
+        return { POISONED }
       end
       -- The inbox is recorded in the same step, so no result can be stored between this reply and the wait.
       if not string.find(waiting, inbox, 1, true) then
@@ -121,7 +136,7 @@ if state.f then
       if primary then
         note(primary, inbox)
       end
-      return { 3, fence, left, lives ~= false and state.p or nil }
+      return { FOLLOW, fence, left, lives ~= false and state.p or nil }
     end
     if not lives then
       -- A living leader is late, or does not know that it leads.
@@ -133,7 +148,7 @@ if state.f then
     end
   end
   if dead >= 3 then
-    return { 6 }
+    return { POISONED }
   end
   if failures > 0 or state.n then
     redis.call('HSET', KEYS[2], 'n', failures, 'k', dead)

@@ -1,4 +1,4 @@
--- Shared functions. This file precedes every script.
+-- Shared functions. This file precedes every script, or is inserted at the line that a script marks for it.
 --
 -- Times are microseconds on the clock of the server. Lua numbers are exact up to the year 2255.
 --
