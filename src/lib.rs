@@ -117,6 +117,7 @@ mod protocol;
 pub mod protocol;
 mod semantics;
 pub mod settings;
+mod sync;
 
 #[cfg(feature = "idempotency")]
 pub use self::middleware::idempotency::{self, IdempotencyLayer};

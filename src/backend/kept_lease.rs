@@ -3,14 +3,14 @@
 #![cfg_attr(not(feature = "redis"), allow(dead_code, reason = "only a remote store keeps leases"))]
 
 use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
 
 use tokio::time::Instant;
 
 use super::Owner;
-use crate::key::Key;
+use crate::{key::Key, sync::lock};
 
 /// A lease that the backend renews if its flight is too late for that. Dropping it ends this.
 #[derive(Debug)]
@@ -69,7 +69,7 @@ impl Lease {
     }
 
     fn schedule(&self) -> MutexGuard<'_, Schedule> {
-        self.schedule.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.schedule)
     }
 }
 

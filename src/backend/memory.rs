@@ -9,7 +9,7 @@ mod transport;
 use std::{
     fmt,
     num::NonZeroUsize,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
 
@@ -27,6 +27,7 @@ use super::{
 use crate::{
     key::Key,
     protocol::lease::{self, HANDED_OVER, Inbox, RecordInfo},
+    sync::lock,
 };
 
 /// The default number of keys.
@@ -104,7 +105,7 @@ impl Memory {
         let (watches, calls, process_state) = (Watches::default(), Watches::default(), ProcessState::default());
         let ports = Ports::default();
         let inbox = {
-            let mut store = store.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut store = lock(&store);
             let mut inbox = [0; 12];
             inbox[8..].copy_from_slice(&store.next_inbox.to_be_bytes());
             store.next_inbox += 1;
@@ -125,7 +126,7 @@ impl Memory {
     }
 
     fn store(&self) -> MutexGuard<'_, Store> {
-        self.store.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.store)
     }
 }
 

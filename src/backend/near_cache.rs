@@ -7,7 +7,7 @@
 use std::{
     fmt,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, MutexGuard,
         atomic::{AtomicU32, AtomicU64, Ordering},
     },
     time::Duration,
@@ -29,6 +29,7 @@ use crate::{
         near::{BOUND, Inboxes, Known},
         time,
     },
+    sync::lock,
 };
 
 /// The memory for the parts of a copy whose size is not counted.
@@ -132,7 +133,7 @@ impl Counters {
 
 impl Outage {
     fn proved(&self) -> MutexGuard<'_, Proved> {
-        self.proved.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.proved)
     }
 }
 
@@ -226,7 +227,7 @@ impl NearCache {
     }
 
     fn change_inboxes<R>(&self, change: impl FnOnce(&mut Inboxes) -> R) -> R {
-        let mut inboxes = self.inboxes.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut inboxes = lock(&self.inboxes);
         let result = change(&mut inboxes);
         self.connections.store(inboxes.connections(), Ordering::Release);
         self.usable_until.store(inboxes.usable_until().as_micros(), Ordering::Release);

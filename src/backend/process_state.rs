@@ -5,13 +5,15 @@ use std::{
     future::Future,
     pin::pin,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicUsize, Ordering},
     },
     time::Duration,
 };
 
 use tokio::{sync::Notify, time::timeout};
+
+use crate::sync::lock;
 
 /// The state that all callers of one process share through a backend handle, such as the table of running flights.
 ///
@@ -23,7 +25,7 @@ pub struct ProcessState(Arc<Mutex<HashMap<TypeId, Arc<dyn Any + Send + Sync>>>>)
 impl ProcessState {
     /// Returns the shared value of type `S`, and creates it on first use.
     pub(crate) fn get<S: Any + Send + Sync + Default>(&self) -> Arc<S> {
-        let mut shared = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut shared = lock(&self.0);
         let any = shared.entry(TypeId::of::<S>()).or_insert_with(|| Arc::<S>::default());
         Arc::clone(any).downcast().expect("the value of a type id has that type")
     }

@@ -7,7 +7,7 @@ use std::{
     fmt,
     future::Future,
     pin::Pin,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
 };
 
 use bytes::Bytes;
@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
 use super::{BackendError, Fence, Record};
-use crate::key::Key;
+use crate::{key::Key, sync::lock};
 
 /// The largest packet that travels within a message. A larger one is a *parcel*: the store keeps it until its recipient fetches it.
 pub(crate) const MAX_INLINE: usize = 8 << 10;
@@ -96,7 +96,7 @@ impl Ports {
     }
 
     fn table(&self) -> MutexGuard<'_, Table> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 }
 

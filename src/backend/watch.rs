@@ -1,7 +1,7 @@
 use std::{
     collections::{HashMap, HashSet, VecDeque},
     future::poll_fn,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     task::{Context, Poll, Waker},
 };
 
@@ -9,6 +9,7 @@ use super::Found;
 use crate::{
     key::{Digest, Key},
     protocol::lease,
+    sync::lock,
 };
 
 /// The number of notices that may wait for one flight. Further ones are dropped, which only costs latency.
@@ -99,7 +100,7 @@ impl<N> Watches<N> {
     }
 
     fn table(&self) -> MutexGuard<'_, Table<N>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 }
 
@@ -139,7 +140,7 @@ impl Watches {
 
 impl<N> Mailbox<N> {
     fn content(&self) -> MutexGuard<'_, Content<N>> {
-        self.content.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.content)
     }
 
     fn send(&self, notice: N) {

@@ -3,7 +3,7 @@
 use std::{
     future::{Future, poll_fn},
     pin::pin,
-    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, OnceLock},
     task::Poll,
     time::Duration,
 };
@@ -20,10 +20,13 @@ use super::{
     inline_task::InlineTask,
     local_queue::{LocalHolder, LocalQueue, Moment, next_seq, skip_seq},
 };
-use crate::protocol::{
-    lease::Fence,
-    lock::{Extended, TAKEOVER_SEQ_JUMP},
-    quorum::{QuorumResult, STRAGGLER_TIMEOUT, Validity, Vote},
+use crate::{
+    protocol::{
+        lease::Fence,
+        lock::{Extended, TAKEOVER_SEQ_JUMP},
+        quorum::{QuorumResult, STRAGGLER_TIMEOUT, Validity, Vote},
+    },
+    sync::lock,
 };
 
 /// The shortest delay between two renewals, unless the validity ends before.
@@ -311,7 +314,7 @@ impl HeldLock {
     }
 
     fn state(&self) -> MutexGuard<'_, HeldState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 }
 

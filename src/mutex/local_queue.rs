@@ -3,7 +3,7 @@
 use std::{
     collections::HashMap,
     sync::{
-        Arc, Mutex, PoisonError, Weak,
+        Arc, Mutex, Weak,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
@@ -18,6 +18,7 @@ use super::error::Taken;
 use crate::{
     key::Key,
     protocol::{quorum::Validity, time},
+    sync::lock,
 };
 
 /// A time on the clock of [`ProcessLocks`].
@@ -101,7 +102,7 @@ impl ProcessLocks {
 
     /// Returns the queue of a lock. It exists as long as a caller refers to it.
     pub(super) fn queue(&self, key: &Key) -> Arc<LocalQueue> {
-        let mut queues = self.queues.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut queues = lock(&self.queues);
         if let Some(queue) = queues.get(key).and_then(Weak::upgrade) {
             return queue;
         }

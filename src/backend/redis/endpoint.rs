@@ -2,7 +2,7 @@
 
 use std::{
     fmt,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -25,6 +25,7 @@ use super::{
 use crate::{
     backend::{ErrorKind, patient_timeout},
     monitor::{BackendMonitor, ConnectionMonitor},
+    sync::lock,
 };
 
 /// A Redis server with its connection settings.
@@ -148,7 +149,7 @@ impl Endpoint {
             let commands = dialer.commands(&login).await.ok()?;
             matches!(ping(&commands.0).await, Ok(Value::SimpleString(_))).then_some(commands)
         };
-        let last = self.last_access.lock().unwrap_or_else(PoisonError::into_inner).clone()?;
+        let last = lock(&self.last_access).clone()?;
         match open(last).await {
             None if self.credentials.is_some() => open(self.access().await.ok()?).await,
             opened => opened,
@@ -182,7 +183,7 @@ impl Endpoint {
                 self.report(&address, has_purged, &policy);
             }
 
-            *self.last_access.lock().unwrap_or_else(PoisonError::into_inner) = Some(access);
+            *lock(&self.last_access) = Some(access);
             Ok(((connection, link), ends))
         };
         patient_timeout(self.connect_timeout, connect).await.unwrap_or_else(|| Err(Failure::no_answer_from(&address)))

@@ -3,13 +3,14 @@
 use std::{
     collections::BTreeMap,
     fmt,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
 
 use tokio::time::Instant;
 
 use super::{address::Host, endpoint::Endpoint, local::Local, server::Server};
+use crate::sync::lock;
 
 /// The time after its last redirect for which a node is kept. It covers the pause between two renewals of a lock with the default TTL.
 const KEPT: Duration = Duration::from_secs(10);
@@ -49,7 +50,7 @@ impl Guests {
     }
 
     fn nodes(&self) -> MutexGuard<'_, Nodes> {
-        self.nodes.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.nodes)
     }
 }
 

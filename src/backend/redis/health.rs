@@ -11,7 +11,7 @@
 
 use std::{
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, MutexGuard,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -23,7 +23,7 @@ use super::{
     error::{CommandOutcome, Failure},
     pulse::Pulse,
 };
-use crate::{backend::ErrorKind, monitor::BackendMonitor};
+use crate::{backend::ErrorKind, monitor::BackendMonitor, sync::lock};
 
 /// Errors in a row after which no commands are sent. Timeouts do not count as errors.
 const MAX_ERRORS: u32 = 5;
@@ -183,7 +183,7 @@ impl Health {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 }
 

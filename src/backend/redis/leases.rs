@@ -5,7 +5,7 @@
 
 use std::{
     collections::HashMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
 
@@ -30,6 +30,7 @@ use crate::{
     backend::{Fence, LeaderSign, Owner, Renewed},
     key::Key,
     protocol::lease::Inbox,
+    sync::lock,
 };
 
 /// The number of flights in a process from which they use batches. Fewer cost Redis little, and notice a lost notice sooner.
@@ -257,8 +258,4 @@ impl Drop for Batch {
             self.leases.queue(self.kind).clear();
         }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

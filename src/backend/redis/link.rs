@@ -4,7 +4,7 @@ use std::{
     io,
     pin::Pin,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, MutexGuard,
         atomic::{AtomicU64, Ordering},
     },
     task::{Context, Poll, ready},
@@ -17,6 +17,8 @@ use tokio::{
     task::AbortHandle,
     time::{Instant, sleep},
 };
+
+use crate::sync::lock;
 
 /// The size of a write after which the reply is late because the command is still on its way.
 const UPLOAD: usize = 64 * 1024;
@@ -151,7 +153,7 @@ impl Drop for Command<'_> {
 
 impl Activity {
     fn silence(&self) -> MutexGuard<'_, Option<Silence>> {
-        self.silence.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.silence)
     }
 }
 

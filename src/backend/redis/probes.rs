@@ -1,9 +1,6 @@
 //! Commands from the background that find out about the [health](super::health) of a server.
 
-use std::{
-    sync::{Mutex, PoisonError},
-    time::Duration,
-};
+use std::{sync::Mutex, time::Duration};
 
 use tokio::{
     sync::watch,
@@ -11,7 +8,7 @@ use tokio::{
 };
 
 use super::connection::Connection;
-use crate::monitor::BackendMonitor;
+use crate::{monitor::BackendMonitor, sync::lock};
 
 /// The time between two probes.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -42,11 +39,11 @@ impl WriteProbe {
 
     /// Sets a key in one of the slots that the server has now.
     pub(super) fn set_key(&self, key: String) {
-        *self.key.lock().unwrap_or_else(PoisonError::into_inner) = Some(key);
+        *lock(&self.key) = Some(key);
     }
 
     pub(super) fn key(&self) -> Option<String> {
-        self.key.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        lock(&self.key).clone()
     }
 
     /// Sends probes, until it is dropped.

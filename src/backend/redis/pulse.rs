@@ -5,7 +5,7 @@
 //! Otherwise requests wait for Redis, which lets the runtime catch up.
 
 use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
 
@@ -13,6 +13,8 @@ use tokio::{
     runtime::Handle,
     time::{Instant, sleep},
 };
+
+use crate::sync::lock;
 
 const BEAT: Duration = Duration::from_millis(25);
 
@@ -58,7 +60,7 @@ impl Pulse {
     }
 
     fn beats(&self) -> MutexGuard<'_, Option<Beats>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::{
     collections::VecDeque,
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::{Mutex, MutexGuard},
     time::Duration,
 };
 
@@ -11,6 +11,7 @@ use tokio::{sync::watch, time::Instant};
 use crate::{
     backend::{Fence, PurgeNumber, Tag},
     key::Key,
+    sync::lock,
 };
 
 /// How long a write is remembered: longer than a replica of Redis lags, and than a failover takes.
@@ -68,7 +69,7 @@ impl RecentWrites {
     }
 
     fn log(&self) -> MutexGuard<'_, Log> {
-        self.log.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.log)
     }
 }
 

@@ -3,7 +3,7 @@
 use std::{
     future::{Future, poll_fn},
     pin::Pin,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -24,7 +24,10 @@ use super::{
     majority::ask_all,
     reconnect::ConnectionEvents,
 };
-use crate::backend::{ErrorKind, patient_timeout};
+use crate::{
+    backend::{ErrorKind, patient_timeout},
+    sync::lock,
+};
 
 /// The channel on which a Sentinel announces a new primary.
 const SWITCHES: &str = "+switch-master";
@@ -272,8 +275,4 @@ impl Sentinel {
     async fn within_timeout<T>(&self, round_trip: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
         patient_timeout(self.timeout, round_trip).await.unwrap_or_else(|| Err(Failure::no_answer_from(&self.address())))
     }
-}
-
-fn lock<T>(value: &Mutex<T>) -> MutexGuard<'_, T> {
-    value.lock().unwrap_or_else(PoisonError::into_inner)
 }

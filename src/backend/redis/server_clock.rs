@@ -1,13 +1,10 @@
 //! An estimate of the clock of the server.
 
-use std::{
-    sync::{Mutex, PoisonError},
-    time::Duration,
-};
+use std::{sync::Mutex, time::Duration};
 
 use tokio::time::Instant;
 
-use crate::backend::Fence;
+use crate::{backend::Fence, sync::lock};
 
 /// The time of the server at a point of the local clock, from the last new fence. Fences are times.
 #[derive(Debug, Default)]
@@ -16,12 +13,12 @@ pub(super) struct ServerClock(Mutex<Option<(Instant, Fence)>>);
 impl ServerClock {
     /// Records a fence from the reply to a command that was sent at `sent`.
     pub(super) fn set(&self, sent: Instant, fence: Fence) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some((sent, fence));
+        *lock(&self.0) = Some((sent, fence));
     }
 
     /// Returns the time of the server in microseconds, or a little later. Before the first fence, that is the end of time.
     pub(super) fn at(&self, now: Instant) -> u64 {
-        let known = *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = *lock(&self.0);
         let Some((sent, Fence(fence))) = known else { return 1 << 52 };
         let since = now.checked_duration_since(sent).unwrap_or(Duration::ZERO);
         fence.saturating_add(u64::try_from(since.as_micros()).unwrap_or(u64::MAX))

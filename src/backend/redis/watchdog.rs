@@ -5,7 +5,7 @@
 
 use std::{
     future::pending,
-    sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError, Weak},
+    sync::{Arc, LazyLock, Mutex, MutexGuard, Weak},
     thread,
     time::Duration,
 };
@@ -19,9 +19,12 @@ use super::{
     endpoint::{Commands, Endpoint},
     leases::Leases,
 };
-use crate::backend::{
-    Backoff,
-    kept_lease::{KeptLease, Lease},
+use crate::{
+    backend::{
+        Backoff,
+        kept_lease::{KeptLease, Lease},
+    },
+    sync::lock,
 };
 
 /// The time between two looks at the leases.
@@ -105,7 +108,7 @@ impl Watchdog {
     }
 
     fn kept(&self) -> MutexGuard<'_, Option<Vec<Weak<Lease>>>> {
-        self.kept.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.kept)
     }
 }
 

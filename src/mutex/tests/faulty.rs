@@ -2,7 +2,7 @@
 
 use std::{
     future::{pending, ready},
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -15,6 +15,7 @@ use crate::{
         lock::{AcquireReply, AcquireRequest, LockBackend, LockFuture, LockKey, LockMessage, StoredLock, TokenText},
     },
     protocol::lock::{Extended, Release},
+    sync::lock,
 };
 
 /// The behaviour of a node.
@@ -88,7 +89,7 @@ impl Faulty {
     }
 
     fn state(&self) -> std::sync::MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 
     fn treat<'a, T: Send + 'static>(
