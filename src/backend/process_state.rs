@@ -3,15 +3,12 @@ use std::{
     collections::HashMap,
     fmt,
     future::Future,
-    pin::pin,
-    sync::{
-        Arc, Mutex,
-        atomic::{AtomicUsize, Ordering},
-    },
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
-use tokio::{sync::Notify, time::timeout};
+use tokio::time::timeout;
+use tokio_util::task::{TaskTracker, task_tracker::TaskTrackerToken};
 
 use crate::sync::lock;
 
@@ -33,7 +30,7 @@ impl ProcessState {
     /// Waits until no task is unfinished, for `limit` at most.
     pub(super) async fn drain(&self, limit: Duration) {
         let unfinished: Arc<Unfinished> = self.get();
-        let _ = timeout(limit, unfinished.ended()).await;
+        let _ = timeout(limit, unfinished.0.wait()).await;
     }
 
     /// Returns whether both belong to clones of one handle.
@@ -49,39 +46,32 @@ impl fmt::Debug for ProcessState {
 }
 
 /// The tasks whose end other replicas wait for.
-#[derive(Debug, Default)]
-pub(crate) struct Unfinished {
-    tasks: AtomicUsize,
-    all_ended: Notify,
+#[derive(Debug)]
+pub(crate) struct Unfinished(TaskTracker);
+
+impl Default for Unfinished {
+    fn default() -> Self {
+        // Only a closed tracker reports that it is empty. It still accepts tasks.
+        let tracker = TaskTracker::new();
+        tracker.close();
+        Self(tracker)
+    }
+}
+
+impl Unfinished {
+    pub(crate) fn start(&self) -> UnfinishedTask {
+        UnfinishedTask(self.0.token())
+    }
 }
 
 /// Counts as a task until it is dropped.
 #[derive(Debug)]
-pub(crate) struct UnfinishedTask(Arc<Unfinished>);
-
-impl Unfinished {
-    pub(crate) fn start(self: &Arc<Self>) -> UnfinishedTask {
-        self.tasks.fetch_add(1, Ordering::Relaxed);
-        UnfinishedTask(Arc::clone(self))
-    }
-
-    async fn ended(&self) {
-        loop {
-            let mut all_ended = pin!(self.all_ended.notified());
-            // Before the look at the count, so that no notification is lost.
-            all_ended.as_mut().enable();
-            if self.tasks.load(Ordering::Acquire) == 0 {
-                return;
-            }
-            all_ended.await;
-        }
-    }
-}
+pub(crate) struct UnfinishedTask(TaskTrackerToken);
 
 impl UnfinishedTask {
     /// Returns the count of another task.
     pub(crate) fn another(&self) -> Self {
-        self.0.start()
+        Self(self.0.clone())
     }
 
     /// Counts this task until its end.
@@ -89,13 +79,5 @@ impl UnfinishedTask {
         let output = task.await;
         drop(self);
         output
-    }
-}
-
-impl Drop for UnfinishedTask {
-    fn drop(&mut self) {
-        if self.0.tasks.fetch_sub(1, Ordering::AcqRel) == 1 {
-            self.0.all_ended.notify_waiters();
-        }
     }
 }

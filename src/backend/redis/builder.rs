@@ -3,11 +3,11 @@
 use std::{fmt, future::Future, sync::Arc, time::Duration};
 
 use tokio::runtime::Handle;
+use tokio_util::task::AbortOnDropHandle;
 
 use super::{
     address::{Address, Topology},
     address_text,
-    background_task::BackgroundTask,
     cluster::Cluster,
     credentials::{CredentialSource, Credentials},
     dialer::{AddressMap, Dialer},
@@ -427,7 +427,7 @@ impl RedisBuilder {
                 let servers = Arc::clone(&servers);
                 async move { servers.check().await.is_ok() }
             };
-            BackgroundTask::spawn(async move { monitor.report_recoveries(check).await })
+            AbortOnDropHandle::new(tokio::spawn(async move { monitor.report_recoveries(check).await }))
         };
 
         let changes = connections.subscribe();

@@ -11,10 +11,10 @@ use tokio::{
     sync::{Notify, watch},
     time::{Instant, sleep},
 };
+use tokio_util::task::AbortOnDropHandle;
 
 use super::{
     address::{Address, Host},
-    background_task::BackgroundTask,
     endpoint::Endpoint,
     error::{Failure, Redirect},
     guests::Guests,
@@ -65,7 +65,7 @@ pub(super) struct Cluster {
     connect_timeout: Duration,
     budget: Duration,
     pulse: Pulse,
-    _task: BackgroundTask,
+    _task: AbortOnDropHandle<()>,
 }
 
 /// Signs that the map is outdated.
@@ -106,14 +106,14 @@ impl Cluster {
         let seeds = address.hosts.clone();
         let pulse = endpoint.events.pulse.clone();
         let guests = Arc::new(Guests::new(endpoint.clone(), local.clone()));
-        let task = BackgroundTask::spawn(supervise(
+        let task = AbortOnDropHandle::new(tokio::spawn(supervise(
             seeds,
             endpoint,
             local,
             publish,
             Arc::clone(&signals),
             Arc::clone(&guests),
-        ));
+        )));
         Self {
             state,
             signals,

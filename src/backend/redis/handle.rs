@@ -3,9 +3,9 @@
 use std::{fmt, future::Future, sync::Arc, time::Duration};
 
 use tokio::time::Instant;
+use tokio_util::task::AbortOnDropHandle;
 
 use super::{
-    background_task::BackgroundTask,
     leases::{LINGER, MANY_FLIGHTS},
     local::Local,
     recent_writes::RecentWrites,
@@ -50,7 +50,7 @@ pub(super) struct Client {
     pub(super) local: Local,
     pub(super) servers: Arc<Servers>,
     pub(super) recent_writes: RecentWrites,
-    pub(super) _recoveries: BackgroundTask,
+    pub(super) _recoveries: AbortOnDropHandle<()>,
 }
 
 impl Client {

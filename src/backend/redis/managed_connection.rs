@@ -18,9 +18,9 @@ use tokio::{
     sync::{Notify, watch},
     time::{Instant, sleep},
 };
+use tokio_util::task::AbortOnDropHandle;
 
 use super::{
-    background_task::BackgroundTask,
     endpoint::{Commands, Endpoint, Opened, ping},
     error::{CommandOutcome, Failure},
     link::Link,
@@ -58,7 +58,7 @@ pub(super) struct ManagedConnection {
     signals: Arc<Signals>,
     max_wait: Duration,
     pulse: Pulse,
-    _task: BackgroundTask,
+    _task: AbortOnDropHandle<()>,
 }
 
 /// An open connection with its generation, which increases with each replacement.
@@ -94,7 +94,7 @@ impl ManagedConnection {
         let (publish, state) = watch::channel(ConnectionState::Connecting);
         let max_wait = endpoint.command_timeout;
         let pulse = endpoint.events.pulse.clone();
-        let task = BackgroundTask::spawn(supervise(endpoint, purpose, publish, Arc::clone(&signals)));
+        let task = AbortOnDropHandle::new(tokio::spawn(supervise(endpoint, purpose, publish, Arc::clone(&signals))));
         Self { state, signals, max_wait, pulse, _task: task }
     }
 

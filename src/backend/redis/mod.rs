@@ -20,7 +20,6 @@ mod address_text;
 #[cfg(feature = "idempotency")]
 mod attempts;
 mod awaited;
-mod background_task;
 mod batched_reads;
 mod builder;
 #[expect(clippy::disallowed_methods, reason = "chooses a random key")]

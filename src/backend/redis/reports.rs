@@ -12,8 +12,9 @@ use std::{sync::Arc, time::Duration};
 
 use redis::Cmd;
 use tokio::{sync::mpsc, time::Instant};
+use tokio_util::task::AbortOnDropHandle;
 
-use super::{background_task::BackgroundTask, connection::Connection, local::Local, names::Names};
+use super::{connection::Connection, local::Local, names::Names};
 use crate::{
     monitor::{Fleet, Process},
     protocol::lease::Inbox,
@@ -31,14 +32,14 @@ pub(super) struct Reports {
     names: Arc<Names>,
     fleet: Arc<Fleet>,
     questions: mpsc::Sender<Inbox>,
-    _task: Arc<BackgroundTask>,
+    _task: Arc<AbortOnDropHandle<()>>,
 }
 
 impl Reports {
     pub(super) fn new(local: &Local, commands: Arc<Connection>) -> Self {
         let Local { names, process, fleet, .. } = local.clone();
         let (questions, asked) = mpsc::channel(MAX_QUESTIONS);
-        let task = BackgroundTask::spawn(answer(asked, Arc::clone(&names), process, commands));
+        let task = AbortOnDropHandle::new(tokio::spawn(answer(asked, Arc::clone(&names), process, commands)));
         Self { names, fleet, questions, _task: Arc::new(task) }
     }
 

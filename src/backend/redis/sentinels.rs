@@ -13,10 +13,10 @@ use redis::{
     aio::{MultiplexedConnection, PubSub},
 };
 use tokio::time::{Instant, sleep};
+use tokio_util::task::AbortOnDropHandle;
 
 use super::{
     address::{Address, Host, Topology, scheme},
-    background_task::BackgroundTask,
     credentials::{CredentialSource, Credentials},
     dialer::Dialer,
     error::Failure,
@@ -45,7 +45,7 @@ const INTERVAL: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 pub(super) struct Sentinels {
     group: Arc<Group>,
-    _tasks: Vec<BackgroundTask>,
+    _tasks: Vec<AbortOnDropHandle<()>>,
 }
 
 #[derive(Debug)]
@@ -101,21 +101,21 @@ impl Sentinels {
         let mut tasks = Vec::new();
         for at in 0..group.sentinels.len() {
             let group = Arc::clone(&group);
-            tasks.push(BackgroundTask::spawn(async move {
+            tasks.push(AbortOnDropHandle::new(tokio::spawn(async move {
                 loop {
                     // An error means that this Sentinel is away.
                     drop(group.announce(at).await);
                     sleep(PAUSE).await;
                 }
-            }));
+            })));
         }
         let asked = Arc::clone(&group);
-        tasks.push(BackgroundTask::spawn(async move {
+        tasks.push(AbortOnDropHandle::new(tokio::spawn(async move {
             loop {
                 sleep(INTERVAL).await;
                 asked.check().await;
             }
-        }));
+        })));
         Some(Self { group, _tasks: tasks })
     }
 

@@ -2,8 +2,9 @@
 
 use std::{fmt, sync::Arc};
 
+use tokio_util::task::AbortOnDropHandle;
+
 use super::{
-    background_task::BackgroundTask,
     batched_reads::BatchedReads,
     connection::Connection,
     deadline::TimeLimits,
@@ -44,8 +45,8 @@ pub(super) struct Server {
     pub(super) watchdog: Arc<Watchdog>,
     pub(super) writes: Arc<WriteProbe>,
     pub(super) reads: Arc<BatchedReads>,
-    _probe: Arc<BackgroundTask>,
-    _proofs: Option<Arc<BackgroundTask>>,
+    _probe: Arc<AbortOnDropHandle<()>>,
+    _proofs: Option<Arc<AbortOnDropHandle<()>>>,
 }
 
 impl Server {
@@ -80,9 +81,9 @@ impl Server {
         let probe = {
             let (writes, commands) = (Arc::clone(&writes), Arc::clone(&commands));
             let (connected, monitor) = (endpoint.events.made.subscribe(), endpoint.events.monitor.clone());
-            BackgroundTask::spawn(async move {
+            AbortOnDropHandle::new(tokio::spawn(async move {
                 tokio::join!(send_pings(&commands, connected), writes.run(&commands, &monitor));
-            })
+            }))
         };
 
         let reads = Arc::new(BatchedReads::new(&commands, &local.purges));
@@ -92,7 +93,13 @@ impl Server {
         let watchdog = Arc::new(Watchdog::new(endpoint, Arc::clone(&leases)));
         let proofs = local.near.clone().map(|near| {
             let (inbox, commands) = (subscription.state.clone(), Arc::clone(&commands));
-            Arc::new(BackgroundTask::spawn(prove(near, local.clone(), inbox, commands, Arc::clone(&writes))))
+            Arc::new(AbortOnDropHandle::new(tokio::spawn(prove(
+                near,
+                local.clone(),
+                inbox,
+                commands,
+                Arc::clone(&writes),
+            ))))
         });
         let (clock, probe) = (Arc::default(), Arc::new(probe));
         Self {

@@ -9,9 +9,9 @@ use tokio::{
     sync::watch,
     time::{Instant, sleep},
 };
+use tokio_util::task::AbortOnDropHandle;
 
 use super::{
-    background_task::BackgroundTask,
     endpoint::Endpoint,
     error::Failure,
     local::Local,
@@ -48,7 +48,7 @@ pub(super) struct Subscription {
     pub(super) replica: [u8; 12],
     max_wait: Duration,
     pulse: Pulse,
-    _task: BackgroundTask,
+    _task: AbortOnDropHandle<()>,
 }
 
 impl Subscription {
@@ -59,7 +59,8 @@ impl Subscription {
         let near = local.near.clone().map(NearInbox::new);
         let pulse = endpoint.events.pulse.clone();
         let replica = rand::random();
-        let task = BackgroundTask::spawn(supervise(endpoint, local.clone(), replica, near, reports, publish));
+        let task =
+            AbortOnDropHandle::new(tokio::spawn(supervise(endpoint, local.clone(), replica, near, reports, publish)));
         Self { state, replica, max_wait, pulse, _task: task }
     }
 
@@ -133,10 +134,10 @@ async fn supervise(
                 successor = Some(subscribed);
                 let (local, near, reports) = (local.clone(), near.clone(), reports.clone());
                 // Messages to the old inbox arrive until its credentials end, or until the next change.
-                _predecessor = BackgroundTask::spawn(async move {
+                _predecessor = AbortOnDropHandle::new(tokio::spawn(async move {
                     receive(&mut stream, &local, near.as_deref(), &reports).await;
                     drop(sink);
-                });
+                }));
                 continue;
             }
         };
