@@ -1,16 +1,11 @@
 //! Records that this process knows to be fresh.
 
-use std::{
-    collections::HashMap,
-    sync::{Mutex, MutexGuard},
-};
-
+use quick_cache::sync::Cache;
 use tokio::time::Instant;
 
 use crate::{
     backend::Fence,
     key::{Digest, Key},
-    sync::lock,
 };
 
 /// The greatest number of known records.
@@ -29,28 +24,19 @@ pub(super) struct KnownRecord {
     pub(super) size: usize,
 }
 
-/// A bounded map of known records.
-///
-/// It consists of two generations. When the young one is full, it replaces the old one. Forgetting a record is cheap: the
-/// next read uses a script instead of a plain `GET`.
-#[derive(Debug, Default)]
-pub(super) struct KnownRecords(Mutex<Generations>);
+/// A bounded map of known records. Forgetting one is cheap: the next read uses a script instead of a plain `GET`.
+#[derive(Debug)]
+pub(super) struct KnownRecords(Cache<Digest, KnownRecord>);
 
-#[derive(Debug, Default)]
-struct Generations {
-    young: HashMap<Digest, KnownRecord>,
-    old: HashMap<Digest, KnownRecord>,
+impl Default for KnownRecords {
+    fn default() -> Self {
+        Self(Cache::new(CAPACITY))
+    }
 }
 
 impl KnownRecords {
     pub(super) fn get(&self, key: Digest) -> Option<KnownRecord> {
-        let mut generations = self.lock();
-        if let Some(known) = generations.young.get(&key) {
-            return Some(*known);
-        }
-        let known = generations.old.remove(&key)?;
-        generations.insert(key, known);
-        Some(known)
+        self.0.get(&key)
     }
 
     /// Returns the record of `key`, if it is still fresh.
@@ -60,31 +46,14 @@ impl KnownRecords {
 
     /// Inserts a record, unless one with a greater fence is known.
     pub(super) fn insert(&self, key: Digest, known: KnownRecord) {
-        let mut generations = self.lock();
-        let other = generations.young.get(&key).or_else(|| generations.old.get(&key));
-        if other.is_none_or(|other| other.fence <= known.fence) {
-            generations.old.remove(&key);
-            generations.insert(key, known);
+        // If two threads race, the older record may win. The next read then finds another fence in Redis, and removes it.
+        if self.0.peek(&key).is_none_or(|other| other.fence <= known.fence) {
+            self.0.insert(key, known);
         }
     }
 
     pub(super) fn remove(&self, key: Digest) {
-        let mut generations = self.lock();
-        generations.young.remove(&key);
-        generations.old.remove(&key);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Generations> {
-        lock(&self.0)
-    }
-}
-
-impl Generations {
-    fn insert(&mut self, key: Digest, known: KnownRecord) {
-        if self.young.len() >= CAPACITY / 2 && !self.young.contains_key(&key) {
-            self.old = std::mem::take(&mut self.young);
-        }
-        self.young.insert(key, known);
+        self.0.remove(&key);
     }
 }
 
@@ -122,7 +91,6 @@ mod tests {
             records.insert(digest(number), known(1));
             assert!(records.get(digest(0)).is_some());
         }
-        let generations = records.lock();
-        assert!(generations.young.len() + generations.old.len() <= CAPACITY);
+        assert!(records.0.len() <= CAPACITY);
     }
 }
