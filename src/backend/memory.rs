@@ -1,13 +1,10 @@
 #[cfg(feature = "idempotency")]
 mod attempts;
-mod lock_table;
-mod locks;
-mod permits;
 mod store;
-mod transport;
 
 use std::{
     fmt,
+    future::ready,
     num::NonZeroUsize,
     sync::{Arc, Mutex, MutexGuard},
     time::Duration,
@@ -15,7 +12,7 @@ use std::{
 
 use bytes::Bytes;
 
-use self::store::{Replica, STATE_RETENTION, Store, with_total};
+use self::store::{Replica, STATE_RETENTION, Store, TokenAndMetadata, with_total};
 use super::{
     AtHand, Backend, BackendError, Begin, Begun, Completed, Fence, Found, Handover, Notice, Owner, ProcessState, Purge,
     Reason, Record, Renewed, Superseded, Watches,
@@ -25,8 +22,18 @@ use super::{
     transport::{Ports, Transport},
 };
 use crate::{
+    backend::{
+        ErrorKind, Watch,
+        lock::{AcquireReply, AcquireRequest, LockBackend, LockFuture, LockKey, StoredLock, TokenText},
+        permits::{Reply, Report},
+        transport::{Address, Arrival, Offered, Port, Sent},
+    },
     key::Key,
-    protocol::lease::{self, HANDED_OVER, Inbox, RecordInfo},
+    protocol::{
+        lease::{self, HANDED_OVER, Inbox, RecordInfo},
+        lock::{self, Extended, LockWaiter, Release},
+        time,
+    },
     sync::lock,
 };
 
@@ -313,5 +320,156 @@ impl Backend for Memory {
         store.remove_purged(key);
         let now = store.now();
         Ok(store.entries.get_mut(key).and_then(|entry| entry.slot.get(now).map(|info| entry.found(info))))
+    }
+}
+
+impl Memory {
+    /// Runs an operation at once, and returns its result as a future.
+    fn lock<'a, T: Send + 'a>(
+        &self,
+        key: &LockKey,
+        operate: impl FnOnce(&mut Store, time::Instant<time::Store>) -> T,
+    ) -> LockFuture<'a, T> {
+        if key.min_replicas > 0 {
+            let message = "`Memory` has no Redis replicas that could acknowledge a lock; set min_replicas to zero";
+            return Box::pin(ready(Err(BackendError::new(ErrorKind::Config, message))));
+        }
+        let mut store = self.store();
+        let now = store.now();
+        Box::pin(ready(Ok(operate(&mut store, now))))
+    }
+}
+
+impl LockBackend for Memory {
+    fn process_state(&self) -> &ProcessState {
+        &self.process_state
+    }
+
+    fn messages(&self, key: &LockKey) -> Watch<LockMessage> {
+        self.calls.arm(&key.key)
+    }
+
+    fn acquire<'a>(&'a self, key: &'a LockKey, request: AcquireRequest) -> LockFuture<'a, AcquireReply> {
+        let AcquireRequest { token, seq, ttl, ticket, single_node, metadata } = request;
+        let waiter = ticket.map(|ticket| LockWaiter { ticket, inbox: self.inbox });
+        self.lock(key, |store, now| {
+            let lock = store.locks.entry(now, &key.key);
+            let token = TokenAndMetadata { token, metadata };
+            match lock.acquire(now, lock::Acquire { token, seq, ttl, waiter, single_node, retention: STATE_RETENTION })
+            {
+                lock::Acquired::Granted(fence) => AcquireReply::Granted(fence),
+                lock::Acquired::Taken(left) => {
+                    let metadata = lock.inspect(now).and_then(|holder| holder.token.metadata);
+                    AcquireReply::Taken { left, metadata }
+                }
+            }
+        })
+    }
+
+    fn extend<'a>(
+        &'a self,
+        key: &'a LockKey,
+        token: TokenText,
+        seq: Option<u64>,
+        ttl: Duration,
+    ) -> LockFuture<'a, Extended> {
+        self.lock(key, |store, now| {
+            store.locks.entry(now, &key.key).extend(now, &token.into(), seq, ttl, STATE_RETENTION)
+        })
+    }
+
+    fn release<'a>(&'a self, key: &'a LockKey, release: Release<TokenText>) -> LockFuture<'a, bool> {
+        let Release { token, seq, undo, ticket } = release;
+        self.lock(key, |store, now| {
+            let release = Release { token: token.into(), seq, undo, ticket };
+            let Store { locks, replicas, .. } = store;
+            let is_reachable = |inbox| replicas.get(&inbox).is_some_and(|replica| replica.watches.is_held());
+            let (released, message) = locks.entry(now, &key.key).release(now, &release, is_reachable);
+            if let Some((inbox, grant)) = message
+                && let Some(replica) = replicas.get(&inbox)
+            {
+                replica.calls.notify(key.key.digest(), &LockMessage::Granted(grant));
+            }
+            released
+        })
+    }
+
+    fn raise<'a>(&'a self, key: &'a LockKey, token: TokenText, fence: Fence) -> LockFuture<'a, bool> {
+        self.lock(key, |store, now| store.locks.entry(now, &key.key).raise(now, &token.into(), fence, STATE_RETENTION))
+    }
+
+    fn inspect<'a>(&'a self, key: &'a LockKey) -> LockFuture<'a, Option<StoredLock>> {
+        self.lock(key, |store, now| {
+            let lock::CurrentHolder { token: TokenAndMetadata { token, metadata }, fence, left } =
+                store.locks.entry(now, &key.key).inspect(now)?;
+            Some(StoredLock { token, fence, left, metadata })
+        })
+    }
+}
+
+impl PermitStore for Memory {
+    fn port(&self) -> Port {
+        self.ports.open(self.inbox.0)
+    }
+
+    fn report<'a>(&'a self, limit: &'a Key, port: u64, report: &'a Report) -> Sent<'a, Reply> {
+        let mut store = self.store();
+        let now = store.now();
+        let Store { pools, replicas, .. } = &mut *store;
+        let is_connected = |(inbox, _)| Some(replicas.get(&inbox).is_some_and(|replica| replica.watches.is_held()));
+        let (reply, messages) =
+            pools.entry(limit.clone()).or_default().report(now, (self.inbox, port), report, is_connected);
+
+        for ((inbox, port), grant) in messages {
+            if let Some(replica) = replicas.get(&inbox) {
+                replica.ports.deliver(port, Arrival::Packet(grant.encode().into()));
+            }
+        }
+        Box::pin(ready(Ok(reply)))
+    }
+}
+
+/// Packets of any size go straight to their port, so there are no parcels.
+impl Transport for Memory {
+    fn listen<'a>(&'a self, _: &'a Key) -> Sent<'a, Port> {
+        Box::pin(ready(Ok(self.ports.open(self.inbox.0))))
+    }
+
+    fn offer<'a>(&'a self, key: &'a Key, fence: Fence, head: Record, served: usize) -> Sent<'a, Offered> {
+        let Record { lifetimes, cost, trace, tags, payload } = head;
+        let head = Found { fence, age: Duration::ZERO, lifetimes, cost, trace, tags, payload };
+
+        let mut store = self.store();
+        let now = store.now();
+        let (is_current, followers) = store.entries.get_mut(key).map_or_else(Default::default, |entry| {
+            let (is_current, followers) = entry.slot.offer(now, fence, served);
+            if is_current {
+                entry.offer = Some(Box::new(head.clone()));
+            }
+            (is_current, followers)
+        });
+        if followers.len() > served {
+            let replicas = followers.iter().filter_map(|inbox| store.replicas.get(inbox));
+            replicas.for_each(|replica| replica.watches.offered(key.sha256(), &head));
+        }
+        Box::pin(ready(Ok(Offered { is_current, followers: followers.len() })))
+    }
+
+    fn send<'a>(&'a self, _: &'a Key, to: Address, _: u64, packet: Bytes) -> Sent<'a, bool> {
+        let store = self.store();
+        let replica = store.replicas.get(&Inbox(to.replica)).filter(|replica| replica.watches.is_held());
+        let ports = replica.map(|replica| replica.ports.clone());
+        drop(store);
+
+        ports.iter().for_each(|ports| ports.deliver(to.port, Arrival::Packet(packet.clone())));
+        Box::pin(ready(Ok(ports.is_some())))
+    }
+
+    fn fetch<'a>(&'a self, _: &'a Key, _: Address, _: u64) -> Sent<'a, Option<Bytes>> {
+        Box::pin(ready(Ok(None)))
+    }
+
+    fn discard<'a>(&'a self, _: &'a Key, _: Address, _: Vec<u64>) -> Sent<'a, ()> {
+        Box::pin(ready(Ok(())))
     }
 }

@@ -14,9 +14,8 @@ use tokio::{
 };
 
 use super::{
-    cleanup::NodeState,
     config::Config,
-    context::LockContext,
+    context::{LockContext, NodeState},
     error::{LockError, QuorumError, Taken},
     held::{HeldLock, NewHold},
     local_queue::{Moment, QueuePermit, next_seq},

@@ -14,8 +14,7 @@ use tokio::{
 };
 
 use super::{
-    cleanup::NodeState,
-    context::LockContext,
+    context::{LockContext, NodeState},
     error::LockError,
     inline_task::InlineTask,
     local_queue::{LocalHolder, LocalQueue, Moment, next_seq, skip_seq},

@@ -31,7 +31,6 @@
 //! [Redlock]: https://redis.io/docs/latest/develop/clients/patterns/distributed-locks/
 
 mod acquisition;
-mod cleanup;
 mod config;
 mod context;
 mod error;

@@ -9,15 +9,17 @@ use std::{
 
 use bytes::Bytes;
 
-use super::lock_table::LockTable;
 use crate::{
     backend::{
-        Found, KnownPurges, Lifetimes, PurgeNumber, Record, Tags, TraceId, Watches, at_hand::KeptPayload,
-        lock::LockMessage, transport::Ports,
+        Found, KnownPurges, Lifetimes, PurgeNumber, Record, Tags, TraceId, Watches,
+        at_hand::KeptPayload,
+        lock::{LockMessage, TokenText},
+        transport::Ports,
     },
     key::Key,
     protocol::{
         lease::{Inbox, RecordInfo},
+        lock::Lock,
         permits::Pool,
         purges::PurgeList,
         store::{Notices, Slot},
@@ -33,6 +35,9 @@ const MAX_BYTES: usize = 256 << 20;
 
 /// The time for which the state of a key outlives its lease and its record.
 pub(super) const STATE_RETENTION: Duration = Duration::from_secs(60);
+
+/// Expired locks are not removed while there are fewer than this.
+const MIN_CLEANUP_LEN: usize = 64;
 
 /// The notices of one replica.
 pub(super) struct Replica {
@@ -298,4 +303,53 @@ impl Entry {
 /// Returns the lifetimes with the total time as `keep`.
 pub(super) fn with_total(lifetimes: Lifetimes) -> Lifetimes {
     Lifetimes { keep: lifetimes.total(), ..lifetimes }
+}
+
+/// All locks of a store. Unlike stored values, they are never evicted.
+#[derive(Debug, Default)]
+pub(super) struct LockTable {
+    locks: HashMap<Key, Lock<TokenAndMetadata>>,
+    /// Expired locks are removed when the table has this length.
+    cleanup_len: usize,
+}
+
+/// A token with the metadata of its holder. Comparisons ignore the metadata.
+#[derive(Clone, Debug)]
+pub(super) struct TokenAndMetadata {
+    pub(super) token: TokenText,
+    pub(super) metadata: Option<Arc<str>>,
+}
+
+impl From<TokenText> for TokenAndMetadata {
+    fn from(token: TokenText) -> Self {
+        Self { token, metadata: None }
+    }
+}
+
+impl PartialEq for TokenAndMetadata {
+    fn eq(&self, other: &Self) -> bool {
+        self.token == other.token
+    }
+}
+
+impl Eq for TokenAndMetadata {}
+
+impl LockTable {
+    /// Removes expired locks, and returns the number of the others.
+    pub(super) fn len(&mut self, now: time::Instant<time::Store>) -> usize {
+        self.locks.retain(|_, lock| {
+            lock.expire(now);
+            !lock.is_empty()
+        });
+        self.cleanup_len = self.locks.len().max(MIN_CLEANUP_LEN) * 2;
+        self.locks.len()
+    }
+
+    /// Returns the lock with this key.
+    pub(super) fn entry(&mut self, now: time::Instant<time::Store>, key: &Key) -> &mut Lock<TokenAndMetadata> {
+        if self.locks.len() >= self.cleanup_len {
+            self.len(now);
+        }
+        self.locks.entry(key.clone()).or_default()
+    }
 }

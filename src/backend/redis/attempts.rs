@@ -6,11 +6,10 @@ use super::{
     error::Failure,
     handle::{Redis, label},
     names::hex,
-    operations::micros,
     record::millis,
     reply::{body_at, number},
     script::{self, ScriptCall},
-    server::Server,
+    server::{Server, micros},
     servers::on_server,
 };
 use crate::{

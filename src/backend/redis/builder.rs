@@ -6,19 +6,17 @@ use tokio::runtime::Handle;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{
-    address::{Address, Topology},
-    address_text,
+    address::{self, Address, Topology},
+    client::{Client, replay_writes, restart_check},
     cluster::Cluster,
     credentials::{CredentialSource, Credentials},
     dialer::{AddressMap, Dialer},
     endpoint::Endpoint,
-    handle::{Client, Redis},
+    handle::Redis,
     local::{Local, RedisSettings},
     names::Names,
     purge_copy::PurgeCopy,
-    purges::restart_check,
     recent_writes::RecentWrites,
-    replay::replay_writes,
     server::Server,
     servers::Servers,
     tls::Tls,
@@ -346,7 +344,7 @@ impl RedisBuilder {
     ///
     /// Fails like [`Redis::connect_lazy`].
     pub fn connect_lazy(self, url: &str) -> Result<Redis, BackendError> {
-        let mut address = address_text::parse(url)?;
+        let mut address = address::parse(url)?;
         address.sentinel_login = self.sentinel_credentials.clone().or(address.sentinel_login);
         #[cfg(any(feature = "tls-rustls-no-provider", feature = "tls-native"))]
         let tls = super::tls::configure(&mut address.info, &self.certificates)?;

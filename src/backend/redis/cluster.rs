@@ -4,7 +4,12 @@
 //! The client library has a cluster connection as well. It does not tell which server has a key, and a replica must wait for
 //! messages on that server: only there does Redis count the subscribers of an inbox.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    fmt,
+    sync::{Arc, Mutex, MutexGuard},
+    time::Duration,
+};
 
 use redis::Value;
 use tokio::{
@@ -17,7 +22,6 @@ use super::{
     address::{Address, Host},
     endpoint::Endpoint,
     error::{Failure, Redirect},
-    guests::Guests,
     local::Local,
     majority::ask_all,
     pulse::Pulse,
@@ -26,7 +30,7 @@ use super::{
     slot::{SLOTS, Slot},
     subscription::retry_all,
 };
-use crate::backend::ErrorKind;
+use crate::{backend::ErrorKind, sync::lock};
 
 /// The first pause between two looks at the slots. Each further one is twice as long, until the slots change.
 const MIN_PAUSE: Duration = Duration::from_millis(100);
@@ -42,6 +46,9 @@ const MAX_INLINE: usize = 1024;
 
 /// The number of servers that are asked for the slots.
 const ASKED: usize = 5;
+
+/// The time after its last redirect for which a node is kept. It covers the pause between two renewals of a lock with the default TTL.
+const KEPT: Duration = Duration::from_secs(10);
 
 /// The slots with their owners, in ascending order.
 type Ranges = Vec<Range>;
@@ -357,6 +364,52 @@ fn detail(further: &[Value], wanted: &str) -> Option<String> {
 fn without_server() -> Failure {
     let message = "no node of the redis cluster has the slot of this key; check the state of the cluster";
     Failure::new(ErrorKind::Unavailable, message)
+}
+
+/// Each node with the time of its last redirect.
+type Nodes = BTreeMap<Host, (Arc<Server>, Instant)>;
+
+/// The nodes that a redirect has named, and that are not in the map of slots: new ones that receive their first keys.
+struct Guests {
+    endpoint: Endpoint,
+    local: Local,
+    nodes: Mutex<Nodes>,
+}
+
+impl Guests {
+    /// `endpoint` has the settings for all nodes.
+    pub(super) fn new(endpoint: Endpoint, local: Local) -> Self {
+        Self { endpoint, local, nodes: Mutex::default() }
+    }
+
+    /// Returns a node, and connects to it if it is new.
+    pub(super) fn get(&self, host: &Host) -> Arc<Server> {
+        let new = || Arc::new(Server::new(self.local.clone(), self.endpoint.at_announced(host, None)));
+        let mut nodes = self.nodes();
+        let (server, used) = nodes.entry(host.clone()).or_insert_with(|| (new(), Instant::now()));
+        *used = Instant::now();
+        Arc::clone(server)
+    }
+
+    /// Removes a node that has slots now.
+    pub(super) fn take(&self, host: &Host) -> Option<Arc<Server>> {
+        self.nodes().remove(host).map(|(server, _)| server)
+    }
+
+    /// Disconnects from the nodes that never received a slot. They may have left the cluster.
+    pub(super) fn remove_unused(&self) {
+        self.nodes().retain(|_, (_, used)| used.elapsed() < KEPT);
+    }
+
+    fn nodes(&self) -> MutexGuard<'_, Nodes> {
+        lock(&self.nodes)
+    }
+}
+
+impl fmt::Debug for Guests {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_set().entries(self.nodes().keys()).finish()
+    }
 }
 
 #[cfg(test)]

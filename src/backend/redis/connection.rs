@@ -5,10 +5,10 @@ use std::sync::Arc;
 use redis::{Cmd, Pipeline, RedisResult, Value};
 
 use super::{
-    awaited::Awaited,
     deadline::{Deadline, TimeLimits},
     error::Failure,
     health::{Health, Role},
+    local::Awaited,
     managed_connection::{ManagedConnection, OpenConnection},
     script::ScriptCall,
 };

@@ -13,10 +13,9 @@ use pin_project::pin_project;
 use tokio::time::Instant;
 
 use super::{
-    awaited::{Awaited, Standing},
     health::Health,
     link::{Command, Link, Traffic},
-    local::RedisSettings,
+    local::{Awaited, RedisSettings, Standing},
 };
 use crate::backend::PatientTimer;
 

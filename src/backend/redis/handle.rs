@@ -3,20 +3,13 @@
 use std::{fmt, future::Future, sync::Arc, time::Duration};
 
 use tokio::time::Instant;
-use tokio_util::task::AbortOnDropHandle;
 
-use super::{
-    leases::{LINGER, MANY_FLIGHTS},
-    local::Local,
-    recent_writes::RecentWrites,
-    servers::{Route, Servers, on_server},
-    slot::{Slot, slot_of},
-};
+use super::{client::Client, leases::LINGER, local::Local, servers::on_server};
 use crate::{
     backend::{
-        AtHand, Backend, BackendError, Begin, Begun, Completed, ErrorKind, Fence, Found, Handover, KeptLease,
-        LeaderSign, Owner, ProcessState, Purge, PurgeNumber, Reason, Record, Renewed, Superseded, Watch,
-        outage::OutageCache, permits::PermitStore, transport::Transport,
+        AtHand, Backend, BackendError, Begin, Begun, Completed, Fence, Found, Handover, KeptLease, LeaderSign, Owner,
+        ProcessState, Purge, Reason, Record, Renewed, Superseded, Watch, outage::OutageCache, permits::PermitStore,
+        transport::Transport,
     },
     key::Key,
     monitor::exchange,
@@ -43,105 +36,6 @@ use crate::{
 /// tokio runtime on which it was created, and its connections close when the last clone is dropped.
 #[derive(Clone)]
 pub struct Redis(pub(super) Arc<Client>);
-
-/// The state that all clones of a handle share.
-pub(super) struct Client {
-    pub(super) process_state: ProcessState,
-    pub(super) local: Local,
-    pub(super) servers: Arc<Servers>,
-    pub(super) recent_writes: RecentWrites,
-    pub(super) _recoveries: AbortOnDropHandle<()>,
-}
-
-impl Client {
-    fn slot(&self, key: &Key) -> Slot {
-        slot_of(&self.local.names.state(key))
-    }
-
-    pub(super) fn route(&self, key: &Key) -> Route<'_> {
-        self.servers.route(|| self.slot(key))
-    }
-
-    async fn begin(self: &Arc<Self>, key: &Key, begin: Begin) -> Result<Begun, BackendError> {
-        let (mut purged, mut has_led) = (Fence::NONE, false);
-        loop {
-            let begun = on_server!(self.route(key), |server| server.begin(key, begin, purged));
-            // The caller must give back a lease after an error.
-            let begun = begun.map_err(|failure| if has_led { failure.after_possible_effect() } else { failure })?;
-            has_led |= matches!(begun, Begun::Lead { .. });
-            let found = match &begun {
-                Begun::Hit(found) | Begun::Stale(found) | Begun::Lead { previous: Some(found), .. } => Some(found),
-                _ => None,
-            };
-            // The reply may show another purge. The work must know all purges from before its start.
-            let checked = match found {
-                Some(found) => self.is_purged(found).await.map(|is_purged| is_purged.then_some(found.fence)),
-                // On a cluster, the head is on another server. A follower needs it to know which purges came before its callers, and
-                // so does the successor of a dead leader.
-                None if self.local.purges.head.is_none() && begin.expects_record != has_led => {
-                    Box::pin(self.sync_purges()).await;
-                    Ok(None)
-                }
-                None if begin.expects_record => self.copy_purges_for_any_key().await.map(|()| None),
-                // A check of a dead leader reads no record, and no head of the list with it.
-                None if has_led => Box::pin(self.compare_purges()).await.map(|()| None),
-                None => Ok(None),
-            };
-            match checked {
-                Ok(Some(fence)) => purged = fence,
-                Ok(None) => return Ok(begun),
-                // With an old number, the result is purged too early, and never too late.
-                Err(failure) if found.is_none() && failure.kind != ErrorKind::Config => return Ok(begun),
-                Err(failure) if has_led => {
-                    let _ = Box::pin(self.abort(key, begin.owner, Reason::Abandon)).await;
-                    return Err(failure.after_possible_effect().into());
-                }
-                Err(failure) => return Err(failure.into()),
-            }
-            self.local.known.remove(key.digest());
-        }
-    }
-
-    async fn renew(
-        self: &Arc<Self>,
-        key: &Key,
-        owner: Owner,
-        lease: Duration,
-        may_wait: bool,
-    ) -> Result<Renewed, BackendError> {
-        let renewed = on_server!(self.route(key), |server| {
-            server.leases.renew(&server.commands, server.leases.renewal(key, owner, lease), may_wait)
-        })?;
-        // Callers join the running work without a read that would show a purge.
-        let _ = self.copy_purges_for_any_key().await;
-        Ok(renewed)
-    }
-
-    fn has_many_flights(&self) -> bool {
-        self.local.watches.count() >= MANY_FLIGHTS
-    }
-
-    async fn abort(&self, key: &Key, owner: Owner, reason: Reason) -> Result<(), BackendError> {
-        Ok(on_server!(self.route(key), |server| server.abort(key, owner, reason))?)
-    }
-
-    async fn unless_purged(self: &Arc<Self>, key: &Key, found: Option<Found>) -> Result<Option<Found>, BackendError> {
-        if let Some(found) = found
-            && !self.is_purged(&found).await?
-        {
-            return Ok(Some(found));
-        }
-        self.local.known.remove(key.digest());
-        Ok(None)
-    }
-
-    /// Sets the last purge before a record, if its caller does not know it.
-    fn set_last_purge(&self, record: &mut Record) {
-        if record.tags.last_purge == PurgeNumber::default() {
-            record.tags.last_purge = self.local.purges.last();
-        }
-    }
-}
 
 impl Redis {
     /// A health check: returns an error if requests cannot currently be coalesced across replicas.

@@ -16,14 +16,11 @@
 //! when Redis is slow or down.
 
 mod address;
-mod address_text;
 #[cfg(feature = "idempotency")]
 mod attempts;
-mod awaited;
 mod batched_reads;
 mod builder;
-#[expect(clippy::disallowed_methods, reason = "chooses a random key")]
-mod check;
+mod client;
 #[expect(clippy::disallowed_methods, reason = "measures how long an operation has taken, and chooses random servers")]
 mod cluster;
 mod compression;
@@ -35,8 +32,6 @@ mod dialer;
 #[expect(clippy::disallowed_methods, reason = "measures how long credentials are valid")]
 mod endpoint;
 mod error;
-#[expect(clippy::disallowed_methods, reason = "measures the time since a node was used")]
-mod guests;
 #[expect(clippy::disallowed_methods, reason = "notes when a result was sent")]
 mod handle;
 #[expect(clippy::disallowed_methods, reason = "measures the pause of a failing server")]
@@ -58,25 +53,17 @@ mod names;
 mod no_reports;
 #[cfg(not(any(feature = "tls-rustls-no-provider", feature = "tls-native")))]
 mod no_tls;
-#[expect(clippy::disallowed_methods, reason = "measures the age of records, and chooses a random owner for `put`")]
-mod operations;
 mod permits;
 #[expect(clippy::disallowed_methods, reason = "measures the time between two pings")]
 mod probes;
-#[expect(clippy::disallowed_methods, reason = "the messages contain the time")]
-mod proofs;
 #[expect(clippy::disallowed_methods, reason = "measures the delay of a timer")]
 mod pulse;
 mod purge_copy;
-mod purges;
-#[expect(clippy::disallowed_methods, reason = "measures the age of records")]
-mod reads;
 #[expect(clippy::disallowed_methods, reason = "measures the age of writes")]
 mod recent_writes;
 #[expect(clippy::disallowed_methods, reason = "measures how long a connection lasted")]
 mod reconnect;
 mod record;
-mod replay;
 mod reply;
 #[cfg(feature = "admin")]
 #[expect(clippy::disallowed_methods, reason = "measures the age of a report")]
@@ -84,14 +71,12 @@ mod reports;
 mod script;
 #[expect(clippy::disallowed_methods, reason = "measures the time since a new primary was announced")]
 mod sentinels;
+#[expect(clippy::disallowed_methods, reason = "measures the age of records, and chooses random keys and owners")]
 mod server;
-#[cfg_attr(test, expect(clippy::disallowed_methods, reason = "its tests pass the time as an argument"))]
-mod server_clock;
 mod servers;
 mod slot;
-#[expect(clippy::disallowed_methods, reason = "chooses a random name for the inbox")]
+#[expect(clippy::disallowed_methods, reason = "chooses a random name for the inbox, and sends it the time")]
 mod subscription;
-mod superseded;
 #[cfg(any(feature = "tls-rustls-no-provider", feature = "tls-native"))]
 mod tls;
 mod transport;

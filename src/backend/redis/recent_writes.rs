@@ -1,4 +1,4 @@
-//! The last writes that Redis has acknowledged to this process, for their [replay](super::replay).
+//! The last writes that Redis has acknowledged to this process, for their replay after a reconnect.
 
 use std::{
     collections::VecDeque,

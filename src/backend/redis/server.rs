@@ -1,7 +1,14 @@
-//! One Redis server: the connections to it, and its state as far as this process knows it.
+//! One Redis server: the connections to it, its state as far as this process knows it, and the operations on its keys.
 
-use std::{fmt, sync::Arc};
+use std::{
+    borrow::Cow,
+    fmt,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
 
+use redis::{Cmd, Value};
+use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{
@@ -11,20 +18,53 @@ use super::{
     endpoint::Endpoint,
     error::Failure,
     health::{Health, Role},
+    known_records::KnownRecord,
     leases::Leases,
     local::Local,
     managed_connection::{ManagedConnection, Purpose},
+    names::hex,
     probes::{WriteProbe, send_pings},
-    proofs::prove,
+    record,
+    reply::{body, body_at, number, number_or_zero},
     reports::Reports,
-    server_clock::ServerClock,
-    slot::SLOTS,
-    subscription::Subscription,
+    script::{self, Script, ScriptCall},
+    slot::{SLOTS, Slot, slot_of},
+    subscription::{Subscription, prove},
     watchdog::Watchdog,
+};
+use crate::{
+    backend::{
+        Begin, Begun, Completed, ErrorKind, Fence, Found, Handover, Lifetimes, Owner, Reason, Record, Superseded,
+        Uncacheable,
+    },
+    key::Key,
+    protocol::lease::HANDED_OVER,
+    sync::lock,
 };
 
 /// Bodies above this size use a separate connection, because a small reply behind a large one takes much longer.
 pub(super) const LARGE_BODY: usize = 64 * 1024;
+
+/// The greatest number of attempts to read a record that is replaced at the same time.
+pub(super) const ATTEMPTS: u32 = 3;
+
+/// The lifetime of an uploaded record that no script has stored.
+const UPLOAD_TTL: Duration = Duration::from_secs(30);
+
+// The replies of `begin.lua`.
+const HIT: u64 = 1;
+const LEAD: u64 = 2;
+const FOLLOW: u64 = 3;
+const STALE: u64 = 4;
+const UNCACHEABLE: u64 = 5;
+const POISONED: u64 = 6;
+
+// The replies of `complete.lua`.
+const SUPERSEDED: u64 = 0;
+const STORED: u64 = 1;
+const UPLOAD_MISSING: u64 = 2;
+const STORED_BEFORE: u64 = 3;
+const AWAITED: u64 = 4;
 
 /// A server that keeps keys. Clones share everything.
 #[derive(Clone)]
@@ -158,5 +198,556 @@ impl Server {
 impl fmt::Debug for Server {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Server").field("commands", &self.commands).finish_non_exhaustive()
+    }
+}
+
+/// Reads of a record without a script.
+impl Server {
+    /// Reads a record that is known to be fresh.
+    pub(super) async fn get_known(&self, key: &Key, known: KnownRecord) -> Result<Option<Found>, Failure> {
+        self.health.check_reads()?;
+        let read = self.reads.start();
+        // A variant needs a second command for its floor.
+        let batched =
+            if key.is_variant() { None } else { read.in_batch(known.size, || self.local.names.record(key)).await };
+        let (reply, floor) = match batched {
+            Some(reply) => (reply?, Fence::NONE),
+            None => self.read_alone(key, known.size).await?,
+        };
+        let found = body(reply).and_then(|body| record::read(body, key, known.fence));
+        let Some(found) = found.filter(|found| found.fence > floor) else {
+            self.local.known.remove(key.digest());
+            return Ok(None);
+        };
+        Ok(Some(Found { age: known.stored.elapsed(), ..found }))
+    }
+
+    pub(super) async fn get(&self, key: &Key) -> Result<Option<Found>, Failure> {
+        self.health.check_reads()?;
+        let name = self.local.names.record(key);
+        let connection = self.connection_for(key);
+        let mut lifetime = redis::cmd("PTTL");
+        lifetime.arg(&name);
+        let (purges, read_floor) = (&self.local.purges, self.read_floor(key));
+        let read = purges.read_with(&name);
+        for _ in 0..ATTEMPTS {
+            let signs = purges.signs();
+            // The lifetime is read first: a record that is replaced in between seems older than it is, never younger.
+            let (left, reply, floor) = match &read_floor {
+                None => {
+                    let [left, reply] = connection.reads([lifetime.clone(), read.clone()]).await?;
+                    (left, reply, Fence::NONE)
+                }
+                Some(read_floor) => {
+                    let reads = [lifetime.clone(), read.clone(), read_floor.clone()];
+                    let [left, reply, floor] = connection.reads(reads).await?;
+                    (left, reply, floor_of(floor))
+                }
+            };
+            let record = purges.record_in(reply, signs);
+            let Value::Int(left @ 0..) = left else { return Ok(None) };
+            let left = Duration::from_millis(left.unsigned_abs());
+            let found = body(record).and_then(|body| record::decode(body)?.of(key));
+            let Some(found) = found.filter(|found| found.fence > floor) else { return Ok(None) };
+            // A remaining lifetime above the total one belongs to the record that was replaced.
+            if let Some(age) = found.lifetimes.keep.checked_sub(left) {
+                return Ok(Some(Found { age, ..found }));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns a record of this size, and its floor.
+    async fn read_alone(&self, key: &Key, size: usize) -> Result<(Value, Fence), Failure> {
+        let purges = &self.local.purges;
+        let (read, connection) = (purges.read_with(&self.local.names.record(key)), self.connection(size));
+        let signs = purges.signs();
+        let (reply, floor) = match self.read_floor(key) {
+            None => (connection.command(&read).await?, Fence::NONE),
+            Some(read_floor) => {
+                // Boxed, because it would enlarge the future of every hit.
+                let [reply, floor] = Box::pin(connection.reads([read, read_floor])).await?;
+                (reply, floor_of(floor))
+            }
+        };
+        Ok((purges.record_in(reply, signs), floor))
+    }
+
+    /// Returns the command that reads the floor of a variant: records with a fence up to it are invalidated.
+    ///
+    /// It must follow the read of the record, so that an invalidation between the two is noticed.
+    fn read_floor(&self, key: &Key) -> Option<Cmd> {
+        let mut command = redis::cmd("HGET");
+        command.arg(self.local.names.family(key)?).arg("v");
+        Some(command)
+    }
+
+    /// Returns the connection on which the record of `key` is read.
+    pub(super) fn connection_for(&self, key: &Key) -> &Connection {
+        self.connection(self.known_size(key))
+    }
+
+    /// The same, for a record that is probably large.
+    pub(super) fn connection_for_result(&self, key: &Key) -> &Connection {
+        if self.known_size(key) > LARGE_BODY { &self.bodies } else { &self.results }
+    }
+
+    fn known_size(&self, key: &Key) -> usize {
+        self.local.known.get(key.digest()).map_or(0, |known| known.size)
+    }
+}
+
+/// Returns the floor in a reply. Without a floor, all records of the variants are invalidated.
+fn floor_of(reply: Value) -> Fence {
+    let floor = body(reply).and_then(|digits| str::from_utf8(&digits).ok()?.parse().ok());
+    floor.map_or(Fence(u64::MAX), Fence)
+}
+
+/// A record as `begin.lua` saw it.
+struct SeenRecord {
+    fence: Fence,
+    age: Duration,
+}
+
+/// Returns the digits of a fence. Most begins have none, and need no allocation for it.
+fn digits(fence: Fence) -> Cow<'static, str> {
+    if fence == Fence::NONE { "0".into() } else { fence.0.to_string().into() }
+}
+
+/// The scripts for one key. Each is one round trip to Redis.
+impl Server {
+    /// Deletes the record with the fence `purged`, which the caller has found to be purged.
+    pub(super) async fn begin(&self, key: &Key, begin: Begin, purged: Fence) -> Result<Begun, Failure> {
+        // Armed before the name of the inbox is read, as `Subscription` requires.
+        let watch = self.local.watches.arm(key);
+        // A follower reads the result itself only if that is too large for a notice.
+        let reads_result = begin.followed > Fence::NONE && begin.expects_record;
+        let connection = if reads_result { self.connection_for_result(key) } else { self.connection_for(key) };
+        let (name, state, family) = self.names_of(key);
+        let owner = hex(&begin.owner.0.to_be_bytes());
+        let (lease, followed, retention) = (micros(begin.lease), digits(begin.followed), self.state_retention());
+        let purges = &self.local.purges;
+        let (refreshes, purged) = (digits(begin.refreshes), digits(purged));
+        let mut read = begin.expects_record.then(|| purges.read_with(&name));
+        for attempt in 1..=ATTEMPTS {
+            self.health.check()?;
+            self.health.check_reads()?;
+            if begin.followed == Fence::NONE {
+                // A caller that followed another replica has waited already, and its result may be there.
+                self.health.check_pace()?;
+            }
+            let inbox = hex(&self.subscription.inbox().await?.0);
+            // A record that cannot be used, such as one of another key, would be found again and again.
+            let ignore_record: &[u8] = if attempt < ATTEMPTS { b"0" } else { b"1" };
+            let args: [&[u8]; 10] = [
+                owner.as_bytes(),
+                inbox.as_bytes(),
+                lease.as_bytes(),
+                retention.as_bytes(),
+                self.local.names.channel().as_bytes(),
+                &key.digest().0,
+                followed.as_bytes(),
+                refreshes.as_bytes(),
+                purged.as_bytes(),
+                ignore_record,
+            ];
+            let is_usual = args[6..].iter().all(|arg| *arg == b"0");
+            let args = if is_usual { &args[..6] } else { &args[..] };
+            let (keys, family) = (&[&*name, &*state], family.as_deref());
+            let call = ScriptCall { script: &script::BEGIN, keys, family, args };
+            let sent = Instant::now();
+            let signs = purges.signs();
+            let (reply, body) = connection.call(None, &call, read.as_ref()).await?;
+            let body = if read.is_some() { purges.record_in(body, signs) } else { body };
+            if let Value::Int(_) = reply {
+                // The usual lead is a bare fence, because an array costs Redis more to convert.
+                let fence = Fence(number(&reply, 0)?);
+                self.clock.set(sent, fence);
+                return Ok(Begun::Lead { fence, failures: 0, is_uncacheable: false, previous: None, watch });
+            }
+            if read.is_none() && has_record(&reply)? {
+                read = Some(purges.read_with(&name));
+                continue;
+            }
+            // The record can be replaced between the script and the read. Its fence shows that.
+            let found = |seen: SeenRecord| self.remember(key, body, &seen, sent);
+            match number(&reply, 0)? {
+                HIT => {
+                    if let Some(found) = found(seen(&reply, 1)?) {
+                        return Ok(Begun::Hit(found));
+                    }
+                }
+                LEAD => {
+                    let previous = if has_record(&reply)? { found(seen(&reply, 3)?) } else { None };
+                    let failures = u32::try_from(number_or_zero(&reply, 2)?).unwrap_or(u32::MAX);
+                    let (fence, is_uncacheable) = (Fence(number(&reply, 1)?), number_or_zero(&reply, 5)? == 1);
+                    self.clock.set(sent, fence);
+                    return Ok(Begun::Lead { fence, failures, is_uncacheable, previous, watch });
+                }
+                FOLLOW => {
+                    let left = Duration::from_micros(number(&reply, 2)?);
+                    let fence = Fence(number(&reply, 1)?);
+                    let head = body_at(reply, 3).and_then(|head| record::read(head, key, fence));
+                    return Ok(Begun::Follow { fence, left, watch: watch.with_offer(head) });
+                }
+                STALE => {
+                    if let Some(found) = found(seen(&reply, 1)?) {
+                        return Ok(Begun::Stale(found));
+                    }
+                }
+                UNCACHEABLE => return Ok(Begun::Uncacheable(Duration::from_micros(number(&reply, 1)?))),
+                POISONED => return Ok(Begun::Poisoned),
+                _ => return Err(Failure::unexpected_reply(&reply)),
+            }
+        }
+        let message =
+            "redis returned a record that it was asked to ignore; check that all replicas run the same version";
+        Err(Failure::new(ErrorKind::Protocol, message))
+    }
+
+    /// `sent` is the time from which the lifetimes of the record count. It stays the same if the command is sent again.
+    pub(super) async fn complete(
+        &self,
+        key: &Key,
+        owner: Owner,
+        fence: Fence,
+        record: &Record,
+        sent: Instant,
+    ) -> Result<Completed, Failure> {
+        let exchange = self.local.start(key);
+        let (hex, fence_digits) = (hex(&owner.0.to_be_bytes()), fence.0.to_string());
+        let server_time = self.clock.at(sent).to_string();
+        let args: [&[u8]; 3] = [hex.as_bytes(), fence_digits.as_bytes(), server_time.as_bytes()];
+        let is_large = record::encoded_len(record) > self.local.settings.inline_limit;
+        if record.lifetimes.total().is_zero() && is_large {
+            // Only waiting replicas need the record. A large one is sent if there is one.
+            let (name, state, family) = self.names_of(key);
+            let (digest, channel) = (key.digest(), self.local.names.channel().as_bytes());
+            let args = [args[0], args[1], args[2], b"0", &digest.0[..], channel, b""];
+            let (keys, family) = (&[&*name, &*state], family.as_deref());
+            let call = ScriptCall { script: &script::COMPLETE, keys, family, args: &args };
+            match number(&self.commands.call(None, &call, None).await?.0, 0)? {
+                AWAITED => {}
+                SUPERSEDED => return Ok(Completed::Superseded),
+                _ => return Ok(Completed::Stored),
+            }
+        }
+        let reply = self.store(&script::COMPLETE, key, owner, &args, fence, record).await.map_err(|failure| {
+            // Another connection may lead to a server that stores it.
+            let was_refused = failure.replace && failure.kind == ErrorKind::Refused;
+            if was_refused { Failure { kind: ErrorKind::Unavailable, ..failure } } else { failure }
+        })?;
+        match number(&reply, 0)? {
+            // The record may have been invalidated since the lost reply, so it is neither known nor kept.
+            STORED_BEFORE => Ok(Completed::Stored),
+            STORED => {
+                let Record { lifetimes, cost, trace, tags, payload } = record.clone();
+                let found = Found { fence, age: Duration::ZERO, lifetimes, cost, trace, tags, payload };
+                self.local.keep(key, exchange, Some(&found));
+                let fresh_until = sent + Duration::from_millis(record::millis(record.lifetimes.fresh));
+                let size = record::encoded_len(record);
+                self.local.known.insert(key.digest(), KnownRecord { fence, stored: sent, fresh_until, size });
+                Ok(Completed::Stored)
+            }
+            SUPERSEDED => Ok(Completed::Superseded),
+            UPLOAD_MISSING => Err(Failure { kind: ErrorKind::Unavailable, ..upload_lost() }),
+            _ => Err(Failure::unexpected_reply(&reply)),
+        }
+    }
+
+    pub(super) async fn abort(&self, key: &Key, owner: Owner, reason: Reason) -> Result<(), Failure> {
+        let (name, state, family) = self.names_of(key);
+        let (reason, Uncacheable { ttl, waited, evicts }) = match reason {
+            Reason::Retry => ("retry", Uncacheable::default()),
+            Reason::Abandon => ("abandon", Uncacheable::default()),
+            Reason::ERROR => ("error", Uncacheable::default()),
+            Reason::Uncacheable(result) => ("uncacheable", result),
+        };
+        let (owner, ttl, retention) = (hex(&owner.0.to_be_bytes()), micros(ttl), self.state_retention());
+        let flag = |is_set: bool| if is_set { &b"1"[..] } else { b"0" };
+        let database = self.local.names.database().to_string();
+        let args: [&[u8]; 9] = [
+            owner.as_bytes(),
+            reason.as_bytes(),
+            retention.as_bytes(),
+            &key.digest().0,
+            self.local.names.channel().as_bytes(),
+            ttl.as_bytes(),
+            flag(waited),
+            flag(evicts),
+            database.as_bytes(),
+        ];
+        let (keys, family) = (&[&*name, &*state], family.as_deref());
+        let call = ScriptCall { script: &script::ABORT, keys, family, args: &args };
+        self.commands.call(None, &call, None).await.map(drop)
+    }
+
+    /// Returns the fence of the invalidation. With the fence of an earlier write, it invalidates only what is older.
+    pub(super) async fn invalidate(&self, key: &Key, replayed: Option<Fence>) -> Result<Fence, Failure> {
+        self.local.known.remove(key.digest());
+        let (name, state, family) = self.names_of(key);
+        let replayed = replayed.map_or(String::new(), |fence| fence.to_string());
+        let (channel, database) = (self.local.names.channel(), self.local.names.database().to_string());
+        let args: [&[u8]; 4] = [&key.digest().0, channel.as_bytes(), replayed.as_bytes(), database.as_bytes()];
+        let (keys, family) = (&[&*name, &*state], family.as_deref());
+        let call = ScriptCall { script: &script::INVALIDATE, keys, family, args: &args };
+        number(&self.commands.call(None, &call, None).await?.0, 0).map(Fence)
+    }
+
+    /// Returns the fence of the record.
+    pub(super) async fn put(&self, key: &Key, record: &Record) -> Result<Fence, Failure> {
+        self.local.known.remove(key.digest());
+        let (owner, retention) = (Owner(rand::random()), self.state_retention());
+        // Redis refuses a lifetime of zero.
+        let keep = record.lifetimes.keep.max(Duration::from_millis(1));
+        let record = Record { lifetimes: Lifetimes { keep, ..record.lifetimes }, ..record.clone() };
+        // A placeholder: the script chooses the fence, and writes it into the record.
+        let fence = Fence(1);
+        let database = self.local.names.database().to_string();
+        let reply =
+            self.store(&script::PUT, key, owner, &[database.as_bytes(), retention.as_bytes()], fence, &record).await?;
+        match number(&reply, 0)? {
+            0 => Err(upload_lost()),
+            fence => Ok(Fence(fence)),
+        }
+    }
+
+    /// Decodes the record that the script saw, and remembers it. Returns `None` if `reply` is another record.
+    fn remember(&self, key: &Key, reply: Value, seen: &SeenRecord, sent: Instant) -> Option<Found> {
+        let bytes = body(reply)?;
+        let size = bytes.len();
+        let found = record::read(bytes, key, seen.fence)?;
+        // The script ran after `sent`, so an age that is measured from here is never too small.
+        let stored = sent.checked_sub(seen.age).unwrap_or(sent);
+        let left = found.lifetimes.fresh.saturating_sub(seen.age);
+        let fresh_until = sent.checked_add(left).unwrap_or(sent);
+        self.local.known.insert(key.digest(), KnownRecord { fence: seen.fence, stored, fresh_until, size });
+        Some(Found { age: seen.age, ..found })
+    }
+
+    /// Runs a script that stores a record.
+    ///
+    /// A small record is an argument, and the script publishes it to waiting replicas. A large one is uploaded in the same
+    /// round trip and renamed by the script, because Redis copies and hashes every argument of a script.
+    async fn store(
+        &self,
+        script: &'static Script,
+        key: &Key,
+        owner: Owner,
+        first_args: &[&[u8]],
+        fence: Fence,
+        record: &Record,
+    ) -> Result<Value, Failure> {
+        let (name, state, family) = self.names_of(key);
+        let (digest, family) = (key.digest(), family.as_deref());
+        let total = record::total_millis(&record.lifetimes).to_string();
+        let bytes = record::encode(key, fence, record);
+        let mut args = first_args.to_vec();
+        args.extend([total.as_bytes(), &digest.0[..], self.local.names.channel().as_bytes()]);
+        if bytes.len() <= self.local.settings.inline_limit {
+            args.push(&bytes);
+            let call = ScriptCall { script, keys: &[&name, &state], family, args: &args };
+            return Ok(self.commands.call(None, &call, None).await?.0);
+        }
+        let upload = self.local.names.upload(key, owner);
+        let mut set = Cmd::with_capacity(5, bytes.len() + upload.len() + 16);
+        let ttl = u64::try_from(UPLOAD_TTL.as_millis()).unwrap_or(u64::MAX);
+        set.arg("SET").arg(&upload).arg(&bytes[..]).arg("PX").arg(ttl);
+        let call = ScriptCall { script, keys: &[&name, &state, &upload], family, args: &args };
+        Ok(self.connection(bytes.len()).call(Some(set), &call, None).await?.0)
+    }
+
+    /// Returns the names of a key's record and state, and for a variant that of the state of its primary key.
+    fn names_of(&self, key: &Key) -> (String, String, Option<String>) {
+        let (record, state) = self.local.names.record_and_state(key);
+        (record, state, self.local.names.family(key))
+    }
+
+    pub(super) fn state_retention(&self) -> &str {
+        &self.leases.retention
+    }
+}
+
+fn seen(reply: &Value, index: usize) -> Result<SeenRecord, Failure> {
+    Ok(SeenRecord { fence: Fence(number(reply, index)?), age: Duration::from_millis(number(reply, index + 1)?) })
+}
+
+/// Returns whether the reply to a begin describes a record.
+fn has_record(reply: &Value) -> Result<bool, Failure> {
+    Ok(match number(reply, 0)? {
+        HIT | STALE => true,
+        LEAD => number_or_zero(reply, 3)? > 0,
+        _ => false,
+    })
+}
+
+fn upload_lost() -> Failure {
+    let message = "redis lost a record between two commands; it may be evicting: raise maxmemory";
+    Failure::new(ErrorKind::Refused, message)
+}
+
+pub(super) fn micros(duration: Duration) -> String {
+    record::micros(duration).to_string()
+}
+
+/// The scripts with which a superseded flight reaches the replicas that followed it.
+impl Server {
+    /// Returns whether a replica waits.
+    pub(super) async fn hand_over(&self, key: &Key, owner: Owner, handover: &Handover) -> Result<bool, Failure> {
+        match handover {
+            Handover::Running(lease) => self.report(key, owner, &micros(*lease), None).await,
+            Handover::Landed(fence, record) => self.report(key, owner, "", Some((*fence, record))).await,
+        }
+    }
+
+    async fn report(
+        &self,
+        key: &Key,
+        owner: Owner,
+        lease: &str,
+        result: Option<(Fence, &Record)>,
+    ) -> Result<bool, Failure> {
+        let names = &self.local.names;
+        let (state, upload, family) = (names.state(key), names.upload(key, owner), names.family(key));
+        let bytes = result.map(|(fence, record)| record::encode(key, fence, record));
+        let set = bytes.as_ref().map(|bytes| {
+            let mut set = redis::cmd("SET");
+            set.arg(&upload).arg(bytes).arg("PX").arg(record::millis(HANDED_OVER));
+            set
+        });
+
+        let (owner, retention) = (hex(&owner.0.to_be_bytes()), self.state_retention());
+        let inline_limit = self.local.settings.inline_limit.min(i32::MAX as usize).to_string();
+        let args: [&[u8]; 6] = [
+            owner.as_bytes(),
+            lease.as_bytes(),
+            retention.as_bytes(),
+            &key.digest().0,
+            names.channel().as_bytes(),
+            inline_limit.as_bytes(),
+        ];
+        let keys = [&*state, &*upload];
+        let call = ScriptCall { script: &script::HAND_OVER, keys: &keys, family: family.as_deref(), args: &args };
+        let (reply, _) = self.connection(bytes.map_or(0, |bytes| bytes.len())).call(set, &call, None).await?;
+        Ok(number(&reply, 0)? == 1)
+    }
+
+    pub(super) async fn follow_superseded(&self, key: &Key, fence: Fence) -> Result<Option<Superseded>, Failure> {
+        // Armed before the name of the inbox is read, as `Subscription` requires.
+        let watch = self.local.watches.arm(key);
+        let inbox = hex(&self.subscription.inbox().await?.0);
+        let names = &self.local.names;
+        let (state, family, digits) = (names.state(key), names.family(key), fence.to_string());
+        let args = [digits.as_bytes(), inbox.as_bytes()];
+        let script = &script::FOLLOW_SUPERSEDED;
+        let call = ScriptCall { script, keys: &[&state], family: family.as_deref(), args: &args };
+        let (reply, _) = self.commands.call(None, &call, None).await?;
+
+        match number(&reply, 0)? {
+            0 => Ok(None),
+            1 => {
+                let owner = owner_in(&reply).ok_or_else(|| Failure::unexpected_reply(&reply))?;
+                let upload = self.bodies.command(redis::cmd("GET").arg(names.upload(key, owner))).await?;
+                Ok(body(upload).and_then(|bytes| record::read(bytes, key, fence)).map(Superseded::Landed))
+            }
+            _ => Ok(Some(Superseded::Running(Duration::from_micros(number(&reply, 1)?), watch))),
+        }
+    }
+}
+
+fn owner_in(reply: &Value) -> Option<Owner> {
+    let Value::Array(values) = reply else { return None };
+    let digits = body(values.get(1)?.clone())?;
+    u128::from_str_radix(str::from_utf8(&digits).ok()?, 16).ok().map(Owner)
+}
+
+/// Finds out whether a server has everything that this crate needs, and names what it lacks.
+impl Server {
+    /// Tries the commands of the scripts, and a flight, with a random key whose slot is `owned`.
+    pub(super) async fn check(&self, owned: impl Fn(Slot) -> bool) -> Result<(), Failure> {
+        self.connected().await?;
+        let key = loop {
+            let key = Key::builder("check").part(rand::random::<u128>().to_be_bytes()).finish();
+            if owned(slot_of(&self.local.names.state(&key))) {
+                break key;
+            }
+        };
+        let server = self.tested();
+        let (record, state) = (self.local.names.record(&key), self.local.names.state(&key));
+
+        let args = [self.local.names.channel().as_bytes()];
+        let call = ScriptCall { script: &script::CHECK, keys: &[&record, &state], family: None, args: &args };
+        if let (reply @ Value::Array(_), _) = server.commands.call(None, &call, None).await? {
+            let (lacking, error): (String, String) =
+                redis::from_redis_value_ref(&reply).map_err(|_| Failure::unexpected_reply(&reply))?;
+            return Err(explain(&lacking, &error));
+        }
+
+        let owner = Owner(rand::random());
+        let lease = self.local.settings.budget;
+        let begin = Begin { owner, lease, followed: Fence::NONE, refreshes: Fence::NONE, expects_record: false };
+        drop(server.begin(&key, begin, Fence::NONE).await?);
+        server.abort(&key, owner, Reason::Abandon).await?;
+        // The state of a key lasts for a minute, and nothing uses this key again.
+        server.commands.command(redis::cmd("UNLINK").arg(state)).await.map(drop)
+    }
+}
+
+/// Explains why a command has failed in a script. Missing permissions and a server that refuses writes have their usual explanations.
+fn explain(lacking: &str, error: &str) -> Failure {
+    // Redis 6 gives these errors no code, or puts the position in the script before it.
+    let reply = match error.split_once(": -") {
+        Some((_, reply)) => reply.to_owned(),
+        None if error.starts_with('@') => format!("ERR {error}"),
+        None => error.to_owned(),
+    };
+    if let Ok(Value::ServerError(error)) = redis::parse_redis_value(format!("-{}\r\n", reply.trim()).as_bytes()) {
+        let failure = Failure::of_server(error);
+        if failure.kind != ErrorKind::Protocol {
+            return failure;
+        }
+    }
+
+    let problem = match lacking {
+        "channels" => {
+            "cannot PUBLISH to every channel, as on a service with sharded pub/sub such as ElastiCache Serverless"
+                .to_owned()
+        }
+        "struct" => "lack the Lua library `struct`".to_owned(),
+        command => format!("cannot run {command}"),
+    };
+    Failure::unsupported(&format!("scripts on this server {problem} ({error})"))
+}
+
+/// The time of the server at a point of the local clock, from the last new fence. Fences are times.
+#[derive(Debug, Default)]
+pub(super) struct ServerClock(Mutex<Option<(Instant, Fence)>>);
+
+impl ServerClock {
+    /// Records a fence from the reply to a command that was sent at `sent`.
+    pub(super) fn set(&self, sent: Instant, fence: Fence) {
+        *lock(&self.0) = Some((sent, fence));
+    }
+
+    /// Returns the time of the server in microseconds, or a little later. Before the first fence, that is the end of time.
+    pub(super) fn at(&self, now: Instant) -> u64 {
+        let known = *lock(&self.0);
+        let Some((sent, Fence(fence))) = known else { return 1 << 52 };
+        let since = now.checked_duration_since(sent).unwrap_or(Duration::ZERO);
+        fence.saturating_add(u64::try_from(since.as_micros()).unwrap_or(u64::MAX))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn clock_continues_from_the_last_fence() {
+        let (clock, now) = (ServerClock::default(), Instant::now());
+        assert_eq!(clock.at(now), 1 << 52);
+        clock.set(now, Fence(1000));
+        assert_eq!(clock.at(now + Duration::from_millis(2)), 3000);
+        assert_eq!(clock.at(now.checked_sub(Duration::from_millis(2)).unwrap()), 1000);
     }
 }

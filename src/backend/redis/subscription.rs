@@ -7,23 +7,31 @@ use futures_core::Stream;
 use redis::aio::{PubSubSink, PubSubStream};
 use tokio::{
     sync::watch,
-    time::{Instant, sleep},
+    time::{Instant, sleep, timeout},
 };
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{
+    connection::Connection,
     endpoint::Endpoint,
     error::Failure,
     local::Local,
-    message::{self, Message},
+    message::{self, Message, proof},
+    probes::WriteProbe,
     pulse::Pulse,
     reconnect::{ConnectionState, DisconnectReason, ReconnectBackoff, connect_before, connected},
+    reply::body,
     reports::Reports,
 };
 use crate::{
-    backend::{Notice, Watches, lock::LockMessage, near_cache::NearInbox, patient_timeout},
+    backend::{
+        Notice, Watches,
+        lock::LockMessage,
+        near_cache::{NearCache, NearInbox},
+        patient_timeout,
+    },
     key::Digest,
-    protocol::lease::Inbox,
+    protocol::{lease::Inbox, near::BOUND},
 };
 
 /// The time between two pings. Without them a broken connection would go unnoticed, because it only receives.
@@ -36,6 +44,9 @@ const RETRY_BATCH: usize = 64;
 
 /// The pause between two batches.
 const RETRY_PAUSE: Duration = Duration::from_millis(5);
+
+/// The time between two messages. Some can be late before copies become unusable.
+const PAUSE: Duration = BOUND.checked_div(4).unwrap();
 
 /// The subscription of one replica to its inbox, a channel with a random name.
 ///
@@ -211,4 +222,48 @@ async fn retry<N: Clone>(keys: Vec<Digest>, watches: &Watches<N>, notice: &N) {
         }
         sleep(RETRY_PAUSE).await;
     }
+}
+
+/// Sends messages to the own inbox through one server, as long as there is a subscription and the server accepts invalidations. They prove
+/// to a near cache that all earlier messages have arrived.
+pub(super) async fn prove(
+    near: Arc<NearCache>,
+    local: Local,
+    mut inbox: watch::Receiver<ConnectionState<Inbox>>,
+    commands: Arc<Connection>,
+    writes: Arc<WriteProbe>,
+) {
+    loop {
+        let connected =
+            if let ConnectionState::Connected(inbox) = *inbox.borrow_and_update() { Some(inbox) } else { None };
+        if let (Some(inbox), Ok(())) = (connected, commands.health.check_reads()) {
+            // Without an answer there is no proof either.
+            let _ = send(&near, &local, inbox, &commands, &writes).await;
+        }
+        if let Ok(Err(_)) = timeout(PAUSE, inbox.changed()).await {
+            return;
+        }
+    }
+}
+
+async fn send(
+    near: &NearCache,
+    local: &Local,
+    inbox: Inbox,
+    commands: &Connection,
+    writes: &WriteProbe,
+) -> Result<(), Failure> {
+    let name = local.names.inbox(inbox);
+    // On a cluster, messages come from all servers, and the list of purges is on one of them.
+    if let Some(head) = &local.purges.head {
+        // Changes nothing, but fails if another server has become the primary.
+        commands.uncounted(redis::cmd("PEXPIRE").arg(&name).arg(1)).await?;
+        // Hits in the near cache do not notice that Redis has lost its data.
+        let signs = local.purges.signs();
+        local.purges.compare(body(commands.uncounted(redis::cmd("GET").arg(head)).await?), signs);
+    } else if let Some(key) = writes.key() {
+        // A node that has restarted publishes seconds before it serves its slots.
+        commands.uncounted(redis::cmd("PEXPIRE").arg(key).arg(1)).await?;
+    }
+    commands.uncounted(redis::cmd("PUBLISH").arg(&name).arg(proof(near.local(Instant::now())))).await.map(drop)
 }

@@ -7,7 +7,7 @@ use super::{
     super::lease::{Begun, FAILURES, Fence, Notice, RecordInfo},
     Ancestors, Attempt, CallerAnswer, Flight, Instant, Origin, Output, Unanswered, Uncoordinated, is_refreshed_by,
     is_within,
-    phase::{Caller, Followed, Leading, Others, Phase, Renewal},
+    phase::{Caller, Followed, Leading, Offer, Others, Phase, Renewal},
 };
 
 /// The store rounds ages down to milliseconds. A record may therefore be this much older.
@@ -255,4 +255,44 @@ impl Flight {
 /// Returns whether the caller leads, and other callers receive the record meanwhile.
 fn refreshes(begun: &Result<Begun, Unanswered>) -> bool {
     matches!(begun, Ok(Begun::Lead { previous: Some(record), .. }) if record.is_usable())
+}
+
+/// Following a flight of another replica that offers its result as a stream.
+///
+/// A caller takes the offer under the same condition as a result: it must be [confirmed](super::confirm) for that flight. The transfer is
+/// not part of the protocol. If it fails, the caller joins again.
+impl Flight {
+    /// Notes an offer. It can arrive before the answer that names its flight.
+    pub(super) fn offered(&mut self, now: Instant, fence: Fence) {
+        if self.phase != Phase::Idle && self.offer.is_none_or(|known| known.fence < fence) {
+            self.offer = Some(Offer { fence, joins: self.joins });
+            self.serve_offer(now);
+        }
+    }
+
+    /// Gives the offer of the followed flight to the confirmed callers, and asks the store about the others.
+    pub(super) fn serve_offer(&mut self, now: Instant) {
+        let (&Phase::Following { flight, .. }, Some(offer)) = (&self.phase, self.offer) else { return };
+        if offer.fence != flight.fence {
+            return;
+        }
+
+        // Strict callers wait until the result is stored.
+        let is_unconfirmed = |caller: &Caller, confirmed| !caller.strict && caller.position > confirmed;
+        // The leader may end its flight as soon as this replica reads the stream. A check after that would confirm nobody.
+        let waits = self
+            .callers
+            .values()
+            .any(|caller| is_unconfirmed(caller, self.confirmed) && caller.position <= offer.joins);
+        if !waits {
+            let served = self.callers_where(|_, caller| !caller.strict && caller.position <= self.confirmed);
+            self.answer(served, CallerAnswer::Offered);
+        }
+
+        if self.callers.values().any(|caller| is_unconfirmed(caller, self.confirmed)) {
+            self.check(now, flight);
+        } else if self.callers.is_empty() {
+            self.become_idle();
+        }
+    }
 }

@@ -1,13 +1,13 @@
-//! Running the work, with a lease or without.
+//! Running the work, with a lease or without: from the queue for a permit to the report of its end.
 
 use core::time::Duration;
 use std::collections::BTreeSet;
 
 use super::{
-    super::lease::{Fence, Reason, Renewed, Uncacheable},
+    super::lease::{Completed, Fence, Reason, Renewed, Uncacheable},
     Attempt, CallerAnswer, CallerId, Flight, Instant, Joins, Origin, Output, Uncoordinated, WorkOutcome,
     failures::Failures,
-    phase::{Announced, Confirmation, Leading, Lease, Others, Phase, Renewal, Settle, Unconfirmed},
+    phase::{Announced, Confirmation, Leading, Lease, Others, Phase, Renewal, Settle, Settling, Unconfirmed},
 };
 
 impl Flight {
@@ -330,6 +330,187 @@ impl Flight {
         match lease {
             Ok(lease) => self.settle(now, lease, Settle::Abort(Reason::Abandon)),
             Err(_) => self.next(now),
+        }
+    }
+}
+
+/// Work that has been chosen, and waits for a [permit](crate::protocol::permits).
+///
+/// The flight keeps its lease meanwhile, so other replicas follow as usual. The caller may still leave, and the next one takes its place.
+impl Flight {
+    /// Returns the caller whose work starts with the next permit.
+    pub fn next_queued(&self) -> Option<CallerId> {
+        if let Phase::Leading(leading) = &self.phase { leading.queued.first().copied() } else { None }
+    }
+
+    /// Returns the time until which callers receive a stored record instead of waiting for the work.
+    pub fn serves_stale_until(&self) -> Option<Instant> {
+        if let Phase::Leading(Leading { others: Others::Stale(until), .. }) = self.phase { Some(until) } else { None }
+    }
+
+    /// Returns whether there is work, and none of it has started.
+    pub fn is_all_queued(&self) -> bool {
+        matches!(&self.phase, Phase::Leading(leading) if !leading.queued.is_empty() && leading.queued == leading.runners)
+    }
+
+    /// Returns when to ask the store again, if the work is queued without a lease. A queue can outlast an outage by far.
+    pub(super) fn begins_again_at(&self) -> Option<Instant> {
+        let Phase::Leading(Leading { lease: Err(Uncoordinated::Unavailable), started, .. }) = self.phase else {
+            return None;
+        };
+        self.is_all_queued().then(|| started.after(self.timing.trust))
+    }
+
+    pub(super) fn queued(&mut self, caller: CallerId) {
+        if let Phase::Leading(leading) = &mut self.phase
+            && leading.runners.contains(&caller)
+        {
+            leading.queued.insert(caller);
+        }
+    }
+
+    pub(super) fn permitted(&mut self, now: Instant) {
+        let is_first = self.is_all_queued();
+        let Phase::Leading(leading) = &mut self.phase else { return };
+        // The renewals have failed, so another replica may be running the job.
+        if let Some(lease) = leading.lease.ok().filter(|lease| is_first && leading.is_job && lease.until <= now) {
+            self.outputs.push_back(Output::GiveBack { attempt: lease.attempt });
+            return self.lead_uncoordinated(now, Uncoordinated::Unavailable);
+        }
+
+        let Some(caller) = leading.queued.pop_first() else { return };
+        leading.overdue_at = now.after(self.timing.max_work);
+        if is_first {
+            leading.started = now;
+            leading.detached_until = leading.detached_until.map(|_| now.after(self.timing.detached));
+            // Everybody who has arrived by now may receive the result of work without a lease.
+            leading.before_start = if leading.lease.is_ok() { 0 } else { self.joins };
+        }
+        self.outputs.push_back(Output::Work { caller });
+    }
+
+    pub(super) fn recalled(&mut self) {
+        if self.is_all_queued() && self.led_under() == Some(Err(Uncoordinated::Unavailable)) {
+            self.answer_all(CallerAnswer::Stale);
+            self.become_idle();
+        }
+    }
+
+    /// Sends all callers to another flight, whose result can be stored. Nothing is lost, because no work has started.
+    pub(super) fn start_over(&mut self) {
+        if let Phase::Leading(Leading { lease: Ok(lease), .. }) = self.phase {
+            self.outputs.push_back(Output::GiveBack { attempt: lease.attempt });
+        }
+        self.leave_table();
+        self.answer_all(CallerAnswer::Outdated);
+        self.become_idle();
+    }
+}
+
+/// Reporting the end of the flight to the store.
+impl Flight {
+    /// Ends the lease. The next begin waits for the answer, or the store would answer that this replica still leads.
+    pub(super) fn settle(&mut self, now: Instant, lease: Lease, with: Settle) {
+        let waits = !self.callers.is_empty();
+        let releases = matches!(with, Settle::Abort(Reason::Uncacheable(_)))
+            && matches!(self.phase, Phase::Leading(Leading { others: Others::Released, .. }));
+        self.phase = Phase::Settling(Settling {
+            attempt: lease.attempt,
+            with,
+            // The store may have extended the lease although the answer was lost.
+            until: now.after(self.timing.lease),
+            retry_at: None,
+            tries: 0,
+            landing: Vec::new(),
+            unconfirmed: None,
+            patience: waits.then(|| now.after(self.timing.budget)),
+            releases,
+        });
+        self.send_settle();
+    }
+
+    pub(super) fn send_settle(&mut self) {
+        let Phase::Settling(Settling { attempt, with, tries, .. }) = &mut self.phase else { return };
+        *tries += 1;
+        let attempt = *attempt;
+        self.outputs.push_back(match *with {
+            Settle::Complete { fence, for_waiters } => Output::Complete { attempt, fence, for_waiters },
+            Settle::Abort(reason) => Output::Abort { attempt, reason },
+        });
+    }
+
+    pub(super) fn completed(&mut self, now: Instant, attempt: Attempt, completed: Option<Completed>) {
+        let Phase::Settling(settling) = &mut self.phase else { return };
+        let Settle::Complete { fence, .. } = settling.with else { return };
+        if settling.attempt != attempt {
+            return;
+        }
+        let Some(completed) = completed else {
+            self.serve_unconfirmed();
+            return self.settle_again(now);
+        };
+
+        let landing = core::mem::take(&mut settling.landing);
+        match completed {
+            Completed::Stored => {
+                self.serve_unconfirmed();
+                self.answer(landing, CallerAnswer::Value(Origin::Landed));
+            }
+            Completed::Superseded => {
+                if let Some(Unconfirmed { mut callers, .. }) = settling.unconfirmed.take() {
+                    callers.extend(self.callers.keys());
+                    self.leave_table();
+                    self.answer(callers, CallerAnswer::Outdated);
+                }
+                self.answer(landing, CallerAnswer::Refused(Uncoordinated::Superseded));
+                self.outputs.push_back(Output::HandOver { attempt, fence });
+            }
+        }
+        self.next(now);
+    }
+
+    pub(super) fn unstorable(&mut self, now: Instant, attempt: Attempt) {
+        let Phase::Settling(settling) = &mut self.phase else { return };
+        if settling.attempt != attempt {
+            return;
+        }
+
+        let landing = core::mem::take(&mut settling.landing);
+        self.serve_unconfirmed();
+        self.answer(landing, CallerAnswer::Refused(Uncoordinated::Superseded));
+        self.next(now);
+    }
+
+    /// Gives the result to the callers that waited for its completion: it has confirmed them, or the store does not answer.
+    pub(super) fn serve_unconfirmed(&mut self) {
+        if let Phase::Settling(settling) = &mut self.phase
+            && let Some(Unconfirmed { callers, runner, .. }) = settling.unconfirmed.take()
+        {
+            self.answer(callers, CallerAnswer::Value(Origin::Computed(runner)));
+        }
+    }
+
+    pub(super) fn aborted(&mut self, now: Instant, attempt: Attempt, done: bool) {
+        let Phase::Settling(settling) = &self.phase else { return };
+        if settling.attempt != attempt || !matches!(settling.with, Settle::Abort(_)) {
+            return;
+        }
+        if done { self.next(now) } else { self.settle_again(now) }
+    }
+
+    /// Retries with growing delays, as long as the request can succeed.
+    fn settle_again(&mut self, now: Instant) {
+        let Phase::Settling(settling) = &mut self.phase else { return };
+        // The budget may be longer than the lease.
+        let delay =
+            self.timing.budget.min(self.timing.first_lease) / 4 * 2_u32.saturating_pow(settling.tries.min(8) - 1);
+        let retry_at = now.after(delay);
+        if retry_at < settling.until {
+            settling.retry_at = Some(retry_at);
+        } else {
+            let landing = core::mem::take(&mut settling.landing);
+            self.answer(landing, CallerAnswer::Refused(Uncoordinated::Unavailable));
+            self.next(now);
         }
     }
 }

@@ -15,10 +15,7 @@ mod begin;
 mod confirm;
 mod failures;
 mod lead;
-mod offers;
 mod phase;
-mod queue;
-mod settle;
 #[cfg(test)]
 mod tests;
 

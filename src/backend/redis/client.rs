@@ -1,26 +1,143 @@
-//! The purges of an application in Redis.
+//! The state behind a [`Redis`](super::Redis) handle, and the operations that may involve more than one server.
 
-use std::sync::{Arc, atomic::Ordering};
+use std::{
+    sync::{Arc, Weak, atomic::Ordering},
+    time::Duration,
+};
 
 use redis::{Cmd, Value};
+use tokio::{sync::watch, task::JoinSet, time::timeout};
+use tokio_util::task::AbortOnDropHandle;
 
 use super::{
     error::Failure,
-    handle::Client,
+    leases::MANY_FLIGHTS,
+    local::Local,
     message::purge_of,
     names::Names,
+    recent_writes::{RecentWrites, WINDOW, Write},
     reply::body,
     script::{self, ScriptCall},
-    servers::{Route, on_server},
-    slot::slot_of,
+    servers::{Route, Servers, on_server},
+    slot::{Slot, slot_of},
 };
 use crate::{
-    backend::{ErrorKind, Found, Purge, PurgeNumber, Tag, Tags, patient_timeout},
+    backend::{
+        BackendError, Backoff, Begin, Begun, ErrorKind, Fence, Found, Owner, ProcessState, Purge, PurgeNumber, Reason,
+        Record, Renewed, Tag, Tags, Unfinished, patient_timeout,
+    },
+    key::Key,
     protocol::purges::{PurgeList, PurgeUpdate},
 };
 
 /// The number of tags in one exchange.
 const PAGE: usize = 1000;
+
+/// The number of keys that are replayed concurrently.
+const CONCURRENT: usize = 128;
+
+/// The state that all clones of a handle share.
+pub(super) struct Client {
+    pub(super) process_state: ProcessState,
+    pub(super) local: Local,
+    pub(super) servers: Arc<Servers>,
+    pub(super) recent_writes: RecentWrites,
+    pub(super) _recoveries: AbortOnDropHandle<()>,
+}
+
+impl Client {
+    pub(super) fn slot(&self, key: &Key) -> Slot {
+        slot_of(&self.local.names.state(key))
+    }
+
+    pub(super) fn route(&self, key: &Key) -> Route<'_> {
+        self.servers.route(|| self.slot(key))
+    }
+
+    pub(super) async fn begin(self: &Arc<Self>, key: &Key, begin: Begin) -> Result<Begun, BackendError> {
+        let (mut purged, mut has_led) = (Fence::NONE, false);
+        loop {
+            let begun = on_server!(self.route(key), |server| server.begin(key, begin, purged));
+            // The caller must give back a lease after an error.
+            let begun = begun.map_err(|failure| if has_led { failure.after_possible_effect() } else { failure })?;
+            has_led |= matches!(begun, Begun::Lead { .. });
+            let found = match &begun {
+                Begun::Hit(found) | Begun::Stale(found) | Begun::Lead { previous: Some(found), .. } => Some(found),
+                _ => None,
+            };
+            // The reply may show another purge. The work must know all purges from before its start.
+            let checked = match found {
+                Some(found) => self.is_purged(found).await.map(|is_purged| is_purged.then_some(found.fence)),
+                // On a cluster, the head is on another server. A follower needs it to know which purges came before its callers, and
+                // so does the successor of a dead leader.
+                None if self.local.purges.head.is_none() && begin.expects_record != has_led => {
+                    Box::pin(self.sync_purges()).await;
+                    Ok(None)
+                }
+                None if begin.expects_record => self.copy_purges_for_any_key().await.map(|()| None),
+                // A check of a dead leader reads no record, and no head of the list with it.
+                None if has_led => Box::pin(self.compare_purges()).await.map(|()| None),
+                None => Ok(None),
+            };
+            match checked {
+                Ok(Some(fence)) => purged = fence,
+                Ok(None) => return Ok(begun),
+                // With an old number, the result is purged too early, and never too late.
+                Err(failure) if found.is_none() && failure.kind != ErrorKind::Config => return Ok(begun),
+                Err(failure) if has_led => {
+                    let _ = Box::pin(self.abort(key, begin.owner, Reason::Abandon)).await;
+                    return Err(failure.after_possible_effect().into());
+                }
+                Err(failure) => return Err(failure.into()),
+            }
+            self.local.known.remove(key.digest());
+        }
+    }
+
+    pub(super) async fn renew(
+        self: &Arc<Self>,
+        key: &Key,
+        owner: Owner,
+        lease: Duration,
+        may_wait: bool,
+    ) -> Result<Renewed, BackendError> {
+        let renewed = on_server!(self.route(key), |server| {
+            server.leases.renew(&server.commands, server.leases.renewal(key, owner, lease), may_wait)
+        })?;
+        // Callers join the running work without a read that would show a purge.
+        let _ = self.copy_purges_for_any_key().await;
+        Ok(renewed)
+    }
+
+    pub(super) fn has_many_flights(&self) -> bool {
+        self.local.watches.count() >= MANY_FLIGHTS
+    }
+
+    pub(super) async fn abort(&self, key: &Key, owner: Owner, reason: Reason) -> Result<(), BackendError> {
+        Ok(on_server!(self.route(key), |server| server.abort(key, owner, reason))?)
+    }
+
+    pub(super) async fn unless_purged(
+        self: &Arc<Self>,
+        key: &Key,
+        found: Option<Found>,
+    ) -> Result<Option<Found>, BackendError> {
+        if let Some(found) = found
+            && !self.is_purged(&found).await?
+        {
+            return Ok(Some(found));
+        }
+        self.local.known.remove(key.digest());
+        Ok(None)
+    }
+
+    /// Sets the last purge before a record, if its caller does not know it.
+    pub(super) fn set_last_purge(&self, record: &mut Record) {
+        if record.tags.last_purge == PurgeNumber::default() {
+            record.tags.last_purge = self.local.purges.last();
+        }
+    }
+}
 
 /// Returns the command that purges everything if the server has restarted from a snapshot. It is the first one on a new connection.
 pub(super) fn restart_check(names: &Names) -> Cmd {
@@ -35,6 +152,7 @@ fn purge_settings(names: &Names) -> [String; 3] {
     [names.all_inboxes(), PurgeList::CAPACITY.to_string(), names.database().to_string()]
 }
 
+/// The purges of an application in Redis.
 impl Client {
     fn route_to_purges(&self) -> Route<'_> {
         self.servers.route(|| slot_of(&self.local.names.purges()[0]))
@@ -237,4 +355,75 @@ fn page(previous: PurgeNumber, reply: &Value) -> Option<(PurgeUpdate, PurgeNumbe
         tags: tags.chunks(2).map(tag).collect::<Option<_>>()?,
     };
     Some((update, PurgeNumber(number(last)?)))
+}
+
+/// Replays the recent writes after each new connection, until the handle is dropped.
+pub(super) async fn replay_writes(client: Weak<Client>, mut connections: watch::Receiver<u64>) {
+    // The first connection may have been made already.
+    connections.mark_changed();
+    while connections.changed().await.is_ok() {
+        let mut backoff = Backoff::STORE;
+        let mut failed: Option<(u64, Vec<Write>)> = None;
+        let mut _unfinished;
+        loop {
+            let Some(client) = client.upgrade() else { return };
+            let count = *connections.borrow_and_update();
+            // After yet another connection, those that have succeeded may be lost again.
+            let left = failed.take().filter(|(then, _)| *then == count);
+            let writes = left.map_or_else(|| client.recent_writes.all(), |(_, writes)| writes);
+            _unfinished = (!writes.is_empty()).then(|| client.process_state.get::<Unfinished>().start());
+
+            let (left, has_copied) = tokio::join!(client.replay(writes), client.copy_recent_purges());
+            if left.is_empty() && has_copied {
+                client.recent_writes.set_replayed(count);
+                break;
+            }
+
+            failed = Some((count, left));
+            drop(client);
+            let _ = timeout(backoff.pause(), connections.changed()).await;
+        }
+    }
+}
+
+/// Replays the recent writes of this process after a reconnect, because a failover or a restart can undo acknowledged ones.
+///
+/// Each write is replayed with the number that Redis gave it, and removes only what is older. So a replay changes nothing on a server
+/// that has lost nothing.
+impl Client {
+    /// Replays writes, the newest first. Returns those that have failed.
+    async fn replay(self: &Arc<Self>, writes: Vec<Write>) -> Vec<Write> {
+        let (mut keys, mut tags, mut failed) = (Vec::new(), Vec::new(), Vec::new());
+        for write in writes {
+            match write {
+                Write::Key(key, fence) => keys.push((key, fence)),
+                Write::Tag(tag, number) => tags.push((tag, number)),
+            }
+        }
+
+        if self.replay_purges(&tags).await.is_err() {
+            failed.extend(tags.into_iter().map(|(tag, number)| Write::Tag(tag, number)));
+        }
+        for batch in keys.rchunks(CONCURRENT) {
+            let replays = batch.iter().cloned().map(|(key, fence)| {
+                let client = Arc::clone(self);
+                async move {
+                    let replayed = on_server!(client.route(&key), |server| server.invalidate(&key, Some(fence)));
+                    replayed.is_err().then_some(Write::Key(key, fence))
+                }
+            });
+            failed.extend(replays.collect::<JoinSet<_>>().join_all().await.into_iter().flatten());
+        }
+        failed
+    }
+
+    /// Copies the last purges again. While two primaries accepted writes, this process may have seen a later purge on the old one
+    /// than those that it has missed on the new one. Returns whether that is done.
+    async fn copy_recent_purges(&self) -> bool {
+        let purges = &self.local.purges;
+        let window = u64::try_from(WINDOW.as_micros()).unwrap_or(u64::MAX);
+        let (watermark, skipped) = purges.known.read(|list| (list.watermark(), list.skipped()));
+        let since = PurgeNumber(purges.last().0.saturating_sub(window)).max(skipped);
+        purges.last() == watermark || self.copy_purges_between(since, PurgeNumber(u64::MAX)).await.is_ok()
+    }
 }
