@@ -3,14 +3,13 @@
 use std::time::Duration;
 
 use super::{
+    connection::reply::{body_at, number},
+    data::{names::hex, record::millis},
     error::Failure,
     handle::{Redis, label},
-    names::hex,
-    record::millis,
-    reply::{body_at, number},
     script::{self, ScriptCall},
     server::{Server, micros},
-    servers::on_server,
+    topology::on_server,
 };
 use crate::{
     backend::{

@@ -6,20 +6,19 @@ use tokio::runtime::Handle;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{
-    address::{self, Address, Topology},
     client::{Client, replay_writes, restart_check},
-    cluster::Cluster,
+    connection::{
+        address::{self, Address, Topology},
+        dialer::{AddressMap, Dialer},
+        endpoint::Endpoint,
+        tls::Tls,
+    },
     credentials::{CredentialSource, Credentials},
-    dialer::{AddressMap, Dialer},
-    endpoint::Endpoint,
+    data::{names::Names, purge_copy::PurgeCopy, recent_writes::RecentWrites},
     handle::Redis,
     local::{Local, RedisSettings},
-    names::Names,
-    purge_copy::PurgeCopy,
-    recent_writes::RecentWrites,
     server::Server,
-    servers::Servers,
-    tls::Tls,
+    topology::{Servers, cluster::Cluster},
 };
 #[cfg(feature = "admin")]
 use crate::monitor::Process;
@@ -347,7 +346,7 @@ impl RedisBuilder {
         let mut address = address::parse(url)?;
         address.sentinel_login = self.sentinel_credentials.clone().or(address.sentinel_login);
         #[cfg(any(feature = "tls-rustls-no-provider", feature = "tls-native"))]
-        let tls = super::tls::configure(&mut address.info, &self.certificates)?;
+        let tls = super::connection::tls::configure(&mut address.info, &self.certificates)?;
         #[cfg(not(any(feature = "tls-rustls-no-provider", feature = "tls-native")))]
         let tls = None;
         self.open(&address, tls)

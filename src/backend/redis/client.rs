@@ -10,16 +10,20 @@ use tokio::{sync::watch, task::JoinSet, time::timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{
+    connection::reply::body,
+    data::{
+        message::purge_of,
+        names::Names,
+        recent_writes::{RecentWrites, WINDOW, Write},
+    },
     error::Failure,
     leases::MANY_FLIGHTS,
     local::Local,
-    message::purge_of,
-    names::Names,
-    recent_writes::{RecentWrites, WINDOW, Write},
-    reply::body,
     script::{self, ScriptCall},
-    servers::{Route, Servers, on_server},
-    slot::{Slot, slot_of},
+    topology::{
+        Route, Servers, on_server,
+        slot::{Slot, slot_of},
+    },
 };
 use crate::{
     backend::{

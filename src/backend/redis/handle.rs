@@ -4,7 +4,7 @@ use std::{fmt, future::Future, sync::Arc, time::Duration};
 
 use tokio::time::Instant;
 
-use super::{client::Client, leases::LINGER, local::Local, servers::on_server};
+use super::{client::Client, leases::LINGER, local::Local, topology::on_server};
 use crate::{
     backend::{
         AtHand, Backend, BackendError, Begin, Begun, Completed, Fence, Found, Handover, KeptLease, LeaderSign, Owner,

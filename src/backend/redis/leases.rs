@@ -16,15 +16,14 @@ use tokio::{
 };
 
 use super::{
-    connection::Connection,
+    connection::{Connection, reconnect::ConnectionState, reply::number, subscription::Subscription},
+    data::{
+        names::{Names, hex},
+        record,
+    },
     error::Failure,
     local::Local,
-    names::{Names, hex},
-    reconnect::ConnectionState,
-    record,
-    reply::number,
     script::{self, Script, ScriptCall},
-    subscription::Subscription,
 };
 use crate::{
     backend::{Fence, LeaderSign, Owner, Renewed},

@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use super::{known_records::KnownRecords, names::Names, purge_copy::PurgeCopy};
+use super::data::{known_records::KnownRecords, names::Names, purge_copy::PurgeCopy};
 #[cfg(feature = "admin")]
 use crate::monitor::{Fleet, Process};
 use crate::{

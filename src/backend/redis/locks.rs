@@ -5,16 +5,16 @@ use std::{sync::Arc, time::Duration};
 use redis::{Cmd, Value};
 
 use super::{
-    connection::Connection,
+    connection::{
+        Connection,
+        reply::{body, number},
+    },
+    data::{names::hex, record},
     error::Failure,
     handle::Redis,
-    names::hex,
-    record,
-    reply::{body, number},
     script::{self, Script, ScriptCall},
     server::Server,
-    servers::{Route, on_server},
-    slot::slot_of,
+    topology::{Route, on_server, slot::slot_of},
 };
 use crate::{
     backend::{

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{connection::Connection, local::Local, names::Names};
+use super::{connection::Connection, data::names::Names, local::Local};
 use crate::protocol::lease::Inbox;
 
 #[derive(Clone, Debug)]

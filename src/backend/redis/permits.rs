@@ -1,13 +1,13 @@
 //! [`Redis`] as a [`PermitStore`].
 
 use super::{
+    connection::reply::number,
+    data::names::hex,
     error::Failure,
     handle::Redis,
-    names::hex,
-    reply::number,
     script::{self, ScriptCall},
     server::Server,
-    servers::on_server,
+    topology::on_server,
 };
 use crate::{
     backend::{

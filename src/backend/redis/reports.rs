@@ -14,7 +14,7 @@ use redis::Cmd;
 use tokio::{sync::mpsc, time::Instant};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{connection::Connection, local::Local, names::Names};
+use super::{connection::Connection, data::names::Names, local::Local};
 use crate::{
     monitor::{Fleet, Process},
     protocol::lease::Inbox,

@@ -12,24 +12,24 @@ use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{
-    batched_reads::BatchedReads,
-    connection::Connection,
-    deadline::TimeLimits,
-    endpoint::Endpoint,
+    connection::{
+        Connection,
+        batched_reads::BatchedReads,
+        deadline::TimeLimits,
+        endpoint::Endpoint,
+        health::{Health, Role},
+        managed_connection::{ManagedConnection, Purpose},
+        probes::{WriteProbe, send_pings},
+        reply::{body, body_at, number, number_or_zero},
+        subscription::{Subscription, prove},
+    },
+    data::{known_records::KnownRecord, names::hex, record},
     error::Failure,
-    health::{Health, Role},
-    known_records::KnownRecord,
     leases::Leases,
     local::Local,
-    managed_connection::{ManagedConnection, Purpose},
-    names::hex,
-    probes::{WriteProbe, send_pings},
-    record,
-    reply::{body, body_at, number, number_or_zero},
     reports::Reports,
     script::{self, Script, ScriptCall},
-    slot::{SLOTS, Slot, slot_of},
-    subscription::{Subscription, prove},
+    topology::slot::{SLOTS, Slot, slot_of},
     watchdog::Watchdog,
 };
 use crate::{

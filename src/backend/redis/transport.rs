@@ -11,14 +11,16 @@ use bytes::Bytes;
 use redis::{Cmd, cmd};
 
 use super::{
+    connection::reply::{body, number},
+    data::{
+        message::{PACKET, PARCEL},
+        record,
+    },
     error::Failure,
     handle::Redis,
-    message::{PACKET, PARCEL},
-    record,
-    reply::{body, number},
     script::{self, ScriptCall},
     server::Server,
-    servers::on_server,
+    topology::on_server,
 };
 use crate::{
     backend::{

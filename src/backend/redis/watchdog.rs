@@ -16,7 +16,7 @@ use tokio::{
 };
 
 use super::{
-    endpoint::{Commands, Endpoint},
+    connection::endpoint::{Commands, Endpoint},
     leases::Leases,
 };
 use crate::{

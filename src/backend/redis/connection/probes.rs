@@ -1,0 +1,102 @@
+//! Commands from the background that find out about the [health](super::health) of a server.
+
+use std::{sync::Mutex, time::Duration};
+
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep, sleep_until},
+};
+
+use super::Connection;
+use crate::{monitor::BackendMonitor, sync::lock};
+
+/// The time between two probes.
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// The time between two probes of a server that is slow, or has refused one.
+const SHORT_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The number of accepted probes after which reads resume. Meanwhile, the writers retry their invalidations.
+const RECOVERY: u32 = 4;
+
+/// A script, because invalidations are scripts, and servers refuse other things there. A full server accepts it.
+const SCRIPT: &str = "return redis.call('PEXPIRE', KEYS[1], 1)";
+
+/// A server that answers reads and refuses writes must not serve hits, because no invalidation can reach it.
+///
+/// A replica whose requests are all hits would never notice. So it sends a write without an effect every second, which is also the
+/// heartbeat of the connection.
+#[derive(Debug)]
+pub(crate) struct WriteProbe {
+    /// The name of a key that does not exist. `None` for a node of a cluster without slots.
+    key: Mutex<Option<String>>,
+}
+
+impl WriteProbe {
+    pub(crate) fn new(key: Option<String>) -> Self {
+        Self { key: Mutex::new(key) }
+    }
+
+    /// Sets a key in one of the slots that the server has now.
+    pub(crate) fn set_key(&self, key: String) {
+        *lock(&self.key) = Some(key);
+    }
+
+    pub(crate) fn key(&self) -> Option<String> {
+        lock(&self.key).clone()
+    }
+
+    /// Sends probes, until it is dropped.
+    pub(crate) async fn run(&self, connection: &Connection, monitor: &BackendMonitor) {
+        let mut missing = 0;
+        loop {
+            let key = self.key();
+            let mut probe = redis::cmd(if key.is_some() { "EVAL" } else { "PING" });
+            if let Some(key) = key {
+                probe.arg(SCRIPT).arg(1).arg(key);
+            }
+
+            match connection.uncounted(&probe).await {
+                Err(failure) if failure.refuses_writes => {
+                    failure.report(monitor);
+                    missing = RECOVERY;
+                    connection.health.set_refusal(Some(failure));
+                }
+                Ok(_) if missing > 0 => {
+                    missing -= 1;
+                    if missing == 0 {
+                        connection.health.set_refusal(None);
+                    }
+                }
+                _ => {}
+            }
+            sleep(if missing > 0 { SHORT_INTERVAL } else { INTERVAL }).await;
+        }
+    }
+}
+
+/// Sends pings while the server is slow, and after each new connection, until it is dropped.
+pub(crate) async fn send_pings(connection: &Connection, mut connected: watch::Receiver<()>) {
+    loop {
+        tokio::select! {
+            () = connection.health.was_late.notified() => {}
+            Ok(()) = connected.changed() => {}
+        }
+        loop {
+            connected.mark_unchanged();
+            let sent = Instant::now();
+            tokio::select! {
+                _ = connection.ping() => {}
+                // The ping was sent on the connection before.
+                Ok(()) = connected.changed() => continue,
+            }
+            if !connection.health.needs_pings() {
+                break;
+            }
+            tokio::select! {
+                () = sleep_until(sent + SHORT_INTERVAL) => {}
+                Ok(()) = connected.changed() => {}
+            }
+        }
+    }
+}

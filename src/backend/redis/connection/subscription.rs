@@ -1,0 +1,271 @@
+//! The pub/sub connection on which this replica receives messages about flights and locks.
+
+use std::{future::poll_fn, pin::Pin, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use futures_core::Stream;
+use redis::aio::{PubSubSink, PubSubStream};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep, timeout},
+};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::{
+    Connection,
+    endpoint::Endpoint,
+    probes::WriteProbe,
+    pulse::Pulse,
+    reconnect::{ConnectionState, DisconnectReason, ReconnectBackoff, connect_before, connected},
+    reply::body,
+};
+use crate::{
+    backend::{
+        Notice, Watches,
+        lock::LockMessage,
+        near_cache::{NearCache, NearInbox},
+        patient_timeout,
+        redis::{
+            data::message::{self, Message, proof},
+            error::Failure,
+            local::Local,
+            reports::Reports,
+        },
+    },
+    key::Digest,
+    protocol::{lease::Inbox, near::BOUND},
+};
+
+/// The time between two pings. Without them a broken connection would go unnoticed, because it only receives.
+///
+/// It is also the least time allowed for the reply, even if the command timeout is shorter.
+const HEARTBEAT: Duration = Duration::from_secs(1);
+
+/// After a reconnect, this many waiting flights retry at the same time.
+const RETRY_BATCH: usize = 64;
+
+/// The pause between two batches.
+const RETRY_PAUSE: Duration = Duration::from_millis(5);
+
+/// The time between two messages. Some can be late before copies become unusable.
+const PAUSE: Duration = BOUND.checked_div(4).unwrap();
+
+/// The subscription of one replica to its inbox, a channel with a random name.
+///
+/// A flight, or a caller that waits for a lock, must arm its watch *before* it reads [`inbox`](Self::inbox). After a
+/// reconnect the inbox has another name, and every watch that was armed before is told to retry.
+#[derive(Debug)]
+pub(crate) struct Subscription {
+    pub(crate) state: watch::Receiver<ConnectionState<Inbox>>,
+    /// The name of a second channel, for packets. It stays the same, so that streams survive a reconnect.
+    pub(crate) replica: [u8; 12],
+    max_wait: Duration,
+    pulse: Pulse,
+    _task: AbortOnDropHandle<()>,
+}
+
+impl Subscription {
+    /// Subscribes in the background.
+    pub(crate) fn new(endpoint: Endpoint, local: &Local, reports: Reports) -> Self {
+        let (publish, state) = watch::channel(ConnectionState::Connecting);
+        let max_wait = endpoint.command_timeout;
+        let near = local.near.clone().map(NearInbox::new);
+        let pulse = endpoint.events.pulse.clone();
+        let replica = rand::random();
+        let task =
+            AbortOnDropHandle::new(tokio::spawn(supervise(endpoint, local.clone(), replica, near, reports, publish)));
+        Self { state, replica, max_wait, pulse, _task: task }
+    }
+
+    /// Returns the current inbox. Redis has confirmed the subscription to it.
+    pub(crate) async fn inbox(&self) -> Result<Inbox, Failure> {
+        self.inbox_within(self.max_wait).await
+    }
+
+    /// Returns the current inbox, or `None` while there is no subscription.
+    pub(crate) fn current_inbox(&self) -> Option<Inbox> {
+        if let ConnectionState::Connected(inbox) = *self.state.borrow() { Some(inbox) } else { None }
+    }
+
+    /// Returns the current inbox. Waits up to `max_wait` while the subscription is being made.
+    pub(crate) async fn inbox_within(&self, max_wait: Duration) -> Result<Inbox, Failure> {
+        connected(&self.state, &self.pulse, max_wait).await
+    }
+}
+
+async fn supervise(
+    endpoint: Endpoint,
+    local: Local,
+    replica: [u8; 12],
+    near: Option<NearInbox>,
+    reports: Reports,
+    publish: watch::Sender<ConnectionState<Inbox>>,
+) {
+    let near = near.map(Arc::new);
+    let mut backoff = ReconnectBackoff::new(endpoint.events.clone(), endpoint.monitor("inbox"));
+    let (mut moved, mut switched) = (endpoint.events.moved.subscribe(), endpoint.events.switched.subscribe());
+    let mut successor = None;
+    let mut _predecessor;
+    let subscribe = async || {
+        // A new name each time, because messages to the previous one may be lost.
+        let inbox = Inbox(rand::random());
+        let mut channels = reports.channels(inbox);
+        channels.push(local.names.packets(replica));
+        channels.extend(near.as_ref().map(|_| local.names.near()));
+        let (subscription, ends) = endpoint.subscribe(channels).await?;
+        Ok((inbox, subscription, ends))
+    };
+    loop {
+        let ((inbox, subscription, ends), since) = match successor.take() {
+            Some(subscribed) => (subscribed, Instant::now()),
+            None => {
+                let attempt = || {
+                    // This attempt finds the new server already.
+                    moved.mark_unchanged();
+                    switched.mark_unchanged();
+                    subscribe()
+                };
+                backoff.connect(&publish, attempt).await
+            }
+        };
+        let (mut sink, mut stream) = subscription.split();
+        // Watches that exist now belong to an older inbox, or to none yet: for those a retry is harmless.
+        let Local { watches, lock_watches, purges, .. } = &local;
+        let (flights, locks) = (watches.keys(), lock_watches.keys());
+        purges.set_outdated();
+        near.iter().for_each(|near| near.connected());
+        publish.send_replace(ConnectionState::Connected(inbox));
+        let reason = tokio::select! {
+            () = receive(&mut stream, &local, near.as_deref(), &reports) => DisconnectReason::Closed,
+            _ = moved.changed() => DisconnectReason::Moved,
+            _ = switched.changed() => DisconnectReason::Moved,
+            () = async {
+                tokio::join!(retry(flights, watches, &Notice::Retry), retry(locks, lock_watches, &LockMessage::Retry));
+                heartbeat(&mut sink, endpoint.command_timeout.max(HEARTBEAT)).await;
+            } => DisconnectReason::NoAnswer,
+            subscribed = connect_before(ends, since, &endpoint.events.monitor, subscribe) => {
+                successor = Some(subscribed);
+                let (local, near, reports) = (local.clone(), near.clone(), reports.clone());
+                // Messages to the old inbox arrive until its credentials end, or until the next change.
+                _predecessor = AbortOnDropHandle::new(tokio::spawn(async move {
+                    receive(&mut stream, &local, near.as_deref(), &reports).await;
+                    drop(sink);
+                }));
+                continue;
+            }
+        };
+        local.purges.set_outdated();
+        // The connections for commands may be broken as well.
+        endpoint.events.lost.send_replace(());
+        backoff.disconnected(&publish, since, &endpoint.address, reason).await;
+    }
+}
+
+/// Forwards messages to the watches until the connection ends.
+async fn receive(stream: &mut PubSubStream, local: &Local, near: Option<&NearInbox>, reports: &Reports) {
+    let Local { watches, lock_watches, purges, .. } = local;
+    while let Some(message) = poll_fn(|cx| Pin::new(&mut *stream).poll_next(cx)).await {
+        let Ok(bytes) = message.get_payload::<Vec<u8>>() else { continue };
+        if reports.receive(&bytes) {
+            continue;
+        }
+        match message::parse(Bytes::from(bytes), local.names.database()) {
+            Some(Message::Notice(key, notice)) => {
+                watches.notify(key, &notice);
+                if notice == Notice::Retry {
+                    // The key may be that of a lock.
+                    lock_watches.notify(key, &LockMessage::Retry);
+                }
+            }
+            Some(Message::VariantsInvalidated(primary)) => watches.notify_variants(primary, &Notice::Invalidated),
+            Some(Message::Stored(record)) => {
+                let key = *record.key();
+                watches.landed(&key, &record.into_found());
+            }
+            Some(Message::Offered(head)) => {
+                let key = *head.key();
+                watches.offered(&key, &head.into_found());
+            }
+            Some(Message::Arrived(port, arrival)) => local.ports.deliver(port, arrival),
+            Some(Message::Purged(update)) => purges.receive(&update, watches),
+            Some(Message::PurgedSomewhere(number)) if number > purges.last() => purges.set_outdated(),
+            Some(Message::Changed(primary)) => local.near.iter().for_each(|near| near.changed(primary)),
+            Some(Message::Proof(sent)) => {
+                near.iter().for_each(|near| near.proved(sent, !purges.is_outdated(purges.signs())));
+            }
+            Some(Message::LockGranted(key, grant)) => lock_watches.notify(key, &LockMessage::Granted(grant)),
+            Some(Message::PurgedSomewhere(_)) | None => {}
+        }
+    }
+}
+
+/// Sends pings, and returns when one is not answered within `max_wait`.
+async fn heartbeat(sink: &mut PubSubSink, max_wait: Duration) {
+    loop {
+        sleep(HEARTBEAT).await;
+        if !matches!(patient_timeout(max_wait, sink.ping::<redis::Value>()).await, Some(Ok(_))) {
+            return;
+        }
+    }
+}
+
+/// Lets all waiting callers of this process ask again.
+pub(crate) async fn retry_all(local: &Local) {
+    let Local { watches, lock_watches, .. } = local;
+    let (flights, locks) = (watches.keys(), lock_watches.keys());
+    tokio::join!(retry(flights, watches, &Notice::Retry), retry(locks, lock_watches, &LockMessage::Retry));
+}
+
+/// Notifies all keys, in batches that do not overload the server.
+async fn retry<N: Clone>(keys: Vec<Digest>, watches: &Watches<N>, notice: &N) {
+    for batch in keys.chunks(RETRY_BATCH) {
+        for key in batch {
+            watches.notify(*key, notice);
+        }
+        sleep(RETRY_PAUSE).await;
+    }
+}
+
+/// Sends messages to the own inbox through one server, as long as there is a subscription and the server accepts invalidations. They prove
+/// to a near cache that all earlier messages have arrived.
+pub(crate) async fn prove(
+    near: Arc<NearCache>,
+    local: Local,
+    mut inbox: watch::Receiver<ConnectionState<Inbox>>,
+    commands: Arc<Connection>,
+    writes: Arc<WriteProbe>,
+) {
+    loop {
+        let connected =
+            if let ConnectionState::Connected(inbox) = *inbox.borrow_and_update() { Some(inbox) } else { None };
+        if let (Some(inbox), Ok(())) = (connected, commands.health.check_reads()) {
+            // Without an answer there is no proof either.
+            let _ = send(&near, &local, inbox, &commands, &writes).await;
+        }
+        if let Ok(Err(_)) = timeout(PAUSE, inbox.changed()).await {
+            return;
+        }
+    }
+}
+
+async fn send(
+    near: &NearCache,
+    local: &Local,
+    inbox: Inbox,
+    commands: &Connection,
+    writes: &WriteProbe,
+) -> Result<(), Failure> {
+    let name = local.names.inbox(inbox);
+    // On a cluster, messages come from all servers, and the list of purges is on one of them.
+    if let Some(head) = &local.purges.head {
+        // Changes nothing, but fails if another server has become the primary.
+        commands.uncounted(redis::cmd("PEXPIRE").arg(&name).arg(1)).await?;
+        // Hits in the near cache do not notice that Redis has lost its data.
+        let signs = local.purges.signs();
+        local.purges.compare(body(commands.uncounted(redis::cmd("GET").arg(head)).await?), signs);
+    } else if let Some(key) = writes.key() {
+        // A node that has restarted publishes seconds before it serves its slots.
+        commands.uncounted(redis::cmd("PEXPIRE").arg(key).arg(1)).await?;
+    }
+    commands.uncounted(redis::cmd("PUBLISH").arg(&name).arg(proof(near.local(Instant::now())))).await.map(drop)
+}

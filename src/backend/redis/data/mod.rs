@@ -1,0 +1,11 @@
+//! The data in Redis: its names and formats, and what this process remembers about it.
+
+pub(super) mod compression;
+#[expect(clippy::disallowed_methods, reason = "compares the age of records")]
+pub(super) mod known_records;
+pub(super) mod message;
+pub(super) mod names;
+pub(super) mod purge_copy;
+#[expect(clippy::disallowed_methods, reason = "measures the age of writes")]
+pub(super) mod recent_writes;
+pub(super) mod record;

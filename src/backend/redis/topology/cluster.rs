@@ -1,0 +1,445 @@
+//! The servers of a Redis Cluster. Each has its own connections, inbox and circuit breaker, so that a server that fails affects
+//! only its own keys.
+//!
+//! The client library has a cluster connection as well. It does not tell which server has a key, and a replica must wait for
+//! messages on that server: only there does Redis count the subscribers of an inbox.
+
+use std::{
+    collections::BTreeMap,
+    fmt,
+    sync::{Arc, Mutex, MutexGuard},
+    time::Duration,
+};
+
+use redis::Value;
+use tokio::{
+    sync::{Notify, watch},
+    time::{Instant, sleep},
+};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::{
+    majority::ask_all,
+    slot::{SLOTS, Slot},
+};
+use crate::{
+    backend::{
+        ErrorKind,
+        redis::{
+            connection::{
+                address::{Address, Host},
+                endpoint::Endpoint,
+                pulse::Pulse,
+                reconnect::{ConnectionState, connected},
+                subscription::retry_all,
+            },
+            error::{Failure, Redirect},
+            local::Local,
+            server::Server,
+        },
+    },
+    sync::lock,
+};
+
+/// The first pause between two looks at the slots. Each further one is twice as long, until the slots change.
+const MIN_PAUSE: Duration = Duration::from_millis(100);
+
+/// The longest pause between two looks at the slots, as long as commands fail.
+const MAX_PAUSE: Duration = Duration::from_secs(1);
+
+/// The pause before a command is repeated while its keys are on their way.
+const RETRY: Duration = Duration::from_millis(5);
+
+/// The largest record in a message: Redis sends each message to all servers of a cluster.
+const MAX_INLINE: usize = 1024;
+
+/// The number of servers that are asked for the slots.
+const ASKED: usize = 5;
+
+/// The time after its last redirect for which a node is kept. It covers the pause between two renewals of a lock with the default TTL.
+const KEPT: Duration = Duration::from_secs(10);
+
+/// The slots with their owners, in ascending order.
+type Ranges = Vec<Range>;
+
+/// Consecutive slots with one owner.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+struct Range {
+    first: Slot,
+    last: Slot,
+    host: Host,
+    /// The name that the owner announces beside its IP address.
+    hostname: Option<String>,
+}
+
+/// The servers of a cluster.
+#[derive(Debug)]
+pub(crate) struct Cluster {
+    state: watch::Receiver<ConnectionState<Arc<SlotMap>>>,
+    signals: Arc<Signals>,
+    guests: Arc<Guests>,
+    connect_timeout: Duration,
+    budget: Duration,
+    pulse: Pulse,
+    _task: AbortOnDropHandle<()>,
+}
+
+/// Signs that the map is outdated.
+#[derive(Debug)]
+struct Signals {
+    /// A slot has another owner.
+    moved: Notify,
+    /// A command or a connection has failed. Its server may have been replaced.
+    failed: Arc<Notify>,
+}
+
+/// The way of one operation to the server that has its keys.
+#[derive(Debug)]
+pub(crate) struct Route<'a> {
+    cluster: &'a Cluster,
+    slot: Slot,
+    start: Instant,
+    map: Arc<SlotMap>,
+    /// The target of the redirect that the last attempt has followed.
+    redirected: Option<(Host, Arc<Server>)>,
+    next: Option<(Host, Arc<Server>)>,
+}
+
+/// The owners of the slots.
+#[derive(Debug, Default)]
+pub(crate) struct SlotMap {
+    ranges: Ranges,
+    servers: BTreeMap<Host, Arc<Server>>,
+}
+
+impl Cluster {
+    /// Finds the servers in the background. `endpoint` has the settings for all of them.
+    pub(crate) fn new(address: &Address, endpoint: Endpoint, mut local: Local) -> Self {
+        local.settings.inline_limit = local.settings.inline_limit.min(MAX_INLINE);
+        let (publish, state) = watch::channel(ConnectionState::Connecting);
+        let signals = Arc::new(Signals { moved: Notify::new(), failed: Arc::clone(&endpoint.events.failed) });
+        let settings = local.settings;
+        let seeds = address.hosts.clone();
+        let pulse = endpoint.events.pulse.clone();
+        let guests = Arc::new(Guests::new(endpoint.clone(), local.clone()));
+        let task = AbortOnDropHandle::new(tokio::spawn(supervise(
+            seeds,
+            endpoint,
+            local,
+            publish,
+            Arc::clone(&signals),
+            Arc::clone(&guests),
+        )));
+        Self {
+            state,
+            signals,
+            guests,
+            connect_timeout: settings.connect_timeout,
+            budget: settings.budget,
+            pulse,
+            _task: task,
+        }
+    }
+
+    /// Waits until most servers have their connections. The others may be away.
+    pub(crate) async fn connected(&self) -> Result<(), Failure> {
+        let max_wait = self.connect_timeout.saturating_mul(2);
+        let map = connected(&self.state, &self.pulse, max_wait).await?;
+        let servers = map.servers.values().cloned();
+        let answer = ask_all(servers.map(|server| async move { server.connected().await }));
+        answer.await.unwrap_or_else(|| Err(without_server()))
+    }
+
+    /// Fails if a flight cannot begin on one of the servers.
+    pub(crate) async fn check(&self) -> Result<(), Failure> {
+        let map = connected(&self.state, &self.pulse, self.connect_timeout.saturating_mul(2)).await?;
+        for server in map.servers.values() {
+            server.check(|slot| map.owner(slot).is_some_and(|owner| Arc::ptr_eq(&owner, server))).await?;
+        }
+        if map.servers.is_empty() { Err(without_server()) } else { Ok(()) }
+    }
+
+    /// Returns the server with this slot, if it is known.
+    pub(crate) fn owner(&self, slot: Slot) -> Option<Arc<Server>> {
+        if let ConnectionState::Connected(map) = &*self.state.borrow() { map.owner(slot) } else { None }
+    }
+
+    /// Returns all servers that are known.
+    #[cfg(feature = "admin")]
+    pub(crate) fn servers(&self) -> Vec<Arc<Server>> {
+        let state = self.state.borrow();
+        if let ConnectionState::Connected(map) = &*state { map.servers.values().cloned().collect() } else { Vec::new() }
+    }
+
+    /// Returns the way to the server with this slot.
+    pub(crate) fn route(&self, slot: Slot) -> Route<'_> {
+        Route { cluster: self, slot, start: Instant::now(), map: Arc::default(), redirected: None, next: None }
+    }
+}
+
+impl Route<'_> {
+    /// Returns the server to which the operation is sent next.
+    pub(crate) async fn server(&mut self) -> Result<Arc<Server>, Failure> {
+        self.map = connected(&self.cluster.state, &self.cluster.pulse, self.cluster.budget).await?;
+        self.redirected = self.next.take();
+        self.redirected.as_ref().map(|(_, server)| Arc::clone(server)).or_else(|| self.map.owner(self.slot)).ok_or_else(
+            || {
+                self.cluster.signals.failed.notify_one();
+                without_server()
+            },
+        )
+    }
+
+    /// Returns whether to repeat an operation that has failed: its keys were moved, or are on their way.
+    pub(crate) async fn repeats(&mut self, failure: &mut Failure) -> bool {
+        match &failure.redirect {
+            Some(Redirect::Moved(_)) => self.cluster.signals.moved.notify_one(),
+            Some(Redirect::Ask(_) | Redirect::TryAgain) => {}
+            None => self.cluster.signals.failed.notify_one(),
+        }
+        if failure.redirect.is_none() {
+            return false;
+        }
+        if self.start.elapsed() >= self.cluster.budget {
+            let message = "the redis cluster is moving the data of this key; try again later";
+            *failure = Failure { source: failure.source.take(), ..Failure::new(ErrorKind::Unavailable, message) };
+            return false;
+        }
+        self.next = match &failure.redirect {
+            Some(Redirect::Moved(to)) => self.target(to),
+            Some(Redirect::Ask(to)) => self.target(to).map(|(host, server)| (host, Arc::new(server.asking()))),
+            _ => None,
+        };
+        if self.next.is_none() {
+            sleep(RETRY).await;
+        }
+        true
+    }
+
+    /// Returns the node at the address in a redirect. It need not have slots yet.
+    fn target(&self, address: &str) -> Option<(Host, Arc<Server>)> {
+        let mut host = Host::parse(address)?;
+        // No name means the host that has answered. `?` means a node without a host name, which is most likely there too.
+        if matches!(&*host.name, "" | "?") {
+            let mut same_port = self.map.servers.keys().filter(|known| host.name == "?" && known.port == host.port);
+            let only = same_port.next().filter(|_| same_port.next().is_none());
+            let answered = self.redirected.as_ref().map(|(host, _)| host).or_else(|| self.map.host_of(self.slot));
+            host.name = only.or(answered)?.name.clone();
+        }
+
+        let server = self.map.servers.get(&host).cloned().unwrap_or_else(|| self.cluster.guests.get(&host));
+        Some((host, server))
+    }
+}
+
+impl SlotMap {
+    fn owner(&self, slot: Slot) -> Option<Arc<Server>> {
+        self.servers.get(self.host_of(slot)?).cloned()
+    }
+
+    fn host_of(&self, slot: Slot) -> Option<&Host> {
+        let next = self.ranges.partition_point(|range| range.first <= slot);
+        let Range { last, host, .. } = self.ranges.get(next.checked_sub(1)?)?;
+        (slot <= *last).then_some(host)
+    }
+}
+
+async fn supervise(
+    seeds: Vec<Host>,
+    endpoint: Endpoint,
+    local: Local,
+    publish: watch::Sender<ConnectionState<Arc<SlotMap>>>,
+    signals: Arc<Signals>,
+    guests: Arc<Guests>,
+) {
+    let (mut map, mut pause) = (Arc::<SlotMap>::default(), MIN_PAUSE);
+    loop {
+        guests.remove_unused();
+        match ranges(&seeds, &endpoint, &map).await {
+            Ok(ranges) if ranges != map.ranges => {
+                pause = MIN_PAUSE;
+                let mut servers = BTreeMap::new();
+                for Range { first, last, host, hostname } in &ranges {
+                    // A guest does not know the announced name, which its certificate may need.
+                    let known = || map.servers.get(host).cloned().or(guests.take(host).filter(|_| hostname.is_none()));
+                    let new = || Arc::new(Server::new(local.clone(), endpoint.at_announced(host, hostname.as_deref())));
+                    servers.entry(host.clone()).or_insert_with(|| {
+                        let server = known().unwrap_or_else(new);
+                        server.writes.set_key(local.names.probe(*first..=*last));
+                        server
+                    });
+                }
+                let is_first = map.servers.is_empty();
+                map = Arc::new(SlotMap { ranges, servers });
+                publish.send_replace(ConnectionState::Connected(Arc::clone(&map)));
+                if !is_first {
+                    endpoint.events.connections.send_modify(|count| *count += 1);
+                    // Messages about keys that have moved arrive elsewhere.
+                    retry_all(&local).await;
+                }
+            }
+            Ok(_) => {}
+            Err(failure) => {
+                failure.report(&endpoint.events.monitor);
+                if map.servers.is_empty() {
+                    publish.send_replace(ConnectionState::Failed(failure));
+                    signals.failed.notify_one();
+                }
+            }
+        }
+        sleep(MIN_PAUSE.mul_f64(rand::random_range(0.5..1.0))).await;
+        let looked = Instant::now();
+        let failed = async {
+            sleep(pause).await;
+            signals.failed.notified().await;
+        };
+        tokio::select! {
+            () = signals.moved.notified() => pause = MIN_PAUSE,
+            () = failed => pause = if looked.elapsed() > 2 * MAX_PAUSE { MIN_PAUSE } else { (pause * 2).min(MAX_PAUSE) },
+        }
+    }
+}
+
+/// Asks some servers for the slots: known ones, or else those of the address.
+async fn ranges(seeds: &[Host], endpoint: &Endpoint, map: &SlotMap) -> Result<Ranges, Failure> {
+    let scheme = endpoint.scheme();
+    let ask_known = |(host, server): (&Host, &Arc<Server>)| {
+        let (host, server) = (host.clone(), Arc::clone(server));
+        async move { parse(&server.commands.command(&slots()).await?, &host, scheme) }
+    };
+    let skipped = rand::random_range(0..=map.servers.len());
+    let known = map.servers.iter().cycle().skip(skipped).take(ASKED.min(map.servers.len()));
+    if let Some(Ok(ranges)) = ask_all(known.map(ask_known)).await {
+        return Ok(ranges);
+    }
+    let ask_seed = |host: &Host| {
+        let (host, endpoint) = (host.clone(), endpoint.at_seed(host));
+        async move {
+            let ((mut connection, _link), _) = endpoint.connect().await?;
+            connection.set_response_timeout(endpoint.command_timeout);
+            let reply = connection.send_packed_command(&slots()).await.map_err(Failure::of_command)?;
+            parse(&reply, &host, scheme)
+        }
+    };
+    ask_all(seeds.iter().map(ask_seed)).await.expect("an address has at least one host")
+}
+
+fn slots() -> redis::Cmd {
+    let mut command = redis::cmd("CLUSTER");
+    command.arg("SLOTS");
+    command
+}
+
+/// Reads the reply of the server at `asked` to `CLUSTER SLOTS`.
+fn parse(reply: &Value, asked: &Host, scheme: &str) -> Result<Ranges, Failure> {
+    if let Value::ServerError(error) = reply {
+        let failure = Failure::of_server(error.clone());
+        let message = format!("redis at {asked} is no node of a cluster; use {scheme}://{asked}");
+        let is_single = error.details().is_some_and(|details| details.contains("cluster support disabled"));
+        return Err(if is_single { Failure::new(ErrorKind::Config, message) } else { failure });
+    }
+    let range = |range: &Value| {
+        let Value::Array(parts) = range else { return None };
+        let [Value::Int(first), Value::Int(last), Value::Array(primary), ..] = &parts[..] else { return None };
+        let [name, Value::Int(port), further @ ..] = &primary[..] else { return None };
+        let name = match name {
+            // The server has no host name. Its address is among the further values.
+            Value::BulkString(name) if name == b"?" => detail(further, "ip")?,
+            Value::BulkString(name) if !name.is_empty() => String::from_utf8(name.clone()).ok()?,
+            _ => asked.name.clone(),
+        };
+        let host = Host { name, port: u16::try_from(*port).ok()? };
+        let last = Slot::try_from(*last).ok().filter(|last| *last < SLOTS)?;
+        Some(Range { first: Slot::try_from(*first).ok()?, last, host, hostname: detail(further, "hostname") })
+    };
+    let Value::Array(ranges) = reply else { return Err(Failure::unexpected_reply(reply)) };
+    let ranges: Option<Ranges> = ranges.iter().map(range).collect();
+    let mut ranges = ranges.ok_or_else(|| Failure::unexpected_reply(reply))?;
+    ranges.sort_unstable();
+    if ranges.is_empty() { Err(without_server()) } else { Ok(ranges) }
+}
+
+/// Returns a detail of a node. They follow its id, as pairs of a name and a value.
+fn detail(further: &[Value], wanted: &str) -> Option<String> {
+    let [_id, Value::Array(pairs), ..] = further else { return None };
+    pairs.chunks_exact(2).find_map(|pair| match pair {
+        [Value::BulkString(name), Value::BulkString(value)] if name == wanted.as_bytes() && !value.is_empty() => {
+            String::from_utf8(value.clone()).ok()
+        }
+        _ => None,
+    })
+}
+
+fn without_server() -> Failure {
+    let message = "no node of the redis cluster has the slot of this key; check the state of the cluster";
+    Failure::new(ErrorKind::Unavailable, message)
+}
+
+/// Each node with the time of its last redirect.
+type Nodes = BTreeMap<Host, (Arc<Server>, Instant)>;
+
+/// The nodes that a redirect has named, and that are not in the map of slots: new ones that receive their first keys.
+struct Guests {
+    endpoint: Endpoint,
+    local: Local,
+    nodes: Mutex<Nodes>,
+}
+
+impl Guests {
+    /// `endpoint` has the settings for all nodes.
+    pub(crate) fn new(endpoint: Endpoint, local: Local) -> Self {
+        Self { endpoint, local, nodes: Mutex::default() }
+    }
+
+    /// Returns a node, and connects to it if it is new.
+    pub(crate) fn get(&self, host: &Host) -> Arc<Server> {
+        let new = || Arc::new(Server::new(self.local.clone(), self.endpoint.at_announced(host, None)));
+        let mut nodes = self.nodes();
+        let (server, used) = nodes.entry(host.clone()).or_insert_with(|| (new(), Instant::now()));
+        *used = Instant::now();
+        Arc::clone(server)
+    }
+
+    /// Removes a node that has slots now.
+    pub(crate) fn take(&self, host: &Host) -> Option<Arc<Server>> {
+        self.nodes().remove(host).map(|(server, _)| server)
+    }
+
+    /// Disconnects from the nodes that never received a slot. They may have left the cluster.
+    pub(crate) fn remove_unused(&self) {
+        self.nodes().retain(|_, (_, used)| used.elapsed() < KEPT);
+    }
+
+    fn nodes(&self) -> MutexGuard<'_, Nodes> {
+        lock(&self.nodes)
+    }
+}
+
+impl fmt::Debug for Guests {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_set().entries(self.nodes().keys()).finish()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn text(text: &str) -> Value {
+        Value::BulkString(text.into())
+    }
+
+    /// Fails if a server without a host name is taken for the one that was asked.
+    #[test]
+    fn slots_name_their_servers() {
+        let asked = Host { name: "asked".to_owned(), port: 1 };
+        let ip = Value::Array(vec![text("ip"), text("10.0.0.2")]);
+        for (name, further, expected) in [("", Value::Nil, "asked"), ("?", ip, "10.0.0.2"), ("b", Value::Nil, "b")] {
+            let primary = Value::Array(vec![text(name), Value::Int(7000), text("id"), further]);
+            let reply = Value::Array(vec![Value::Array(vec![Value::Int(0), Value::Int(16_383), primary])]);
+            let ranges = parse(&reply, &asked, "redis").expect("the reply is complete");
+            let host = Host { name: expected.to_owned(), port: 7000 };
+            assert_eq!(ranges, [Range { first: 0, last: 16_383, host, hostname: None }]);
+        }
+    }
+}

@@ -1,0 +1,38 @@
+//! One answer from several servers that may not agree yet.
+
+use std::{collections::HashMap, future::Future, hash::Hash};
+
+use tokio::task::JoinSet;
+
+use crate::backend::{ErrorKind, redis::error::Failure};
+
+/// Asks all servers concurrently, and returns the answer that more than half of them give. A server that fails has no vote. The remaining
+/// questions are cancelled.
+///
+/// Without such an answer, it returns the most frequent one. Without any, it returns a failure, and blames the configuration only if all
+/// servers do.
+pub(crate) async fn ask_all<T, F>(questions: impl IntoIterator<Item = F>) -> Option<Result<T, Failure>>
+where
+    T: Eq + Hash + Send + 'static,
+    F: Future<Output = Result<T, Failure>> + Send + 'static,
+{
+    let mut running: JoinSet<_> = questions.into_iter().collect();
+    let mut voters = running.len();
+    let mut answers = HashMap::new();
+    let mut failed: Option<Failure> = None;
+    while let Some(Ok(answer)) = running.join_next().await {
+        match answer {
+            Ok(answer) => *answers.entry(answer).or_insert(0) += 1,
+            Err(failure) => {
+                voters -= 1;
+                failed = failed.filter(|earlier| earlier.kind != ErrorKind::Config).or(Some(failure));
+            }
+        }
+        if answers.values().any(|count| count * 2 > voters) {
+            break;
+        }
+    }
+
+    let best = answers.into_iter().max_by_key(|(_, count)| *count);
+    best.map(|(answer, _)| Ok(answer)).or(failed.map(Err))
+}
