@@ -7,11 +7,11 @@
 #[cfg(any(feature = "idempotency", feature = "models"))]
 pub mod attempts;
 mod events;
-#[cfg(feature = "models")]
-mod explore;
 pub mod flight;
 pub mod lease;
 pub mod lock;
+#[cfg(feature = "models")]
+mod models;
 #[cfg_attr(not(feature = "redis"), allow(dead_code, reason = "`Memory` needs no copies"))]
 pub mod near;
 pub mod permits;
@@ -19,8 +19,3 @@ pub mod purges;
 pub mod quorum;
 pub mod store;
 pub mod time;
-
-#[cfg(feature = "models")]
-mod lock_model;
-#[cfg(feature = "models")]
-mod model;

@@ -4,9 +4,6 @@
 //! long as this number stays the same, and as long as the replica has proof that messages arrive: it sends itself one again and again,
 //! through the store. Messages on one connection keep their order, so all changes from before the last proof have arrived with it.
 
-#[cfg(feature = "models")]
-mod model;
-
 use core::time::Duration;
 use std::collections::BTreeMap;
 

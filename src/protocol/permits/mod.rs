@@ -4,8 +4,6 @@
 //! first in its queue. The pool gives free permits to the oldest waiters in the fleet, and tells their replicas by message. Grants are a
 //! running total, so a message or a report that is lost or repeated changes nothing that the next one does not mend.
 
-#[cfg(feature = "models")]
-mod model;
 mod pool;
 mod share;
 #[cfg(test)]

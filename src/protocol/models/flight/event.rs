@@ -1,6 +1,6 @@
 //! The events that an exploration must reach, as proof that its configuration is useful.
 
-use super::super::explore;
+use crate::protocol::models::explore;
 
 /// The events that were reached.
 pub(super) type Trail = explore::Trail<Event>;

@@ -3,15 +3,13 @@
 use core::time::Duration;
 use std::collections::BTreeSet;
 
-use super::{
-    super::{
-        explore::Air,
-        flight::{Attempt, CallerId, Flight, Input, Joins, Timing, WorkOutcome},
-        lease::{Begin, Begun, Fence, Inbox, Lifetimes, Notice, Owner, Reason, Uncacheable},
-        store::Slot,
-        time::{Instant, Local, Store},
-    },
-    mutation::Mutation,
+use super::mutation::Mutation;
+use crate::protocol::{
+    flight::{Attempt, CallerId, Flight, Input, Joins, Timing, WorkOutcome},
+    lease::{Begin, Begun, Fence, Inbox, Lifetimes, Notice, Owner, Reason, Uncacheable},
+    models::explore::Air,
+    store::Slot,
+    time::{Instant, Local, Store},
 };
 
 /// One second on the only clock of the model, in microseconds.

@@ -1,21 +1,21 @@
 //! The store executes a request. The checker compares the result with its ledger.
 
 use super::{
-    super::{
-        explore::Broken,
-        flight::Input,
-        lease::{
-            ABSENCE, Begin, Begun, Completed, Fence, Lifetimes, Notice, Owner, Reason, RecordInfo, Renewed, Superseded,
-            Uncacheable,
-        },
-        store::{Notices, Slot},
-    },
     event::{Event, Trail},
     mutation::Mutation,
     world::{
         Address, Confirmation, Fault, Found, LedgerLease, Message, Op, Person, Request, Response, STATE_RETENTION,
         Setup, TIMING, Value, World, inbox, store_time,
     },
+};
+use crate::protocol::{
+    flight::Input,
+    lease::{
+        ABSENCE, Begin, Begun, Completed, Fence, Lifetimes, Notice, Owner, Reason, RecordInfo, Renewed, Superseded,
+        Uncacheable,
+    },
+    models::explore::Broken,
+    store::{Notices, Slot},
 };
 
 /// The faults that can end a lease.

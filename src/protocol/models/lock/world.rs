@@ -2,15 +2,13 @@
 
 use core::time::Duration;
 
-use super::{
-    super::{
-        explore::Air,
-        lease::{Fence, Inbox},
-        lock::{Grant, Lock, LockWaiter},
-        quorum::{QuorumVotes, RequestedLease, Validity, Vote},
-        time::{Instant, Local, Store},
-    },
-    mutation::Mutation,
+use super::mutation::Mutation;
+use crate::protocol::{
+    lease::{Fence, Inbox},
+    lock::{Grant, Lock, LockWaiter},
+    models::explore::Air,
+    quorum::{QuorumVotes, RequestedLease, Validity, Vote},
+    time::{Instant, Local, Store},
 };
 
 /// The step of all clocks.

@@ -1,6 +1,6 @@
 //! The invariants of the protocol, checked over every interleaving of a small fleet.
 //!
-//! The model contains one [`Slot`](super::store::Slot), two replicas with their [`Flight`](super::flight::Flight)s, two or
+//! The model contains one [`Slot`](crate::protocol::store::Slot), two replicas with their [`Flight`](crate::protocol::flight::Flight)s, two or
 //! three callers, and the network between them. Requests, replies and notices arrive in any order and with any delay. A
 //! driver executes the commands of a flight as the real one does. Each configuration is explored completely, with a limited
 //! number of faults. After its horizon there are no new callers and no faults, and everything must end.

@@ -3,16 +3,16 @@
 use core::mem;
 
 use super::{
-    super::{
-        explore::Broken,
-        lease::Fence,
-        quorum::{QuorumResult, QuorumVotes, RequestedLease, Validity, Vote},
-    },
     event::{Event, Trail},
     mutation::Mutation,
     world::{
         EarlierAttempt, Holding, LONG, Op, PendingRequest, Phase, Reply, Request, SHORT, Setup, Waiting, World, waiter,
     },
+};
+use crate::protocol::{
+    lease::Fence,
+    models::explore::Broken,
+    quorum::{QuorumResult, QuorumVotes, RequestedLease, Validity, Vote},
 };
 
 /// A contender, with everything that its actions need.

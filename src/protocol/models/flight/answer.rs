@@ -1,13 +1,13 @@
 //! The checks of the answers to callers.
 
 use super::{
-    super::{
-        explore::Broken,
-        flight::{CallerAnswer, CallerId, Origin, Uncoordinated},
-    },
     driver::{Checked, Driver},
     event::Event,
     world::{Address, Confirmation, Found, Person, S, Value},
+};
+use crate::protocol::{
+    flight::{CallerAnswer, CallerId, Origin, Uncoordinated},
+    models::explore::Broken,
 };
 
 impl Driver<'_> {

@@ -1,7 +1,6 @@
 //! Proof that the check can fail: every mutation breaks the expected promise.
 
 use super::{
-    super::explore::{explore, mutants},
     mutation::Mutation,
     runs::{
         ALONE, ALONE_LATE, EARLY_GRANTS, FENCED, FENCED_LATE, FENCED_WAITING, PAIR, PAIR_UNSENT, REPEATED, STEPPING,
@@ -9,6 +8,7 @@ use super::{
     },
     world::{Setup, World},
 };
+use crate::protocol::models::explore::{explore, mutants};
 
 mutants! {
     release_by_any_token: ReleaseByAnyone in ALONE => "L3";

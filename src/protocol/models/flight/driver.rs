@@ -3,17 +3,17 @@
 use core::time::Duration;
 
 use super::{
-    super::{
-        explore::Broken,
-        flight::{CallerAnswer, CallerId, Flight, Input, Origin, Output, Timing, WorkOutcome},
-        lease::{Begun, Fence, Lifetimes, Notice, Reason},
-    },
     event::{Event, Trail},
     mutation::Mutation,
     world::{
         Address, Arrival, BEFORE, Confirmation, FIRST, Fault, Found, Holder, Message, Op, Person, Request, Response,
         Setup, TIMING, Value, Work, World, inbox, local_time,
     },
+};
+use crate::protocol::{
+    flight::{CallerAnswer, CallerId, Flight, Input, Origin, Output, Timing, WorkOutcome},
+    lease::{Begun, Fence, Lifetimes, Notice, Reason},
+    models::explore::Broken,
 };
 
 pub(super) type Checked = Result<(), Broken>;

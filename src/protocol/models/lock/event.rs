@@ -1,6 +1,6 @@
 //! The events that the explorations must reach.
 
-use super::super::explore;
+use crate::protocol::models::explore;
 
 /// The events that an exploration has reached.
 pub(super) type Trail = explore::Trail<Event>;

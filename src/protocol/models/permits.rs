@@ -1,12 +1,9 @@
 //! All interleavings of two replicas, their pool, and the reports, replies and messages between them. Each can be late or lost.
 
-use super::{
-    super::{
-        explore::{Air, Broken, Model, Trail, configurations, explore, mutants},
-        time::Instant,
-    },
-    *,
-};
+use core::time::Duration;
+
+use super::explore::{Air, Broken, Model, Trail, configurations, explore, mutants};
+use crate::protocol::{permits::*, time::Instant};
 
 const S: u64 = 1_000_000;
 

@@ -3,16 +3,16 @@
 use core::mem;
 
 use super::{
-    super::{
-        explore::Broken,
-        lock::Grant,
-        quorum::{GrantWait, Validity},
-        time::Instant,
-    },
     contender::Driver,
     event::Event,
     mutation::Mutation,
     world::{EarlierAttempt, Fault, Message, PendingRequest, Phase, Waiting},
+};
+use crate::protocol::{
+    lock::Grant,
+    models::explore::Broken,
+    quorum::{GrantWait, Validity},
+    time::Instant,
 };
 
 impl Driver<'_> {

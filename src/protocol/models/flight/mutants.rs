@@ -1,7 +1,6 @@
 //! Each injected bug must violate the expected invariant.
 
 use super::{
-    super::explore::{explore, mutants},
     mutation::Mutation,
     runs::{
         CACHED, CALM, CRASH, DEAF, EVICTED, INVALIDATED, INVALIDATED_HIT, INVALIDATED_STALE, INVALIDATED_UNCACHED,
@@ -9,6 +8,7 @@ use super::{
     },
     world::{Fault, Setup, World},
 };
+use crate::protocol::models::explore::{explore, mutants};
 
 mutants! {
     complete_ignores_fence: CompleteUnfenced in CRASH_OR_SLEEP_CACHED => "I1";

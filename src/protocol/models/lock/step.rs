@@ -1,11 +1,6 @@
 //! The possible actions, and their effects.
 
 use super::{
-    super::{
-        explore::{Broken, Model},
-        lock::{Acquire, Acquired},
-        quorum::{QuorumResult, QuorumVotes, Vote},
-    },
     contender::Driver,
     event::{Event, Trail},
     node::{passes_on, process},
@@ -13,6 +8,11 @@ use super::{
         Fault, GrantSource, LONG, Message, Op, PendingRequest, Phase, Request, SHORT, STATE_RETENTION, Setup, TICK,
         World,
     },
+};
+use crate::protocol::{
+    lock::{Acquire, Acquired},
+    models::explore::{Broken, Model},
+    quorum::{QuorumResult, QuorumVotes, Vote},
 };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

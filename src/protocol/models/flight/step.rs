@@ -1,15 +1,15 @@
 //! The possible steps of the model, and their effects.
 
 use super::{
-    super::{
-        explore::{Broken, Model},
-        flight::{Input, Unanswered, Uncoordinated, WorkOutcome},
-        lease::Notice,
-    },
     driver::Driver,
     event::{Event, Trail},
     store,
     world::{Address, Fault, LOCAL_OFFSET, Message, Op, Person, Request, Response, S, Setup, Work, World, inbox},
+};
+use crate::protocol::{
+    flight::{Input, Unanswered, Uncoordinated, WorkOutcome},
+    lease::Notice,
+    models::explore::{Broken, Model},
 };
 
 /// The time in seconds after the horizon within which everything must end.

@@ -3,13 +3,13 @@
 use core::time::Duration;
 
 use super::{
-    super::{
-        explore::{configurations, explore},
-        flight::WorkOutcome,
-        lease::Lifetimes,
-    },
     event::Event,
     world::{Fault, Past, Setup, World},
+};
+use crate::protocol::{
+    flight::WorkOutcome,
+    lease::Lifetimes,
+    models::explore::{configurations, explore},
 };
 
 const VALUE: &[WorkOutcome] = &[WorkOutcome::Value];

@@ -1,10 +1,10 @@
 //! The configurations. Each is explored completely.
 
 use super::{
-    super::explore::{configurations, explore},
     event::Event,
     world::{Fault, Setup, World},
 };
+use crate::protocol::models::explore::{configurations, explore};
 
 const ANYTHING: &[Fault] =
     &[Fault::Lose, Fault::LoseReply, Fault::Late, Fault::LateReply, Fault::Crash, Fault::Unreachable];

@@ -1,16 +1,16 @@
 //! The effect of a request on a node, and the check that it harms no holder.
 
 use super::{
-    super::{
-        explore::Broken,
-        lease::Fence,
-        lock::{Acquire, Acquired, CurrentHolder, Extended, Grant, Lock, Release},
-        quorum::Vote,
-        time::{Instant, Store},
-    },
     event::{Event, Trail},
     mutation::Mutation,
     world::{CheckerState, GrantSource, LONG, Message, Node, Op, Reply, Request, STATE_RETENTION, Setup, World, owner},
+};
+use crate::protocol::{
+    lease::Fence,
+    lock::{Acquire, Acquired, CurrentHolder, Extended, Grant, Lock, Release},
+    models::explore::Broken,
+    quorum::Vote,
+    time::{Instant, Store},
 };
 
 /// If `unreachable`, the inboxes of all waiting contenders are unreachable.

@@ -1,9 +1,12 @@
 //! All interleavings of a replica that keeps a copy of one record, two servers, and the messages between them. A connection keeps their
 //! order, and loses those on their way when it ends. Replies can take any time. A mutant breaks each rule once.
 
-use super::{
-    super::explore::{Broken, Model, Trail, configurations, explore, mutants},
-    *,
+use core::time::Duration;
+
+use super::explore::{Broken, Model, Trail, configurations, explore, mutants};
+use crate::protocol::{
+    near::*,
+    time::{Instant, Local},
 };
 
 /// A broken rule.

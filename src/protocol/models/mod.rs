@@ -1,0 +1,7 @@
+//! The model checks, which [`explore`] every interleaving of a protocol. `./test models` runs them in an optimized build.
+
+mod explore;
+mod flight;
+mod lock;
+mod near;
+mod permits;
