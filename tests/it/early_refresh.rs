@@ -16,8 +16,10 @@ use tower_singleflight::{
 
 use crate::{
     group::{Counter, MS},
-    http_origin::{Fleet, get, is_hit, respond, respond_numbered, text},
-    http_support::{self, Calls, URI, millis, secs, send},
+    http::{
+        origin::{Fleet, get, is_hit, respond, respond_numbered, text},
+        support::{self, Calls, URI, millis, secs, send},
+    },
 };
 
 /// The work takes 300 ms.
@@ -281,11 +283,11 @@ async fn confirmed_response_is_refreshed_as_early_as_before() {
     });
     let layer = SingleflightLayer::new(Memory::new(), "test").http_caching(HttpCaching::new());
     let app = Router::new().route("/report", handler).layer(layer);
-    send(&app, http_support::get(URI)).await;
+    send(&app, support::get(URI)).await;
     for count in 2..5 {
         sleep(millis(7500)).await;
         for _ in 0..2 {
-            assert!(http_support::is_hit(&send(&app, http_support::get(URI)).await));
+            assert!(support::is_hit(&send(&app, support::get(URI)).await));
         }
         sleep(MS * 2).await;
         assert_eq!(calls.count(), count);

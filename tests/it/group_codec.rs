@@ -12,7 +12,7 @@ use tower_singleflight::{
     group::Source,
 };
 
-use crate::http_support::secs;
+use crate::http::support::secs;
 
 trait Value: Clone + Debug + Send + Sync + Serialize + DeserializeOwned + 'static {}
 impl<T: Clone + Debug + Send + Sync + Serialize + DeserializeOwned + 'static> Value for T {}

@@ -20,7 +20,7 @@ use tower_singleflight::{
     group::{Source, StrictError},
 };
 
-use crate::http_support::secs;
+use crate::http::support::secs;
 
 /// JSON has no such keys.
 type Grid = BTreeMap<(u8, u8), u8>;

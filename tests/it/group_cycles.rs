@@ -5,7 +5,7 @@ use std::{convert::Infallible, pin::Pin};
 use tokio::time::{Instant, sleep};
 use tower_singleflight::{Group, backend::Memory};
 
-use crate::{group::MS, http_support::join_all};
+use crate::{group::MS, http::support::join_all};
 
 /// Loads `key` from one of the groups. Its work needs the next of `keys`, unless it is itself needed by other work.
 fn load(groups: [Group<u8>; 2], key: u8, keys: u8, is_outer: bool) -> Pin<Box<dyn Future<Output = u8> + Send>> {

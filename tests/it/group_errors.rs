@@ -7,7 +7,7 @@ use tower_singleflight::{Group, backend::Memory, group::Source};
 
 use crate::{
     group::{Counter, MS, replicas},
-    http_support::join_all,
+    http::support::join_all,
 };
 
 fn sharing(group: &Group<usize>, counter: &Counter) -> tokio::task::JoinHandle<Result<usize, Arc<usize>>> {

@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 use tower::{Layer, ServiceExt, service_fn, util::BoxCloneService};
 use tower_singleflight::{Group, SingleflightLayer, backend::Memory};
 
-use crate::http_support::{Calls, join_all, millis, secs};
+use crate::http::support::{Calls, join_all, millis, secs};
 
 const SCENARIOS: u64 = 300;
 

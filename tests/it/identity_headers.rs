@@ -2,7 +2,7 @@
 
 use tower_singleflight::{BypassReason, Outcome};
 
-use crate::http_support::{Calls, URI, app, get_with, layer, outcome, send};
+use crate::http::support::{Calls, URI, app, get_with, layer, outcome, send};
 
 /// Fails if two users share a response, or if an ordinary header disables the layer.
 #[tokio::test(start_paused = true)]

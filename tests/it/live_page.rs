@@ -13,7 +13,7 @@ use tokio::time::sleep;
 use tower::ServiceExt;
 use tower_singleflight::{Group, SingleflightLayer, admin::LivePage, backend::Memory};
 
-use crate::http_support::{Calls, app, get, get_with, header, join_all, millis, request, secs, send, spawn, text};
+use crate::http::support::{Calls, app, get, get_with, header, join_all, millis, request, secs, send, spawn, text};
 
 /// A replica with its page.
 struct Replica {

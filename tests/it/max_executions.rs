@@ -20,7 +20,7 @@ use tower_singleflight::{
     group::{Source, StrictError, Uncoordinated},
 };
 
-use crate::http_support::{
+use crate::http::support::{
     BodyEnd, Calls, app, call_number, fleet, get, get_with, is_stale, join_all, millis, outcome, request, secs, send,
     send_all, slow_body, spawn, text,
 };

@@ -18,7 +18,7 @@ use tower_singleflight::{
     group::{Source, Uncoordinated},
 };
 
-use crate::http_support::{Calls, app, get, get_with, millis, secs, send, send_all, spawn};
+use crate::http::support::{Calls, app, get, get_with, millis, secs, send, send_all, spawn};
 
 /// The recorder of one test. Tests run on their own threads.
 struct Metrics(PrometheusHandle);

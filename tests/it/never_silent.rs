@@ -7,8 +7,8 @@ use tower_singleflight::{
 };
 
 use crate::{
-    grpc_support as grpc,
-    http_support::{URI, get_with, is_hit, layer, outcome, request, secs, send, text},
+    grpc::support as grpc,
+    http::support::{URI, get_with, is_hit, layer, outcome, request, secs, send, text},
     log::Log,
 };
 

@@ -10,8 +10,8 @@ use tower_singleflight::{
 };
 
 use crate::{
-    grpc_support as grpc,
-    http_support::{Calls, app, call_number, get, is_hit, layer, millis, request, secs, send},
+    grpc::support as grpc,
+    http::support::{Calls, app, call_number, get, is_hit, layer, millis, request, secs, send},
 };
 
 fn read<T: DeserializeOwned>(file: Value) -> T {

@@ -24,7 +24,7 @@ use tracing_subscriber::{
     registry::{LookupSpan, Scope},
 };
 
-use crate::http_support::{get_with, secs, send, send_all};
+use crate::http::support::{get_with, secs, send, send_all};
 
 #[derive(Clone, Debug, Default)]
 struct Span {

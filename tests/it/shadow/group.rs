@@ -8,7 +8,7 @@ use tower_singleflight::{Group, Mode, backend::Memory, group::Source};
 
 use super::finding;
 use crate::{
-    http_support::{Calls, secs},
+    http::support::{Calls, secs},
     log::Log,
 };
 

@@ -13,7 +13,7 @@ use tower_singleflight::{Identity, backend::Memory};
 
 use super::{finding, findings, read, shadow};
 use crate::{
-    http_support::{Calls, URI, app, call_number, get, get_with, head, request, secs, send_all, texts},
+    http::support::{Calls, URI, app, call_number, get, get_with, head, request, secs, send_all, texts},
     log::Log,
 };
 

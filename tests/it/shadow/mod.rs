@@ -10,7 +10,7 @@ use serde_json::Value;
 use tokio::time::sleep;
 use tower_singleflight::{Mode, SingleflightLayer, admin::LivePage, backend::Memory};
 
-use crate::http_support::{get, millis, secs, send, text};
+use crate::http::support::{get, millis, secs, send, text};
 
 fn shadow(memory: &Memory) -> SingleflightLayer {
     SingleflightLayer::new(memory.clone(), "shop").ttl(secs(60)).mode(Mode::Shadow)

@@ -16,7 +16,7 @@ use tokio::{task::JoinSet, time::sleep};
 use tower_singleflight::{Limits, Mode, SingleflightLayer, backend::Memory};
 
 use super::{finding, findings, read, shadow};
-use crate::http_support::{Calls, URI, app, get, get_with, millis, request, secs, send, spawn, text};
+use crate::http::support::{Calls, URI, app, get, get_with, millis, request, secs, send, spawn, text};
 
 const SEED: u64 = 7;
 const REQUESTS: usize = 3000;

@@ -14,8 +14,8 @@ use tower_singleflight::{
 
 use super::{finding, findings, read, shadow};
 use crate::{
-    grpc_support as grpc,
-    http_support::{
+    grpc::support as grpc,
+    http::support::{
         BodyEnd, Calls, URI, app, body_error, call_number, get, is_hit, next_chunk, outcome, request, secs, send,
         send_all, slow_body, texts,
     },

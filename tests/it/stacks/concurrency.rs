@@ -4,7 +4,7 @@ use tokio::time::sleep;
 use tower::ServiceBuilder;
 
 use super::{SlowHandler, assert_shares, burst, caching_layer, error_after, layer, ok_after, spawn_burst};
-use crate::http_support::secs;
+use crate::http::support::secs;
 
 const OVERLOADED: &str = "service overloaded";
 

@@ -26,7 +26,7 @@ use tokio::{
 use tower::{BoxError, Service, ServiceExt};
 use tower_singleflight::{SingleflightLayer, backend::Memory};
 
-use crate::http_support::{Calls, secs};
+use crate::http::support::{Calls, secs};
 
 type Request = http::Request<Empty<Bytes>>;
 

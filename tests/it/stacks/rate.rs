@@ -3,7 +3,7 @@
 use tower::ServiceBuilder;
 
 use super::{Request, SlowHandler, assert_shares, burst, caching_layer, layer, ok_after};
-use crate::http_support::secs;
+use crate::http::support::secs;
 
 #[tokio::test(start_paused = true)]
 async fn inner_buffer_holds_executions() {

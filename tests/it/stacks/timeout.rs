@@ -7,7 +7,7 @@ use tokio::time::sleep;
 use tower::{BoxError, ServiceBuilder};
 
 use super::{SlowHandler, assert_shares, burst, caching_layer, error_after, layer, ok_after, spawn_burst};
-use crate::http_support::secs;
+use crate::http::support::secs;
 
 const TIMED_OUT: &str = "request timed out";
 

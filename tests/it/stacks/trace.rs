@@ -7,7 +7,7 @@ use tower::ServiceBuilder;
 use tower_http::trace::TraceLayer;
 
 use super::{SlowHandler, assert_shares, layer};
-use crate::http_support::Calls;
+use crate::http::support::Calls;
 
 /// Fails if a follower or its response passes through an inner layer.
 #[tokio::test(start_paused = true)]

@@ -1,0 +1,121 @@
+//! The exact number of executions and the total time in difficult cases. The handler takes a second.
+
+use axum::{Router, extract::Request};
+use http::StatusCode;
+use tokio::time::{Instant, sleep};
+use tower_singleflight::{BypassReason, Outcome, Share};
+
+use crate::http::support::{
+    Calls, URI, app, count_joined, count_led, fleet, get, is_hit, is_joined, join_all, layer, millis, outcome, secs,
+    send, send_all, spawn, text, texts,
+};
+
+/// Returns identical requests for these replicas in turn.
+fn burst(replicas: &[Router], count: usize) -> impl Iterator<Item = (Router, Request)> {
+    (0..count).map(|number| (replicas[number % replicas.len()].clone(), get(URI)))
+}
+
+/// One request finds out that the response is uncacheable, and another one confirms it. All waiting requests then run at
+/// once, and the next burst does not wait.
+///
+/// Fails if waiting requests run one after the other, or if the key is not marked as uncacheable.
+#[tokio::test(start_paused = true)]
+async fn uncacheable_burst_takes_three_rounds_and_the_next_one_takes_one() {
+    for replicas in [1, 2] {
+        let calls = Calls::default();
+        let fleet = fleet(|layer| layer, &calls, |_, call| ([("cache-control", "private")], call.to_string()));
+        for (rounds, executions) in [(3, 10), (1, 20), (1, 30)] {
+            let start = Instant::now();
+            let responses = send_all(burst(&fleet[..replicas], 10)).await;
+            for response in &responses {
+                let expected = [Outcome::Led, Outcome::Bypassed(BypassReason::Uncacheable)];
+                assert!(expected.contains(&outcome(response)), "{}", outcome(response));
+            }
+            assert_eq!((start.elapsed(), calls.count()), (secs(rounds), executions), "{replicas} replicas");
+            let mut bodies = texts(responses).await;
+            bodies.sort();
+            bodies.dedup();
+            assert_eq!(bodies.len(), 10, "each client receives its own response");
+        }
+    }
+}
+
+/// One request fails, then another one, then two at once. All others receive the last failure. Each further replica sends two
+/// requests of its own in the third round.
+///
+/// Fails if the waiting requests do not receive the failure, or if they receive it earlier.
+#[tokio::test(start_paused = true)]
+async fn failing_handler_is_called_four_times_for_any_number_of_requests() {
+    for (count, replicas, executions, rounds) in [(10, 1, 4, 3), (1000, 1, 4, 3), (10, 2, 6, 3), (1000, 2, 6, 3)] {
+        let calls = Calls::default();
+        let failing = |_: &Request, call: usize| (StatusCode::INTERNAL_SERVER_ERROR, call.to_string());
+        let fleet = fleet(|layer| layer.ttl(secs(60)), &calls, failing);
+        let start = Instant::now();
+        let responses = send_all(burst(&fleet[..replicas], count)).await;
+        assert_eq!(
+            (calls.count(), start.elapsed()),
+            (executions, secs(rounds)),
+            "{count} requests, {replicas} replicas"
+        );
+        assert_eq!((count_led(&responses), count_joined(&responses)), (executions, count - executions));
+        assert!(responses.iter().all(|response| response.status() == StatusCode::INTERNAL_SERVER_ERROR));
+        let first = texts(responses).await.iter().filter(|text| *text == "1").count();
+        assert_eq!(first, 1, "the first failure is returned only to its own client");
+        send(&fleet[0], get(URI)).await;
+        assert_eq!(calls.count(), executions + 1, "a failure is not cached");
+    }
+}
+
+/// Fails if a page that keeps failing is executed more often than once at a time, although all requests receive its failure.
+#[tokio::test(start_paused = true)]
+async fn failing_page_runs_once_at_a_time_under_steady_load() {
+    for status in [StatusCode::NOT_FOUND, StatusCode::INTERNAL_SERVER_ERROR] {
+        let calls = Calls::default();
+        let app = app(&layer(), &calls, move |_, _| status);
+        let mut requests = Vec::new();
+        for _ in 0..600 {
+            requests.push(spawn(&app, get(URI)));
+            sleep(millis(100)).await;
+        }
+        assert!(join_all(requests).await.iter().all(|response| response.status() == status));
+        // One per second, and three more at the start.
+        assert!((60..=66).contains(&calls.count()), "{status}: {}", calls.count());
+    }
+}
+
+/// Fails if the execution ends with the request that started it.
+#[tokio::test(start_paused = true)]
+async fn execution_continues_after_the_client_of_the_leader_has_left() {
+    for replicas in [1, 2] {
+        let calls = Calls::default();
+        let fleet = fleet(|layer| layer.ttl(secs(60)), &calls, |_, call| call.to_string());
+        let start = Instant::now();
+        let leader = spawn(&fleet[0], get(URI));
+        sleep(millis(125)).await;
+        let followers = burst(&fleet[..replicas], 10).map(|(app, request)| spawn(&app, request)).collect();
+        sleep(millis(125)).await;
+        leader.abort();
+        assert!(leader.await.unwrap_err().is_cancelled());
+        for response in join_all(followers).await {
+            assert!(is_joined(&response), "{}", outcome(&response));
+            assert_eq!(text(response).await, "1");
+        }
+        assert_eq!((calls.count(), start.elapsed()), (1, secs(1)), "{replicas} replicas");
+        assert!(is_hit(&send(&fleet[replicas - 1], get(URI)).await));
+    }
+}
+
+/// Fails if waiting requests receive an error for which `share` returns `Never`, or if they form a queue.
+#[tokio::test(start_paused = true)]
+async fn errors_that_are_never_shared_release_requests_in_third_round() {
+    let calls = Calls::default();
+    let layer = layer().share(|head| if head.status.is_server_error() { Share::Never } else { Share::Default });
+    let app = app(&layer, &calls, |_, call| (StatusCode::INTERNAL_SERVER_ERROR, call.to_string()));
+    let start = Instant::now();
+    let mut bodies = texts(send_all(burst(&[app], 10)).await).await;
+    bodies.sort();
+    bodies.dedup();
+    assert_eq!(bodies.len(), 10);
+    // 1, 1 and 8 requests.
+    assert_eq!((calls.count(), start.elapsed()), (10, secs(3)));
+}

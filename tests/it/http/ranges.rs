@@ -1,0 +1,100 @@
+//! A file that is longer than `max_body`, and is cached part by part.
+
+use std::ops::Range;
+
+use tower_singleflight::{HttpCaching, Limits};
+
+use crate::http::{
+    origin::{Fleet, Received, get, is_hit, respond, text},
+    support::join_all,
+};
+
+const FILE: &str = "abcdefghijklmnopqrstuvwxyzabcdefghijklmn";
+
+/// Returns replicas whose origin sends the file in upper case if `X-Case` asks for it. Both forms have one `ETag`.
+fn fleet(cache_control: &'static str) -> Fleet {
+    let limits = Limits::new().max_body(10).max_buffered(100);
+    Fleet::new(
+        |layer| layer.http_caching(HttpCaching::new().cache_ranges(true)).limits(limits.clone()),
+        move |request, _| {
+            let file = if request.headers().contains_key("x-case") { FILE.to_uppercase() } else { FILE.to_owned() };
+            let mut headers = vec![
+                ("cache-control", cache_control),
+                ("etag", "\"a\""),
+                ("vary", "x-case"),
+                ("cache-groups", "\"files\""),
+            ];
+            let Some(range) = request.headers().get("range") else { return respond(200, &headers, file) };
+            let (first, last) = range.to_str().unwrap()["bytes=".len()..].split_once('-').unwrap();
+            let (first, last) = (first.parse().unwrap(), last.parse().unwrap_or(39));
+            let content_range = format!("bytes {first}-{last}/40");
+            headers.push(("content-range", &content_range));
+            respond(206, &headers, file[first..=last].to_owned())
+        },
+    )
+}
+
+fn part(fleet: &Fleet, replica: usize, bytes: Range<usize>) -> impl Future<Output = Received> + Send + 'static {
+    fleet.send(replica, get(&[("range", &format!("bytes={}-{}", bytes.start, bytes.end - 1))]))
+}
+
+/// Requests each of eight parts three times, all at once.
+async fn download(fleet: &Fleet) {
+    let bytes = |number: usize| number / 3 * 5..number / 3 * 5 + 5;
+    let parts = (0..24).map(|number| tokio::spawn(part(fleet, number % 2, bytes(number))));
+    for (number, received) in join_all(parts.collect()).await.into_iter().enumerate() {
+        assert_eq!(text(received).await, FILE[bytes(number)]);
+    }
+}
+
+/// Fails if equal ranges are not coalesced, or if concurrent changes of the list of parts overwrite each other.
+#[tokio::test(start_paused = true)]
+async fn concurrent_parts_serve_every_range() {
+    let fleet = fleet("max-age=600");
+    download(&fleet).await;
+    for start in 0..40 {
+        for end in start + 1..=40 {
+            assert_eq!(text(part(&fleet, end % 2, start..end).await).await, FILE[start..end]);
+        }
+    }
+    assert_eq!((text(fleet.get(0).await).await, fleet.calls.count()), (FILE.to_owned(), 8));
+}
+
+#[tokio::test(start_paused = true)]
+async fn private_parts_are_not_shared() {
+    let fleet = fleet("max-age=600, private");
+    download(&fleet).await;
+    assert_eq!(fleet.calls.count(), 24);
+}
+
+#[tokio::test(start_paused = true)]
+async fn variants_keep_their_parts_apart() {
+    let fleet = fleet("max-age=600");
+    download(&fleet).await;
+    let upper =
+        async |replica, range| text(fleet.send(replica, get(&[("x-case", "upper"), ("range", range)])).await).await;
+    assert_eq!(upper(0, "bytes=0-4").await, "ABCDE");
+    assert_eq!(upper(1, "bytes=3-7").await, "DEFGH");
+    assert_eq!(upper(0, "bytes=1-6").await, "BCDEFG");
+    assert_eq!((text(fleet.get(1).await).await, fleet.calls.count()), (FILE.to_owned(), 10));
+}
+
+#[tokio::test(start_paused = true)]
+async fn purge_removes_parts() {
+    let fleet = fleet("max-age=600");
+    download(&fleet).await;
+    fleet.layers[0].handle().purge_tag("files").await.unwrap();
+    assert!(!is_hit(&part(&fleet, 1, 1..3).await));
+    assert!(is_hit(&part(&fleet, 0, 1..2).await), "the purged part hides the new one");
+}
+
+/// Fails if clients that read nothing can fill the memory.
+#[tokio::test(start_paused = true)]
+async fn unread_combinations_are_limited() {
+    let fleet = fleet("max-age=600");
+    download(&fleet).await;
+    let unread = [fleet.get(0).await, fleet.get(0).await, fleet.get(0).await];
+    assert_eq!(unread.each_ref().map(is_hit), [true, true, false]);
+    drop(unread);
+    assert!(is_hit(&fleet.get(0).await));
+}
