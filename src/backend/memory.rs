@@ -109,7 +109,9 @@ impl Memory {
     }
 
     fn on(store: Arc<Mutex<Store>>) -> Self {
-        let (watches, calls, process_state) = (Watches::default(), Watches::default(), ProcessState::default());
+        let watches = Watches::default();
+        let calls = Watches::default();
+        let process_state = ProcessState::default();
         let ports = Ports::default();
         let inbox = {
             let mut store = lock(&store);
@@ -200,7 +202,8 @@ impl Backend for Memory {
 
     async fn complete(&self, key: &Key, owner: Owner, fence: Fence, record: Record) -> Result<Completed, BackendError> {
         let mut store = self.store();
-        let (now, last_purge) = (store.now(), store.purges.last());
+        let now = store.now();
+        let last_purge = store.purges.last();
         let Some(entry) = store.entries.get_mut(key) else {
             return Ok(Completed::Superseded);
         };
@@ -291,7 +294,8 @@ impl Backend for Memory {
 
     async fn put(&self, key: &Key, record: Record) -> Result<(), BackendError> {
         let mut store = self.store();
-        let (now, last_purge) = (store.now(), store.purges.last());
+        let now = store.now();
+        let last_purge = store.purges.last();
         let bytes = record.payload.len();
         let entry = store.entry(key);
         let (_, notices) = entry.slot.put(now, with_total(record.lifetimes), STATE_RETENTION);

@@ -117,7 +117,8 @@ impl LockContext {
         for (node, state) in unclean(states) {
             let position = pending.iter().position(|(other, _)| *other == node);
             let acquire = position.map(|position| pending.swap_remove(position).1);
-            let (context, release) = (self.clone(), release.clone());
+            let context = self.clone();
+            let release = release.clone();
             self.spawn_cleanup(async move {
                 // A server that has forgotten the script asks for it. The repeated request must not arrive after the undo.
                 if let Some(acquire) = acquire {
@@ -127,6 +128,7 @@ impl LockContext {
                 context.clean_node(node, state, ttl, release).await;
             });
         }
+
         self.finish(pending);
     }
 
@@ -180,6 +182,7 @@ impl LockContext {
                     count_release(&mut states[node], released);
                 }
             }
+
             self.clean(&states, ttl, release);
         };
         (work, receiver)
@@ -192,7 +195,8 @@ impl LockContext {
     }
 
     async fn clean_node(self, node: usize, mut state: NodeState, ttl: Duration, release: Release<TokenText>) {
-        let (node, deadline) = (self.config.nodes.node(node), self.process.now().after(ttl));
+        let node = self.config.nodes.node(node);
+        let deadline = self.process.now().after(ttl);
         let mut delay = FIRST_RETRY;
         loop {
             match timeout(self.config.key.timeout, node.0.release(&self.config.key, release.clone())).await {

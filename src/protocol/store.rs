@@ -144,6 +144,7 @@ impl Slot {
                 return Begun::Hit(record);
             }
         }
+
         let last = self.last_fence();
         let state = self.state.get_or_insert_with(|| State::new(last));
         // If the state was evicted, the fence of the record must still not be reached again.
@@ -162,10 +163,12 @@ impl Slot {
                     watch: (),
                 };
             }
+
             let lives = receives(leader.inbox);
             if lives == Some(false) {
                 leader.deadline = leader.deadline.min(now.after(ABSENCE));
             }
+
             if leader.deadline > now {
                 // A caller with a usable record does not wait, so its inbox is not added.
                 if let Some(record) = previous.filter(RecordInfo::is_usable) {
@@ -188,6 +191,7 @@ impl Slot {
                 state.dead_leaders += 1;
             }
         }
+
         if state.dead_leaders >= DEAD_LEADERS {
             return Begun::Poisoned;
         }
@@ -223,11 +227,13 @@ impl Slot {
         if state.last_completed == Some(owner) {
             return (Completed::Stored, Notices::new());
         }
+
         // The stored record is always older: writing one removes the leader, and a flight has a greater fence than the
         // record that it found.
         if !state.is_led_by(owner) || state.fence != fence {
             return (Completed::Superseded, Notices::new());
         }
+
         let lease = state.leader.take().map_or(Duration::ZERO, |leader| leader.deadline.since(now));
         let needed = if state.waiting.is_empty() { Duration::ZERO } else { lease + FOLLOWER_DELAY };
         let lifetimes = Lifetimes { keep: lifetimes.keep.max(needed), ..lifetimes };
@@ -277,6 +283,7 @@ impl Slot {
                 }
             }
         };
+
         let notices = state.notify(notice);
         self.extend_state(retention);
         notices
@@ -317,6 +324,7 @@ impl Slot {
             state.supersede(now);
             notices = state.notify(Notice::Retry);
         }
+
         let Some(flight) = state.superseded.iter_mut().find(|flight| flight.owner == owner && !flight.has_result)
         else {
             return (false, notices);
@@ -423,7 +431,8 @@ impl State {
         let Leader { owner, inbox, .. } = self.leader.take()?;
         if !self.waiting.is_empty() {
             self.superseded.retain(|flight| flight.owner != owner && flight.deadline.after(HANDED_OVER) > now);
-            let (fence, waiting) = (self.fence, self.waiting.clone());
+            let fence = self.fence;
+            let waiting = self.waiting.clone();
             self.superseded.push(SupersededFlight {
                 owner,
                 fence,

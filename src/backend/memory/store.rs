@@ -161,9 +161,11 @@ impl Store {
             order.select_nth_unstable_by_key(excess, |(expires, _)| *expires);
             order.truncate(excess);
         }
+
         for (_, key) in &order {
             self.entries.remove(key);
         }
+
         self.remove_empty_families();
 
         // Otherwise each insert would search all entries again.
@@ -212,6 +214,7 @@ impl Store {
             used -= entry.bytes();
             entry.remove_record();
         }
+
         // If jobs fill the store, each write would otherwise search all entries again.
         self.free_bytes = self.max_bytes.checked_sub(used).unwrap_or(room);
     }

@@ -319,7 +319,8 @@ impl RedisBuilder {
     /// Sets the PEM client certificate and private key for mutual TLS. They have no effect unless the address uses TLS.
     #[cfg(any(feature = "tls-rustls-no-provider", feature = "tls-native"))]
     pub fn client_certificate(mut self, certificate: impl Into<Vec<u8>>, key: impl Into<Vec<u8>>) -> Self {
-        let (client_cert, client_key) = (certificate.into(), key.into());
+        let client_cert = certificate.into();
+        let client_key = key.into();
         self.certificates.client_tls = Some(redis::ClientTlsConfig { client_cert, client_key });
         self
     }
@@ -387,7 +388,9 @@ impl RedisBuilder {
             let message = "connecting to redis needs a tokio runtime: call this from async code or in `Runtime::enter`";
             return Err(BackendError::new(ErrorKind::Config, message));
         }
-        let (watches, lock_watches) = (Watches::default(), Watches::default());
+
+        let watches = Watches::default();
+        let lock_watches = Watches::default();
         let process_state = ProcessState::default();
         let monitor = process_state.get::<BackendMonitor>();
         #[cfg(feature = "admin")]
@@ -408,6 +411,7 @@ impl RedisBuilder {
             #[cfg(feature = "admin")]
             fleet: process_state.get(),
         };
+
         let dialer = Dialer::new(address, tls, address_map);
         let endpoint =
             Endpoint::new(address, dialer, credentials, &settings, (*monitor).clone(), restart_check(&local.names));
@@ -417,6 +421,7 @@ impl RedisBuilder {
         } else {
             Servers::Single(Box::new(Server::new(local.clone(), endpoint)))
         };
+
         let servers = Arc::new(servers);
         let recoveries = {
             let servers = Arc::clone(&servers);

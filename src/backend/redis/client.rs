@@ -59,7 +59,8 @@ impl Client {
     }
 
     pub(super) async fn begin(self: &Arc<Self>, key: &Key, begin: Begin) -> Result<Begun, BackendError> {
-        let (mut purged, mut has_led) = (Fence::NONE, false);
+        let mut purged = Fence::NONE;
+        let mut has_led = false;
         loop {
             let begun = on_server!(self.route(key), |server| server.begin(key, begin, purged));
             // The caller must give back a lease after an error.
@@ -83,6 +84,7 @@ impl Client {
                 None if has_led => Box::pin(self.compare_purges()).await.map(|()| None),
                 None => Ok(None),
             };
+
             match checked {
                 Ok(Some(fence)) => purged = fence,
                 Ok(None) => return Ok(begun),
@@ -94,6 +96,7 @@ impl Client {
                 }
                 Err(failure) => return Err(failure.into()),
             }
+
             self.local.known.remove(key.digest());
         }
     }
@@ -176,7 +179,8 @@ impl Client {
             self.copy_purges().await?;
         }
         if purges.known.read(|list| list.lacks(&found.tags)) {
-            let (client, tags) = (Arc::clone(self), found.tags.clone());
+            let client = Arc::clone(self);
+            let tags = found.tags.clone();
             in_task(async move { client.fetch_skipped_purges(&tags).await }).await?;
         }
         Ok(purges.known.is_purged(&found.tags))
@@ -397,7 +401,9 @@ pub(super) async fn replay_writes(client: Weak<Client>, mut connections: watch::
 impl Client {
     /// Replays writes, the newest first. Returns those that have failed.
     async fn replay(self: &Arc<Self>, writes: Vec<Write>) -> Vec<Write> {
-        let (mut keys, mut tags, mut failed) = (Vec::new(), Vec::new(), Vec::new());
+        let mut keys = Vec::new();
+        let mut tags = Vec::new();
+        let mut failed = Vec::new();
         for write in writes {
             match write {
                 Write::Key(key, fence) => keys.push((key, fence)),
@@ -408,6 +414,7 @@ impl Client {
         if self.replay_purges(&tags).await.is_err() {
             failed.extend(tags.into_iter().map(|(tag, number)| Write::Tag(tag, number)));
         }
+
         for batch in keys.rchunks(CONCURRENT) {
             let replays = batch.iter().cloned().map(|(key, fence)| {
                 let client = Arc::clone(self);

@@ -197,6 +197,7 @@ impl Failure {
             "CLUSTERDOWN" => (ErrorKind::Refused, "the redis cluster is not ready; check its state"),
             _ => (ErrorKind::Protocol, "redis replied with an unexpected error"),
         };
+
         let replace = matches!(code, "READONLY" | "MASTERDOWN" | "NOAUTH");
         let redirect = redirect(code, &error);
         let refuses_writes = matches!(code, "OOM" | "NOREPLICAS" | "MISCONF");
@@ -214,10 +215,12 @@ impl Failure {
             let message = WRONG_LOGIN.replacen("redis", &format!("redis at {address}"), 1);
             return Self { source: Some(error), ..Self::new(ErrorKind::Config, message) };
         }
+
         if kind == redis::ErrorKind::InvalidClientConfig {
             let message = format!("invalid settings for redis at {address}; correct the address or the client");
             return Self { source: Some(error), ..Self::new(ErrorKind::Config, message) };
         }
+
         // The client library reports the reply to its `SELECT` as its own error.
         if error.to_string().contains("refused to switch database") {
             let message = format!(
@@ -225,6 +228,7 @@ impl Failure {
             );
             return Self { source: Some(error), ..Self::new(ErrorKind::Config, message) };
         }
+
         match ServerError::try_from(error) {
             Ok(error) => {
                 let failure = Self::of_server(error.clone());

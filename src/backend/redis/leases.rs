@@ -180,6 +180,7 @@ impl Leases {
             queue.push((item, sender));
             queue.len() == 1
         };
+
         if is_first {
             tokio::spawn(Batch { leases: Arc::clone(self), kind, is_sent: false }.send(Arc::clone(connection)));
         }
@@ -239,7 +240,9 @@ impl Batch {
 
         while !queue.is_empty() {
             let (items, senders): (Vec<_>, Vec<_>) = queue.drain(..queue.len().min(MAX_BATCH)).unzip();
-            let (leases, connection, kind) = (Arc::clone(&self.leases), Arc::clone(&connection), self.kind);
+            let leases = Arc::clone(&self.leases);
+            let connection = Arc::clone(&connection);
+            let kind = self.kind;
             tokio::spawn(async move {
                 match leases.send(&connection, kind, &items).await {
                     Ok(replies) => senders.into_iter().zip(replies).for_each(|(to, reply)| drop(to.send(Ok(reply)))),

@@ -88,7 +88,9 @@ impl Server {
             }
             None => Default::default(),
         };
-        let (seq, lease) = (seq.to_string(), millis(ttl));
+
+        let seq = seq.to_string();
+        let lease = millis(ttl);
         // The sum is sent as text, because it takes Lua as long as a command to format a number.
         let floor_ttl =
             if single_node { (lease + millis(self.local.settings.state_retention)).to_string() } else { String::new() };
@@ -114,7 +116,8 @@ impl Server {
 
     async fn extend(&self, key: &LockKey, token: &str, seq: Option<u64>, ttl: Duration) -> Result<Extended, Failure> {
         let seq = seq.map(|seq| seq.to_string()).unwrap_or_default();
-        let (ttl, retention) = (millis(ttl).to_string(), millis(self.local.settings.state_retention).to_string());
+        let ttl = millis(ttl).to_string();
+        let retention = millis(self.local.settings.state_retention).to_string();
         let args = [token.as_bytes(), seq.as_bytes(), ttl.as_bytes(), retention.as_bytes()];
         let (answer, replicas) = self.on_lock(&script::LOCK_EXTEND, key, &args, self.wait(key).as_ref()).await?;
         match number(&answer, 0)? {
@@ -129,7 +132,8 @@ impl Server {
     }
 
     async fn release(&self, key: &LockKey, release: &Release<TokenText>) -> Result<bool, Failure> {
-        let (seq, ticket) = (release.seq.to_string(), release.ticket.map(digits).unwrap_or_default());
+        let seq = release.seq.to_string();
+        let ticket = release.ticket.map(digits).unwrap_or_default();
         let args = [
             release.token.as_bytes(),
             seq.as_bytes(),
@@ -143,7 +147,8 @@ impl Server {
     }
 
     async fn raise(&self, key: &LockKey, token: &str, fence: Fence) -> Result<bool, Failure> {
-        let (fence, retention) = (fence.0.to_string(), millis(self.local.settings.state_retention).to_string());
+        let fence = fence.0.to_string();
+        let retention = millis(self.local.settings.state_retention).to_string();
         let args = [token.as_bytes(), fence.as_bytes(), retention.as_bytes()];
         let (answer, _) = self.on_lock(&script::LOCK_RAISE, key, &args, None).await?;
         Ok(number(&answer, 0)? == 1)
@@ -151,7 +156,8 @@ impl Server {
 
     async fn inspect(&self, key: &LockKey) -> Result<Option<StoredLock>, Failure> {
         let [name, _] = self.local.names.lock(key);
-        let (mut lifetime, mut read) = (redis::cmd("PTTL"), redis::cmd("GET"));
+        let mut lifetime = redis::cmd("PTTL");
+        let mut read = redis::cmd("GET");
         lifetime.arg(&name);
         read.arg(&name);
         // In this order, a new holder in between has more time left than reported, never less.
@@ -212,9 +218,11 @@ fn digits(ticket: u64) -> String {
 /// Reads a lock as `lock.lua` writes it. Returns `None` for a string in another format.
 fn stored_lock(bytes: &[u8], left: Duration) -> Option<StoredLock> {
     let mut rest = bytes.strip_prefix(MAGIC)?;
-    let (_seq, fence) = (record::number(&mut rest)?, record::number(&mut rest)?);
+    let _seq = record::number(&mut rest)?;
+    let fence = record::number(&mut rest)?;
     let (_made_floor_and_queue_length, mut rest) = rest.split_first_chunk::<5>()?;
-    let (token, metadata) = (sized(&mut rest)?, sized(&mut rest)?);
+    let token = sized(&mut rest)?;
+    let metadata = sized(&mut rest)?;
     let metadata = metadata.strip_prefix(b"=").map(text);
     Some(StoredLock { token: text(token), fence: Fence(fence), left, metadata })
 }

@@ -43,10 +43,10 @@ use crate::{
 };
 
 /// Bodies above this size use a separate connection, because a small reply behind a large one takes much longer.
-pub(super) const LARGE_BODY: usize = 64 * 1024;
+const LARGE_BODY: usize = 64 * 1024;
 
 /// The greatest number of attempts to read a record that is replaced at the same time.
-pub(super) const ATTEMPTS: u32 = 3;
+const ATTEMPTS: u32 = 3;
 
 /// The lifetime of an uploaded record that no script has stored.
 const UPLOAD_TTL: Duration = Duration::from_secs(30);
@@ -70,7 +70,7 @@ const AWAITED: u64 = 4;
 #[derive(Clone)]
 pub(super) struct Server {
     pub(super) local: Local,
-    pub(super) clock: Arc<ServerClock>,
+    clock: Arc<ServerClock>,
     pub(super) subscription: Arc<Subscription>,
     #[cfg_attr(not(feature = "admin"), expect(dead_code, reason = "only the live page asks other replicas"))]
     pub(super) reports: Reports,
@@ -93,7 +93,8 @@ impl Server {
     /// Connects in the background.
     pub(super) fn new(local: Local, endpoint: Endpoint) -> Self {
         let settings = local.settings;
-        let (pulse, monitor) = (endpoint.events.pulse.clone(), endpoint.events.monitor.clone());
+        let pulse = endpoint.events.pulse.clone();
+        let monitor = endpoint.events.monitor.clone();
         let address = Arc::clone(&endpoint.address);
         let health = Arc::new(Health::new(settings.budget, settings.breaker_pause, address, pulse, monitor));
         let connection = |purpose, limits| Connection {
@@ -119,8 +120,10 @@ impl Server {
 
         let writes = Arc::new(WriteProbe::new(local.purges.head.is_some().then(|| local.names.probe(0..=SLOTS))));
         let probe = {
-            let (writes, commands) = (Arc::clone(&writes), Arc::clone(&commands));
-            let (connected, monitor) = (endpoint.events.made.subscribe(), endpoint.events.monitor.clone());
+            let writes = Arc::clone(&writes);
+            let commands = Arc::clone(&commands);
+            let connected = endpoint.events.made.subscribe();
+            let monitor = endpoint.events.monitor.clone();
             AbortOnDropHandle::new(tokio::spawn(async move {
                 tokio::join!(send_pings(&commands, connected), writes.run(&commands, &monitor));
             }))
@@ -132,7 +135,8 @@ impl Server {
         let leases = Arc::new(Leases::new(&local, &subscription));
         let watchdog = Arc::new(Watchdog::new(endpoint, Arc::clone(&leases)));
         let proofs = local.near.clone().map(|near| {
-            let (inbox, commands) = (subscription.state.clone(), Arc::clone(&commands));
+            let inbox = subscription.state.clone();
+            let commands = Arc::clone(&commands);
             Arc::new(AbortOnDropHandle::new(tokio::spawn(prove(
                 near,
                 local.clone(),
@@ -141,7 +145,9 @@ impl Server {
                 Arc::clone(&writes),
             ))))
         });
-        let (clock, probe) = (Arc::default(), Arc::new(probe));
+
+        let clock = Arc::default();
+        let probe = Arc::new(probe);
         Self {
             local,
             clock,
@@ -228,7 +234,8 @@ impl Server {
         let connection = self.connection_for(key);
         let mut lifetime = redis::cmd("PTTL");
         lifetime.arg(&name);
-        let (purges, read_floor) = (&self.local.purges, self.read_floor(key));
+        let purges = &self.local.purges;
+        let read_floor = self.read_floor(key);
         let read = purges.read_with(&name);
         for _ in 0..ATTEMPTS {
             let signs = purges.signs();
@@ -244,6 +251,7 @@ impl Server {
                     (left, reply, floor_of(floor))
                 }
             };
+
             let record = purges.record_in(reply, signs);
             let Value::Int(left @ 0..) = left else { return Ok(None) };
             let left = Duration::from_millis(left.unsigned_abs());
@@ -260,7 +268,8 @@ impl Server {
     /// Returns a record of this size, and its floor.
     async fn read_alone(&self, key: &Key, size: usize) -> Result<(Value, Fence), Failure> {
         let purges = &self.local.purges;
-        let (read, connection) = (purges.read_with(&self.local.names.record(key)), self.connection(size));
+        let read = purges.read_with(&self.local.names.record(key));
+        let connection = self.connection(size);
         let signs = purges.signs();
         let (reply, floor) = match self.read_floor(key) {
             None => (connection.command(&read).await?, Fence::NONE),
@@ -283,12 +292,12 @@ impl Server {
     }
 
     /// Returns the connection on which the record of `key` is read.
-    pub(super) fn connection_for(&self, key: &Key) -> &Connection {
+    fn connection_for(&self, key: &Key) -> &Connection {
         self.connection(self.known_size(key))
     }
 
     /// The same, for a record that is probably large.
-    pub(super) fn connection_for_result(&self, key: &Key) -> &Connection {
+    fn connection_for_result(&self, key: &Key) -> &Connection {
         if self.known_size(key) > LARGE_BODY { &self.bodies } else { &self.results }
     }
 
@@ -323,11 +332,16 @@ impl Server {
         // A follower reads the result itself only if that is too large for a notice.
         let reads_result = begin.followed > Fence::NONE && begin.expects_record;
         let connection = if reads_result { self.connection_for_result(key) } else { self.connection_for(key) };
+
         let (name, state, family) = self.names_of(key);
         let owner = hex(&begin.owner.0.to_be_bytes());
-        let (lease, followed, retention) = (micros(begin.lease), digits(begin.followed), self.state_retention());
+        let lease = micros(begin.lease);
+        let followed = digits(begin.followed);
+        let retention = self.state_retention();
+        let refreshes = digits(begin.refreshes);
+        let purged = digits(purged);
+
         let purges = &self.local.purges;
-        let (refreshes, purged) = (digits(begin.refreshes), digits(purged));
         let mut read = begin.expects_record.then(|| purges.read_with(&name));
         for attempt in 1..=ATTEMPTS {
             self.health.check()?;
@@ -336,6 +350,7 @@ impl Server {
                 // A caller that followed another replica has waited already, and its result may be there.
                 self.health.check_pace()?;
             }
+
             let inbox = hex(&self.subscription.inbox().await?.0);
             // A record that cannot be used, such as one of another key, would be found again and again.
             let ignore_record: &[u8] = if attempt < ATTEMPTS { b"0" } else { b"1" };
@@ -353,22 +368,27 @@ impl Server {
             ];
             let is_usual = args[6..].iter().all(|arg| *arg == b"0");
             let args = if is_usual { &args[..6] } else { &args[..] };
-            let (keys, family) = (&[&*name, &*state], family.as_deref());
+            let keys = &[&*name, &*state];
+            let family = family.as_deref();
             let call = ScriptCall { script: &script::BEGIN, keys, family, args };
+
             let sent = Instant::now();
             let signs = purges.signs();
             let (reply, body) = connection.call(None, &call, read.as_ref()).await?;
             let body = if read.is_some() { purges.record_in(body, signs) } else { body };
+
             if let Value::Int(_) = reply {
                 // The usual lead is a bare fence, because an array costs Redis more to convert.
                 let fence = Fence(number(&reply, 0)?);
                 self.clock.set(sent, fence);
                 return Ok(Begun::Lead { fence, failures: 0, is_uncacheable: false, previous: None, watch });
             }
+
             if read.is_none() && has_record(&reply)? {
                 read = Some(purges.read_with(&name));
                 continue;
             }
+
             // The record can be replaced between the script and the read. Its fence shows that.
             let found = |seen: SeenRecord| self.remember(key, body, &seen, sent);
             match number(&reply, 0)? {
@@ -380,7 +400,8 @@ impl Server {
                 LEAD => {
                     let previous = if has_record(&reply)? { found(seen(&reply, 3)?) } else { None };
                     let failures = u32::try_from(number_or_zero(&reply, 2)?).unwrap_or(u32::MAX);
-                    let (fence, is_uncacheable) = (Fence(number(&reply, 1)?), number_or_zero(&reply, 5)? == 1);
+                    let fence = Fence(number(&reply, 1)?);
+                    let is_uncacheable = number_or_zero(&reply, 5)? == 1;
                     self.clock.set(sent, fence);
                     return Ok(Begun::Lead { fence, failures, is_uncacheable, previous, watch });
                 }
@@ -400,6 +421,7 @@ impl Server {
                 _ => return Err(Failure::unexpected_reply(&reply)),
             }
         }
+
         let message =
             "redis returned a record that it was asked to ignore; check that all replicas run the same version";
         Err(Failure::new(ErrorKind::Protocol, message))
@@ -415,16 +437,20 @@ impl Server {
         sent: Instant,
     ) -> Result<Completed, Failure> {
         let exchange = self.local.start(key);
-        let (hex, fence_digits) = (hex(&owner.0.to_be_bytes()), fence.0.to_string());
+        let hex = hex(&owner.0.to_be_bytes());
+        let fence_digits = fence.0.to_string();
         let server_time = self.clock.at(sent).to_string();
         let args: [&[u8]; 3] = [hex.as_bytes(), fence_digits.as_bytes(), server_time.as_bytes()];
+
         let is_large = record::encoded_len(record) > self.local.settings.inline_limit;
         if record.lifetimes.total().is_zero() && is_large {
             // Only waiting replicas need the record. A large one is sent if there is one.
             let (name, state, family) = self.names_of(key);
-            let (digest, channel) = (key.digest(), self.local.names.channel().as_bytes());
+            let digest = key.digest();
+            let channel = self.local.names.channel().as_bytes();
             let args = [args[0], args[1], args[2], b"0", &digest.0[..], channel, b""];
-            let (keys, family) = (&[&*name, &*state], family.as_deref());
+            let keys = &[&*name, &*state];
+            let family = family.as_deref();
             let call = ScriptCall { script: &script::COMPLETE, keys, family, args: &args };
             match number(&self.commands.call(None, &call, None).await?.0, 0)? {
                 AWAITED => {}
@@ -432,11 +458,13 @@ impl Server {
                 _ => return Ok(Completed::Stored),
             }
         }
+
         let reply = self.store(&script::COMPLETE, key, owner, &args, fence, record).await.map_err(|failure| {
             // Another connection may lead to a server that stores it.
             let was_refused = failure.replace && failure.kind == ErrorKind::Refused;
             if was_refused { Failure { kind: ErrorKind::Unavailable, ..failure } } else { failure }
         })?;
+
         match number(&reply, 0)? {
             // The record may have been invalidated since the lost reply, so it is neither known nor kept.
             STORED_BEFORE => Ok(Completed::Stored),
@@ -444,6 +472,7 @@ impl Server {
                 let Record { lifetimes, cost, trace, tags, payload } = record.clone();
                 let found = Found { fence, age: Duration::ZERO, lifetimes, cost, trace, tags, payload };
                 self.local.keep(key, exchange, Some(&found));
+
                 let fresh_until = sent + Duration::from_millis(record::millis(record.lifetimes.fresh));
                 let size = record::encoded_len(record);
                 self.local.known.insert(key.digest(), KnownRecord { fence, stored: sent, fresh_until, size });
@@ -463,7 +492,10 @@ impl Server {
             Reason::ERROR => ("error", Uncacheable::default()),
             Reason::Uncacheable(result) => ("uncacheable", result),
         };
-        let (owner, ttl, retention) = (hex(&owner.0.to_be_bytes()), micros(ttl), self.state_retention());
+
+        let owner = hex(&owner.0.to_be_bytes());
+        let ttl = micros(ttl);
+        let retention = self.state_retention();
         let flag = |is_set: bool| if is_set { &b"1"[..] } else { b"0" };
         let database = self.local.names.database().to_string();
         let args: [&[u8]; 9] = [
@@ -477,7 +509,8 @@ impl Server {
             flag(evicts),
             database.as_bytes(),
         ];
-        let (keys, family) = (&[&*name, &*state], family.as_deref());
+        let keys = &[&*name, &*state];
+        let family = family.as_deref();
         let call = ScriptCall { script: &script::ABORT, keys, family, args: &args };
         self.commands.call(None, &call, None).await.map(drop)
     }
@@ -487,9 +520,11 @@ impl Server {
         self.local.known.remove(key.digest());
         let (name, state, family) = self.names_of(key);
         let replayed = replayed.map_or(String::new(), |fence| fence.to_string());
-        let (channel, database) = (self.local.names.channel(), self.local.names.database().to_string());
+        let channel = self.local.names.channel();
+        let database = self.local.names.database().to_string();
         let args: [&[u8]; 4] = [&key.digest().0, channel.as_bytes(), replayed.as_bytes(), database.as_bytes()];
-        let (keys, family) = (&[&*name, &*state], family.as_deref());
+        let keys = &[&*name, &*state];
+        let family = family.as_deref();
         let call = ScriptCall { script: &script::INVALIDATE, keys, family, args: &args };
         number(&self.commands.call(None, &call, None).await?.0, 0).map(Fence)
     }
@@ -497,7 +532,8 @@ impl Server {
     /// Returns the fence of the record.
     pub(super) async fn put(&self, key: &Key, record: &Record) -> Result<Fence, Failure> {
         self.local.known.remove(key.digest());
-        let (owner, retention) = (Owner(rand::random()), self.state_retention());
+        let owner = Owner(rand::random());
+        let retention = self.state_retention();
         // Redis refuses a lifetime of zero.
         let keep = record.lifetimes.keep.max(Duration::from_millis(1));
         let record = Record { lifetimes: Lifetimes { keep, ..record.lifetimes }, ..record.clone() };
@@ -539,7 +575,8 @@ impl Server {
         record: &Record,
     ) -> Result<Value, Failure> {
         let (name, state, family) = self.names_of(key);
-        let (digest, family) = (key.digest(), family.as_deref());
+        let digest = key.digest();
+        let family = family.as_deref();
         let total = record::total_millis(&record.lifetimes).to_string();
         let bytes = record::encode(key, fence, record);
         let mut args = first_args.to_vec();
@@ -549,6 +586,7 @@ impl Server {
             let call = ScriptCall { script, keys: &[&name, &state], family, args: &args };
             return Ok(self.commands.call(None, &call, None).await?.0);
         }
+
         let upload = self.local.names.upload(key, owner);
         let mut set = Cmd::with_capacity(5, bytes.len() + upload.len() + 16);
         let ttl = u64::try_from(UPLOAD_TTL.as_millis()).unwrap_or(u64::MAX);
@@ -563,7 +601,7 @@ impl Server {
         (record, state, self.local.names.family(key))
     }
 
-    pub(super) fn state_retention(&self) -> &str {
+    fn state_retention(&self) -> &str {
         &self.leases.retention
     }
 }
@@ -586,7 +624,7 @@ fn upload_lost() -> Failure {
     Failure::new(ErrorKind::Refused, message)
 }
 
-pub(super) fn micros(duration: Duration) -> String {
+fn micros(duration: Duration) -> String {
     record::micros(duration).to_string()
 }
 
@@ -608,7 +646,9 @@ impl Server {
         result: Option<(Fence, &Record)>,
     ) -> Result<bool, Failure> {
         let names = &self.local.names;
-        let (state, upload, family) = (names.state(key), names.upload(key, owner), names.family(key));
+        let state = names.state(key);
+        let upload = names.upload(key, owner);
+        let family = names.family(key);
         let bytes = result.map(|(fence, record)| record::encode(key, fence, record));
         let set = bytes.as_ref().map(|bytes| {
             let mut set = redis::cmd("SET");
@@ -616,7 +656,8 @@ impl Server {
             set
         });
 
-        let (owner, retention) = (hex(&owner.0.to_be_bytes()), self.state_retention());
+        let owner = hex(&owner.0.to_be_bytes());
+        let retention = self.state_retention();
         let inline_limit = self.local.settings.inline_limit.min(i32::MAX as usize).to_string();
         let args: [&[u8]; 6] = [
             owner.as_bytes(),
@@ -637,7 +678,9 @@ impl Server {
         let watch = self.local.watches.arm(key);
         let inbox = hex(&self.subscription.inbox().await?.0);
         let names = &self.local.names;
-        let (state, family, digits) = (names.state(key), names.family(key), fence.to_string());
+        let state = names.state(key);
+        let family = names.family(key);
+        let digits = fence.to_string();
         let args = [digits.as_bytes(), inbox.as_bytes()];
         let script = &script::FOLLOW_SUPERSEDED;
         let call = ScriptCall { script, keys: &[&state], family: family.as_deref(), args: &args };
@@ -672,8 +715,10 @@ impl Server {
                 break key;
             }
         };
+
         let server = self.tested();
-        let (record, state) = (self.local.names.record(&key), self.local.names.state(&key));
+        let record = self.local.names.record(&key);
+        let state = self.local.names.state(&key);
 
         let args = [self.local.names.channel().as_bytes()];
         let call = ScriptCall { script: &script::CHECK, keys: &[&record, &state], family: None, args: &args };
@@ -701,6 +746,7 @@ fn explain(lacking: &str, error: &str) -> Failure {
         None if error.starts_with('@') => format!("ERR {error}"),
         None => error.to_owned(),
     };
+
     if let Ok(Value::ServerError(error)) = redis::parse_redis_value(format!("-{}\r\n", reply.trim()).as_bytes()) {
         let failure = Failure::of_server(error);
         if failure.kind != ErrorKind::Protocol {
@@ -721,16 +767,16 @@ fn explain(lacking: &str, error: &str) -> Failure {
 
 /// The time of the server at a point of the local clock, from the last new fence. Fences are times.
 #[derive(Debug, Default)]
-pub(super) struct ServerClock(Mutex<Option<(Instant, Fence)>>);
+struct ServerClock(Mutex<Option<(Instant, Fence)>>);
 
 impl ServerClock {
     /// Records a fence from the reply to a command that was sent at `sent`.
-    pub(super) fn set(&self, sent: Instant, fence: Fence) {
+    fn set(&self, sent: Instant, fence: Fence) {
         *lock(&self.0) = Some((sent, fence));
     }
 
     /// Returns the time of the server in microseconds, or a little later. Before the first fence, that is the end of time.
-    pub(super) fn at(&self, now: Instant) -> u64 {
+    fn at(&self, now: Instant) -> u64 {
         let known = *lock(&self.0);
         let Some((sent, Fence(fence))) = known else { return 1 << 52 };
         let since = now.checked_duration_since(sent).unwrap_or(Duration::ZERO);

@@ -68,8 +68,10 @@ impl Transport for Redis {
 impl Server {
     async fn offer(&self, key: &Key, fence: Fence, head: &[u8], served: usize) -> Result<Offered, Failure> {
         let names = &self.local.names;
-        let (state, family) = (names.state(key), names.family(key));
-        let (fence, served) = (fence.to_string(), served.to_string());
+        let state = names.state(key);
+        let family = names.family(key);
+        let fence = fence.to_string();
+        let served = served.to_string();
         let args = [fence.as_bytes(), head, served.as_bytes(), names.channel().as_bytes()];
         let call = ScriptCall { script: &script::OFFER, keys: &[&state], family: family.as_deref(), args: &args };
 

@@ -97,6 +97,7 @@ impl Watchdog {
         for command in self.leases.renew_commands(&overdue.iter().zip(&lengths).map(renewal).collect::<Vec<_>>()) {
             pipeline.add_command(command);
         }
+
         let replies = connection.send_packed_commands(&pipeline, 0, pipeline.len()).await.ok()?;
 
         // The server may have become a replica. The next connection leads to its successor.
@@ -126,6 +127,7 @@ async fn watch(watchdog: Weak<Watchdog>) {
         } else if last_lease.elapsed() > IDLE && watchdog.kept().take_if(|kept| kept.is_empty()).is_some() {
             return;
         }
+
         if overdue.is_empty() {
             connection.take_if(|_| last_renewal.elapsed() > IDLE);
             continue;

@@ -61,15 +61,19 @@ impl Flight {
             }
             _ => return self.begun_late(attempt, &begun),
         };
+
         if followed.is_none() {
             self.spent += now.since(since);
         }
+
         if begun.is_ok() {
             self.saw_record = None;
         }
+
         if self.is_early_refresh && !refreshes(&begun) {
             return self.skip_refresh(attempt, &begun);
         }
+
         match begun {
             Ok(Begun::Hit(record)) => self.hit(now, record),
             Ok(Begun::Lead { fence, failures, is_uncacheable, previous, .. }) => {
@@ -175,18 +179,21 @@ impl Flight {
         {
             stored = stored.max(at);
         }
+
         let origin = if self.followed > Fence::NONE { Origin::Elsewhere } else { Origin::Stored };
         let is_in_time = |caller: &Caller| record.is_fresh() || caller.joined <= stored;
         let served = self.callers_where(|_, caller| caller.position <= self.asked && is_in_time(caller));
         if !served.is_empty() {
             self.reset_rounds();
         }
+
         self.answer(served, CallerAnswer::Value(origin));
 
         // Only a follower is given a record that is not fresh.
         if record.is_fresh() || !self.callers.values().any(is_in_time) {
             self.followed = Fence::NONE;
         }
+
         self.next(now);
     }
 

@@ -26,6 +26,7 @@ impl Flight {
             let strict = self.strict_callers();
             self.release(strict, true);
         }
+
         self.count_followed_round(now);
         let count = if others == Others::Wait { self.runner_count(lease.map_or(0, |lease| lease.failures)) } else { 1 };
         let runners = self.choose(now, count, lease.map_or(Fence::NONE, |lease| lease.fence));
@@ -35,6 +36,7 @@ impl Flight {
             }
             return self.become_idle();
         }
+
         // The work that refreshes a stale record needs a caller that has its answer.
         if let (Ok(lease), Others::Stale(_)) = (lease, others)
             && runners.iter().any(|runner| self.callers[runner].position > self.confirmed)
@@ -71,6 +73,7 @@ impl Flight {
             detached_until,
             announced: Announced::default(),
         });
+
         if detached_until.is_some() && !self.callers.is_empty() {
             self.confirm(now);
         }
@@ -102,12 +105,14 @@ impl Flight {
         if !runners.contains(&caller) {
             return;
         }
+
         let is_first = announced.by.insert(caller);
         if open {
             announced.open.get_or_insert(caller);
         } else {
             announced.open.take_if(|opener| *opener == caller);
         }
+
         if open && *others == Others::Released {
             *others = Others::Wait;
         }
@@ -125,6 +130,7 @@ impl Flight {
         if !self.is_running(caller) {
             return;
         }
+
         // A caller that lost patience at this moment still waits for this result.
         self.withdraw_unstarted();
         let Phase::Leading(leading) = &mut self.phase else { return };
@@ -140,9 +146,11 @@ impl Flight {
             WorkOutcome::Delegated => self.answer_all(CallerAnswer::NotShared),
             _ => self.answer_if_waiting(caller, CallerAnswer::NotShared),
         }
+
         if !is_last {
             return;
         }
+
         self.release_runners();
         let reason = match outcome {
             // The record is valid until it expires. Failures of several replicas would poison the key.
@@ -159,6 +167,7 @@ impl Flight {
             }
             _ => Reason::Abandon,
         };
+
         self.has_failed = true;
         self.count_round(now, started);
         match lease {
@@ -445,6 +454,7 @@ impl Flight {
         if settling.attempt != attempt {
             return;
         }
+
         let Some(completed) = completed else {
             self.serve_unconfirmed();
             return self.settle_again(now);
@@ -466,6 +476,7 @@ impl Flight {
                 self.outputs.push_back(Output::HandOver { attempt, fence });
             }
         }
+
         self.next(now);
     }
 

@@ -72,7 +72,8 @@ impl Host {
 
     /// Returns this host with the encryption settings of another one.
     pub(crate) fn like(&self, other: &ConnectionAddr) -> ConnectionAddr {
-        let (host, port) = (self.name.clone(), self.port);
+        let host = self.name.clone();
+        let port = self.port;
         match other {
             ConnectionAddr::TcpTls { insecure, tls_params, .. } => {
                 ConnectionAddr::TcpTls { host, port, insecure: *insecure, tls_params: tls_params.clone() }
@@ -199,6 +200,7 @@ fn servers(kind: Kind, is_secure: bool, rest: &str) -> Parsed {
     if rest.starts_with('/') {
         return Err("it has no host; the address of a socket begins with unix:///".to_owned());
     }
+
     if rest.find(['/', '?', '#']).is_some_and(|end| rest[end..].contains('@')) {
         return Err("a password contains one of the characters / ? # @; write %2F, %3F, %23 or %40 instead".to_owned());
     }
@@ -238,6 +240,7 @@ fn servers(kind: Kind, is_secure: bool, rest: &str) -> Parsed {
         "insecure" => return Err("#insecure applies only to TLS, as with rediss://".to_owned()),
         _ => return Err("only `insecure` can follow #".to_owned()),
     };
+
     let port = if kind == Kind::Sentinel { 26379 } else { 6379 };
     let hosts = hosts.split(',').map(|host| host_of(host, port)).collect::<Result<_, _>>()?;
     settings.for_servers(topology, hosts, is_insecure)
@@ -281,6 +284,7 @@ fn connection_string(host: &str, options: &str) -> Parsed {
     if is_insecure && settings.tls != Some(true) {
         return Err("#insecure applies only to TLS, as with ssl=True".to_owned());
     }
+
     let host = host_of(host, if settings.tls == Some(true) { 6380 } else { 6379 })?;
     settings.for_servers(Topology::Single, vec![host], is_insecure)
 }
@@ -372,6 +376,7 @@ impl Settings {
         if topology == Topology::Cluster && database != 0 {
             return Err("a cluster has one database, whose number is 0".to_owned());
         }
+
         let sentinel_login = match (self.sentinel_username, self.sentinel_password) {
             (None, None) => None,
             _ if !matches!(topology, Topology::Sentinel { .. }) => {
@@ -385,6 +390,7 @@ impl Settings {
         if let Some(username) = self.username {
             redis = redis.set_username(username);
         }
+
         if let Some(password) = self.password {
             redis = redis.set_password(password);
         }

@@ -93,6 +93,7 @@ async fn send(batch: Vec<Read>, connection: Arc<Connection>, purges: Arc<PurgeCo
     for name in batch.iter().map(|(name, _)| name).chain(&purges.head) {
         command.arg(name);
     }
+
     let signs = purges.signs();
     let failure = match connection.command(&command).await {
         Ok(Value::Array(mut records)) if records.len() == batch.len() + 1 => {
@@ -106,6 +107,7 @@ async fn send(batch: Vec<Read>, connection: Arc<Connection>, purges: Arc<PurgeCo
         Ok(reply) => Failure::unexpected_reply(&reply),
         Err(failure) => failure,
     };
+
     for (_, caller) in batch {
         let _ = caller.send(Err(failure.clone()));
     }

@@ -133,6 +133,7 @@ impl<'a> Deadline<'a> {
             if spent >= timeout {
                 return Poll::Ready(());
             }
+
             self.set_standing(if is_one_transfer || is_queued { Standing::Excused } else { Standing::Late });
             let until =
                 if self.is_late() && !is_one_transfer { timeout } else { spent.saturating_add(budget).min(timeout) };

@@ -208,6 +208,7 @@ impl Endpoint {
                 _ => None,
             })
         };
+
         let scheme = self.scheme();
         let (kind, role) = match (field("mode"), field("role")) {
             (Some(b"sentinel"), _) => (

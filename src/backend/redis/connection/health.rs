@@ -242,6 +242,7 @@ impl State {
         if role != Role::Probe && self.paused_until.is_some() {
             return;
         }
+
         self.is_probing = false;
         if (self.errors >= MAX_ERRORS || self.timeouts >= MAX_TIMEOUTS) && outcome != CommandOutcome::Dropped {
             self.paused_until = Some(now + self.pause);

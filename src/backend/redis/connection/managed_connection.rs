@@ -137,12 +137,14 @@ impl ManagedConnection {
             }
             false
         };
+
         let Some(failure) = failure.as_mut().filter(|failure| hung || failure.replace) else { return };
         timeouts.store(0, Ordering::Relaxed);
         if self.state.has_changed().is_err() {
             failure.message = Failure::runtime_ended().message;
             failure.is_explained_later = false;
         }
+
         self.signals.broken_generation.fetch_max(open.generation, Ordering::Relaxed);
         let is_first = self.signals.broken.send_if_modified(|(broken, reason)| {
             let is_first = *broken < open.generation;
@@ -151,6 +153,7 @@ impl ManagedConnection {
             }
             is_first
         });
+
         // All commands in flight fail when a connection breaks. Only the first failure counts against the server: one lost
         // connection is no series of failures.
         if !is_first && failure.replace {

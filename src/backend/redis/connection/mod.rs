@@ -139,6 +139,7 @@ impl Connection {
         if let (Ok(replies), true) = (&mut replies, self.asks) {
             *replies = std::mem::take(replies).into_iter().skip(1).step_by(2).collect();
         }
+
         let mut refused = replies.iter().flatten().filter(|reply| !is_unknown_script(reply)).find_map(server_error);
         self.managed.record(&open, replies.as_mut().err().or(refused.as_mut()));
         Ok((replies?, refused))

@@ -82,6 +82,7 @@ pub(crate) async fn send_pings(connection: &Connection, mut connected: watch::Re
             () = connection.health.was_late.notified() => {}
             Ok(()) = connected.changed() => {}
         }
+
         loop {
             connected.mark_unchanged();
             let sent = Instant::now();

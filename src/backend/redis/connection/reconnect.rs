@@ -71,6 +71,7 @@ pub(crate) async fn connected_unless<T: Clone>(
         (_, ConnectionState::Connected(connection)) => !is_broken(connection),
         (is_outdated, ConnectionState::Failed(_)) => !is_outdated,
     });
+
     match patient_timeout(max_wait, settled).await.as_ref().map(|state| state.as_deref()) {
         Some(Ok(ConnectionState::Connected(connection))) => Ok(connection.clone()),
         Some(Ok(ConnectionState::Failed(failure))) => {
@@ -189,6 +190,7 @@ impl ReconnectBackoff {
                     publish.send_replace(ConnectionState::Failed(failure))
                 }
             };
+
             tokio::select! {
                 () = sleep(self.backoff.jittered()) => {}
                 _ = made.changed() => {}
@@ -222,18 +224,21 @@ impl ReconnectBackoff {
             DisconnectReason::Closed => STABLE_IF_CLOSED,
             DisconnectReason::NoAnswer | DisconnectReason::Refused(_) => STABLE,
         };
+
         let pause = if since.elapsed() >= stable {
             self.backoff = Backoff::STORE;
             Duration::ZERO
         } else {
             self.backoff.jittered()
         };
+
         let state = match reason {
             DisconnectReason::NoAnswer => ConnectionState::Failed(Failure::no_answer_from(address)),
             _ if pause <= SHORT_PAUSE => ConnectionState::Connecting,
             DisconnectReason::Refused(failure) => ConnectionState::Failed(failure),
             DisconnectReason::Closed | DisconnectReason::Moved => ConnectionState::Failed(Failure::closed_by(address)),
         };
+
         match &state {
             ConnectionState::Failed(failure) => {
                 failure.report(&self.events.monitor);

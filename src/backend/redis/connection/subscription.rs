@@ -103,7 +103,8 @@ async fn supervise(
 ) {
     let near = near.map(Arc::new);
     let mut backoff = ReconnectBackoff::new(endpoint.events.clone(), endpoint.monitor("inbox"));
-    let (mut moved, mut switched) = (endpoint.events.moved.subscribe(), endpoint.events.switched.subscribe());
+    let mut moved = endpoint.events.moved.subscribe();
+    let mut switched = endpoint.events.switched.subscribe();
     let mut successor = None;
     let mut _predecessor;
     let subscribe = async || {
@@ -115,6 +116,7 @@ async fn supervise(
         let (subscription, ends) = endpoint.subscribe(channels).await?;
         Ok((inbox, subscription, ends))
     };
+
     loop {
         let ((inbox, subscription, ends), since) = match successor.take() {
             Some(subscribed) => (subscribed, Instant::now()),
@@ -128,10 +130,12 @@ async fn supervise(
                 backoff.connect(&publish, attempt).await
             }
         };
+
         let (mut sink, mut stream) = subscription.split();
         // Watches that exist now belong to an older inbox, or to none yet: for those a retry is harmless.
         let Local { watches, lock_watches, purges, .. } = &local;
-        let (flights, locks) = (watches.keys(), lock_watches.keys());
+        let flights = watches.keys();
+        let locks = lock_watches.keys();
         purges.set_outdated();
         near.iter().for_each(|near| near.connected());
         publish.send_replace(ConnectionState::Connected(inbox));
@@ -145,7 +149,9 @@ async fn supervise(
             } => DisconnectReason::NoAnswer,
             subscribed = connect_before(ends, since, &endpoint.events.monitor, subscribe) => {
                 successor = Some(subscribed);
-                let (local, near, reports) = (local.clone(), near.clone(), reports.clone());
+                let local = local.clone();
+                let near = near.clone();
+                let reports = reports.clone();
                 // Messages to the old inbox arrive until its credentials end, or until the next change.
                 _predecessor = AbortOnDropHandle::new(tokio::spawn(async move {
                     receive(&mut stream, &local, near.as_deref(), &reports).await;
@@ -169,6 +175,7 @@ async fn receive(stream: &mut PubSubStream, local: &Local, near: Option<&NearInb
         if reports.receive(&bytes) {
             continue;
         }
+
         match message::parse(Bytes::from(bytes), local.names.database()) {
             Some(Message::Notice(key, notice)) => {
                 watches.notify(key, &notice);
@@ -212,7 +219,8 @@ async fn heartbeat(sink: &mut PubSubSink, max_wait: Duration) {
 /// Lets all waiting callers of this process ask again.
 pub(crate) async fn retry_all(local: &Local) {
     let Local { watches, lock_watches, .. } = local;
-    let (flights, locks) = (watches.keys(), lock_watches.keys());
+    let flights = watches.keys();
+    let locks = lock_watches.keys();
     tokio::join!(retry(flights, watches, &Notice::Retry), retry(locks, lock_watches, &LockMessage::Retry));
 }
 

@@ -91,10 +91,12 @@ pub(crate) fn parse(message: Bytes, database: i64) -> Option<Message> {
     if message.starts_with(record::MAGIC) {
         return record::decode(message).map(Message::Stored);
     }
+
     let (&kind, rest) = message.split_first()?;
     if kind == OFFER {
         return record::decode(message.slice_ref(rest)).map(Message::Offered);
     }
+
     if let PACKET | PARCEL = kind {
         let (port, rest) = rest.split_first_chunk()?;
         let arrival = match kind {
@@ -103,25 +105,31 @@ pub(crate) fn parse(message: Bytes, database: i64) -> Option<Message> {
         };
         return Some(Message::Arrived(u64::from_be_bytes(*port), arrival));
     }
+
     if kind == PURGE {
         return purge_of(&message, database).map(Message::Purged);
     }
+
     if kind == RELEASED_PURGE {
         // It ends with its last purge, or with the floor. The greatest number only makes the first release read the list.
         let last = u64::from_be_bytes(*rest.last_chunk()?);
         return (last < record::MAX_FENCE).then_some(Message::PurgedSomewhere(PurgeNumber(last)));
     }
+
     if kind == CHANGED {
         let (digits, of_database) = str::from_utf8(rest).ok()?.split_at_checked(32)?;
         let digest = Digest(u128::from_str_radix(digits, 16).ok()?.to_be_bytes());
         return (of_database.is_empty() || of_database.parse() == Ok(database)).then_some(Message::Changed(digest));
     }
+
     if kind == PROOF {
         return Some(Message::Proof(Instant::from_micros(u64::from_be_bytes(*rest.first_chunk()?))));
     }
+
     let (digest, rest) = rest.split_first_chunk()?;
     let (number, rest) = rest.split_first_chunk()?;
-    let (digest, number) = (Digest(*digest), u64::from_be_bytes(*number));
+    let digest = Digest(*digest);
+    let number = u64::from_be_bytes(*number);
     let notice = match kind {
         1 => Notice::Landed(Fence(number), None),
         // The first release ignores the number, and begins again.

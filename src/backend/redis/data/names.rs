@@ -55,6 +55,7 @@ impl Names {
             let purges = ["p", "q"].map(|kind| format!("{base}{{{application}}}:{kind}"));
             return Ok(Self { base, channel, purges, database, is_cluster });
         };
+
         let message = format!("the application name {application:?} {problem}; choose a name like \"shop\"");
         Err(BackendError::new(ErrorKind::Config, message))
     }

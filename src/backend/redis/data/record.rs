@@ -161,6 +161,7 @@ pub(crate) fn encode(key: &Key, fence: Fence, record: &Record) -> Vec<u8> {
         bytes.extend_from_slice(&4_u32.to_be_bytes());
         bytes.extend_from_slice(&(record.payload.len() as u32).to_be_bytes());
     }
+
     if let Some(trace) = record.trace {
         bytes.push(TRACE);
         bytes.extend_from_slice(&16_u32.to_be_bytes());
@@ -253,7 +254,10 @@ struct Fields {
 
 /// Returns the fields, or `None` if one of them makes the record unusable.
 fn parse_fields(mut fields: &[u8]) -> Option<Fields> {
-    let (mut key, mut uncompressed, mut trace, mut tags) = (None, None, None, Tags::default());
+    let mut key = None;
+    let mut uncompressed = None;
+    let mut trace = None;
+    let mut tags = Tags::default();
     let mut previous = 0;
     while let Some((&field, mut rest)) = fields.split_first() {
         let length = length(&mut rest)?;

@@ -197,19 +197,23 @@ impl Route<'_> {
             Some(Redirect::Ask(_) | Redirect::TryAgain) => {}
             None => self.cluster.signals.failed.notify_one(),
         }
+
         if failure.redirect.is_none() {
             return false;
         }
+
         if self.start.elapsed() >= self.cluster.budget {
             let message = "the redis cluster is moving the data of this key; try again later";
             *failure = Failure { source: failure.source.take(), ..Failure::new(ErrorKind::Unavailable, message) };
             return false;
         }
+
         self.next = match &failure.redirect {
             Some(Redirect::Moved(to)) => self.target(to),
             Some(Redirect::Ask(to)) => self.target(to).map(|(host, server)| (host, Arc::new(server.asking()))),
             _ => None,
         };
+
         if self.next.is_none() {
             sleep(RETRY).await;
         }
@@ -252,7 +256,8 @@ async fn supervise(
     signals: Arc<Signals>,
     guests: Arc<Guests>,
 ) {
-    let (mut map, mut pause) = (Arc::<SlotMap>::default(), MIN_PAUSE);
+    let mut map = Arc::<SlotMap>::default();
+    let mut pause = MIN_PAUSE;
     loop {
         guests.remove_unused();
         match ranges(&seeds, &endpoint, &map).await {
@@ -304,16 +309,20 @@ async fn supervise(
 async fn ranges(seeds: &[Host], endpoint: &Endpoint, map: &SlotMap) -> Result<Ranges, Failure> {
     let scheme = endpoint.scheme();
     let ask_known = |(host, server): (&Host, &Arc<Server>)| {
-        let (host, server) = (host.clone(), Arc::clone(server));
+        let host = host.clone();
+        let server = Arc::clone(server);
         async move { parse(&server.commands.command(&slots()).await?, &host, scheme) }
     };
+
     let skipped = rand::random_range(0..=map.servers.len());
     let known = map.servers.iter().cycle().skip(skipped).take(ASKED.min(map.servers.len()));
     if let Some(Ok(ranges)) = ask_all(known.map(ask_known)).await {
         return Ok(ranges);
     }
+
     let ask_seed = |host: &Host| {
-        let (host, endpoint) = (host.clone(), endpoint.at_seed(host));
+        let endpoint = endpoint.at_seed(host);
+        let host = host.clone();
         async move {
             let ((mut connection, _link), _) = endpoint.connect().await?;
             connection.set_response_timeout(endpoint.command_timeout);
@@ -338,6 +347,7 @@ fn parse(reply: &Value, asked: &Host, scheme: &str) -> Result<Ranges, Failure> {
         let is_single = error.details().is_some_and(|details| details.contains("cluster support disabled"));
         return Err(if is_single { Failure::new(ErrorKind::Config, message) } else { failure });
     }
+
     let range = |range: &Value| {
         let Value::Array(parts) = range else { return None };
         let [Value::Int(first), Value::Int(last), Value::Array(primary), ..] = &parts[..] else { return None };
@@ -348,10 +358,12 @@ fn parse(reply: &Value, asked: &Host, scheme: &str) -> Result<Ranges, Failure> {
             Value::BulkString(name) if !name.is_empty() => String::from_utf8(name.clone()).ok()?,
             _ => asked.name.clone(),
         };
+
         let host = Host { name, port: u16::try_from(*port).ok()? };
         let last = Slot::try_from(*last).ok().filter(|last| *last < SLOTS)?;
         Some(Range { first: Slot::try_from(*first).ok()?, last, host, hostname: detail(further, "hostname") })
     };
+
     let Value::Array(ranges) = reply else { return Err(Failure::unexpected_reply(reply)) };
     let ranges: Option<Ranges> = ranges.iter().map(range).collect();
     let mut ranges = ranges.ok_or_else(|| Failure::unexpected_reply(reply))?;

@@ -28,6 +28,7 @@ where
                 failed = failed.filter(|earlier| earlier.kind != ErrorKind::Config).or(Some(failure));
             }
         }
+
         if answers.values().any(|count| count * 2 > voters) {
             break;
         }

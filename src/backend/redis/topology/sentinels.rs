@@ -95,6 +95,7 @@ impl Sentinels {
             timeout,
             connection: Arc::default(),
         };
+
         let group = Arc::new(Group {
             sentinels: address.hosts.iter().map(sentinel).collect(),
             name: primary.clone(),
@@ -102,6 +103,7 @@ impl Sentinels {
             retired: Mutex::default(),
             events: events.clone(),
         });
+
         let mut tasks = Vec::new();
         for at in 0..group.sentinels.len() {
             let group = Arc::clone(&group);
@@ -113,6 +115,7 @@ impl Sentinels {
                 }
             })));
         }
+
         let asked = Arc::clone(&group);
         tasks.push(AbortOnDropHandle::new(tokio::spawn(async move {
             loop {
@@ -125,7 +128,8 @@ impl Sentinels {
 
     /// Returns the address of the primary, for a new connection.
     pub(crate) async fn primary(&self) -> Result<Host, Failure> {
-        let (group, name) = (&self.group, &self.group.name);
+        let group = &self.group;
+        let name = &self.group.name;
         let primary = group.primary().await?;
         if group.is_retired(&primary) {
             let message = format!("the sentinels are replacing the redis primary {name:?}; try again in a moment");
@@ -220,6 +224,7 @@ impl Sentinel {
             *lock(&self.connection) = Some((connection, link));
             answer.map_err(|error| self.failure(error))
         };
+
         let answer = self.within_timeout(answer).await.inspect_err(|_| drop(lock(&self.connection).take()))?;
 
         answer.map(|(name, port)| Host { name, port }).ok_or_else(|| {
@@ -262,7 +267,8 @@ impl Sentinel {
     }
 
     fn failure(&self, error: RedisError) -> Failure {
-        let (address, scheme) = (self.address(), scheme(self.dialer.address()));
+        let address = self.address();
+        let scheme = scheme(self.dialer.address());
         let message = if error.kind() == redis::ErrorKind::AuthenticationFailed || error.code() == Some("NOAUTH") {
             format!(
                 "the sentinel at {address} refused the login; if it is not that of the servers, end the redis address with \
