@@ -106,3 +106,17 @@ impl ScriptCall<'_> {
         command
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Fails if the marked line in a script is reworded, so that each miss creates all shared functions again.
+    #[test]
+    fn usual_miss_returns_before_any_function_is_defined() {
+        for script in [&BEGIN, &COMPLETE] {
+            let (before_functions, _) = script.source.split_once("local function").unwrap();
+            assert!(before_functions.contains("\n  return "), "{before_functions}");
+        }
+    }
+}
