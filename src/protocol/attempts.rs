@@ -13,9 +13,6 @@
 //!      resolve without a response        resolve with one, or a late end
 //! ```
 
-#[cfg(all(test, feature = "models"))]
-mod model;
-
 use core::time::Duration;
 use std::collections::{BTreeSet, VecDeque};
 

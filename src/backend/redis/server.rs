@@ -624,7 +624,7 @@ fn upload_lost() -> Failure {
     Failure::new(ErrorKind::Refused, message)
 }
 
-fn micros(duration: Duration) -> String {
+pub(super) fn micros(duration: Duration) -> String {
     record::micros(duration).to_string()
 }
 

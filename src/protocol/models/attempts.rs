@@ -4,11 +4,14 @@ use core::time::Duration;
 
 use bytes::Bytes;
 
-use super::{Attempt, Ending, Entry, Instant, Operation, Reply};
 use crate::protocol::{
-    explore::{Air, Broken, Model, Trail, explore},
+    attempts::{Attempt, Ending, Entry, Operation, Reply},
     lease::{Inbox, Owner},
+    models::explore::{Air, Broken, Model, Trail, explore},
+    time,
 };
+
+type Instant = time::Instant<time::Store>;
 
 const REQUESTS: usize = 3;
 const LEASE: Duration = Duration::from_secs(5);
