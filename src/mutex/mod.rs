@@ -43,7 +43,6 @@ mod lock;
 mod node;
 mod quorum_request;
 mod retry;
-mod settings;
 #[cfg(test)]
 #[expect(clippy::disallowed_methods, reason = "the tests measure time on a paused clock")]
 mod tests;
