@@ -103,7 +103,7 @@ impl Names {
 
     /// Returns the name of the entry of an idempotency key.
     #[cfg(feature = "idempotency")]
-    pub(super) fn attempts(&self, key: &Key) -> String {
+    pub(crate) fn attempts(&self, key: &Key) -> String {
         self.of(key, ":i", 0)
     }
 
