@@ -99,7 +99,7 @@ pub struct Entry {
     marker: Option<Marker>,
     fence: Fence,
     /// A `begin` of these owners may still be on its way, and must not mark the key.
-    withdrawn: VecDeque<Owner>,
+    pub(super) withdrawn: VecDeque<Owner>,
     waiting: BTreeSet<Inbox>,
     expires: Option<Instant>,
 }
@@ -165,7 +165,7 @@ impl Entry {
         (reply, if has_ended { core::mem::take(&mut self.waiting) } else { BTreeSet::new() })
     }
 
-    fn state(&self, now: Instant, asking: Option<&Attempt>) -> Reply {
+    pub(super) fn state(&self, now: Instant, asking: Option<&Attempt>) -> Reply {
         let Some(Marker { request, is_rerun, phase }) = &self.marker else { return Reply::Unused };
         match phase {
             _ if asking.is_some_and(|attempt| attempt.request != *request) => Reply::Mismatch,
