@@ -24,6 +24,7 @@ pub(crate) trait DynBackend: Send + Sync {
     #[cfg(feature = "admin")]
     fn ask_replicas(&self) -> Pin<Box<dyn Future<Output = ()> + Send + '_>>;
     fn at_hand(&self, key: &Key) -> Option<AtHand>;
+    fn is_known_fresh(&self, key: &Key) -> bool;
     fn get_if_known_fresh<'a>(&'a self, key: &'a Key) -> Option<Reply<'a, Option<Found>>>;
     fn begin<'a>(&'a self, key: &'a Key, begin: Begin) -> Reply<'a, Begun>;
     fn renew<'a>(&'a self, key: &'a Key, owner: Owner, lease: Duration) -> Reply<'a, Renewed>;
@@ -69,6 +70,10 @@ impl<B: Backend> DynBackend for B {
 
     fn at_hand(&self, key: &Key) -> Option<AtHand> {
         Backend::at_hand(self, key)
+    }
+
+    fn is_known_fresh(&self, key: &Key) -> bool {
+        Backend::is_known_fresh(self, key)
     }
 
     fn get_if_known_fresh<'a>(&'a self, key: &'a Key) -> Option<Reply<'a, Option<Found>>> {

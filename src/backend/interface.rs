@@ -103,6 +103,12 @@ pub trait Backend: Send + Sync + 'static {
         None
     }
 
+    /// Returns whether [`get_if_known_fresh`](Self::get_if_known_fresh) would read, without preparing that read.
+    #[doc(hidden)]
+    fn is_known_fresh(&self, key: &Key) -> bool {
+        self.get_if_known_fresh(key).is_some()
+    }
+
     /// Reads the record for `key`, if this handle knows that a fresh one exists.
     ///
     /// The future must not change the store, so that it can be dropped at any time. It returns `None` if the record has

@@ -157,6 +157,10 @@ impl Backend for MemoryOrRedis {
         either!(self, backend => backend.at_hand(key))
     }
 
+    fn is_known_fresh(&self, key: &Key) -> bool {
+        either!(self, backend => backend.is_known_fresh(key))
+    }
+
     fn get_if_known_fresh(
         &self,
         key: &Key,

@@ -2,7 +2,10 @@
 
 use std::{any::Any, future::Future, pin::Pin, sync::Arc, time::Duration};
 
-use tokio::{sync::oneshot, time::Instant};
+use tokio::{
+    sync::{oneshot, watch},
+    time::Instant,
+};
 
 use super::mode::Mode;
 pub use crate::protocol::flight::Uncoordinated;
@@ -210,12 +213,44 @@ pub(crate) enum EarlierPurges {
     AtMost(PurgeNumber),
 }
 
-/// A fresh value from the memory of this process.
-pub(crate) struct AtHand<T> {
+/// A fresh stored value.
+#[derive(Clone)]
+pub(crate) struct Hit<T> {
     pub(crate) value: T,
     /// The time since it was stored.
     pub(crate) age: Duration,
     pub(crate) fence: Fence,
+}
+
+/// The result of the read with which a caller tries to avoid a flight.
+#[derive(Clone)]
+pub(crate) enum Read<T> {
+    Fresh(Hit<T>),
+    /// The value is fresh, and the caller offers its work for an early refresh.
+    ExpiresSoon(Hit<T>),
+    Missed(Miss),
+    /// Nothing is known about the record.
+    Skipped,
+}
+
+impl<T> Read<T> {
+    /// Returns a copy, unless the read has found a value.
+    pub(super) fn as_miss<U>(&self) -> Option<Read<U>> {
+        match self {
+            Self::Fresh(_) | Self::ExpiresSoon(_) => None,
+            Self::Missed(miss) => Some(Read::Missed(miss.clone())),
+            Self::Skipped => Some(Read::Skipped),
+        }
+    }
+}
+
+/// A read without a usable value. The flight that follows does not send it again.
+#[derive(Clone, Default)]
+pub(crate) struct Miss {
+    /// The part of the backend's budget that the read has used.
+    pub(super) spent: Duration,
+    /// If the backend has not answered in time, a channel that closes when the read ends.
+    pub(super) late_read: Option<watch::Receiver<()>>,
 }
 
 /// A value together with where it came from.

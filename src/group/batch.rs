@@ -62,7 +62,7 @@ pub(super) enum NotLoaded {
 ///
 /// A query starts when no id is undecided, and then contains every id that this caller has to load.
 #[derive(Debug)]
-pub(super) struct Ticket {
+pub(crate) struct Ticket {
     undecided: Arc<watch::Sender<usize>>,
     is_undecided: bool,
     /// Its place in the window, until the store has answered for the first time.

@@ -37,12 +37,6 @@ impl<W> Callers<W> {
         if caller == FIRST { self.first.as_mut() } else { self.others.get_mut(&caller).map(Box::as_mut) }
     }
 
-    /// Returns whether this is the only caller.
-    pub(super) fn is_only(&self, caller: CallerId) -> bool {
-        self.others.len() + usize::from(self.first.is_some()) == 1
-            && (if caller == FIRST { self.first.is_some() } else { self.others.contains_key(&caller) })
-    }
-
     /// Returns the number of callers that joined a running flight.
     pub(super) fn joined(&self) -> usize {
         self.others.len()

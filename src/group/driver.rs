@@ -3,13 +3,14 @@
 use std::{
     future::Future,
     mem,
+    panic::{AssertUnwindSafe, catch_unwind},
     pin::Pin,
-    sync::Arc,
+    sync::{Arc, atomic::Ordering},
     task::{Context, Poll, Waker},
     time::Duration,
 };
 
-use tokio::time::Instant;
+use tokio::{runtime::Handle, time::Instant};
 
 use super::{
     admission::Admission,
@@ -26,7 +27,7 @@ use super::{
     results::Results,
     running::{Running, WorkHistory},
     steps::{Action, Event, Next, Previous, Queued},
-    store_client::{Request, StoreClient, StoreReply},
+    store_client::{EXTENSION, Request, StoreClient, StoreReply},
     table::Table,
 };
 use crate::{
@@ -37,10 +38,8 @@ use crate::{
         lease::{Begun, RecordInfo},
         time::{self, Local},
     },
+    sync::lock,
 };
-
-/// The time after which a caller that waits beyond its budget asks again whether the store is answering.
-pub(super) const EXTENSION: Duration = Duration::from_millis(15);
 
 /// Drives one flight from its first caller until it is over.
 ///
@@ -185,6 +184,25 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
         }
     }
 
+    /// Runs the flight until it waits, and then moves it into a task, so that it depends on none of its callers.
+    ///
+    /// A driver that is dropped here lets its callers run their own work.
+    pub(super) fn start(mut self) {
+        // A task polls it again, with its own waker. The panic of a codec or a `Clone` would not reach the caller from there either.
+        let poll = || Pin::new(&mut self).poll(&mut Context::from_waker(Waker::noop()));
+        if let Ok(Poll::Pending) = catch_unwind(AssertUnwindSafe(poll))
+            && let Ok(runtime) = Handle::try_current()
+        {
+            runtime.spawn(Box::new(self));
+        }
+    }
+
+    /// Runs an early refresh in a task. `permit` counts it among the refreshing flights.
+    pub(super) fn start_refresh(mut self, permit: Permit) {
+        self.reserved = Some(permit);
+        tokio::spawn(self);
+    }
+
     /// Returns the next event. An answer or a result that has arrived comes before an expired timer.
     ///
     /// Callers need no event: a change of the flight wakes this future, which then looks at the flight.
@@ -230,6 +248,7 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
             return;
         }
 
+        self.flight.serves_hits.store(false, Ordering::Relaxed);
         let now = self.flight.now();
         let (is_overdue, others_wait) = {
             let mut state = self.flight.state();
@@ -308,6 +327,7 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
                 }
                 self.previous = None;
                 self.store.leader = None;
+                self.flight.serves_hits.store(matches!(begun, Ok(Begun::Hit(_))), Ordering::Relaxed);
                 match &begun {
                     Ok(Begun::Hit(_)) => self.results.found = value,
                     Ok(Begun::Lead { previous, .. }) => {
@@ -408,9 +428,7 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
         let due = state.flight.poll_timeout().and_then(|due| self.flight.instant_of(due));
         let flight = &state.flight;
         let (is_detached, is_refreshing) = (flight.is_detached(), flight.is_refreshing());
-        if self.flight.sent.asks_store() {
-            self.flight.sent.lease().take_if(|(attempt, _)| !flight.needs_lease(*attempt));
-        }
+        lock(&self.flight.asked_lease).take_if(|(attempt, _)| !flight.needs_lease(*attempt));
         (
             actions,
             Next { due, awaits_store: flight.awaits_store(), is_detached, is_refreshing, is_over: flight.is_over() },
@@ -466,7 +484,7 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
         let waiter = waiter.expect("the caller waits until its work starts");
         (self.store.timing, self.max_detached) = (waiter.timing, waiter.max_detached);
         // Also for queued work, whose short first lease would otherwise be renewed again and again.
-        if let Some((_, kept)) = &*self.flight.sent.lease() {
+        if let Some((_, kept)) = &*lock(&self.flight.asked_lease) {
             kept.lengthen(self.store.timing.lease);
         }
 
@@ -654,8 +672,13 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
             Output::Begin { attempt, followed, expects_record, is_superseded } => {
                 self.previous = None;
                 let is_paused = followed == Fence::NONE && self.table.refresh_pauses.contains(self.flight.key.digest());
-                let begin =
-                    self.store.begin(attempt, followed, expects_record, is_paused, Arc::clone(&self.flight.sent));
+                let begin = self.store.begin(
+                    attempt,
+                    followed,
+                    expects_record,
+                    is_paused,
+                    Arc::clone(&self.flight.asked_lease),
+                );
                 if is_superseded { self.store.follow_superseded(attempt, followed, begin) } else { begin }
             }
             Output::Renew { attempt, asked } => {
@@ -663,7 +686,7 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
                     let flight = &self.flight.state().flight;
                     flight.is_refreshing() || flight.opener().is_some()
                 };
-                self.store.renew(attempt, asked, is_urgent, Arc::clone(&self.flight.sent))
+                self.store.renew(attempt, asked, is_urgent, Arc::clone(&self.flight.asked_lease))
             }
             Output::Abort { attempt, reason } => self.store.abort(attempt, reason),
             Output::GiveBack { attempt } => self.store.give_back(attempt),
@@ -691,12 +714,11 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
         if self.purges.is_purged(tags) {
             return;
         }
-        if let Some((flight, permit)) = self.table.refresh_early(&self.flight, fence, waiters) {
+        if let Some((flight, permit)) = self.table.refresh_early(&self.flight.key, &self.flight.monitor, fence, waiters)
+        {
             let (table, store, purges) = (Arc::clone(&self.table), self.store.refreshing(fence), self.purges.clone());
             let copies = self.outage.as_ref().map(|outage| Arc::clone(&outage.copies));
-            let mut driver = Self::new(flight, table, store, purges, copies, None, self._unfinished.another());
-            driver.reserved = Some(permit);
-            tokio::spawn(driver);
+            Self::new(flight, table, store, purges, copies, None, self._unfinished.another()).start_refresh(permit);
         }
     }
 

@@ -1,40 +1,43 @@
 use std::{
     fmt,
     future::{Future, poll_fn},
-    pin::pin,
     sync::{Arc, Weak},
     time::Duration,
 };
 
-use tokio::time::{Instant, timeout};
+use tokio::{
+    sync::oneshot,
+    time::{Instant, timeout},
+};
 
 use super::{
-    answer::{Answer, AtHand, EarlierPurges, Uncoordinated, Work},
+    admission::Queueing,
+    answer::{Answer, EarlierPurges, Hit, Miss, Read, Source, Uncoordinated, Work},
     batch::Ticket,
-    driver::{Driver, EXTENSION},
+    driver::Driver,
+    hit::Reader,
     holder::NestedCall,
     limit::ExecutionLimit,
     limiter::Limiter,
-    local_flight::{Received, WaiterHandle},
+    local_flight::{LocalFlight, Message, Received, Reply, Waiter, WaiterHandle},
     nesting::{Cycle, LedKeys, is_led_here},
     options::{DETACHED, Options},
     outage::Copies,
     purges::{Purges, TagsOf},
     retries::RetryQueue,
     running::WorkHistory,
-    store_client::StoreClient,
-    table::{Arrival, NewCaller, Table},
+    store_client::{StoreClient, within_budget},
+    table::{Arrival, Table},
 };
 #[cfg(feature = "admin")]
 use crate::monitor::Process;
 use crate::{
     backend::{
-        AnyBackend, KnownPurges, ProcessState, Tag, Tags, Unfinished, UnfinishedTask, patient_timeout,
-        transport::Transport,
+        AnyBackend, Fence, KnownPurges, ProcessState, Tag, Tags, Unfinished, UnfinishedTask, transport::Transport,
     },
     codec::Codec,
     key::Key,
-    monitor::Monitor,
+    monitor::{CallerSpan, Monitor},
     protocol::flight::{Input, Timing},
 };
 
@@ -48,6 +51,7 @@ const TRUST: Duration = Duration::from_millis(800);
 pub(crate) struct Engine<T> {
     pub(super) backend: AnyBackend,
     pub(super) codec: Arc<dyn Codec<T>>,
+    pub(crate) reader: Arc<Reader<T>>,
     pub(super) table: Arc<Table<T>>,
     pub(super) unfinished: Arc<Unfinished>,
     pub(super) retries: Arc<RetryQueue>,
@@ -65,6 +69,7 @@ impl<T> Clone for Engine<T> {
         Self {
             backend: self.backend.clone(),
             codec: self.codec.clone(),
+            reader: self.reader.clone(),
             table: self.table.clone(),
             unfinished: self.unfinished.clone(),
             retries: self.retries.clone(),
@@ -92,7 +97,20 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         backend.process_state().get::<Process>().add(&monitor, &table);
         let retries = backend.process_state().get();
         let (purges, tags): (_, Arc<TagsOf<T>>) = (backend.process_state().get(), Arc::new(|_| Vec::new()));
-        Self { backend, codec, table, unfinished, retries, purges, tags, history: None, monitor, has_copies: true }
+        let reader = Arc::new(Reader::new(Arc::clone(&backend), Arc::clone(&codec)));
+        Self {
+            backend,
+            codec,
+            reader,
+            table,
+            unfinished,
+            retries,
+            purges,
+            tags,
+            history: None,
+            monitor,
+            has_copies: true,
+        }
     }
 
     /// Lets work that ends at once run without a task. It can then see the task-local values of its caller.
@@ -121,18 +139,6 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         Purges { known: Arc::clone(&self.purges), tags: Arc::clone(&self.tags) }
     }
 
-    /// Returns the value of `key`, if it is fresh and in the memory of this process. Such a hit needs neither a flight nor an exchange.
-    ///
-    /// Returns `None` within the work of `key`, which needs a new value.
-    pub(crate) fn at_hand(&self, key: &Key) -> Option<AtHand<T>> {
-        let found = self.backend.at_hand(key)?;
-        if self.retries.may_concern(key) || is_led_here(&*self.table, key) {
-            return None;
-        }
-        let value = found.value(|payload| self.codec.decode(payload).ok())?;
-        Some(AtHand { value, age: found.age, fence: found.fence })
-    }
-
     /// Joins or leads the flight of `key`.
     ///
     /// The work continues after the answer as long as a caller keeps its handle. Without handles it is detached.
@@ -144,29 +150,37 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         work: Work<T>,
         options: &Options,
     ) -> impl Future<Output = (Answer<T>, Option<WaiterHandle<T>>)> + Send {
-        self.coalesce_with_ticket(key, work, options, None)
+        self.coalesce_after(Read::Skipped, key, work, options, None)
     }
 
-    /// Like [`coalesce`](Self::coalesce). `ticket` reports when the store has answered for this caller.
-    ///
-    /// The first caller polls the driver itself as long as the flight only reads a record that is known to be fresh. A hit
-    /// then needs no task. When a second caller joins, or the store is asked for more, the driver moves into a task.
-    /// Therefore no caller depends on another one being polled.
-    pub(super) async fn coalesce_with_ticket(
+    /// Like [`coalesce`](Self::coalesce), for a caller that has tried a [`Reader::read`]. `ticket` reports when the store has answered
+    /// for this caller.
+    pub(crate) async fn coalesce_after(
         &self,
+        read: Read<T>,
         key: Key,
         work: Work<T>,
         options: &Options,
         ticket: Option<Ticket>,
     ) -> (Answer<T>, Option<WaiterHandle<T>>) {
+        let miss = match read {
+            Read::Fresh(Hit { value, age, .. }) => return (Answer::Value(value, Source::Hit { age }), None),
+            Read::ExpiresSoon(Hit { value, age, fence }) => {
+                self.refresh_early(&key, fence, self.waiter(work, options, ticket, self.arrival(Weak::new())).0);
+                return (Answer::Value(value, Source::Hit { age }), None);
+            }
+            Read::Missed(miss) => Some(miss),
+            Read::Skipped => None,
+        };
+
         if let Some(nested) =
             options.limit.as_ref().and_then(|limiter| NestedCall::new(limiter, LedKeys::current().holder))
         {
-            return Box::pin(self.coalesce_nested(Arc::new(nested), key, work, options, ticket)).await;
+            return Box::pin(self.coalesce_nested(Arc::new(nested), miss, key, work, options, ticket)).await;
         }
 
         let joined = Instant::now();
-        match self.join(key, work, options, ticket, self.arrival(Weak::new())).await {
+        match self.join(key, work, options, ticket, self.arrival(Weak::new()), miss).await {
             (Answer::Outdated(work, earlier_purges), Some(waiter)) => {
                 let arrival = Arrival { earlier_purges, rejoins: true, nested: Weak::new() };
                 Box::pin(self.join_again(waiter, work, options, joined, arrival)).await
@@ -179,13 +193,14 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
     async fn coalesce_nested(
         &self,
         nested: Arc<NestedCall>,
+        miss: Option<Miss>,
         key: Key,
         work: Work<T>,
         options: &Options,
         ticket: Option<Ticket>,
     ) -> (Answer<T>, Option<WaiterHandle<T>>) {
         let joined = Instant::now();
-        let answered = match self.join(key, work, options, ticket, self.arrival(Arc::downgrade(&nested))).await {
+        let answered = match self.join(key, work, options, ticket, self.arrival(Arc::downgrade(&nested)), miss).await {
             (Answer::Outdated(work, earlier_purges), Some(waiter)) => {
                 let arrival = Arrival { earlier_purges, rejoins: true, nested: Arc::downgrade(&nested) };
                 self.join_again(waiter, work, options, joined, arrival).await
@@ -195,6 +210,14 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
 
         nested.end().await;
         answered
+    }
+
+    /// Refreshes the value with this fence in the background, if it is in use and no other caller has done that.
+    fn refresh_early(&self, key: &Key, fence: Fence, waiter: Waiter<T>) {
+        let timing = waiter.timing;
+        if let Some((flight, permit)) = self.table.refresh_early(key, &self.monitor, fence, &mut [(0, waiter)]) {
+            self.driver(flight, self.store_client(key, timing).refreshing(fence), None).start_refresh(permit);
+        }
     }
 
     fn arrival(&self, nested: Weak<NestedCall>) -> Arrival {
@@ -219,7 +242,7 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
                 *last = self.purges.last();
             }
 
-            let answered = self.join(key, work, &options, None, arrival.clone()).await;
+            let answered = self.join(key, work, &options, None, arrival.clone(), None).await;
             options.waited += joined.elapsed();
             match answered {
                 (Answer::Outdated(again, learned), Some(next)) => {
@@ -240,8 +263,9 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         options: &Options,
         ticket: Option<Ticket>,
         arrival: Arrival,
+        miss: Option<Miss>,
     ) -> impl Future<Output = (Answer<T>, Option<WaiterHandle<T>>)> + Send + use<T> {
-        let joined = self.enter(key, work, options, ticket, arrival);
+        let joined = self.enter(key, work, options, ticket, arrival, miss);
         let (strict, refuses_late) = (options.strict, options.refuses());
         // A second execution is what a limit is there to prevent, so the timeout then only ends the time in its queue.
         let limit = options.wait_timeout.zip(options.time_left()).filter(|_| refuses_late || options.limit.is_none());
@@ -267,26 +291,18 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         options: &Options,
         ticket: Option<Ticket>,
         arrival: Arrival,
+        miss: Option<Miss>,
     ) -> Result<WaiterHandle<T>, Answer<T>> {
         if is_led_here(&*self.table, &key) {
             return Err(Answer::Uncoordinated(work, Uncoordinated::Nested));
         }
-        let lease = options.lease_ttl;
-        // A job must not run twice, even if its process is paused for a moment.
-        let first_lease = if options.strict { lease } else { lease.min(FIRST_LEASE) };
-        let timing = Timing {
-            lease,
-            first_lease,
-            trust: TRUST,
-            budget: self.backend.budget(),
-            max_work: options.max_work,
-            detached: DETACHED,
-            shares_failures: options.shares_errors,
-        };
-        let caller = NewCaller { work, timing, options, ticket, arrival };
+
+        let caller = self.waiter(work, options, ticket, arrival);
+        let timing = caller.0.timing;
+        let spent = miss.as_ref().map_or(Duration::ZERO, |miss| miss.spent);
         let (mut waiter, is_new) = self
             .table
-            .join(key, &self.monitor, caller)
+            .join(key, &self.monitor, caller, options, spent)
             .map_err(|work| Answer::Uncoordinated(work, Uncoordinated::Overloaded))?;
         match LedKeys::current().wait_for(|| waiter.flight.waits()) {
             Ok(wait) => waiter.wait = wait,
@@ -299,15 +315,76 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         }
 
         if is_new {
-            let flight = Arc::clone(&waiter.flight);
-            let (backend, codec) = (Arc::clone(&self.backend), Arc::clone(&self.codec));
-            let store = StoreClient::new(backend, codec, flight.key.clone(), timing, Arc::clone(&self.retries));
-            let (purges, copies) = (self.flight_purges(), self.copies().map(Arc::new));
-            let (table, history) = (Arc::clone(&self.table), self.history.clone());
-            let driver = Driver::new(flight, table, store, purges, copies, history, self.unfinished.start());
-            waiter.host(Box::pin(driver));
+            let mut store = self.store_client(&waiter.flight.key, timing);
+            store.miss = miss;
+            self.driver(Arc::clone(&waiter.flight), store, self.history.clone()).start();
         }
         Ok(waiter)
+    }
+
+    /// Returns a caller as its flight knows it, and the receiver of its answer.
+    pub(super) fn waiter(
+        &self,
+        work: Work<T>,
+        options: &Options,
+        ticket: Option<Ticket>,
+        Arrival { earlier_purges, rejoins, nested }: Arrival,
+    ) -> (Waiter<T>, oneshot::Receiver<Message<T>>) {
+        let lease = options.lease_ttl;
+        let timing = Timing {
+            lease,
+            // A job must not run twice, even if its process is paused for a moment.
+            first_lease: if options.strict { lease } else { lease.min(FIRST_LEASE) },
+            trust: TRUST,
+            budget: self.backend.budget(),
+            max_work: options.max_work,
+            detached: DETACHED,
+            shares_failures: options.shares_errors,
+        };
+
+        let (answer, receiver) = Reply::new();
+        let waiter = Waiter {
+            work: Some(work),
+            answer,
+            permit: None,
+            // A batch loads all its ids with one query, and the work of a strict caller runs only if it must.
+            refreshes_early: ticket.is_none() && !options.strict && options.max_detached > 0,
+            ticket,
+            led: LedKeys::current(),
+            span: CallerSpan::current(),
+            timing,
+            max_detached: options.max_detached,
+            earlier_purges,
+            rejoins,
+            is_job: options.is_job,
+            hosts_work: options.hosts_work,
+            takes_offers: options.takes_offers,
+            unserved: None,
+            queueing: Queueing::new(options, nested.strong_count() > 0),
+            nested,
+        };
+        (waiter, receiver)
+    }
+
+    fn store_client(&self, key: &Key, timing: Timing) -> StoreClient<T> {
+        StoreClient::new(
+            Arc::clone(&self.backend),
+            Arc::clone(&self.codec),
+            key.clone(),
+            timing,
+            Arc::clone(&self.retries),
+        )
+    }
+
+    fn driver(
+        &self,
+        flight: Arc<LocalFlight<T>>,
+        store: StoreClient<T>,
+        history: Option<Arc<WorkHistory>>,
+    ) -> Driver<T> {
+        let table = Arc::clone(&self.table);
+        let copies = self.copies().map(Arc::new);
+        Driver::new(flight, table, store, self.flight_purges(), copies, history, self.unfinished.start())
     }
 
     /// Waits for an answer. After the first limit the caller is refused, or its own work may run, and later ones repeat that.
@@ -344,18 +421,8 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
     }
 
     /// Returns the output of a request about `key`, or `None` if the store takes longer than a caller waits for it.
-    pub(crate) async fn within_budget<F: Future>(&self, key: &Key, request: F) -> Option<F::Output> {
-        let mut request = pin!(request);
-        let mut limit = self.backend.budget();
-        let mut overtime = Duration::ZERO;
-        loop {
-            let output = patient_timeout(limit, &mut request).await;
-            if output.is_some() || !self.backend.is_answering(key, overtime) {
-                return output;
-            }
-            limit = EXTENSION;
-            overtime += EXTENSION;
-        }
+    pub(crate) fn within_budget<F: Future>(&self, key: &Key, request: F) -> impl Future<Output = Option<F::Output>> {
+        within_budget(&self.backend, key, request)
     }
 
     /// Returns the way on which streams reach other replicas, if the backend has one.

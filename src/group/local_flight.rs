@@ -3,19 +3,13 @@
 use std::{
     future::Future,
     mem,
-    panic::{AssertUnwindSafe, catch_unwind},
     pin::Pin,
-    sync::{
-        Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak, atomic::AtomicBool},
     task::{Context, Poll, Waker, ready},
+    time::Duration,
 };
 
-use tokio::{
-    runtime::Handle,
-    sync::{Notify, oneshot},
-};
+use tokio::sync::{Notify, oneshot};
 
 use super::{
     admission::Queueing,
@@ -44,32 +38,14 @@ pub(super) struct LocalFlight<T> {
     pub(super) monitor: Monitor,
     origin: tokio::time::Instant,
     state: Mutex<State<T>>,
-    pub(super) sent: Arc<Sent>,
+    pub(super) asked_lease: Arc<AskedLease>,
+    /// The last answer of the store was a hit. New callers then read by themselves, so that the flight of a hot key ends.
+    pub(super) serves_hits: AtomicBool,
     waits: OnceLock<Arc<Waits>>,
 }
 
-/// What the requests of a flight have done before their answer.
-#[derive(Default)]
-pub(super) struct Sent {
-    /// One of them can change the store. The driver then needs a task.
-    asks_store: AtomicBool,
-    /// The lease of the last attempt, which the store may have granted.
-    lease: Mutex<Option<(Attempt, KeptLease)>>,
-}
-
-impl Sent {
-    pub(super) fn asks_store(&self) -> bool {
-        self.asks_store.load(Ordering::Relaxed)
-    }
-
-    pub(super) fn set_asks_store(&self) {
-        self.asks_store.store(true, Ordering::Relaxed);
-    }
-
-    pub(super) fn lease(&self) -> MutexGuard<'_, Option<(Attempt, KeptLease)>> {
-        self.lease.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
+/// The lease of the last attempt, which the store may have granted before its answer arrives.
+pub(super) type AskedLease = Mutex<Option<(Attempt, KeptLease)>>;
 
 /// The way to a caller that waits.
 pub(super) struct Reply<T>(oneshot::Sender<Message<T>>);
@@ -122,25 +98,8 @@ pub(super) struct State<T> {
     /// The intermediate result of the running work, if all callers may receive it.
     pub(super) announced: Option<Announcement>,
     driver_waker: Option<Waker>,
-    inline_driver: Option<InlineDriver>,
     /// The first poll of the work did not end it.
     pub(super) work_waits: bool,
-}
-
-/// The driver of a flight.
-pub(super) type DriverFuture = Pin<Box<dyn Future<Output = ()> + Send>>;
-
-/// A driver without a task. The only caller of its flight polls it.
-pub(super) struct InlineDriver {
-    driver: DriverFuture,
-    /// The caller that has polled it.
-    host: Option<Host>,
-}
-
-struct Host {
-    waker: Waker,
-    /// The runtime with the timers of the driver.
-    runtime: Option<Handle>,
 }
 
 /// A caller that waits for its answer.
@@ -200,7 +159,8 @@ impl<T> Waiter<T> {
 }
 
 impl<T> LocalFlight<T> {
-    pub(super) fn new(key: Key, monitor: Monitor, timing: Timing) -> Self {
+    /// Returns a flight whose first caller has already waited `spent` for the store.
+    pub(super) fn new(key: Key, monitor: Monitor, timing: Timing, spent: Duration) -> Self {
         let state = State {
             flight: Flight::new(timing),
             waiters: Callers::default(),
@@ -208,23 +168,30 @@ impl<T> LocalFlight<T> {
             is_undecided: true,
             announced: None,
             driver_waker: None,
-            inline_driver: None,
             work_waits: false,
         };
-        let origin = tokio::time::Instant::now();
-        Self { key, monitor, origin, state: Mutex::new(state), sent: Arc::default(), waits: OnceLock::new() }
+        let now = tokio::time::Instant::now();
+        Self {
+            key,
+            monitor,
+            origin: now.checked_sub(spent).unwrap_or(now),
+            state: Mutex::new(state),
+            asked_lease: Arc::default(),
+            serves_hits: AtomicBool::new(false),
+            waits: OnceLock::new(),
+        }
     }
 
     /// Returns a flight that refreshes a value with the work of a caller that has received it.
     ///
     /// It is in no table: callers continue to read the value from the store, which knows if it was invalidated.
-    pub(super) fn refreshing(&self, caller: &mut Waiter<T>) -> Arc<Self>
+    pub(super) fn refreshing(key: &Key, monitor: &Monitor, caller: &mut Waiter<T>) -> Arc<Self>
     where
         T: 'static,
     {
-        let flight = Self::new(self.key.clone(), self.monitor.clone(), caller.timing);
+        let flight = Self::new(key.clone(), monitor.clone(), caller.timing, Duration::ZERO);
         let counted = |work: Work<T>| -> Work<T> {
-            let monitor = self.monitor.clone();
+            let monitor = monitor.clone();
             Box::new(move |start| {
                 monitor.early_refresh();
                 work(start)
@@ -233,7 +200,7 @@ impl<T> LocalFlight<T> {
         let mut waiter = caller.for_refresh();
         waiter.work = waiter.work.map(counted);
         flight.update(|state| {
-            let (caller, _) = state.add(waiter);
+            let caller = state.add(waiter);
             ((), Some(Input::Refresh { caller }))
         });
         Arc::new(flight)
@@ -293,7 +260,15 @@ impl<T> LocalFlight<T> {
 
     /// Changes the state, passes the input to the flight, and wakes the driver if it has something to do.
     pub(super) fn update<R>(&self, change: impl FnOnce(&mut State<T>) -> (R, Option<Input>)) -> R {
-        let now = self.now();
+        self.update_at(self.now(), change)
+    }
+
+    /// Like [`update`](Self::update), for an input that happened at `now`.
+    pub(super) fn update_at<R>(
+        &self,
+        now: Instant<Local>,
+        change: impl FnOnce(&mut State<T>) -> (R, Option<Input>),
+    ) -> R {
         let mut state = self.state();
         let before = (state.flight.poll_timeout(), state.flight.is_detached());
         let (result, input) = change(&mut state);
@@ -323,14 +298,13 @@ impl<T> State<T> {
         self.waiters.values().filter(|waiter| waiter.work.is_some()).count()
     }
 
-    /// Adds a caller. An inline driver must then be spawned, so that no caller depends on another one being polled.
-    pub(super) fn add(&mut self, mut waiter: Waiter<T>) -> (CallerId, Option<InlineDriver>) {
+    pub(super) fn add(&mut self, mut waiter: Waiter<T>) -> CallerId {
         if let Some(ticket) = &mut waiter.ticket {
             ticket.set_undecided(self.flight.is_undecided());
         }
         self.last_caller += 1;
         self.waiters.insert(self.last_caller, waiter);
-        (self.last_caller, self.inline_driver.take())
+        self.last_caller
     }
 
     /// Reports to the batches of the callers whether the store still has to answer. Returns the spans of callers that wait from now
@@ -388,22 +362,6 @@ impl<T> State<T> {
     }
 }
 
-impl InlineDriver {
-    /// Moves the driver into a task, on the runtime where it was polled. Without a runtime it is dropped, which lets its
-    /// callers run their own work.
-    pub(super) fn spawn(self) {
-        let (waker, runtime) = self.host.map(|host| (host.waker, host.runtime)).unzip();
-        match runtime.flatten().or_else(|| Handle::try_current().ok()) {
-            Some(runtime) => drop(runtime.spawn(self.driver)),
-            None => drop(self.driver),
-        }
-        // The host no longer polls the driver, and waits for its answer.
-        if let Some(waker) = waker {
-            waker.wake();
-        }
-    }
-}
-
 /// The answer to a caller, or an error if the driver is gone.
 pub(super) type Received<T> = Result<Answer<T>, oneshot::error::RecvError>;
 
@@ -412,8 +370,6 @@ pub(crate) struct WaiterHandle<T> {
     pub(super) flight: Arc<LocalFlight<T>>,
     pub(super) caller: CallerId,
     messages: oneshot::Receiver<Message<T>>,
-    /// The caller polls the driver.
-    is_host: bool,
     /// The caller polls its own work.
     work: Option<hosted::Host<T>>,
     /// The caller is itself the work of another flight.
@@ -422,7 +378,7 @@ pub(crate) struct WaiterHandle<T> {
 
 impl<T> WaiterHandle<T> {
     pub(super) fn new(flight: Arc<LocalFlight<T>>, caller: CallerId, messages: oneshot::Receiver<Message<T>>) -> Self {
-        Self { flight, caller, messages, is_host: false, work: None, wait: None }
+        Self { flight, caller, messages, work: None, wait: None }
     }
 
     /// Leaves the flight with the caller's own work. Returns `None` if it has started, or if the caller was answered.
@@ -438,38 +394,11 @@ impl<T> WaiterHandle<T> {
         })
     }
 
-    /// Makes this caller poll the driver.
-    pub(super) fn host(&mut self, driver: DriverFuture) {
-        self.is_host = true;
-        self.keep_inline(driver, None);
-    }
-
-    /// Keeps the driver for the next poll, or moves it into a task if something depends on it that must not wait for this caller. Returns
-    /// whether it is kept.
-    fn keep_inline(&self, driver: DriverFuture, host: Option<Host>) -> bool {
-        let mut state = self.flight.state();
-        let is_alone = state.waiters.is_only(self.caller);
-        if is_alone && state.flight.is_beginning() && !self.flight.sent.asks_store() {
-            state.inline_driver = Some(InlineDriver { driver, host });
-            return true;
-        }
-        drop(state);
-        InlineDriver { driver, host: None }.spawn();
-        false
-    }
-
-    /// Polls the answer, and before that the driver and the work if they run within this caller.
+    /// Polls the answer, and before that the work if it runs within this caller.
     pub(super) fn poll_answer(&mut self, cx: &mut Context<'_>) -> Poll<Received<T>>
     where
         T: Send + 'static,
     {
-        if self.is_host {
-            self.is_host = self.poll_driver(cx);
-            if self.is_host {
-                // This caller polls the driver that will answer it, so the answer need not wake it.
-                return Poll::Pending;
-            }
-        }
         loop {
             self.work.take_if(|work| work.poll(cx).is_ready());
             let answer = match ready!(Pin::new(&mut self.messages).poll(cx)) {
@@ -484,34 +413,16 @@ impl<T> WaiterHandle<T> {
             return Poll::Ready(answer);
         }
     }
-
-    /// Polls the inline driver. Returns whether it continues inline.
-    fn poll_driver(&self, cx: &mut Context<'_>) -> bool {
-        let inline = self.flight.state().inline_driver.take();
-        let Some(InlineDriver { mut driver, .. }) = inline else { return false };
-        // A codec or a `Clone` panicked. In a task, that would not be a panic of this caller either.
-        let polled = catch_unwind(AssertUnwindSafe(|| driver.as_mut().poll(cx).is_ready()));
-        // A driver that is over is dropped here, and answers its remaining callers as it is dropped.
-        if polled.unwrap_or(true) {
-            // Otherwise this caller would wake itself when it leaves.
-            self.flight.state().driver_waker = None;
-            return false;
-        }
-        self.keep_inline(driver, Some(Host { waker: cx.waker().clone(), runtime: Handle::try_current().ok() }))
-    }
 }
 
 impl<T> Drop for WaiterHandle<T> {
     fn drop(&mut self) {
         let caller = self.caller;
         // The work is code of the caller, and must be dropped outside the lock.
-        let (_waiter, inline) = self.flight.update(|state| {
+        let _waiter = self.flight.update(|state| {
             let waiter = state.waiters.remove(caller);
             let leaves = waiter.is_some() || state.flight.is_audience(caller);
-            ((waiter, state.inline_driver.take()), leaves.then_some(Input::Leave { caller }))
+            (waiter, leaves.then_some(Input::Leave { caller }))
         });
-        if let Some(inline) = inline {
-            inline.spawn();
-        }
     }
 }

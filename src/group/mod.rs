@@ -45,6 +45,8 @@ mod engine;
 mod error;
 #[expect(clippy::disallowed_methods, reason = "the duration of the work is measured")]
 mod execution;
+#[expect(clippy::disallowed_methods, reason = "measures how long a read takes")]
+mod hit;
 #[expect(clippy::disallowed_methods, reason = "queues in the order of arrival")]
 mod holder;
 mod hosted;
@@ -71,6 +73,7 @@ mod refresh_pauses;
 mod results;
 mod retries;
 mod rollout;
+#[expect(clippy::disallowed_methods, reason = "measures how long a caller has waited for a read")]
 mod run;
 mod running;
 mod settings;
@@ -88,7 +91,7 @@ mod tests;
 mod unshared;
 
 pub(crate) use self::{
-    answer::{Announce, Announcement, Answer, AtHand, Served, Start, StoredValue, Work, WorkResult},
+    answer::{Announce, Announcement, Answer, Hit, Read, Served, Start, StoredValue, Work, WorkResult},
     budget::{Budget, Permit},
     engine::Engine,
     limiter::Limiter,

@@ -11,10 +11,10 @@ use std::{
     time::Duration,
 };
 
-use tokio::{sync::oneshot, task::JoinSet};
+use tokio::{sync::oneshot, task::JoinSet, time::Instant};
 
 use super::{
-    answer::{Answer, AtHand, Shared, SharedError, Source, Start, Uncoordinated, Work, WorkResult},
+    answer::{Answer, Hit, Read, Shared, SharedError, Source, Start, Uncoordinated, Work, WorkResult},
     batch::{NotLoaded, Query, QueryStart, Ticket, resume},
     config::Config,
     engine::Engine,
@@ -387,11 +387,26 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
         }
 
         let mut monitored = self.engine.monitor.request(|| "");
-        if !strict && let Some(AtHand { value, age, .. }) = self.engine.at_hand(&key) {
+        let reader = &self.engine.reader;
+        let mut waited = Duration::ZERO;
+        let read = if strict {
+            Read::Skipped
+        } else if let Some(hit) = reader.local(&key) {
+            Read::Fresh(hit)
+        } else if reader.expects_hit(&key) {
+            let arrived = Instant::now();
+            let read = reader.read(&key, self.config.options.wait_timeout).await;
+            waited = arrived.elapsed();
+            read
+        } else {
+            Read::Skipped
+        };
+        if let Read::Fresh(Hit { value, age, .. }) = read {
             let source = Source::Hit { age };
             monitored.set(|| source.into());
             return Ok(Shared { value, source });
         }
+
         // An error goes past the flight to its own caller.
         let (failed, mut failure) = oneshot::channel();
         let config = Arc::clone(&self.config);
@@ -429,9 +444,10 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
             is_job: strict,
             shares_errors: erase.is_some(),
             is_in_batch: is_batch,
+            waited,
             ..self.config.options.clone()
         };
-        let alone = match self.engine.coalesce_with_ticket(key, work, &options, ticket).await.0 {
+        let alone = match self.engine.coalesce_after(read, key, work, &options, ticket).await.0 {
             Answer::Value(value, source) => {
                 monitored.set(|| source.into());
                 return Ok(Shared { value, source });

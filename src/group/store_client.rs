@@ -1,14 +1,24 @@
 //! The requests of one flight to the store, with values instead of bytes.
 
-use std::{future::Future, pin::Pin, sync::Arc, time::Duration};
+use std::{
+    future::Future,
+    pin::{Pin, pin},
+    sync::Arc,
+    time::Duration,
+};
 
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{answer::StoredValue, execution::Ended, local_flight::Sent, retries::RetryQueue};
+use super::{
+    answer::{Miss, StoredValue},
+    execution::Ended,
+    local_flight::AskedLease,
+    retries::RetryQueue,
+};
 use crate::{
     backend::{
         AnyBackend, Backoff, Begin, Completed, ErrorKind, Fence, Found, Handover, KnownPurges, LeaderSign, Lifetimes,
-        Owner, Reason, Record, Renewed, Superseded, Uncacheable, Watch,
+        Owner, Reason, Record, Renewed, Superseded, Uncacheable, Watch, patient_timeout,
     },
     codec::Codec,
     key::Key,
@@ -17,10 +27,14 @@ use crate::{
         flight::{Attempt, Joins, Timing, Unanswered},
         lease::Begun,
     },
+    sync::lock,
 };
 
 /// The reason of a flight whose value could not be encoded.
 const UNENCODABLE: Uncacheable = Uncacheable { ttl: Duration::from_secs(1), waited: true, evicts: false };
+
+/// The time after which a caller that waits beyond its budget asks again whether the store is answering.
+pub(super) const EXTENSION: Duration = Duration::from_millis(15);
 
 /// A request that is being sent.
 pub(super) type Request<T> = Pin<Box<dyn Future<Output = StoreReply<T>> + Send>>;
@@ -38,6 +52,8 @@ pub(super) struct StoreClient<T> {
     refreshes: Fence,
     /// What the last check has found out about the followed flight.
     pub(super) leader: Option<LeaderSign>,
+    /// The read that the first caller has sent before the flight. The first begin continues from there.
+    pub(super) miss: Option<Miss>,
 }
 
 /// The answer of the store.
@@ -94,6 +110,21 @@ pub(super) fn decode<T: 'static>(codec: &dyn Codec<T>, found: &Found) -> Option<
     })
 }
 
+/// Returns the output of a request about `key`, or `None` if the store takes longer than a caller waits for it.
+pub(super) async fn within_budget<F: Future>(backend: &AnyBackend, key: &Key, request: F) -> Option<F::Output> {
+    let mut request = pin!(request);
+    let mut limit = backend.budget();
+    let mut overtime = Duration::ZERO;
+    loop {
+        let output = patient_timeout(limit, &mut request).await;
+        if output.is_some() || !backend.is_answering(key, overtime) {
+            return output;
+        }
+        limit = EXTENSION;
+        overtime += EXTENSION;
+    }
+}
+
 impl<T: Send + 'static> StoreClient<T> {
     pub(super) fn new(
         backend: AnyBackend,
@@ -103,7 +134,7 @@ impl<T: Send + 'static> StoreClient<T> {
         retries: Arc<RetryQueue>,
     ) -> Self {
         let (first_owner, refreshes) = (rand::random(), Fence::NONE);
-        Self { backend, codec, key, timing, retries, first_owner, refreshes, leader: None }
+        Self { backend, codec, key, timing, retries, first_owner, refreshes, leader: None, miss: None }
     }
 
     /// Returns the client of another flight, which refreshes the record with this fence before it expires.
@@ -122,18 +153,19 @@ impl<T: Send + 'static> StoreClient<T> {
 
     /// Finds a record, leads or follows. With `spares_stale`, it does not lead while the record can be served.
     pub(super) fn begin(
-        &self,
+        &mut self,
         attempt: Attempt,
         followed: Fence,
         expects_record: bool,
         spares_stale: bool,
-        sent: Arc<Sent>,
+        asked_lease: Arc<AskedLease>,
     ) -> Request<T> {
         let (backend, codec, key) = (Arc::clone(&self.backend), Arc::clone(&self.codec), self.key.clone());
         let (owner, refreshes) = (self.owner(attempt), self.refreshes);
         let begin = Begin { owner, lease: self.timing.first_lease, followed, refreshes, expects_record };
         let retries = Arc::clone(&self.retries);
         let max_work = self.timing.max_work;
+        let miss = self.miss.take();
         Box::pin(async move {
             let failed = |may_have_run| StoreReply::Begun {
                 attempt,
@@ -141,15 +173,20 @@ impl<T: Send + 'static> StoreClient<T> {
                 value: None,
                 watch: None,
             };
-            if retries.concerns(&key) {
-                sent.set_asks_store();
-                if !Box::pin(retries.flush(&backend, &key)).await {
-                    return failed(false);
-                }
+            let has_read = miss.is_some();
+            // Another command would only queue behind the late one. If that has ended, the backend may be back.
+            if let Some(mut late_read) = miss.and_then(|miss| miss.late_read).filter(|read| read.has_changed().is_ok())
+            {
+                let _ = late_read.changed().await;
+                return failed(false);
+            }
+            if retries.concerns(&key) && !Box::pin(retries.flush(&backend, &key)).await {
+                return failed(false);
             }
 
             let mut pending = retries.pending_tags();
             if refreshes == Fence::NONE
+                && !has_read
                 && let Some(read) = backend.get_if_known_fresh(&key)
                 && let Ok(Some(found)) = read.await
                 && found.is_fresh()
@@ -159,7 +196,6 @@ impl<T: Send + 'static> StoreClient<T> {
                 let begun = Ok(Begun::Hit(found.info()));
                 return StoreReply::Begun { attempt, begun, value: Some(value), watch: None };
             }
-            sent.set_asks_store();
             if spares_stale
                 && !backend.is_slow(&key)
                 && let Ok(Some(found)) = backend.get(&key).await
@@ -172,7 +208,7 @@ impl<T: Send + 'static> StoreClient<T> {
             }
 
             // Before the request, because a busy runtime may read the answer after the lease has ended.
-            *sent.lease() = backend.keep_lease(&key, owner, begin.lease, max_work).map(|lease| (attempt, lease));
+            *lock(&asked_lease) = backend.keep_lease(&key, owner, begin.lease, max_work).map(|lease| (attempt, lease));
             let mut has_invalidated = false;
             loop {
                 let (mut value, mut watch) = (None, None);
@@ -265,7 +301,13 @@ impl<T: Send + 'static> StoreClient<T> {
     }
 
     /// Renews the lease. It `is_urgent` if callers may wait for the answer.
-    pub(super) fn renew(&self, attempt: Attempt, asked: Joins, is_urgent: bool, sent: Arc<Sent>) -> Request<T> {
+    pub(super) fn renew(
+        &self,
+        attempt: Attempt,
+        asked: Joins,
+        is_urgent: bool,
+        asked_lease: Arc<AskedLease>,
+    ) -> Request<T> {
         let (backend, key) = (Arc::clone(&self.backend), self.key.clone());
         let (owner, lease) = (self.owner(attempt), self.timing.lease);
         Box::pin(async move {
@@ -273,7 +315,9 @@ impl<T: Send + 'static> StoreClient<T> {
             let renew =
                 if is_urgent { backend.renew(&key, owner, lease) } else { backend.renew_soon(&key, owner, lease) };
             let renewed = renew.await.ok();
-            if let Some((_, kept)) = sent.lease().as_ref().filter(|(kept, _)| *kept == attempt && renewed.is_some()) {
+            if let Some((_, kept)) =
+                lock(&asked_lease).as_ref().filter(|(kept, _)| *kept == attempt && renewed.is_some())
+            {
                 kept.renewed(start);
             }
             StoreReply::Renewed(attempt, asked, renewed)

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 
 use super::{
-    answer::{AtHand, Shared, Source, StoredValue},
+    answer::{Hit, Shared, Source, StoredValue},
     engine::Engine,
     purges::purge,
     store_client::decode,
@@ -27,7 +27,7 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
 
     /// Returns whether this process has seen a value that should still be fresh in the store.
     pub(crate) fn is_known_fresh(&self, key: &Key) -> bool {
-        self.backend.get_if_known_fresh(key).is_some()
+        self.backend.is_known_fresh(key)
     }
 
     /// Returns the stored value at any age.
@@ -47,7 +47,7 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
 
     /// Returns the stored value, fresh or stale.
     pub(crate) async fn get(&self, key: &Key) -> Result<Option<Shared<T>>, BackendError> {
-        if let Some(AtHand { value, age, .. }) = self.at_hand(key) {
+        if let Some(Hit { value, age, .. }) = self.reader.local(key) {
             return Ok(Some(Shared { value, source: Source::Hit { age } }));
         }
         let found = match self.read(key).await {

@@ -3,41 +3,35 @@
 use std::{
     collections::{HashMap, HashSet, hash_map::RandomState},
     hash::BuildHasher,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak, atomic::Ordering},
+    time::Duration,
 };
 
+use tokio::sync::oneshot;
+
 use super::{
-    admission::Queueing,
     answer::{EarlierPurges, Work},
-    batch::Ticket,
     budget::{Budget, Permit},
     early_refresh::NearExpiry,
     holder::NestedCall,
-    local_flight::{LocalFlight, Reply, Waiter, WaiterHandle},
-    nesting::LedKeys,
+    local_flight::{LocalFlight, Message, Waiter, WaiterHandle},
     options::Options,
     refresh_pauses::RefreshPauses,
 };
 use crate::{
     backend::Fence,
     key::Key,
-    monitor::{CallerSpan, Monitor},
-    protocol::flight::{CallerId, Input, Timing},
+    monitor::Monitor,
+    protocol::{
+        flight::{CallerId, Input},
+        time::Instant,
+    },
 };
 #[cfg(feature = "admin")]
 use crate::{key::Digest, monitor::WaitingRequests};
 
 /// Enough that two threads rarely need the same lock.
 const SHARDS: usize = 16;
-
-/// A caller that joins a flight.
-pub(super) struct NewCaller<'a, T> {
-    pub(super) work: Work<T>,
-    pub(super) timing: Timing,
-    pub(super) options: &'a Options,
-    pub(super) ticket: Option<Ticket>,
-    pub(super) arrival: Arrival,
-}
 
 /// What is known about the time at which a caller arrived.
 #[derive(Clone)]
@@ -100,44 +94,30 @@ impl<T> Table<T> {
     }
 
     /// Joins the flight of `key`, or starts one. Returns `true` for a new flight, which needs a driver. Returns the work if
-    /// too many callers wait.
+    /// too many callers wait. A new flight counts `spent` against the budget of the store.
     pub(super) fn join(
         &self,
         key: Key,
         monitor: &Monitor,
-        caller: NewCaller<'_, T>,
+        (mut waiter, answer): (Waiter<T>, oneshot::Receiver<Message<T>>),
+        options: &Options,
+        spent: Duration,
     ) -> Result<(WaiterHandle<T>, bool), Work<T>> {
-        let NewCaller { work, timing, options, ticket, arrival: Arrival { earlier_purges, rejoins, nested } } = caller;
-        let (sender, answer) = Reply::new();
-        let (span, mut is_undecided, mut is_new) = (CallerSpan::current(), true, false);
-        let mut waiter = Waiter {
-            work: Some(work),
-            answer: sender,
-            permit: None,
-            // A batch loads all its ids with one query, and the work of a strict caller runs only if it must.
-            refreshes_early: ticket.is_none() && !options.strict && options.max_detached > 0,
-            ticket,
-            led: LedKeys::current(),
-            span: span.clone(),
-            timing,
-            max_detached: options.max_detached,
-            earlier_purges,
-            rejoins,
-            is_job: options.is_job,
-            hosts_work: options.hosts_work,
-            takes_offers: options.takes_offers,
-            unserved: None,
-            queueing: Queueing::new(options, nested.strong_count() > 0),
-            nested: nested.clone(),
-        };
+        let Waiter { timing, rejoins, .. } = waiter;
+        let span = waiter.span.clone();
+        let nested = waiter.nested.clone();
+        let mut is_undecided = true;
+        let mut is_new = false;
+
         let mut shard = self.shard(&key);
         let flight = shard.entry(key).or_insert_with_key(|key| {
             is_new = true;
-            Arc::new(LocalFlight::new(key.clone(), monitor.clone(), timing))
+            Arc::new(LocalFlight::new(key.clone(), monitor.clone(), timing, spent))
         });
         let flight = Arc::clone(flight);
+        let arrived = if is_new { Instant::ZERO } else { flight.now() };
         // The shard stays locked, so that the driver cannot remove the flight in between.
-        let joined = flight.update(|state| {
+        let joined = flight.update_at(arrived, |state| {
             if !is_new {
                 let has_room = state.joined() < options.max_waiters_per_key;
                 waiter.permit = if has_room { self.waiters.take(options.max_waiters) } else { None };
@@ -146,20 +126,16 @@ impl<T> Table<T> {
                 }
             }
             is_undecided = state.flight.is_undecided();
-            let (caller, inline) = state.add(waiter);
+            let caller = state.add(waiter);
             let (strict, within) = (options.strict, options.within);
-            (Ok((caller, inline)), Some(Input::Join { caller, strict, within, rejoins }))
+            (Ok(caller), Some(Input::Join { caller, strict, within, rejoins }))
         });
-        // A driver that cannot be spawned is dropped, and then locks the shard to remove its flight.
         drop(shard);
-        let (caller, inline) =
-            joined.map_err(|waiter| waiter.work.expect("the work of a new caller has not started"))?;
+
+        let caller = joined.map_err(|waiter| waiter.work.expect("the work of a new caller has not started"))?;
         if !is_undecided {
             span.start(monitor.name(), || flight.key.digest());
             nested.upgrade().inspect(|nested| nested.wait());
-        }
-        if let Some(inline) = inline {
-            inline.spawn();
         }
         Ok((WaiterHandle::new(flight, caller, answer), is_new))
     }
@@ -168,7 +144,8 @@ impl<T> Table<T> {
     /// `None` if it has been refreshed already, if it is hardly used, or if too many flights refresh a value.
     pub(super) fn refresh_early(
         &self,
-        flight: &LocalFlight<T>,
+        key: &Key,
+        monitor: &Monitor,
         fence: Fence,
         callers: &mut [(CallerId, Waiter<T>)],
     ) -> Option<(Arc<LocalFlight<T>>, Permit)>
@@ -179,8 +156,13 @@ impl<T> Table<T> {
         let first = able.next()?;
         // Requests without a permit do not count. Otherwise they would use up the only attempt.
         let permit = self.refreshing.take(first.max_detached)?;
-        let is_due = self.near_expiry.is_due(flight.key.digest(), fence, 1 + able.count());
-        is_due.then(|| (flight.refreshing(first), permit))
+        let is_due = self.near_expiry.is_due(key.digest(), fence, 1 + able.count());
+        is_due.then(|| (LocalFlight::refreshing(key, monitor, first), permit))
+    }
+
+    /// Returns whether `key` has a flight that new callers should join, because it runs work or waits for the store.
+    pub(super) fn is_busy(&self, key: &Key) -> bool {
+        self.shard(key).get(key).is_some_and(|flight| !flight.serves_hits.load(Ordering::Relaxed))
     }
 
     /// Returns the flights that end when `key` is invalidated: its own flight, and those of its variants.

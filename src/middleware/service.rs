@@ -16,10 +16,10 @@ use super::{
     adapters::{call, content, route::Route, without_content},
     body::{request_body::RequestBody, response_body::ResponseBody},
     coalesce::{
-        at_hand::answer_at_hand,
         bypass::call_alone,
         coalesce,
         context::Context,
+        hit::local_hit,
         pending_request::Call,
         ranges::{coalesce_with_parts, may_use_parts},
     },
@@ -222,7 +222,7 @@ where
     R: Body<Data = Bytes, Error: Into<BoxError> + Send + 'static> + Send + 'static,
 {
     if let Route::Coalesce(request, key, conditions) = &route
-        && let Some(mut response) = answer_at_hand(context, key, conditions, request)
+        && let Some(mut response) = local_hit(context, key, conditions, request)
     {
         let mut monitored = context.monitor.request(|| original_path(request));
         conclude(context, &mut monitored, &mut response);
@@ -284,7 +284,7 @@ where
             let execution = monitored.call_alone(BypassReason::Method.text());
             change(Arc::clone(context), Mode::On, inner, request, is_rejection, execution).await
         }
-        Route::Coalesce(request, key, conditions) => match answer_at_hand(context, &key, &conditions, &request) {
+        Route::Coalesce(request, key, conditions) => match local_hit(context, &key, &conditions, &request) {
             Some(response) => Ok(response),
             None if may_use_parts(context, &key, &conditions, &request) => {
                 Box::pin(coalesce_with_parts(context, key, conditions, Call::new(inner, request), monitored)).await

@@ -135,6 +135,11 @@ impl Backend for Redis {
         near.as_ref()?.get(key, &purges.known).filter(|_| !purges.is_outdated(purges.signs()))
     }
 
+    fn is_known_fresh(&self, key: &Key) -> bool {
+        self.0.local.known.fresh(key).is_some()
+            && self.0.servers.owner(|| self.0.slot(key)).is_some_and(|server| !server.health.is_slow())
+    }
+
     fn get_if_known_fresh(
         &self,
         key: &Key,

@@ -126,7 +126,7 @@ impl Shadow {
 
         for _ in 0..MAX_KEYS {
             let key = request.key();
-            let answer = match self.engine.at_hand(&key) {
+            let answer = match self.engine.reader.local(&key) {
                 Some(found) => Answer::Value(found.value, Source::Hit { age: found.age }),
                 None => Box::pin(self.engine.coalesce(key.clone(), lead(trial, &key), options)).await.0,
             };

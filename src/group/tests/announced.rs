@@ -9,10 +9,9 @@ use crate::{
     codec::Json,
     group::{
         answer::EarlierPurges,
-        table::{Arrival, NewCaller, Table},
+        table::{Arrival, Table},
     },
     monitor::Monitor,
-    protocol::flight::Timing,
 };
 
 /// Fails if a caller misses the announcement, or if the work is detached before the last of them has left.
@@ -91,15 +90,7 @@ async fn announcement_reaches_caller_that_joined_before_its_end() {
 /// Fails if cancelled work can still announce something.
 #[test]
 fn announcement_of_cancelled_work_is_ignored() {
-    let timing = Timing {
-        lease: MS,
-        first_lease: MS,
-        trust: MS,
-        budget: MS,
-        max_work: MS,
-        detached: MS,
-        shares_failures: false,
-    };
+    let engine: Engine<u64> = Engine::new(Arc::new(Memory::new()), Arc::new(Json), "test");
     let table = Table::<u64>::default();
     let work: Work<u64> = Box::new(|_| Box::pin(pending()));
     let arrival = Arrival {
@@ -107,8 +98,10 @@ fn announcement_of_cancelled_work_is_ignored() {
         rejoins: false,
         nested: std::sync::Weak::new(),
     };
-    let caller = NewCaller { work, timing, options: &Options::default(), ticket: None, arrival };
-    let Ok((waiter, _)) = table.join(Key::builder("test").finish(), &Monitor::new("test"), caller) else { panic!() };
+    let options = Options::default();
+    let caller = engine.waiter(work, &options, None, arrival);
+    let joined = table.join(Key::builder("test").finish(), &Monitor::new("test"), caller, &options, Duration::ZERO);
+    let Ok((waiter, _)) = joined else { panic!() };
     let announce = waiter.flight.announce(7, Arc::default(), PurgeNumber::default());
     announce(Some(Announcement::new("cancelled", &[])));
     assert!(waiter.flight.state().announced.is_none());

@@ -33,6 +33,8 @@ pub(super) struct Hooked {
     pub(super) renew: Hook,
     /// If it is set, the handle reports every record as known.
     pub(super) get_if_known_fresh: Option<Hook>,
+    /// Runs after `get_if_known_fresh` has read its record.
+    pub(super) read: Hook,
 }
 
 impl Hooked {
@@ -44,6 +46,7 @@ impl Hooked {
             abort: takes(Duration::ZERO),
             renew: takes(Duration::ZERO),
             get_if_known_fresh: None,
+            read: hook(|| async { Ok(()) }),
         }
     }
 }
@@ -60,7 +63,9 @@ impl Backend for Hooked {
         let get_if_known_fresh = self.get_if_known_fresh.as_ref()?;
         Some(async move {
             get_if_known_fresh().await?;
-            self.memory.get(key).await
+            let found = self.memory.get(key).await;
+            (self.read)().await?;
+            found
         })
     }
 

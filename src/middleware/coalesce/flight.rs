@@ -28,7 +28,7 @@ use crate::middleware::{
     warm_up_request::WarmUpRequest,
 };
 use crate::{
-    group::{Answer, Options, Source, StoredValue, Work, WorkResult},
+    group::{Answer, Options, Read, Source, StoredValue, Work, WorkResult},
     key::Key,
     monitor::Request as MonitoredRequest,
 };
@@ -46,10 +46,11 @@ pub(super) enum Step<S, B, R: Body, E> {
     Bypass(Box<Call<S, B>>, BypassReason),
 }
 
-/// Joins the flight for the variant that the request selects, or leads it.
+/// Joins or leads the flight of `key`, the variant of `base` that the request selects.
 pub(super) async fn join_or_lead<S, B, R>(
     context: &Arc<Context>,
     base: &Key,
+    (key, read): (Key, Read<StoredResponse>),
     conditions: &RequestConditions,
     call: Box<Call<S, B>>,
     start: Instant,
@@ -61,7 +62,6 @@ where
     R: Body<Data = Bytes, Error: Into<BoxError> + Send + 'static> + Send + 'static,
 {
     let config = &context.config;
-    let key = context.variant_of(base, call.request.headers());
     // The engine shares stored responses only. The leader's client gets its own response, with its extensions and its stream,
     // through this channel.
     let (sender, mut receiver) = oneshot::channel::<LeaderAnswer<R, S::Error>>();
@@ -93,7 +93,7 @@ where
     if warm_up.is_some() {
         (work, options) = WarmUpRequest::restrict(work, options);
     }
-    let (answer, waiter) = match context.engine.coalesce(key.clone(), work, &options).await {
+    let (answer, waiter) = match context.engine.coalesce_after(read, key.clone(), work, &options, None).await {
         answered @ (Answer::Announced(..), _) => match Box::pin(open_stream(context, &key, &options, answered)).await {
             Ok(stream) => {
                 context.remember_variant(base, &key, &stream.head);

@@ -8,7 +8,7 @@ use http_body::Body;
 
 use super::context::Context;
 use crate::{
-    group::{Ancestors, AtHand, Source, StoredValue, is_refreshed_by},
+    group::{Ancestors, Hit, Source, StoredValue, is_refreshed_by},
     key::Key,
     middleware::{
         body::response_body::ResponseBody,
@@ -170,7 +170,7 @@ pub(super) async fn find(
         Ok(found) => found.map(|found| (found, false)),
         Err(Unanswered) => find_outage_copy(context, base, headers).map(|found| (found, true)),
     };
-    let Some((AtHand { value, age, fence }, is_outage_copy)) = found else { return otherwise };
+    let Some((Hit { value, age, fence }, is_outage_copy)) = found else { return otherwise };
 
     let source = |stale| Source::stored(age, stale, is_outage_copy);
     match value.freshness().reuse(age, request) {
@@ -200,9 +200,9 @@ pub(super) async fn find_stored(
     context: &Context,
     base: &Key,
     headers: &HeaderMap,
-) -> Result<Option<AtHand<StoredResponse>>, Unanswered> {
-    let at_hand = context.engine.at_hand(&context.variant_of(base, headers));
-    if let Some(found) = at_hand.filter(|found| found.value.serves(headers)) {
+) -> Result<Option<Hit<StoredResponse>>, Unanswered> {
+    let local = context.engine.reader.local(&context.variant_of(base, headers));
+    if let Some(found) = local.filter(|found| found.value.serves(headers)) {
         return Ok(Some(found));
     }
     if context.engine.is_slow(base) {
@@ -225,12 +225,12 @@ pub(super) async fn find_stored(
     context.engine.within_budget(base, find).await.unwrap_or(Err(Unanswered))
 }
 
-fn find_outage_copy(context: &Context, base: &Key, headers: &HeaderMap) -> Option<AtHand<StoredResponse>> {
+fn find_outage_copy(context: &Context, base: &Key, headers: &HeaderMap) -> Option<Hit<StoredResponse>> {
     let copy = context.engine.outage_copy(&context.variant_of(base, headers))?;
     for_later_requests(copy).filter(|copy| copy.value.serves(headers))
 }
 
-fn for_later_requests(stored: StoredValue<StoredResponse>) -> Option<AtHand<StoredResponse>> {
+fn for_later_requests(stored: StoredValue<StoredResponse>) -> Option<Hit<StoredResponse>> {
     let StoredValue { value, stored_at, fence, for_waiters, .. } = stored;
-    (!for_waiters).then(|| AtHand { value, age: stored_at.elapsed(), fence })
+    (!for_waiters).then(|| Hit { value, age: stored_at.elapsed(), fence })
 }

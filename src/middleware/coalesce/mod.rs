@@ -1,12 +1,12 @@
 //! Coalesces a request with others for the same key.
 
-pub(super) mod at_hand;
 mod broadcast;
 pub(super) mod bypass;
 mod combination;
 pub(super) mod context;
 mod flight;
 mod follow;
+pub(super) mod hit;
 #[cfg(feature = "admin")]
 mod known_variants;
 mod leader;

@@ -12,6 +12,7 @@ use super::{
     bypass::{bypass, delegate, validate},
     context::Context,
     flight::{Step, join_or_lead},
+    hit::remote_hit,
     lookup::{Lookup, MAX_VARIANT_LOOKUPS, Standby, find_response, is_direct, lookup},
     pending_request::Call,
 };
@@ -20,6 +21,7 @@ use crate::middleware::{
     request::conditions::RequestConditions, respond::refused, warm_up_request::WarmUpRequest,
 };
 use crate::{
+    group::Read,
     key::Key,
     monitor::{Request as MonitoredRequest, RequestOutcome},
 };
@@ -48,7 +50,7 @@ where
         return Box::pin(delegate(conditions, *call)).await;
     }
     if is_direct(context, &conditions, call.request.headers()) && !context.is_crowded() {
-        return in_flights(context, key, conditions, call, start, monitored).await;
+        return hit_or_flight(context, key, conditions, call, start, monitored).await;
     }
     Box::pin(after_lookup(context, key, conditions, call, start, monitored)).await
 }
@@ -75,13 +77,13 @@ where
             return Ok(refused(reason));
         }
         Lookup::Bypass(reason) => bypass(context, conditions, *call, reason, start, monitored).await,
-        Lookup::Coalesce(base) => in_flights(context, base, conditions, call, start, monitored).await,
+        Lookup::Coalesce(base) => hit_or_flight(context, base, conditions, call, start, monitored).await,
     };
     standby.or(context, result)
 }
 
-/// Joins the flights of the variants of `base` until one answers the request.
-async fn in_flights<S, B, R>(
+/// Tries the variants of `base` until one answers the request: each with a read, and after a miss with its flight.
+async fn hit_or_flight<S, B, R>(
     context: &Arc<Context>,
     base: Key,
     conditions: RequestConditions,
@@ -100,7 +102,19 @@ where
             monitored.delegate();
             return Box::pin(delegate(conditions, *call)).await;
         }
-        let (bypassing, reason) = match join_or_lead(context, &base, &conditions, call, start, monitored).await? {
+
+        let key = context.variant_of(&base, call.request.headers());
+        let read = if WarmUpRequest::of(&call.request).is_some() {
+            Read::Skipped
+        } else {
+            match remote_hit(context, &base, &key, &conditions, call.request.headers()).await {
+                Ok(response) => return Ok(response),
+                Err(read) => read,
+            }
+        };
+
+        let step = join_or_lead(context, &base, (key, read), &conditions, call, start, monitored).await?;
+        let (bypassing, reason) = match step {
             Step::Reply(response) => return Ok(*response),
             Step::Delegated(response) => return response.await,
             Step::Validate(call, stored) if context.config.cache.stores_no_cache() => {

@@ -159,11 +159,6 @@ impl Flight {
         !self.outputs.is_empty()
     }
 
-    /// Returns whether callers wait for the answer to a begin.
-    pub fn is_beginning(&self) -> bool {
-        matches!(self.phase, Phase::Beginning { .. })
-    }
-
     /// Returns whether the next timeout would give up on an answer of the store.
     pub fn awaits_store(&self) -> bool {
         match &self.phase {

@@ -1,4 +1,4 @@
-//! Drivers that run inline: their caller polls them, and never holds up another caller.
+//! Reads of records that are known to be fresh. They need no flight, and no caller holds up another one.
 
 use std::{
     sync::Mutex,
@@ -11,7 +11,7 @@ use tokio::{
 };
 
 use super::{
-    hooked::{Hooked, hook, takes},
+    hooked::{Hook, Hooked, hook, takes},
     *,
 };
 use crate::codec::{Codec, CodecError};
@@ -25,6 +25,125 @@ async fn group_with_known_record() -> Group<u64> {
     let group = Group::new(backend(), "test").ttl(Duration::from_secs(60));
     group.put("key", &1).await.expect("`Memory` stores every value");
     group
+}
+
+fn flights_and_reads<T: Clone + Send + Sync + 'static>(group: &Group<T>) -> (usize, usize) {
+    (group.engine.table.len(), group.engine.reader.len())
+}
+
+/// Returns a hook that counts its calls, and takes this time.
+fn counted(calls: &Arc<AtomicUsize>, time: Duration) -> Hook {
+    let calls = Arc::clone(calls);
+    hook(move || {
+        calls.fetch_add(1, Relaxed);
+        takes(time)()
+    })
+}
+
+/// Fails if a hit builds a flight, or if each caller that arrives during a read sends its own.
+#[tokio::test(start_paused = true)]
+async fn concurrent_hits_share_two_reads_without_a_flight() {
+    let reads = Arc::default();
+    let backend = Hooked { get_if_known_fresh: Some(counted(&reads, 10 * MS)), ..Hooked::new(Memory::new()) };
+    let group: Group<u64> = Group::new(backend, "test").ttl(Duration::from_secs(60));
+    group.put("key", &1).await.unwrap();
+
+    let mut calls: Vec<_> = (0..10).map(|_| Box::pin(group.run("key", || seven(MS)))).collect();
+    for call in &mut calls {
+        start(call).await;
+    }
+    assert_eq!(flights_and_reads(&group), (0, 1));
+
+    for call in calls {
+        assert_eq!(call.await, Ok(1));
+    }
+    assert_eq!((reads.load(Relaxed), flights_and_reads(&group)), (2, (0, 0)));
+}
+
+/// Fails if a caller receives the reply to a read that was sent before it arrived, be it the first read or a shared one.
+#[tokio::test(start_paused = true)]
+async fn caller_skips_reply_to_read_sent_before_it_arrived() {
+    let memory = Memory::new();
+    let writer: Group<u64> = Group::new(memory.replica(), "test").ttl(Duration::from_secs(60));
+    let backend =
+        Hooked { get_if_known_fresh: Some(takes(Duration::ZERO)), read: takes(10 * MS), ..Hooked::new(memory) };
+    let group: Group<u64> = Group::new(backend, "test").ttl(Duration::from_secs(60));
+
+    let mut calls = Vec::new();
+    // The reads are sent after 0, 10 and 20 ms, and each finds the value of that moment.
+    for version in 1..=3 {
+        writer.put("key", &version).await.unwrap();
+        let group = group.clone();
+        calls.push(tokio::spawn(async move { group.run("key", || seven(MS)).await }));
+        sleep(7 * MS).await;
+    }
+
+    for (version, call) in (1..).zip(calls) {
+        assert_eq!(call.await.unwrap(), Ok(version));
+    }
+}
+
+/// Fails if the flight after a miss reads again, or if callers that waited for the read do.
+#[tokio::test(start_paused = true)]
+async fn miss_is_read_once() {
+    let reads = Arc::default();
+    let backend = Hooked { get_if_known_fresh: Some(counted(&reads, 10 * MS)), ..Hooked::new(Memory::new()) };
+    let group: Group<u64> = Group::new(backend, "test").ttl(Duration::from_secs(60));
+
+    let (first, second) =
+        tokio::join!(group.run_with_source("key", || seven(MS)), group.run_with_source("key", || seven(MS)));
+
+    assert_eq!([first.unwrap().source, second.unwrap().source], [Source::Led, Source::JoinedHere]);
+    assert_eq!(reads.load(Relaxed), 1);
+}
+
+/// Fails if the read and the flight after it each get a whole budget, or if later callers wait for a backend that hangs.
+#[tokio::test(start_paused = true)]
+async fn read_and_flight_share_one_budget() {
+    for (read, begins) in [(200 * MS, 1), (Duration::from_secs(60), 0)] {
+        let sent = Arc::default();
+        let begin = counted(&sent, Duration::from_secs(60));
+        let backend = Hooked { get_if_known_fresh: Some(takes(read)), begin, ..Hooked::new(Memory::new()) };
+        let group: Group<u64> = Group::new(backend, "test");
+
+        for expected in [251 * MS, MS] {
+            let before = tokio::time::Instant::now();
+            let shared = group.run_with_source("key", || seven(MS)).await.unwrap();
+            assert_eq!(
+                (shared.source, before.elapsed()),
+                (Source::Uncoordinated(Uncoordinated::Unavailable), expected)
+            );
+        }
+        assert_eq!(sent.load(Relaxed), begins);
+    }
+}
+
+/// Fails if a hot key stays in the flight that has first found its record, because callers keep joining it.
+#[tokio::test(start_paused = true)]
+async fn flight_ends_under_sustained_hits() {
+    let group = group_with_known_record().await;
+    let run = |is_strict| {
+        let group = group.clone();
+        tokio::spawn(async move {
+            if is_strict {
+                group.run_strict("key", || seven(MS)).await.ok()
+            } else {
+                group.run("key", || seven(MS)).await.ok()
+            }
+        })
+    };
+
+    // A strict call always starts a flight.
+    let mut calls = vec![run(true)];
+    for _ in 0..20 {
+        sleep(3 * MS).await;
+        calls.push(run(false));
+    }
+
+    assert_eq!(flights_and_reads(&group), (0, 1));
+    for call in calls {
+        assert_eq!(call.await.unwrap(), Some(1));
+    }
 }
 
 /// Checks that another caller is answered while `host` is not polled, and that `host` is answered after that.
@@ -46,24 +165,24 @@ async fn caller_without_polls_does_not_hold_up_others() {
     start(&mut host).await;
     assert_eq!(assert_both_are_answered(&group, "key", host).await.value, 1);
     settle().await;
-    assert_eq!(group.engine.table.len(), 0);
+    assert_eq!(flights_and_reads(&group), (0, 0));
 }
 
 #[tokio::test(start_paused = true)]
-async fn caller_that_leaves_does_not_stop_inline_driver() {
+async fn caller_that_leaves_does_not_stop_read() {
     let group = group_with_known_record().await;
     let mut host = Box::pin(group.run_with_source("key", || seven(MS)));
     start(&mut host).await;
     drop(host);
     sleep(20 * MS).await;
-    assert_eq!(group.engine.table.len(), 0, "the flight ends without its caller");
+    assert_eq!(flights_and_reads(&group), (0, 0), "the read ends without its caller");
 
     let mut host = Box::pin(group.run_with_source("key", || seven(MS)));
     start(&mut host).await;
     drop(host);
     assert_eq!(timeout(Duration::from_secs(1), group.run("key", || seven(MS))).await.unwrap(), Ok(1));
     settle().await;
-    assert_eq!(group.engine.table.len(), 0);
+    assert_eq!(flights_and_reads(&group), (0, 0));
 }
 
 /// Fails if a hit wakes its own caller when it ends, so that the task of the caller is polled in vain.
@@ -97,7 +216,7 @@ async fn driver_moves_into_task_when_it_asks_the_store() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn wait_timeout_ends_inline_driver() {
+async fn wait_timeout_ends_read() {
     let backend = Hooked { get_if_known_fresh: Some(hook(pending)), ..Hooked::new(Memory::new()) };
     let group: Group<u64> = Group::new(backend, "test").wait_timeout(50 * MS);
     let before = tokio::time::Instant::now();
@@ -137,11 +256,11 @@ async fn panic_of_codec_does_not_reach_caller() {
         group.put("key", &1).await.unwrap();
         let shared = group.run_with_source("key", || seven(MS)).await.unwrap();
         assert_eq!(shared, Shared { value: 7, source: Source::Uncoordinated(Uncoordinated::Unavailable) });
-        assert_eq!(group.engine.table.len(), 0);
+        assert_eq!(flights_and_reads(&group), (0, 0));
     }
 }
 
-/// Returns a caller with an inline driver that was polled once, on `runtime`.
+/// Returns a caller whose read was polled once, on `runtime`.
 fn host(runtime: &Runtime, group: &Group<u64>) -> impl Future + Unpin + use<> {
     let group = group.clone();
     let mut host = Box::pin(async move { group.run_with_source("key", || seven(MS)).await });
@@ -155,15 +274,18 @@ fn runtime() -> Runtime {
 }
 
 #[test]
-fn callers_run_their_own_work_after_runtime_of_inline_driver_is_shut_down() {
+fn caller_leads_after_runtime_of_first_read_is_shut_down() {
     let (gone, here) = (runtime(), runtime());
-    let group = Group::new(backend(), "test");
+    let backend = backend();
+    let memory = backend.memory.clone();
+    let group = Group::new(backend, "test");
     let host = host(&gone, &group);
     drop(gone);
     let shared = here.block_on(group.run_with_source("key", || seven(MS))).unwrap();
-    assert_eq!(shared, Shared { value: 7, source: Source::Uncoordinated(Uncoordinated::Unavailable) });
+    assert_eq!(shared, Shared { value: 7, source: Source::Led });
     drop(host);
-    assert_eq!(group.engine.table.len(), 0);
+    here.block_on(memory.drain(Duration::from_secs(60)));
+    assert_eq!(flights_and_reads(&group), (0, 0));
 }
 
 /// Returns a backend that records the runtime of each read.
@@ -182,7 +304,7 @@ fn recording_runtimes(places: &Arc<Mutex<Vec<Id>>>) -> Hooked {
 }
 
 #[test]
-fn inline_driver_is_spawned_on_runtime_of_its_timers() {
+fn read_moves_into_task_on_runtime_of_its_timers() {
     let (there, here) = (runtime(), runtime());
     let places = Arc::default();
     let group = Group::new(recording_runtimes(&places), "test");
@@ -220,10 +342,13 @@ async fn panic_of_clone_is_named_in_panic_of_caller() {
     for backend in [backend(), Hooked::new(Memory::new())] {
         let group = Group::with_codec(backend, "test", UnclonableCodec).ttl(Duration::from_secs(60));
         group.put("key", &Unclonable).await.unwrap();
-        let call =
-            tokio::spawn(
-                async move { group.run_with_source("key", || async { Ok::<_, Infallible>(Unclonable) }).await },
-            );
+        let run = || {
+            let group = group.clone();
+            tokio::spawn(async move { group.run("key", || async { Ok::<_, Infallible>(Unclonable) }).await })
+        };
+        // A caller that reads alone needs no clone.
+        let _first = run();
+        let call = run();
         let panic = call.await.unwrap_err().into_panic();
         let text = panic.downcast_ref::<&str>().expect("a panic with a text");
         assert!(text.contains("a `Clone` panicked"), "{text}");
