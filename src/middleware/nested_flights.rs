@@ -12,7 +12,7 @@ static FENCE: HeaderName = HeaderName::from_static("singleflight-fence");
 
 /// Adds a flight to the headers of its leader.
 pub(super) fn add_flight(headers: &mut HeaderMap, key: &Key, fence: Fence) {
-    let value = HeaderValue::try_from(format!("{}-{}", fence.0, short_hash(key)));
+    let value = HeaderValue::try_from(format!("{}-{:016x}", fence.0, short_hash(key)));
     headers.append(&FENCE, value.expect("digits are visible ASCII"));
 }
 
@@ -23,7 +23,7 @@ pub(super) fn flights(headers: &HeaderMap, key: &Key) -> Ancestors {
     if !headers.keys().any(|name| *name == FENCE) {
         return fences;
     }
-    let hash = short_hash(key);
+    let hash = format!("{:016x}", short_hash(key));
     let numbers = headers.get_all(&FENCE).iter().rev().filter_map(|line| Some(line.to_str().ok()?.rsplit(',')));
     let of_key = |flight: &str| flight.trim().split_once('-').filter(|(_, key)| *key == hash)?.0.parse().ok();
     let parsed = numbers.flatten().filter_map(of_key);
@@ -33,15 +33,25 @@ pub(super) fn flights(headers: &HeaderMap, key: &Key) -> Ancestors {
     fences
 }
 
-fn short_hash(key: &Key) -> String {
-    let mut hash = key.primary_digest().to_string();
-    hash.truncate(16);
-    hash
+/// Returns the first half of the digest as a number, which is formatted many times faster than its bytes.
+fn short_hash(key: &Key) -> u64 {
+    (u128::from_be_bytes(key.primary_digest().0) >> 64) as u64
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Fails if released replicas, which cut the text of the digest, would not recognize the header.
+    #[test]
+    fn header_contains_first_digits_of_digest() {
+        for part in 0..=u8::MAX {
+            let key = Key::builder("test").part([part]).finish();
+            let mut headers = HeaderMap::new();
+            add_flight(&mut headers, &key, Fence(7));
+            assert_eq!(headers[&FENCE], format!("7-{:.16}", key.digest().to_string()));
+        }
+    }
 
     #[test]
     fn last_flights_of_a_key_are_found() {
