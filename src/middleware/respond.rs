@@ -77,11 +77,38 @@ pub(super) fn replay<R: Body<Data = Bytes>>(
     if config.semantics.has_age() {
         match (age, time_in_cache) {
             (0, None) => drop(response.headers_mut().remove(AGE)),
-            (0, Some(_)) => drop(response.headers_mut().insert(AGE, HeaderValue::from_static("0"))),
-            (age, _) => drop(response.headers_mut().insert(AGE, HeaderValue::from(age))),
+            (age, _) => drop(response.headers_mut().insert(AGE, age_value(age))),
         }
     }
     response
+}
+
+/// Returns the value of `Age`. The ages of most hits are cut out of a static text, which saves them two allocations.
+fn age_value(seconds: u64) -> HeaderValue {
+    const NUMBERS: &str = {
+        const DIGITS: [u8; 3000] = {
+            let mut digits = [b'0'; 3000];
+            let mut number = 0;
+            while number < 1000 {
+                digits[3 * number] += (number / 100) as u8;
+                digits[3 * number + 1] += (number / 10 % 10) as u8;
+                digits[3 * number + 2] += (number % 10) as u8;
+                number += 1;
+            }
+            digits
+        };
+        let Ok(numbers) = str::from_utf8(&DIGITS) else { unreachable!() };
+        numbers
+    };
+
+    let length = match seconds {
+        0..10 => 1,
+        10..100 => 2,
+        100..1000 => 3,
+        _ => return HeaderValue::from(seconds),
+    };
+    let end = 3 * (seconds as usize + 1);
+    HeaderValue::from_static(&NUMBERS[end - length..end])
 }
 
 /// Returns 504 for a request that accepts only a cached response (RFC 9111 §5.2.1.7). A response that is made here has no
@@ -219,6 +246,13 @@ mod tests {
     use http_body_util::Full;
 
     use super::*;
+
+    #[test]
+    fn age_is_written_without_leading_zeros() {
+        for seconds in (0..1100).chain([u64::MAX]) {
+            assert_eq!(age_value(seconds), seconds.to_string());
+        }
+    }
 
     /// Fails if a fraction of a second is dropped, or if `Retry-After` is zero.
     #[test]
