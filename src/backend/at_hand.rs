@@ -8,6 +8,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use tokio::time::Instant;
 
 use super::Fence;
 
@@ -36,6 +37,8 @@ pub struct AtHand {
     pub(crate) fence: Fence,
     /// The time since it was stored.
     pub(crate) age: Duration,
+    /// The time of the lookup, if the backend has it. Reading the clock again would be a tenth of the cost of a hit.
+    pub(crate) now: Option<Instant>,
     pub(super) payload: Arc<KeptPayload>,
 }
 

@@ -175,7 +175,7 @@ impl Backend for Memory {
         let RecordInfo { fence, age, lifetimes } = entry.slot.get(now)?;
         let is_fresh = age < lifetimes.fresh && age <= fresh_until_refresh(&lifetimes, entry.cost);
         let payload = entry.payload.as_ref().filter(|_| is_fresh && !purges.is_purged(&entry.tags))?;
-        Some(AtHand { fence, age, payload: Arc::clone(payload) })
+        Some(AtHand { fence, age, now: None, payload: Arc::clone(payload) })
     }
 
     async fn begin(&self, key: &Key, begin: Begin) -> Result<Begun, BackendError> {

@@ -203,7 +203,7 @@ impl NearCache {
         }
         self.monitor.hit(now);
         let age = now.saturating_duration_since(copy.stored);
-        Some(AtHand { fence: copy.fence, age, payload: Arc::clone(&copy.payload) })
+        Some(AtHand { fence: copy.fence, age, now: Some(now), payload: Arc::clone(&copy.payload) })
     }
 
     fn remove(&self, key: &Key, copy: &Arc<NearCopy>) {

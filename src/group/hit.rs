@@ -83,13 +83,18 @@ impl<T: Clone + Send + Sync + 'static> Reader<T> {
 
     /// Returns the value of `key`, if it is fresh and in the memory of this process.
     pub(crate) fn local(&self, key: &Key) -> Option<Hit<T>> {
+        self.local_with_time(key).map(|(hit, _)| hit)
+    }
+
+    /// Also returns the time of the lookup, if the backend has read the clock for it.
+    pub(super) fn local_with_time(&self, key: &Key) -> Option<(Hit<T>, Option<Instant>)> {
         let found = self.backend.at_hand(key)?;
         if self.needs_new_value(key) {
             return None;
         }
 
         let value = found.value(|payload| self.codec.decode(payload).ok())?;
-        Some(Hit { value, age: found.age, fence: found.fence })
+        Some((Hit { value, age: found.age, fence: found.fence }, found.now))
     }
 
     /// Returns whether [`read`](Self::read) is likely to find a value. Otherwise the caller joins the flight of the key.

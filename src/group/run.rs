@@ -386,14 +386,15 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
             return Box::pin(async move { unshared.run(&key, work()).await }).await.map_err(StrictError::Work);
         }
 
-        let mut monitored = self.engine.monitor.request(|| "");
         let reader = &self.engine.reader;
+        if !strict && let Some((Hit { value, age, .. }, now)) = reader.local_with_time(&key) {
+            self.engine.monitor.local_hit(|| now.unwrap_or_else(Instant::now));
+            return Ok(Shared { value, source: Source::Hit { age } });
+        }
+
+        let mut monitored = self.engine.monitor.request(|| "");
         let mut waited = Duration::ZERO;
-        let read = if strict {
-            Read::Skipped
-        } else if let Some(hit) = reader.local(&key) {
-            Read::Fresh(hit)
-        } else if reader.expects_hit(&key) {
+        let read = if !strict && reader.expects_hit(&key) {
             let arrived = Instant::now();
             let read = reader.read(&key, self.config.options.wait_timeout).await;
             waited = arrived.elapsed();

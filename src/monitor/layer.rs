@@ -38,6 +38,22 @@ struct Named {
     is_muted: bool,
 }
 
+impl Named {
+    fn count_request(&self, outcome: RequestOutcome, now: Instant) {
+        if cfg!(not(feature = "__metrics")) {
+            return;
+        }
+
+        self.described.call_once(describe);
+        self.requests.increment(outcome, now, |outcome| {
+            let reason = outcome.reason().map(|reason| reason.replace([' ', '-'], "_"));
+            let labels =
+                [("layer", &*self.name), ("outcome", outcome.text()), ("reason", reason.as_deref().unwrap_or(""))];
+            Series::new("singleflight_requests_total", if reason.is_some() { &labels } else { &labels[..2] })
+        });
+    }
+}
+
 /// Counters by the value of their label. There are as many places as values.
 struct Cache<K, const N: usize>([OnceLock<(K, Series)>; N]);
 
@@ -100,6 +116,15 @@ impl Monitor {
             CountedRequest { monitor, started, target, header: None, claim: None }
         });
         Request { outcome: Some(RequestOutcome::Cancelled), counted }
+    }
+
+    /// Counts a call of a group that was a hit in this process. Unlike a [`Request`], it writes to no memory that threads share.
+    pub(crate) fn local_hit(&self, at: impl FnOnce() -> Instant) {
+        if IS_COUNTING {
+            let at = at();
+            self.0.count_request(RequestOutcome::Hit, at);
+            self.0.activity.count(RequestOutcome::Hit, None, &Default::default(), at);
+        }
     }
 
     /// Starts an execution: a call of the inner service, or the work of a group. Other requests can wait for `key`.
@@ -313,13 +338,8 @@ impl CountedRequest {
         if self.claim.as_ref().is_some_and(Claim::is_taken) {
             return;
         }
-        let Named { name, activity, requests, described, .. } = &*self.monitor.0;
-        described.call_once(describe);
-        requests.increment(outcome, self.started, |outcome| {
-            let reason = outcome.reason().map(|reason| reason.replace([' ', '-'], "_"));
-            let labels = [("layer", &**name), ("outcome", outcome.text()), ("reason", reason.as_deref().unwrap_or(""))];
-            Series::new("singleflight_requests_total", if reason.is_some() { &labels } else { &labels[..2] })
-        });
+        let Named { name, activity, .. } = &*self.monitor.0;
+        self.monitor.0.count_request(outcome, self.started);
         let is_short = matches!(outcome, RequestOutcome::Hit | RequestOutcome::Stale);
         let ended = if is_short { self.started } else { Instant::now() };
         activity.count(outcome, self.header.take(), &self.target, ended);

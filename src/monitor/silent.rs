@@ -47,6 +47,7 @@ impl Monitor {
         Execution
     }
 
+    pub(crate) fn local_hit(&self, _: impl FnOnce() -> Instant) {}
     pub(crate) fn early_refresh(&self) {}
     pub(crate) fn released(&self) {}
     pub(crate) fn cycle(&self) {}

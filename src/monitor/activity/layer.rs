@@ -1,6 +1,9 @@
 use std::{
     collections::{BTreeMap, VecDeque},
-    sync::{Mutex, MutexGuard, PoisonError, atomic::Ordering},
+    sync::{
+        Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicU64, AtomicUsize, Ordering},
+    },
     time::Duration,
 };
 
@@ -9,7 +12,6 @@ use tokio::time::Instant;
 use super::{
     causes::Causes,
     clock::{Clock, millis},
-    hits::Hits,
     paths::{Paths, Target, demand},
     report::{Counts, Flight, LayerCounts, MAX_STEPS, Report, SlowExecution, Subject},
 };
@@ -23,6 +25,9 @@ const MAX_FLIGHTS: usize = 200;
 
 /// The maximum number of slow executions.
 const MAX_SLOW: usize = 20;
+
+/// The number of counters for hits. Threads beyond it share one.
+const STRIPES: usize = 16;
 
 /// The activity of one layer or group on this replica.
 #[derive(Debug)]
@@ -101,7 +106,10 @@ impl LayerActivity {
             return;
         }
         let mut state = self.state();
-        state.add_hits(self.hits.take(step));
+        // Collecting the hits takes their counters away from all other threads, so it happens once per step.
+        if self.hits.step.load(Ordering::Relaxed) != step {
+            state.add_hits(self.hits.take(step));
+        }
         state.total.count_request(outcome);
         state.step(step).count_request(outcome);
         if let RequestOutcome::Bypassed(reason) = outcome {
@@ -225,5 +233,39 @@ impl State {
         }
         // A hit is counted at its start, which may belong to the step before.
         &mut self.history.back_mut().expect("a step was just added").1
+    }
+}
+
+/// The hits of one step. A hit takes less time than a lock or a counter that several threads want.
+#[derive(Debug, Default)]
+struct Hits {
+    step: AtomicU64,
+    counts: [Stripe; STRIPES],
+}
+
+/// A counter with its own cache lines. Processors fetch them in pairs.
+#[derive(Debug, Default)]
+#[repr(align(128))]
+struct Stripe(AtomicU64);
+
+impl Hits {
+    /// Counts a hit, unless it belongs to another step.
+    fn count(&self, step: u64) -> bool {
+        static THREADS: AtomicUsize = AtomicUsize::new(0);
+        thread_local! {
+            static STRIPE: usize = THREADS.fetch_add(1, Ordering::Relaxed) % STRIPES;
+        }
+
+        let is_same = self.step.load(Ordering::Relaxed) == step;
+        if is_same {
+            self.counts[STRIPE.with(|stripe| *stripe)].0.fetch_add(1, Ordering::Relaxed);
+        }
+        is_same
+    }
+
+    /// Returns the step and its hits, and starts with `next`. Only one thread may call this at a time.
+    fn take(&self, next: u64) -> (u64, u64) {
+        let step = self.step.swap(next, Ordering::Relaxed);
+        (step, self.counts.iter().map(|stripe| stripe.0.swap(0, Ordering::Relaxed)).sum())
     }
 }

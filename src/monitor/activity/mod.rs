@@ -2,7 +2,6 @@
 
 mod causes;
 mod clock;
-mod hits;
 mod layer;
 mod paths;
 mod report;
