@@ -1,8 +1,7 @@
 //! The running flights of this process, by key.
 
 use std::{
-    collections::{HashMap, HashSet, hash_map::RandomState},
-    hash::BuildHasher,
+    collections::{HashMap, HashSet, hash_map::Entry},
     sync::{Arc, Mutex, MutexGuard, PoisonError, Weak, atomic::Ordering},
     time::Duration,
 };
@@ -50,7 +49,6 @@ type Shard<T> = HashMap<Key, Arc<LocalFlight<T>>>;
 /// Locks are taken in one order: shard, then flight.
 pub(super) struct Table<T> {
     shards: [Mutex<Shard<T>>; SHARDS],
-    hasher: RandomState,
     /// The callers that joined a running flight.
     pub(super) waiters: Arc<Budget>,
     /// The flights whose work runs although all of its callers have left.
@@ -70,7 +68,6 @@ impl<T> Default for Table<T> {
         let [detached, refreshing] = [(); 2].map(|()| Budget::with_gauge("singleflight_detached"));
         Self {
             shards,
-            hasher: RandomState::new(),
             waiters,
             detached,
             refreshing,
@@ -89,7 +86,7 @@ impl<T> Table<T> {
 
     /// Locks the shard of a key. The variants of a key are in the same shard.
     fn shard(&self, key: &Key) -> MutexGuard<'_, Shard<T>> {
-        let shard = self.hasher.hash_one(key.primary()) as usize % SHARDS;
+        let shard = usize::from(key.primary_digest().0[0]) % SHARDS;
         self.shards[shard].lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -194,8 +191,10 @@ impl<T> Table<T> {
 
     /// Removes this flight only. The key may have another one by now.
     fn remove_from(shard: &mut Shard<T>, flight: &Arc<LocalFlight<T>>) {
-        if shard.get(&flight.key).is_some_and(|current| Arc::ptr_eq(current, flight)) {
-            shard.remove(&flight.key);
+        if let Entry::Occupied(current) = shard.entry(flight.key.clone())
+            && Arc::ptr_eq(current.get(), flight)
+        {
+            current.remove();
         }
     }
 
