@@ -15,7 +15,7 @@ use super::{
     answer::{Answer, EarlierPurges, Hit, Miss, Read, Source, Uncoordinated, Work},
     batch::Ticket,
     driver::Driver,
-    hit::Reader,
+    hit::HitReader,
     holder::NestedCall,
     limit::ExecutionLimit,
     limiter::Limiter,
@@ -51,7 +51,7 @@ const TRUST: Duration = Duration::from_millis(800);
 pub(crate) struct Engine<T> {
     pub(super) backend: AnyBackend,
     pub(super) codec: Arc<dyn Codec<T>>,
-    pub(crate) reader: Arc<Reader<T>>,
+    pub(crate) reader: Arc<HitReader<T>>,
     pub(super) table: Arc<Table<T>>,
     pub(super) unfinished: Arc<Unfinished>,
     pub(super) retries: Arc<RetryQueue>,
@@ -97,7 +97,7 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         backend.process_state().get::<Process>().add(&monitor, &table);
         let retries = backend.process_state().get();
         let (purges, tags): (_, Arc<TagsOf<T>>) = (backend.process_state().get(), Arc::new(|_| Vec::new()));
-        let reader = Arc::new(Reader::new(Arc::clone(&backend), Arc::clone(&codec)));
+        let reader = Arc::new(HitReader::new(Arc::clone(&backend), Arc::clone(&codec)));
         Self {
             backend,
             codec,
@@ -153,7 +153,7 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         self.coalesce_after(Read::Skipped, key, work, options, None)
     }
 
-    /// Like [`coalesce`](Self::coalesce), for a caller that has tried a [`Reader::read`]. `ticket` reports when the store has answered
+    /// Like [`coalesce`](Self::coalesce), for a caller that has tried a [`HitReader::read`]. `ticket` reports when the store has answered
     /// for this caller.
     pub(crate) async fn coalesce_after(
         &self,

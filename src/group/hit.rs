@@ -39,7 +39,7 @@ use crate::{
 const SHARDS: usize = 16;
 
 /// Finds the fresh values of one layer or group.
-pub(crate) struct Reader<T> {
+pub(crate) struct HitReader<T> {
     backend: AnyBackend,
     codec: Arc<dyn Codec<T>>,
     flights: Arc<Table<T>>,
@@ -49,15 +49,10 @@ pub(crate) struct Reader<T> {
 }
 
 /// The keys that this process is reading.
-struct Reads<T>([Mutex<HashMap<Key, Callers<T>>>; SHARDS]);
+type Reads<T> = [Mutex<HashMap<Key, Readers<T>>>; SHARDS];
 
-impl<T> Default for Reads<T> {
-    fn default() -> Self {
-        Self(Default::default())
-    }
-}
-
-enum Callers<T> {
+/// The callers of a key that is being read.
+enum Readers<T> {
     /// One caller, which polls its own read.
     Alone(Arc<Mutex<OwnRead>>),
     /// A task reads. These callers wait for its next read.
@@ -75,7 +70,7 @@ struct OwnRead {
     runtime: Option<Handle>,
 }
 
-impl<T: Clone + Send + Sync + 'static> Reader<T> {
+impl<T: Clone + Send + Sync + 'static> HitReader<T> {
     pub(super) fn new(backend: AnyBackend, codec: Arc<dyn Codec<T>>) -> Self {
         let state = backend.process_state();
         Self { flights: state.get(), reads: state.get(), retries: state.get(), purges: state.get(), backend, codec }
@@ -138,17 +133,17 @@ impl<T: Clone + Send + Sync + 'static> Reader<T> {
                 let read = Box::pin(Arc::clone(self).send(key.clone()));
                 let own = OwnRead { read: Some(read), waker: None, runtime: Handle::try_current().ok() };
                 let own = Arc::new(Mutex::new(own));
-                entry.insert(Callers::Alone(Arc::clone(&own)));
+                entry.insert(Readers::Alone(Arc::clone(&own)));
                 return Ok(FirstCaller { reader: self, key, own });
             }
         };
 
         let (sender, receiver) = oneshot::channel();
         match callers {
-            Callers::Waiting(waiting) => waiting.push(sender),
-            Callers::Alone(own) => {
+            Readers::Waiting(waiting) => waiting.push(sender),
+            Readers::Alone(own) => {
                 let own = Arc::clone(own);
-                *callers = Callers::Waiting(vec![sender]);
+                *callers = Readers::Waiting(vec![sender]);
                 // A task that cannot be spawned is dropped, and then locks the shard.
                 drop(shard);
                 self.take_over(key, &own);
@@ -231,15 +226,15 @@ impl<T: Clone + Send + Sync + 'static> Reader<T> {
     }
 }
 
-impl<T> Reader<T> {
-    fn shard(&self, key: &Key) -> MutexGuard<'_, HashMap<Key, Callers<T>>> {
-        lock(&self.reads.0[usize::from(key.digest().0[0]) % SHARDS])
+impl<T> HitReader<T> {
+    fn shard(&self, key: &Key) -> MutexGuard<'_, HashMap<Key, Readers<T>>> {
+        lock(&self.reads[usize::from(key.digest().0[0]) % SHARDS])
     }
 
     /// Returns the number of keys that are being read.
     #[cfg(all(test, feature = "json"))]
     pub(super) fn len(&self) -> usize {
-        self.reads.0.iter().map(|shard| lock(shard).len()).sum()
+        self.reads.iter().map(|shard| lock(shard).len()).sum()
     }
 }
 
@@ -258,7 +253,7 @@ impl OwnRead {
 
 /// The caller that found no read of its key in flight.
 struct FirstCaller<'a, T: Clone + Send + Sync + 'static> {
-    reader: &'a Arc<Reader<T>>,
+    reader: &'a Arc<HitReader<T>>,
     key: &'a Key,
     own: Arc<Mutex<OwnRead>>,
 }
@@ -269,7 +264,7 @@ impl<T: Clone + Send + Sync + 'static> Drop for FirstCaller<'_, T> {
         let mut shard = self.reader.shard(self.key);
         let Entry::Occupied(mut entry) = shard.entry(self.key.clone()) else { return };
         // After a takeover the entry belongs to the task, or already to a later caller.
-        if !matches!(entry.get(), Callers::Alone(own) if Arc::ptr_eq(own, &self.own)) {
+        if !matches!(entry.get(), Readers::Alone(own) if Arc::ptr_eq(own, &self.own)) {
             return;
         }
 
@@ -277,7 +272,7 @@ impl<T: Clone + Send + Sync + 'static> Drop for FirstCaller<'_, T> {
             entry.remove();
         } else {
             // The read continues. Otherwise each client that disconnects could leave another command with a server that hangs.
-            entry.insert(Callers::Waiting(Vec::new()));
+            entry.insert(Readers::Waiting(Vec::new()));
             drop(shard);
             self.reader.take_over(self.key, &self.own);
         }
@@ -286,7 +281,7 @@ impl<T: Clone + Send + Sync + 'static> Drop for FirstCaller<'_, T> {
 
 /// The task that reads one key as long as callers wait.
 struct SharedReads<T> {
-    reader: Arc<Reader<T>>,
+    reader: Arc<HitReader<T>>,
     key: Key,
     is_done: bool,
 }
@@ -317,7 +312,7 @@ impl<T: Clone + Send + Sync + 'static> SharedReads<T> {
     /// Takes the callers that have arrived so far. Without any, the next caller reads by itself again.
     fn next_callers(&mut self) -> Option<Vec<oneshot::Sender<Read<T>>>> {
         let mut shard = self.reader.shard(&self.key);
-        if let Some(Callers::Waiting(waiting)) = shard.get_mut(&self.key) {
+        if let Some(Readers::Waiting(waiting)) = shard.get_mut(&self.key) {
             waiting.retain(|caller| !caller.is_closed());
             if !waiting.is_empty() {
                 return Some(mem::take(waiting));
@@ -334,7 +329,7 @@ impl<T: Clone + Send + Sync + 'static> SharedReads<T> {
         let callers = self.reader.shard(&self.key).remove(&self.key);
         self.is_done = true;
 
-        if let Some(Callers::Waiting(waiting)) = callers {
+        if let Some(Readers::Waiting(waiting)) = callers {
             for caller in waiting {
                 let _ = caller.send(miss.clone());
             }

@@ -79,44 +79,44 @@ impl Clone for Delegated {
     }
 }
 
-/// The budgets of a process.
-#[derive(Default)]
-struct Budgets {
+/// What all layers over one backend handle share.
+#[derive(Clone, Default)]
+struct LayersState {
+    variants: Arc<Variants>,
+    refusals: Arc<Refusals>,
+    #[cfg(feature = "admin")]
+    known_variants: Arc<KnownVariants>,
+    storage: Arc<Storage>,
+    mirrors: Arc<Mirrors>,
     combined: Arc<Budget>,
     abandoned_changes: Arc<Budget>,
+    cancelled_changes: Arc<Mutex<HashSet<Key>>>,
 }
 
 impl Context {
     pub(crate) fn new(backend: impl Backend, config: Config) -> Self {
-        let variants = backend.process_state().get();
-        let refusals = backend.process_state().get();
-        #[cfg(feature = "admin")]
-        let known_variants = backend.process_state().get();
-        let budgets = backend.process_state().get::<Budgets>();
-        let storage = backend.process_state().get();
-        let mirrors = backend.process_state().get();
-        let abandoned_changes = Arc::clone(&budgets.abandoned_changes);
-        let cancelled_changes = backend.process_state().get();
+        let shared = Arc::unwrap_or_clone(backend.process_state().get::<LayersState>());
+
         let codec: Arc<dyn Codec<StoredResponse>> =
             if config.semantics.has_age() { Arc::new(CodecWithAge) } else { Arc::new(ResponseCodec) };
         let engine = Engine::new(Arc::new(backend), codec, &config.keys.layer);
         let engine = Arc::new(engine.with_tags(|response: &StoredResponse| response.tags().to_vec()));
-        let (delegated, monitor) = (Delegated::default(), engine.monitor.clone());
+
         Self {
             config,
-            monitor,
+            monitor: engine.monitor.clone(),
             causes: Arc::default(),
             engine,
-            variants,
-            refusals,
+            variants: shared.variants,
+            refusals: shared.refusals,
             #[cfg(feature = "admin")]
-            known_variants,
-            delegated,
-            storage,
-            mirrors,
-            combined: Arc::clone(&budgets.combined),
-            abandoned_changes,
-            cancelled_changes,
+            known_variants: shared.known_variants,
+            delegated: Delegated::default(),
+            storage: shared.storage,
+            mirrors: shared.mirrors,
+            combined: shared.combined,
+            abandoned_changes: shared.abandoned_changes,
+            cancelled_changes: shared.cancelled_changes,
         }
     }
 
