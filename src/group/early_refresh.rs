@@ -1,11 +1,8 @@
 //! The values that are refreshed before they expire.
 
-use std::{
-    collections::HashMap,
-    sync::{Mutex, PoisonError},
-};
+use std::{collections::HashMap, sync::Mutex};
 
-use crate::{backend::Fence, key::Digest};
+use crate::{backend::Fence, key::Digest, sync::lock};
 
 /// The number of requests for a value near its end after which it is refreshed.
 ///
@@ -23,7 +20,7 @@ pub(super) struct NearExpiry(Mutex<HashMap<Digest, (Fence, usize)>>);
 impl NearExpiry {
     /// Counts requests that have received the value with this fence. Returns `true` once per value, when it should be refreshed.
     pub(super) fn is_due(&self, key: Digest, fence: Fence, requests: usize) -> bool {
-        let mut counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = lock(&self.0);
         if counts.len() >= CAPACITY && !counts.contains_key(&key) {
             counts.clear();
         }

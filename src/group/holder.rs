@@ -7,7 +7,7 @@ use std::{
     future::Future,
     pin::pin,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, MutexGuard,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -19,7 +19,7 @@ use tokio::{
 };
 
 use super::limiter::{ExecutionPermit, Limiter};
-use crate::protocol::permits::Priority;
+use crate::{protocol::permits::Priority, sync::lock};
 
 /// The permit of running work, as its nested calls find it.
 pub(super) struct Holder {
@@ -51,7 +51,7 @@ pub(super) struct NestedCall {
 
 impl Holder {
     fn state(&self) -> MutexGuard<'_, HolderState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 
     /// Returns the permit for good, if it is one of this limit.

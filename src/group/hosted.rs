@@ -8,7 +8,7 @@ use std::{
     mem,
     panic::{AssertUnwindSafe, catch_unwind},
     pin::Pin,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     task::{Context, Poll, Wake, Waker},
     time::Duration,
 };
@@ -16,6 +16,7 @@ use std::{
 use tokio::{runtime::Handle, time::Instant};
 
 use super::answer::{Panic, WorkResult};
+use crate::sync::lock;
 
 /// The time between two looks at the host.
 const LOOK: Duration = Duration::from_millis(250);
@@ -154,7 +155,7 @@ impl<T> Drop for Host<T> {
 
 impl<T> Slot<T> {
     fn state(&self) -> MutexGuard<'_, State<T>> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 
     /// Sets the stage after a poll, unless the work was cancelled meanwhile. Ready if there will be no further poll.

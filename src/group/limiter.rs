@@ -6,7 +6,7 @@ use std::{
     future::{Future, pending},
     panic::RefUnwindSafe,
     pin::Pin,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    sync::{Arc, Mutex, MutexGuard, Weak},
     task::{Context, Poll, ready},
     time::Duration,
 };
@@ -26,6 +26,7 @@ use crate::{
         permits::{Grant, Leases, Priority, Reply, Share, Ticket},
         time::{self, Local},
     },
+    sync::lock,
 };
 
 /// The clock of a limiter starts here, because a caller can have arrived before it existed.
@@ -80,7 +81,7 @@ impl Limiter {
         let executions = limit.executions as u64;
 
         let limiters = backend.process_state().get::<Limiters>();
-        let mut limiters = limiters.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut limiters = lock(&limiters.0);
         limiters.retain(|_, limiter| limiter.strong_count() > 0);
         let limiter =
             limiters.get(&name).and_then(Weak::upgrade).unwrap_or_else(|| Self::new(backend, &name, executions));
@@ -171,7 +172,7 @@ impl fmt::Debug for Limiter {
 
 impl Shared {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 
     fn local(&self, at: Instant) -> time::Instant<Local> {

@@ -4,7 +4,7 @@ use std::{
     future::Future,
     mem,
     pin::Pin,
-    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak, atomic::AtomicBool},
+    sync::{Arc, Mutex, MutexGuard, OnceLock, Weak, atomic::AtomicBool},
     task::{Context, Poll, Waker, ready},
     time::Duration,
 };
@@ -29,6 +29,7 @@ use crate::{
         flight::{Attempt, CallerId, Flight, Input, Timing},
         time::{Instant, Local},
     },
+    sync::lock,
 };
 
 /// One flight of this process.
@@ -255,7 +256,7 @@ impl<T> LocalFlight<T> {
     }
 
     pub(super) fn state(&self) -> MutexGuard<'_, State<T>> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 
     /// Changes the state, passes the input to the flight, and wakes the driver if it has something to do.

@@ -3,11 +3,11 @@
 use std::{
     collections::{BTreeMap, HashSet},
     future::Future,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
 };
 
 use super::holder::Holder;
-use crate::key::Key;
+use crate::{key::Key, sync::lock};
 
 tokio::task_local! {
     static LED: LedKeys;
@@ -131,7 +131,7 @@ impl LedKeys {
 
 impl Waits {
     fn flights(&self) -> MutexGuard<'_, BTreeMap<usize, (Arc<Self>, usize)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 }
 

@@ -1,9 +1,6 @@
 //! The engine's side of the [cache for outages](OutageCache): reading copies, keeping results, and refreshing stale copies.
 
-use std::{
-    sync::{Arc, PoisonError},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use tokio::time::{Instant, timeout};
 
@@ -25,6 +22,7 @@ use crate::{
     codec::Codec,
     key::Key,
     protocol::{flight::WorkOutcome, permits::Priority},
+    sync::lock,
 };
 
 /// The cache for outages, for the values of one engine.
@@ -175,7 +173,7 @@ impl<T: Clone + Send + Sync + 'static> FlightCopies<T> {
 
 impl<T: Clone + Send + Sync + 'static> Refresh<T> {
     fn start(copies: &Arc<Copies<T>>, key: &Key) -> Option<Self> {
-        let is_new = copies.table.outage_refreshes.lock().unwrap_or_else(PoisonError::into_inner).insert(key.clone());
+        let is_new = lock(&copies.table.outage_refreshes).insert(key.clone());
         is_new.then(|| Self { copies: Arc::clone(copies), key: key.clone(), has_failed: false })
     }
 
@@ -219,6 +217,6 @@ impl<T> Drop for Refresh<T> {
         if self.has_failed {
             self.copies.table.refresh_pauses.failed(self.key.digest(), Duration::ZERO);
         }
-        self.copies.table.outage_refreshes.lock().unwrap_or_else(PoisonError::into_inner).remove(&self.key);
+        lock(&self.copies.table.outage_refreshes).remove(&self.key);
     }
 }

@@ -7,7 +7,7 @@
 use std::{
     collections::{BTreeSet, HashMap},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, MutexGuard,
         atomic::{AtomicUsize, Ordering},
     },
 };
@@ -18,6 +18,7 @@ use crate::{
     backend::{AnyBackend, BackendError, Backoff, ErrorKind, Purge, Tag, Tags, Unfinished},
     key::Key,
     monitor::retry_overflow,
+    sync::lock,
 };
 
 /// The greatest number of keys and tags in the queue. Further ones become a purge of everything.
@@ -206,7 +207,7 @@ impl RetryQueue {
     }
 
     fn queue(&self) -> MutexGuard<'_, Queue> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.queue)
     }
 }
 

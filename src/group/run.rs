@@ -5,7 +5,7 @@ use std::{
     hash::Hash,
     panic::resume_unwind,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -29,6 +29,7 @@ use crate::{
     backend::{BackendError, Lifetimes, Record},
     key::Key,
     monitor::{ExecutionResult, RequestOutcome, in_current_span, invalidation},
+    sync::lock,
 };
 
 /// Coalesces concurrent calls with the same key into one execution, across all replicas.
@@ -291,7 +292,7 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
             move |ids| async move {
                 let query = || {
                     start.inspect(QueryStart::set);
-                    load.lock().unwrap_or_else(PoisonError::into_inner)(ids)
+                    lock(&load)(ids)
                 };
                 with_permit(&config.options, query).await.expect("only strict calls are refused")
             }
@@ -303,7 +304,7 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
         while !ids.is_empty() {
             let mut missing: Vec<K> = ids.drain(..ids.len().min(MAX_BATCH)).collect();
             if let Some(unshared) = self.unshared() {
-                let query = |ids| without_permit.lock().unwrap_or_else(PoisonError::into_inner)(ids);
+                let query = |ids| lock(&without_permit)(ids);
                 values.extend(unshared.run_many(missing, |id| self.key(id), query).await?);
                 continue;
             }

@@ -2,7 +2,7 @@
 
 use std::{
     collections::{HashMap, HashSet, hash_map::Entry},
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak, atomic::Ordering},
+    sync::{Arc, Mutex, MutexGuard, Weak, atomic::Ordering},
     time::Duration,
 };
 
@@ -25,6 +25,7 @@ use crate::{
         flight::{CallerId, Input},
         time::Instant,
     },
+    sync::lock,
 };
 #[cfg(feature = "admin")]
 use crate::{key::Digest, monitor::WaitingRequests};
@@ -87,7 +88,7 @@ impl<T> Table<T> {
     /// Locks the shard of a key. The variants of a key are in the same shard.
     fn shard(&self, key: &Key) -> MutexGuard<'_, Shard<T>> {
         let shard = usize::from(key.primary_digest().0[0]) % SHARDS;
-        self.shards[shard].lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.shards[shard])
     }
 
     /// Joins the flight of `key`, or starts one. Returns `true` for a new flight, which needs a driver. Returns the work if
@@ -201,14 +202,14 @@ impl<T> Table<T> {
     /// Returns the number of running flights.
     #[cfg(all(test, feature = "json"))]
     pub(super) fn len(&self) -> usize {
-        self.shards.iter().map(|shard| shard.lock().unwrap_or_else(PoisonError::into_inner).len()).sum()
+        self.shards.iter().map(|shard| lock(shard).len()).sum()
     }
 }
 
 #[cfg(feature = "admin")]
 impl<T: Send + Sync> WaitingRequests for Table<T> {
     fn waiting(&self) -> Vec<(Digest, usize)> {
-        let shards = self.shards.iter().map(|shard| shard.lock().unwrap_or_else(PoisonError::into_inner));
+        let shards = self.shards.iter().map(|shard| lock(shard));
         let flights: Vec<_> = shards.flat_map(|shard| shard.values().cloned().collect::<Vec<_>>()).collect();
         flights.into_iter().map(|flight| (flight.key.digest(), flight.state().waiting())).collect()
     }

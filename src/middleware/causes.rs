@@ -1,9 +1,6 @@
 //! Names the headers, cookies and methods that keep a layer from saving work, each with the setting that mends it.
 
-use std::{
-    collections::HashMap,
-    sync::{Mutex, PoisonError},
-};
+use std::{collections::HashMap, sync::Mutex};
 
 use http::{
     HeaderMap, HeaderName,
@@ -26,6 +23,7 @@ use crate::{
     key::Digest,
     monitor::{Hints, Inspections, Severity},
     semantics::grpc::message::{is_grpc, is_grpc_web},
+    sync::lock,
 };
 
 /// The maximum length of a name in the log.
@@ -167,7 +165,7 @@ impl Causes {
     }
 
     fn has_changed(&self, uri: Digest, name: &HeaderName, hash: u64) -> bool {
-        let mut values = self.values.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut values = lock(&self.values);
         if values.len() >= MAX_VALUES {
             values.clear();
         }

@@ -3,7 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     panic::{AssertUnwindSafe, catch_unwind},
-    sync::{Arc, Mutex, PoisonError, Weak},
+    sync::{Arc, Mutex, Weak},
     time::Duration,
 };
 
@@ -28,6 +28,7 @@ use crate::{
     group::StoredValue,
     key::Key,
     semantics::{cache_control::RequestDirectives, freshness::Reuse},
+    sync::lock,
 };
 
 /// The layers over the clones of one backend handle. It does not keep them alive.
@@ -69,7 +70,7 @@ impl Layers {
     /// Adds the layer of a new service.
     pub(super) fn add(context: &Arc<Context>) {
         let layers = context.engine.process_state().get::<Self>();
-        let mut layers = layers.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut layers = lock(&layers.0);
         layers.retain(|layer| layer.strong_count() > 0);
         let context = Arc::downgrade(context);
         if !layers.iter().any(|layer| layer.ptr_eq(&context)) {
@@ -78,7 +79,7 @@ impl Layers {
     }
 
     fn living(&self) -> Vec<Arc<Context>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).iter().filter_map(Weak::upgrade).collect()
+        lock(&self.0).iter().filter_map(Weak::upgrade).collect()
     }
 
     /// Returns the state of a page in each layer. Layers with the same name share their responses, so the best state counts.

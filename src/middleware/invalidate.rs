@@ -5,7 +5,7 @@ use std::{
     panic::{AssertUnwindSafe, catch_unwind},
     pin::Pin,
     sync::{
-        Arc, PoisonError,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
     task::{Context as TaskContext, Poll},
@@ -52,6 +52,7 @@ use crate::{
     semantics::{
         freshness::ResponseTime, grpc::message::is_grpc, shareable::is_stream, tags::CACHE_GROUP_INVALIDATION,
     },
+    sync::lock,
 };
 
 /// The URI of a request that may change it.
@@ -133,7 +134,7 @@ impl Target {
     /// Any client can cause this, so it happens once a second at most.
     async fn invalidate_after_cancellation(&self) {
         let Some(key) = self.key_of(|_| {}) else { return };
-        let cancelled = || self.context.cancelled_changes.lock().unwrap_or_else(PoisonError::into_inner);
+        let cancelled = || lock(&self.context.cancelled_changes);
         if cancelled().insert(key.clone()) {
             sleep(Duration::from_secs(1)).await;
             cancelled().remove(&key);

@@ -5,7 +5,7 @@
 
 use std::{
     future::{Future, poll_fn},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     task::{Poll, Waker},
 };
 
@@ -15,6 +15,7 @@ use crate::{
     key::Key,
     monitor::{Claim, Execution, IS_COUNTING},
     semantics::grpc::message::is_grpc,
+    sync::lock,
 };
 
 /// The layers that lead a flight with a request. They are in its extensions, the outermost first.
@@ -87,7 +88,7 @@ impl Drop for OuterFlight {
 
 impl Handover {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 
     /// Asks the outer layer to end its flight, and waits until it has done so.

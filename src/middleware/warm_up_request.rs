@@ -1,7 +1,7 @@
 //! The mark of requests that fill the cache: see [`WarmUp`](super::WarmUp).
 
 use std::{
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -17,7 +17,10 @@ use super::{
     outcome::BypassReason,
     response::{caching::refusal, stored::StoredResponse},
 };
-use crate::group::{Options, Work, WorkResult};
+use crate::{
+    group::{Options, Work, WorkResult},
+    sync::lock,
+};
 
 /// The time for which a warm-up waits for a store that does not answer. A new process may still connect to it.
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -49,12 +52,12 @@ impl WarmUpRequest {
 
     /// Returns the result, if the request was coalesced.
     pub(super) fn result(&self) -> Option<Cached> {
-        self.result.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        lock(&self.result).clone()
     }
 
     fn set(&self, result: Cached) {
-        *self.result.lock().unwrap_or_else(PoisonError::into_inner) = Some(result);
-        *self.unavailable_since.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *lock(&self.result) = Some(result);
+        *lock(&self.unavailable_since) = None;
     }
 
     /// Lets the request wait until its response is stored. It does not run if that is not possible, or if it would only refresh a
@@ -69,8 +72,7 @@ impl WarmUpRequest {
 
     /// Waits if the store did not answer. Returns whether the request should try again.
     pub(super) async fn waits_after(&self, reason: BypassReason) -> bool {
-        let since =
-            || *self.unavailable_since.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert_with(Instant::now);
+        let since = || *lock(&self.unavailable_since).get_or_insert_with(Instant::now);
         let waits = reason == BypassReason::BackendUnavailable && since().elapsed() < PATIENCE;
         if waits {
             sleep(PAUSE).await;

@@ -5,7 +5,7 @@ use std::{
     fmt,
     future::Future,
     pin::Pin,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     task::{Context, Poll, ready},
     time::Duration,
 };
@@ -23,6 +23,7 @@ use super::{
     metrics::{Series, describe},
     outages::Outages,
 };
+use crate::sync::lock;
 
 /// The time between two checks if replicas share results again.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -56,15 +57,15 @@ type Connections = BTreeMap<(Arc<str>, &'static str), Option<String>>;
 
 impl BackendMonitor {
     fn outages(&self) -> MutexGuard<'_, Outages> {
-        self.0.outages.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0.outages)
     }
 
     fn connections(&self) -> MutexGuard<'_, Connections> {
-        self.0.connections.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0.connections)
     }
 
     fn broken(&self) -> MutexGuard<'_, BTreeSet<String>> {
-        self.0.broken.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0.broken)
     }
 
     /// Counts a failure because of which a request did not use Redis.
@@ -127,7 +128,7 @@ impl BackendMonitor {
 
     /// Applies a change, and warns once of a risky policy.
     fn check_eviction(&self, change: impl FnOnce(&mut Eviction)) {
-        let mut eviction = self.0.eviction.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut eviction = lock(&self.0.eviction);
         change(&mut eviction);
         let Some((address, policy)) = eviction.server.clone() else { return };
         let (risk, advice) = if eviction.has_idempotency_keys {

@@ -3,13 +3,14 @@
 use std::{
     collections::HashMap,
     fmt::Display,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
 use tokio::time::Instant;
 
 use super::{log::log, metrics::Series};
+use crate::sync::lock;
 
 /// The time between two warnings about one operation of one group.
 const INTERVAL: Duration = Duration::from_secs(60);
@@ -60,7 +61,7 @@ impl CodecMonitor {
     fn is_warning_due(&self, operation: &'static str) -> bool {
         let now = Instant::now();
         let cause = (Arc::clone(&self.group), operation);
-        let mut warnings = self.warnings.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut warnings = lock(&self.warnings.0);
         let is_recent = |last: &Instant| now.duration_since(*last) < INTERVAL;
         if warnings.get(&cause).is_some_and(is_recent) {
             return false;

@@ -3,7 +3,7 @@
 use std::{
     collections::{HashMap, VecDeque},
     hash::{BuildHasher, RandomState},
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::{Mutex, MutexGuard},
     time::Duration,
 };
 
@@ -13,6 +13,7 @@ use tokio::{
 };
 
 use super::activity::Report;
+use crate::sync::lock;
 
 /// The time between two questions, for all pages on this replica together.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -47,7 +48,7 @@ struct State {
 
 impl Fleet {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 
     /// Returns the reports of the other replicas with their ages. `ask` sends them a question, unless the last one is recent.

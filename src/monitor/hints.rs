@@ -5,13 +5,15 @@ use std::{
     fmt,
     hash::{BuildHasher, Hash, RandomState},
     sync::{
-        Mutex, PoisonError,
+        Mutex,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
 };
 
 use tokio::time::Instant;
+
+use crate::sync::lock;
 
 /// The number of requests that are all inspected.
 const FIRST: u64 = 256;
@@ -80,7 +82,7 @@ impl Hints {
     }
 
     fn is_new(&self, cause: u64) -> bool {
-        let mut written = self.written.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut written = lock(&self.written);
         if written.causes.contains(&cause) {
             return false;
         }

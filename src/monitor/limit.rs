@@ -1,13 +1,14 @@
 //! Reports the permits and the queue of a limit of executions.
 
 use std::{
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
 use tokio::time::Instant;
 
 use super::{log::log, metrics::Series, outcome::LimitUsage, repeats::Repeats};
+use crate::sync::lock;
 
 /// The metrics and the log of one limit in this process.
 pub(crate) struct LimitMonitor(pub(super) Arc<NamedLimit>);
@@ -42,7 +43,7 @@ impl LimitMonitor {
         for (gauge, value) in [(permits, usage.limit), (in_use, usage.held), (queue, usage.queued)] {
             gauge.frequent_gauge(now).set(value as f64);
         }
-        *self.0.usage.lock().unwrap_or_else(PoisonError::into_inner) = usage;
+        *lock(&self.0.usage) = usage;
 
         if let Some(share) = usage.alone
             && usage.held > 0

@@ -6,7 +6,7 @@ use std::{
     env, fs,
     hash::{BuildHasher, RandomState},
     process,
-    sync::{Arc, Mutex, PoisonError, Weak},
+    sync::{Arc, Mutex, Weak},
 };
 
 use tokio::time::Instant;
@@ -19,7 +19,7 @@ use super::{
     limit::{LimitMonitor, NamedLimit},
     shadow::ShadowMonitor,
 };
-use crate::key::Digest;
+use crate::{key::Digest, sync::lock};
 
 /// The requests of this process that wait for a flight, by the digest of its key.
 pub(crate) trait WaitingRequests: Send + Sync {
@@ -117,7 +117,7 @@ impl Process {
             report.waiting.extend(waiting.map(|(key, waiting)| (key.to_string(), waiting as u64)));
         }
         for limit in living(&self.limits) {
-            let usage = *limit.usage.lock().unwrap_or_else(PoisonError::into_inner);
+            let usage = *lock(&limit.usage);
             let (name, alone) = (limit.name.to_string(), usage.alone.is_some());
             report.limits.push(Limit { name, permits: usage.limit, in_use: usage.held, queued: usage.queued, alone });
         }
@@ -128,7 +128,7 @@ impl Process {
 }
 
 fn register<T: ?Sized>(all: &Mutex<Vec<Weak<T>>>, new: Weak<T>) {
-    let mut all = all.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut all = lock(all);
     all.retain(|known| known.strong_count() > 0);
     if !all.iter().any(|known| known.ptr_eq(&new)) {
         all.push(new);
@@ -136,7 +136,7 @@ fn register<T: ?Sized>(all: &Mutex<Vec<Weak<T>>>, new: Weak<T>) {
 }
 
 fn living<T: ?Sized>(all: &Mutex<Vec<Weak<T>>>) -> Vec<Arc<T>> {
-    all.lock().unwrap_or_else(PoisonError::into_inner).iter().filter_map(Weak::upgrade).collect()
+    lock(all).iter().filter_map(Weak::upgrade).collect()
 }
 
 /// Returns the name of this machine, which is that of the pod or container if there is one.

@@ -1,10 +1,8 @@
-use std::{
-    collections::HashMap,
-    sync::{Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::HashMap, sync::Mutex, time::Duration};
 
 use tokio::time::Instant;
+
+use crate::sync::lock;
 
 /// A message is written again if its cause has been absent for this time.
 const QUIET: Duration = Duration::from_secs(10);
@@ -30,7 +28,7 @@ impl Repeats {
     /// Records a cause. Returns whether its message should be written.
     pub(super) fn is_new(&self, message: &str) -> bool {
         let now = Instant::now();
-        let mut messages = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut messages = lock(&self.0);
         let messages = messages.get_or_insert_default();
         if let Some(last) = messages.get_mut(message) {
             let is_new = now.duration_since(last.seen) >= QUIET || now.duration_since(last.written) >= INTERVAL;

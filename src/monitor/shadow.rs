@@ -14,6 +14,7 @@ use tokio::{
 #[cfg(feature = "admin")]
 use super::activity::Prediction;
 use super::{log::log, metrics::Series, outcome::Mismatch};
+use crate::sync::lock;
 
 /// The maximum number of routes that are derived from paths, which clients can invent.
 const MAX_DERIVED_ROUTES: usize = 100;
@@ -121,7 +122,7 @@ impl ShadowMonitor {
     /// Counts a request that is not observed, because `limit` others are.
     pub(crate) fn skipped(&self, limit: usize) {
         Series::new("singleflight_shadow_skipped_total", &[("layer", &self.layer)]).counter().increment(1);
-        if is_due(&mut self.skipped.lock().unwrap_or_else(PoisonError::into_inner)) {
+        if is_due(&mut lock(&self.skipped)) {
             log!(
                 WARN,
                 "shadow mode of {:?} observes {limit} requests at a time and skips further ones, so it predicts too low an offload \
@@ -173,7 +174,7 @@ impl ShadowRoute {
     }
 
     fn findings(&self) -> MutexGuard<'_, Findings> {
-        self.0.findings.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0.findings)
     }
 
     fn mismatches(&self, is_concurrent: bool) -> Series {

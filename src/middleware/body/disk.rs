@@ -8,14 +8,17 @@ use std::{
     fs::File,
     io,
     path::Path,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    sync::{Arc, Mutex, Weak},
     time::Duration,
 };
 
 use bytes::Bytes;
 use tokio::{runtime::Handle, sync::Semaphore, task::spawn_blocking, time::Instant};
 
-use crate::group::{Budget, Permit};
+use crate::{
+    group::{Budget, Permit},
+    sync::lock,
+};
 
 /// The size of a block. Each client that reads from the disk has one in memory.
 pub(super) const BLOCK: usize = 128 << 10;
@@ -76,12 +79,12 @@ impl Disk {
 
     /// Returns whether a write has failed recently.
     pub(super) fn is_failing(&self) -> bool {
-        locked(&self.failed_at).is_some_and(|at| at.elapsed() < DISTRUST)
+        lock(&self.failed_at).is_some_and(|at| at.elapsed() < DISTRUST)
     }
 
     /// Returns the right to write one block, unless the disk is full or has just failed.
     pub(super) fn reserve(&self, limit: usize) -> Option<Permit> {
-        let is_paused = locked(&self.failed_at).is_some_and(|at| at.elapsed() < PAUSE);
+        let is_paused = lock(&self.failed_at).is_some_and(|at| at.elapsed() < PAUSE);
         let mut permit = self.used.hold();
         (!is_paused && permit.grow(BLOCK, limit)).then_some(permit)
     }
@@ -100,7 +103,7 @@ impl Disk {
 
         let written = written.await.unwrap_or_else(|error| Err(error.into()));
         if written.is_err() {
-            *locked(&self.failed_at) = Some(Instant::now());
+            *lock(&self.failed_at) = Some(Instant::now());
         }
         written
     }
@@ -108,7 +111,7 @@ impl Disk {
 
 /// Returns the file in a directory, and creates it if no block is in use.
 fn open(files: &Mutex<HashMap<Directory, Weak<BlockFile>>>, directory: Directory) -> io::Result<Arc<BlockFile>> {
-    let mut files = locked(files);
+    let mut files = lock(files);
     if let Some(file) = files.get(&directory).and_then(Weak::upgrade) {
         return Ok(file);
     }
@@ -122,7 +125,7 @@ fn open(files: &Mutex<HashMap<Directory, Weak<BlockFile>>>, directory: Directory
 impl Block {
     fn write(file: &Arc<BlockFile>, permit: Permit, pieces: &[Bytes]) -> io::Result<Self> {
         let offset = {
-            let mut offsets = locked(&file.offsets);
+            let mut offsets = lock(&file.offsets);
             offsets.free.pop().unwrap_or_else(|| {
                 offsets.end += BLOCK as u64;
                 offsets.end - BLOCK as u64
@@ -151,7 +154,7 @@ impl Block {
 
 impl Drop for Block {
     fn drop(&mut self) {
-        locked(&self.file.offsets).free.push(self.offset);
+        lock(&self.file.offsets).free.push(self.offset);
     }
 }
 
@@ -183,7 +186,7 @@ impl BlockFile {
     /// All users of the file share its position, so they take turns.
     #[cfg(not(unix))]
     fn at(&self, offset: u64, transfer: impl FnOnce(&File) -> io::Result<()>) -> io::Result<()> {
-        let _turn = locked(&self.offsets);
+        let _turn = lock(&self.offsets);
         io::Seek::seek(&mut self.file(), io::SeekFrom::Start(offset))?;
         transfer(self.file())
     }
@@ -197,8 +200,4 @@ impl Drop for BlockFile {
             runtime.spawn_blocking(move || drop(file));
         }
     }
-}
-
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

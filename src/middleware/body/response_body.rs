@@ -4,7 +4,7 @@ use std::{
     fmt,
     ops::Range,
     pin::Pin,
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::Mutex,
     task::{Context, Poll, ready},
 };
 
@@ -28,6 +28,7 @@ use crate::{
     group::WaiterHandle,
     middleware::response::{semantics::deadline_trailers, stored::StoredResponse},
     monitor::{StreamEvent, stream},
+    sync::lock,
 };
 
 /// The body of a response from [`Singleflight`](super::super::Singleflight).
@@ -160,7 +161,7 @@ impl<B: Body<Data = Bytes, Error: Into<BoxError>>> Body for ResponseBody<B> {
             Kind::Untouched(body) | Kind::Tapped(body, _) => body.is_end_stream(),
             Kind::Complete { data, trailers } => data.is_empty() && trailers.is_none(),
             Kind::Led { reader, .. } => reader.is_at_end(),
-            Kind::Following(follower) => locked(follower).is_end_stream(),
+            Kind::Following(follower) => lock(follower).is_end_stream(),
             // After an error this is `false`. Otherwise a server would send a body that failed at its start as an empty one.
             Kind::Rest(rest) => rest.as_ref().is_some_and(Body::is_end_stream),
         }
@@ -173,7 +174,7 @@ impl<B: Body<Data = Bytes, Error: Into<BoxError>>> Body for ResponseBody<B> {
             // A server declares an exact length, and HTTP/1 has trailers only after a body without one.
             Kind::Complete { data, trailers: Some(_) } => at_least(data.len() as u64),
             Kind::Led { reader, .. } => reader.size_hint(),
-            Kind::Following(follower) => locked(follower).size_hint(),
+            Kind::Following(follower) => lock(follower).size_hint(),
             Kind::Rest(rest) => rest.as_ref().map_or_else(SizeHint::new, Body::size_hint),
         }
     }
@@ -197,7 +198,7 @@ impl<B: Body<Data = Bytes, Error: Into<BoxError>>> Kind<B> {
             KindProjection::Complete { trailers, .. } => {
                 Poll::Ready(trailers.take().map(|trailers| Ok(Frame::trailers(trailers))))
             }
-            KindProjection::Following(follower) => locked(follower).poll_frame(cx),
+            KindProjection::Following(follower) => lock(follower).poll_frame(cx),
             KindProjection::Led { reader, rest, .. } => match ready!(reader.poll_next(cx, MAX_FRAME)) {
                 Next::Data(data) => Poll::Ready(Some(Ok(Frame::data(data)))),
                 Next::Trailers(trailers) => Poll::Ready(Some(Ok(Frame::trailers(trailers)))),
@@ -224,10 +225,6 @@ impl<B: Body<Data = Bytes, Error: Into<BoxError>>> Kind<B> {
             },
         }
     }
-}
-
-fn locked(follower: &Mutex<Follower>) -> MutexGuard<'_, Follower> {
-    follower.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Returns an empty body, for middleware that answers instead of the inner service.

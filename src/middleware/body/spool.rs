@@ -12,7 +12,7 @@ mod tests;
 use std::{
     collections::{BTreeMap, VecDeque, btree_map::Entry},
     mem,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     task::Waker,
 };
 
@@ -25,7 +25,7 @@ use super::{
     disk::{BLOCK, Block},
     frames::at_least,
 };
-use crate::group::Permit;
+use crate::{group::Permit, sync::lock};
 
 /// With this many parts, small chunks are merged. A part takes more memory than a token of a model, and may pin a larger buffer.
 const MANY_PARTS: usize = 256;
@@ -155,7 +155,7 @@ impl Drop for Hold {
 
 impl Spool {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 
     /// Adds a chunk that is not empty. `remaining` is the size of the part after it.

@@ -4,7 +4,7 @@ use std::{
     collections::HashSet,
     fmt,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -36,6 +36,7 @@ use crate::{
     },
     monitor::Monitor,
     semantics::freshness::Freshness,
+    sync::lock,
 };
 
 /// A page that is fresh for a second is often requested again a few seconds later.
@@ -144,13 +145,12 @@ impl Context {
     /// Remembers that an inner layer handles requests for this key.
     pub(super) fn delegate(&self, base: &Key) {
         self.delegated.has_any.store(true, Ordering::Relaxed);
-        self.delegated.keys.lock().unwrap_or_else(PoisonError::into_inner).insert(base.primary().clone(), ());
+        lock(&self.delegated.keys).insert(base.primary().clone(), ());
     }
 
     /// Returns whether an inner layer handles requests for this key.
     pub(super) fn is_delegated(&self, base: &Key) -> bool {
-        let is_known =
-            || self.delegated.keys.lock().unwrap_or_else(PoisonError::into_inner).get(base.primary()).is_some();
+        let is_known = || lock(&self.delegated.keys).get(base.primary()).is_some();
         self.delegated.has_any.load(Ordering::Relaxed) && is_known()
     }
 

@@ -1,9 +1,6 @@
 //! The variants of URIs that this process has stored, for the live page.
 
-use std::{
-    collections::VecDeque,
-    sync::{Mutex, PoisonError},
-};
+use std::{collections::VecDeque, sync::Mutex};
 
 use http::{HeaderMap, uri::Authority};
 
@@ -11,6 +8,7 @@ use super::recent::Recent;
 use crate::{
     key::Key,
     middleware::{request::header_kind::is_identity, response::selection::Selection},
+    sync::lock,
 };
 
 /// The maximum number of variants for one URI.
@@ -42,7 +40,7 @@ impl KnownVariants {
         headers: &HeaderMap,
     ) {
         if let Some(host) = host {
-            let mut hosts = self.hosts.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut hosts = lock(&self.hosts);
             hosts.retain(|known| *known != host);
             hosts.truncate(MAX_HOSTS - 1);
             hosts.push_front(host);
@@ -55,7 +53,7 @@ impl KnownVariants {
             (name.to_string(), if is_identity(name) { "(hidden)".to_owned() } else { value })
         });
         let selecting = selecting.collect();
-        let mut uris = self.uris.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut uris = lock(&self.uris);
         let mut variants = uris.get(key.primary()).cloned().unwrap_or_default();
         variants.retain(|(known, _)| known != key);
         variants.truncate(MAX_VARIANTS - 1);
@@ -65,11 +63,11 @@ impl KnownVariants {
 
     /// Returns the hosts of stored responses, the latest first.
     pub(crate) fn hosts(&self) -> VecDeque<Authority> {
-        self.hosts.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        lock(&self.hosts).clone()
     }
 
     /// Returns the variants of a URI, the latest first.
     pub(crate) fn of(&self, primary: &Key) -> VecDeque<(Key, SelectingHeaders)> {
-        self.uris.lock().unwrap_or_else(PoisonError::into_inner).get(primary).cloned().unwrap_or_default()
+        lock(&self.uris).get(primary).cloned().unwrap_or_default()
     }
 }

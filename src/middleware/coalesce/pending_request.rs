@@ -2,12 +2,13 @@
 
 use std::{
     mem,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
 };
 
 use http::{HeaderMap, Request};
 
 use super::part_index::PartRequest;
+use crate::sync::lock;
 
 /// A request and its inner service. They are large, so a waiting request has them on the heap.
 pub(in crate::middleware) struct Call<S, B> {
@@ -44,7 +45,7 @@ impl<S, B> PendingRequest<S, B> {
     }
 
     fn state(&self) -> MutexGuard<'_, State<S, B>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 
     /// Passes the headers to `read`, unless the request was reclaimed.

@@ -5,7 +5,7 @@
 
 use std::{
     hash::{DefaultHasher, Hash, Hasher},
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::{Mutex, MutexGuard},
     time::Duration,
 };
 
@@ -17,6 +17,7 @@ use crate::{
     backend::Fence,
     key::Key,
     semantics::{headers::describes_request, status::Denial},
+    sync::lock,
 };
 
 /// The time after which one refused client is enough. It may be the only client of the page, or all clients may look the same.
@@ -97,6 +98,6 @@ impl Refusals {
     }
 
     fn pages(&self) -> MutexGuard<'_, Recent<Page>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 }

@@ -7,14 +7,14 @@
 //! If responses are selected by their language, all clients that prefer one language first try a common key.
 
 use std::sync::{
-    Arc, Mutex, MutexGuard, PoisonError,
+    Arc, Mutex, MutexGuard,
     atomic::{AtomicBool, Ordering},
 };
 
 use http::HeaderMap;
 
 use super::recent::Recent;
-use crate::{key::Key, middleware::response::selection::Selection};
+use crate::{key::Key, middleware::response::selection::Selection, sync::lock};
 
 /// The headers that select the responses of each URI, as far as this replica knows them.
 ///
@@ -67,6 +67,6 @@ impl Variants {
     }
 
     fn uris(&self) -> MutexGuard<'_, Recent<Selection>> {
-        self.uris.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.uris)
     }
 }

@@ -3,7 +3,7 @@
 use std::{
     collections::HashMap,
     pin::pin,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
 
@@ -27,6 +27,7 @@ use crate::{
         spool::{Hold, Spool, reader::Reader},
         storage::Space,
     },
+    sync::lock,
 };
 
 /// The time between two reports to the sender. If nothing has arrived in between, it repeats the rest.
@@ -116,7 +117,7 @@ impl Mirrors {
     }
 
     fn joinable(&self) -> MutexGuard<'_, HashMap<Address, Joinable>> {
-        self.joinable.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.joinable)
     }
 }
 

@@ -1,7 +1,7 @@
 use std::{
     collections::{BTreeMap, VecDeque},
     sync::{
-        Mutex, MutexGuard, PoisonError,
+        Mutex, MutexGuard,
         atomic::{AtomicU64, AtomicUsize, Ordering},
     },
     time::Duration,
@@ -15,7 +15,7 @@ use super::{
     paths::{Paths, Target, demand},
     report::{Counts, Flight, LayerCounts, MAX_STEPS, Report, SlowExecution, Subject},
 };
-use crate::{key::Key, monitor::outcome::RequestOutcome};
+use crate::{key::Key, monitor::outcome::RequestOutcome, sync::lock};
 
 /// The time for which slow executions are kept.
 const SLOW: Duration = Duration::from_secs(300);
@@ -81,7 +81,7 @@ impl LayerActivity {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 
     /// Returns the counts of a path, or `None` if it is empty.
@@ -123,7 +123,7 @@ impl LayerActivity {
 
     pub(in crate::monitor) fn not_cached(&self, reason: &'static str, header: Option<String>, target: &Target) {
         if let Some(path) = &target.0 {
-            *path.not_cached.lock().unwrap_or_else(PoisonError::into_inner) = Some((reason, header.clone()));
+            *lock(&path.not_cached) = Some((reason, header.clone()));
         }
         self.state().not_cached.count(reason, header, target, Instant::now());
     }

@@ -2,7 +2,7 @@ use std::{
     collections::HashMap,
     mem,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
@@ -11,6 +11,7 @@ use std::{
 use tokio::time::Instant;
 
 use super::report::{Demand, Subject};
+use crate::sync::lock;
 
 /// The maximum length of a path. The rest is cut off.
 const MAX_LENGTH: usize = 200;
@@ -93,7 +94,7 @@ impl Paths {
     /// Returns the reason why the last response for a path was not cached.
     pub(super) fn why_not_cached(&self, path: &str) -> Option<Reason> {
         let known = [&self.recent, &self.older].into_iter().find_map(|paths| paths.get(shortened(path)))?;
-        known.not_cached.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        lock(&known.not_cached).clone()
     }
 
     /// Returns the counts of all paths. A path can occur twice.
