@@ -14,25 +14,23 @@ use tokio::{runtime::Handle, time::Instant};
 
 use super::{
     admission::Admission,
-    answer::{Announcement, Answer, EarlierPurges, Start, StoredValue, Uncoordinated},
+    answer::{Announcement, Answer, EarlierPurges, Panic, Source, Start, StoredValue, Uncoordinated, Work, WorkResult},
     batch::Place,
     budget::Permit,
-    execution::Execution,
+    execution::{Ended, Execution, Running, WorkHistory},
     holder::Holding,
     hosted::Hosted,
-    lease_counter::LeaseCounter,
-    local_flight::{LocalFlight, State, Waiter},
+    limiter::ExecutionPermit,
+    local_flight::{HostReply, LocalFlight, State, Waiter},
+    nesting::LedKeys,
     outage::{Copies, FlightCopies},
     purges::Purges,
-    results::Results,
-    running::{Running, WorkHistory},
-    steps::{Action, Event, Next, Previous, Queued},
     store_client::{EXTENSION, Request, StoreClient, StoreReply},
     table::Table,
 };
 use crate::{
-    backend::{Fence, Found, Lifetimes, Notice, PatientTimer, PurgeNumber, UnfinishedTask, Watch},
-    monitor::{LeaseEvent, lease},
+    backend::{Fence, Found, Lifetimes, Notice, PatientTimer, PurgeNumber, Renewed, Tags, UnfinishedTask, Watch},
+    monitor::{CallerSpan, LeaseEvent, RequestOutcome, lease},
     protocol::{
         flight::{CallerAnswer, CallerId, Input, Origin, Output, WorkOutcome},
         lease::{Begun, RecordInfo},
@@ -757,6 +755,210 @@ impl<T: Clone + Send + Sync + 'static> Drop for Driver<T> {
             if let Some(work) = waiter.work {
                 waiter.answer.send(Answer::Uncoordinated(work, Uncoordinated::Unavailable));
             }
+        }
+    }
+}
+
+/// An event that the driver waits for.
+enum Event<T> {
+    /// With the last caller that had joined when the request was sent, if it asked for the purges.
+    Replied(StoreReply<T>, Option<CallerId>),
+    Worked(Execution<T>, Result<WorkResult<T>, Option<Panic>>),
+    Notified(Notice),
+    /// The head of a stream on another replica.
+    Offered(Box<Found>),
+    TimedOut,
+}
+
+/// The state of a flight without further commands.
+struct Next {
+    due: Option<Instant>,
+    /// `due` is the time limit for an answer of the store.
+    awaits_store: bool,
+    is_detached: bool,
+    is_refreshing: bool,
+    is_over: bool,
+}
+
+/// A command with the callers that it concerns. They are taken out of the flight under its lock.
+enum Action<T> {
+    Answer(Vec<(CallerId, Waiter<T>)>, CallerAnswer, Option<Announcement>),
+    Work {
+        caller: CallerId,
+        work: Work<T>,
+        led: LedKeys,
+        span: CallerSpan,
+        lease: Option<Result<Fence, Uncoordinated>>,
+        is_job: bool,
+        host: Option<HostReply<T>>,
+        permit: Option<ExecutionPermit>,
+    },
+    /// Look for a copy in the cache for outages, which may spare the queued work.
+    Recall,
+    /// A command that can confirm callers. It also asks for the purges, if they are unknown for the callers up to this one.
+    Confirm(Output, Option<CallerId>),
+    /// Callers wait from now on.
+    Wait(Vec<CallerSpan>),
+    Other(Output),
+}
+
+/// The next step of queued work.
+enum Queued {
+    /// The cache for outages has not been read for it.
+    Unchecked,
+    /// It waits for a permit, if it needs one.
+    Waiting,
+    /// It starts with the next command.
+    Admitted(Option<ExecutionPermit>),
+}
+
+/// A stored value from which the work may start.
+#[derive(Clone)]
+struct Previous<T> {
+    value: StoredValue<T>,
+    /// Callers receive it while the work runs.
+    is_served: bool,
+}
+
+/// The last results of one flight.
+struct Results<T> {
+    /// The work that ended last.
+    ended: Option<Ended<T>>,
+    /// The last value of another replica or from the store.
+    found: Option<StoredValue<T>>,
+    /// The value that callers receive while the work refreshes it.
+    stale: Option<StoredValue<T>>,
+    /// The newest offer of another replica.
+    offer: Option<Box<Announcement>>,
+}
+
+impl<T> Default for Results<T> {
+    fn default() -> Self {
+        Self { ended: None, found: None, stale: None, offer: None }
+    }
+}
+
+impl<T: Clone + Send + 'static> Results<T> {
+    /// Returns the answer for a caller. `work` is its own, unless it has started.
+    fn answer(
+        &mut self,
+        caller: CallerId,
+        work: Option<Work<T>>,
+        answer: CallerAnswer,
+        announced: Option<&Announcement>,
+    ) -> Answer<T> {
+        let stored = |stored: &Option<StoredValue<T>>| {
+            let stored = stored.as_ref().expect("the answer refers to a stored value");
+            (stored.value.clone(), stored.stored_at.elapsed())
+        };
+        match answer {
+            CallerAnswer::Value(origin @ (Origin::Computed(_) | Origin::Landed | Origin::Uncoordinated(_))) => {
+                let ended = self.ended.as_ref().expect("the answer refers to ended work");
+                if let Some(error) = &ended.error {
+                    // The caller whose work has started receives its error from there.
+                    return work.map_or(Answer::NotShared, |work| Answer::Error(Arc::clone(error), work));
+                }
+                let (value, _) = ended.value.as_ref().expect("the answer refers to work with a value");
+                let source = match origin {
+                    Origin::Uncoordinated(reason) => Source::Uncoordinated(reason),
+                    _ if ended.caller == caller => Source::Led,
+                    _ => Source::JoinedHere,
+                };
+                Answer::Value(value.clone(), source)
+            }
+            CallerAnswer::Value(Origin::Elsewhere) => Answer::Value(stored(&self.found).0, Source::JoinedElsewhere),
+            CallerAnswer::Value(Origin::Stored) => {
+                let (value, age) = stored(&self.found);
+                Answer::Value(value, Source::Hit { age })
+            }
+            CallerAnswer::Stale => {
+                let (value, age) = stored(&self.stale);
+                let copy = self.stale.as_ref().filter(|stale| stale.is_outage_copy);
+                Answer::Value(value, copy.map_or(Source::Stale { age }, StoredValue::source))
+            }
+            CallerAnswer::Running(reason) => Answer::Running(reason),
+            CallerAnswer::Announced | CallerAnswer::Offered => {
+                let announced = if answer == CallerAnswer::Offered { self.offer.as_deref() } else { announced };
+                let announced = announced.expect("an announcement stays until it is delivered").clone();
+                Answer::Announced(announced, work.expect("a caller whose work has started takes no announcement"))
+            }
+            CallerAnswer::NotShared => {
+                let panic = self.ended.as_mut().and_then(|ended| ended.panic.take());
+                panic.map_or(Answer::NotShared, Answer::Panicked)
+            }
+            CallerAnswer::Refused(reason) => Answer::Refused(reason),
+            CallerAnswer::Outdated => unreachable!("the driver lets this caller join again"),
+            CallerAnswer::Uncoordinated(reason) => {
+                work.map_or(Answer::NotShared, |work| Answer::Uncoordinated(work, reason))
+            }
+        }
+    }
+
+    /// Returns the tags of a value that was read or announced some time ago. It can be purged meanwhile.
+    fn lasting_tags<'a>(&'a self, answer: CallerAnswer, announced: Option<&'a Announcement>) -> Option<&'a Tags> {
+        match answer {
+            CallerAnswer::Stale => self.stale.as_ref().map(|stale| &stale.tags),
+            CallerAnswer::Announced => announced.map(|announced| &announced.tags),
+            CallerAnswer::Offered => self.offer.as_ref().map(|offer| &offer.tags),
+            CallerAnswer::Value(Origin::Computed(_) | Origin::Landed) => self.ended.as_ref().map(|ended| &ended.tags),
+            CallerAnswer::Value(Origin::Stored | Origin::Elsewhere) => self.found.as_ref().map(|found| &found.tags),
+            _ => None,
+        }
+    }
+
+    /// Records the outcome of a caller, and links it to the work whose result it receives.
+    fn end_span(&self, span: CallerSpan, answer: &Answer<T>, running: Option<&Execution<T>>) {
+        let (outcome, leader, trace) = match answer {
+            Answer::Value(_, source @ Source::JoinedHere) => {
+                ((*source).into(), self.ended.as_ref().map(|ended| &ended.trace), None)
+            }
+            Answer::Value(_, source @ Source::JoinedElsewhere) => {
+                ((*source).into(), None, self.found.as_ref().and_then(|found| found.trace))
+            }
+            Answer::Error(..) => (RequestOutcome::Joined, self.ended.as_ref().map(|ended| &ended.trace), None),
+            Answer::Value(_, source) => ((*source).into(), None, None),
+            Answer::Announced(announced, _) => match announced.offer() {
+                Some(head) => (RequestOutcome::Followed, None, head.trace),
+                None => (RequestOutcome::Joined, running.map(|execution| &execution.trace), None),
+            },
+            Answer::Running(Some(reason)) | Answer::Uncoordinated(_, reason) | Answer::Refused(reason) => {
+                (RequestOutcome::Bypassed(reason.label()), None, None)
+            }
+            Answer::Running(None) | Answer::NotShared | Answer::Panicked(_) => (RequestOutcome::Led, None, None),
+            Answer::Outdated(..) => return,
+        };
+        span.end(outcome, leader, trace);
+    }
+}
+
+/// Counts the leases of one flight.
+#[derive(Debug, Default)]
+struct LeaseCounter {
+    /// Another replica leads, and has sent no notice yet.
+    awaits_notice: bool,
+}
+
+impl LeaseCounter {
+    fn replied<T>(&mut self, reply: &StoreReply<T>) {
+        let event = match reply {
+            StoreReply::Begun { begun: Ok(begun), .. } => {
+                let awaited_notice = mem::replace(&mut self.awaits_notice, matches!(begun, Begun::Follow { .. }));
+                match begun {
+                    Begun::Lead { .. } if awaited_notice => LeaseEvent::TakenOver,
+                    Begun::Poisoned => LeaseEvent::Poisoned,
+                    _ => return,
+                }
+            }
+            StoreReply::Renewed(_, _, Some(Renewed::Lost)) => LeaseEvent::Lost,
+            _ => return,
+        };
+        lease(event);
+    }
+
+    fn notified(&mut self, notice: &Notice, is_working: bool) {
+        self.awaits_notice = false;
+        if is_working && matches!(notice, Notice::Invalidated) {
+            lease(LeaseEvent::Superseded);
         }
     }
 }

@@ -35,14 +35,11 @@ mod answer;
 #[expect(clippy::disallowed_methods, reason = "notes the start of a query")]
 mod batch;
 mod budget;
-mod callers;
 mod config;
 #[expect(clippy::disallowed_methods, reason = "the driver measures the duration of the work")]
 mod driver;
-mod early_refresh;
 #[expect(clippy::disallowed_methods, reason = "measures how long a caller has waited")]
 mod engine;
-mod error;
 #[expect(clippy::disallowed_methods, reason = "the duration of the work is measured")]
 mod execution;
 #[expect(clippy::disallowed_methods, reason = "measures how long a read takes")]
@@ -51,15 +48,12 @@ mod hit;
 mod holder;
 mod hosted;
 mod key;
-mod lease_counter;
 mod limit;
 #[expect(clippy::disallowed_methods, reason = "is the clock of a share")]
 mod limiter;
 #[expect(clippy::disallowed_methods, reason = "the clock of a flight starts with its first caller")]
 mod local_flight;
 mod mode;
-mod modes;
-mod monitored_codec;
 mod nesting;
 #[expect(clippy::disallowed_methods, reason = "finds the arrival of a caller")]
 mod options;
@@ -69,22 +63,16 @@ mod permitted;
 mod purges;
 #[expect(clippy::disallowed_methods, reason = "measures the time since a refresh has failed")]
 mod refresh_pauses;
-#[expect(clippy::disallowed_methods, reason = "measures the age of stored values")]
-mod results;
 mod retries;
 mod rollout;
 #[expect(clippy::disallowed_methods, reason = "measures how long a caller has waited for a read")]
 mod run;
-mod running;
 mod settings;
 #[expect(clippy::disallowed_methods, reason = "a flight takes as long as the work of its request")]
 mod shadow;
-mod steps;
 #[expect(clippy::disallowed_methods, reason = "owners are random, and ages become points on the local clock")]
 mod store_client;
-mod stored_values;
 mod table;
-mod tagged;
 #[cfg(all(test, feature = "json"))]
 #[expect(clippy::disallowed_methods, reason = "the tests measure on a paused clock")]
 mod tests;
@@ -104,11 +92,10 @@ pub(crate) use self::{
 };
 pub use self::{
     answer::{Shared, Source, Uncoordinated},
-    error::StrictError,
     key::GroupKey,
     limit::ExecutionLimit,
     mode::{Mode, UnknownMode},
-    run::Group,
+    run::{Group, StrictError},
 };
 #[cfg(feature = "admin")]
 pub(crate) use self::{purges::purge, retries::is_retried};

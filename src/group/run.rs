@@ -1,5 +1,6 @@
 use std::{
     collections::{HashMap, HashSet},
+    convert::Infallible,
     fmt,
     future::Future,
     hash::Hash,
@@ -11,6 +12,7 @@ use std::{
     time::Duration,
 };
 
+use thiserror::Error;
 use tokio::{sync::oneshot, task::JoinSet, time::Instant};
 
 use super::{
@@ -18,7 +20,6 @@ use super::{
     batch::{NotLoaded, Query, QueryStart, Ticket, resume},
     config::Config,
     engine::Engine,
-    error::StrictError,
     key::GroupKey,
     nesting::LedKeys,
     options::Options,
@@ -26,7 +27,7 @@ use super::{
     unshared::Unshared,
 };
 use crate::{
-    backend::{BackendError, Lifetimes, Record},
+    backend::{BackendError, Lifetimes, Purge, Record, Tag},
     key::Key,
     monitor::{ExecutionResult, RequestOutcome, in_current_span, invalidation},
     sync::lock,
@@ -585,6 +586,92 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     fn key_in(&self, version: u32, key: impl GroupKey) -> Key {
         key.add_to(Key::builder("group").part(&self.config.name).part(version.to_be_bytes())).finish()
     }
+
+    /// Sets the tags of a value. Default: none.
+    ///
+    /// [`purge_tag`](Self::purge_tag) removes all values with a tag. Layers and groups on one backend share their tags.
+    ///
+    /// ```
+    /// # #[cfg(feature = "json")]
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # use std::{convert::Infallible, time::Duration};
+    /// # use tower_singleflight::{Group, backend::Memory};
+    /// // The value of an order contains the numbers of its products.
+    /// let orders = Group::<Vec<u64>>::new(Memory::new(), "orders")
+    ///     .ttl(Duration::from_secs(60))
+    ///     .tags(|products| products.iter().map(|id| format!("product:{id}")).collect::<Vec<_>>());
+    ///
+    /// orders.run("order 1", || async { Ok::<_, Infallible>(vec![7, 8]) }).await?;
+    /// orders.purge_tag("product:7").await?;
+    /// assert_eq!(orders.get("order 1").await?, None);
+    /// # Ok(()) }
+    /// # #[cfg(not(feature = "json"))] fn main() {}
+    /// ```
+    #[must_use]
+    pub fn tags<I>(mut self, tags: impl Fn(&T) -> I + Send + Sync + 'static) -> Self
+    where
+        I: IntoIterator<Item: AsRef<str>>,
+    {
+        let tags = move |value: &T| tags(value).into_iter().map(|name| Tag::new(name.as_ref())).collect();
+        self.engine = self.engine.with_tags(tags);
+        self
+    }
+
+    /// Purges all values with a [tag](Self::tags), on all replicas and in all groups and layers of the application. The result of
+    /// work already in flight is not shared with later callers if it has the tag.
+    ///
+    /// A purge takes one round trip to Redis, however many values it affects.
+    ///
+    /// # Errors
+    ///
+    /// The same as for [`invalidate`](Self::invalidate).
+    ///
+    /// # Panics
+    ///
+    /// Outside a tokio runtime.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the purge continues.
+    pub async fn purge_tag(&self, tag: impl AsRef<str>) -> Result<(), BackendError> {
+        self.purge_tags([tag]).await
+    }
+
+    /// Like [`purge_tag`](Self::purge_tag), but purges several tags in one operation.
+    ///
+    /// # Errors
+    ///
+    /// The same as for [`invalidate`](Self::invalidate).
+    ///
+    /// # Panics
+    ///
+    /// Outside a tokio runtime.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the purge continues.
+    pub async fn purge_tags(&self, tags: impl IntoIterator<Item: AsRef<str>>) -> Result<(), BackendError> {
+        let tags = tags.into_iter().map(|tag| Tag::new(tag.as_ref())).collect();
+        self.engine.purge(Purge::Tags(tags)).await
+    }
+
+    /// Purges all values and responses of the application, on all replicas and in all groups and layers. Locks are kept, and so
+    /// are the jobs and results of [`run_strict`](Self::run_strict).
+    ///
+    /// # Errors
+    ///
+    /// The same as for [`invalidate`](Self::invalidate).
+    ///
+    /// # Panics
+    ///
+    /// Outside a tokio runtime.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the purge continues.
+    pub async fn purge_all(&self) -> Result<(), BackendError> {
+        self.engine.purge(Purge::All).await
+    }
 }
 
 /// Returns the error of a call that is not strict.
@@ -593,6 +680,43 @@ fn error_of_work<E>(error: StrictError<E>) -> E {
         StrictError::Work(error) => error,
         StrictError::Refused(reason) | StrictError::NotStored(reason) => {
             unreachable!("refused a caller that is not strict: {reason}")
+        }
+    }
+}
+
+/// The error of [`Group::run_strict`](super::Group::run_strict).
+///
+/// It implements `Error` if `E` does. `anyhow::Error` and `Box<dyn Error>` do not, so use [`flatten`](Self::flatten) with those.
+#[derive(Debug, Error)]
+pub enum StrictError<E> {
+    /// The caller's own work failed.
+    #[error("the work failed")]
+    Work(#[source] E),
+    /// The caller's own work was started, but its result was not stored, so another caller may run it again.
+    #[error("the work ran, but its result was not stored: {0}")]
+    NotStored(Uncoordinated),
+    /// The caller's own work was not started, because it could have been a second execution.
+    #[error("one execution could not be guaranteed: {0}")]
+    Refused(Uncoordinated),
+}
+
+impl<E: From<StrictError<Infallible>>> StrictError<E> {
+    /// Returns the work's error unchanged, and converts the other variants into its type, so that `?` works with `anyhow`, `eyre`
+    /// and `Box<dyn Error>`.
+    ///
+    /// ```
+    /// # use tower_singleflight::{Group, group::StrictError};
+    /// type Error = Box<dyn std::error::Error + Send + Sync>;
+    ///
+    /// async fn import(jobs: &Group<u64>) -> Result<u64, Error> {
+    ///     jobs.run_strict("import", || async { Ok::<_, Error>(7) }).await.map_err(StrictError::flatten)
+    /// }
+    /// ```
+    pub fn flatten(self) -> E {
+        match self {
+            Self::Work(error) => error,
+            Self::NotStored(reason) => StrictError::NotStored(reason).into(),
+            Self::Refused(reason) => StrictError::Refused(reason).into(),
         }
     }
 }

@@ -2,8 +2,21 @@
 
 use std::{sync::Arc, time::Duration};
 
-use super::{config::Config, engine::Engine, limit::ExecutionLimit, monitored_codec::MonitoredCodec, run::Group};
-use crate::{backend::Backend, codec::Codec, monitor::CodecMonitor};
+use bytes::Bytes;
+
+use super::{
+    config::Config,
+    engine::Engine,
+    limit::ExecutionLimit,
+    mode::{Mode, ModeSwitch},
+    run::Group,
+    shadow::Sample,
+};
+use crate::{
+    backend::Backend,
+    codec::{Codec, CodecError},
+    monitor::CodecMonitor,
+};
 
 #[cfg(feature = "json")]
 impl<T> Group<T>
@@ -192,6 +205,37 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     pub fn max_detached(self, flights: usize) -> Self {
         self.set(|config| config.options.max_detached = flights)
     }
+
+    /// Sets the [mode](crate::docs::rollout) in which the group starts. Default: [`Mode::On`].
+    ///
+    /// In the other modes, each caller runs its own work, [`get`](Self::get) finds nothing, and [`put`](Self::put) only invalidates.
+    /// [`run_strict`](Self::run_strict) is always coordinated, because a job must not run twice.
+    ///
+    /// The group and any clones made from it afterwards get their own switch for [`set_mode`](Self::set_mode).
+    #[must_use]
+    pub fn mode(self, mode: Mode) -> Self {
+        self.set(|config| config.rollout.switch = ModeSwitch::new(mode))
+    }
+
+    /// Sets the fraction of keys that shadow mode samples. All replicas sample the same keys. Default: 1, which is all keys.
+    ///
+    /// # Panics
+    ///
+    /// Unless `share` is above 0 and at most 1.
+    #[must_use]
+    pub fn shadow_sample(self, share: f64) -> Self {
+        self.set(|config| config.rollout.sample = Sample::new(share))
+    }
+
+    /// Changes the mode of this group and its clones in this process. Calls that have already started keep their mode.
+    pub fn set_mode(&self, mode: Mode) {
+        self.config.rollout.switch.set(mode);
+    }
+
+    /// Returns the current mode.
+    pub fn current_mode(&self) -> Mode {
+        self.config.rollout.mode()
+    }
 }
 
 impl<T: Clone + Send + Sync + 'static> Group<Option<T>> {
@@ -211,5 +255,21 @@ impl<T: Clone + Send + Sync + 'static> Group<Option<T>> {
     #[must_use]
     pub fn negative_ttl(self, ttl: Duration) -> Self {
         self.set(|config| config.negative_ttl = Arc::new(move |value| value.is_none().then_some(ttl)))
+    }
+}
+
+/// Reports the failures of a group's codec, on whichever path they occur. Callers see only a miss.
+pub(super) struct MonitoredCodec<C> {
+    pub(super) codec: C,
+    pub(super) monitor: CodecMonitor,
+}
+
+impl<T, C: Codec<T>> Codec<T> for MonitoredCodec<C> {
+    fn encode(&self, value: &T) -> Result<Bytes, CodecError> {
+        self.codec.encode(value).inspect_err(|error| self.monitor.encode_failed(error))
+    }
+
+    fn decode(&self, payload: Bytes) -> Result<T, CodecError> {
+        self.codec.decode(payload).inspect_err(|error| self.monitor.decode_failed(error))
     }
 }
