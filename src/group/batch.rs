@@ -16,7 +16,7 @@ use tokio::{
     time::Instant,
 };
 
-use super::nesting::LedKeys;
+use super::engine::nesting::LedKeys;
 use crate::{backend::patient_timeout, monitor::in_current_span};
 
 /// The number of ids that a batch reads or stores at a time. The commands of other callers wait behind no more than these.

@@ -23,10 +23,7 @@ use tokio::{
 
 use super::{
     answer::{Hit, Miss, Read},
-    nesting::is_led_here,
-    retries::RetryQueue,
-    store_client::within_budget,
-    table::Table,
+    engine::{nesting::is_led_here, retries::RetryQueue, store_client::within_budget, table::Table},
 };
 use crate::{
     backend::{AnyBackend, KnownPurges},

@@ -29,64 +29,44 @@
 //! While Redis is unavailable, `run` fails open and coalesces the work within each process, whereas `run_strict` returns an
 //! error.
 
-#[expect(clippy::disallowed_methods, reason = "compares the time with the timeout of a caller")]
-mod admission;
 mod answer;
 #[expect(clippy::disallowed_methods, reason = "notes the start of a query")]
 mod batch;
 mod budget;
 mod config;
-#[expect(clippy::disallowed_methods, reason = "the driver measures the duration of the work")]
-mod driver;
-#[expect(clippy::disallowed_methods, reason = "measures how long a caller has waited")]
+#[expect(clippy::disallowed_methods, reason = "the engine supplies the clock and the random owners of the protocol")]
 mod engine;
-#[expect(clippy::disallowed_methods, reason = "the duration of the work is measured")]
-mod execution;
 #[expect(clippy::disallowed_methods, reason = "measures how long a read takes")]
 mod hit;
-#[expect(clippy::disallowed_methods, reason = "queues in the order of arrival")]
-mod holder;
-mod hosted;
 mod key;
 mod limit;
-#[expect(clippy::disallowed_methods, reason = "is the clock of a share")]
-mod limiter;
-#[expect(clippy::disallowed_methods, reason = "the clock of a flight starts with its first caller")]
-mod local_flight;
 mod mode;
-mod nesting;
 #[expect(clippy::disallowed_methods, reason = "finds the arrival of a caller")]
 mod options;
-#[expect(clippy::disallowed_methods, reason = "measures the duration of a refresh")]
-mod outage;
-mod permitted;
-mod purges;
-#[expect(clippy::disallowed_methods, reason = "measures the time since a refresh has failed")]
-mod refresh_pauses;
-mod retries;
 mod rollout;
 #[expect(clippy::disallowed_methods, reason = "measures how long a caller has waited for a read")]
 mod run;
 mod settings;
 #[expect(clippy::disallowed_methods, reason = "a flight takes as long as the work of its request")]
 mod shadow;
-#[expect(clippy::disallowed_methods, reason = "owners are random, and ages become points on the local clock")]
-mod store_client;
-mod table;
 #[cfg(all(test, feature = "json"))]
 #[expect(clippy::disallowed_methods, reason = "the tests measure on a paused clock")]
 mod tests;
 mod unshared;
 
+#[cfg(feature = "admin")]
+pub(crate) use self::engine::{purges::purge, retries::is_retried};
 pub(crate) use self::{
     answer::{Announce, Announcement, Answer, Hit, Read, Served, Start, StoredValue, Work, WorkResult},
     budget::{Budget, Permit},
-    engine::Engine,
-    limiter::Limiter,
-    local_flight::WaiterHandle,
+    engine::{
+        Engine,
+        limiter::Limiter,
+        local_flight::WaiterHandle,
+        permitted::{release_permit, with_permit},
+    },
     mode::ModeSwitch,
     options::{MIN_LEASE_TTL, Options},
-    permitted::{release_permit, with_permit},
     rollout::Rollout,
     shadow::{Fingerprint, Observed, Reporter, Sample, Shadow, Sharing, shadow_key},
 };
@@ -97,6 +77,4 @@ pub use self::{
     mode::{Mode, UnknownMode},
     run::{Group, StrictError},
 };
-#[cfg(feature = "admin")]
-pub(crate) use self::{purges::purge, retries::is_retried};
 pub(crate) use crate::protocol::flight::{Ancestors, UNKNOWN_FLIGHT, is_refreshed_by};

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use tokio::time::Instant;
 
-use super::limiter::Limiter;
+use super::engine::limiter::Limiter;
 use crate::protocol::flight::Ancestors;
 
 /// The shortest lease. A third of it must leave time for a renewal.
@@ -39,7 +39,7 @@ pub(crate) struct Options {
     pub(crate) is_job: bool,
     /// The waiting callers of this process receive the first error.
     pub(crate) shares_errors: bool,
-    /// The work runs [within its caller](super::hosted) as long as that waits for it.
+    /// The work runs within its caller as long as that waits for it.
     pub(crate) hosts_work: bool,
     /// The caller can read the stream that another replica offers.
     pub(crate) takes_offers: bool,

@@ -19,11 +19,9 @@ use super::{
     answer::{Answer, Hit, Read, Shared, SharedError, Source, Start, Uncoordinated, Work, WorkResult},
     batch::{NotLoaded, Query, QueryStart, Ticket, resume},
     config::Config,
-    engine::Engine,
+    engine::{Engine, nesting::LedKeys, permitted::with_permit},
     key::GroupKey,
-    nesting::LedKeys,
     options::Options,
-    permitted::with_permit,
     unshared::Unshared,
 };
 use crate::{

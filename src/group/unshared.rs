@@ -7,9 +7,8 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::{
     answer::{Shared, Source},
     config::Config,
-    engine::Engine,
+    engine::{Engine, purges::TagsOf},
     mode::Mode,
-    purges::TagsOf,
     shadow::{Fingerprint, Observed, Reporter, Sharing, shadow_key},
 };
 use crate::{codec::Codec, key::Key, monitor::ExecutionResult};

@@ -19,9 +19,8 @@ use crate::{
     group::{
         answer::{Answer, Source, Uncoordinated, Work, WorkResult},
         budget::Budget,
-        engine::Engine,
+        engine::{Engine, table::Table},
         options::Options,
-        table::Table,
     },
     key::Key,
     monitor::{Mismatch, Monitor, ShadowMonitor, ShadowRoute},

@@ -9,7 +9,7 @@ use crate::{
     codec::Json,
     group::{
         answer::EarlierPurges,
-        table::{Arrival, Table},
+        engine::table::{Arrival, Table},
     },
     monitor::Monitor,
 };

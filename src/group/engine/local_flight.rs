@@ -14,15 +14,17 @@ use tokio::sync::{Notify, oneshot};
 
 use super::{
     admission::Queueing,
-    answer::{Announce, Announcement, Answer, EarlierPurges, Served, Work},
-    batch::Ticket,
-    budget::Permit,
     holder::NestedCall,
     hosted,
     nesting::{LedKeys, Wait, Waits},
 };
 use crate::{
     backend::{KeptLease, PurgeNumber},
+    group::{
+        answer::{Announce, Announcement, Answer, EarlierPurges, Served, Work},
+        batch::Ticket,
+        budget::Permit,
+    },
     key::Key,
     monitor::{CallerSpan, Monitor},
     protocol::{
@@ -33,25 +35,25 @@ use crate::{
 };
 
 /// One flight of this process.
-pub(super) struct LocalFlight<T> {
-    pub(super) key: Key,
+pub(crate) struct LocalFlight<T> {
+    pub(crate) key: Key,
     /// That of the layer or group whose caller started the flight.
-    pub(super) monitor: Monitor,
+    pub(crate) monitor: Monitor,
     origin: tokio::time::Instant,
     state: Mutex<State<T>>,
-    pub(super) asked_lease: Arc<AskedLease>,
+    pub(crate) asked_lease: Arc<AskedLease>,
     /// The last answer of the store was a hit. New callers then read by themselves, so that the flight of a hot key ends.
-    pub(super) serves_hits: AtomicBool,
+    pub(crate) serves_hits: AtomicBool,
     waits: OnceLock<Arc<Waits>>,
 }
 
 /// The lease of the last attempt, which the store may have granted before its answer arrives.
-pub(super) type AskedLease = Mutex<Option<(Attempt, KeptLease)>>;
+pub(crate) type AskedLease = Mutex<Option<(Attempt, KeptLease)>>;
 
 /// The way to a caller that waits.
 pub(super) struct Reply<T>(oneshot::Sender<Message<T>>);
 
-pub(super) enum Message<T> {
+pub(crate) enum Message<T> {
     Answer(Answer<T>),
     /// The caller polls its own work, and waits for the next message.
     Host(hosted::Host<T>, oneshot::Receiver<Self>),
@@ -90,45 +92,45 @@ impl<T> HostReply<T> {
     }
 }
 
-pub(super) struct State<T> {
-    pub(super) flight: Flight,
-    pub(super) waiters: Callers<Waiter<T>>,
+pub(crate) struct State<T> {
+    pub(crate) flight: Flight,
+    pub(crate) waiters: Callers<Waiter<T>>,
     last_caller: CallerId,
     /// The last state that was reported to the tickets.
     is_undecided: bool,
     /// The intermediate result of the running work, if all callers may receive it.
-    pub(super) announced: Option<Announcement>,
+    pub(crate) announced: Option<Announcement>,
     driver_waker: Option<Waker>,
     /// The first poll of the work did not end it.
-    pub(super) work_waits: bool,
+    pub(crate) work_waits: bool,
 }
 
 /// A caller that waits for its answer.
-pub(super) struct Waiter<T> {
+pub(crate) struct Waiter<T> {
     /// The caller's own work, until it starts.
-    pub(super) work: Option<Work<T>>,
+    pub(crate) work: Option<Work<T>>,
     pub(super) answer: Reply<T>,
     /// Counts the caller against `max_waiters`.
-    pub(super) permit: Option<Permit>,
-    pub(super) ticket: Option<Ticket>,
+    pub(crate) permit: Option<Permit>,
+    pub(crate) ticket: Option<Ticket>,
     /// Its work may refresh a value that expires soon.
-    pub(super) refreshes_early: bool,
+    pub(crate) refreshes_early: bool,
     /// The keys for which the caller itself runs work.
-    pub(super) led: LedKeys,
-    pub(super) span: CallerSpan,
+    pub(crate) led: LedKeys,
+    pub(crate) span: CallerSpan,
     /// The time limits for its work.
-    pub(super) timing: Timing,
+    pub(crate) timing: Timing,
     /// The limit for work that runs without a waiting caller.
-    pub(super) max_detached: usize,
-    pub(super) earlier_purges: EarlierPurges,
+    pub(crate) max_detached: usize,
+    pub(crate) earlier_purges: EarlierPurges,
     /// It arrived before this flight existed, so each request of the flight confirms it.
-    pub(super) rejoins: bool,
-    /// Its work is that of [`run_strict`](super::Group::run_strict).
-    pub(super) is_job: bool,
-    pub(super) hosts_work: bool,
-    pub(super) takes_offers: bool,
+    pub(crate) rejoins: bool,
+    /// Its work is that of [`run_strict`](crate::Group::run_strict).
+    pub(crate) is_job: bool,
+    pub(crate) hosts_work: bool,
+    pub(crate) takes_offers: bool,
     /// Dropping the last clone tells the work that its announcement has reached everybody.
-    pub(super) unserved: Option<Arc<oneshot::Sender<()>>>,
+    pub(crate) unserved: Option<Arc<oneshot::Sender<()>>>,
     /// `None` if its work needs no permit.
     pub(super) queueing: Option<Box<Queueing>>,
     pub(super) nested: Weak<NestedCall>,
@@ -136,7 +138,7 @@ pub(super) struct Waiter<T> {
 
 impl<T> Waiter<T> {
     /// Takes the work out of a caller that is answered, for a refresh.
-    pub(super) fn for_refresh(&mut self) -> Self {
+    pub(crate) fn for_refresh(&mut self) -> Self {
         Self {
             work: self.work.take(),
             answer: Reply::new().0,
@@ -161,7 +163,7 @@ impl<T> Waiter<T> {
 
 impl<T> LocalFlight<T> {
     /// Returns a flight whose first caller has already waited `spent` for the store.
-    pub(super) fn new(key: Key, monitor: Monitor, timing: Timing, spent: Duration) -> Self {
+    pub(crate) fn new(key: Key, monitor: Monitor, timing: Timing, spent: Duration) -> Self {
         let state = State {
             flight: Flight::new(timing),
             waiters: Callers::default(),
@@ -186,7 +188,7 @@ impl<T> LocalFlight<T> {
     /// Returns a flight that refreshes a value with the work of a caller that has received it.
     ///
     /// It is in no table: callers continue to read the value from the store, which knows if it was invalidated.
-    pub(super) fn refreshing(key: &Key, monitor: &Monitor, caller: &mut Waiter<T>) -> Arc<Self>
+    pub(crate) fn refreshing(key: &Key, monitor: &Monitor, caller: &mut Waiter<T>) -> Arc<Self>
     where
         T: 'static,
     {
@@ -208,22 +210,22 @@ impl<T> LocalFlight<T> {
     }
 
     /// Returns the flights that its work waits for.
-    pub(super) fn waits(&self) -> &Arc<Waits> {
+    pub(crate) fn waits(&self) -> &Arc<Waits> {
         self.waits.get_or_init(Arc::default)
     }
 
-    pub(super) fn now(&self) -> Instant<Local> {
+    pub(crate) fn now(&self) -> Instant<Local> {
         Instant::ZERO.after(self.origin.elapsed())
     }
 
     /// Converts a point on the clock of the flight. Returns `None` if it is too far in the future.
-    pub(super) fn instant_of(&self, at: Instant<Local>) -> Option<tokio::time::Instant> {
+    pub(crate) fn instant_of(&self, at: Instant<Local>) -> Option<tokio::time::Instant> {
         self.origin.checked_add(at.since(Instant::ZERO))
     }
 
     /// Returns the function with which the work of `caller` announces an intermediate result. It notifies `announces` first.
     /// `last_purge` is the last one before the work started.
-    pub(super) fn announce(
+    pub(crate) fn announce(
         self: &Arc<Self>,
         caller: CallerId,
         announces: Arc<Notify>,
@@ -255,17 +257,17 @@ impl<T> LocalFlight<T> {
         })
     }
 
-    pub(super) fn state(&self) -> MutexGuard<'_, State<T>> {
+    pub(crate) fn state(&self) -> MutexGuard<'_, State<T>> {
         lock(&self.state)
     }
 
     /// Changes the state, passes the input to the flight, and wakes the driver if it has something to do.
-    pub(super) fn update<R>(&self, change: impl FnOnce(&mut State<T>) -> (R, Option<Input>)) -> R {
+    pub(crate) fn update<R>(&self, change: impl FnOnce(&mut State<T>) -> (R, Option<Input>)) -> R {
         self.update_at(self.now(), change)
     }
 
     /// Like [`update`](Self::update), for an input that happened at `now`.
-    pub(super) fn update_at<R>(
+    pub(crate) fn update_at<R>(
         &self,
         now: Instant<Local>,
         change: impl FnOnce(&mut State<T>) -> (R, Option<Input>),
@@ -289,17 +291,17 @@ impl<T> LocalFlight<T> {
 
 impl<T> State<T> {
     /// Returns the number of callers that joined a running flight.
-    pub(super) fn joined(&self) -> usize {
+    pub(crate) fn joined(&self) -> usize {
         self.waiters.joined()
     }
 
     /// Returns the number of callers that wait for the work of another one.
     #[cfg(feature = "admin")]
-    pub(super) fn waiting(&self) -> usize {
+    pub(crate) fn waiting(&self) -> usize {
         self.waiters.values().filter(|waiter| waiter.work.is_some()).count()
     }
 
-    pub(super) fn add(&mut self, mut waiter: Waiter<T>) -> CallerId {
+    pub(crate) fn add(&mut self, mut waiter: Waiter<T>) -> CallerId {
         if let Some(ticket) = &mut waiter.ticket {
             ticket.set_undecided(self.flight.is_undecided());
         }
@@ -310,7 +312,7 @@ impl<T> State<T> {
 
     /// Reports to the batches of the callers whether the store still has to answer. Returns the spans of callers that wait from now
     /// on.
-    pub(super) fn update_waiters(&mut self) -> Vec<CallerSpan> {
+    pub(crate) fn update_waiters(&mut self) -> Vec<CallerSpan> {
         let is_undecided = self.flight.is_undecided();
         if self.is_undecided == is_undecided {
             return Vec::new();
@@ -331,13 +333,13 @@ impl<T> State<T> {
     }
 
     /// Returns the last caller so far, unless the store was asked for the purges after each waiting one had arrived.
-    pub(super) fn unsure_of_purges(&self) -> Option<CallerId> {
+    pub(crate) fn unsure_of_purges(&self) -> Option<CallerId> {
         let is_unsure = |waiter: &Waiter<T>| matches!(waiter.earlier_purges, EarlierPurges::AtLeast(_));
         self.waiters.values().any(is_unsure).then_some(self.last_caller)
     }
 
     /// Notes that no purge after `last_purge` was acknowledged before the callers up to `last_caller` arrived.
-    pub(super) fn learn_purges(&mut self, last_caller: CallerId, last_purge: PurgeNumber) {
+    pub(crate) fn learn_purges(&mut self, last_caller: CallerId, last_purge: PurgeNumber) {
         for waiter in self.waiters.values_up_to(last_caller) {
             if matches!(waiter.earlier_purges, EarlierPurges::AtLeast(_)) {
                 waiter.earlier_purges = EarlierPurges::AtMost(last_purge);
@@ -356,7 +358,7 @@ impl<T> State<T> {
     }
 
     /// Lets the next change that concerns the driver wake it.
-    pub(super) fn register_waker(&mut self, waker: &Waker) {
+    pub(crate) fn register_waker(&mut self, waker: &Waker) {
         if !self.driver_waker.as_ref().is_some_and(|registered| registered.will_wake(waker)) {
             self.driver_waker = Some(waker.clone());
         }
@@ -364,26 +366,26 @@ impl<T> State<T> {
 }
 
 /// The answer to a caller, or an error if the driver is gone.
-pub(super) type Received<T> = Result<Answer<T>, oneshot::error::RecvError>;
+pub(crate) type Received<T> = Result<Answer<T>, oneshot::error::RecvError>;
 
 /// The place of one caller in a flight. Dropping it makes the caller leave.
 pub(crate) struct WaiterHandle<T> {
-    pub(super) flight: Arc<LocalFlight<T>>,
-    pub(super) caller: CallerId,
+    pub(crate) flight: Arc<LocalFlight<T>>,
+    pub(crate) caller: CallerId,
     messages: oneshot::Receiver<Message<T>>,
     /// The caller polls its own work.
     work: Option<hosted::Host<T>>,
     /// The caller is itself the work of another flight.
-    pub(super) wait: Option<Wait>,
+    pub(crate) wait: Option<Wait>,
 }
 
 impl<T> WaiterHandle<T> {
-    pub(super) fn new(flight: Arc<LocalFlight<T>>, caller: CallerId, messages: oneshot::Receiver<Message<T>>) -> Self {
+    pub(crate) fn new(flight: Arc<LocalFlight<T>>, caller: CallerId, messages: oneshot::Receiver<Message<T>>) -> Self {
         Self { flight, caller, messages, work: None, wait: None }
     }
 
     /// Leaves the flight with the caller's own work. Returns `None` if it has started, or if the caller was answered.
-    pub(super) fn withdraw(&self) -> Option<Work<T>> {
+    pub(crate) fn withdraw(&self) -> Option<Work<T>> {
         let caller = self.caller;
         self.flight.update(|state| {
             let work = state.waiters.get_mut(caller).and_then(|waiter| waiter.work.take());
@@ -396,7 +398,7 @@ impl<T> WaiterHandle<T> {
     }
 
     /// Polls the answer, and before that the work if it runs within this caller.
-    pub(super) fn poll_answer(&mut self, cx: &mut Context<'_>) -> Poll<Received<T>>
+    pub(crate) fn poll_answer(&mut self, cx: &mut Context<'_>) -> Poll<Received<T>>
     where
         T: Send + 'static,
     {
@@ -432,7 +434,7 @@ impl<T> Drop for WaiterHandle<T> {
 const FIRST: CallerId = 1;
 
 /// A map of callers that needs no allocation for the first one. Most flights have no other.
-pub(super) struct Callers<W> {
+pub(crate) struct Callers<W> {
     first: Option<W>,
     /// A map reserves room for more callers than it has, so it contains only pointers.
     others: BTreeMap<CallerId, Box<W>>,
@@ -445,7 +447,7 @@ impl<W> Default for Callers<W> {
 }
 
 impl<W> Callers<W> {
-    pub(super) fn insert(&mut self, caller: CallerId, waiter: W) {
+    pub(crate) fn insert(&mut self, caller: CallerId, waiter: W) {
         if caller == FIRST {
             self.first = Some(waiter);
         } else {
@@ -453,32 +455,32 @@ impl<W> Callers<W> {
         }
     }
 
-    pub(super) fn remove(&mut self, caller: CallerId) -> Option<W> {
+    pub(crate) fn remove(&mut self, caller: CallerId) -> Option<W> {
         if caller == FIRST { self.first.take() } else { self.others.remove(&caller).map(|waiter| *waiter) }
     }
 
-    pub(super) fn get_mut(&mut self, caller: CallerId) -> Option<&mut W> {
+    pub(crate) fn get_mut(&mut self, caller: CallerId) -> Option<&mut W> {
         if caller == FIRST { self.first.as_mut() } else { self.others.get_mut(&caller).map(Box::as_mut) }
     }
 
     /// Returns the number of callers that joined a running flight.
-    pub(super) fn joined(&self) -> usize {
+    pub(crate) fn joined(&self) -> usize {
         self.others.len()
     }
 
-    pub(super) fn values(&self) -> impl Iterator<Item = &W> {
+    pub(crate) fn values(&self) -> impl Iterator<Item = &W> {
         self.first.iter().chain(self.others.values().map(Box::as_ref))
     }
 
-    pub(super) fn values_mut(&mut self) -> impl Iterator<Item = &mut W> {
+    pub(crate) fn values_mut(&mut self) -> impl Iterator<Item = &mut W> {
         self.first.iter_mut().chain(self.others.values_mut().map(Box::as_mut))
     }
 
-    pub(super) fn values_up_to(&mut self, last: CallerId) -> impl Iterator<Item = &mut W> {
+    pub(crate) fn values_up_to(&mut self, last: CallerId) -> impl Iterator<Item = &mut W> {
         self.first.iter_mut().chain(self.others.range_mut(..=last).map(|(_, waiter)| &mut **waiter))
     }
 
-    pub(super) fn into_values(self) -> impl Iterator<Item = W> {
+    pub(crate) fn into_values(self) -> impl Iterator<Item = W> {
         self.first.into_iter().chain(self.others.into_values().map(|waiter| *waiter))
     }
 }

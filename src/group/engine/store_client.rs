@@ -9,18 +9,14 @@ use std::{
 
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{
-    answer::{Miss, StoredValue},
-    execution::Ended,
-    local_flight::AskedLease,
-    retries::RetryQueue,
-};
+use super::{execution::Ended, local_flight::AskedLease, retries::RetryQueue};
 use crate::{
     backend::{
         AnyBackend, Backoff, Begin, Completed, ErrorKind, Fence, Found, Handover, KnownPurges, LeaderSign, Lifetimes,
         Owner, Reason, Record, Renewed, Superseded, Uncacheable, Watch, patient_timeout,
     },
     codec::Codec,
+    group::answer::{Miss, StoredValue},
     key::Key,
     monitor::{LeaseEvent, lease},
     protocol::{
@@ -111,7 +107,7 @@ pub(super) fn decode<T: 'static>(codec: &dyn Codec<T>, found: &Found) -> Option<
 }
 
 /// Returns the output of a request about `key`, or `None` if the store takes longer than a caller waits for it.
-pub(super) async fn within_budget<F: Future>(backend: &AnyBackend, key: &Key, request: F) -> Option<F::Output> {
+pub(crate) async fn within_budget<F: Future>(backend: &AnyBackend, key: &Key, request: F) -> Option<F::Output> {
     let mut request = pin!(request);
     let mut limit = backend.budget();
     let mut overtime = Duration::ZERO;

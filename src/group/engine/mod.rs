@@ -1,5 +1,21 @@
 //! The engine: coalesces work by key, and reads and writes stored values.
 
+mod admission;
+mod driver;
+mod execution;
+mod holder;
+mod hosted;
+pub(super) mod limiter;
+pub(super) mod local_flight;
+pub(super) mod nesting;
+mod outage;
+pub(super) mod permitted;
+pub(super) mod purges;
+mod refresh_pauses;
+pub(super) mod retries;
+pub(super) mod store_client;
+pub(super) mod table;
+
 use std::{
     fmt,
     future::{Future, poll_fn},
@@ -13,24 +29,26 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-use super::{
+use self::{
     admission::Queueing,
-    answer::{Answer, EarlierPurges, Hit, Miss, Read, Shared, Source, StoredValue, Uncoordinated, Work},
-    batch::Ticket,
     driver::Driver,
     execution::WorkHistory,
-    hit::HitReader,
     holder::NestedCall,
-    limit::ExecutionLimit,
     limiter::Limiter,
     local_flight::{LocalFlight, Message, Received, Reply, Waiter, WaiterHandle},
     nesting::{Cycle, LedKeys, is_led_here},
-    options::{DETACHED, Options},
     outage::Copies,
     purges::{Purges, TagsOf, purge},
     retries::RetryQueue,
     store_client::{StoreClient, decode, within_budget},
     table::{Arrival, Table},
+};
+use super::{
+    answer::{Answer, EarlierPurges, Hit, Miss, Read, Shared, Source, StoredValue, Uncoordinated, Work},
+    batch::Ticket,
+    hit::HitReader,
+    limit::ExecutionLimit,
+    options::{DETACHED, Options},
 };
 #[cfg(feature = "admin")]
 use crate::monitor::Process;
@@ -133,7 +151,7 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
     }
 
     /// Returns the cache for outages, if the backend has one.
-    pub(super) fn copies(&self) -> Option<Copies<T>> {
+    fn copies(&self) -> Option<Copies<T>> {
         self.backend.outage_cache().filter(|_| self.has_copies)?;
         let (backend, codec, table) = (Arc::clone(&self.backend), Arc::clone(&self.codec), Arc::clone(&self.table));
         Some(Copies { backend, codec, purges: self.flight_purges(), table })

@@ -15,7 +15,7 @@ tokio::task_local! {
 
 /// The keys whose work a task runs, directly or for other work.
 #[derive(Clone, Default)]
-pub(super) struct LedKeys {
+pub(crate) struct LedKeys {
     level: Option<Arc<Level>>,
     /// The permit of the innermost work that has one.
     pub(super) holder: Option<Arc<Holder>>,
@@ -38,30 +38,30 @@ struct Level {
 
 /// The flights that the work of one flight waits for, by their address, each with the number of its calls.
 #[derive(Default)]
-pub(super) struct Waits(Mutex<BTreeMap<usize, (Arc<Waits>, usize)>>);
+pub(crate) struct Waits(Mutex<BTreeMap<usize, (Arc<Waits>, usize)>>);
 
 /// One call of some work to another flight, until it is dropped.
-pub(super) struct Wait {
+pub(crate) struct Wait {
     from: Arc<Waits>,
     to: usize,
 }
 
 /// The other flight waits for this work, directly or through others.
-pub(super) struct Cycle;
+pub(crate) struct Cycle;
 
 impl LedKeys {
     /// Returns those of the current task.
-    pub(super) fn current() -> Self {
+    pub(crate) fn current() -> Self {
         LED.try_with(Clone::clone).unwrap_or_default()
     }
 
     /// Returns whether the task runs no work.
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.level.is_none()
     }
 
     /// Returns the keys of several ids that one caller requested.
-    pub(super) fn merged(all: impl IntoIterator<Item = Self>) -> Self {
+    pub(crate) fn merged(all: impl IntoIterator<Item = Self>) -> Self {
         let mut holder = None;
         let levels = all.into_iter().filter_map(|led| {
             holder = led.holder;
@@ -78,7 +78,7 @@ impl LedKeys {
     }
 
     /// Notes that this work, if the task runs any, waits for the flight with these waits.
-    pub(super) fn wait_for<'a>(&self, flight: impl FnOnce() -> &'a Arc<Waits>) -> Result<Option<Wait>, Cycle> {
+    pub(crate) fn wait_for<'a>(&self, flight: impl FnOnce() -> &'a Arc<Waits>) -> Result<Option<Wait>, Cycle> {
         let Some(level) = &self.level else { return Ok(None) };
         // Noted before the search, so that one of two concurrent calls finds the other.
         let flight = flight();
@@ -97,12 +97,12 @@ impl LedKeys {
     }
 
     /// Runs a part of the work in another task.
-    pub(super) fn carry<F: Future>(self, part: F) -> impl Future<Output = F::Output> + use<F> {
+    pub(crate) fn carry<F: Future>(self, part: F) -> impl Future<Output = F::Output> + use<F> {
         LED.scope(self, part)
     }
 
     /// Starts the work of one more key.
-    pub(super) fn start<T, S: FnOnce() -> F, F: Future>(
+    pub(crate) fn start<T, S: FnOnce() -> F, F: Future>(
         self,
         table: &T,
         key: &Key,
@@ -155,7 +155,7 @@ impl Drop for Wait {
 }
 
 /// Returns whether the current task runs the work of `key`.
-pub(super) fn is_led_here<T>(table: &T, key: &Key) -> bool {
+pub(crate) fn is_led_here<T>(table: &T, key: &Key) -> bool {
     LED.try_with(|led| led.level.is_some() && led.contains(&(address(table), key.clone()))).unwrap_or(false)
 }
 

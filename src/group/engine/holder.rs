@@ -44,7 +44,7 @@ pub(super) struct Holding {
 }
 
 /// A nested call, for which the outer work returns its permit as soon as it has to wait.
-pub(super) struct NestedCall {
+pub(crate) struct NestedCall {
     outer: Arc<Holder>,
     is_waiting: AtomicBool,
 }

@@ -17,9 +17,9 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
-use super::{answer::Uncoordinated, limit::ExecutionLimit};
 use crate::{
     backend::{AnyBackend, permits::PermitStore, transport::Arrival},
+    group::{answer::Uncoordinated, limit::ExecutionLimit},
     key::Key,
     monitor::{LimitMonitor, LimitUsage},
     protocol::{
@@ -63,7 +63,7 @@ struct State {
 }
 
 /// A place in the queue, and the future of its permit. Dropping it leaves the queue.
-pub(super) struct Turn {
+pub(crate) struct Turn {
     limiter: Arc<Limiter>,
     /// `None` after the permit was taken.
     ticket: Option<Ticket>,
@@ -72,11 +72,11 @@ pub(super) struct Turn {
 }
 
 /// The right to run one execution, until it is dropped.
-pub(super) struct ExecutionPermit(Arc<Limiter>);
+pub(crate) struct ExecutionPermit(Arc<Limiter>);
 
 impl Limiter {
     /// Returns the limiter of this process for a limit. `owner` is the name of the layer or group.
-    pub(super) fn get(backend: &AnyBackend, limit: ExecutionLimit, owner: &str) -> Arc<Self> {
+    pub(crate) fn get(backend: &AnyBackend, limit: ExecutionLimit, owner: &str) -> Arc<Self> {
         let name = limit.name.unwrap_or_else(|| owner.into());
         let executions = limit.executions as u64;
 
@@ -121,7 +121,7 @@ impl Limiter {
     }
 
     /// Queues work whose caller arrived at `since`. Returns `None` if `max_queued` wait already.
-    pub(super) fn enqueue(self: &Arc<Self>, priority: Priority, since: Instant, max_queued: usize) -> Option<Turn> {
+    pub(crate) fn enqueue(self: &Arc<Self>, priority: Priority, since: Instant, max_queued: usize) -> Option<Turn> {
         self.0.start_task();
         let (sender, admitted) = oneshot::channel();
         let ticket = self.0.change(|state, _| {
@@ -134,24 +134,24 @@ impl Limiter {
     }
 
     /// Notes the duration of work that has ended.
-    pub(super) fn note_work(&self, time: Duration) {
+    pub(crate) fn note_work(&self, time: Duration) {
         let usual = &mut self.0.state().usual_work;
         *usual = Some(usual.map_or(time, |usual| usual - usual / 8 + time / 8));
     }
 
     /// Returns how long work usually takes. Before any has ended, that is a guess.
-    pub(super) fn usual_work(&self) -> Duration {
+    pub(crate) fn usual_work(&self) -> Duration {
         self.0.state().usual_work.unwrap_or(Duration::from_secs(1))
     }
 
     /// Returns a permit beyond the limit, for work that runs in any case.
-    pub(super) fn overdraw(self: &Arc<Self>) -> ExecutionPermit {
+    pub(crate) fn overdraw(self: &Arc<Self>) -> ExecutionPermit {
         self.0.change(|state, _| state.share.overdraw());
         ExecutionPermit(Arc::clone(self))
     }
 
     /// Like [`overdraw`](Self::overdraw), for work that has left the queue for this reason.
-    pub(super) fn skip_queue(self: &Arc<Self>, reason: Uncoordinated) -> ExecutionPermit {
+    pub(crate) fn skip_queue(self: &Arc<Self>, reason: Uncoordinated) -> ExecutionPermit {
         self.0.monitor.skipped(reason.label());
         self.overdraw()
     }
@@ -296,7 +296,7 @@ impl Drop for Turn {
 }
 
 impl ExecutionPermit {
-    pub(super) fn limiter(&self) -> &Arc<Limiter> {
+    pub(crate) fn limiter(&self) -> &Arc<Limiter> {
         &self.0
     }
 }

@@ -20,13 +20,15 @@ use tokio::{
 };
 
 use super::{
-    answer::{Answer, Panic, SharedError, Source, WorkResult},
-    budget::Budget,
     hosted::Hosted,
     local_flight::{LocalFlight, Waiter},
 };
 use crate::{
     backend::{Lifetimes, PurgeNumber, Tags, outage::Mark},
+    group::{
+        answer::{Answer, Panic, SharedError, Source, WorkResult},
+        budget::Budget,
+    },
     monitor::WorkTrace,
     protocol::flight::{CallerId, Uncoordinated, WorkOutcome},
 };
@@ -42,7 +44,7 @@ pub(super) struct Execution<T> {
     pub(super) started: Instant,
     /// The last purge before it started.
     pub(super) last_purge: PurgeNumber,
-    /// It is the work of [`run_strict`](super::Group::run_strict).
+    /// It is the work of [`run_strict`](crate::Group::run_strict).
     pub(super) is_job: bool,
     /// Callers receive a stored value meanwhile.
     pub(super) refreshes: bool,
@@ -161,7 +163,7 @@ const BRIEF: Duration = Duration::from_micros(100);
 ///
 /// The first one always has a task. Otherwise work could use task-local values of its caller in a test with `Memory`, and panic with Redis.
 #[derive(Debug, Default)]
-pub(super) struct WorkHistory(AtomicBool);
+pub(crate) struct WorkHistory(AtomicBool);
 
 impl WorkHistory {
     pub(super) fn is_brief(&self) -> bool {

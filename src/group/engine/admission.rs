@@ -9,12 +9,11 @@ use std::{
 
 use tokio::time::Instant;
 
-use super::{
-    answer::Uncoordinated,
-    limiter::{ExecutionPermit, Limiter, Turn},
-    options::Options,
+use super::limiter::{ExecutionPermit, Limiter, Turn};
+use crate::{
+    group::{answer::Uncoordinated, options::Options},
+    protocol::permits::Priority,
 };
-use crate::protocol::permits::Priority;
 
 /// How the work of one caller waits for a permit.
 #[derive(Clone)]

@@ -5,17 +5,17 @@ use std::sync::Arc;
 use tokio::sync::oneshot;
 
 use super::{
-    answer::EarlierPurges,
     execution::Ended,
     retries::{RetryQueue, is_retried},
 };
 use crate::{
     backend::{AnyBackend, BackendError, ErrorKind, KnownPurges, Purge, PurgeNumber, Tag, Tags, Unfinished},
+    group::answer::EarlierPurges,
     monitor::count_purge,
 };
 
 /// Returns the tags of a value.
-pub(super) type TagsOf<T> = dyn Fn(&T) -> Vec<Tag> + Send + Sync;
+pub(crate) type TagsOf<T> = dyn Fn(&T) -> Vec<Tag> + Send + Sync;
 
 /// The tags of a flight's results, and the purges that this process knows.
 pub(super) struct Purges<T> {

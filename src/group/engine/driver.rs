@@ -14,9 +14,6 @@ use tokio::{runtime::Handle, time::Instant};
 
 use super::{
     admission::Admission,
-    answer::{Announcement, Answer, EarlierPurges, Panic, Source, Start, StoredValue, Uncoordinated, Work, WorkResult},
-    batch::Place,
-    budget::Permit,
     execution::{Ended, Execution, Running, WorkHistory},
     holder::Holding,
     hosted::Hosted,
@@ -30,6 +27,13 @@ use super::{
 };
 use crate::{
     backend::{Fence, Found, Lifetimes, Notice, PatientTimer, PurgeNumber, Renewed, Tags, UnfinishedTask, Watch},
+    group::{
+        answer::{
+            Announcement, Answer, EarlierPurges, Panic, Source, Start, StoredValue, Uncoordinated, Work, WorkResult,
+        },
+        batch::Place,
+        budget::Permit,
+    },
     monitor::{CallerSpan, LeaseEvent, RequestOutcome, lease},
     protocol::{
         flight::{CallerAnswer, CallerId, Input, Origin, Output, WorkOutcome},

@@ -54,22 +54,22 @@ struct Queue {
 
 /// The writes of this process that have failed.
 #[derive(Default)]
-pub(super) struct RetryQueue {
+pub(crate) struct RetryQueue {
     queue: Mutex<Queue>,
     /// The number of entries. It is nearly always zero, and readers then need no lock.
     len: AtomicUsize,
 }
 
 /// The tags whose purge was pending before a read. The result of that read may be older than the purge.
-pub(super) struct PendingTags(Option<Arc<BTreeSet<Tag>>>);
+pub(crate) struct PendingTags(Option<Arc<BTreeSet<Tag>>>);
 
 impl PendingTags {
-    pub(super) fn concern(&self, value: &Tags) -> bool {
+    pub(crate) fn concern(&self, value: &Tags) -> bool {
         self.0.as_ref().is_some_and(|pending| value.tags.iter().any(|tag| pending.contains(tag)))
     }
 
     /// Returns their purge, if there are any.
-    pub(super) fn purge(&self) -> Option<Purge> {
+    pub(crate) fn purge(&self) -> Option<Purge> {
         self.0.as_ref().filter(|tags| !tags.is_empty()).map(|tags| Purge::Tags(tags.iter().copied().collect()))
     }
 }
@@ -81,28 +81,28 @@ pub(crate) fn is_retried(backend: &AnyBackend, error: &BackendError) -> bool {
 
 impl RetryQueue {
     /// Returns whether any write is pending that may concern `key`, also through the tags of its value.
-    pub(super) fn may_concern(&self, key: &Key) -> bool {
+    pub(crate) fn may_concern(&self, key: &Key) -> bool {
         self.len.load(Ordering::Relaxed) > 0 && (self.entry(&Target::Purges).is_some() || self.concerns(key))
     }
 
     /// Returns whether a write is pending that concerns `key`, whatever its tags are.
-    pub(super) fn concerns(&self, key: &Key) -> bool {
+    pub(crate) fn concerns(&self, key: &Key) -> bool {
         self.len.load(Ordering::Relaxed) > 0 && !self.queue().concerning(key).is_empty()
     }
 
-    pub(super) fn pending_tags(&self) -> PendingTags {
+    pub(crate) fn pending_tags(&self) -> PendingTags {
         PendingTags((self.len.load(Ordering::Relaxed) > 0).then(|| Arc::clone(&self.queue().tags)))
     }
 
     /// Sends the pending writes that concern `key`. Returns whether the store has received them.
-    pub(super) async fn flush(self: &Arc<Self>, backend: &AnyBackend, key: &Key) -> bool {
+    pub(crate) async fn flush(self: &Arc<Self>, backend: &AnyBackend, key: &Key) -> bool {
         let targets = self.queue().concerning(key);
         self.retry_all(backend, targets).await;
         !self.concerns(key)
     }
 
     /// Sends the pending purges. Returns whether the store has received them.
-    pub(super) async fn flush_purges(self: &Arc<Self>, backend: &AnyBackend) -> bool {
+    pub(crate) async fn flush_purges(self: &Arc<Self>, backend: &AnyBackend) -> bool {
         self.retry_all(backend, [Target::Purges]).await;
         self.entry(&Target::Purges).is_none()
     }
@@ -115,7 +115,7 @@ impl RetryQueue {
     }
 
     /// Sends a command that replaces or deletes the value of `key`. Its success includes all earlier failures.
-    pub(super) async fn write(
+    pub(crate) async fn write(
         self: &Arc<Self>,
         backend: &AnyBackend,
         key: &Key,
@@ -132,7 +132,7 @@ impl RetryQueue {
         result
     }
 
-    pub(super) fn add_key(self: &Arc<Self>, backend: &AnyBackend, key: &Key) {
+    pub(crate) fn add_key(self: &Arc<Self>, backend: &AnyBackend, key: &Key) {
         let mut queue = self.queue();
         let target = Target::Key(key.clone());
         if queue.has_room_for(1) || queue.entries.contains_key(&target) {
@@ -143,7 +143,7 @@ impl RetryQueue {
         self.start(backend, queue);
     }
 
-    pub(super) fn add_purge(self: &Arc<Self>, backend: &AnyBackend, purge: &Purge) {
+    pub(crate) fn add_purge(self: &Arc<Self>, backend: &AnyBackend, purge: &Purge) {
         let mut queue = self.queue();
         if *purge == Purge::All || queue.has_room_for(purge.tags().len()) {
             Arc::make_mut(&mut queue.tags).extend(purge.tags());

@@ -5,10 +5,8 @@ use std::{sync::Arc, time::Duration};
 use tokio::time::{Instant, timeout};
 
 use super::{
-    answer::{Start, StoredValue, Uncoordinated, Work, WorkResult},
     execution::{Ended, Marks},
     local_flight::Waiter,
-    options::{DETACHED, Options},
     permitted::queue_and_run,
     purges::Purges,
     store_client::decode,
@@ -20,6 +18,10 @@ use crate::{
         outage::{Mark, OutageCache},
     },
     codec::Codec,
+    group::{
+        answer::{Start, StoredValue, Uncoordinated, Work, WorkResult},
+        options::{DETACHED, Options},
+    },
     key::Key,
     protocol::{flight::WorkOutcome, permits::Priority},
     sync::lock,

@@ -15,8 +15,10 @@ use std::{
 
 use tokio::{runtime::Handle, time::Instant};
 
-use super::answer::{Panic, WorkResult};
-use crate::sync::lock;
+use crate::{
+    group::answer::{Panic, WorkResult},
+    sync::lock,
+};
 
 /// The time between two looks at the host.
 const LOOK: Duration = Duration::from_millis(250);
@@ -37,7 +39,7 @@ pub(super) struct Hosted<T> {
 }
 
 /// The side that polls the work.
-pub(super) struct Host<T> {
+pub(crate) struct Host<T> {
     slot: Arc<Slot<T>>,
     is_task: bool,
 }

@@ -5,13 +5,14 @@ use std::{future::Future, sync::Arc};
 use tokio::time::timeout;
 
 use super::{
-    answer::Uncoordinated,
     holder::{Holding, NestedCall},
     limiter::Limiter,
     nesting::LedKeys,
-    options::Options,
 };
-use crate::protocol::permits::Priority;
+use crate::{
+    group::{answer::Uncoordinated, options::Options},
+    protocol::permits::Priority,
+};
 
 /// Returns the permit of the work that this task runs, because the rest of it may never end.
 pub(crate) fn release_permit(limiter: &Arc<Limiter>) {
@@ -32,7 +33,7 @@ pub(crate) async fn with_permit<F: Future>(
 }
 
 /// Like [`with_permit`]. The priority applies unless the work is nested.
-pub(super) async fn queue_and_run<F: Future>(
+pub(crate) async fn queue_and_run<F: Future>(
     limiter: &Arc<Limiter>,
     options: &Options,
     priority: Priority,

@@ -9,17 +9,19 @@ use std::{
 use tokio::sync::oneshot;
 
 use super::{
-    answer::{EarlierPurges, Work},
-    budget::{Budget, Permit},
     holder::NestedCall,
     local_flight::{LocalFlight, Message, Waiter, WaiterHandle},
-    options::Options,
     refresh_pauses::RefreshPauses,
 };
 #[cfg(feature = "admin")]
 use crate::monitor::WaitingRequests;
 use crate::{
     backend::Fence,
+    group::{
+        answer::{EarlierPurges, Work},
+        budget::{Budget, Permit},
+        options::Options,
+    },
     key::{Digest, Key},
     monitor::Monitor,
     protocol::{
@@ -34,12 +36,12 @@ const SHARDS: usize = 16;
 
 /// What is known about the time at which a caller arrived.
 #[derive(Clone)]
-pub(super) struct Arrival {
-    pub(super) earlier_purges: EarlierPurges,
+pub(crate) struct Arrival {
+    pub(crate) earlier_purges: EarlierPurges,
     /// It has been in another flight of the key, which has left the table since.
-    pub(super) rejoins: bool,
+    pub(crate) rejoins: bool,
     /// It is a part of work that holds a permit of the same limit. The caller keeps it alive.
-    pub(super) nested: Weak<NestedCall>,
+    pub(crate) nested: Weak<NestedCall>,
 }
 
 type Shard<T> = HashMap<Key, Arc<LocalFlight<T>>>;
@@ -47,18 +49,18 @@ type Shard<T> = HashMap<Key, Arc<LocalFlight<T>>>;
 /// The running flights. A flight is in the table from its first caller until its driver removes it.
 ///
 /// Locks are taken in one order: shard, then flight.
-pub(super) struct Table<T> {
+pub(crate) struct Table<T> {
     shards: [Mutex<Shard<T>>; SHARDS],
     /// The callers that joined a running flight.
-    pub(super) waiters: Arc<Budget>,
+    pub(crate) waiters: Arc<Budget>,
     /// The flights whose work runs although all of its callers have left.
-    pub(super) detached: Arc<Budget>,
+    pub(crate) detached: Arc<Budget>,
     /// The flights that refresh a stale value. Clients that leave must not prevent this.
-    pub(super) refreshing: Arc<Budget>,
-    pub(super) near_expiry: NearExpiry,
+    pub(crate) refreshing: Arc<Budget>,
+    pub(crate) near_expiry: NearExpiry,
     pub(super) refresh_pauses: RefreshPauses,
     /// The keys whose stale copy in the cache for outages is being refreshed.
-    pub(super) outage_refreshes: Mutex<HashSet<Key>>,
+    pub(crate) outage_refreshes: Mutex<HashSet<Key>>,
 }
 
 impl<T> Default for Table<T> {
@@ -80,7 +82,7 @@ impl<T> Default for Table<T> {
 
 impl<T> Table<T> {
     /// Returns a table whose callers and flights appear in no metric.
-    pub(super) fn without_gauges() -> Self {
+    pub(crate) fn without_gauges() -> Self {
         Self { waiters: Arc::default(), detached: Arc::default(), refreshing: Arc::default(), ..Self::default() }
     }
 
@@ -92,7 +94,7 @@ impl<T> Table<T> {
 
     /// Joins the flight of `key`, or starts one. Returns `true` for a new flight, which needs a driver. Returns the work if
     /// too many callers wait. A new flight counts `spent` against the budget of the store.
-    pub(super) fn join(
+    pub(crate) fn join(
         &self,
         key: Key,
         monitor: &Monitor,
@@ -139,7 +141,7 @@ impl<T> Table<T> {
 
     /// Returns a flight that refreshes the value with this fence, which `callers` have received shortly before it expires. Returns
     /// `None` if it has been refreshed already, if it is hardly used, or if too many flights refresh a value.
-    pub(super) fn refresh_early(
+    pub(crate) fn refresh_early(
         &self,
         key: &Key,
         monitor: &Monitor,
@@ -158,12 +160,12 @@ impl<T> Table<T> {
     }
 
     /// Returns whether `key` has a flight that new callers should join, because it runs work or waits for the store.
-    pub(super) fn is_busy(&self, key: &Key) -> bool {
+    pub(crate) fn is_busy(&self, key: &Key) -> bool {
         self.shard(key).get(key).is_some_and(|flight| !flight.serves_hits.load(Ordering::Relaxed))
     }
 
     /// Returns the flights that end when `key` is invalidated: its own flight, and those of its variants.
-    pub(super) fn family(&self, key: &Key) -> Vec<Arc<LocalFlight<T>>> {
+    pub(crate) fn family(&self, key: &Key) -> Vec<Arc<LocalFlight<T>>> {
         let shard = self.shard(key);
         if key.is_variant() {
             return shard.get(key).cloned().into_iter().collect();
@@ -175,7 +177,7 @@ impl<T> Table<T> {
     }
 
     /// Removes the flight if it is over. Returns whether it is.
-    pub(super) fn remove_if_over(&self, flight: &Arc<LocalFlight<T>>) -> bool {
+    pub(crate) fn remove_if_over(&self, flight: &Arc<LocalFlight<T>>) -> bool {
         let mut shard = self.shard(&flight.key);
         let is_over = flight.state().flight.is_over();
         if is_over {
@@ -185,7 +187,7 @@ impl<T> Table<T> {
     }
 
     /// Removes the flight. Later callers of the key start another one.
-    pub(super) fn remove(&self, flight: &Arc<LocalFlight<T>>) {
+    pub(crate) fn remove(&self, flight: &Arc<LocalFlight<T>>) {
         Self::remove_from(&mut self.shard(&flight.key), flight);
     }
 
@@ -200,7 +202,7 @@ impl<T> Table<T> {
 
     /// Returns the number of running flights.
     #[cfg(all(test, feature = "json"))]
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.shards.iter().map(|shard| lock(shard).len()).sum()
     }
 }
@@ -225,11 +227,11 @@ const CAPACITY: usize = 4096;
 
 /// Counts the requests for each value that expires soon.
 #[derive(Debug, Default)]
-pub(super) struct NearExpiry(Mutex<HashMap<Digest, (Fence, usize)>>);
+pub(crate) struct NearExpiry(Mutex<HashMap<Digest, (Fence, usize)>>);
 
 impl NearExpiry {
     /// Counts requests that have received the value with this fence. Returns `true` once per value, when it should be refreshed.
-    pub(super) fn is_due(&self, key: Digest, fence: Fence, requests: usize) -> bool {
+    pub(crate) fn is_due(&self, key: Digest, fence: Fence, requests: usize) -> bool {
         let mut counts = lock(&self.0);
         if counts.len() >= CAPACITY && !counts.contains_key(&key) {
             counts.clear();
