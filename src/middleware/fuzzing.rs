@@ -13,26 +13,26 @@ use http::{
 #[cfg(feature = "graphql")]
 use super::request::body_key::{graphql, json};
 use super::{
-    request::{key::RequestKey, scan::Scan},
+    request::{classify::Scan, key::RequestKey},
     response::stored::{ResponseCodec, StoredResponse},
     stream::{
         StreamHead,
         packet::{self, Assembly, Header, Piece},
     },
 };
-use crate::semantics::{
-    cache_control::{RequestDirectives, ResponseDirectives, Scope},
-    date,
-    grpc::{
-        message::{MessagePrefix, is_single_message},
-        response::{ResponseClass, ShareableCodes},
-    },
-    range::{RangeResponse, select_range},
-};
 use crate::{
     backend::transport::Address,
     codec::Codec,
     key::{Key, KeyBuilder},
+    semantics::{
+        cache_control::{RequestDirectives, ResponseDirectives, Scope},
+        date,
+        grpc::{
+            message::{MessagePrefix, is_single_message},
+            response::{ResponseClass, ShareableCodes},
+        },
+        range::{RangeResponse, select_range},
+    },
 };
 
 /// A stored response that can be decoded can be encoded, and the result decodes to the same response.

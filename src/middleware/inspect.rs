@@ -17,11 +17,11 @@ use http_body_util::Empty;
 use serde::Serialize;
 
 use super::{
-    adapters::{route::Route, without_content::route},
     coalesce::context::Context,
     handle::Handle,
     request::header_kind::is_forwarding,
     response::stored::StoredResponse,
+    route::{self, Route},
 };
 use crate::{
     backend::BackendError,
@@ -176,7 +176,8 @@ async fn inspect(context: &Context, page: &PageAddress, host: &Authority) -> Ins
     let mut bypasses = None;
     for scheme in [None, Some(Scheme::HTTPS), Some(Scheme::HTTP)] {
         // The functions of the application may expect extensions that a real request has.
-        let route = catch_unwind(AssertUnwindSafe(|| route(&context.config, page.request(host, scheme.as_ref()))));
+        let route =
+            catch_unwind(AssertUnwindSafe(|| route::by_head(&context.config, page.request(host, scheme.as_ref()))));
         let key = match route {
             Ok(Route::Coalesce(_, key, _)) => key,
             Ok(Route::Bypass(_, reason)) if scheme.is_none() => {

@@ -28,11 +28,10 @@ use tokio::{
 use tower::{BoxError, Service, ServiceExt};
 
 use super::{
-    adapters::{route::Route, without_content},
     body::{recorder::Recorded, response_body::ResponseBody},
     coalesce::{context::Context, posted::store_posted},
+    nesting::offer_count,
     outcome::{BypassReason, Outcome},
-    outer_layers::offer_count,
     request::{
         body_key::ResponseCheck,
         target::{is_from_client, original, set_uri},
@@ -42,6 +41,7 @@ use super::{
         body_check::{accept_decodable, decode},
         caching::declared_length,
     },
+    route::{self, Route},
     tags::{collection_tag, invalidated_tags},
 };
 use crate::{
@@ -157,7 +157,7 @@ impl Target {
         for name in [CONTENT_LENGTH, EXPECT, TRAILER, TRANSFER_ENCODING] {
             head.headers.remove(name);
         }
-        match without_content::route(config, Request::from_parts(head, Empty::<Bytes>::new())) {
+        match route::by_head(config, Request::from_parts(head, Empty::<Bytes>::new())) {
             Route::Coalesce(get, key, _) => Some((key, get.into_parts().0)),
             _ => None,
         }

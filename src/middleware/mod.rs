@@ -37,7 +37,6 @@
 //! [invalidation](crate::docs::invalidation), [gRPC and clients](crate::docs::grpc_and_clients),
 //! [configuration](crate::docs::configuration) and [guarantees](crate::docs::guarantees).
 
-mod adapters;
 mod body;
 mod causes;
 #[expect(clippy::disallowed_methods, reason = "ages count from now, and dates need the wall clock")]
@@ -55,13 +54,13 @@ mod invalidate;
 mod invalidation;
 mod layer;
 mod limits;
-mod nested_flights;
+mod nesting;
 mod outcome;
-mod outer_layers;
 mod request;
 mod respond;
 mod response;
 mod response_future;
+mod route;
 mod scope;
 #[expect(clippy::disallowed_methods, reason = "the timeout of a gRPC call counts from its arrival")]
 mod service;
@@ -69,9 +68,8 @@ mod stream;
 mod strings;
 mod tags;
 mod unshared;
-mod warm_up;
 #[expect(clippy::disallowed_methods, reason = "measures for how long the store does not answer")]
-mod warm_up_request;
+mod warm_up;
 
 #[cfg(any(test, fuzzing))]
 #[doc(hidden)]

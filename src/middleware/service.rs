@@ -13,7 +13,6 @@ use tokio::time::{Instant, timeout_at};
 use tower::{BoxError, Service};
 
 use super::{
-    adapters::{call, content, route::Route, without_content},
     body::{request_body::RequestBody, response_body::ResponseBody},
     coalesce::{
         bypass::call_alone,
@@ -24,8 +23,8 @@ use super::{
         ranges::{coalesce_with_parts, may_use_parts},
     },
     invalidate::change,
+    nesting::{is_led_as_grpc, is_led_as_http, offer_count, take_over},
     outcome::{BypassReason, Outcome},
-    outer_layers::{is_led_as_grpc, is_led_as_http, offer_count, take_over},
     request::{
         body_key::BodyKey,
         classify::header_with_reason,
@@ -34,6 +33,7 @@ use super::{
     },
     respond::{deadline_exceeded, not_cached},
     response_future::ResponseFuture,
+    route::{self, Route},
     unshared::Unshared,
 };
 use crate::{group::Mode, monitor::Request as MonitoredRequest, semantics::grpc::timeout::timeout};
@@ -111,10 +111,9 @@ where
             return ResponseFuture::after(taken_over, self.clone(), request);
         }
         if let Some(unshared) = Unshared::of(&self.context) {
-            return unshared
-                .call(self.inner.clone(), request, |request| without_content::route(&self.context.config, request));
+            return unshared.call(self.inner.clone(), request, |request| route::by_head(&self.context.config, request));
         }
-        serve(&self.context, &self.inner, without_content::route(&self.context.config, request))
+        serve(&self.context, &self.inner, route::by_head(&self.context.config, request))
     }
 }
 
@@ -145,14 +144,14 @@ where
             return unshared.call_with_content(self.inner.clone(), request, &self.mode.0);
         }
         if !self.mode.0.is_candidate(&request) {
-            let route = content::route_without_content(&self.context.config, &self.mode.0, request);
+            let route = route::without_content(&self.context.config, &self.mode.0, request);
             return serve(&self.context, &self.inner, route);
         }
         let inner = self.inner.clone();
         let (context, body_key) = (Arc::clone(&self.context), self.mode.0.clone());
         ResponseFuture::coalesced(async move {
             let mut monitored = context.monitor.request(|| original_path(&request));
-            let route = content::route(&context.config, &context.monitor, &body_key, request).await;
+            let route = route::by_content(&context.config, &context.monitor, &body_key, request).await;
             let response = respond(&context, inner, route, &mut monitored).await;
             finish(&context, monitored, response)
         })
@@ -186,7 +185,7 @@ where
             return unshared.call_grpc(self.inner.clone(), request, &self.mode.0);
         }
         let (mut head, body) = request.into_parts();
-        if let Some(reason) = call::bypass_reason(&self.context, &self.mode.0, &mut head) {
+        if let Some(reason) = route::grpc_bypass_reason(&self.context, &self.mode.0, &mut head) {
             let request = Request::from_parts(head, RequestBody::untouched(body));
             return serve(&self.context, &self.inner, Route::Bypass(request, reason));
         }
@@ -196,7 +195,7 @@ where
         ResponseFuture::coalesced(async move {
             let mut monitored = context.monitor.request(|| original(&head).path());
             let response = async {
-                let route = call::route(&context.config, &calls, deadline, Request::from_parts(head, body)).await;
+                let route = route::grpc_call(&context.config, &calls, deadline, Request::from_parts(head, body)).await;
                 respond(&context, inner, route, &mut monitored).await
             };
             let response = match deadline {

@@ -8,12 +8,11 @@ use http_body::Body;
 use tower::Service;
 
 use super::{
-    adapters::{call, content, route::Route},
     body::{recorder::InnerBody, request_body::RequestBody},
     coalesce::{context::Context, shadowed::Shadowed},
     invalidate::change,
+    nesting::offer_count,
     outcome::BypassReason,
-    outer_layers::offer_count,
     request::{
         body_key::BodyKey,
         classify::is_unsafe,
@@ -22,6 +21,7 @@ use super::{
         target::{original, original_path},
     },
     response_future::ResponseFuture,
+    route::{self, Route},
 };
 use crate::{
     group::{Mode, Shadow},
@@ -89,12 +89,12 @@ impl<'a> Unshared<'a> {
         }
         let (sent, copy) = with_copied_head(request);
         if !body_key.is_candidate(&copy) {
-            return self.serve(inner, sent, content::route_without_content(&self.context.config, body_key, copy));
+            return self.serve(inner, sent, route::without_content(&self.context.config, body_key, copy));
         }
 
         let (context, mode, body_key) = (Arc::clone(self.context), self.mode, body_key.clone());
         ResponseFuture::coalesced(async move {
-            let route = content::route(&context.config, &context.monitor, &body_key, copy).await;
+            let route = route::by_content(&context.config, &context.monitor, &body_key, copy).await;
             Unshared { context: &context, mode }.serve(inner, sent, route).await
         })
     }
@@ -118,13 +118,13 @@ impl<'a> Unshared<'a> {
         }
         let (sent, body) = request.into_parts();
         let mut head = sent.clone();
-        if let Some(reason) = call::bypass_reason(self.context, calls, &mut head) {
+        if let Some(reason) = route::grpc_bypass_reason(self.context, calls, &mut head) {
             return self.bypass(inner, sent, RequestBody::untouched(body), reason);
         }
 
         let (context, mode, calls) = (Arc::clone(self.context), self.mode, Arc::clone(calls));
         ResponseFuture::coalesced(async move {
-            let route = call::route(&context.config, &calls, None, Request::from_parts(head, body)).await;
+            let route = route::grpc_call(&context.config, &calls, None, Request::from_parts(head, body)).await;
             Unshared { context: &context, mode }.serve(inner, sent, route).await
         })
     }

@@ -13,16 +13,16 @@ use super::{
     pending_request::Call,
     revalidate::{add_validators, renewed_head, send_conditional, with_own_headers},
 };
-use crate::middleware::{
-    body::response_body::ResponseBody,
-    outcome::{BypassReason, Outcome, insert_outcome},
-    outer_layers::offer_count,
-    request::{classify::header_with_reason, conditions::RequestConditions, target::head_of},
-    respond::{confirm, overloaded, replay, with_outcome},
-    response::{cache_status::Forwarded, stored::StoredResponse},
-};
 use crate::{
     group::{Uncoordinated, with_permit},
+    middleware::{
+        body::response_body::ResponseBody,
+        nesting::offer_count,
+        outcome::{BypassReason, Outcome, insert_outcome},
+        request::{classify::header_with_reason, conditions::RequestConditions, target::head_of},
+        respond::{confirm, overloaded, replay, with_outcome},
+        response::{cache_status::Forwarded, stored::StoredResponse},
+    },
     monitor::{ExecutionResult, Request as MonitoredRequest, RequestOutcome},
 };
 

@@ -11,25 +11,25 @@ use tower::{BoxError, Service};
 use super::{
     context::Context,
     follow::{OwnRequest, open_stream},
-    leader_answer::{LeaderAnswer, LeaderResponse, PendingResponse, ResponseSender},
+    leader::{LeaderAnswer, LeaderResponse, PendingResponse, ResponseSender},
     pending_request::{Call, PendingRequest},
     sharing::Leader,
-};
-use crate::middleware::{
-    body::response_body::ResponseBody,
-    nested_flights::flights,
-    outcome::{BypassReason, Outcome},
-    request::{
-        conditions::RequestConditions,
-        target::{head_of, original_path},
-    },
-    respond::{confirm, shared, with_outcome},
-    response::stored::StoredResponse,
-    warm_up_request::WarmUpRequest,
 };
 use crate::{
     group::{Answer, Options, Read, Source, StoredValue, Work, WorkResult},
     key::Key,
+    middleware::{
+        body::response_body::ResponseBody,
+        nesting::flights,
+        outcome::{BypassReason, Outcome},
+        request::{
+            conditions::RequestConditions,
+            target::{head_of, original_path},
+        },
+        respond::{confirm, shared, with_outcome},
+        response::stored::StoredResponse,
+        warm_up::WarmUpRequest,
+    },
     monitor::Request as MonitoredRequest,
 };
 

@@ -9,9 +9,7 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use super::{
-    broadcast::PartialResponse, context::Context, leader_answer::LeaderAnswer, pending_request::PendingRequest,
-};
+use super::{broadcast::PartialResponse, context::Context, leader::LeaderAnswer, pending_request::PendingRequest};
 use crate::{
     group::{Announcement, Answer, Options, Source, Start, Uncoordinated, WaiterHandle, Work, with_permit},
     key::Key,

@@ -12,12 +12,11 @@ use crate::{
     key::Key,
     middleware::{
         body::response_body::ResponseBody,
-        nested_flights::flights,
-        outer_layers::is_led_for,
+        nesting::{flights, is_led_for},
         request::conditions::RequestConditions,
         respond::{confirm, shared},
         response::stored::StoredResponse,
-        warm_up_request::WarmUpRequest,
+        warm_up::WarmUpRequest,
     },
 };
 

@@ -2,6 +2,7 @@
 //! receive.
 
 use std::{
+    future::Future,
     pin::Pin,
     time::{Duration, SystemTime},
 };
@@ -9,12 +10,11 @@ use std::{
 use bytes::Bytes;
 use http::{Method, Request, Response, StatusCode, header::SET_COOKIE, response::Parts};
 use http_body::Body;
-use tokio::time::Instant;
+use tokio::{sync::oneshot, time::Instant};
 use tower::{BoxError, Service, ServiceExt};
 
 use super::{
     broadcast::{Audience, Following, SharedBody},
-    leader_answer::{LeaderAnswer, LeaderResponse, ResponseSender, send},
     pending_request::Call,
     revalidate::{Revalidation, renewed_head, send_conditional, with_own_headers},
     sharing::Leader,
@@ -26,9 +26,8 @@ use crate::{
             recorder::{InnerBody, Recorded, Recording, least_length},
             response_body::ResponseBody,
         },
-        nested_flights::add_flight,
+        nesting::{OuterFlight, add_flight},
         outcome::{Outcome, insert_outcome},
-        outer_layers::OuterFlight,
         respond::replay,
         response::{
             body_check::{Verdict, accept_decodable},
@@ -37,7 +36,7 @@ use crate::{
             semantics::ResponseSemantics,
             stored::StoredResponse,
         },
-        warm_up_request::WarmUpRequest,
+        warm_up::WarmUpRequest,
     },
     monitor::{Execution, ExecutionResult},
     semantics::{
@@ -419,6 +418,41 @@ impl Leader<'_> {
         })));
         WorkResult::Failed(Some(stored))
     }
+}
+
+/// The response for the client of the leader.
+pub(super) struct LeaderResponse<R: Body> {
+    pub(super) response: Response<ResponseBody<R>>,
+    /// The time for which the response is fresh in the cache.
+    pub(super) fresh: Duration,
+    /// The outcome, if the request did not simply lead.
+    pub(super) outcome: Option<Outcome>,
+    pub(super) forwarded: Forwarded,
+}
+
+/// The answer to the client of the leader.
+#[expect(clippy::large_enum_variant, reason = "nearly all answers are responses")]
+pub(super) enum LeaderAnswer<R: Body, E> {
+    Response(Result<LeaderResponse<R>, E>),
+    /// An inner layer handles the request, which continues when the flight has ended.
+    Delegated(OuterFlight, PendingResponse<R, E>),
+}
+
+pub(super) type PendingResponse<R, E> = Pin<Box<dyn Future<Output = Result<Response<ResponseBody<R>>, E>> + Send>>;
+
+/// Sends the response to the client of the leader, before the flight ends and before the body is complete.
+pub(super) type ResponseSender<R, E> = oneshot::Sender<LeaderAnswer<R, E>>;
+
+/// Sends the response to the client of the leader, who may have left.
+pub(super) fn send<R: Body, E>(
+    sender: ResponseSender<R, E>,
+    head: Parts,
+    body: ResponseBody<R>,
+    fresh: Duration,
+    forwarded: Forwarded,
+) {
+    let response = Response::from_parts(head, body);
+    drop(sender.send(LeaderAnswer::Response(Ok(LeaderResponse { response, fresh, outcome: None, forwarded }))));
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ use crate::{
     key::Key,
     middleware::{
         body::response_body::ResponseBody,
-        nested_flights::flights,
+        nesting::flights,
         outcome::BypassReason,
         request::conditions::RequestConditions,
         respond::{confirm, from_cached_get, not_cached, shared},

@@ -10,7 +10,6 @@ pub(super) mod hit;
 #[cfg(feature = "admin")]
 mod known_variants;
 mod leader;
-mod leader_answer;
 mod lookup;
 mod part_index;
 pub(super) mod pending_request;

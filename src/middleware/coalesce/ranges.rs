@@ -27,11 +27,11 @@ use crate::{
     key::Key,
     middleware::{
         body::response_body::ResponseBody,
+        nesting::is_led_for,
         outcome::{BypassReason, Outcome},
-        outer_layers::is_led_for,
         request::conditions::RequestConditions,
         respond::{bad_gateway, confirm, with_outcome},
-        warm_up_request::WarmUpRequest,
+        warm_up::WarmUpRequest,
     },
     monitor::Request as MonitoredRequest,
     semantics::{

@@ -16,13 +16,13 @@ use super::{
     lookup::{Lookup, MAX_VARIANT_LOOKUPS, Standby, find_response, is_direct, lookup},
     pending_request::Call,
 };
-use crate::middleware::{
-    body::response_body::ResponseBody, outcome::BypassReason, outer_layers::is_led_for,
-    request::conditions::RequestConditions, respond::refused, warm_up_request::WarmUpRequest,
-};
 use crate::{
     group::Read,
     key::Key,
+    middleware::{
+        body::response_body::ResponseBody, nesting::is_led_for, outcome::BypassReason,
+        request::conditions::RequestConditions, respond::refused, warm_up::WarmUpRequest,
+    },
     monitor::{Request as MonitoredRequest, RequestOutcome},
 };
 

@@ -7,11 +7,11 @@ use sha2::{Digest as _, Sha256};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{
+    classify::Scan,
     header_kind::{is_forwarding, may_contain_query, without_addresses},
     identity::Identity,
     pattern::{captures, is_valid},
     query::{decoded, is_named, name},
-    scan::Scan,
     target::{host, mount, original, plain_host, sent_authorities, strips},
 };
 use crate::{

@@ -12,5 +12,4 @@ pub(super) mod key;
 pub(super) mod pattern;
 pub(super) mod query;
 pub(super) mod route_name;
-pub(super) mod scan;
 pub(super) mod target;

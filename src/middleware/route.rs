@@ -1,0 +1,228 @@
+//! Decides whether a request is coalesced, bypasses or is a write, and makes its key.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::{Method, Request, request::Parts};
+use http_body::Body;
+use tokio::time::Instant;
+
+use super::{
+    body::request_body::{BodyProgress, PartialBody, RequestBody},
+    coalesce::context::Context,
+    config::Config,
+    outcome::BypassReason,
+    request::{
+        body_key::{BodyKey, NoKey, ResponseCheck},
+        classify::{Content, content_reason, is_only_if_cached, is_unsafe, scan, scan_headers},
+        conditions::RequestConditions,
+        grpc_key::CallKeys,
+        header_kind::is_identity,
+    },
+    response::semantics::ResponseSemantics,
+};
+use crate::{
+    key::Key,
+    monitor::Monitor,
+    semantics::{
+        grpc::{
+            message::{is_grpc, is_single_message},
+            response::ShareableCodes,
+        },
+        normalize::normalize,
+    },
+};
+
+/// The way of a request through the layer.
+pub(crate) enum Route<B> {
+    /// To the inner service.
+    Bypass(Request<B>, BypassReason),
+    /// To the inner service, and a successful response invalidates the URI, unless the check finds that it is a rejection.
+    Change(Request<B>, Option<ResponseCheck>),
+    /// With others for the same key.
+    Coalesce(Request<B>, Key, RequestConditions),
+    /// The client accepts only a cached response, and there is none.
+    NotCached(Request<B>),
+}
+
+/// Decides where an HTTP request goes whose content is not part of its key.
+pub(crate) fn by_head<B: Body>(config: &Config, request: Request<B>) -> Route<B> {
+    if config.invalidation.is_enabled && is_unsafe(request.method()) {
+        return Route::Change(request, None);
+    }
+    let (mut head, body) = request.into_parts();
+    let cookies = config.identity.remove_ambiguous_cookies(&mut head.headers);
+    let partition = config.identity.partition(&head);
+    let key = scan(&head, &body, &config.identity, partition.is_some()).and_then(|scan| {
+        let key = config.keys.of(&head, &config.identity, scan)?;
+        let key = match partition {
+            Some(partition) => key.variant(partition),
+            None => key,
+        };
+        Ok((key, scan.has_conditions, scan.has_cache_control))
+    });
+    if key.is_err() {
+        cookies.restore(&mut head.headers);
+    }
+    match key {
+        Ok((key, has_conditions, has_cache_control)) => {
+            let only_if_cached = has_cache_control && is_only_if_cached(&head.headers);
+            let mut conditions = RequestConditions::take(&mut head, has_conditions, only_if_cached);
+            conditions.has_credentials = config.identity.has_credentials(&head.headers);
+            if config.cache.http.as_ref().is_some_and(|http| http.normalizes) {
+                normalize(&mut head.headers, is_identity);
+            }
+            Route::Coalesce(Request::from_parts(head, body), key, conditions)
+        }
+        Err(_) if head.method.is_safe() && is_only_if_cached(&head.headers) => {
+            Route::NotCached(Request::from_parts(head, body))
+        }
+        Err(reason) => Route::Bypass(Request::from_parts(head, body), reason),
+    }
+}
+
+/// Decides where a request goes whose content has no key.
+pub(crate) fn without_content<B: Body<Data = Bytes>>(
+    config: &Config,
+    body_key: &BodyKey,
+    request: Request<B>,
+) -> Route<RequestBody<B>> {
+    // A `QUERY` only reads, but has no key here.
+    if request.method().as_str() == "QUERY" && is_only_if_cached(request.headers()) {
+        return Route::NotCached(request.map(RequestBody::untouched));
+    }
+    match by_head(config, request.map(RequestBody::untouched)) {
+        Route::Change(request, _) if request.method() == Method::POST && !is_grpc(request.headers()) => {
+            Route::Change(request, body_key.rejection_check())
+        }
+        route => route,
+    }
+}
+
+/// Reads the content of a request, and decides where it goes.
+pub(crate) async fn by_content<B: Body<Data = Bytes>>(
+    config: &Config,
+    monitor: &Monitor,
+    body_key: &BodyKey,
+    request: Request<B>,
+) -> Route<RequestBody<B>> {
+    let (mut parts, body) = request.into_parts();
+    let limit = body_key.limit();
+    let frame_timeout =
+        |progress: &BodyProgress| (progress.length() <= limit as u64).then_some(config.limits.body_timeout);
+    let mut body = PartialBody::read(body, frame_timeout).await;
+    let content = body.content().filter(|content| content.len() <= limit);
+    let cookies = config.identity.remove_ambiguous_cookies(&mut parts.headers);
+    let partition = config.identity.partition(&parts);
+    let scan = scan_headers(&parts.headers, &config.identity, partition.is_some(), Content::Read);
+    let only_if_cached = is_only_if_cached(&parts.headers);
+    let key = match content {
+        // With an overridden method the request may change something.
+        _ if matches!(scan, Err(BypassReason::Override)) => Err(NoKey::Write),
+        Some(content) => body_key.of(&parts, content),
+        None => Err(NoKey::Unknown),
+    };
+    let key = match key {
+        Ok(key) => key,
+        Err(no_key) => {
+            let reason = match scan {
+                Ok(scan) => scan.reason().unwrap_or(BypassReason::Content),
+                Err(reason) => reason,
+            };
+            let may_write = match no_key {
+                NoKey::Write | NoKey::Unknown => is_unsafe(&parts.method),
+                NoKey::Subscription => false,
+                NoKey::NoMatch => {
+                    monitor.no_pointer_matches(body_key);
+                    false
+                }
+            };
+            let is_rejection = body_key.rejection_check().filter(|_| matches!(no_key, NoKey::Unknown));
+            cookies.restore(&mut parts.headers);
+            let request = Request::from_parts(parts, body.into());
+            return match may_write {
+                true if config.invalidation.is_enabled => Route::Change(request, is_rejection),
+                false if only_if_cached => Route::NotCached(request),
+                _ => Route::Bypass(request, reason),
+            };
+        }
+    };
+    let method = std::mem::replace(&mut parts.method, Method::GET);
+    let target = scan.and_then(|scan| match content_reason(&parts.headers) {
+        None => config.keys.of(&parts, &config.identity, scan),
+        Some(reason) => Err(reason),
+    });
+    parts.method = method;
+    if target.is_err() {
+        cookies.restore(&mut parts.headers);
+    }
+    let request = Request::from_parts(parts, body.into());
+    match target {
+        Ok(target) => {
+            let mut conditions = RequestConditions::only_if_cached(only_if_cached);
+            conditions.has_credentials = config.identity.has_credentials(request.headers());
+            let target = partition.map_or(target.clone(), |partition| target.variant(partition));
+            Route::Coalesce(request, target.variant(key.canonical()), conditions)
+        }
+        Err(_) if only_if_cached => Route::NotCached(request),
+        Err(reason) => Route::Bypass(request, reason),
+    }
+}
+
+/// The maximum time between the message and the end of a call. In a stream further messages follow, and must not wait for
+/// long.
+const MAX_END_DELAY: Duration = Duration::from_millis(100);
+
+/// The maximum time between the headers and the message. Busy clients send them separately. In a stream the client may wait
+/// for the first message of the server.
+const MAX_START_DELAY: Duration = Duration::from_millis(500);
+
+/// Returns the reason why a call bypasses, if its message is not needed to decide that. Otherwise the head is ready for [`grpc_call`].
+pub(crate) fn grpc_bypass_reason(context: &Context, calls: &CallKeys, head: &mut Parts) -> Option<BypassReason> {
+    let Context { config, causes, .. } = context;
+    let cookies = config.identity.remove_ambiguous_cookies(&mut head.headers);
+    let has_partition = config.identity.partition(head).is_some();
+    let reason = calls.bypass_reason(&config.keys, head, &config.identity, has_partition)?;
+
+    cookies.restore(&mut head.headers);
+    causes.inspect_call(config, calls, head, reason);
+    Some(reason)
+}
+
+/// Reads the message of a call, and decides where it goes.
+pub(crate) async fn grpc_call<B: Body<Data = Bytes>>(
+    config: &Config,
+    calls: &CallKeys,
+    deadline: Option<Instant>,
+    request: Request<B>,
+) -> Route<RequestBody<B>> {
+    let (mut head, body) = request.into_parts();
+    let frame_timeout = |progress: &BodyProgress| match progress.message_length() {
+        Some(message) if message > calls.max_message as u64 || progress.length() > message => None,
+        Some(message) if progress.length() == message => Some(MAX_END_DELAY),
+        None if progress.length() == 0 => Some(MAX_START_DELAY),
+        _ => Some(config.limits.body_timeout),
+    };
+    let mut body = PartialBody::read(body, frame_timeout).await;
+    let message =
+        body.content().filter(|message| is_single_message(message) && message.len() <= calls.max_message).cloned();
+    let partition = config.identity.partition(&head);
+    let codes = match config.semantics {
+        ResponseSemantics::Grpc(codes) => codes,
+        ResponseSemantics::Http => ShareableCodes::default(),
+    };
+    let key = match message {
+        Some(message) => calls.of(&config.keys, codes, &head, &message).ok_or(BypassReason::NoKey),
+        None => Err(BypassReason::Content),
+    };
+    match key {
+        Ok(key) => {
+            // The deadline of one client must not end the call of others.
+            let mut conditions = RequestConditions::take_timeout(&mut head, deadline);
+            conditions.has_credentials = config.identity.has_credentials(&head.headers);
+            let key = partition.map_or(key.clone(), |partition| key.variant(partition));
+            Route::Coalesce(Request::from_parts(head, body.into()), key, conditions)
+        }
+        Err(reason) => Route::Bypass(Request::from_parts(head, body.into()), reason),
+    }
+}
