@@ -56,6 +56,8 @@ mod layer;
 mod limits;
 mod nesting;
 mod outcome;
+#[expect(clippy::disallowed_methods, reason = "ages count from now, and dates need the wall clock")]
+mod ranges;
 mod request;
 mod respond;
 mod response;

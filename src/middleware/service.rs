@@ -14,17 +14,11 @@ use tower::{BoxError, Service};
 
 use super::{
     body::{request_body::RequestBody, response_body::ResponseBody},
-    coalesce::{
-        bypass::call_alone,
-        coalesce,
-        context::Context,
-        hit::local_hit,
-        pending_request::Call,
-        ranges::{coalesce_with_parts, may_use_parts},
-    },
+    coalesce::{bypass::call_alone, coalesce, context::Context, hit::local_hit, pending_request::Call},
     invalidate::change,
     nesting::{is_led_as_grpc, is_led_as_http, offer_count, take_over},
     outcome::{BypassReason, Outcome},
+    ranges::{coalesce_with_parts, may_use_parts},
     request::{
         body_key::BodyKey,
         classify::header_with_reason,

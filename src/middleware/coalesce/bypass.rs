@@ -40,7 +40,7 @@ where
 }
 
 /// Sends a request to the inner service without coordination, or refuses it if the layer refuses requests above a limit.
-pub(super) async fn bypass<S, B, R>(
+pub(in crate::middleware) async fn bypass<S, B, R>(
     context: &Context,
     conditions: RequestConditions,
     Call { inner, mut request, .. }: Call<S, B>,

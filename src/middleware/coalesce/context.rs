@@ -127,12 +127,12 @@ impl Context {
     }
 
     /// Returns the key that has the response for a request with these headers.
-    pub(super) fn variant_of(&self, base: &Key, headers: &HeaderMap) -> Key {
+    pub(crate) fn variant_of(&self, base: &Key, headers: &HeaderMap) -> Key {
         self.variants.key_of(base, headers)
     }
 
     /// Remembers which headers selected the response that was found under `key`.
-    pub(super) fn remember_variant(&self, base: &Key, key: &Key, stored: &StoredResponse) {
+    pub(crate) fn remember_variant(&self, base: &Key, key: &Key, stored: &StoredResponse) {
         if let Some(selection) = stored.selection() {
             self.remember_selection(base, key, selection);
         }
@@ -149,7 +149,7 @@ impl Context {
     }
 
     /// Returns whether an inner layer handles requests for this key.
-    pub(super) fn is_delegated(&self, base: &Key) -> bool {
+    pub(crate) fn is_delegated(&self, base: &Key) -> bool {
         let is_known = || lock(&self.delegated.keys).get(base.primary()).is_some();
         self.delegated.has_any.load(Ordering::Relaxed) && is_known()
     }
@@ -194,7 +194,7 @@ impl Context {
     }
 
     /// Returns whether another body of the maximum size might not fit into the buffers. A single body always fits.
-    pub(super) fn is_crowded(&self) -> bool {
+    pub(crate) fn is_crowded(&self) -> bool {
         let used = self.storage.recorded.used();
         let limits = &self.config.limits;
         used > 0 && (used as u64).saturating_add(limits.max_body) > limits.max_buffered as u64

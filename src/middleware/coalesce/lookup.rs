@@ -26,10 +26,10 @@ use crate::{
 };
 
 /// The number of keys that a request tries, because it learns only from a response which headers select it.
-pub(super) const MAX_VARIANT_LOOKUPS: usize = 3;
+pub(crate) const MAX_VARIANT_LOOKUPS: usize = 3;
 
 #[expect(clippy::large_enum_variant, reason = "one exists per request, for a short time")]
-pub(super) enum Lookup<R: Body> {
+pub(crate) enum Lookup<R: Body> {
     Reply(Response<ResponseBody<R>>),
     Bypass(BypassReason),
     /// Under this key or a variant of it.
@@ -37,15 +37,15 @@ pub(super) enum Lookup<R: Body> {
 }
 
 /// The stale response to a `GET`, as the answer to a `HEAD` or a range if the inner service fails.
-pub(super) struct Standby<R: Body>(Option<Box<(Key, Response<ResponseBody<R>>)>>);
+pub(crate) struct Standby<R: Body>(Option<Box<(Key, Response<ResponseBody<R>>)>>);
 
 impl<R: Body> Standby<R> {
-    pub(super) fn none() -> Self {
+    pub(crate) fn none() -> Self {
         Self(None)
     }
 
     /// Returns `result`, unless it is a failure that the stale response replaces. That counts as a failed refresh.
-    pub(super) fn or<E>(
+    pub(crate) fn or<E>(
         self,
         context: &Context,
         result: Result<Response<ResponseBody<R>>, E>,
@@ -59,7 +59,7 @@ impl<R: Body> Standby<R> {
 }
 
 /// A cached response for a request.
-pub(super) enum CacheLookup {
+pub(crate) enum CacheLookup {
     Usable(StoredResponse, Source),
     /// A stale response that only replaces an error.
     OnError(StoredResponse, Source),
@@ -69,12 +69,12 @@ pub(super) enum CacheLookup {
 }
 
 /// Returns whether any fresh response answers a request, as for most. [`lookup`] is a large future, and moving it costs time.
-pub(super) fn is_direct(context: &Context, conditions: &RequestConditions, headers: &HeaderMap) -> bool {
+pub(crate) fn is_direct(context: &Context, conditions: &RequestConditions, headers: &HeaderMap) -> bool {
     !conditions.looks_first() && context.config.cache.request_directives(headers) == RequestDirectives::default()
 }
 
 /// Answers the request from the cache if possible, or decides how it continues. `base` is the key of its URI.
-pub(super) async fn lookup<R: Body<Data = Bytes>>(
+pub(crate) async fn lookup<R: Body<Data = Bytes>>(
     context: &Context,
     base: Key,
     conditions: &RequestConditions,
@@ -114,7 +114,7 @@ pub(super) async fn lookup<R: Body<Data = Bytes>>(
 /// Answers a request that leads no flight for the whole response from the cached one, or keeps that for an error.
 ///
 /// Such a request cannot refresh a stale response, so it asks the inner service, unless that has just failed.
-pub(super) fn from_get<R: Body<Data = Bytes>>(
+pub(crate) fn from_get<R: Body<Data = Bytes>>(
     context: &Context,
     (base, headers): (&Key, &HeaderMap),
     conditions: &RequestConditions,
@@ -141,7 +141,7 @@ pub(super) fn from_get<R: Body<Data = Bytes>>(
 }
 
 /// Returns the cached response for a request above a limit, if there is one.
-pub(super) async fn find_response<R: Body<Data = Bytes>>(
+pub(crate) async fn find_response<R: Body<Data = Bytes>>(
     context: &Context,
     base: &Key,
     conditions: &RequestConditions,
@@ -158,7 +158,7 @@ pub(super) async fn find_response<R: Body<Data = Bytes>>(
 }
 
 /// Finds the cached response for a request with these headers.
-pub(super) async fn find(
+pub(crate) async fn find(
     context: &Context,
     base: &Key,
     headers: &HeaderMap,
@@ -193,10 +193,10 @@ pub(super) async fn find(
 }
 
 /// The backend has not answered in time.
-pub(super) struct Unanswered;
+pub(crate) struct Unanswered;
 
 /// Reads the variant for a request with these headers, within the time limit for the backend.
-pub(super) async fn find_stored(
+pub(crate) async fn find_stored(
     context: &Context,
     base: &Key,
     headers: &HeaderMap,

@@ -2,7 +2,6 @@
 
 mod broadcast;
 pub(super) mod bypass;
-mod combination;
 pub(super) mod context;
 mod flight;
 mod follow;
@@ -10,11 +9,9 @@ pub(super) mod hit;
 #[cfg(feature = "admin")]
 mod known_variants;
 mod leader;
-mod lookup;
-mod part_index;
+pub(super) mod lookup;
 pub(super) mod pending_request;
 pub(super) mod posted;
-pub(super) mod ranges;
 mod recent;
 mod refusals;
 mod revalidate;

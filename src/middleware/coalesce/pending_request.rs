@@ -7,15 +7,14 @@ use std::{
 
 use http::{HeaderMap, Request};
 
-use super::part_index::PartRequest;
-use crate::sync::lock;
+use crate::{middleware::ranges::part_index::PartRequest, sync::lock};
 
 /// A request and its inner service. They are large, so a waiting request has them on the heap.
 pub(in crate::middleware) struct Call<S, B> {
     pub(in crate::middleware) inner: S,
     pub(in crate::middleware) request: Request<B>,
     /// Only for a request whose range is part of its key.
-    pub(super) part: Option<Box<PartRequest>>,
+    pub(in crate::middleware) part: Option<Box<PartRequest>>,
 }
 
 impl<S, B> Call<S, B> {

@@ -11,7 +11,6 @@ use http::{
 
 use super::{
     context::Context,
-    part_index::PartRequest,
     refusals::{Client, Refusal},
 };
 use crate::{
@@ -20,6 +19,7 @@ use crate::{
     key::Key,
     middleware::{
         body::recorder::Recorded,
+        ranges::part_index::PartRequest,
         request::target::original,
         response::{
             body_check::Verdict,

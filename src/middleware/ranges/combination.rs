@@ -11,15 +11,19 @@ use http::{
 use http_body::Body;
 use http_body_util::BodyExt;
 
-use super::{
-    context::Context,
-    lookup::{CacheLookup, find},
-    part_index::Representation,
-};
+use super::part_index::Representation;
 use crate::{
     group::{Permit, Source},
     key::Key,
-    middleware::{body::response_body::ResponseBody, respond::shared, response::stored::StoredResponse},
+    middleware::{
+        body::response_body::ResponseBody,
+        coalesce::{
+            context::Context,
+            lookup::{CacheLookup, find},
+        },
+        respond::shared,
+        response::stored::StoredResponse,
+    },
     semantics::{
         cache_control::RequestDirectives,
         partial::{ContentRange, DESCRIBE_CONTENT, continues, cover, inherit, strong_validator},

@@ -16,15 +16,16 @@ use http::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::context::Context;
 use crate::{
-    backend::Tag,
-    backend::patient_timeout,
+    backend::{Tag, patient_timeout},
     group::{Answer, Options, Source, StoredValue, Work, WorkResult},
     key::{Digest, Key},
-    middleware::response::{
-        selection::{EncodedSelection, Selection},
-        stored::StoredResponse,
+    middleware::{
+        coalesce::context::Context,
+        response::{
+            selection::{EncodedSelection, Selection},
+            stored::StoredResponse,
+        },
     },
     semantics::{
         freshness::Freshness,
@@ -41,43 +42,43 @@ const MAX_REPRESENTATIONS: usize = 4;
 
 /// The cached parts of one representation.
 #[derive(Default, Serialize, Deserialize)]
-pub(super) struct Representation {
+pub(crate) struct Representation {
     /// Increases when the representation changes, so that its new parts have other keys.
-    pub(super) generation: u64,
+    pub(crate) generation: u64,
     /// The digest of its strong validator.
     validator: Option<[u8; 16]>,
-    pub(super) total: u64,
-    pub(super) parts: Vec<ListedPart>,
+    pub(crate) total: u64,
+    pub(crate) parts: Vec<ListedPart>,
 }
 
 #[derive(Serialize, Deserialize)]
-pub(super) struct ListedPart {
-    pub(super) bytes: Range<u64>,
-    pub(super) id: PartId,
+pub(crate) struct ListedPart {
+    pub(crate) bytes: Range<u64>,
+    pub(crate) id: PartId,
     fresh_for: Duration,
 }
 
 /// The digest of a request for a part.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct PartId([u8; 16]);
+pub(crate) struct PartId([u8; 16]);
 
 impl PartId {
-    pub(super) fn new(request: &HeaderMap, generation: u64) -> Self {
+    pub(crate) fn new(request: &HeaderMap, generation: u64) -> Self {
         Self(Digest::of(&[&selecting_values(&[RANGE, IF_RANGE], request)[..], &generation.to_be_bytes()].concat()).0)
     }
 
-    pub(super) fn key(self, base: &Key) -> Key {
+    pub(crate) fn key(self, base: &Key) -> Key {
         index_key(base).variant(self.0)
     }
 }
 
 /// A request for a part of a representation.
-pub(super) struct PartRequest {
+pub(crate) struct PartRequest {
     /// The key of the whole response.
-    pub(super) base: Key,
-    pub(super) id: PartId,
+    pub(crate) base: Key,
+    pub(crate) id: PartId,
     /// The headers of the cached parts that it completes.
-    pub(super) completes: Option<HeaderMap>,
+    pub(crate) completes: Option<HeaderMap>,
 }
 
 type Index<'a> = Vec<(Option<EncodedSelection<'a>>, Representation)>;
@@ -106,7 +107,7 @@ fn position(index: &Index<'_>, request: &HeaderMap) -> Option<usize> {
 }
 
 /// Returns the parts for a request with these headers, within the time limit for the backend.
-pub(super) async fn listed(context: &Context, base: &Key, request: &HeaderMap) -> Option<Representation> {
+pub(crate) async fn listed(context: &Context, base: &Key, request: &HeaderMap) -> Option<Representation> {
     if context.engine.is_slow(base) {
         return None;
     }
@@ -117,7 +118,7 @@ pub(super) async fn listed(context: &Context, base: &Key, request: &HeaderMap) -
 
 impl PartRequest {
     /// Adds the response to the list, within the time limit for the backend. Its body may still be on its way.
-    pub(super) async fn list(&self, context: &Context, head: &StoredResponse, request: &HeaderMap) {
+    pub(crate) async fn list(&self, context: &Context, head: &StoredResponse, request: &HeaderMap) {
         let Some(range) = ContentRange::of(head.status(), head.headers()) else { return };
         // After `If-Range`, a server may omit the headers that this client has already (RFC 9110 §15.3.7).
         let lacks_headers =
@@ -150,7 +151,7 @@ impl PartRequest {
 
 impl Representation {
     /// Returns whether a response shows that the parts are of an earlier version.
-    pub(super) fn is_outdated_by(&self, status: StatusCode, headers: &HeaderMap) -> bool {
+    pub(crate) fn is_outdated_by(&self, status: StatusCode, headers: &HeaderMap) -> bool {
         match status {
             StatusCode::OK | StatusCode::PARTIAL_CONTENT => validator(headers) != self.validator,
             _ => matches!(status, StatusCode::NOT_FOUND | StatusCode::GONE),
@@ -158,7 +159,7 @@ impl Representation {
     }
 
     /// Removes the parts from the list, unless those of a later version have replaced them.
-    pub(super) async fn forget(self, context: &Context, base: &Key, request: HeaderMap) {
+    pub(crate) async fn forget(self, context: &Context, base: &Key, request: HeaderMap) {
         change(context, base, move |previous| {
             let mut index = previous.map(decode).unwrap_or_default();
             // The new generation must last as long as the old parts.

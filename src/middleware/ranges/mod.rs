@@ -1,5 +1,8 @@
 //! Requests that cached parts may answer: those with a range, and those for which no whole response is cached.
 
+mod combination;
+pub(super) mod part_index;
+
 use std::{
     sync::Arc,
     time::{Duration, SystemTime},
@@ -14,25 +17,27 @@ use http_body::Body;
 use tokio::time::Instant;
 use tower::{BoxError, Service};
 
-use super::{
-    bypass::bypass,
+use self::{
     combination::Combination,
-    context::Context,
-    lookup::{CacheLookup, Standby, find, find_stored, from_get},
     part_index::{PartId, PartRequest, Representation, listed},
-    pending_request::Call,
-    steps::coalesce,
+};
+use super::{
+    body::response_body::ResponseBody,
+    coalesce::{
+        bypass::bypass,
+        coalesce,
+        context::Context,
+        lookup::{CacheLookup, Standby, find, find_stored, from_get},
+        pending_request::Call,
+    },
+    nesting::is_led_for,
+    outcome::{BypassReason, Outcome},
+    request::conditions::RequestConditions,
+    respond::{bad_gateway, confirm, with_outcome},
+    warm_up::WarmUpRequest,
 };
 use crate::{
     key::Key,
-    middleware::{
-        body::response_body::ResponseBody,
-        nesting::is_led_for,
-        outcome::{BypassReason, Outcome},
-        request::conditions::RequestConditions,
-        respond::{bad_gateway, confirm, with_outcome},
-        warm_up::WarmUpRequest,
-    },
     monitor::Request as MonitoredRequest,
     semantics::{
         cache_control::RequestDirectives,
@@ -51,7 +56,7 @@ enum RangePlan<R: Body> {
 }
 
 /// Returns whether cached parts may answer a request.
-pub(in crate::middleware) fn may_use_parts<B>(
+pub(super) fn may_use_parts<B>(
     context: &Context,
     base: &Key,
     conditions: &RequestConditions,
@@ -72,7 +77,7 @@ pub(in crate::middleware) fn may_use_parts<B>(
 }
 
 /// Like [`coalesce`], with cached parts.
-pub(in crate::middleware) async fn coalesce_with_parts<S, B, R>(
+pub(super) async fn coalesce_with_parts<S, B, R>(
     context: &Arc<Context>,
     base: Key,
     conditions: RequestConditions,
