@@ -278,7 +278,8 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     {
         let monitor = self.engine.monitor.clone();
         let load = Arc::new(Mutex::new(move |ids| {
-            let (mut execution, query) = (monitor.execution(|| "", None), load(ids));
+            let mut execution = monitor.execution(|| "", None);
+            let query = load(ids);
             async move {
                 let values = query.await;
                 execution.set(if values.is_ok() { ExecutionResult::Shared } else { ExecutionResult::Failed });
@@ -287,7 +288,8 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
         }));
         let without_permit = Arc::clone(&load);
         let next_query = move |start: Option<QueryStart>| {
-            let (load, config) = (Arc::clone(&load), Arc::clone(&self.config));
+            let load = Arc::clone(&load);
+            let config = Arc::clone(&self.config);
             move |ids| async move {
                 let query = || {
                     start.inspect(QueryStart::set);
@@ -340,9 +342,13 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
         // Another thread can run the first call before the last one has its ticket.
         let begins = query.ticket();
         for id in ids {
-            let (group, loader, ticket) = (self.clone(), loader.clone(), query.next_ticket().await);
+            let group = self.clone();
+            let loader = loader.clone();
+            let ticket = query.next_ticket().await;
             calls.spawn(LedKeys::current().carry(in_current_span(async move {
-                let (key, missing, place) = (group.key(&id), id.clone(), ticket.place.clone());
+                let key = group.key(&id);
+                let missing = id.clone();
+                let place = ticket.place.clone();
                 let mode = Mode::Batch { ticket, is_late: |error| matches!(error, NotLoaded::Late) };
                 (id, group.call(key, move || loader.load(missing, place), mode).await)
             })));
@@ -536,7 +542,8 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
             // The stored value is outdated, although it cannot be replaced.
             Err(error) => return self.engine.invalidate(&key).await.and(Err(error)),
         };
-        let (lifetimes, tags) = (Lifetimes { fresh, stale, keep: Duration::ZERO }, self.engine.tags(value));
+        let lifetimes = Lifetimes { fresh, stale, keep: Duration::ZERO };
+        let tags = self.engine.tags(value);
         self.engine.put(&key, Record { lifetimes, cost: Duration::ZERO, trace: None, tags, payload }).await
     }
 

@@ -142,7 +142,8 @@ where
             return serve(&self.context, &self.inner, route);
         }
         let inner = self.inner.clone();
-        let (context, body_key) = (Arc::clone(&self.context), self.mode.0.clone());
+        let context = Arc::clone(&self.context);
+        let body_key = self.mode.0.clone();
         ResponseFuture::coalesced(async move {
             let mut monitored = context.monitor.request(|| original_path(&request));
             let route = route::by_content(&context.config, &context.monitor, &body_key, request).await;
@@ -185,7 +186,9 @@ where
         }
         // Counted from now rather than from the first poll: a server outside the layer measures the same time.
         let deadline = timeout(&head.headers).and_then(|time| Instant::now().checked_add(time));
-        let (context, inner, calls) = (Arc::clone(&self.context), self.inner.clone(), Arc::clone(&self.mode.0));
+        let context = Arc::clone(&self.context);
+        let inner = self.inner.clone();
+        let calls = Arc::clone(&self.mode.0);
         ResponseFuture::coalesced(async move {
             let mut monitored = context.monitor.request(|| original(&head).path());
             let response = async {
@@ -234,7 +237,8 @@ where
             ResponseFuture::bypassed(inner, request, reason, context, (monitored, execution))
         }
         Route::Coalesce(request, key, conditions) if !may_use_parts(context, &key, &conditions, &request) => {
-            let (context, call) = (Arc::clone(context), Call::new(inner, request));
+            let context = Arc::clone(context);
+            let call = Call::new(inner, request);
             ResponseFuture::coalesced(async move {
                 let mut monitored = context.monitor.request(|| original_path(&call.request));
                 // Reading the clock is a good part of the cost of a hit.

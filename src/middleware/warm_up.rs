@@ -173,7 +173,8 @@ impl<S: Clone> WarmUp<S> {
         B: Send + 'static,
         S: Service<Request<B>, Response = Response<R>, Future: Send, Error: Into<BoxError>> + Send + 'static,
     {
-        let (mut results, mut requests) = (Vec::new(), Vec::new());
+        let mut results = Vec::new();
+        let mut requests = Vec::new();
         for (uri, request) in pages {
             let result = match request {
                 Ok(request) => {
@@ -184,7 +185,9 @@ impl<S: Clone> WarmUp<S> {
             };
             results.push((uri, result));
         }
-        let (mut requests, mut running, mut pages) = (requests.into_iter(), JoinSet::new(), HashMap::new());
+        let mut requests = requests.into_iter();
+        let mut running = JoinSet::new();
+        let mut pages = HashMap::new();
         let mark = WarmUpRequest::default();
         let fill = async {
             loop {
@@ -322,7 +325,8 @@ impl WarmUpRequest {
 
     /// Sets the result for a response that was shared.
     pub(super) fn shared(&self, response: &StoredResponse) {
-        let (status, freshness) = (response.status(), response.freshness());
+        let status = response.status();
+        let freshness = response.freshness();
         let is_cached = !freshness.fresh_for().is_zero() || !freshness.stale_for().is_zero();
         self.set(match is_cached {
             true => Ok(()),

@@ -41,7 +41,8 @@ impl Queueing {
         let limiter = Arc::clone(options.limit.as_ref().filter(|_| !options.is_in_batch)?);
         let refuses = options.refuses();
         let starts_by = options.time_left().filter(|_| !refuses).and_then(|left| Instant::now().checked_add(left));
-        let (arrival, max_queued) = (options.arrival(), options.max_waiters);
+        let arrival = options.arrival();
+        let max_queued = options.max_waiters;
         Some(Box::new(Self { limiter, arrival, starts_by, max_queued, refuses, is_nested }))
     }
 

@@ -117,7 +117,9 @@ impl<T: Clone + Send + Sync + 'static> Future for Driver<T> {
                     if let Some(start) = this.place.as_ref().and_then(Place::query_start) {
                         execution.started = execution.started.max(start);
                     }
-                    let (refreshes, started, marks) = (execution.refreshes, execution.started, execution.marks.take());
+                    let refreshes = execution.refreshes;
+                    let started = execution.started;
+                    let marks = execution.marks.take();
                     let (mut ended, outcome) = execution.end(result);
                     let pauses = &this.table.refresh_pauses;
                     if outcome == WorkOutcome::Value {
@@ -429,7 +431,8 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
         _announced = if state.flight.opener().is_some() { None } else { state.announced.take() };
         let due = state.flight.poll_timeout().and_then(|due| self.flight.instant_of(due));
         let flight = &state.flight;
-        let (is_detached, is_refreshing) = (flight.is_detached(), flight.is_refreshing());
+        let is_detached = flight.is_detached();
+        let is_refreshing = flight.is_refreshing();
         lock(&self.flight.asked_lease).take_if(|(attempt, _)| !flight.needs_lease(*attempt));
         (
             actions,
@@ -506,7 +509,8 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
 
         let work = waiter.work.take().expect("a waiting caller has its work until it starts");
         let led = mem::take(&mut waiter.led);
-        let (span, is_job) = (waiter.span.clone(), waiter.is_job);
+        let span = waiter.span.clone();
+        let is_job = waiter.is_job;
         self.place = waiter.ticket.as_ref().map(|ticket| ticket.place.clone());
         // The caller of a refresh has its answer already.
         let refreshes = self.previous.as_ref().is_some_and(|old| old.is_served);
@@ -591,8 +595,10 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
             Action::Recall => return self.recall(),
             Action::Work { caller, work, mut led, span, lease, is_job, host, permit } => {
                 let marks = self.outage.as_mut().filter(|_| !is_job).map(|outage| outage.start());
-                let (fence, uncoordinated) = (lease.and_then(Result::ok), lease.and_then(Result::err));
-                let (announces, last_purge) = (Arc::default(), self.purges.last());
+                let fence = lease.and_then(Result::ok);
+                let uncoordinated = lease.and_then(Result::err);
+                let announces = Arc::default();
+                let last_purge = self.purges.last();
                 let announce = self.flight.announce(caller, Arc::clone(&announces), last_purge);
                 let refreshes = self.previous.as_ref().is_some_and(|old| old.is_served);
                 // After `last_purge`: the work must not return a value that a purge before it concerns.
@@ -718,7 +724,9 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
         }
         if let Some((flight, permit)) = self.table.refresh_early(&self.flight.key, &self.flight.monitor, fence, waiters)
         {
-            let (table, store, purges) = (Arc::clone(&self.table), self.store.refreshing(fence), self.purges.clone());
+            let table = Arc::clone(&self.table);
+            let store = self.store.refreshing(fence);
+            let purges = self.purges.clone();
             let copies = self.outage.as_ref().map(|outage| Arc::clone(&outage.copies));
             Self::new(flight, table, store, purges, copies, None, self._unfinished.another()).start_refresh(permit);
         }

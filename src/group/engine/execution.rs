@@ -110,7 +110,8 @@ impl<T: Send + 'static> Execution<T> {
 
     /// Returns the result and the outcome of the task.
     pub(super) fn end(self, result: Result<WorkResult<T>, Option<Panic>>) -> (Ended<T>, WorkOutcome) {
-        let (caller, at) = (self.caller, Instant::now());
+        let caller = self.caller;
+        let at = Instant::now();
         let tags = Tags { tags: Vec::new(), last_purge: self.last_purge };
         let mut ended = Ended {
             caller,

@@ -107,7 +107,8 @@ impl<T> Hosted<T> {
 
     pub(super) fn abort(&self) {
         let mut state = self.slot.state();
-        let (stage, host) = (mem::replace(&mut state.stage, Stage::Over), state.host.take());
+        let stage = mem::replace(&mut state.stage, Stage::Over);
+        let host = state.host.take();
         // The work is code of the caller, and must be dropped outside the lock.
         drop(state);
         drop(stage);

@@ -113,25 +113,24 @@ impl<T> fmt::Debug for Engine<T> {
 impl<T: Clone + Send + Sync + 'static> Engine<T> {
     /// Returns the engine of a layer or group. Engines on clones of one backend handle share their flights.
     pub(crate) fn new(backend: AnyBackend, codec: Arc<dyn Codec<T>>, name: &str) -> Self {
-        let (table, unfinished) = (backend.process_state().get(), backend.process_state().get());
+        let state = backend.process_state();
+        let table = state.get();
         let monitor = Monitor::new(name);
         #[cfg(feature = "admin")]
-        backend.process_state().get::<Process>().add(&monitor, &table);
-        let retries = backend.process_state().get();
-        let (purges, tags): (_, Arc<TagsOf<T>>) = (backend.process_state().get(), Arc::new(|_| Vec::new()));
-        let reader = Arc::new(HitReader::new(Arc::clone(&backend), Arc::clone(&codec)));
+        state.get::<Process>().add(&monitor, &table);
+
         Self {
-            backend,
-            codec,
-            reader,
+            reader: Arc::new(HitReader::new(Arc::clone(&backend), Arc::clone(&codec))),
             table,
-            unfinished,
-            retries,
-            purges,
-            tags,
+            unfinished: state.get(),
+            retries: state.get(),
+            purges: state.get(),
+            tags: Arc::new(|_| Vec::new()),
             history: None,
             monitor,
             has_copies: true,
+            backend,
+            codec,
         }
     }
 
@@ -153,7 +152,9 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
     /// Returns the cache for outages, if the backend has one.
     fn copies(&self) -> Option<Copies<T>> {
         self.backend.outage_cache().filter(|_| self.has_copies)?;
-        let (backend, codec, table) = (Arc::clone(&self.backend), Arc::clone(&self.codec), Arc::clone(&self.table));
+        let backend = Arc::clone(&self.backend);
+        let codec = Arc::clone(&self.codec);
+        let table = Arc::clone(&self.table);
         Some(Copies { backend, codec, purges: self.flight_purges(), table })
     }
 
@@ -257,7 +258,8 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
     ) -> (Answer<T>, Option<WaiterHandle<T>>) {
         let mut options = Options { waited: options.waited + first_joined.elapsed(), ..options.clone() };
         loop {
-            let (key, joined) = (waiter.flight.key.clone(), Instant::now());
+            let key = waiter.flight.key.clone();
+            let joined = Instant::now();
             drop(waiter);
             // The next flight counts this caller as confirmed by what it has learned so far.
             if let EarlierPurges::AtLeast(last) = &mut arrival.earlier_purges {
@@ -288,7 +290,8 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         miss: Option<Miss>,
     ) -> impl Future<Output = (Answer<T>, Option<WaiterHandle<T>>)> + Send + use<T> {
         let joined = self.enter(key, work, options, ticket, arrival, miss);
-        let (strict, refuses_late) = (options.strict, options.refuses());
+        let strict = options.strict;
+        let refuses_late = options.refuses();
         // A second execution is what a limit is there to prevent, so the timeout then only ends the time in its queue.
         let limit = options.wait_timeout.zip(options.time_left()).filter(|_| refuses_late || options.limit.is_none());
         async move {
@@ -560,14 +563,16 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
     pub(crate) fn invalidate(&self, key: &Key) -> impl Future<Output = Result<(), BackendError>> + Send + use<T> {
         self.end_outage_copies(key);
         let (sender, received) = oneshot::channel();
-        let (engine, primary) = (self.clone(), key.clone());
+        let engine = self.clone();
+        let primary = key.clone();
         tokio::spawn(self.unfinished.start().run(async move {
             let result = engine.retries.write(&engine.backend, &primary, engine.backend.invalidate(&primary)).await;
             engine.invalidate_flights(&primary);
             let _ = sender.send(result);
         }));
 
-        let (engine, key) = (self.clone(), key.clone());
+        let engine = self.clone();
+        let key = key.clone();
         async move {
             received.await.unwrap_or_else(|_| {
                 engine.invalidate_flights(&key);

@@ -69,7 +69,8 @@ impl LedKeys {
         });
         let levels: Vec<_> = levels.collect();
         let Some(first) = levels.first() else { return Self::default() };
-        let (key, outer) = (first.key.clone(), first.outer.clone());
+        let key = first.key.clone();
+        let outer = first.outer.clone();
         let batch =
             Some(levels.iter().flat_map(|level| level.batch.iter().flatten().chain([&level.key])).cloned().collect());
         let waits = Arc::default();

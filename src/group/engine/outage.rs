@@ -182,7 +182,9 @@ impl<T: Clone + Send + Sync + 'static> Refresh<T> {
     async fn run(mut self, old: Recalled<T>, work: Work<T>) {
         let Self { copies, key, has_failed } = &mut self;
         let pauses = &copies.table.refresh_pauses;
-        let (started, mark, last_purge) = (Instant::now(), copies.mark(key), copies.purges.last());
+        let started = Instant::now();
+        let mark = copies.mark(key);
+        let last_purge = copies.purges.last();
         // After `last_purge`, and after the queue: the work must not return a value that has ended meanwhile.
         if copies.recall(key).is_none() {
             return;

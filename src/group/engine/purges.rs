@@ -66,7 +66,8 @@ pub(crate) async fn purge(backend: &AnyBackend, purge: Purge) -> Result<(), Back
     });
     let (sender, received) = oneshot::channel();
     let unfinished = backend.process_state().get::<Unfinished>();
-    let (known, backend) = (backend.process_state().get::<KnownPurges>(), Arc::clone(backend));
+    let known = backend.process_state().get::<KnownPurges>();
+    let backend = Arc::clone(backend);
     tokio::spawn(unfinished.start().run(async move {
         let previous = known.last();
         let result = backend.purge(purge.clone()).await;

@@ -129,13 +129,16 @@ impl<T: Send + 'static> StoreClient<T> {
         timing: Timing,
         retries: Arc<RetryQueue>,
     ) -> Self {
-        let (first_owner, refreshes) = (rand::random(), Fence::NONE);
+        let first_owner = rand::random();
+        let refreshes = Fence::NONE;
         Self { backend, codec, key, timing, retries, first_owner, refreshes, leader: None, miss: None }
     }
 
     /// Returns the client of another flight, which refreshes the record with this fence before it expires.
     pub(super) fn refreshing(&self, fence: Fence) -> Self {
-        let (backend, codec, retries) = (self.backend.clone(), self.codec.clone(), self.retries.clone());
+        let backend = self.backend.clone();
+        let codec = self.codec.clone();
+        let retries = self.retries.clone();
         Self { refreshes: fence, ..Self::new(backend, codec, self.key.clone(), self.timing, retries) }
     }
 
@@ -156,8 +159,11 @@ impl<T: Send + 'static> StoreClient<T> {
         spares_stale: bool,
         asked_lease: Arc<AskedLease>,
     ) -> Request<T> {
-        let (backend, codec, key) = (Arc::clone(&self.backend), Arc::clone(&self.codec), self.key.clone());
-        let (owner, refreshes) = (self.owner(attempt), self.refreshes);
+        let backend = Arc::clone(&self.backend);
+        let codec = Arc::clone(&self.codec);
+        let key = self.key.clone();
+        let owner = self.owner(attempt);
+        let refreshes = self.refreshes;
         let begin = Begin { owner, lease: self.timing.first_lease, followed, refreshes, expects_record };
         let retries = Arc::clone(&self.retries);
         let max_work = self.timing.max_work;
@@ -207,7 +213,8 @@ impl<T: Send + 'static> StoreClient<T> {
             *lock(&asked_lease) = backend.keep_lease(&key, owner, begin.lease, max_work).map(|lease| (attempt, lease));
             let mut has_invalidated = false;
             loop {
-                let (mut value, mut watch) = (None, None);
+                let mut value = None;
+                let mut watch = None;
                 let mut begun = match backend.begin(&key, begin).await {
                     Ok(begun) => begun.map(
                         |found| {
@@ -257,7 +264,9 @@ impl<T: Send + 'static> StoreClient<T> {
 
     /// Asks for the result of the superseded flight with this fence, and sends `begin` if there will be none.
     pub(super) fn follow_superseded(&self, attempt: Attempt, fence: Fence, begin: Request<T>) -> Request<T> {
-        let (backend, codec, key) = (Arc::clone(&self.backend), Arc::clone(&self.codec), self.key.clone());
+        let backend = Arc::clone(&self.backend);
+        let codec = Arc::clone(&self.codec);
+        let key = self.key.clone();
         Box::pin(async move {
             let (begun, value, watch) = match backend.follow_superseded(&key, fence).await {
                 Ok(Some(Superseded::Running(left, watch))) => {
@@ -276,7 +285,9 @@ impl<T: Send + 'static> StoreClient<T> {
 
     /// Asks whether the flight with this fence still runs, and sends `begin` unless that is certain.
     pub(super) fn check_leader(&self, attempt: Attempt, fence: Fence, begin: Request<T>) -> Request<T> {
-        let (backend, key, last) = (Arc::clone(&self.backend), self.key.clone(), self.leader.clone());
+        let backend = Arc::clone(&self.backend);
+        let key = self.key.clone();
+        let last = self.leader.clone();
         Box::pin(async move {
             match backend.check_leader(&key, fence, last).await {
                 Some((leader, watch)) => StoreReply::Checked { attempt, fence, leader, watch },
@@ -304,8 +315,10 @@ impl<T: Send + 'static> StoreClient<T> {
         is_urgent: bool,
         asked_lease: Arc<AskedLease>,
     ) -> Request<T> {
-        let (backend, key) = (Arc::clone(&self.backend), self.key.clone());
-        let (owner, lease) = (self.owner(attempt), self.timing.lease);
+        let backend = Arc::clone(&self.backend);
+        let key = self.key.clone();
+        let owner = self.owner(attempt);
+        let lease = self.timing.lease;
         Box::pin(async move {
             let start = Instant::now();
             let renew =
@@ -322,7 +335,9 @@ impl<T: Send + 'static> StoreClient<T> {
 
     /// Tells the replicas that followed superseded work that it still runs.
     pub(super) fn keep_followers(&self, attempt: Attempt) -> Request<T> {
-        let (backend, key, owner) = (Arc::clone(&self.backend), self.key.clone(), self.owner(attempt));
+        let backend = Arc::clone(&self.backend);
+        let key = self.key.clone();
+        let owner = self.owner(attempt);
         let running = Handover::Running(self.timing.first_lease);
         Box::pin(async move { StoreReply::Awaited(attempt, backend.hand_over(&key, owner, running).await.ok()) })
     }
@@ -330,7 +345,9 @@ impl<T: Send + 'static> StoreClient<T> {
     /// Sends the result of superseded work to the replicas that followed it.
     pub(super) fn hand_over(&self, attempt: Attempt, fence: Fence, ended: &Ended<T>) -> Request<T> {
         let Some(record) = self.record(ended, Lifetimes::default()) else { return self.give_back(attempt) };
-        let (backend, key, owner) = (Arc::clone(&self.backend), self.key.clone(), self.owner(attempt));
+        let backend = Arc::clone(&self.backend);
+        let key = self.key.clone();
+        let owner = self.owner(attempt);
         let give_back = self.give_back(attempt);
         Box::pin(async move {
             match backend.hand_over(&key, owner, Handover::Landed(fence, record)).await {
@@ -342,13 +359,17 @@ impl<T: Send + 'static> StoreClient<T> {
 
     /// Ends the flight without a result.
     pub(super) fn abort(&self, attempt: Attempt, reason: Reason) -> Request<T> {
-        let (backend, key, owner) = (Arc::clone(&self.backend), self.key.clone(), self.owner(attempt));
+        let backend = Arc::clone(&self.backend);
+        let key = self.key.clone();
+        let owner = self.owner(attempt);
         Box::pin(async move { StoreReply::Aborted(attempt, backend.abort(&key, owner, reason).await.is_ok()) })
     }
 
     /// Gives back a lease that no work uses. Repeats it as long as the lease may hold up other replicas.
     pub(super) fn give_back(&self, attempt: Attempt) -> Request<T> {
-        let (backend, key, owner) = (Arc::clone(&self.backend), self.key.clone(), self.owner(attempt));
+        let backend = Arc::clone(&self.backend);
+        let key = self.key.clone();
+        let owner = self.owner(attempt);
         let lease = self.timing.lease;
         Box::pin(async move {
             let again = async {
@@ -369,7 +390,9 @@ impl<T: Send + 'static> StoreClient<T> {
         ended: &Ended<T>,
         lifetimes: Lifetimes,
     ) -> Request<T> {
-        let (backend, key, owner) = (Arc::clone(&self.backend), self.key.clone(), self.owner(attempt));
+        let backend = Arc::clone(&self.backend);
+        let key = self.key.clone();
+        let owner = self.owner(attempt);
         let record = self.record(ended, lifetimes);
         let first_lease = self.timing.first_lease;
         let is_error = ended.error.is_some();

@@ -126,7 +126,8 @@ impl<T> Table<T> {
             }
             is_undecided = state.flight.is_undecided();
             let caller = state.add(waiter);
-            let (strict, within) = (options.strict, options.within);
+            let strict = options.strict;
+            let within = options.within;
             (Ok(caller), Some(Input::Join { caller, strict, within, rejoins }))
         });
         drop(shard);

@@ -185,7 +185,8 @@ where
             let host = crate::middleware::request::target::host_of(call.request.uri(), &headers);
             context.causes.inspect_key(&context.config, &headers, || head_of(&call.request));
             let method = call.request.method().clone();
-            let (refreshes, head) = (start.refreshes, context.config.copy_head(&call.request));
+            let refreshes = start.refreshes;
+            let head = context.config.copy_head(&call.request);
             let mut execution = context.monitor.execution(|| original_path(&call.request), Some(&key));
             let target = execution.target();
             let leader = Leader {

@@ -212,7 +212,8 @@ impl Leader<'_> {
         age: Duration,
         sender: ResponseSender<R, E>,
     ) -> WorkResult<StoredResponse> {
-        let (response, freshness) = (replay(&self.context.config, stored.clone(), None), stored.freshness().clone());
+        let response = replay(&self.context.config, stored.clone(), None);
+        let freshness = stored.freshness().clone();
         let (fresh, outcome) = (cached.stored().freshness().fresh_for(), Some(Outcome::Stale { age }));
         let _ = sender.send(LeaderAnswer::Response(Ok(LeaderResponse {
             response,

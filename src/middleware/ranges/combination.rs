@@ -74,7 +74,9 @@ impl Combination {
         let ranges: Vec<_> = listed.parts.iter().map(|part| part.bytes.clone()).collect();
         let (chosen, missing) = cover(&ranges, wanted.clone(), MAX_PARTS);
         let within = |bytes| ContentRange { bytes, total: listed.total };
-        let (wanted, missing, limits) = (within(wanted), within(missing), &context.config.limits);
+        let wanted = within(wanted);
+        let missing = within(missing);
+        let limits = &context.config.limits;
         if missing.length() > limits.max_body || wanted.length() > limits.max_body.saturating_mul(MAX_BODIES) {
             return None;
         }
@@ -83,7 +85,8 @@ impl Combination {
         if is_combined && !permit.grow(usize::try_from(wanted.length()).ok()?, limits.max_buffered) {
             return None;
         }
-        let (mut found, mut parts) = (Vec::new(), Vec::new());
+        let mut found = Vec::new();
+        let mut parts = Vec::new();
         for part in chosen.into_iter().map(|index| &listed.parts[index]) {
             let lookup = find(context, &part.id.key(base), request, &RequestDirectives::default()).await;
             let CacheLookup::Usable(stored, Source::Hit { age }) = lookup else { return None };
@@ -95,7 +98,8 @@ impl Combination {
             found.push((age, stored));
         }
         found.sort_by_key(|(age, _)| *age);
-        let ((age, newest), now) = (found.first()?.clone(), SystemTime::now());
+        let (age, newest) = found.first()?.clone();
+        let now = SystemTime::now();
         let mut headers = HeaderMap::new();
         for (_, part) in &found {
             if is_combined && strong_validator(part.headers(), now)? != strong_validator(newest.headers(), now)? {
@@ -127,7 +131,9 @@ impl Combination {
         {
             return None;
         }
-        let (mut body, mut position, mut received) = (pin!(body), bytes.start, Vec::new());
+        let mut body = pin!(body);
+        let mut position = bytes.start;
+        let mut received = Vec::new();
         while position < end {
             let data = body.frame().await?.ok()?.into_data().ok()?;
             received.extend_from_slice(&slice(position, &data, start..end));

@@ -89,7 +89,8 @@ where
     B: Send + 'static,
     R: Body<Data = Bytes, Error: Into<BoxError> + Send + 'static> + Send + 'static,
 {
-    let (start, headers) = (Instant::now(), call.request.headers());
+    let start = Instant::now();
+    let headers = call.request.headers();
     let mut standby = Standby::none();
     if conditions.has_range() {
         let whole = find(context, &base, headers, &RequestDirectives::default()).await;
@@ -102,7 +103,8 @@ where
         }
     }
     let listed = listed(context, &base, headers).await.unwrap_or_default();
-    let (status, plan) = (status(&conditions), Box::pin(plan(context, &base, &listed, &conditions, headers)).await);
+    let status = status(&conditions);
+    let plan = Box::pin(plan(context, &base, &listed, &conditions, headers)).await;
     let (key, conditions, cached) = match plan {
         RangePlan::Reply(response) => return Ok(response),
         RangePlan::Usual => (base.clone(), conditions, None),

@@ -126,10 +126,13 @@ impl PartRequest {
         if lacks_headers || range.length() > context.config.limits.max_body || head.freshness().fresh_for().is_zero() {
             return;
         }
-        let (id, head, request) = (self.id, head.clone(), request.clone());
+        let id = self.id;
+        let head = head.clone();
+        let request = request.clone();
         change(context, &self.base, move |previous| {
             let mut index = previous.map(decode).unwrap_or_default();
-            let (validator, ContentRange { bytes, total }) = (validator(head.headers()), range.clone());
+            let validator = validator(head.headers());
+            let ContentRange { bytes, total } = range.clone();
             let mut own = match position(&index, &request).map(|place| index.remove(place).1) {
                 Some(known) if (known.validator, known.total) == (validator, total) => known,
                 changed => {
@@ -198,7 +201,8 @@ async fn change<F>(context: &Context, base: &Key, changed: F)
 where
     F: Fn(Option<&StoredValue<StoredResponse>>) -> WorkResult<StoredResponse> + Send + Sync + 'static,
 {
-    let (changed, options) = (Arc::new(changed), Options { strict: true, ..Options::default() });
+    let changed = Arc::new(changed);
+    let options = Options { strict: true, ..Options::default() };
     let lead = async {
         loop {
             let changed = Arc::clone(&changed);
