@@ -10,41 +10,41 @@ use std::collections::BTreeMap;
 use self::source::{Source, Use};
 
 /// A row of the table in ARCHITECTURE.md.
-struct Room {
+struct Module {
     uses: Vec<String>,
     never: Vec<Vec<String>>,
 }
 
 #[test]
-fn rooms_use_only_what_the_table_allows() {
-    let rooms = rooms();
+fn modules_use_only_what_the_table_allows() {
+    let modules = modules();
     let sources = source::all("src");
     let shown = shown_at_the_root(&sources);
     let mut wrong = Vec::new();
     for source in sources.iter().filter(|source| !source.module.is_empty()) {
         let own = &source.module[0];
-        let Some(room) = rooms.get(own) else {
+        let Some(module) = modules.get(own) else {
             wrong.push(format!("{}: `{own}` has no row in ARCHITECTURE.md", source.path));
             continue;
         };
         // A macro is exported at the crate root, regardless of its module.
         for used in source.uses().into_iter().filter(|used| used.path != ["backend_contract_tests"]) {
-            wrong.extend(room.refuses(own, &used, &shown).map(|why| format!("{}: {why}", source.path)));
+            wrong.extend(module.refuses(own, &used, &shown).map(|why| format!("{}: {why}", source.path)));
         }
     }
     assert!(wrong.is_empty(), "\n{}\n", wrong.join("\n"));
 }
 
 #[test]
-fn rooms_depend_in_one_direction() {
-    let rooms = rooms();
-    for (name, room) in &rooms {
-        for used in &room.uses {
-            let back = rooms.get(used).unwrap_or_else(|| panic!("`{name}` uses `{used}`, which has no row"));
+fn modules_depend_in_one_direction() {
+    let modules = modules();
+    for (name, module) in &modules {
+        for used in &module.uses {
+            let back = modules.get(used).unwrap_or_else(|| panic!("`{name}` uses `{used}`, which has no row"));
             assert!(!back.uses.contains(name), "`{name}` and `{used}` use each other");
         }
     }
-    assert!(rooms["protocol"].uses.is_empty(), "`protocol` uses another room");
+    assert!(modules["protocol"].uses.is_empty(), "`protocol` uses another module");
 }
 
 #[test]
@@ -78,8 +78,8 @@ fn tests_are_not_ignored_and_do_not_sleep() {
     assert!(wrong.is_empty(), "\n{}\n", wrong.join("\n"));
 }
 
-impl Room {
-    /// Returns the reason why a file of the room `own` may not use this path, or `None` if it may.
+impl Module {
+    /// Returns the reason why a file of the module `own` may not use this path, or `None` if it may.
     fn refuses(&self, own: &str, used: &Use, shown: &BTreeMap<String, String>) -> Option<String> {
         let path = used.path.join("::");
         if let Some(banned) = self.never.iter().find(|banned| reaches(&used.path, banned)) {
@@ -89,9 +89,9 @@ impl Room {
             return None;
         }
         let first = used.path.first()?;
-        let room = shown.get(first).unwrap_or(first);
-        let allowed = room == own || self.uses.contains(room);
-        (!allowed).then(|| format!("`crate::{path}` (`{own}` may not use `{room}`)"))
+        let module = shown.get(first).unwrap_or(first);
+        let allowed = module == own || self.uses.contains(module);
+        (!allowed).then(|| format!("`crate::{path}` (`{own}` may not use `{module}`)"))
     }
 }
 
@@ -103,29 +103,29 @@ fn reaches(path: &[String], banned: &[String]) -> bool {
     inside || around
 }
 
-/// Returns the names that `src/lib.rs` exports, each with its room.
+/// Returns the names that `src/lib.rs` exports, each with its module.
 fn shown_at_the_root(sources: &[Source]) -> BTreeMap<String, String> {
     let lib = sources.iter().find(|source| source.module.is_empty()).expect("src/lib.rs exists");
     let ours = lib.uses().into_iter().filter(|used| used.ours && used.path.len() > 1);
     ours.filter_map(|used| Some((used.path.last()?.clone(), used.path.first()?.clone()))).collect()
 }
 
-/// Returns the table below "Rooms" in ARCHITECTURE.md. Only the names in backticks count.
-fn rooms() -> BTreeMap<String, Room> {
+/// Returns the table below "Modules" in ARCHITECTURE.md. Only the names in backticks count.
+fn modules() -> BTreeMap<String, Module> {
     let text = include_str!("../../ARCHITECTURE.md");
-    let section = text.split("\n## ").find(|section| section.starts_with("Rooms\n")).expect("a section `Rooms`");
+    let section = text.split("\n## ").find(|section| section.starts_with("Modules\n")).expect("a section `Modules`");
     let rows = section.lines().filter(|line| line.starts_with("| `"));
-    let rooms: BTreeMap<_, _> = rows
+    let modules: BTreeMap<_, _> = rows
         .map(|row| {
             let cells: Vec<_> = row.trim_matches('|').split('|').collect();
-            let [room, _, uses, never] = cells[..] else { panic!("a row of four cells: {row}") };
+            let [module, _, uses, never] = cells[..] else { panic!("a row of four cells: {row}") };
             let never = ticked(never).map(|path| path.split("::").map(Into::into).collect()).collect();
-            let room = ticked(room).next().unwrap_or_else(|| panic!("a name in the first cell: {row}"));
-            (room.to_owned(), Room { uses: ticked(uses).map(Into::into).collect(), never })
+            let module = ticked(module).next().unwrap_or_else(|| panic!("a name in the first cell: {row}"));
+            (module.to_owned(), Module { uses: ticked(uses).map(Into::into).collect(), never })
         })
         .collect();
-    assert!(rooms.len() > 3, "the table of rooms in ARCHITECTURE.md cannot be parsed");
-    rooms
+    assert!(modules.len() > 3, "the table of modules in ARCHITECTURE.md cannot be parsed");
+    modules
 }
 
 fn ticked(cell: &str) -> impl Iterator<Item = &str> {
