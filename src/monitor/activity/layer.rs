@@ -269,3 +269,22 @@ impl Hits {
         (step, self.counts.iter().map(|stripe| stripe.0.swap(0, Ordering::Relaxed)).sum())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Fails if the counter of a thread is left out of the sum.
+    #[test]
+    fn hits_of_all_threads_are_taken_once() {
+        let hits = Hits::default();
+        std::thread::scope(|threads| {
+            for _ in 0..2 * STRIPES {
+                threads.spawn(|| assert!(hits.count(0)));
+            }
+        });
+
+        assert_eq!(hits.take(1), (0, 2 * STRIPES as u64));
+        assert_eq!(hits.take(1), (1, 0));
+    }
+}
