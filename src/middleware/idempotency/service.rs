@@ -281,6 +281,7 @@ where
     } else {
         ExecutionResult::Uncacheable
     });
+    #[allow(clippy::drop_non_drop, reason = "with metrics, this ends the measured time")]
     drop(execution);
 
     lease.end(ending).await;
