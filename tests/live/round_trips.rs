@@ -261,7 +261,10 @@ async fn concurrent_flights_begin_once_each() {
     let calls: Vec<_> = (0..100).map(|n| callers(&groups[0], 10, format!("{n}"), &job)).collect();
     job.started(100).await;
     let begun = since(&before, &proxies).remove(0).1;
-    assert_eq!(begun, ["EVALSHA"; 100].into_iter().chain(["MGET"; 100]).collect::<Vec<_>>().join(" "));
+    // Each begin has one `MGET`. A slow machine adds scripts that renew the first leases.
+    let count = |name| begun.split(' ').filter(|command| *command == name).count();
+    assert_eq!(count("MGET"), 100);
+    assert_eq!(count("EVALSHA") + count("EVAL") + 100, begun.split(' ').count(), "{begun}");
     job.release();
     for calls in calls {
         answers(calls).await;
