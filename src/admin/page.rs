@@ -28,10 +28,9 @@ use super::{
     query::{page_address, parameter},
 };
 use crate::{
-    backend::{AnyBackend, Backend, Purge, Tag},
+    backend::{AnyBackend, Backend, ProcessState, Purge, Tag},
     group::{is_retried, purge},
-    middleware::{Layers, host_of},
-    monitor::{Fleet, Process},
+    middleware::host_of,
 };
 
 const PAGE: &str = include_str!("page.html");
@@ -71,8 +70,7 @@ impl LivePage {
     }
 
     async fn data(&self) -> Value {
-        let state = self.backend.process_state();
-        let (process, fleet) = (state.get::<Process>(), state.get::<Fleet>());
+        let ProcessState { process, fleet, .. } = self.backend.process_state();
         let others = fleet.reports(self.backend.ask_replicas()).await;
         overview(process.application(), process.report(), others)
     }
@@ -82,7 +80,7 @@ impl LivePage {
             Ok(page) => page,
             Err(reason) => return refuse(StatusCode::BAD_REQUEST, reason),
         };
-        let found = self.backend.process_state().get::<Layers>().inspect(&page).await;
+        let found = page.inspect(self.backend.process_state()).await;
         answer(StatusCode::OK, &json!({ "target": page.path.as_str(), "found": found }))
     }
 
@@ -96,7 +94,7 @@ impl LivePage {
         }
         if let Some(name) = parameter(query, "everything") {
             // The operator types the name, and notices a page of the wrong application.
-            if name != self.backend.process_state().get::<Process>().application() {
+            if name != self.backend.process_state().process.application() {
                 return refuse(StatusCode::BAD_REQUEST, "this is not the name of the application");
             }
             return self.purge_values(Purge::All).await;
@@ -105,7 +103,7 @@ impl LivePage {
             Ok(page) => page,
             Err(reason) => return refuse(StatusCode::BAD_REQUEST, reason),
         };
-        match self.backend.process_state().get::<Layers>().purge(&page).await {
+        match page.purge(self.backend.process_state()).await {
             Ok(purged) => answer(StatusCode::OK, &json!({ "purged": purged })),
             Err(error) => refuse(StatusCode::BAD_GATEWAY, &error),
         }

@@ -123,9 +123,9 @@ impl Memory {
                 watches: watches.clone(),
                 calls: calls.clone(),
                 ports: ports.clone(),
-                purges: process_state.get(),
+                purges: Arc::clone(&process_state.purges),
                 #[cfg(feature = "admin")]
-                process: Arc::downgrade(&process_state.get()),
+                process: Arc::downgrade(&process_state.process),
             };
             replica.purges.copy(&store.purges);
             store.replicas.insert(Inbox(inbox), replica);
@@ -163,7 +163,7 @@ impl Backend for Memory {
             let others = store.replicas.iter().filter(|(inbox, _)| **inbox != self.inbox);
             others.filter_map(|(_, replica)| replica.process.upgrade()).collect()
         };
-        let fleet = self.process_state.get::<crate::monitor::Fleet>();
+        let fleet = &self.process_state.fleet;
         others.iter().for_each(|process| fleet.receive(&process.report().encode(), 0));
     }
 

@@ -75,7 +75,6 @@ pub use self::{
 pub(crate) use self::{
     backoff::Backoff,
     patient_timer::{PatientTimer, patient_timeout},
-    process_state::{Unfinished, UnfinishedTask},
     purges::KnownPurges,
 };
 pub use crate::{

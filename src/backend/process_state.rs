@@ -2,82 +2,90 @@ use std::{
     any::{Any, TypeId},
     collections::HashMap,
     fmt,
-    future::Future,
+    panic::{RefUnwindSafe, UnwindSafe},
     sync::{Arc, Mutex},
     time::Duration,
 };
 
 use tokio::time::timeout;
-use tokio_util::task::{TaskTracker, task_tracker::TaskTrackerToken};
+use tokio_util::task::TaskTracker;
 
-use crate::sync::lock;
+use super::purges::KnownPurges;
+#[cfg(feature = "redis")]
+use crate::monitor::BackendMonitor;
+#[cfg(feature = "admin")]
+use crate::monitor::{Fleet, Process};
+use crate::{monitor::CodecMonitor, sync::lock};
 
 /// The state that all callers of one process share through a backend handle, such as the table of running flights.
 ///
 /// Every clone of a handle returns the same `ProcessState`. Handles that were created separately have separate states, and
 /// behave like two replicas.
-#[derive(Clone, Default)]
-pub struct ProcessState(Arc<Mutex<HashMap<TypeId, Arc<dyn Any + Send + Sync>>>>);
+#[derive(Clone)]
+pub struct ProcessState {
+    /// The tasks whose end other replicas wait for, so that the process should not exit before them.
+    pub(crate) unfinished: TaskTracker,
+    pub(crate) purges: Arc<KnownPurges>,
+    pub(crate) codec_monitor: Arc<CodecMonitor>,
+    #[cfg(feature = "redis")]
+    pub(super) backend_monitor: BackendMonitor,
+    #[cfg(feature = "admin")]
+    pub(crate) process: Arc<Process>,
+    #[cfg(feature = "admin")]
+    pub(crate) fleet: Arc<Fleet>,
+    /// The state of the modules above this one, whose types it cannot name.
+    modules: Arc<Mutex<HashMap<TypeId, Arc<dyn Any + Send + Sync>>>>,
+}
+
+// The released type is unwind safe. All that changes is behind a lock or atomic.
+impl UnwindSafe for ProcessState {}
+impl RefUnwindSafe for ProcessState {}
+
+impl Default for ProcessState {
+    fn default() -> Self {
+        // Only a closed tracker reports that it is empty. It still accepts tasks.
+        let unfinished = TaskTracker::new();
+        unfinished.close();
+
+        Self {
+            unfinished,
+            purges: Arc::default(),
+            codec_monitor: Arc::default(),
+            #[cfg(feature = "redis")]
+            backend_monitor: BackendMonitor::default(),
+            #[cfg(feature = "admin")]
+            process: Arc::default(),
+            #[cfg(feature = "admin")]
+            fleet: Arc::default(),
+            modules: Arc::default(),
+        }
+    }
+}
 
 impl ProcessState {
-    /// Returns the shared value of type `S`, and creates it on first use.
+    /// Returns the state of a module, and creates it on first use.
+    ///
+    /// Each module has one struct: `EngineState`, `LayersState` and `ProcessLocks`. Only tables that are generic over the type of
+    /// a value have entries of their own.
     pub(crate) fn get<S: Any + Send + Sync + Default>(&self) -> Arc<S> {
-        let mut shared = lock(&self.0);
-        let any = shared.entry(TypeId::of::<S>()).or_insert_with(|| Arc::<S>::default());
+        let mut modules = lock(&self.modules);
+        let any = modules.entry(TypeId::of::<S>()).or_insert_with(|| Arc::<S>::default());
         Arc::clone(any).downcast().expect("the value of a type id has that type")
     }
 
     /// Waits until no task is unfinished, for `limit` at most.
     pub(super) async fn drain(&self, limit: Duration) {
-        let unfinished: Arc<Unfinished> = self.get();
-        let _ = timeout(limit, unfinished.0.wait()).await;
+        let _ = timeout(limit, self.unfinished.wait()).await;
     }
 
     /// Returns whether both belong to clones of one handle.
     pub(crate) fn is(&self, other: &Self) -> bool {
-        Arc::ptr_eq(&self.0, &other.0)
+        Arc::ptr_eq(&self.modules, &other.modules)
     }
 }
 
 impl fmt::Debug for ProcessState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("ProcessState").finish_non_exhaustive()
-    }
-}
-
-/// The tasks whose end other replicas wait for.
-#[derive(Debug)]
-pub(crate) struct Unfinished(TaskTracker);
-
-impl Default for Unfinished {
-    fn default() -> Self {
-        // Only a closed tracker reports that it is empty. It still accepts tasks.
-        let tracker = TaskTracker::new();
-        tracker.close();
-        Self(tracker)
-    }
-}
-
-impl Unfinished {
-    pub(crate) fn start(&self) -> UnfinishedTask {
-        UnfinishedTask(self.0.token())
-    }
-}
-
-/// Counts as a task until it is dropped.
-#[derive(Debug)]
-pub(crate) struct UnfinishedTask(TaskTrackerToken);
-
-impl UnfinishedTask {
-    /// Returns the count of another task.
-    pub(crate) fn another(&self) -> Self {
-        Self(self.0.clone())
-    }
-
-    /// Counts this task until its end.
-    pub(crate) async fn run<F: Future>(self, task: F) -> F::Output {
-        let output = task.await;
-        drop(self);
-        output
     }
 }

@@ -23,7 +23,9 @@ use tokio::{
 
 use super::{
     answer::{Hit, Miss, Read},
-    engine::{nesting::is_led_here, retries::RetryQueue, store_client::within_budget, table::Table},
+    engine::{
+        nesting::is_led_here, retries::RetryQueue, state::EngineState, store_client::within_budget, table::Table,
+    },
 };
 use crate::{
     backend::{AnyBackend, KnownPurges},
@@ -70,7 +72,8 @@ struct OwnRead {
 impl<T: Clone + Send + Sync + 'static> HitReader<T> {
     pub(super) fn new(backend: AnyBackend, codec: Arc<dyn Codec<T>>) -> Self {
         let state = backend.process_state();
-        Self { flights: state.get(), reads: state.get(), retries: state.get(), purges: state.get(), backend, codec }
+        let retries = Arc::clone(&EngineState::of(&backend).retries);
+        Self { flights: state.get(), reads: state.get(), retries, purges: Arc::clone(&state.purges), backend, codec }
     }
 
     /// Returns the value of `key`, if it is fresh and in the memory of this process.

@@ -35,7 +35,8 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     /// Creates a group that encodes its values with `codec`. `name` separates its keys from those of other groups.
     pub fn with_codec(backend: impl Backend, name: impl AsRef<[u8]>, codec: impl Codec<T>) -> Self {
         let label = String::from_utf8_lossy(name.as_ref());
-        let codec = MonitoredCodec { codec, monitor: CodecMonitor::new(&label, backend.process_state().get()) };
+        let monitor = Arc::clone(&backend.process_state().codec_monitor);
+        let codec = MonitoredCodec { codec, group: label.as_ref().into(), monitor };
         let engine = Engine::new(Arc::new(backend), Arc::new(codec), &label);
         Self { engine: engine.with_brief_work(), config: Arc::new(Config::new(name.as_ref())) }
     }
@@ -261,15 +262,16 @@ impl<T: Clone + Send + Sync + 'static> Group<Option<T>> {
 /// Reports the failures of a group's codec, on whichever path they occur. Callers see only a miss.
 pub(super) struct MonitoredCodec<C> {
     pub(super) codec: C,
-    pub(super) monitor: CodecMonitor,
+    pub(super) group: Box<str>,
+    pub(super) monitor: Arc<CodecMonitor>,
 }
 
 impl<T, C: Codec<T>> Codec<T> for MonitoredCodec<C> {
     fn encode(&self, value: &T) -> Result<Bytes, CodecError> {
-        self.codec.encode(value).inspect_err(|error| self.monitor.encode_failed(error))
+        self.codec.encode(value).inspect_err(|error| self.monitor.encode_failed(&self.group, error))
     }
 
     fn decode(&self, payload: Bytes) -> Result<T, CodecError> {
-        self.codec.decode(payload).inspect_err(|error| self.monitor.decode_failed(error))
+        self.codec.decode(payload).inspect_err(|error| self.monitor.decode_failed(&self.group, error))
     }
 }

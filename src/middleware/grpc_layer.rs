@@ -278,7 +278,7 @@ impl<S> Layer<S> for GrpcSingleflightLayer {
 
     fn layer(&self, inner: S) -> Singleflight<S, Grpc> {
         #[cfg(feature = "admin")]
-        super::inspect::Layers::add(&self.context);
+        super::inspect::add_layer(&self.context);
         Singleflight { inner, context: Arc::clone(&self.context), mode: Grpc(Arc::clone(&self.calls)) }
     }
 }

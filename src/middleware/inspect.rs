@@ -3,7 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     panic::{AssertUnwindSafe, catch_unwind},
-    sync::{Arc, Mutex, Weak},
+    sync::{Arc, Weak},
     time::Duration,
 };
 
@@ -17,23 +17,19 @@ use http_body_util::Empty;
 use serde::Serialize;
 
 use super::{
-    coalesce::context::Context,
+    coalesce::context::{Context, LayersState},
     handle::Handle,
     request::header_kind::is_forwarding,
     response::stored::StoredResponse,
     route::{self, Route},
 };
 use crate::{
-    backend::BackendError,
+    backend::{BackendError, ProcessState},
     group::StoredValue,
     key::Key,
     semantics::{cache_control::RequestDirectives, freshness::Reuse},
     sync::lock,
 };
-
-/// The layers over the clones of one backend handle. It does not keep them alive.
-#[derive(Debug, Default)]
-pub(crate) struct Layers(Mutex<Vec<Weak<Context>>>);
 
 /// A page of the application, as the page addresses it.
 #[derive(Clone, Debug)]
@@ -66,27 +62,28 @@ struct CachedResponse {
     left_ms: u128,
 }
 
-impl Layers {
-    /// Adds the layer of a new service.
-    pub(super) fn add(context: &Arc<Context>) {
-        let layers = context.engine.process_state().get::<Self>();
-        let mut layers = lock(&layers.0);
-        layers.retain(|layer| layer.strong_count() > 0);
-        let context = Arc::downgrade(context);
-        if !layers.iter().any(|layer| layer.ptr_eq(&context)) {
-            layers.push(context);
-        }
-    }
+/// Makes the layer of a new service known to the live page, which does not keep it alive.
+pub(super) fn add_layer(context: &Arc<Context>) {
+    let shared = context.engine.process_state().get::<LayersState>();
+    let context = Arc::downgrade(context);
 
-    fn living(&self) -> Vec<Arc<Context>> {
-        lock(&self.0).iter().filter_map(Weak::upgrade).collect()
+    let mut layers = lock(&shared.layers);
+    layers.retain(|layer| layer.strong_count() > 0);
+    if !layers.iter().any(|layer| layer.ptr_eq(&context)) {
+        layers.push(context);
     }
+}
 
-    /// Returns the state of a page in each layer. Layers with the same name share their responses, so the best state counts.
-    pub(crate) async fn inspect(&self, page: &PageAddress) -> Vec<Inspection> {
+fn living_layers(state: &ProcessState) -> Vec<Arc<Context>> {
+    lock(&state.get::<LayersState>().layers).iter().filter_map(Weak::upgrade).collect()
+}
+
+impl PageAddress {
+    /// Returns the state of the page in each layer. Layers with the same name share their responses, so the best state counts.
+    pub(crate) async fn inspect(&self, state: &ProcessState) -> Vec<Inspection> {
         let mut found: Vec<Inspection> = Vec::new();
-        for context in self.living() {
-            let inspection = inspect_hosts(&context, page).await;
+        for context in living_layers(state) {
+            let inspection = inspect_hosts(&context, self).await;
             match found.iter_mut().find(|other| other.layer == inspection.layer) {
                 Some(other) if other.response.is_none() && inspection.response.is_some() => *other = inspection,
                 Some(_) => {}
@@ -96,17 +93,19 @@ impl Layers {
         found
     }
 
-    /// Invalidates a page in all layers. Returns the names of those in which it was found.
+    /// Invalidates the page in all layers. Returns the names of those in which it was found.
     ///
     /// If one layer fails, the others are still purged.
-    pub(crate) async fn purge(&self, page: &PageAddress) -> Result<BTreeSet<String>, String> {
-        let (mut purged, mut failure) = (BTreeSet::new(), None);
-        for context in self.living() {
-            let found = inspect_hosts(&context, page).await;
-            for host in page.hosts(&context) {
+    pub(crate) async fn purge(&self, state: &ProcessState) -> Result<BTreeSet<String>, String> {
+        let mut purged = BTreeSet::new();
+        let mut failure = None;
+        for context in living_layers(state) {
+            let found = inspect_hosts(&context, self).await;
+            for host in self.hosts(&context) {
                 // The scheme matters only for a layer around a client.
                 for scheme in [Scheme::HTTPS, Scheme::HTTP] {
-                    let (handle, uri) = (Handle(Arc::clone(&context)), format!("{scheme}://{host}{}", page.path));
+                    let handle = Handle(Arc::clone(&context));
+                    let uri = format!("{scheme}://{host}{}", self.path);
                     // In a task, because the functions of the application may panic.
                     match tokio::spawn(async move { handle.invalidate(uri).await }).await {
                         Ok(Ok(())) => {}
@@ -121,9 +120,7 @@ impl Layers {
         }
         failure.map_or(Ok(purged), Err)
     }
-}
 
-impl PageAddress {
     /// Returns the hosts for which a layer may have the page.
     fn hosts(&self, context: &Context) -> Vec<Authority> {
         match &self.host {

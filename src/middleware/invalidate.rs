@@ -66,8 +66,7 @@ impl Target {
     async fn invalidate(&self, status: StatusCode, response: &HeaderMap) {
         let invalidate = |key| {
             let engine = Arc::clone(&self.context.engine);
-            let task = engine.unfinished_task();
-            tokio::spawn(task.run(async move { engine.invalidate_within_budget(&key).await }))
+            self.context.engine.unfinished.spawn(async move { engine.invalidate_within_budget(&key).await })
         };
         invalidation("request");
         let tasks: Vec<_> = self.keys(status, response).into_iter().map(invalidate).collect();
@@ -259,8 +258,7 @@ impl<F: Future<Output: Send> + Send + 'static> Drop for Change<F> {
                 let _permit = permit;
                 timeout(MAX_ABANDONED, call).await.is_ok()
             });
-            let task = target.context.engine.unfinished_task();
-            runtime.spawn(task.run(async move {
+            runtime.spawn(self.target.context.engine.unfinished.track_future(async move {
                 let has_ended = match call {
                     Some(call) => call.await,
                     None => false,

@@ -6,7 +6,7 @@ use http::{request, response::Parts};
 use tower_layer::Layer;
 
 #[cfg(feature = "admin")]
-use super::inspect::Layers;
+use super::inspect::add_layer;
 use super::{
     coalesce::context::Context,
     config::Config,
@@ -348,7 +348,7 @@ impl<S, M: Clone> Layer<S> for SingleflightLayer<M> {
 
     fn layer(&self, inner: S) -> Singleflight<S, M> {
         #[cfg(feature = "admin")]
-        Layers::add(&self.context);
+        add_layer(&self.context);
         Singleflight { inner, context: Arc::clone(&self.context), mode: self.mode.clone() }
     }
 }

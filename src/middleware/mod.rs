@@ -100,6 +100,6 @@ pub(crate) use self::{
 };
 #[cfg(feature = "admin")]
 pub(crate) use self::{
-    inspect::{Layers, PageAddress},
+    inspect::PageAddress,
     request::{query::decoded, target::host_of},
 };

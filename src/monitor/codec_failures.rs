@@ -1,11 +1,6 @@
 //! Counts and logs the values that the codec of a group cannot encode or decode.
 
-use std::{
-    collections::HashMap,
-    fmt::Display,
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{collections::HashMap, fmt::Display, sync::Mutex, time::Duration};
 
 use tokio::time::Instant;
 
@@ -18,50 +13,42 @@ const INTERVAL: Duration = Duration::from_secs(60);
 /// The number of characters of an error in the log. An error of serde can quote a string of any length.
 const MAX_ERROR: usize = 300;
 
-/// The time of the last warning, by group and operation. Groups on one backend handle share it, because an application may create
-/// its group for each call.
+/// Reports the failures of the codecs of all groups on one backend handle. They share it, because an application may create its
+/// group for each call.
 #[derive(Default)]
-pub(crate) struct CodecWarnings(Mutex<HashMap<(Arc<str>, &'static str), Instant>>);
-
-/// Reports the failures of one group's codec.
 pub(crate) struct CodecMonitor {
-    group: Arc<str>,
-    warnings: Arc<CodecWarnings>,
+    /// The time of the last warning, by group and operation.
+    warnings: Mutex<HashMap<(String, &'static str), Instant>>,
 }
 
 impl CodecMonitor {
-    pub(crate) fn new(group: &str, warnings: Arc<CodecWarnings>) -> Self {
-        Self { group: group.into(), warnings }
-    }
-
-    pub(crate) fn encode_failed(&self, error: &dyn Display) {
+    pub(crate) fn encode_failed(&self, group: &str, error: &dyn Display) {
         let advice = "it is neither cached nor shared with other replicas; change its type, or use `Group::with_codec` with a codec \
             that supports it, such as `codec::Postcard`";
-        self.failed("encode", error, advice);
+        self.failed(group, "encode", error, advice);
     }
 
-    pub(crate) fn decode_failed(&self, error: &dyn Display) {
+    pub(crate) fn decode_failed(&self, group: &str, error: &dyn Display) {
         let advice = "it counts as a miss; change `Group::version` when the type or the codec changes, and check that the type can \
             deserialize what it serializes";
-        self.failed("decode", error, advice);
+        self.failed(group, "decode", error, advice);
     }
 
     #[cold]
-    fn failed(&self, operation: &'static str, error: &dyn Display, advice: &str) {
-        let group = &*self.group;
+    fn failed(&self, group: &str, operation: &'static str, error: &dyn Display, advice: &str) {
         let labels = [("layer", group), ("operation", operation)];
         Series::new("singleflight_codec_failures_total", &labels).counter().increment(1);
 
-        if self.is_warning_due(operation) {
+        if self.is_warning_due(group, operation) {
             let error = error.to_string();
             log!(WARN, "the group {group:?} cannot {operation} a value ({error:.MAX_ERROR$}): {advice}");
         }
     }
 
-    fn is_warning_due(&self, operation: &'static str) -> bool {
+    fn is_warning_due(&self, group: &str, operation: &'static str) -> bool {
         let now = Instant::now();
-        let cause = (Arc::clone(&self.group), operation);
-        let mut warnings = lock(&self.warnings.0);
+        let cause = (group.to_owned(), operation);
+        let mut warnings = lock(&self.warnings);
         let is_recent = |last: &Instant| now.duration_since(*last) < INTERVAL;
         if warnings.get(&cause).is_some_and(is_recent) {
             return false;

@@ -127,15 +127,12 @@ impl ShadowRoute {
     pub(crate) fn mismatch(&self, _: &Mismatch<'_>) {}
 }
 
+#[derive(Default)]
 pub(crate) struct CodecMonitor;
 
 impl CodecMonitor {
-    pub(crate) fn new(_: &str, _: Arc<()>) -> Self {
-        Self
-    }
-
-    pub(crate) fn encode_failed(&self, _: &dyn fmt::Display) {}
-    pub(crate) fn decode_failed(&self, _: &dyn fmt::Display) {}
+    pub(crate) fn encode_failed(&self, _: &str, _: &dyn fmt::Display) {}
+    pub(crate) fn decode_failed(&self, _: &str, _: &dyn fmt::Display) {}
 }
 
 #[derive(Clone, Debug, Default)]

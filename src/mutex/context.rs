@@ -13,15 +13,11 @@ use super::{
     config::Config,
     error::LockError,
     local_queue::{ProcessLocks, next_seq},
-    node::Node,
     quorum_request::{PendingRequests, QuorumRequest},
     token::Token,
 };
 use crate::{
-    backend::{
-        Unfinished,
-        lock::{AcquireReply, TokenText},
-    },
+    backend::lock::{AcquireReply, TokenText},
     protocol::{
         lock::Release,
         quorum::{QuorumResult, Vote},
@@ -63,11 +59,10 @@ impl LockContext {
 
     /// Spawns work that must end before the process does, because other processes wait for the lock.
     pub(super) fn spawn_cleanup(&self, work: impl Future<Output = ()> + Send + 'static) {
-        let start = |node: &Node| node.0.process_state().get::<Unfinished>().start();
-        let tasks: Vec<_> = self.config.nodes.iter().map(start).collect();
+        let tokens: Vec<_> = self.config.nodes.iter().map(|node| node.0.process_state().unfinished.token()).collect();
         self.spawn(async move {
             work.await;
-            drop(tasks);
+            drop(tokens);
         });
     }
 }

@@ -20,15 +20,10 @@ use super::{
     server::Server,
     topology::{Servers, cluster::Cluster},
 };
-#[cfg(feature = "admin")]
-use crate::monitor::Process;
-use crate::{
-    backend::{
-        BUDGET, BackendError, ErrorKind, ProcessState, Watches,
-        near_cache::{NearCache, NearSettings},
-        transport::Ports,
-    },
-    monitor::BackendMonitor,
+use crate::backend::{
+    BUDGET, BackendError, ErrorKind, ProcessState, Watches,
+    near_cache::{NearCache, NearSettings},
+    transport::Ports,
 };
 
 impl Redis {
@@ -392,10 +387,10 @@ impl RedisBuilder {
         let watches = Watches::default();
         let lock_watches = Watches::default();
         let process_state = ProcessState::default();
-        let monitor = process_state.get::<BackendMonitor>();
+        let monitor = process_state.backend_monitor.clone();
         #[cfg(feature = "admin")]
-        process_state.get::<Process>().set_backend(&application, names.database(), (*monitor).clone());
-        let purges = Arc::new(PurgeCopy::new(process_state.get(), &names, is_cluster));
+        process_state.process.set_backend(&application, names.database(), monitor.clone());
+        let purges = Arc::new(PurgeCopy::new(Arc::clone(&process_state.purges), &names, is_cluster));
         let local = Local {
             names,
             purges,
@@ -407,14 +402,14 @@ impl RedisBuilder {
             known: Arc::default(),
             awaited: Arc::default(),
             #[cfg(feature = "admin")]
-            process: process_state.get(),
+            process: Arc::clone(&process_state.process),
             #[cfg(feature = "admin")]
-            fleet: process_state.get(),
+            fleet: Arc::clone(&process_state.fleet),
         };
 
         let dialer = Dialer::new(address, tls, address_map);
         let endpoint =
-            Endpoint::new(address, dialer, credentials, &settings, (*monitor).clone(), restart_check(&local.names));
+            Endpoint::new(address, dialer, credentials, &settings, monitor.clone(), restart_check(&local.names));
         let connections = endpoint.events.connections.clone();
         let servers = if is_cluster {
             Servers::Cluster(Cluster::new(address, endpoint, local.clone()))

@@ -28,7 +28,7 @@ use super::{
 use crate::{
     backend::{
         BackendError, Backoff, Begin, Begun, ErrorKind, Fence, Found, Owner, ProcessState, Purge, PurgeNumber, Reason,
-        Record, Renewed, Tag, Tags, Unfinished, patient_timeout,
+        Record, Renewed, Tag, Tags, patient_timeout,
     },
     key::Key,
     protocol::purges::{PurgeList, PurgeUpdate},
@@ -379,7 +379,7 @@ pub(super) async fn replay_writes(client: Weak<Client>, mut connections: watch::
             // After yet another connection, those that have succeeded may be lost again.
             let left = failed.take().filter(|(then, _)| *then == count);
             let writes = left.map_or_else(|| client.recent_writes.all(), |(_, writes)| writes);
-            _unfinished = (!writes.is_empty()).then(|| client.process_state.get::<Unfinished>().start());
+            _unfinished = (!writes.is_empty()).then(|| client.process_state.unfinished.token());
 
             let (left, has_copied) = tokio::join!(client.replay(writes), client.copy_recent_purges());
             if left.is_empty() && has_copied {

@@ -243,7 +243,7 @@ impl Backend for Redis {
 
     #[cfg(feature = "idempotency")]
     fn attempt_store(&self) -> Option<Arc<dyn crate::backend::attempts::AttemptStore>> {
-        self.0.process_state.get::<crate::monitor::BackendMonitor>().holds_idempotency_keys();
+        self.0.process_state.backend_monitor.holds_idempotency_keys();
         Some(Arc::new(self.clone()))
     }
 

@@ -11,6 +11,7 @@ use std::{
 };
 
 use tokio::{runtime::Handle, time::Instant};
+use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::{
     admission::Admission,
@@ -26,7 +27,7 @@ use super::{
     table::Table,
 };
 use crate::{
-    backend::{Fence, Found, Lifetimes, Notice, PatientTimer, PurgeNumber, Renewed, Tags, UnfinishedTask, Watch},
+    backend::{Fence, Found, Lifetimes, Notice, PatientTimer, PurgeNumber, Renewed, Tags, Watch},
     group::{
         answer::{
             Announcement, Answer, EarlierPurges, Panic, Source, Start, StoredValue, Uncoordinated, Work, WorkResult,
@@ -82,7 +83,7 @@ pub(super) struct Driver<T: Clone + Send + Sync + 'static> {
     outage: Option<Box<FlightCopies<T>>>,
     is_over: bool,
     leases: LeaseCounter,
-    _unfinished: UnfinishedTask,
+    _unfinished: TaskTrackerToken,
 }
 
 /// The work of a flight that has not started.
@@ -159,7 +160,7 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
         purges: Purges<T>,
         copies: Option<Arc<Copies<T>>>,
         history: Option<Arc<WorkHistory>>,
-        unfinished: UnfinishedTask,
+        unfinished: TaskTrackerToken,
     ) -> Self {
         Self {
             outage: copies.map(|copies| FlightCopies::new(copies, flight.key.clone())),
@@ -728,7 +729,7 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
             let store = self.store.refreshing(fence);
             let purges = self.purges.clone();
             let copies = self.outage.as_ref().map(|outage| Arc::clone(&outage.copies));
-            Self::new(flight, table, store, purges, copies, None, self._unfinished.another()).start_refresh(permit);
+            Self::new(flight, table, store, purges, copies, None, self._unfinished.clone()).start_refresh(permit);
         }
     }
 

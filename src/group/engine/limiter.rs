@@ -6,7 +6,7 @@ use std::{
     future::{Future, pending},
     panic::RefUnwindSafe,
     pin::Pin,
-    sync::{Arc, Mutex, MutexGuard, Weak},
+    sync::{Arc, Mutex, MutexGuard},
     task::{Context, Poll, ready},
     time::Duration,
 };
@@ -19,7 +19,7 @@ use tokio::{
 
 use crate::{
     backend::{AnyBackend, permits::PermitStore, transport::Arrival},
-    group::{answer::Uncoordinated, limit::ExecutionLimit},
+    group::answer::Uncoordinated,
     key::Key,
     monitor::{LimitMonitor, LimitUsage},
     protocol::{
@@ -31,10 +31,6 @@ use crate::{
 
 /// The clock of a limiter starts here, because a caller can have arrived before it existed.
 const START: Duration = Duration::from_secs(3600);
-
-/// The limiters over one backend handle, by name.
-#[derive(Default)]
-struct Limiters(Mutex<HashMap<Arc<str>, Weak<Limiter>>>);
 
 /// One limit in this process. Its task ends when the last layer, waiter and permit are gone.
 pub(crate) struct Limiter(Arc<Shared>);
@@ -75,26 +71,7 @@ pub(crate) struct Turn {
 pub(crate) struct ExecutionPermit(Arc<Limiter>);
 
 impl Limiter {
-    /// Returns the limiter of this process for a limit. `owner` is the name of the layer or group.
-    pub(crate) fn get(backend: &AnyBackend, limit: ExecutionLimit, owner: &str) -> Arc<Self> {
-        let name = limit.name.unwrap_or_else(|| owner.into());
-        let executions = limit.executions as u64;
-
-        let limiters = backend.process_state().get::<Limiters>();
-        let mut limiters = lock(&limiters.0);
-        limiters.retain(|_, limiter| limiter.strong_count() > 0);
-        let limiter =
-            limiters.get(&name).and_then(Weak::upgrade).unwrap_or_else(|| Self::new(backend, &name, executions));
-        limiters.insert(name, Arc::downgrade(&limiter));
-        drop(limiters);
-
-        limiter.0.change(|state, _| state.share.set_limit(executions));
-        // An idle replica reports too, so that the others know the size of the fleet.
-        limiter.0.start_task();
-        limiter
-    }
-
-    fn new(backend: &AnyBackend, name: &str, executions: u64) -> Arc<Self> {
+    pub(super) fn new(backend: &AnyBackend, name: &str, executions: u64) -> Arc<Self> {
         let store = backend.permit_store();
         let mut share = Share::new(executions, Leases::USUAL);
         if store.is_none() {
@@ -103,7 +80,7 @@ impl Limiter {
 
         let monitor = LimitMonitor::new(name);
         #[cfg(feature = "admin")]
-        backend.process_state().get::<crate::monitor::Process>().add_limit(&monitor);
+        backend.process_state().process.add_limit(&monitor);
         Arc::new(Self(Arc::new(Shared {
             key: Key::builder("limit").part(name).finish(),
             store,
@@ -118,6 +95,12 @@ impl Limiter {
             changed: Notify::new(),
             monitor,
         })))
+    }
+
+    pub(super) fn set_limit(&self, executions: u64) {
+        self.0.change(|state, _| state.share.set_limit(executions));
+        // An idle replica reports too, so that the others know the size of the fleet.
+        self.0.start_task();
     }
 
     /// Queues work whose caller arrived at `since`. Returns `None` if `max_queued` wait already.

@@ -13,6 +13,7 @@ pub(super) mod permitted;
 pub(super) mod purges;
 mod refresh_pauses;
 pub(super) mod retries;
+pub(super) mod state;
 pub(super) mod store_client;
 pub(super) mod table;
 
@@ -28,6 +29,7 @@ use tokio::{
     sync::oneshot,
     time::{Instant, timeout},
 };
+use tokio_util::task::TaskTracker;
 
 use self::{
     admission::Queueing,
@@ -40,6 +42,7 @@ use self::{
     outage::Copies,
     purges::{Purges, TagsOf, purge},
     retries::RetryQueue,
+    state::EngineState,
     store_client::{StoreClient, decode, within_budget},
     table::{Arrival, Table},
 };
@@ -50,12 +53,10 @@ use super::{
     limit::ExecutionLimit,
     options::{DETACHED, Options},
 };
-#[cfg(feature = "admin")]
-use crate::monitor::Process;
 use crate::{
     backend::{
-        AnyBackend, BackendError, ErrorKind, Fence, Found, KnownPurges, ProcessState, Purge, Record, Tag, Tags,
-        Unfinished, UnfinishedTask, patient_timeout, transport::Transport,
+        AnyBackend, BackendError, ErrorKind, Fence, Found, KnownPurges, Purge, Record, Tag, Tags, patient_timeout,
+        transport::Transport,
     },
     codec::Codec,
     key::Key,
@@ -75,7 +76,8 @@ pub(crate) struct Engine<T> {
     pub(super) codec: Arc<dyn Codec<T>>,
     pub(crate) reader: Arc<HitReader<T>>,
     pub(super) table: Arc<Table<T>>,
-    pub(super) unfinished: Arc<Unfinished>,
+    /// The tasks that must end before the process does.
+    pub(crate) unfinished: TaskTracker,
     pub(super) retries: Arc<RetryQueue>,
     pub(super) purges: Arc<KnownPurges>,
     pub(super) tags: Arc<TagsOf<T>>,
@@ -117,14 +119,14 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         let table = state.get();
         let monitor = Monitor::new(name);
         #[cfg(feature = "admin")]
-        state.get::<Process>().add(&monitor, &table);
+        state.process.add(&monitor, &table);
 
         Self {
             reader: Arc::new(HitReader::new(Arc::clone(&backend), Arc::clone(&codec))),
             table,
-            unfinished: state.get(),
-            retries: state.get(),
-            purges: state.get(),
+            unfinished: state.unfinished.clone(),
+            retries: Arc::clone(&EngineState::of(&backend).retries),
+            purges: Arc::clone(&state.purges),
             tags: Arc::new(|_| Vec::new()),
             history: None,
             monitor,
@@ -146,7 +148,7 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
 
     /// Returns the limiter for a setting of the layer or group with this name.
     pub(crate) fn limiter(&self, limit: ExecutionLimit, name: &str) -> Arc<Limiter> {
-        Limiter::get(&self.backend, limit, name)
+        EngineState::of(&self.backend).limiter(&self.backend, limit, name)
     }
 
     /// Returns the cache for outages, if the backend has one.
@@ -409,7 +411,7 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
     ) -> Driver<T> {
         let table = Arc::clone(&self.table);
         let copies = self.copies().map(Arc::new);
-        Driver::new(flight, table, store, self.flight_purges(), copies, history, self.unfinished.start())
+        Driver::new(flight, table, store, self.flight_purges(), copies, history, self.unfinished.token())
     }
 
     /// Waits for an answer. After the first limit the caller is refused, or its own work may run, and later ones repeat that.
@@ -436,12 +438,8 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         }
     }
 
-    /// Counts as a task that must end before the process does, until it is dropped.
-    pub(crate) fn unfinished_task(&self) -> UnfinishedTask {
-        self.unfinished.start()
-    }
-
-    pub(crate) fn process_state(&self) -> &ProcessState {
+    #[cfg(feature = "admin")]
+    pub(crate) fn process_state(&self) -> &crate::backend::ProcessState {
         self.backend.process_state()
     }
 
@@ -565,11 +563,11 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         let (sender, received) = oneshot::channel();
         let engine = self.clone();
         let primary = key.clone();
-        tokio::spawn(self.unfinished.start().run(async move {
+        self.unfinished.spawn(async move {
             let result = engine.retries.write(&engine.backend, &primary, engine.backend.invalidate(&primary)).await;
             engine.invalidate_flights(&primary);
             let _ = sender.send(result);
-        }));
+        });
 
         let engine = self.clone();
         let key = key.clone();

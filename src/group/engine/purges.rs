@@ -4,12 +4,9 @@ use std::sync::Arc;
 
 use tokio::sync::oneshot;
 
-use super::{
-    execution::Ended,
-    retries::{RetryQueue, is_retried},
-};
+use super::{execution::Ended, retries::is_retried, state::EngineState};
 use crate::{
-    backend::{AnyBackend, BackendError, ErrorKind, KnownPurges, Purge, PurgeNumber, Tag, Tags, Unfinished},
+    backend::{AnyBackend, BackendError, ErrorKind, KnownPurges, Purge, PurgeNumber, Tag, Tags},
     group::answer::EarlierPurges,
     monitor::count_purge,
 };
@@ -65,19 +62,19 @@ pub(crate) async fn purge(backend: &AnyBackend, purge: Purge) -> Result<(), Back
         Purge::All => "all",
     });
     let (sender, received) = oneshot::channel();
-    let unfinished = backend.process_state().get::<Unfinished>();
-    let known = backend.process_state().get::<KnownPurges>();
+    let unfinished = &backend.process_state().unfinished;
     let backend = Arc::clone(backend);
-    tokio::spawn(unfinished.start().run(async move {
+    unfinished.spawn(async move {
+        let known = &backend.process_state().purges;
         let previous = known.last();
         let result = backend.purge(purge.clone()).await;
         if result.is_err() {
             known.purge_here(&purge, previous);
         }
         if result.as_ref().is_err_and(|error| is_retried(&backend, error)) {
-            backend.process_state().get::<RetryQueue>().add_purge(&backend, &purge);
+            EngineState::of(&backend).retries.add_purge(&backend, &purge);
         }
         let _ = sender.send(result);
-    }));
+    });
     received.await.unwrap_or_else(|_| Err(BackendError::new(ErrorKind::Unknown, "the backend has panicked")))
 }

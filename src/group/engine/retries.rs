@@ -15,7 +15,7 @@ use std::{
 use tokio::{sync::Mutex as AsyncMutex, task::JoinSet, time::sleep};
 
 use crate::{
-    backend::{AnyBackend, BackendError, Backoff, ErrorKind, Purge, Tag, Tags, Unfinished},
+    backend::{AnyBackend, BackendError, Backoff, ErrorKind, Purge, Tag, Tags},
     key::Key,
     monitor::retry_overflow,
     sync::lock,
@@ -164,8 +164,7 @@ impl RetryQueue {
         // A runtime that shuts down drops the task immediately, which needs the lock.
         drop(queue);
         let task = RetryTask { retries: Arc::clone(self), is_done: false };
-        let unfinished = backend.process_state().get::<Unfinished>().start();
-        tokio::spawn(unfinished.run(task.run(Arc::clone(backend))));
+        backend.process_state().unfinished.spawn(task.run(Arc::clone(backend)));
     }
 
     /// Sends a write again, unless it has succeeded meanwhile.

@@ -12,8 +12,8 @@ use tokio::time::{Instant, sleep, timeout};
 use super::{execution::Ended, local_flight::AskedLease, retries::RetryQueue};
 use crate::{
     backend::{
-        AnyBackend, Backoff, Begin, Completed, ErrorKind, Fence, Found, Handover, KnownPurges, LeaderSign, Lifetimes,
-        Owner, Reason, Record, Renewed, Superseded, Uncacheable, Watch, patient_timeout,
+        AnyBackend, Backoff, Begin, Completed, ErrorKind, Fence, Found, Handover, LeaderSign, Lifetimes, Owner, Reason,
+        Record, Renewed, Superseded, Uncacheable, Watch, patient_timeout,
     },
     codec::Codec,
     group::answer::{Miss, StoredValue},
@@ -239,7 +239,7 @@ impl<T: Send + 'static> StoreClient<T> {
                 {
                     // The tags of that work are not known yet. It may be later than the purges that this process knew when its own failed.
                     Box::pin(backend.sync_purges()).await;
-                    let known = backend.process_state().get::<KnownPurges>();
+                    let known = &backend.process_state().purges;
                     known.purge_here(&purge, known.last());
                 }
 

@@ -13,8 +13,6 @@ use super::{
     overlaps::{Execution, Overlaps},
     trial::{End, Observed, Reporter, Sharing, Trial},
 };
-#[cfg(feature = "admin")]
-use crate::monitor::Process;
 use crate::{
     group::{
         answer::{Answer, Source, Uncoordinated, Work, WorkResult},
@@ -58,7 +56,7 @@ impl Shadow {
 
         let monitor = Arc::new(ShadowMonitor::new(name));
         #[cfg(feature = "admin")]
-        real.process_state().get::<Process>().add_shadow(&monitor);
+        real.process_state().process.add_shadow(&monitor);
         Arc::new(Self { engine, monitor, trials: Arc::default(), overlaps: Overlaps::new() })
     }
 

@@ -181,7 +181,9 @@ impl Broadcast<'_> {
             let Some(transport) = engine.transport() else { return Gathered::ReplicaWaits };
             let trace = self.audience.trace.as_ref().and_then(WorkTrace::id);
             let flight = (transport, self.leader.key, fence);
-            self.outlet = Outlet::open(engine, flight, self.head, (self.tags(), trace), self.hold.clone()).await;
+            let in_store = Arc::clone(&self.leader.context.in_store);
+            self.outlet =
+                Outlet::open(engine, flight, self.head, (self.tags(), trace), self.hold.clone(), in_store).await;
         }
 
         let Some(outlet) = &mut self.outlet else { return Gathered::Closed };

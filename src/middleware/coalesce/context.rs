@@ -57,6 +57,8 @@ pub(crate) struct Context {
     /// The memory and the disk space of bodies, for all layers over one backend.
     pub(super) storage: Arc<Storage>,
     pub(super) mirrors: Arc<Mirrors>,
+    /// The bytes of streamed bodies that wait in the store for other replicas.
+    pub(super) in_store: Arc<Budget>,
     /// The bytes of responses that were combined from parts, until their clients have read them.
     pub(crate) combined: Arc<Budget>,
     /// Calls that may change something, and whose clients have left.
@@ -82,13 +84,17 @@ impl Clone for Delegated {
 
 /// What all layers over one backend handle share.
 #[derive(Clone, Default)]
-struct LayersState {
+pub(in crate::middleware) struct LayersState {
+    /// The layers that have a service, for the live page.
+    #[cfg(feature = "admin")]
+    pub(in crate::middleware) layers: Arc<Mutex<Vec<std::sync::Weak<Context>>>>,
     variants: Arc<Variants>,
     refusals: Arc<Refusals>,
     #[cfg(feature = "admin")]
     known_variants: Arc<KnownVariants>,
     storage: Arc<Storage>,
     mirrors: Arc<Mirrors>,
+    in_store: Arc<Budget>,
     combined: Arc<Budget>,
     abandoned_changes: Arc<Budget>,
     cancelled_changes: Arc<Mutex<HashSet<Key>>>,
@@ -115,6 +121,7 @@ impl Context {
             delegated: Delegated::default(),
             storage: shared.storage,
             mirrors: shared.mirrors,
+            in_store: shared.in_store,
             combined: shared.combined,
             abandoned_changes: shared.abandoned_changes,
             cancelled_changes: shared.cancelled_changes,

@@ -8,10 +8,11 @@ use tokio::{
     task::JoinHandle,
     time::{Instant, sleep, sleep_until, timeout},
 };
+use tokio_util::task::TaskTracker;
 
 use crate::{
     backend::{
-        Backend, BackendError, Backoff, Owner, Unfinished,
+        Backend, BackendError, Backoff, Owner,
         attempts::{Attempt, AttemptStore, Ending, Operation, Reply},
     },
     key::Key,
@@ -26,7 +27,7 @@ const MAX_RETRIES: Duration = Duration::from_secs(3600);
 pub(super) struct Keys {
     pub(super) name: Arc<str>,
     pub(super) store: Arc<dyn AttemptStore>,
-    pub(super) unfinished: Arc<Unfinished>,
+    pub(super) unfinished: TaskTracker,
     pub(super) monitor: Monitor,
     pub(super) retention: Duration,
     pub(super) lease_ttl: Duration,
@@ -39,7 +40,7 @@ impl Keys {
         Self {
             name: name.into(),
             store,
-            unfinished: backend.process_state().get(),
+            unfinished: backend.process_state().unfinished.clone(),
             monitor: Monitor::new(name),
             retention: Duration::from_secs(24 * 3600),
             lease_ttl: Duration::from_secs(5),
@@ -154,7 +155,7 @@ impl Lease {
         let attempt = self.attempt;
         let report = async move { timeout(MAX_RETRIES, keys.report(&key, attempt, ending)).await.unwrap_or_default() };
         // Without a runtime, the lease just expires.
-        Some(Handle::try_current().ok()?.spawn(self.keys.unfinished.start().run(report)))
+        Some(self.keys.unfinished.spawn_on(report, &Handle::try_current().ok()?))
     }
 }
 

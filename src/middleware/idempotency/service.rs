@@ -13,7 +13,6 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, request, response};
 use http_body::Body;
 use tokio::{
-    spawn,
     task::JoinError,
     time::{Instant, timeout},
 };
@@ -158,10 +157,10 @@ where
         Turn::Run { lease, fence, is_rerun } => {
             conclude(RequestOutcome::Led);
             request.extensions_mut().insert(IdempotencyKey { fence, is_rerun, ..names });
-            let task = config.keys.unfinished.start().run(run(Arc::clone(&config), lease, inner, request));
+            let task = config.keys.unfinished.spawn(in_current_span(run(Arc::clone(&config), lease, inner, request)));
             // The task is only cancelled when the runtime shuts down.
             let failure = |error: JoinError| error.try_into_panic().unwrap_or_else(|error| Box::new(error));
-            return spawn(in_current_span(task)).await.unwrap_or_else(|error| resume_unwind(failure(error)));
+            return task.await.unwrap_or_else(|error| resume_unwind(failure(error)));
         }
         Turn::Replay(record, outcome) => match decode(&record) {
             Some(mut response) => {

@@ -14,7 +14,7 @@ use crate::{
         BackendError, Fence, Lifetimes, Record, Tags, TraceId,
         transport::{Arrival, Offered, Port, Transport},
     },
-    group::Engine,
+    group::{Budget, Engine},
     key::Key,
     middleware::{body::spool::Hold, response::stored::StoredResponse},
 };
@@ -44,13 +44,14 @@ impl Outlet {
         response: &StoredResponse,
         (tags, trace): (Tags, Option<TraceId>),
         hold: Hold,
+        in_store: Arc<Budget>,
     ) -> Option<Self> {
         let port = transport.listen(key).await.ok()?;
         let length = hold.size_hint().exact();
         let payload = StreamHead { outlet: port.address, length, response: response.clone() }.encode().ok()?;
         let head = Record { lifetimes: Lifetimes::default(), cost: Duration::ZERO, trace, tags, payload };
 
-        let shared = Arc::new(Shared::new(engine, transport, key, response));
+        let shared = Arc::new(Shared::new(engine, transport, key, response, in_store));
         let (count, served) = watch::channel(0);
         let (followers, followed) = watch::channel(0);
         tokio::spawn(listen(Arc::clone(&shared), port, hold, count, followed));

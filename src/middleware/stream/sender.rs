@@ -9,11 +9,12 @@ use tokio::{
     task::coop::consume_budget,
     time::{Instant, sleep_until},
 };
+use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::packet::{self, Header, OVERHEAD, Want};
 use crate::{
     backend::{
-        ErrorKind, UnfinishedTask,
+        ErrorKind,
         transport::{Address, Arrival, MAX_INLINE, Port, Transport},
     },
     group::{Budget, Engine, Permit},
@@ -45,18 +46,15 @@ const MAX_SILENCE: Duration = Duration::from_secs(15);
 /// The number of bytes that are sent without parcels after the store has refused or lost them.
 const WITHOUT_PARCELS: u64 = 1 << 20;
 
-/// The bytes that the senders of a replica have in the store.
-#[derive(Default)]
-struct InStore(Arc<Budget>);
-
 /// What the senders of one body share.
 pub(super) struct Shared {
     pub(super) transport: Arc<dyn Transport>,
     pub(super) key: Key,
     response: StoredResponse,
-    in_store: Arc<InStore>,
+    /// The bytes that all senders of this replica have in the store.
+    in_store: Arc<Budget>,
     /// Other replicas wait for the body, so the process should not exit.
-    _unfinished: UnfinishedTask,
+    _unfinished: TaskTrackerToken,
 }
 
 impl Shared {
@@ -65,14 +63,14 @@ impl Shared {
         transport: Arc<dyn Transport>,
         key: &Key,
         response: &StoredResponse,
+        in_store: Arc<Budget>,
     ) -> Self {
-        let in_store = engine.process_state().get();
         Self {
             transport,
             key: key.clone(),
             response: response.clone(),
             in_store,
-            _unfinished: engine.unfinished_task(),
+            _unfinished: engine.unfinished.token(),
         }
     }
 }
@@ -112,7 +110,7 @@ impl Sender {
                 trailers: Bytes::new(),
                 has_sent_end: false,
                 parcels: VecDeque::new(),
-                permit: shared.in_store.0.hold(),
+                permit: shared.in_store.hold(),
                 repeated_from: None,
                 inline_until: 0,
                 shared,
