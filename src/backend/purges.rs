@@ -1,17 +1,20 @@
 //! The purges that this process knows.
 
 use std::sync::{
-    PoisonError, RwLock,
+    RwLock,
     atomic::{AtomicU64, Ordering},
 };
 
-use crate::protocol::purges::{Purge, PurgeList, PurgeNumber, PurgeUpdate, Tags};
+use crate::{
+    protocol::purges::{Purge, PurgeList, PurgeNumber, PurgeUpdate, Tags},
+    sync::{read_lock, write_lock},
+};
 
 /// A copy of the store's [`PurgeList`], which all callers of this process share.
 #[derive(Debug, Default)]
 pub(crate) struct KnownPurges {
     list: RwLock<PurgeList>,
-    /// That of the list. Most results have no tags, and then need no lock.
+    /// Copies of the list's last purge, and of its last purge of everything. Most results have no tags, and then need no lock.
     last: AtomicU64,
     everything: AtomicU64,
 }
@@ -29,7 +32,7 @@ impl KnownPurges {
 
     /// Returns something about the list.
     pub(super) fn read<R>(&self, read: impl FnOnce(&PurgeList) -> R) -> R {
-        read(&self.list.read().unwrap_or_else(PoisonError::into_inner))
+        read(&read_lock(&self.list))
     }
 
     /// Purges results in this process only, because the store did not answer. `previous` is the last purge from before the request.
@@ -56,7 +59,7 @@ impl KnownPurges {
     }
 
     pub(super) fn change<R>(&self, change: impl FnOnce(&mut PurgeList) -> R) -> R {
-        let mut list = self.list.write().unwrap_or_else(PoisonError::into_inner);
+        let mut list = write_lock(&self.list);
         let result = change(&mut list);
         // In this order, whoever sees the number of a purge also sees its effect.
         self.everything.store(list.everything().0, Ordering::Release);

@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, HashMap},
-    sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock},
+    sync::{Arc, Mutex, MutexGuard, RwLock},
     time::Duration,
 };
 
@@ -14,7 +14,7 @@ use tokio::{
 #[cfg(feature = "admin")]
 use super::activity::Prediction;
 use super::{log::log, metrics::Series, outcome::Mismatch};
-use crate::sync::lock;
+use crate::sync::{lock, read_lock, write_lock};
 
 /// The maximum number of routes that are derived from paths, which clients can invent.
 const MAX_DERIVED_ROUTES: usize = 100;
@@ -104,7 +104,7 @@ impl ShadowMonitor {
 
     fn counted_route(&self, name: &str, is_declared: bool) -> ShadowRoute {
         let name = {
-            let routes = self.routes.read().unwrap_or_else(PoisonError::into_inner);
+            let routes = read_lock(&self.routes);
             let has_room = is_declared || routes.derived < MAX_DERIVED_ROUTES;
             let name = if has_room || routes.all.contains_key(name) { name } else { OTHER };
             if let Some(route) = routes.all.get(name) {
@@ -114,7 +114,7 @@ impl ShadowMonitor {
         };
 
         let new = ShadowRoute::new(&self.layer, name);
-        let mut routes = self.routes.write().unwrap_or_else(PoisonError::into_inner);
+        let mut routes = write_lock(&self.routes);
         routes.derived += usize::from(!is_declared && !routes.all.contains_key(name));
         routes.all.entry(name.into()).or_insert(new).clone()
     }
@@ -135,7 +135,7 @@ impl ShadowMonitor {
     /// Returns the findings for the routes with recent requests.
     #[cfg(feature = "admin")]
     pub(super) fn predictions(&self) -> Vec<Prediction> {
-        let routes = self.routes.read().unwrap_or_else(PoisonError::into_inner);
+        let routes = read_lock(&self.routes);
         routes.all.values().filter_map(ShadowRoute::prediction).collect()
     }
 }

@@ -3,9 +3,11 @@
 //! With a TTL, nearly all requests are compared with a cached fingerprint, which is older than they are. A page that differs for each
 //! user would then look like one that was edited once. So each execution is also compared with the previous one on this replica.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
 use tokio::time::Instant;
+
+use crate::sync::lock;
 
 /// The number of keys that are remembered. A key replaces another one with the same slot.
 const SLOTS: usize = 1024;
@@ -30,7 +32,7 @@ impl Overlaps {
 
     /// Remembers an execution. Returns whether the previous one of its key ran at the same time, and had another result.
     pub(super) fn differs_from_concurrent(&self, new: Execution) -> bool {
-        let last = self.0[new.key as usize % SLOTS].lock().unwrap_or_else(PoisonError::into_inner).replace(new);
+        let last = lock(&self.0[new.key as usize % SLOTS]).replace(new);
         last.is_some_and(|last| {
             last.key == new.key && last.digest != new.digest && new.started < last.ended && last.started < new.ended
         })
