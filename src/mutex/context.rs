@@ -17,7 +17,10 @@ use super::{
     token::Token,
 };
 use crate::{
-    backend::lock::{AcquireReply, TokenText},
+    backend::{
+        Backoff,
+        lock::{AcquireReply, TokenText},
+    },
     protocol::{
         lock::Release,
         quorum::{QuorumResult, Vote},
@@ -192,17 +195,19 @@ impl LockContext {
     async fn clean_node(self, node: usize, mut state: NodeState, ttl: Duration, release: Release<TokenText>) {
         let node = self.config.nodes.node(node);
         let deadline = self.process.now().after(ttl);
-        let mut delay = FIRST_RETRY;
+        let mut backoff = Backoff::new(FIRST_RETRY, MAX_RETRY);
         loop {
             match timeout(self.config.key.timeout, node.0.release(&self.config.key, release.clone())).await {
                 Ok(Ok(released)) if released || state != NodeState::Unknown => return,
                 // The acquisition may still arrive. One more release removes it.
-                Ok(Ok(_)) => (state, delay) = (NodeState::Held, MAX_RETRY),
+                Ok(Ok(_)) => {
+                    state = NodeState::Held;
+                    backoff = Backoff::new(MAX_RETRY, MAX_RETRY);
+                }
                 _ if self.process.now() >= deadline => return,
                 _ => {}
             }
-            sleep(delay).await;
-            delay = (delay * 2).min(MAX_RETRY);
+            sleep(backoff.pause()).await;
         }
     }
 }

@@ -24,7 +24,7 @@ use super::{
 };
 use crate::{
     backend::{
-        ErrorKind,
+        Backoff, ErrorKind,
         redis::{
             connection::{
                 address::{Address, Host},
@@ -46,6 +46,8 @@ const MIN_PAUSE: Duration = Duration::from_millis(100);
 
 /// The longest pause between two looks at the slots, as long as commands fail.
 const MAX_PAUSE: Duration = Duration::from_secs(1);
+
+const BACKOFF: Backoff = Backoff::new(MIN_PAUSE, MAX_PAUSE);
 
 /// The pause before a command is repeated while its keys are on their way.
 const RETRY: Duration = Duration::from_millis(5);
@@ -257,12 +259,12 @@ async fn supervise(
     guests: Arc<Guests>,
 ) {
     let mut map = Arc::<SlotMap>::default();
-    let mut pause = MIN_PAUSE;
+    let mut backoff = BACKOFF;
     loop {
         guests.remove_unused();
         match ranges(&seeds, &endpoint, &map).await {
             Ok(ranges) if ranges != map.ranges => {
-                pause = MIN_PAUSE;
+                backoff = BACKOFF;
                 let mut servers = BTreeMap::new();
                 for Range { first, last, host, hostname } in &ranges {
                     // A guest does not know the announced name, which its certificate may need.
@@ -292,15 +294,22 @@ async fn supervise(
                 }
             }
         }
+
         sleep(MIN_PAUSE.mul_f64(rand::random_range(0.5..1.0))).await;
         let looked = Instant::now();
+        let pause = backoff.pause();
         let failed = async {
             sleep(pause).await;
             signals.failed.notified().await;
         };
         tokio::select! {
-            () = signals.moved.notified() => pause = MIN_PAUSE,
-            () = failed => pause = if looked.elapsed() > 2 * MAX_PAUSE { MIN_PAUSE } else { (pause * 2).min(MAX_PAUSE) },
+            () = signals.moved.notified() => backoff = BACKOFF,
+            () = failed => {
+                // A failure after a quiet period is not a part of the previous series.
+                if looked.elapsed() > 2 * MAX_PAUSE {
+                    backoff = BACKOFF;
+                }
+            }
         }
     }
 }
