@@ -78,21 +78,15 @@ struct Range {
 #[derive(Debug)]
 pub(crate) struct Cluster {
     state: watch::Receiver<ConnectionState<Arc<SlotMap>>>,
-    signals: Arc<Signals>,
+    /// Requests a refresh of the map, because a slot has another owner.
+    moved: Arc<Notify>,
+    /// Requests a refresh with backoff, because a command or a connection has failed. Its server may have been replaced.
+    failed: Arc<Notify>,
     guests: Arc<Guests>,
     connect_timeout: Duration,
     budget: Duration,
     pulse: Pulse,
     _task: AbortOnDropHandle<()>,
-}
-
-/// Signs that the map is outdated.
-#[derive(Debug)]
-struct Signals {
-    /// A slot has another owner.
-    moved: Notify,
-    /// A command or a connection has failed. Its server may have been replaced.
-    failed: Arc<Notify>,
 }
 
 /// The way of one operation to the server that has its keys.
@@ -119,7 +113,8 @@ impl Cluster {
     pub(crate) fn new(address: &Address, endpoint: Endpoint, mut local: Local) -> Self {
         local.settings.inline_limit = local.settings.inline_limit.min(MAX_INLINE);
         let (publish, state) = watch::channel(ConnectionState::Connecting);
-        let signals = Arc::new(Signals { moved: Notify::new(), failed: Arc::clone(&endpoint.events.failed) });
+        let moved = Arc::new(Notify::new());
+        let failed = Arc::clone(&endpoint.events.failed);
         let settings = local.settings;
         let seeds = address.hosts.clone();
         let pulse = endpoint.events.pulse.clone();
@@ -129,12 +124,13 @@ impl Cluster {
             endpoint,
             local,
             publish,
-            Arc::clone(&signals),
+            Arc::clone(&moved),
             Arc::clone(&guests),
         )));
         Self {
             state,
-            signals,
+            moved,
+            failed,
             guests,
             connect_timeout: settings.connect_timeout,
             budget: settings.budget,
@@ -186,7 +182,7 @@ impl Route<'_> {
         self.redirected = self.next.take();
         self.redirected.as_ref().map(|(_, server)| Arc::clone(server)).or_else(|| self.map.owner(self.slot)).ok_or_else(
             || {
-                self.cluster.signals.failed.notify_one();
+                self.cluster.failed.notify_one();
                 without_server()
             },
         )
@@ -195,9 +191,9 @@ impl Route<'_> {
     /// Returns whether to repeat an operation that has failed: its keys were moved, or are on their way.
     pub(crate) async fn repeats(&mut self, failure: &mut Failure) -> bool {
         match &failure.redirect {
-            Some(Redirect::Moved(_)) => self.cluster.signals.moved.notify_one(),
+            Some(Redirect::Moved(_)) => self.cluster.moved.notify_one(),
             Some(Redirect::Ask(_) | Redirect::TryAgain) => {}
-            None => self.cluster.signals.failed.notify_one(),
+            None => self.cluster.failed.notify_one(),
         }
 
         if failure.redirect.is_none() {
@@ -255,7 +251,7 @@ async fn supervise(
     endpoint: Endpoint,
     local: Local,
     publish: watch::Sender<ConnectionState<Arc<SlotMap>>>,
-    signals: Arc<Signals>,
+    moved: Arc<Notify>,
     guests: Arc<Guests>,
 ) {
     let mut map = Arc::<SlotMap>::default();
@@ -290,7 +286,7 @@ async fn supervise(
                 failure.report(&endpoint.events.monitor);
                 if map.servers.is_empty() {
                     publish.send_replace(ConnectionState::Failed(failure));
-                    signals.failed.notify_one();
+                    endpoint.events.failed.notify_one();
                 }
             }
         }
@@ -300,10 +296,10 @@ async fn supervise(
         let pause = backoff.pause();
         let failed = async {
             sleep(pause).await;
-            signals.failed.notified().await;
+            endpoint.events.failed.notified().await;
         };
         tokio::select! {
-            () = signals.moved.notified() => backoff = BACKOFF,
+            () = moved.notified() => backoff = BACKOFF,
             () = failed => {
                 // A failure after a quiet period is not a part of the previous series.
                 if looked.elapsed() > 2 * MAX_PAUSE {
