@@ -16,7 +16,7 @@ use tokio::{
 use super::{
     config::Config,
     context::{LockContext, NodeState},
-    error::{LockError, QuorumError, Taken},
+    error::{LockError, Taken},
     held::{HeldLock, NewHold},
     local_queue::{Moment, QueuePermit, next_seq},
     quorum_request::{PendingRequests, QuorumRequest},
@@ -63,12 +63,6 @@ pub(super) struct Acquisition {
     permit: QueuePermit,
 }
 
-/// The cause for which an attempt failed.
-enum Refusal {
-    Taken(Taken),
-    Failed(QuorumError),
-}
-
 /// The answers of the nodes to one attempt.
 #[derive(Default)]
 struct AttemptAnswers {
@@ -85,7 +79,8 @@ impl Acquisition {
         let process = Arc::clone(&context.process);
         *last = Some(LockError::Taken(Taken::default()));
         let permit = config.queue(&process).wait().await;
-        let (mut attempts, mut failures) = (0, 0);
+
+        let mut attempts = 0;
         // A holder with the same token is waited for as well: its release would take the lock away.
         while let Some(taken) = process.holder(&permit.queue) {
             attempts += 1;
@@ -97,28 +92,34 @@ impl Acquisition {
         }
         process.wait_until_released(&permit.queue).await;
         *last = None;
+
+        let mut failures = 0;
         let mut acquisition = Self::new(context, Some(new_ticket()), permit);
         loop {
             attempts += 1;
-            let refusal = match acquisition.attempt().await {
+            let error = match acquisition.attempt().await {
                 Ok(hold) => return Ok(acquisition.finish(hold)),
-                Err(refusal) => refusal,
+                Err(error) => error,
             };
             // Grants that arrived during the attempt count before anything is undone.
             if let Some(hold) = acquisition.received_grants() {
                 return Ok(acquisition.finish(hold));
             }
             acquisition.step_back();
-            failures = if matches!(refusal, Refusal::Failed(_)) { failures + 1 } else { 0 };
-            if refusal.is_final(&config, attempts, failures) {
-                return Err(refusal.into());
+
+            failures = if matches!(error, LockError::Quorum(_)) { failures + 1 } else { 0 };
+            if is_final(&error, &config, attempts, failures) {
+                return Err(error);
             }
-            let delay = match &refusal {
-                Refusal::Taken(Taken { expires_in: Some(left), .. }) => Some(*left + jitter(EXPIRY_JITTER.min(*left))),
+
+            let delay = match &error {
+                LockError::Taken(Taken { expires_in: Some(left), .. }) => {
+                    Some(*left + jitter(EXPIRY_JITTER.min(*left)))
+                }
                 _ => config.retry.after(failures.max(1)),
             };
             let Some(delay) = delay else { return Err(LockError::Cancelled) };
-            *last = Some(refusal.into());
+            *last = Some(error);
             if let Some(hold) = acquisition.wait_for_grants(delay).await {
                 return Ok(acquisition.finish(hold));
             }
@@ -136,10 +137,8 @@ impl Acquisition {
         }
         context.process.wait_until_released(&permit.queue).await;
         let mut acquisition = Self::new(context, None, permit);
-        match acquisition.attempt().await {
-            Ok(hold) => Ok(acquisition.finish(hold)),
-            Err(refusal) => Err(refusal.into()),
-        }
+        let hold = acquisition.attempt().await?;
+        Ok(acquisition.finish(hold))
     }
 
     fn new(context: LockContext, ticket: Option<u64>, permit: QueuePermit) -> Self {
@@ -165,8 +164,8 @@ impl Acquisition {
         }
     }
 
-    /// Asks all nodes for the lock.
-    async fn attempt(&mut self) -> Result<NewHold, Refusal> {
+    /// Asks all nodes for the lock. The error is [`LockError::Taken`] or [`LockError::Quorum`].
+    async fn attempt(&mut self) -> Result<NewHold, LockError> {
         let Self { context, ticket, nodes, request, seq, sent, fence, .. } = self;
         let config = &context.config;
         *seq = next_seq();
@@ -210,10 +209,12 @@ impl Acquisition {
         let validity = Validity::of_attempt(context.process.now(), *sent, config.lease(config.ttl));
         match (result, validity) {
             (QuorumResult::Reached, Some(validity)) => Ok(self.hold(validity)),
-            (QuorumResult::Reached, None) => Err(Refusal::Failed(request.late_error())),
+            (QuorumResult::Reached, None) => Err(LockError::Quorum(request.late_error())),
             // Mixed: the nodes that refused would be enough for a quorum if the lock were free there.
-            (QuorumResult::Refused | QuorumResult::Mixed, _) => Err(Refusal::Taken(answers.taken(config.nodes.len()))),
-            (QuorumResult::Failed, _) => Err(Refusal::Failed(request.error())),
+            (QuorumResult::Refused | QuorumResult::Mixed, _) => {
+                Err(LockError::Taken(answers.taken(config.nodes.len())))
+            }
+            (QuorumResult::Failed, _) => Err(LockError::Quorum(request.error())),
         }
     }
 
@@ -349,27 +350,16 @@ impl AttemptAnswers {
     }
 }
 
-impl Refusal {
-    /// Returns whether the caller gives up after this number of attempts and consecutive failures.
-    fn is_final(&self, config: &Config, attempts: u32, failures: u32) -> bool {
-        if config.max_attempts.is_some_and(|max| attempts >= max) {
-            return true;
-        }
-        let Self::Failed(error) = self else { return false };
-        if config.fail_fast || error.is_misconfigured() {
-            return true;
-        }
-        config.max_attempts.is_none() && failures >= MAX_FAILURES
+/// Returns whether the caller gives up with this error, after this number of attempts and consecutive failures.
+fn is_final(error: &LockError, config: &Config, attempts: u32, failures: u32) -> bool {
+    if config.max_attempts.is_some_and(|max| attempts >= max) {
+        return true;
     }
-}
-
-impl From<Refusal> for LockError {
-    fn from(refusal: Refusal) -> Self {
-        match refusal {
-            Refusal::Taken(taken) => Self::Taken(taken),
-            Refusal::Failed(failed) => Self::Quorum(failed),
-        }
+    let LockError::Quorum(error) = error else { return false };
+    if config.fail_fast || error.is_misconfigured() {
+        return true;
     }
+    config.max_attempts.is_none() && failures >= MAX_FAILURES
 }
 
 /// Returns the next message of any node.
