@@ -7,13 +7,10 @@
 //! gateway, which waits for the service. So the request of each leader has a header with the fence of its flight, and a part of the
 //! key's hash.
 
-use std::{
-    future::{Future, poll_fn},
-    sync::{Arc, Mutex, MutexGuard},
-    task::{Poll, Waker},
-};
+use std::{future::Future, sync::Arc};
 
 use http::{Extensions, HeaderMap, HeaderName, HeaderValue, Method, Request};
+use tokio::sync::SetOnce;
 
 use crate::{
     backend::Fence,
@@ -21,7 +18,6 @@ use crate::{
     key::Key,
     monitor::{Claim, Execution, IS_COUNTING},
     semantics::grpc::message::is_grpc,
-    sync::lock,
 };
 
 /// The layers that lead a flight with a request. They are in its extensions, the outermost first.
@@ -40,14 +36,11 @@ struct OuterLayer {
 
 /// The agreement between an outer layer and an inner one.
 #[derive(Debug, Default)]
-pub(super) struct Handover(Mutex<State>);
-
-#[derive(Debug, Default)]
-struct State {
-    is_requested: bool,
-    is_granted: bool,
-    outer: Option<Waker>,
-    inner: Vec<Waker>,
+struct Handover {
+    /// An inner layer has received the request. Several copies of a request can arrive there concurrently.
+    requested: SetOnce<()>,
+    /// The outer layer has ended its flight.
+    granted: SetOnce<()>,
 }
 
 /// The flight of an outer layer. An inner one continues when this is dropped.
@@ -65,55 +58,17 @@ impl OuterFlight {
 
     /// Returns the result of the request, or `None` if it has reached an inner layer.
     pub(super) async fn run<F: Future + Unpin>(&self, request: &mut F) -> Option<F::Output> {
-        poll_fn(|cx| {
-            if let Poll::Ready(result) = std::pin::Pin::new(&mut *request).poll(cx) {
-                return Poll::Ready(Some(result));
-            }
-            let mut state = self.0.state();
-            if state.is_requested {
-                return Poll::Ready(None);
-            }
-            let _previous = state.outer.replace(cx.waker().clone());
-            drop(state);
-            Poll::Pending
-        })
-        .await
+        tokio::select! {
+            biased;
+            result = request => Some(result),
+            _ = self.0.requested.wait() => None,
+        }
     }
 }
 
 impl Drop for OuterFlight {
     fn drop(&mut self) {
-        let wakers = {
-            let mut state = self.0.state();
-            state.is_granted = true;
-            std::mem::take(&mut state.inner)
-        };
-        wakers.into_iter().for_each(Waker::wake);
-    }
-}
-
-impl Handover {
-    fn state(&self) -> MutexGuard<'_, State> {
-        lock(&self.0)
-    }
-
-    /// Asks the outer layer to end its flight, and waits until it has done so.
-    async fn request(&self) {
-        poll_fn(|cx| {
-            let mut state = self.state();
-            if state.is_granted {
-                return Poll::Ready(());
-            }
-            state.is_requested = true;
-            // Several copies of a request can arrive at once.
-            state.inner.retain(|waker| !waker.will_wake(cx.waker()));
-            state.inner.push(cx.waker().clone());
-            let outer = state.outer.take();
-            drop(state);
-            outer.into_iter().for_each(Waker::wake);
-            Poll::Pending
-        })
-        .await;
+        let _ = self.0.granted.set(());
     }
 }
 
@@ -135,7 +90,8 @@ pub(super) fn take_over<B>(request: &mut Request<B>, layer: usize) -> Option<imp
     let others: Vec<OuterLayer> = others;
     (!others.is_empty()).then_some(async move {
         for outer in others {
-            outer.handover.request().await;
+            let _ = outer.handover.requested.set(());
+            outer.handover.granted.wait().await;
         }
     })
 }
