@@ -28,7 +28,7 @@ pub struct ProcessState {
     pub(crate) purges: Arc<KnownPurges>,
     pub(crate) codec_monitor: Arc<CodecMonitor>,
     #[cfg(feature = "redis")]
-    pub(super) backend_monitor: BackendMonitor,
+    pub(super) backend_monitor: Arc<BackendMonitor>,
     #[cfg(feature = "admin")]
     pub(crate) process: Arc<Process>,
     #[cfg(feature = "admin")]
@@ -52,7 +52,7 @@ impl Default for ProcessState {
             purges: Arc::default(),
             codec_monitor: Arc::default(),
             #[cfg(feature = "redis")]
-            backend_monitor: BackendMonitor::default(),
+            backend_monitor: Arc::default(),
             #[cfg(feature = "admin")]
             process: Arc::default(),
             #[cfg(feature = "admin")]

@@ -28,12 +28,9 @@ use crate::sync::lock;
 /// The time between two checks if replicas share results again.
 const INTERVAL: Duration = Duration::from_millis(500);
 
-/// The state of a backend, as far as this process knows it. Clones share it.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct BackendMonitor(Arc<State>);
-
+/// The state of a backend, as far as this process knows it.
 #[derive(Debug, Default)]
-struct State {
+pub(crate) struct BackendMonitor {
     outages: Mutex<Outages>,
     outage_began: Notify,
     connections: Mutex<Connections>,
@@ -57,15 +54,15 @@ type Connections = BTreeMap<(Arc<str>, &'static str), Option<String>>;
 
 impl BackendMonitor {
     fn outages(&self) -> MutexGuard<'_, Outages> {
-        lock(&self.0.outages)
+        lock(&self.outages)
     }
 
     fn connections(&self) -> MutexGuard<'_, Connections> {
-        lock(&self.0.connections)
+        lock(&self.connections)
     }
 
     fn broken(&self) -> MutexGuard<'_, BTreeSet<String>> {
-        lock(&self.0.broken)
+        lock(&self.broken)
     }
 
     /// Counts a failure because of which a request did not use Redis.
@@ -79,7 +76,7 @@ impl BackendMonitor {
         let cause = message.split(": ").next().unwrap_or(message);
         if self.outages().failed(Instant::now(), cause) {
             log!(WARN, "replicas do not share responses: {:?}", details());
-            self.0.outage_began.notify_one();
+            self.outage_began.notify_one();
         }
     }
 
@@ -89,7 +86,7 @@ impl BackendMonitor {
     pub(crate) async fn report_recoveries<F: Future<Output = bool>>(&self, check: impl Fn() -> F) {
         // Without a log, the checks would be useless.
         while cfg!(feature = "tracing") {
-            self.0.outage_began.notified().await;
+            self.outage_began.notified().await;
             while self.outages().is_current() {
                 sleep(INTERVAL).await;
                 let is_ok = check().await;
@@ -128,7 +125,7 @@ impl BackendMonitor {
 
     /// Applies a change, and warns once of a risky policy.
     fn check_eviction(&self, change: impl FnOnce(&mut Eviction)) {
-        let mut eviction = lock(&self.0.eviction);
+        let mut eviction = lock(&self.eviction);
         change(&mut eviction);
         let Some((address, policy)) = eviction.server.clone() else { return };
         let (risk, advice) = if eviction.has_idempotency_keys {
@@ -179,15 +176,15 @@ impl BackendMonitor {
     }
 
     /// Returns the monitor of one connection. `purpose` is the value of the label `connection`.
-    pub(crate) fn connection(&self, server: &Arc<str>, purpose: &'static str) -> ConnectionMonitor {
-        ConnectionMonitor { backend: self.clone(), server: Arc::clone(server), purpose }
+    pub(crate) fn connection(self: &Arc<Self>, server: &Arc<str>, purpose: &'static str) -> ConnectionMonitor {
+        ConnectionMonitor { backend: Arc::clone(self), server: Arc::clone(server), purpose }
     }
 }
 
 /// Reports the state of one connection.
 #[derive(Debug)]
 pub(crate) struct ConnectionMonitor {
-    backend: BackendMonitor,
+    backend: Arc<BackendMonitor>,
     server: Arc<str>,
     purpose: &'static str,
 }

@@ -16,7 +16,7 @@ use super::backend::BackendMonitor;
 use super::{
     activity::{Clock, LayerActivity, Limit, Report},
     layer::Monitor,
-    limit::{LimitMonitor, NamedLimit},
+    limit::LimitMonitor,
     shadow::ShadowMonitor,
 };
 use crate::{key::Digest, sync::lock};
@@ -34,10 +34,10 @@ pub(crate) struct Process {
     clock: Clock,
     layers: Mutex<Vec<Weak<LayerActivity>>>,
     flights: Mutex<Vec<Weak<dyn WaitingRequests>>>,
-    limits: Mutex<Vec<Weak<NamedLimit>>>,
+    limits: Mutex<Vec<Weak<LimitMonitor>>>,
     shadows: Mutex<Vec<Weak<ShadowMonitor>>>,
     #[cfg(feature = "redis")]
-    backend: OnceLock<(String, i64, BackendMonitor)>,
+    backend: OnceLock<(String, i64, Arc<BackendMonitor>)>,
 }
 
 impl Default for Process {
@@ -66,8 +66,8 @@ impl Process {
     }
 
     /// Adds a limit of executions.
-    pub(crate) fn add_limit(&self, monitor: &LimitMonitor) {
-        register(&self.limits, Arc::downgrade(&monitor.0));
+    pub(crate) fn add_limit(&self, monitor: &Arc<LimitMonitor>) {
+        register(&self.limits, Arc::downgrade(monitor));
     }
 
     /// Adds the shadow mode of a layer or a group.
@@ -77,7 +77,7 @@ impl Process {
 
     /// Sets the name of the application, its database, and the backend whose connections are reported.
     #[cfg(feature = "redis")]
-    pub(crate) fn set_backend(&self, application: &str, database: i64, backend: BackendMonitor) {
+    pub(crate) fn set_backend(&self, application: &str, database: i64, backend: Arc<BackendMonitor>) {
         let _ = self.backend.set((application.to_owned(), database, backend));
     }
 

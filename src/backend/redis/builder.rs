@@ -387,9 +387,9 @@ impl RedisBuilder {
         let watches = Watches::default();
         let lock_watches = Watches::default();
         let process_state = ProcessState::default();
-        let monitor = process_state.backend_monitor.clone();
+        let monitor = Arc::clone(&process_state.backend_monitor);
         #[cfg(feature = "admin")]
-        process_state.process.set_backend(&application, names.database(), monitor.clone());
+        process_state.process.set_backend(&application, names.database(), Arc::clone(&monitor));
         let purges = Arc::new(PurgeCopy::new(Arc::clone(&process_state.purges), &names, is_cluster));
         let local = Local {
             names,
@@ -409,7 +409,7 @@ impl RedisBuilder {
 
         let dialer = Dialer::new(address, tls, address_map);
         let endpoint =
-            Endpoint::new(address, dialer, credentials, &settings, monitor.clone(), restart_check(&local.names));
+            Endpoint::new(address, dialer, credentials, &settings, Arc::clone(&monitor), restart_check(&local.names));
         let connections = endpoint.events.connections.clone();
         let servers = if is_cluster {
             Servers::Cluster(Cluster::new(address, endpoint, local.clone()))

@@ -46,7 +46,7 @@ struct Shared {
     state: Mutex<State>,
     /// Tells the task that its next report is due earlier.
     changed: Notify,
-    monitor: LimitMonitor,
+    monitor: Arc<LimitMonitor>,
 }
 
 struct State {
@@ -78,7 +78,7 @@ impl Limiter {
             share.replied(time::Instant::ZERO, None);
         }
 
-        let monitor = LimitMonitor::new(name);
+        let monitor = Arc::new(LimitMonitor::new(name));
         #[cfg(feature = "admin")]
         backend.process_state().process.add_limit(&monitor);
         Arc::new(Self(Arc::new(Shared {

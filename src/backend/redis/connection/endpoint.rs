@@ -74,7 +74,7 @@ impl Endpoint {
         dialer: Dialer,
         credentials: Option<CredentialSource>,
         settings: &RedisSettings,
-        monitor: BackendMonitor,
+        monitor: Arc<BackendMonitor>,
         restart_check: Cmd,
     ) -> Self {
         let RedisSettings { connect_timeout, command_timeout, .. } = *settings;

@@ -49,7 +49,7 @@ pub(crate) struct Health {
     pulse: Pulse,
     budget: Duration,
     server: Arc<str>,
-    monitor: BackendMonitor,
+    monitor: Arc<BackendMonitor>,
 }
 
 /// What has gone wrong since the server last worked.
@@ -95,7 +95,7 @@ impl Health {
         pause: Duration,
         server: Arc<str>,
         pulse: Pulse,
-        monitor: BackendMonitor,
+        monitor: Arc<BackendMonitor>,
     ) -> Self {
         let state = Mutex::new(State { pause, ..State::default() });
         Self { is_spotless: AtomicBool::new(true), state, was_late: Notify::new(), pulse, budget, server, monitor }

@@ -122,7 +122,7 @@ pub(crate) struct ConnectionEvents {
     pub(crate) moved: watch::Sender<()>,
     /// The address leads to another server now.
     pub(crate) switched: watch::Sender<()>,
-    pub(crate) monitor: BackendMonitor,
+    pub(crate) monitor: Arc<BackendMonitor>,
     /// A connection to one of the servers was lost, or cannot be made. Its slots may have moved.
     pub(crate) failed: Arc<Notify>,
     /// Counts the connections that were made to any of the servers, and the changes of a cluster. Each may follow a loss of writes.
