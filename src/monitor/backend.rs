@@ -224,6 +224,7 @@ impl Drop for ConnectionMonitor {
 }
 
 /// Records the duration and the result of an exchange with the backend. `result` returns the value of its label.
+#[cfg_attr(not(feature = "__monitor"), expect(dead_code, reason = "the silent version does not read the clock"))]
 pub(crate) fn exchange<F: Future>(
     operation: &'static str,
     answer: F,

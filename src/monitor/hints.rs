@@ -13,6 +13,7 @@ use std::{
 
 use tokio::time::Instant;
 
+use super::log::log;
 use crate::sync::lock;
 
 /// The number of requests that are all inspected.
@@ -77,7 +78,10 @@ impl Hints {
     /// Writes a message, unless there was one for this cause.
     pub(crate) fn write(&self, cause: impl Hash, severity: Severity, message: fmt::Arguments<'_>) {
         if self.is_new(self.hasher.hash_one(cause)) {
-            write(severity, message);
+            match severity {
+                Severity::Info => log!(INFO, "{message}"),
+                Severity::Warning => log!(WARN, "{message}"),
+            }
         }
     }
 
@@ -101,17 +105,6 @@ impl Hints {
         written.causes.insert(cause)
     }
 }
-
-#[cfg(feature = "tracing")]
-fn write(severity: Severity, message: fmt::Arguments<'_>) {
-    match severity {
-        Severity::Info => super::log::log!(INFO, "{message}"),
-        Severity::Warning => super::log::log!(WARN, "{message}"),
-    }
-}
-
-#[cfg(not(feature = "tracing"))]
-fn write(_: Severity, _: fmt::Arguments<'_>) {}
 
 #[cfg(test)]
 mod tests {

@@ -1,18 +1,16 @@
 //! Reports events to the metrics and the log of the application, and to the live page.
 //!
-//! The other modules call it without knowing which of them exist: without the features `metrics`, `tracing` and `admin`, its functions
-//! do nothing, and its types are empty.
+//! The other modules call it without knowing which of them exist: without the features `metrics`, `tracing` and `admin`, it reports
+//! nothing, and the monitors of requests and executions are empty types.
 
 #[cfg(feature = "admin")]
 #[expect(clippy::disallowed_methods, reason = "the page shows recent times on the wall clock")]
 mod activity;
-#[cfg(all(feature = "__monitor", feature = "redis"))]
+#[cfg(feature = "redis")]
 #[expect(clippy::disallowed_methods, reason = "measures how long failures and exchanges last")]
 mod backend;
-#[cfg(feature = "__monitor")]
 #[expect(clippy::disallowed_methods, reason = "measures the time since a warning")]
 mod codec_failures;
-#[cfg(feature = "__monitor")]
 mod counts;
 #[cfg(feature = "admin")]
 #[expect(clippy::disallowed_methods, reason = "measures the age of reports")]
@@ -25,19 +23,17 @@ mod hints;
 #[cfg(feature = "__monitor")]
 #[expect(clippy::disallowed_methods, reason = "measures how long requests take")]
 mod layer;
-#[cfg(feature = "__monitor")]
 #[expect(clippy::disallowed_methods, reason = "metrics renew their handles by the time")]
 mod limit;
-#[cfg(feature = "__monitor")]
 #[expect(clippy::disallowed_methods, reason = "measures how long locks are held")]
 mod lock;
-#[cfg(feature = "__monitor")]
 mod log;
-#[cfg(feature = "__monitor")]
+#[cfg_attr(not(feature = "__monitor"), allow(dead_code, reason = "the silent monitors count nothing"))]
 mod metrics;
-#[cfg(all(feature = "__monitor", not(feature = "admin")))]
+#[cfg(not(feature = "admin"))]
+#[cfg_attr(not(feature = "__monitor"), allow(dead_code, reason = "the silent monitors need only `Target`"))]
 mod no_activity;
-#[cfg(all(feature = "__monitor", feature = "redis"))]
+#[cfg(feature = "redis")]
 #[cfg_attr(test, expect(clippy::disallowed_methods, reason = "its tests pass the time as an argument"))]
 mod outages;
 #[cfg_attr(not(feature = "__monitor"), allow(dead_code, reason = "only the metrics and the live page read it"))]
@@ -45,14 +41,11 @@ mod outcome;
 #[cfg(feature = "admin")]
 #[expect(clippy::disallowed_methods, reason = "reports the time")]
 mod process;
-#[cfg(feature = "__monitor")]
 #[expect(clippy::disallowed_methods, reason = "measures the time since a message")]
 mod repeats;
-#[cfg(feature = "__monitor")]
 #[expect(clippy::disallowed_methods, reason = "measures the time since a message")]
 mod shadow;
 #[cfg(not(feature = "__monitor"))]
-#[cfg_attr(not(feature = "redis"), allow(dead_code, reason = "some functions are only for connections"))]
 #[expect(clippy::disallowed_methods, reason = "returns the time at which a request arrived")]
 mod silent;
 #[cfg_attr(feature = "tracing", expect(clippy::disallowed_methods, reason = "measures how long a caller waits"))]
@@ -60,16 +53,20 @@ mod span;
 mod trace_id;
 
 #[cfg(all(feature = "__monitor", feature = "redis"))]
-pub(crate) use self::backend::{BackendMonitor, ConnectionMonitor, NearMonitor, exchange};
+pub(crate) use self::backend::exchange;
+#[cfg(feature = "redis")]
+pub(crate) use self::backend::{BackendMonitor, ConnectionMonitor, NearMonitor};
 #[cfg(all(feature = "__monitor", not(feature = "admin")))]
 use self::no_activity as activity;
-#[cfg(all(feature = "__monitor", not(feature = "admin")))]
+#[cfg(not(feature = "admin"))]
 pub(crate) use self::no_activity::Target;
 #[cfg(not(feature = "__monitor"))]
 pub(crate) use self::silent::*;
 /// True if the events are reported anywhere.
 pub(crate) const IS_ENABLED: bool = cfg!(feature = "__monitor");
 
+#[cfg(feature = "__monitor")]
+pub(crate) use self::layer::{Claim, Execution, Monitor, Request};
 pub use self::trace_id::TraceId;
 #[cfg(feature = "admin")]
 pub(crate) use self::{
@@ -77,17 +74,13 @@ pub(crate) use self::{
     fleet::Fleet,
     process::{Process, WaitingRequests},
 };
-#[cfg(feature = "__monitor")]
 pub(crate) use self::{
     codec_failures::CodecMonitor,
     counts::{change, count_purge, invalidation, lease, retry_overflow, stream},
-    layer::{Claim, Execution, Monitor, Request},
+    hints::{Hints, Inspections, Severity},
     limit::LimitMonitor,
     lock::{LockHold, LockMonitor},
-    shadow::{ShadowMonitor, ShadowRoute},
-};
-pub(crate) use self::{
-    hints::{Hints, Inspections, Severity},
     outcome::{ExecutionResult, IS_COUNTING, LeaseEvent, LimitUsage, Mismatch, RequestOutcome, StreamEvent},
+    shadow::{ShadowMonitor, ShadowRoute},
     span::{CallerSpan, WorkTrace, in_current_span},
 };

@@ -1,17 +1,18 @@
-//! The same functions as in the other files, for a crate without `metrics`, `tracing` and `admin`. They do nothing.
+//! The monitors of each request and round trip, for a crate without `metrics`, `tracing` and `admin`. They are empty and do nothing,
+//! so that hits and misses pay nothing for them.
 
-use std::{fmt, future::Future, sync::Arc, time::Duration};
+use std::{fmt, time::Duration};
 
 use tokio::time::Instant;
 
-use super::outcome::{ExecutionResult, LeaseEvent, LimitUsage, Mismatch, RequestOutcome, StreamEvent};
+use super::{
+    no_activity::Target,
+    outcome::{ExecutionResult, RequestOutcome},
+};
 use crate::key::Key;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Monitor(());
-
-#[derive(Clone, Debug)]
-pub(crate) struct Target;
 
 #[derive(Debug)]
 pub(crate) struct Request;
@@ -91,120 +92,7 @@ impl Execution {
     pub(crate) fn delegate(&mut self) {}
 }
 
-pub(crate) struct LimitMonitor;
-
-impl LimitMonitor {
-    pub(crate) fn new(_: &str) -> Self {
-        Self
-    }
-
-    pub(crate) fn set(&self, _: LimitUsage) {}
-    pub(crate) fn waited(&self, _: Duration) {}
-    pub(crate) fn skipped(&self, _: &'static str) {}
-}
-
-pub(crate) struct ShadowMonitor;
-
-pub(crate) struct ShadowRoute;
-
-impl ShadowMonitor {
-    pub(crate) fn new(_: &str) -> Self {
-        Self
-    }
-
-    pub(crate) fn route(&self, _: &str, _: bool) -> ShadowRoute {
-        ShadowRoute
-    }
-
-    pub(crate) fn skipped(&self, _: usize) {}
-}
-
-impl ShadowRoute {
-    pub(crate) fn request(&self, _: Instant) {}
-    pub(crate) fn execution(&self, _: &'static str, _: Instant) {}
-    pub(crate) fn bypass(&self, _: &'static str) {}
-    pub(crate) fn comparison(&self, _: Instant) {}
-    pub(crate) fn mismatch(&self, _: &Mismatch<'_>) {}
-}
-
-#[derive(Default)]
-pub(crate) struct CodecMonitor;
-
-impl CodecMonitor {
-    pub(crate) fn encode_failed(&self, _: &str, _: &dyn fmt::Display) {}
-    pub(crate) fn decode_failed(&self, _: &str, _: &dyn fmt::Display) {}
-}
-
-#[derive(Clone, Debug, Default)]
-pub(crate) struct BackendMonitor(());
-
-#[derive(Debug)]
-pub(crate) struct ConnectionMonitor;
-
-impl BackendMonitor {
-    pub(crate) fn count_failure(&self, _: &'static str) {}
-    pub(crate) fn failed<D: fmt::Debug>(&self, _: &str, _: impl FnOnce() -> D) {}
-
-    pub(crate) async fn report_recoveries<F: Future<Output = bool>>(&self, _: impl Fn() -> F) {}
-
-    pub(crate) fn new_primary(&self, _: &str, _: &impl fmt::Display) {}
-    pub(crate) fn restarted(&self, _: &str) {}
-    pub(crate) fn evicts(&self, _: &str, _: &str) {}
-    #[cfg(feature = "idempotency")]
-    pub(crate) fn holds_idempotency_keys(&self) {}
-    pub(crate) fn breaker(&self, _: &str, _: bool) {}
-
-    pub(crate) fn connection(&self, _: &Arc<str>, _: &'static str) -> ConnectionMonitor {
-        ConnectionMonitor
-    }
-}
-
-impl ConnectionMonitor {
-    pub(crate) fn made(&self) {}
-    pub(crate) fn lost(&self, _: &str) {}
-}
-
-#[derive(Default)]
-pub(crate) struct NearMonitor(());
-
-impl NearMonitor {
-    pub(crate) fn hit(&self, _: Instant) {}
-}
-
+#[cfg(feature = "redis")]
 pub(crate) fn exchange<T, F: Future<Output = T>>(_: &'static str, answer: F, _: impl Fn(&T) -> &'static str) -> F {
     answer
-}
-
-pub(crate) fn lease(_: LeaseEvent) {}
-pub(crate) fn stream(_: StreamEvent<'_>) {}
-pub(crate) fn invalidation(_: &'static str) {}
-pub(crate) fn count_purge(_: &'static str) {}
-pub(crate) fn retry_overflow(_: usize) {}
-pub(crate) fn change(_: &'static str, _: isize) {}
-
-#[derive(Clone, Debug, Default)]
-pub(crate) struct LockMonitor(());
-
-#[derive(Debug)]
-pub(crate) struct LockWait;
-
-#[derive(Debug)]
-pub(crate) struct LockHold;
-
-impl LockMonitor {
-    pub(crate) fn new(_: &str) -> Self {
-        Self(())
-    }
-
-    pub(crate) fn wait(&self) -> LockWait {
-        LockWait
-    }
-
-    pub(crate) fn hold(&self) -> LockHold {
-        LockHold
-    }
-}
-
-impl LockHold {
-    pub(crate) fn end(&mut self, _: bool) {}
 }
