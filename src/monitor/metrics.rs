@@ -7,58 +7,54 @@ use self::silent as v0_25;
 #[cfg(not(feature = "metrics-0_24"))]
 use self::silent as v0_24;
 
-/// The names and descriptions of all metrics. `docs/observability.md` explains them.
+/// The names and descriptions of all counters. `docs/observability.md` explains all metrics.
 #[cfg(feature = "__metrics")]
-const METRICS: [(Kind, &str, &str); 37] = [
-    (Kind::Counter, "singleflight_requests_total", "Requests by outcome"),
-    (
-        Kind::Counter,
-        "singleflight_executions_total",
-        "Calls of the inner service, and of the work of groups, by result",
-    ),
-    (Kind::Counter, "singleflight_not_cached_total", "Responses that other requests could not receive, by reason"),
-    (Kind::Counter, "singleflight_early_refreshes_total", "Refreshes of stored results before they expire"),
-    (Kind::Counter, "singleflight_codec_failures_total", "Failures to encode or decode the value of a group"),
-    (Kind::Counter, "singleflight_invalidations_total", "Invalidated keys, by source"),
-    (Kind::Counter, "singleflight_purges_total", "Purges by tag, and of everything"),
-    (Kind::Counter, "singleflight_retry_overflows_total", "Failed writes that became a purge of everything"),
-    (Kind::Counter, "singleflight_leases_total", "Leases that did not end normally"),
-    (Kind::Counter, "singleflight_streams_total", "Problems of bodies that are shared while they are produced"),
-    (Kind::Counter, "singleflight_backend_failures_total", "Failed exchanges with the backend, by kind"),
-    (Kind::Counter, "singleflight_backend_reconnects_total", "Connections that replaced a lost one"),
-    (Kind::Counter, "singleflight_near_hits_total", "Results from the near cache"),
-    (Kind::Counter, "singleflight_lock_lost_total", "Locks that ended before their holder released them"),
-    (Kind::Counter, "singleflight_shadow_requests_total", "Requests that shadow mode has observed"),
-    (
-        Kind::Counter,
-        "singleflight_shadow_executions_total",
-        "Executions that the mode \"on\" would need for them, by reason",
-    ),
-    (
-        Kind::Counter,
-        "singleflight_shadow_comparisons_total",
-        "Results that were compared with the one that would be shared",
-    ),
-    (Kind::Counter, "singleflight_shadow_mismatches_total", "Results that differ from the one that would be shared"),
-    (Kind::Counter, "singleflight_shadow_skipped_total", "Requests that shadow mode had no room to observe"),
-    (Kind::Counter, "singleflight_permit_overruns_total", "Executions that started beyond their limit, by reason"),
-    (Kind::Gauge, "singleflight_permits", "Executions that a limit allows on all replicas together"),
-    (Kind::Gauge, "singleflight_permits_in_use", "Permits of a limit that this replica holds"),
-    (Kind::Gauge, "singleflight_permit_queue", "Executions that wait for a permit on this replica"),
-    (Kind::Gauge, "singleflight_in_flight", "Executions that run now"),
-    (Kind::Gauge, "singleflight_waiters", "Requests that wait for the execution of another one"),
-    (Kind::Gauge, "singleflight_detached", "Executions that run without a waiting client"),
-    (Kind::Gauge, "singleflight_buffered_bytes", "Bytes of response bodies that are being recorded"),
-    (Kind::Gauge, "singleflight_spooled_bytes", "Bytes of response bodies in the temporary file"),
-    (Kind::Gauge, "singleflight_backend_connected", "1 if the connection is established"),
-    (Kind::Gauge, "singleflight_backend_breaker_open", "1 while requests bypass this server"),
-    (Kind::Histogram, "singleflight_execution_seconds", "Duration of executions"),
-    (Kind::Histogram, "singleflight_wait_seconds", "Time that requests waited for the execution of another one"),
-    (Kind::Histogram, "singleflight_permit_wait_seconds", "Time that executions waited for a permit"),
-    (Kind::Histogram, "singleflight_response_bytes", "Size of recorded response bodies"),
-    (Kind::Histogram, "singleflight_backend_seconds", "Duration of exchanges with the backend"),
-    (Kind::Histogram, "singleflight_lock_wait_seconds", "Time until a lock was taken"),
-    (Kind::Histogram, "singleflight_lock_held_seconds", "Time for which a lock was held"),
+const ALL_COUNTERS: &[(&str, &str)] = &[
+    ("singleflight_requests_total", "Requests by outcome"),
+    ("singleflight_executions_total", "Calls of the inner service, and of the work of groups, by result"),
+    ("singleflight_not_cached_total", "Responses that other requests could not receive, by reason"),
+    ("singleflight_early_refreshes_total", "Refreshes of stored results before they expire"),
+    ("singleflight_codec_failures_total", "Failures to encode or decode the value of a group"),
+    ("singleflight_invalidations_total", "Invalidated keys, by source"),
+    ("singleflight_purges_total", "Purges by tag, and of everything"),
+    ("singleflight_retry_overflows_total", "Failed writes that became a purge of everything"),
+    ("singleflight_leases_total", "Leases that did not end normally"),
+    ("singleflight_streams_total", "Problems of bodies that are shared while they are produced"),
+    ("singleflight_backend_failures_total", "Failed exchanges with the backend, by kind"),
+    ("singleflight_backend_reconnects_total", "Connections that replaced a lost one"),
+    ("singleflight_near_hits_total", "Results from the near cache"),
+    ("singleflight_lock_lost_total", "Locks that ended before their holder released them"),
+    ("singleflight_shadow_requests_total", "Requests that shadow mode has observed"),
+    ("singleflight_shadow_executions_total", "Executions that the mode \"on\" would need for them, by reason"),
+    ("singleflight_shadow_comparisons_total", "Results that were compared with the one that would be shared"),
+    ("singleflight_shadow_mismatches_total", "Results that differ from the one that would be shared"),
+    ("singleflight_shadow_skipped_total", "Requests that shadow mode had no room to observe"),
+    ("singleflight_permit_overruns_total", "Executions that started beyond their limit, by reason"),
+];
+
+#[cfg(feature = "__metrics")]
+const ALL_GAUGES: &[(&str, &str)] = &[
+    ("singleflight_permits", "Executions that a limit allows on all replicas together"),
+    ("singleflight_permits_in_use", "Permits of a limit that this replica holds"),
+    ("singleflight_permit_queue", "Executions that wait for a permit on this replica"),
+    ("singleflight_in_flight", "Executions that run now"),
+    ("singleflight_waiters", "Requests that wait for the execution of another one"),
+    ("singleflight_detached", "Executions that run without a waiting client"),
+    ("singleflight_buffered_bytes", "Bytes of response bodies that are being recorded"),
+    ("singleflight_spooled_bytes", "Bytes of response bodies in the temporary file"),
+    ("singleflight_backend_connected", "1 if the connection is established"),
+    ("singleflight_backend_breaker_open", "1 while requests bypass this server"),
+];
+
+#[cfg(feature = "__metrics")]
+const ALL_HISTOGRAMS: &[(&str, &str)] = &[
+    ("singleflight_execution_seconds", "Duration of executions"),
+    ("singleflight_wait_seconds", "Time that requests waited for the execution of another one"),
+    ("singleflight_permit_wait_seconds", "Time that executions waited for a permit"),
+    ("singleflight_response_bytes", "Size of recorded response bodies"),
+    ("singleflight_backend_seconds", "Duration of exchanges with the backend"),
+    ("singleflight_lock_wait_seconds", "Time until a lock was taken"),
+    ("singleflight_lock_held_seconds", "Time for which a lock was held"),
 ];
 
 /// Counters of rare events, with the values of their label. They start at zero, because Prometheus sees no increase when a counter
@@ -70,14 +66,6 @@ const EVENTS: [(&str, &str, &[&str]); 4] = [
     ("singleflight_leases_total", "event", &["lost", "taken_over", "superseded", "poisoned"]),
     ("singleflight_backend_failures_total", "kind", &["config", "unavailable", "timeout", "refused", "protocol"]),
 ];
-
-#[cfg(feature = "__metrics")]
-#[derive(Clone, Copy)]
-enum Kind {
-    Counter,
-    Gauge,
-    Histogram,
-}
 
 /// The labels of a metric.
 type Labels<'a> = &'a [(&'static str, &'a str)];
@@ -171,11 +159,11 @@ macro_rules! facade {
         mod $module {
             use tokio::time::Instant;
             pub(super) use $facade::{Counter, Gauge, Histogram};
-            use $facade::{Key, Label, Level, Metadata, Recorder, with_recorder};
+            use $facade::{Key, Label, Level, Metadata, with_recorder};
 
             use crate::monitor::{
                 handles::{Handles, find, next_id},
-                metrics::{EVENTS, Kind, Labels, METRICS},
+                metrics::{ALL_COUNTERS, ALL_GAUGES, ALL_HISTOGRAMS, EVENTS, Labels},
             };
 
             static METADATA: Metadata<'_> = Metadata::new("tower_singleflight", Level::INFO, None);
@@ -230,13 +218,14 @@ macro_rules! facade {
 
             pub(super) fn describe() {
                 with_recorder(|recorder| {
-                    for (kind, name, description) in METRICS {
-                        let describe = match kind {
-                            Kind::Counter => Recorder::describe_counter,
-                            Kind::Gauge => Recorder::describe_gauge,
-                            Kind::Histogram => Recorder::describe_histogram,
-                        };
-                        describe(recorder, name.into(), None, description.into());
+                    for &(name, description) in ALL_COUNTERS {
+                        recorder.describe_counter(name.into(), None, description.into());
+                    }
+                    for &(name, description) in ALL_GAUGES {
+                        recorder.describe_gauge(name.into(), None, description.into());
+                    }
+                    for &(name, description) in ALL_HISTOGRAMS {
+                        recorder.describe_histogram(name.into(), None, description.into());
                     }
                 });
                 for (name, label, values) in EVENTS {
