@@ -44,6 +44,8 @@ mod coalesce;
 mod config;
 mod grpc_layer;
 mod handle;
+#[expect(clippy::disallowed_methods, reason = "conditional requests need the wall clock")]
+mod hit;
 #[cfg(feature = "idempotency")]
 pub mod idempotency;
 #[cfg(feature = "admin")]

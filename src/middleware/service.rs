@@ -14,7 +14,8 @@ use tower::{BoxError, Service};
 
 use super::{
     body::{request_body::RequestBody, response_body::ResponseBody},
-    coalesce::{bypass::call_alone, coalesce, context::Context, hit::local_hit, pending_request::Call},
+    coalesce::{bypass::call_alone, coalesce, context::Context, pending_request::Call},
+    hit::local_hit,
     invalidate::change,
     nesting::{is_led_as_grpc, is_led_as_http, offer_count, take_over},
     outcome::{BypassReason, Outcome},

@@ -5,7 +5,6 @@ pub(super) mod bypass;
 pub(super) mod context;
 mod flight;
 mod follow;
-pub(super) mod hit;
 #[cfg(feature = "admin")]
 mod known_variants;
 mod leader;

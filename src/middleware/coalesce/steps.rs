@@ -12,7 +12,6 @@ use super::{
     bypass::{bypass, delegate, validate},
     context::Context,
     flight::{Step, join_or_lead},
-    hit::remote_hit,
     lookup::{Lookup, MAX_VARIANT_LOOKUPS, Standby, find_response, is_direct, lookup},
     pending_request::Call,
 };
@@ -20,7 +19,7 @@ use crate::{
     group::Read,
     key::Key,
     middleware::{
-        body::response_body::ResponseBody, nesting::is_led_for, outcome::BypassReason,
+        body::response_body::ResponseBody, hit::remote_hit, nesting::is_led_for, outcome::BypassReason,
         request::conditions::RequestConditions, respond::refused, warm_up::WarmUpRequest,
     },
     monitor::{Request as MonitoredRequest, RequestOutcome},

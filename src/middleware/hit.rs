@@ -6,7 +6,7 @@ use bytes::Bytes;
 use http::{HeaderMap, Request, Response};
 use http_body::Body;
 
-use super::{context::Context, lookup::is_direct};
+use super::coalesce::{context::Context, lookup::is_direct};
 use crate::{
     group::{Ancestors, Hit, Read, Source, is_refreshed_by},
     key::Key,
@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// Returns the response for a request, if it is fresh and in the memory of this process. Such a hit needs no future.
-pub(in crate::middleware) fn local_hit<B, R: Body<Data = Bytes>>(
+pub(super) fn local_hit<B, R: Body<Data = Bytes>>(
     context: &Context,
     base: &Key,
     conditions: &RequestConditions,
