@@ -1,4 +1,6 @@
 //! Answers a request with a fresh response, without a flight: from the memory of this process, or with one read.
+//!
+//! The service tries [`local_hit`] and then [`remote_hit`]. Only a request that neither can answer reaches `coalesce`.
 
 use std::time::SystemTime;
 
@@ -6,44 +8,59 @@ use bytes::Bytes;
 use http::{HeaderMap, Request, Response};
 use http_body::Body;
 
-use super::coalesce::{context::Context, lookup::is_direct};
+use super::{
+    body::response_body::ResponseBody,
+    coalesce::{context::Context, lookup::is_direct},
+    nesting::{flights, is_led_for},
+    request::conditions::RequestConditions,
+    respond::{confirm, shared},
+    response::stored::StoredResponse,
+    warm_up::WarmUpRequest,
+};
 use crate::{
     group::{Ancestors, Hit, Read, Source, is_refreshed_by},
     key::Key,
-    middleware::{
-        body::response_body::ResponseBody,
-        nesting::{flights, is_led_for},
-        request::conditions::RequestConditions,
-        respond::{confirm, shared},
-        response::stored::StoredResponse,
-        warm_up::WarmUpRequest,
-    },
 };
 
-/// Returns the response for a request, if it is fresh and in the memory of this process. Such a hit needs no future.
-pub(super) fn local_hit<B, R: Body<Data = Bytes>>(
+/// Returns the key under which a hit for this request would be stored: `base`, or the variant of it that `Vary` selects.
+///
+/// Returns `None` if a fresh response is not enough: the request has cache directives, warms the cache, or belongs to another layer.
+pub(super) fn hit_key<B>(
     context: &Context,
     base: &Key,
     conditions: &RequestConditions,
     request: &Request<B>,
+) -> Option<Key> {
+    let is_plain = is_direct(context, conditions, request.headers())
+        && !is_led_for(request.extensions(), base)
+        && !context.is_delegated(base)
+        && WarmUpRequest::of(request).is_none();
+    is_plain.then(|| context.variant_of(base, request.headers()))
+}
+
+/// Returns the response under `key`, if it is fresh and in the memory of this process. Such a hit needs no future.
+pub(super) fn local_hit<R: Body<Data = Bytes>>(
+    context: &Context,
+    key: &Key,
+    conditions: &RequestConditions,
+    headers: &HeaderMap,
 ) -> Option<Response<ResponseBody<R>>> {
-    let headers = request.headers();
-    if !is_direct(context, conditions, headers)
-        || is_led_for(request.extensions(), base)
-        || context.is_delegated(base)
-        || WarmUpRequest::of(request).is_some()
-    {
+    let Hit { value, age, fence } = context.engine.reader.local(key)?;
+    // A request that a gateway sends to refresh this very response must not receive it.
+    if !value.serves(headers) || is_refreshed_by(&flights(headers, key), fence) {
         return None;
     }
-    let Hit { value, age, fence } = context.engine.reader.local(&context.variant_of(base, headers))?;
-    if !value.serves(headers) || is_refreshed_by(&flights(headers, base), fence) {
-        return None;
-    }
+
     Some(confirm(conditions, shared(&context.config, value, Source::Hit { age }), SystemTime::now))
 }
 
-/// Returns the response under `key`, a variant of `base`, if the backend is known to have a fresh one. Otherwise the request continues
-/// in a flight, with what the read has found.
+/// Returns whether [`remote_hit`] is worth a round trip: this replica has seen the response, and it should still be fresh.
+pub(super) fn expects_remote_hit(context: &Context, key: &Key, headers: &HeaderMap) -> bool {
+    // Only a flight can tell whether a request from a gateway is part of the refresh of this very response.
+    context.engine.reader.expects_hit(key) && flights(headers, key) == Ancestors::default()
+}
+
+/// Reads the response under `key`, a variant of `base`. If it cannot answer the request, returns the read for the flight that follows.
 pub(super) async fn remote_hit<R: Body<Data = Bytes>>(
     context: &Context,
     base: &Key,
@@ -51,13 +68,7 @@ pub(super) async fn remote_hit<R: Body<Data = Bytes>>(
     conditions: &RequestConditions,
     headers: &HeaderMap,
 ) -> Result<Response<ResponseBody<R>>, Read<StoredResponse>> {
-    let reader = &context.engine.reader;
-    // Only a flight can tell whether a request from a gateway is part of the refresh of this very response.
-    if !reader.expects_hit(key) || flights(headers, base) != Ancestors::default() {
-        return Err(Read::Skipped);
-    }
-
-    match reader.read(key, context.config.limits.options.wait_timeout).await {
+    match context.engine.reader.read(key, context.config.limits.options.wait_timeout).await {
         Read::Fresh(Hit { value, age, .. }) if value.serves(headers) && !value.freshness().is_always_validated => {
             context.remember_variant(base, key, &value);
             Ok(confirm(conditions, shared(&context.config, value, Source::Hit { age }), SystemTime::now))

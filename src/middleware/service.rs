@@ -14,8 +14,8 @@ use tower::{BoxError, Service};
 
 use super::{
     body::{request_body::RequestBody, response_body::ResponseBody},
-    coalesce::{bypass::call_alone, coalesce, context::Context, pending_request::Call},
-    hit::local_hit,
+    coalesce::{bypass::call_alone, coalesce, context::Context, hit_or_flight, pending_request::Call},
+    hit::{expects_remote_hit, hit_key, local_hit, remote_hit},
     invalidate::change,
     nesting::{is_led_as_grpc, is_led_as_http, offer_count, take_over},
     outcome::{BypassReason, Outcome},
@@ -23,6 +23,7 @@ use super::{
     request::{
         body_key::BodyKey,
         classify::header_with_reason,
+        conditions::RequestConditions,
         grpc_key::CallKeys,
         target::{head_of, original, original_path},
     },
@@ -31,7 +32,7 @@ use super::{
     route::{self, Route},
     unshared::Unshared,
 };
-use crate::{group::Mode, monitor::Request as MonitoredRequest, semantics::grpc::timeout::timeout};
+use crate::{group::Mode, key::Key, monitor::Request as MonitoredRequest, semantics::grpc::timeout::timeout};
 
 /// Marks a layer for HTTP requests whose body is not part of the key. The inner service receives request bodies unchanged.
 #[derive(Clone, Debug, Default)]
@@ -208,7 +209,7 @@ where
     }
 }
 
-/// Answers a request, or sends it on its way.
+/// Answers a request in the cheapest way: as a local hit, with one read, or in a flight. Other routes lead to the inner service.
 fn serve<S, B, R>(context: &Arc<Context>, inner: &S, route: Route<B>) -> ResponseFuture<S, B, R>
 where
     S: Service<Request<B>, Response = Response<R>, Future: Send + 'static, Error: Send + 'static>
@@ -218,17 +219,26 @@ where
     B: Body + Send + 'static,
     R: Body<Data = Bytes, Error: Into<BoxError> + Send + 'static> + Send + 'static,
 {
-    if let Route::Coalesce(request, key, conditions) = &route
-        && let Some(mut response) = local_hit(context, key, conditions, request)
+    let mut remote_key = None;
+    if let Route::Coalesce(request, base, conditions) = &route
+        && let Some(key) = hit_key(context, base, conditions, request)
     {
-        let mut monitored = context.monitor.request(|| original_path(request));
-        conclude(context, &mut monitored, &mut response);
-        return ResponseFuture::answered(response, monitored);
+        if let Some(mut response) = local_hit(context, &key, conditions, request.headers()) {
+            let mut monitored = context.monitor.request(|| original_path(request));
+            conclude(context, &mut monitored, &mut response);
+            return ResponseFuture::answered(response, monitored);
+        }
+        // With full buffers, `coalesce` decides whether a miss may still start a flight.
+        remote_key = (expects_remote_hit(context, &key, request.headers()) && !context.is_crowded()).then_some(key);
     }
+
     // A clone, because `poll_ready` was not called on this one.
     let inner = inner.clone();
-    match route {
-        Route::Bypass(mut request, reason) => {
+    match (route, remote_key) {
+        (Route::Coalesce(request, base, conditions), Some(key)) => {
+            ResponseFuture::coalesced(read_first(Arc::clone(context), inner, request, base, key, conditions))
+        }
+        (Route::Bypass(mut request, reason), _) => {
             let mut monitored = context.monitor.request(|| original_path(&request));
             monitored.set_header(|| header_with_reason(request.headers(), &context.config.identity, reason));
             context.causes.inspect_bypass(&context.config, reason, || head_of(&request));
@@ -237,18 +247,17 @@ where
             let context = context.config.changes_headers().then(|| Arc::clone(context));
             ResponseFuture::bypassed(inner, request, reason, context, (monitored, execution))
         }
-        Route::Coalesce(request, key, conditions) if !may_use_parts(context, &key, &conditions, &request) => {
+        (Route::Coalesce(request, key, conditions), None) if !may_use_parts(context, &key, &conditions, &request) => {
             let context = Arc::clone(context);
             let call = Call::new(inner, request);
             ResponseFuture::coalesced(async move {
                 let mut monitored = context.monitor.request(|| original_path(&call.request));
-                // Reading the clock is a good part of the cost of a hit.
                 let start = monitored.started();
                 let response = coalesce(&context, key, conditions, call, start, &mut monitored).await;
                 finish(&context, monitored, response)
             })
         }
-        route => {
+        (route, _) => {
             let context = Arc::clone(context);
             ResponseFuture::coalesced(async move {
                 let mut monitored = context.monitor.request(|| match &route {
@@ -261,6 +270,38 @@ where
                 finish(&context, monitored, response)
             })
         }
+    }
+}
+
+/// Answers a request with one read of `key`, a variant of `base`. If that misses after all, the request continues in a flight.
+#[expect(clippy::manual_async_fn, reason = "the future of an `async fn` would contain the request twice")]
+fn read_first<S, B, R>(
+    context: Arc<Context>,
+    inner: S,
+    request: Request<B>,
+    base: Key,
+    key: Key,
+    conditions: RequestConditions,
+) -> impl Future<Output = Result<Response<ResponseBody<R>>, S::Error>>
+where
+    S: Service<Request<B>, Response = Response<R>, Future: Send + 'static, Error: Send + 'static> + Send + 'static,
+    B: Send + 'static,
+    R: Body<Data = Bytes, Error: Into<BoxError> + Send + 'static> + Send + 'static,
+{
+    async move {
+        let mut monitored = context.monitor.request(|| original_path(&request));
+        let start = monitored.started();
+
+        let read = match remote_hit(&context, &base, &key, &conditions, request.headers()).await {
+            Ok(response) => return finish(&context, monitored, Ok(response)),
+            Err(read) => Box::new((key, read)),
+        };
+
+        // Boxed, because a flight would triple the size of the future of every hit.
+        let call = Call::new(inner, request);
+        let flight = Box::pin(hit_or_flight(&context, base, Some(read), conditions, call, start, &mut monitored));
+        let response = flight.await;
+        finish(&context, monitored, response)
     }
 }
 
@@ -282,16 +323,20 @@ where
             let execution = monitored.call_alone(BypassReason::Method.text());
             change(Arc::clone(context), Mode::On, inner, request, is_rejection, execution).await
         }
-        Route::Coalesce(request, key, conditions) => match local_hit(context, &key, &conditions, &request) {
-            Some(response) => Ok(response),
-            None if may_use_parts(context, &key, &conditions, &request) => {
-                Box::pin(coalesce_with_parts(context, key, conditions, Call::new(inner, request), monitored)).await
+        Route::Coalesce(request, base, conditions) => {
+            let key = hit_key(context, &base, &conditions, &request);
+            if let Some(response) = key.and_then(|key| local_hit(context, &key, &conditions, request.headers())) {
+                return Ok(response);
             }
-            None => {
-                let call = Call::new(inner, request);
-                coalesce(context, key, conditions, call, Instant::now(), monitored).await
+
+            let uses_parts = may_use_parts(context, &base, &conditions, &request);
+            let call = Call::new(inner, request);
+            if uses_parts {
+                Box::pin(coalesce_with_parts(context, base, conditions, call, monitored)).await
+            } else {
+                coalesce(context, base, conditions, call, Instant::now(), monitored).await
             }
-        },
+        }
         Route::NotCached(_) => Ok(not_cached()),
     }
 }

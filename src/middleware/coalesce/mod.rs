@@ -19,4 +19,4 @@ mod sharing;
 mod steps;
 mod variants;
 
-pub(super) use self::steps::coalesce;
+pub(super) use self::steps::{coalesce, hit_or_flight};

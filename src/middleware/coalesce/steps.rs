@@ -19,8 +19,14 @@ use crate::{
     group::Read,
     key::Key,
     middleware::{
-        body::response_body::ResponseBody, hit::remote_hit, nesting::is_led_for, outcome::BypassReason,
-        request::conditions::RequestConditions, respond::refused, warm_up::WarmUpRequest,
+        body::response_body::ResponseBody,
+        hit::{expects_remote_hit, remote_hit},
+        nesting::is_led_for,
+        outcome::BypassReason,
+        request::conditions::RequestConditions,
+        respond::refused,
+        response::stored::StoredResponse,
+        warm_up::WarmUpRequest,
     },
     monitor::{Request as MonitoredRequest, RequestOutcome},
 };
@@ -49,7 +55,7 @@ where
         return Box::pin(delegate(conditions, *call)).await;
     }
     if is_direct(context, &conditions, call.request.headers()) && !context.is_crowded() {
-        return hit_or_flight(context, key, conditions, call, start, monitored).await;
+        return hit_or_flight(context, key, None, conditions, call, start, monitored).await;
     }
     Box::pin(after_lookup(context, key, conditions, call, start, monitored)).await
 }
@@ -76,15 +82,18 @@ where
             return Ok(refused(reason));
         }
         Lookup::Bypass(reason) => bypass(context, conditions, *call, reason, start, monitored).await,
-        Lookup::Coalesce(base) => hit_or_flight(context, base, conditions, call, start, monitored).await,
+        Lookup::Coalesce(base) => hit_or_flight(context, base, None, conditions, call, start, monitored).await,
     };
     standby.or(context, result)
 }
 
 /// Tries the variants of `base` until one answers the request: each with a read, and after a miss with its flight.
-async fn hit_or_flight<S, B, R>(
+///
+/// `first_read` is the variant that the caller has already read, with the result.
+pub(in crate::middleware) async fn hit_or_flight<S, B, R>(
     context: &Arc<Context>,
     base: Key,
+    mut first_read: Option<Box<(Key, Read<StoredResponse>)>>,
     conditions: RequestConditions,
     mut call: Box<Call<S, B>>,
     start: Instant,
@@ -102,17 +111,22 @@ where
             return Box::pin(delegate(conditions, *call)).await;
         }
 
-        let key = context.variant_of(&base, call.request.headers());
-        let read = if WarmUpRequest::of(&call.request).is_some() {
-            Read::Skipped
+        let read = if let Some(read) = first_read.take() {
+            *read
         } else {
-            match remote_hit(context, &base, &key, &conditions, call.request.headers()).await {
-                Ok(response) => return Ok(response),
-                Err(read) => read,
+            let headers = call.request.headers();
+            let key = context.variant_of(&base, headers);
+            if WarmUpRequest::of(&call.request).is_some() || !expects_remote_hit(context, &key, headers) {
+                (key, Read::Skipped)
+            } else {
+                match remote_hit(context, &base, &key, &conditions, headers).await {
+                    Ok(response) => return Ok(response),
+                    Err(read) => (key, read),
+                }
             }
         };
 
-        let step = join_or_lead(context, &base, (key, read), &conditions, call, start, monitored).await?;
+        let step = join_or_lead(context, &base, read, &conditions, call, start, monitored).await?;
         let (bypassing, reason) = match step {
             Step::Reply(response) => return Ok(*response),
             Step::Delegated(response) => return response.await,
