@@ -14,6 +14,9 @@ pub(crate) type AnyBackend = Arc<dyn DynBackend>;
 
 type Reply<'a, T> = Pin<Box<dyn Future<Output = Result<T, BackendError>> + Send + 'a>>;
 
+/// `None` if the record is not known, and nothing was sent.
+type KnownRead = Pin<Box<dyn Future<Output = Option<Result<Option<Found>, BackendError>>> + Send>>;
+
 type Checked<'a> = Pin<Box<dyn Future<Output = Option<(LeaderSign, Option<Watch>)>> + Send + 'a>>;
 
 pub(crate) trait DynBackend: Send + Sync {
@@ -25,7 +28,8 @@ pub(crate) trait DynBackend: Send + Sync {
     fn ask_replicas(&self) -> Pin<Box<dyn Future<Output = ()> + Send + '_>>;
     fn at_hand(&self, key: &Key) -> Option<AtHand>;
     fn is_known_fresh(&self, key: &Key) -> bool;
-    fn get_if_known_fresh<'a>(&'a self, key: &'a Key) -> Option<Reply<'a, Option<Found>>>;
+    /// The future owns its arguments, so that it can move into a task when its caller stops waiting.
+    fn get_if_known_fresh(self: Arc<Self>, key: Key) -> KnownRead;
     fn begin<'a>(&'a self, key: &'a Key, begin: Begin) -> Reply<'a, Begun>;
     fn renew<'a>(&'a self, key: &'a Key, owner: Owner, lease: Duration) -> Reply<'a, Renewed>;
     fn renew_soon<'a>(&'a self, key: &'a Key, owner: Owner, lease: Duration) -> Reply<'a, Renewed>;
@@ -76,8 +80,8 @@ impl<B: Backend> DynBackend for B {
         Backend::is_known_fresh(self, key)
     }
 
-    fn get_if_known_fresh<'a>(&'a self, key: &'a Key) -> Option<Reply<'a, Option<Found>>> {
-        Backend::get_if_known_fresh(self, key).map(|read| Box::pin(read) as Reply<'a, Option<Found>>)
+    fn get_if_known_fresh(self: Arc<Self>, key: Key) -> KnownRead {
+        Box::pin(async move { Some(Backend::get_if_known_fresh(&*self, &key)?.await) })
     }
 
     fn begin<'a>(&'a self, key: &'a Key, begin: Begin) -> Reply<'a, Begun> {

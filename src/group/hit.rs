@@ -160,11 +160,7 @@ impl<T: Clone + Send + Sync + 'static> HitReader<T> {
         }
 
         let sent = Instant::now();
-        let mut read = Box::pin({
-            let backend = Arc::clone(&self.backend);
-            let key = key.clone();
-            async move { Some(backend.get_if_known_fresh(&key)?.await) }
-        });
+        let mut read = Arc::clone(&self.backend).get_if_known_fresh(key.clone());
         match within_budget(&self.backend, &key, &mut read).await {
             Some(Some(Ok(Some(found)))) if found.is_fresh() && !self.purges.is_purged(&found.tags) => {
                 let expires_soon = found.expires_soon();

@@ -242,7 +242,7 @@ pub(crate) fn exchange<F: Future>(
         );
         tracing::Instrument::instrument(answer, span)
     };
-    Exchange { operation, sent: Instant::now(), answer, result }
+    Exchange { operation, sent: cfg!(feature = "__metrics").then(Instant::now), answer, result }
 }
 
 /// Counts the hits of a near cache.
@@ -266,7 +266,8 @@ impl NearMonitor {
 #[pin_project]
 struct Exchange<F: Future> {
     operation: &'static str,
-    sent: Instant,
+    /// `None` without metrics, which saves two readings of the clock.
+    sent: Option<Instant>,
     #[pin]
     answer: F,
     result: fn(&F::Output) -> &'static str,
@@ -278,8 +279,10 @@ impl<F: Future> Future for Exchange<F> {
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<F::Output> {
         let this = self.project();
         let answer = ready!(this.answer.poll(cx));
-        let labels = [("operation", *this.operation), ("result", (this.result)(&answer))];
-        Series::new("singleflight_backend_seconds", &labels).histogram().record(this.sent.elapsed().as_secs_f64());
+        if let Some(sent) = this.sent {
+            let labels = [("operation", *this.operation), ("result", (this.result)(&answer))];
+            Series::new("singleflight_backend_seconds", &labels).histogram().record(sent.elapsed().as_secs_f64());
+        }
         Poll::Ready(answer)
     }
 }

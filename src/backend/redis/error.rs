@@ -318,6 +318,11 @@ impl From<Failure> for BackendError {
     }
 }
 
+/// Returns the label in metrics for the result of a round trip.
+pub(super) fn label<T>(result: &Result<T, BackendError>) -> &'static str {
+    result.as_ref().map_or_else(|error| error.kind().label(), |_| "ok")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -4,7 +4,7 @@ use std::{fmt, future::Future, sync::Arc, time::Duration};
 
 use tokio::time::Instant;
 
-use super::{client::Client, leases::LINGER, local::Local, topology::on_server};
+use super::{client::Client, error::label, hit, leases::LINGER, local::Local, topology::on_server};
 use crate::{
     backend::{
         AtHand, Backend, BackendError, Begin, Begun, Completed, Fence, Found, Handover, KeptLease, LeaderSign, Owner,
@@ -100,11 +100,6 @@ impl fmt::Debug for Redis {
     }
 }
 
-/// Returns the label for the result of an exchange.
-pub(super) fn label<T>(result: &Result<T, BackendError>) -> &'static str {
-    result.as_ref().map_or_else(|error| error.kind().label(), |_| "ok")
-}
-
 impl Backend for Redis {
     fn process_state(&self) -> &ProcessState {
         &self.0.process_state
@@ -136,23 +131,14 @@ impl Backend for Redis {
     }
 
     fn is_known_fresh(&self, key: &Key) -> bool {
-        self.0.local.known.fresh(key).is_some()
-            && self.0.servers.owner(|| self.0.slot(key)).is_some_and(|server| !server.health.is_slow())
+        hit::known_fresh(&self.0, key).is_some()
     }
 
     fn get_if_known_fresh(
         &self,
         key: &Key,
     ) -> Option<impl Future<Output = Result<Option<Found>, BackendError>> + Send> {
-        let known = self.0.local.known.fresh(key)?;
-        let server = self.0.servers.owner(|| self.0.slot(key)).filter(|server| !server.health.is_slow())?;
-        let read = async move {
-            let exchange = self.0.local.start(key);
-            let found = self.0.unless_purged(key, server.get_known(key, known).await?).await?;
-            self.0.local.keep(key, exchange, found.as_ref());
-            Ok(found)
-        };
-        Some(exchange("get", read, label))
+        hit::read_if_known_fresh(&self.0, key)
     }
 
     async fn begin(&self, key: &Key, begin: Begin) -> Result<Begun, BackendError> {

@@ -209,25 +209,6 @@ impl fmt::Debug for Server {
 
 /// Reads of a record without a script.
 impl Server {
-    /// Reads a record that is known to be fresh.
-    pub(super) async fn get_known(&self, key: &Key, known: KnownRecord) -> Result<Option<Found>, Failure> {
-        self.health.check_reads()?;
-        let read = self.reads.start();
-        // A variant needs a second command for its floor.
-        let batched =
-            if key.is_variant() { None } else { read.in_batch(known.size, || self.local.names.record(key)).await };
-        let (reply, floor) = match batched {
-            Some(reply) => (reply?, Fence::NONE),
-            None => self.read_alone(key, known.size).await?,
-        };
-        let found = body(reply).and_then(|body| record::read(body, key, known.fence));
-        let Some(found) = found.filter(|found| found.fence > floor) else {
-            self.local.known.remove(key.digest());
-            return Ok(None);
-        };
-        Ok(Some(Found { age: known.stored.elapsed(), ..found }))
-    }
-
     pub(super) async fn get(&self, key: &Key) -> Result<Option<Found>, Failure> {
         self.health.check_reads()?;
         let name = self.local.names.record(key);
@@ -265,29 +246,13 @@ impl Server {
         Ok(None)
     }
 
-    /// Returns a record of this size, and its floor.
-    async fn read_alone(&self, key: &Key, size: usize) -> Result<(Value, Fence), Failure> {
-        let purges = &self.local.purges;
-        let read = purges.read_with(&self.local.names.record(key));
-        let connection = self.connection(size);
-        let signs = purges.signs();
-        let (reply, floor) = match self.read_floor(key) {
-            None => (connection.command(&read).await?, Fence::NONE),
-            Some(read_floor) => {
-                // Boxed, because it would enlarge the future of every hit.
-                let [reply, floor] = Box::pin(connection.reads([read, read_floor])).await?;
-                (reply, floor_of(floor))
-            }
-        };
-        Ok((purges.record_in(reply, signs), floor))
-    }
-
     /// Returns the command that reads the floor of a variant: records with a fence up to it are invalidated.
     ///
     /// It must follow the read of the record, so that an invalidation between the two is noticed.
-    fn read_floor(&self, key: &Key) -> Option<Cmd> {
+    pub(super) fn read_floor(&self, key: &Key) -> Option<Cmd> {
+        let family = self.local.names.family(key)?;
         let mut command = redis::cmd("HGET");
-        command.arg(self.local.names.family(key)?).arg("v");
+        command.arg(family).arg("v");
         Some(command)
     }
 
@@ -307,7 +272,7 @@ impl Server {
 }
 
 /// Returns the floor in a reply. Without a floor, all records of the variants are invalidated.
-fn floor_of(reply: Value) -> Fence {
+pub(super) fn floor_of(reply: Value) -> Fence {
     let floor = body(reply).and_then(|digits| str::from_utf8(&digits).ok()?.parse().ok());
     floor.map_or(Fence(u64::MAX), Fence)
 }

@@ -189,8 +189,8 @@ impl<T: Send + 'static> StoreClient<T> {
             let mut pending = retries.pending_tags();
             if refreshes == Fence::NONE
                 && !has_read
-                && let Some(read) = backend.get_if_known_fresh(&key)
-                && let Ok(Some(found)) = read.await
+                && backend.is_known_fresh(&key)
+                && let Some(Ok(Some(found))) = Arc::clone(&backend).get_if_known_fresh(key.clone()).await
                 && found.is_fresh()
                 && !pending.concern(&found.tags)
                 && let Some(value) = decode(&*codec, &found)

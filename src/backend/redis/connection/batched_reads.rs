@@ -59,12 +59,12 @@ impl BatchedReads {
 
 impl ReadGuard<'_> {
     /// Reads a record of this size in a batch. Returns `None` if the caller should read it alone.
-    pub(crate) async fn in_batch(&self, size: usize, name: impl FnOnce() -> String) -> Option<Result<Value, Failure>> {
+    pub(crate) async fn in_batch(&self, size: usize, name: &str) -> Option<Result<Value, Failure>> {
         if size > MAX_SIZE || self.0.in_flight.load(Ordering::Relaxed) <= MAX_ALONE {
             return None;
         }
         let (caller, reply) = oneshot::channel();
-        self.0.queue.as_ref()?.send((name(), caller)).ok()?;
+        self.0.queue.as_ref()?.send((name.to_owned(), caller)).ok()?;
         reply.await.ok()
     }
 }

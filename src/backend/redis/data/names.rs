@@ -187,9 +187,12 @@ pub(crate) fn hex(bytes: &[u8]) -> String {
 /// Appends hexadecimal digits. Uses a table instead of `write!`, because every command contains such a name.
 fn push_hex(to: &mut String, bytes: &[u8]) {
     const DIGITS: &[u8; 16] = b"0123456789abcdef";
-    for byte in bytes {
-        to.push(char::from(DIGITS[usize::from(byte >> 4)]));
-        to.push(char::from(DIGITS[usize::from(byte & 15)]));
+    let mut buffer = [[0; 2]; 16];
+    for chunk in bytes.chunks(buffer.len()) {
+        for (pair, byte) in buffer.iter_mut().zip(chunk) {
+            *pair = [DIGITS[usize::from(byte >> 4)], DIGITS[usize::from(byte & 15)]];
+        }
+        to.push_str(str::from_utf8(buffer[..chunk.len()].as_flattened()).expect("digits are ASCII"));
     }
 }
 
