@@ -17,11 +17,15 @@ pub(crate) fn list_contains(headers: &HeaderMap, header: impl AsHeaderName, name
 /// Like [`list_contains`], for one line.
 pub(crate) fn line_contains(line: &HeaderValue, name: &str) -> bool {
     // Most lines are short.
-    line.len() >= name.len()
-        && list_elements(line.as_bytes()).any(|element| {
-            let end = element.iter().position(|byte| matches!(byte, b'=' | b';')).unwrap_or(element.len());
-            without_quotes(&element[..end]).eq_ignore_ascii_case(name.as_bytes())
-        })
+    line.len() >= name.len() && element_names(line).any(|element| element.eq_ignore_ascii_case(name.as_bytes()))
+}
+
+/// Returns the elements of one line of a list, without their arguments, parameters and quotes.
+pub(crate) fn element_names(line: &HeaderValue) -> impl Iterator<Item = &[u8]> {
+    list_elements(line.as_bytes()).map(|element| {
+        let end = element.iter().position(|byte| matches!(byte, b'=' | b';')).unwrap_or(element.len());
+        without_quotes(&element[..end])
+    })
 }
 
 /// Returns the elements of one line of a list. "A recipient MUST parse and ignore a reasonable number of empty list

@@ -7,7 +7,7 @@ use http::{
 
 use super::{
     cache_control::{ResponseDirectives, Scope},
-    headers::list_contains,
+    headers::element_names,
     status::{is_for_one_client, is_understood},
     vary::Vary,
 };
@@ -124,7 +124,7 @@ fn is_token(name: &HeaderName) -> bool {
 
 /// "A stored response with a Vary header field value containing a member "*" always fails to match" (RFC 9111 §4.1).
 fn varies_on_everything(headers: &HeaderMap) -> bool {
-    Vary::of(headers) == Vary::OnEverything
+    headers.contains_key(VARY) && Vary::of(headers) == Vary::OnEverything
 }
 
 /// A shared copy does not contain `Transfer-Encoding`, so that its clients could not decode such a body.
@@ -160,7 +160,8 @@ pub(crate) fn is_stream(headers: &HeaderMap) -> bool {
 }
 
 fn has_type(headers: &HeaderMap, media_types: &[&str]) -> bool {
-    media_types.iter().any(|media_type| list_contains(headers, CONTENT_TYPE, media_type))
+    let mut declared = headers.get_all(CONTENT_TYPE).into_iter().flat_map(element_names);
+    declared.any(|declared| media_types.iter().any(|media_type| declared.eq_ignore_ascii_case(media_type.as_bytes())))
 }
 
 #[cfg(test)]

@@ -77,7 +77,7 @@ impl HeaderKind {
             return kind;
         }
         let name = name.as_str();
-        if !name.contains(is_like_hyphen) {
+        if !name.bytes().map(char::from).any(is_like_hyphen) {
             return Self::of_custom(name);
         }
         // Servers in the manner of CGI read `_` as `-`, and PHP also `.`. Then this may be any header, even one in `Vary`.

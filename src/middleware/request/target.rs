@@ -25,7 +25,7 @@ pub(super) fn host<'a>(head: &'a Parts, uri: &Uri) -> Option<Cow<'a, str>> {
     }
     let mut host = authority(head, uri)?;
     if is_from_client(head.version, uri) {
-        return Some([uri.scheme_str().unwrap_or("http"), "://", &host].concat().into());
+        return Some(origin(uri, &host).into());
     }
     let port = host.find(']').map_or_else(|| host.find(':'), |bracket| Some(bracket + 1));
     host.truncate(port.unwrap_or(host.len()));
@@ -49,11 +49,17 @@ pub(super) fn plain_host<'a>(version: Version, uri: &Uri, line: Option<&'a Heade
         // Another port may be the default one, which does not count.
         let is_usual = is_from_client(version, uri) && authority.as_str().as_bytes() == line;
         let is_usual = is_usual && (port.is_empty() || port.len() > ":443".len());
-        return is_usual.then(|| [uri.scheme_str().unwrap_or("http"), "://", authority.as_str()].concat().into());
+        return is_usual.then(|| origin(uri, authority.as_str()).into());
     }
     // No IP address ends with a letter, if it has no brackets.
     let is_name = host != "localhost" && last.is_ascii_alphabetic();
     Some(if !is_name && is_internal(host) { "" } else { host }.into())
+}
+
+/// Returns the scheme of `uri`, followed by `authority`.
+fn origin(uri: &Uri, authority: &str) -> String {
+    let scheme = uri.scheme_str().unwrap_or("http");
+    String::with_capacity(scheme.len() + 3 + authority.len()) + scheme + "://" + authority
 }
 
 /// Returns whether only machines that are close to a server address it in this way.
