@@ -181,10 +181,7 @@ impl Backend for Memory {
     async fn begin(&self, key: &Key, begin: Begin) -> Result<Begun, BackendError> {
         let mut store = self.store();
         let now = store.now();
-        store.entry(key);
-        store.remove_purged(key);
-        let Store { entries, replicas, .. } = &mut *store;
-        let entry = entries.get_mut(key).expect("it was just made");
+        let (entry, replicas) = store.entry(key);
         let receives = |inbox| Some(replicas.get(&inbox).is_some_and(|replica| replica.watches.is_held()));
         let begun = entry.slot.begin(now, self.inbox, begin, STATE_RETENTION, receives);
         // A hit needs no watch. Notices are sent under the lock of the store, so none is lost before the watch is armed.
@@ -297,7 +294,7 @@ impl Backend for Memory {
         let now = store.now();
         let last_purge = store.purges.last();
         let bytes = record.payload.len();
-        let entry = store.entry(key);
+        let (entry, _) = store.entry(key);
         let (_, notices) = entry.slot.put(now, with_total(record.lifetimes), STATE_RETENTION);
         entry.keep(record, last_purge);
         store.send(key, notices, None);
@@ -321,9 +318,12 @@ impl Backend for Memory {
 
     async fn get(&self, key: &Key) -> Result<Option<Found>, BackendError> {
         let mut store = self.store();
-        store.remove_purged(key);
         let now = store.now();
-        Ok(store.entries.get_mut(key).and_then(|entry| entry.slot.get(now).map(|info| entry.found(info))))
+        let Store { entries, purges, .. } = &mut *store;
+        let Some(entry) = entries.get_mut(key) else { return Ok(None) };
+
+        entry.remove_if_purged(purges);
+        Ok(entry.slot.get(now).map(|info| entry.found(info)))
     }
 }
 

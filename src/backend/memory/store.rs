@@ -124,13 +124,15 @@ impl Store {
         time::Instant::from_micros(1).after(self.origin.elapsed())
     }
 
-    pub(super) fn entry(&mut self, key: &Key) -> &mut Entry {
+    /// Returns the entry of `key` without a purged record, and the replicas. The entry is created if there is none.
+    pub(super) fn entry(&mut self, key: &Key) -> (&mut Entry, &BTreeMap<Inbox, Replica>) {
         let full = self.entries.len() >= self.limit;
         if (full || self.unswept == 0) && !self.entries.contains_key(key) {
             // The cost is proportional to the inserts since the last time, so expired entries are at most half of all.
             if full { self.make_room() } else { self.expire() }
         }
-        match self.entries.entry(key.clone()) {
+
+        let entry = match self.entries.entry(key.clone()) {
             hash_map::Entry::Occupied(entry) => entry.into_mut(),
             hash_map::Entry::Vacant(room) => {
                 self.unswept = self.unswept.saturating_sub(1);
@@ -139,7 +141,9 @@ impl Store {
                 }
                 room.insert(Entry::default())
             }
-        }
+        };
+        entry.remove_if_purged(&self.purges);
+        (entry, &self.replicas)
     }
 
     /// Removes expired entries. If the store is still full, removes the eighth of all entries that expires first.
@@ -240,15 +244,6 @@ impl Store {
         });
     }
 
-    /// Removes the record of a key if it was purged.
-    pub(super) fn remove_purged(&mut self, key: &Key) {
-        if let Some(entry) = self.entries.get_mut(key)
-            && self.purges.is_purged(&entry.tags)
-        {
-            entry.remove_record();
-        }
-    }
-
     pub(super) fn invalidate(&mut self, key: &Key) {
         let now = self.now();
         if let Some(entry) = self.entries.get_mut(key) {
@@ -287,6 +282,12 @@ impl Entry {
     fn remove_record(&mut self) {
         self.slot.remove_record();
         self.payload = None;
+    }
+
+    pub(super) fn remove_if_purged(&mut self, purges: &PurgeList) {
+        if purges.is_purged(&self.tags) {
+            self.remove_record();
+        }
     }
 
     pub(super) fn found(&self, info: RecordInfo) -> Found {

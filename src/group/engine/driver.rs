@@ -1,6 +1,7 @@
 //! Executes the commands of a flight with a backend, a clock and tasks. All decisions are made by the protocol.
 
 use std::{
+    cell::LazyCell,
     future::Future,
     mem,
     panic::{AssertUnwindSafe, catch_unwind},
@@ -413,13 +414,15 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
         let mut state = flight.state();
         // Under the lock, so that every later change wakes this task.
         state.register_waker(cx.waker());
-        let now = self.flight.now();
+
+        // Most commands need no time, and reading the clock is a noticeable part of a flight on `Memory`.
+        let now = LazyCell::new(|| flight.now());
         let mut actions = Vec::new();
         loop {
             while let Some(output) = state.flight.poll_output() {
-                self.add_action(&mut state, now, output, &mut actions);
+                self.add_action(&mut state, || *now, output, &mut actions);
             }
-            if self.queue.is_none() || !self.poll_queue(cx, &mut state, now, &mut actions) {
+            if self.queue.is_none() || !self.poll_queue(cx, &mut state, *now, &mut actions) {
                 break;
             }
         }
@@ -445,7 +448,7 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
     fn add_action(
         &mut self,
         state: &mut State<T>,
-        now: time::Instant<Local>,
+        now: impl FnOnce() -> time::Instant<Local>,
         output: Output,
         actions: &mut Vec<Action<T>>,
     ) {
@@ -460,7 +463,7 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
                 }
                 Action::Answer(waiters, answer, state.announced.clone())
             }
-            Output::Work { caller } => return actions.extend(self.start_or_queue(state, now, caller)),
+            Output::Work { caller } => return actions.extend(self.start_or_queue(state, now(), caller)),
             Output::Begin { .. } => {
                 let first = state.waiters.values().next().map(|waiter| waiter.timing);
                 if let Some(first) = first {
@@ -468,7 +471,7 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
                     // The next leader can be a strict caller, who needs a longer one.
                     let leases = state.waiters.values().map(|waiter| waiter.timing.first_lease);
                     self.store.timing.first_lease = leases.max().unwrap_or(first.first_lease);
-                    state.flight.set_timing(now, self.store.timing);
+                    state.flight.set_timing(now(), self.store.timing);
                 }
                 Action::Confirm(output, state.unsure_of_purges())
             }

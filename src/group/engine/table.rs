@@ -194,7 +194,9 @@ impl<T> Table<T> {
 
     /// Removes this flight only. The key may have another one by now.
     fn remove_from(shard: &mut Shard<T>, flight: &Arc<LocalFlight<T>>) {
-        if let Entry::Occupied(current) = shard.entry(flight.key.clone())
+        // Most flights are removed twice, and the second time their shard is usually empty.
+        if !shard.is_empty()
+            && let Entry::Occupied(current) = shard.entry(flight.key.clone())
             && Arc::ptr_eq(current.get(), flight)
         {
             current.remove();
