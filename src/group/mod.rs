@@ -43,6 +43,7 @@ mod limit;
 mod mode;
 #[expect(clippy::disallowed_methods, reason = "finds the arrival of a caller")]
 mod options;
+mod recent;
 mod rollout;
 #[expect(clippy::disallowed_methods, reason = "measures how long a caller has waited for a read")]
 mod run;
@@ -67,6 +68,7 @@ pub(crate) use self::{
     },
     mode::ModeSwitch,
     options::{MIN_LEASE_TTL, Options},
+    recent::Recent,
     rollout::Rollout,
     shadow::{Fingerprint, Observed, Reporter, Sample, Shadow, Sharing, shadow_key},
 };

@@ -21,6 +21,7 @@ use crate::{
         answer::{EarlierPurges, Work},
         budget::{Budget, Permit},
         options::Options,
+        recent::Recent,
     },
     key::{Digest, Key},
     monitor::Monitor,
@@ -33,6 +34,12 @@ use crate::{
 
 /// Enough that two threads rarely need the same lock.
 const SHARDS: usize = 16;
+
+/// The number of requests for a value near its end after which it is refreshed.
+///
+/// With a single one, a key that is requested once per TTL would run its work twice as often. With two, requests come faster than the
+/// work takes, so one of them would probably wait.
+const REQUESTS_FOR_REFRESH: usize = 2;
 
 /// What is known about the time at which a caller arrived.
 #[derive(Clone)]
@@ -57,7 +64,8 @@ pub(crate) struct Table<T> {
     pub(crate) detached: Arc<Budget>,
     /// The flights that refresh a stale value. Clients that leave must not prevent this.
     pub(crate) refreshing: Arc<Budget>,
-    pub(crate) near_expiry: NearExpiry,
+    /// The fence of each value that expires soon, and the number of requests that have received it.
+    near_expiry: Recent<Digest, (Fence, usize)>,
     pub(super) refresh_pauses: RefreshPauses,
     /// The keys whose stale copy in the cache for outages is being refreshed.
     pub(crate) outage_refreshes: Mutex<HashSet<Key>>,
@@ -73,7 +81,7 @@ impl<T> Default for Table<T> {
             waiters,
             detached,
             refreshing,
-            near_expiry: NearExpiry::default(),
+            near_expiry: Recent::default(),
             refresh_pauses: RefreshPauses::default(),
             outage_refreshes: Mutex::default(),
         }
@@ -156,8 +164,18 @@ impl<T> Table<T> {
         let first = able.next()?;
         // Requests without a permit do not count. Otherwise they would use up the only attempt.
         let permit = self.refreshing.take(first.max_detached)?;
-        let is_due = self.near_expiry.is_due(key.digest(), fence, 1 + able.count());
+        let is_due = self.is_refresh_due(key.digest(), fence, 1 + able.count());
         is_due.then(|| (LocalFlight::refreshing(key, monitor, first), permit))
+    }
+
+    /// Counts requests that have received the value with this fence. Returns `true` once per value, when it should be refreshed.
+    fn is_refresh_due(&self, key: Digest, fence: Fence, requests: usize) -> bool {
+        let mut counts = self.near_expiry.lock();
+        let before = counts.get(&key).filter(|(counted, _)| *counted == fence).map_or(0, |(_, count)| *count);
+        let after = before.saturating_add(requests);
+
+        counts.insert(key, (fence, after));
+        before < REQUESTS_FOR_REFRESH && after >= REQUESTS_FOR_REFRESH
     }
 
     /// Returns whether `key` has a flight that new callers should join, because it runs work or waits for the store.
@@ -219,56 +237,16 @@ impl<T: Send + Sync> WaitingRequests for Table<T> {
     }
 }
 
-/// The number of requests for a value near its end after which it is refreshed.
-///
-/// With a single one, a key that is requested once per TTL would run its work twice as often. With two, requests come faster than the
-/// work takes, so one of them would probably wait.
-const REQUESTS: usize = 2;
-
-/// The number of keys at which all are forgotten. A forgotten key costs one more exchange with the store.
-const CAPACITY: usize = 4096;
-
-/// Counts the requests for each value that expires soon.
-#[derive(Debug, Default)]
-pub(crate) struct NearExpiry(Mutex<HashMap<Digest, (Fence, usize)>>);
-
-impl NearExpiry {
-    /// Counts requests that have received the value with this fence. Returns `true` once per value, when it should be refreshed.
-    pub(crate) fn is_due(&self, key: Digest, fence: Fence, requests: usize) -> bool {
-        let mut counts = lock(&self.0);
-        if counts.len() >= CAPACITY && !counts.contains_key(&key) {
-            counts.clear();
-        }
-        let count = counts.entry(key).or_default();
-        if count.0 != fence {
-            *count = (fence, 0);
-        }
-        let before = count.1;
-        count.1 = before.saturating_add(requests);
-        before < REQUESTS && count.1 >= REQUESTS
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn value_is_refreshed_once_after_its_second_request() {
-        let near_expiry = NearExpiry::default();
-        let due = |key, fence, requests| near_expiry.is_due(Digest([key; 16]), Fence(fence), requests);
+        let table = Table::<()>::without_gauges();
+        let due = |key, fence, requests| table.is_refresh_due(Digest([key; 16]), Fence(fence), requests);
         assert_eq!([due(1, 1, 1), due(2, 1, 1), due(1, 1, 1), due(1, 1, 1)], [false, false, true, false]);
         assert_eq!([due(1, 2, 1), due(1, 2, 9), due(1, 2, 1)], [false, true, false], "after it was replaced");
         assert_eq!([due(3, 1, 5), due(3, 1, 5)], [true, false]);
-    }
-
-    /// Fails if keys that are no longer requested use memory for ever.
-    #[test]
-    fn count_of_keys_is_bounded() {
-        let near_expiry = NearExpiry::default();
-        for key in 0..100_000_u128 {
-            near_expiry.is_due(Digest(key.to_be_bytes()), Fence(1), 1);
-        }
-        assert!(near_expiry.0.lock().unwrap().len() <= CAPACITY);
     }
 }

@@ -3,10 +3,7 @@
 use std::{
     collections::HashSet,
     fmt,
-    sync::{
-        Arc, Mutex,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -14,11 +11,11 @@ use http::HeaderMap;
 
 #[cfg(feature = "admin")]
 use super::known_variants::KnownVariants;
-use super::{recent::Recent, refusals::Refusals, variants::Variants};
+use super::{refusals::Refusals, variants::Variants};
 use crate::{
     backend::Backend,
     codec::Codec,
-    group::{Budget, Engine, ExecutionLimit, Limiter},
+    group::{Budget, Engine, ExecutionLimit, Limiter, Recent},
     key::Key,
     middleware::{
         body::{
@@ -36,7 +33,6 @@ use crate::{
     },
     monitor::Monitor,
     semantics::freshness::Freshness,
-    sync::lock,
 };
 
 /// A page that is fresh for a second is often requested again a few seconds later.
@@ -69,11 +65,7 @@ pub(crate) struct Context {
 
 /// The keys that an inner layer handles.
 #[derive(Default)]
-struct Delegated {
-    /// Most services have one layer per path. Their requests need no lock.
-    has_any: AtomicBool,
-    keys: Mutex<Recent<()>>,
-}
+struct Delegated(Recent<Key, ()>);
 
 /// A layer with other settings starts without them: it may be the inner one.
 impl Clone for Delegated {
@@ -151,14 +143,12 @@ impl Context {
 
     /// Remembers that an inner layer handles requests for this key.
     pub(super) fn delegate(&self, base: &Key) {
-        self.delegated.has_any.store(true, Ordering::Relaxed);
-        lock(&self.delegated.keys).insert(base.primary().clone(), ());
+        self.delegated.0.lock().insert(base.primary().clone(), ());
     }
 
     /// Returns whether an inner layer handles requests for this key.
     pub(crate) fn is_delegated(&self, base: &Key) -> bool {
-        let is_known = || lock(&self.delegated.keys).get(base.primary()).is_some();
-        self.delegated.has_any.load(Ordering::Relaxed) && is_known()
+        self.delegated.0.lock_if_used().is_some_and(|keys| keys.get(base.primary()).is_some())
     }
 
     /// Returns a number that no other layer has at the same time.

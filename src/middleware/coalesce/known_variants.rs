@@ -4,8 +4,8 @@ use std::{collections::VecDeque, sync::Mutex};
 
 use http::{HeaderMap, uri::Authority};
 
-use super::recent::Recent;
 use crate::{
+    group::Recent,
     key::Key,
     middleware::{request::header_kind::is_identity, response::selection::Selection},
     sync::lock,
@@ -26,7 +26,7 @@ const MAX_HOSTS: usize = 8;
 /// The keys of the last variants of each URI, and the last hosts.
 #[derive(Debug, Default)]
 pub(crate) struct KnownVariants {
-    uris: Mutex<Recent<VecDeque<(Key, SelectingHeaders)>>>,
+    uris: Recent<Key, VecDeque<(Key, SelectingHeaders)>>,
     hosts: Mutex<VecDeque<Authority>>,
 }
 
@@ -53,7 +53,7 @@ impl KnownVariants {
             (name.to_string(), if is_identity(name) { "(hidden)".to_owned() } else { value })
         });
         let selecting = selecting.collect();
-        let mut uris = lock(&self.uris);
+        let mut uris = self.uris.lock();
         let mut variants = uris.get(key.primary()).cloned().unwrap_or_default();
         variants.retain(|(known, _)| known != key);
         variants.truncate(MAX_VARIANTS - 1);
@@ -68,6 +68,6 @@ impl KnownVariants {
 
     /// Returns the variants of a URI, the latest first.
     pub(crate) fn of(&self, primary: &Key) -> VecDeque<(Key, SelectingHeaders)> {
-        lock(&self.uris).get(primary).cloned().unwrap_or_default()
+        self.uris.lock().get(primary).cloned().unwrap_or_default()
     }
 }

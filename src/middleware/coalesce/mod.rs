@@ -11,7 +11,6 @@ mod leader;
 pub(super) mod lookup;
 pub(super) mod pending_request;
 pub(super) mod posted;
-mod recent;
 mod refusals;
 mod revalidate;
 pub(super) mod shadowed;

@@ -5,19 +5,17 @@
 
 use std::{
     hash::{DefaultHasher, Hash, Hasher},
-    sync::{Mutex, MutexGuard},
     time::Duration,
 };
 
 use http::{HeaderMap, header::HOST};
 use tokio::time::Instant;
 
-use super::recent::Recent;
 use crate::{
     backend::Fence,
+    group::Recent,
     key::Key,
     semantics::{headers::describes_request, status::Denial},
-    sync::lock,
 };
 
 /// The time after which one refused client is enough. It may be the only client of the page, or all clients may look the same.
@@ -64,17 +62,17 @@ struct Page {
 
 /// The pages with stale windows that this replica has recently fetched.
 #[derive(Debug, Default)]
-pub(super) struct Refusals(Mutex<Recent<Page>>);
+pub(super) struct Refusals(Recent<Key, Page>);
 
 impl Refusals {
     /// Records that the inner service has given the page to a client.
     pub(super) fn admit(&self, key: &Key, client: Client) {
-        self.pages().insert(key.clone(), Page { admitted: client, refused: None });
+        self.0.lock().insert(key.clone(), Page { admitted: client, refused: None });
     }
 
     /// Records a refusal, and returns whether it applies to all clients.
     pub(super) fn is_for_everybody(&self, key: &Key, refusal: Refusal) -> bool {
-        let mut pages = self.pages();
+        let mut pages = self.0.lock();
         let page = pages.get(key).copied().unwrap_or_default();
         let was_admitted = refusal.client == page.admitted;
 
@@ -93,11 +91,7 @@ impl Refusals {
 
     /// Returns whether a refresh of this copy has found the page gone, and no later one has found it again.
     pub(super) fn was_gone(&self, key: &Key, fence: Fence) -> bool {
-        let refused = self.pages().get(key).and_then(|page| page.refused);
+        let refused = self.0.lock_if_used().and_then(|pages| pages.get(key)?.refused);
         refused.is_some_and(|(first, _)| first.fence == fence && first.denial == Denial::Gone && !first.has_credentials)
-    }
-
-    fn pages(&self) -> MutexGuard<'_, Recent<Page>> {
-        lock(&self.0)
     }
 }

@@ -6,34 +6,25 @@
 //!
 //! If responses are selected by their language, all clients that prefer one language first try a common key.
 
-use std::sync::{
-    Arc, Mutex, MutexGuard,
-    atomic::{AtomicBool, Ordering},
-};
+use std::sync::Arc;
 
 use http::HeaderMap;
 
-use super::recent::Recent;
-use crate::{key::Key, middleware::response::selection::Selection, sync::lock};
+use crate::{group::Recent, key::Key, middleware::response::selection::Selection};
 
 /// The headers that select the responses of each URI, as far as this replica knows them.
 ///
 /// The number of variants has no limit. Any client can invent one, so a limit would let it decide which others are cached.
 #[derive(Debug, Default)]
 pub(super) struct Variants {
-    /// Most services never send `Vary`. Their requests need no lock.
-    has_any: AtomicBool,
     /// The headers and the values that select the response under each URI's own key.
-    uris: Mutex<Recent<Selection>>,
+    uris: Recent<Key, Selection>,
 }
 
 impl Variants {
     /// Returns the key for a request with these headers: `base`, which is the URI's own key, or a variant of it.
     pub(super) fn key_of(&self, base: &Key, request: &HeaderMap) -> Key {
-        if !self.has_any.load(Ordering::Relaxed) {
-            return base.clone();
-        }
-        let mut uris = self.uris();
+        let Some(uris) = self.uris.lock_if_used() else { return base.clone() };
         let Some(own) = uris.get(base) else { return base.clone() };
         let selected = Selection::of(Arc::clone(&own.names), request);
         if selected.values == own.values {
@@ -54,8 +45,7 @@ impl Variants {
 
     /// Remembers the headers that selected the response under `key`, which is `base` or a variant of it.
     pub(super) fn remember(&self, base: &Key, key: &Key, selection: &Selection) {
-        self.has_any.store(true, Ordering::Relaxed);
-        let mut uris = self.uris();
+        let mut uris = self.uris.lock();
         // Variants by other headers have other keys.
         let is_new = |own: &Selection| own.names != selection.names || key == base && own != selection;
         if uris.get(base).is_none_or(is_new) {
@@ -64,9 +54,5 @@ impl Variants {
         if key != base && uris.get(base).is_some_and(|own| own.language.is_some()) && uris.get(key) != Some(selection) {
             uris.insert(key.clone(), selection.clone());
         }
-    }
-
-    fn uris(&self) -> MutexGuard<'_, Recent<Selection>> {
-        lock(&self.uris)
     }
 }
