@@ -1,6 +1,6 @@
 //! An object-safe form of [`Backend`], so that groups and layers need no type parameter for it.
 
-use std::{future::Future, pin::Pin, sync::Arc, time::Duration};
+use std::{future::Future, pin::{Pin, pin}, sync::Arc, time::Duration};
 
 use super::{
     AtHand, Backend, BackendError, Begin, Begun, Completed, Fence, Found, Handover, KeptLease, LeaderSign, Owner,
@@ -81,7 +81,11 @@ impl<B: Backend> DynBackend for B {
     }
 
     fn get_if_known_fresh(self: Arc<Self>, key: Key) -> KnownRead {
-        Box::pin(async move { Some(Backend::get_if_known_fresh(&*self, &key)?.await) })
+        Box::pin(async move {
+            // Pinned as an `Option`, because unwrapping it would give this future room for the large read twice.
+            let read = pin!(Backend::get_if_known_fresh(&*self, &key));
+            Some(read.as_pin_mut()?.await)
+        })
     }
 
     fn begin<'a>(&'a self, key: &'a Key, begin: Begin) -> Reply<'a, Begun> {
