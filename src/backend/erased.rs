@@ -1,6 +1,11 @@
 //! An object-safe form of [`Backend`], so that groups and layers need no type parameter for it.
 
-use std::{future::Future, pin::{Pin, pin}, sync::Arc, time::Duration};
+use std::{
+    future::Future,
+    pin::{Pin, pin},
+    sync::Arc,
+    time::Duration,
+};
 
 use super::{
     AtHand, Backend, BackendError, Begin, Begun, Completed, Fence, Found, Handover, KeptLease, LeaderSign, Owner,

@@ -102,7 +102,7 @@ struct NearCopy {
 
 /// A read or a write of a record, whose result can be kept.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Exchange {
+pub(super) struct NearRead {
     known: Known,
     counter: u16,
     sent: Instant,
@@ -159,14 +159,14 @@ impl NearCache {
     }
 
     /// Call this before a record is read or written whose copy may be kept.
-    pub(super) fn start(&self, key: &Key) -> Exchange {
+    pub(super) fn start(&self, key: &Key) -> NearRead {
         let counter = counter_of(key.primary_digest());
-        Exchange { known: self.known(counter), counter, sent: Instant::now() }
+        NearRead { known: self.known(counter), counter, sent: Instant::now() }
     }
 
     /// Keeps a copy of a record, if it is fresh or may serve an outage.
-    pub(super) fn keep(&self, key: &Key, exchange: Exchange, found: &Found) {
-        let Exchange { known, counter, sent } = exchange;
+    pub(super) fn keep(&self, key: &Key, near_read: NearRead, found: &Found) {
+        let NearRead { known, counter, sent } = near_read;
         let is_same = |copy: Arc<NearCopy>| {
             (copy.fence, copy.mark.known) == (found.fence, known) && sent.duration_since(copy.mark.at) < RECOPY
         };

@@ -11,7 +11,7 @@ use super::mode::Mode;
 pub use crate::protocol::flight::Uncoordinated;
 use crate::{
     backend::{Fence, Found, PurgeNumber, Tag, Tags, TraceId},
-    monitor::{Execution, ExecutionResult, RequestOutcome, WorkTrace},
+    monitor::{ExecutionResult, MonitoredExecution, RequestOutcome, WorkTrace},
 };
 
 /// The work of one caller. It runs at most once, in a separate task or within the caller.
@@ -170,7 +170,7 @@ pub(crate) enum WorkResult<T> {
 
 impl<T> WorkResult<T> {
     /// Sets the result of the execution that returned this.
-    pub(crate) fn report(&self, execution: &mut Execution) {
+    pub(crate) fn report(&self, execution: &mut MonitoredExecution) {
         execution.set(match self {
             Self::Value { .. } | Self::ForWaiters(_) | Self::Streamed => ExecutionResult::Shared,
             Self::Failed(_) | Self::Error(_) => ExecutionResult::Failed,

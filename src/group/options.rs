@@ -44,7 +44,7 @@ pub(crate) struct Options {
     /// The caller can read the stream that another replica offers.
     pub(crate) takes_offers: bool,
     /// The flights on other replicas whose work makes this call.
-    pub(crate) within: Ancestors,
+    pub(crate) ancestors: Ancestors,
     /// The limit of concurrent executions.
     pub(crate) limit: Option<Arc<Limiter>>,
     /// The work is a part of a query, which takes one permit for all its ids.
@@ -67,7 +67,7 @@ impl Default for Options {
             shares_errors: false,
             hosts_work: false,
             takes_offers: false,
-            within: Ancestors::default(),
+            ancestors: Ancestors::default(),
             limit: None,
             is_in_batch: false,
             max_waiters_per_key: MAX_WAITERS_PER_KEY,

@@ -60,7 +60,7 @@ const MAX_BATCH: usize = 32_768;
 const COALESCED_QUERIES: usize = 2;
 
 /// The kind of a call.
-enum Mode<E> {
+enum CallKind<E> {
     Plain,
     Strict,
     /// `is_late` tells whether an error only means that the work did not run.
@@ -138,7 +138,7 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
         Fut: Future<Output = Result<T, E>> + Send + 'static,
         E: Send + 'static,
     {
-        self.call(self.key(key), || async { work().await }, Mode::Plain).await.map_err(error_of_work)
+        self.call(self.key(key), || async { work().await }, CallKind::Plain).await.map_err(error_of_work)
     }
 
     /// Like [`run`](Self::run), but callers waiting in this process also receive the work's error.
@@ -179,11 +179,11 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
         Fut: Future<Output = Result<T, E>> + Send + 'static,
         E: Send + Sync + 'static,
     {
-        let mode = Mode::SharingErrors {
+        let kind = CallKind::SharingErrors {
             erase: |error: &Arc<E>| Arc::clone(error) as _,
             restore: |error| error.downcast().ok(),
         };
-        let shared = self.call(self.key(key), || async { work().await.map_err(Arc::new) }, mode).await;
+        let shared = self.call(self.key(key), || async { work().await.map_err(Arc::new) }, kind).await;
         shared.map(|shared| shared.value).map_err(error_of_work)
     }
 
@@ -220,7 +220,7 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
             has_started.store(true, Ordering::Relaxed);
             work().await
         };
-        match self.call(self.key(key), work, Mode::Strict).await {
+        match self.call(self.key(key), work, CallKind::Strict).await {
             Ok(shared) => Ok(shared.value),
             Err(StrictError::Refused(reason)) if started.load(Ordering::Relaxed) => Err(StrictError::NotStored(reason)),
             Err(error) => Err(error),
@@ -349,8 +349,8 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
                 let key = group.key(&id);
                 let missing = id.clone();
                 let place = ticket.place.clone();
-                let mode = Mode::Batch { ticket, is_late: |error| matches!(error, NotLoaded::Late) };
-                (id, group.call(key, move || loader.load(missing, place), mode).await)
+                let kind = CallKind::Batch { ticket, is_late: |error| matches!(error, NotLoaded::Late) };
+                (id, group.call(key, move || loader.load(missing, place), kind).await)
             })));
         }
         drop((loader, begins));
@@ -369,17 +369,17 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     }
 
     /// Joins or leads the flight of `key`. `work` is called within the driver of the flight, hence must not panic.
-    async fn call<F, Fut, E>(&self, key: Key, work: F, mode: Mode<E>) -> Result<Shared<T>, StrictError<E>>
+    async fn call<F, Fut, E>(&self, key: Key, work: F, kind: CallKind<E>) -> Result<Shared<T>, StrictError<E>>
     where
         F: FnOnce() -> Fut + Send + 'static,
         Fut: Future<Output = Result<T, E>> + Send + 'static,
         E: Send + 'static,
     {
-        let strict = matches!(mode, Mode::Strict);
-        let (batch, sharing) = match mode {
-            Mode::Plain | Mode::Strict => (None, None),
-            Mode::Batch { ticket, is_late } => (Some((ticket, is_late)), None),
-            Mode::SharingErrors { erase, restore } => (None, Some((erase, restore))),
+        let strict = matches!(kind, CallKind::Strict);
+        let (batch, sharing) = match kind {
+            CallKind::Plain | CallKind::Strict => (None, None),
+            CallKind::Batch { ticket, is_late } => (Some((ticket, is_late)), None),
+            CallKind::SharingErrors { erase, restore } => (None, Some((erase, restore))),
         };
         let (ticket, is_late) = batch.unzip();
         let (erase, restore) = sharing.unzip();

@@ -24,7 +24,7 @@ pub(super) struct Config {
     pub(super) tags: TagConfig,
     pub(super) limits: Limits,
     /// The limit of concurrent executions.
-    pub(super) limit: Option<Arc<Limiter>>,
+    pub(super) limiter: Option<Arc<Limiter>>,
     pub(super) invalidation: Invalidation,
     pub(super) semantics: ResponseSemantics,
     /// Waiting requests receive a slow or large body while it is produced.
@@ -45,7 +45,7 @@ impl Config {
             cache: CacheConfig::default(),
             tags: TagConfig::default(),
             limits: Limits::default(),
-            limit: None,
+            limiter: None,
             invalidation: Invalidation::default(),
             semantics,
             stream_followers: true,
@@ -59,7 +59,7 @@ impl Config {
     /// Returns the options for a call of the inner service, for a request that has waited since `start`.
     #[expect(clippy::disallowed_methods, reason = "measures how long the request has waited")]
     pub(super) fn options(&self, start: Instant) -> Options {
-        Options { waited: start.elapsed(), limit: self.limit.clone(), ..self.limits.options.clone() }
+        Options { waited: start.elapsed(), limit: self.limiter.clone(), ..self.limits.options.clone() }
     }
 
     /// Copies the head of a request, if the tags of its response depend on it.

@@ -225,7 +225,7 @@ impl GrpcSingleflightLayer {
     /// If the limit is zero.
     pub fn max_executions(self, limit: impl Into<ExecutionLimit>) -> Self {
         let limiter = self.context.limiter(limit.into());
-        self.set(|config| config.limit = Some(limiter))
+        self.set(|config| config.limiter = Some(limiter))
     }
 
     /// Propagates task-local values into calls that outlive their request, like
@@ -279,7 +279,7 @@ impl<S> Layer<S> for GrpcSingleflightLayer {
     fn layer(&self, inner: S) -> Singleflight<S, Grpc> {
         #[cfg(feature = "admin")]
         super::inspect::add_layer(&self.context);
-        Singleflight { inner, context: Arc::clone(&self.context), mode: Grpc(Arc::clone(&self.calls)) }
+        Singleflight { inner, context: Arc::clone(&self.context), traffic: Grpc(Arc::clone(&self.calls)) }
     }
 }
 

@@ -10,10 +10,10 @@ use http_body::Body;
 
 use super::{
     body::response_body::ResponseBody,
-    coalesce::{context::Context, lookup::is_direct},
-    nesting::{flights, is_led_for},
+    coalesce::{context::Context, lookup::accepts_any_fresh_response},
+    nesting::{ancestor_flights, is_inside_own_flight},
     request::conditions::RequestConditions,
-    respond::{confirm, shared},
+    respond::{not_modified_if_matches, stored_to_response},
     response::stored::StoredResponse,
     warm_up::WarmUpRequest,
 };
@@ -31,8 +31,8 @@ pub(super) fn hit_key<B>(
     conditions: &RequestConditions,
     request: &Request<B>,
 ) -> Option<Key> {
-    let is_plain = is_direct(context, conditions, request.headers())
-        && !is_led_for(request.extensions(), base)
+    let is_plain = accepts_any_fresh_response(context, conditions, request.headers())
+        && !is_inside_own_flight(request.extensions(), base)
         && !context.is_delegated(base)
         && WarmUpRequest::of(request).is_none();
     is_plain.then(|| context.variant_of(base, request.headers()))
@@ -47,17 +47,21 @@ pub(super) fn local_hit<R: Body<Data = Bytes>>(
 ) -> Option<Response<ResponseBody<R>>> {
     let Hit { value, age, fence } = context.engine.reader.local(key)?;
     // A request that a gateway sends to refresh this very response must not receive it.
-    if !value.serves(headers) || is_refreshed_by(&flights(headers, key), fence) {
+    if !value.serves(headers) || is_refreshed_by(&ancestor_flights(headers, key), fence) {
         return None;
     }
 
-    Some(confirm(conditions, shared(&context.config, value, Source::Hit { age }), SystemTime::now))
+    Some(not_modified_if_matches(
+        conditions,
+        stored_to_response(&context.config, value, Source::Hit { age }),
+        SystemTime::now,
+    ))
 }
 
 /// Returns whether [`remote_hit`] is worth a round trip: this replica has seen the response, and it should still be fresh.
 pub(super) fn expects_remote_hit(context: &Context, key: &Key, headers: &HeaderMap) -> bool {
     // Only a flight can tell whether a request from a gateway is part of the refresh of this very response.
-    context.engine.reader.expects_hit(key) && flights(headers, key) == Ancestors::default()
+    context.engine.reader.expects_hit(key) && ancestor_flights(headers, key) == Ancestors::default()
 }
 
 /// Reads the response under `key`, a variant of `base`. If it cannot answer the request, returns the read for the flight that follows.
@@ -71,7 +75,11 @@ pub(super) async fn remote_hit<R: Body<Data = Bytes>>(
     match context.engine.reader.read(key, context.config.limits.options.wait_timeout).await {
         Read::Fresh(Hit { value, age, .. }) if value.serves(headers) && !value.freshness().is_always_validated => {
             context.remember_variant(base, key, &value);
-            Ok(confirm(conditions, shared(&context.config, value, Source::Hit { age }), SystemTime::now))
+            Ok(not_modified_if_matches(
+                conditions,
+                stored_to_response(&context.config, value, Source::Hit { age }),
+                SystemTime::now,
+            ))
         }
         read => Err(read),
     }

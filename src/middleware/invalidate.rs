@@ -48,7 +48,7 @@ use crate::{
     backend::Purge,
     group::Mode,
     key::Key,
-    monitor::{Execution, ExecutionResult, in_current_span, invalidation},
+    monitor::{ExecutionResult, MonitoredExecution, in_current_span, invalidation},
     semantics::{
         freshness::ResponseTime, grpc::message::is_grpc, shareable::is_stream, tags::CACHE_GROUP_INVALIDATION,
     },
@@ -283,7 +283,7 @@ pub(super) fn change<S, B, R>(
     mut inner: S,
     mut request: Request<B>,
     is_rejection: Option<ResponseCheck>,
-    mut execution: Execution,
+    mut execution: MonitoredExecution,
 ) -> impl Future<Output = Result<Response<ResponseBody<R>>, S::Error>> + Send + 'static
 where
     S: Service<Request<B>, Response = Response<R>> + Send + 'static,

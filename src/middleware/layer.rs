@@ -47,7 +47,7 @@ use crate::{
 #[must_use]
 pub struct SingleflightLayer<M = Http> {
     context: Arc<Context>,
-    mode: M,
+    traffic: M,
 }
 
 impl SingleflightLayer {
@@ -61,7 +61,7 @@ impl SingleflightLayer {
     ///
     /// If `name` is empty, or is not visible ASCII.
     pub fn new(backend: impl Backend, name: &str) -> Self {
-        Self { context: Arc::new(named(backend, name, ResponseSemantics::Http)), mode: Http::default() }
+        Self { context: Arc::new(named(backend, name, ResponseSemantics::Http)), traffic: Http::default() }
     }
 
     /// Also coalesces read-only `POST` and `QUERY` requests, keyed by their request body.
@@ -82,7 +82,7 @@ impl SingleflightLayer {
             Some(is_failure) => self.failure_if(is_failure),
             None => self,
         };
-        SingleflightLayer { context: layer.context, mode: HttpWithBody(body_key) }
+        SingleflightLayer { context: layer.context, traffic: HttpWithBody(body_key) }
     }
 }
 
@@ -233,7 +233,7 @@ impl<M> SingleflightLayer<M> {
     /// If the limit is zero.
     pub fn max_executions(self, limit: impl Into<ExecutionLimit>) -> Self {
         let limiter = self.context.limiter(limit.into());
-        self.set(|config| config.limit = Some(limiter))
+        self.set(|config| config.limiter = Some(limiter))
     }
 
     /// Streams a large or slow body to the waiting requests on all replicas while it is being produced. This applies to a body
@@ -349,7 +349,7 @@ impl<S, M: Clone> Layer<S> for SingleflightLayer<M> {
     fn layer(&self, inner: S) -> Singleflight<S, M> {
         #[cfg(feature = "admin")]
         add_layer(&self.context);
-        Singleflight { inner, context: Arc::clone(&self.context), mode: self.mode.clone() }
+        Singleflight { inner, context: Arc::clone(&self.context), traffic: self.traffic.clone() }
     }
 }
 

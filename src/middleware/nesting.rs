@@ -16,7 +16,7 @@ use crate::{
     backend::Fence,
     group::Ancestors,
     key::Key,
-    monitor::{Claim, Execution, IS_COUNTING},
+    monitor::{Claim, IS_COUNTING, MonitoredExecution},
     semantics::grpc::message::is_grpc,
 };
 
@@ -73,14 +73,17 @@ impl Drop for OuterFlight {
 }
 
 /// Lets an inner layer count a request that this one has not coalesced.
-pub(super) fn offer_count<B>(request: &mut Request<B>, execution: &Execution) {
+pub(super) fn offer_count<B>(request: &mut Request<B>, execution: &MonitoredExecution) {
     if IS_COUNTING {
         request.extensions_mut().insert(execution.claim());
     }
 }
 
 /// Returns a future that ends the flights of all outer layers, or `None` if there are none.
-pub(super) fn take_over<B>(request: &mut Request<B>, layer: usize) -> Option<impl Future<Output = ()> + Send + use<B>> {
+pub(super) fn end_outer_flights<B>(
+    request: &mut Request<B>,
+    layer: usize,
+) -> Option<impl Future<Output = ()> + Send + use<B>> {
     if IS_COUNTING && let Some(claim) = request.extensions_mut().remove::<Claim>() {
         claim.take();
     }
@@ -97,7 +100,7 @@ pub(super) fn take_over<B>(request: &mut Request<B>, layer: usize) -> Option<imp
 }
 
 /// Returns whether layers for gRPC lead with a request that has reached one for HTTP. It then shares nothing.
-pub(super) fn is_led_as_grpc<B>(request: &Request<B>) -> bool {
+pub(super) fn is_inside_grpc_flight<B>(request: &Request<B>) -> bool {
     let outer = request.extensions().get::<OuterLayers>();
     outer.is_some_and(|outer| !outer.0.is_empty() && outer.0.iter().all(|outer| outer.is_grpc))
 }
@@ -105,14 +108,14 @@ pub(super) fn is_led_as_grpc<B>(request: &Request<B>) -> bool {
 /// Returns whether layers for HTTP lead with a request that has reached one for gRPC, and is no call.
 ///
 /// A client can claim that its request is a call. It is then not shared.
-pub(super) fn is_led_as_http<B>(request: &Request<B>) -> bool {
+pub(super) fn is_inside_http_flight<B>(request: &Request<B>) -> bool {
     let outer = request.extensions().get::<OuterLayers>();
     let is_call = request.method() == Method::POST && is_grpc(request.headers());
     !is_call && outer.is_some_and(|outer| outer.0.iter().any(|outer| !outer.is_grpc))
 }
 
 /// Returns whether the same layer already leads with this request for `key` or another variant of it.
-pub(super) fn is_led_for(extensions: &Extensions, key: &Key) -> bool {
+pub(super) fn is_inside_own_flight(extensions: &Extensions, key: &Key) -> bool {
     extensions.get::<OuterLayers>().is_some_and(|outer| outer.0.iter().any(|outer| outer.key == *key.primary()))
 }
 
@@ -126,7 +129,7 @@ pub(super) fn add_flight(headers: &mut HeaderMap, key: &Key, fence: Fence) {
 }
 
 /// Returns the last flights for `key` and its variants that wait for a request with these headers.
-pub(super) fn flights(headers: &HeaderMap, key: &Key) -> Ancestors {
+pub(super) fn ancestor_flights(headers: &HeaderMap, key: &Key) -> Ancestors {
     let mut fences = Ancestors::default();
     // Most requests have few headers, and no such one. A look-up would compute a hash.
     if !headers.keys().any(|name| *name == FENCE) {
@@ -166,7 +169,7 @@ mod tests {
     fn last_flights_of_a_key_are_found() {
         let [key, other] = ["a", "b"].map(|part| Key::builder("test").part(part).finish());
         let mut headers = HeaderMap::new();
-        assert_eq!(flights(&headers, &key), [Fence::NONE; 4]);
+        assert_eq!(ancestor_flights(&headers, &key), [Fence::NONE; 4]);
         headers.append(&FENCE, HeaderValue::from_static("no number, 7"));
         for fence in 1..4 {
             add_flight(&mut headers, &key, Fence(fence));
@@ -177,7 +180,7 @@ mod tests {
         let combined = lines.join(", ");
         headers.insert(&FENCE, HeaderValue::from_str(&combined).unwrap());
         add_flight(&mut headers, &key.variant("de"), Fence(4));
-        assert_eq!(flights(&headers, &key), [4, 3, 2, 1].map(Fence));
-        assert_eq!(flights(&headers, &other.variant("da")), [103, 102, 101, 0].map(Fence));
+        assert_eq!(ancestor_flights(&headers, &key), [4, 3, 2, 1].map(Fence));
+        assert_eq!(ancestor_flights(&headers, &other.variant("da")), [103, 102, 101, 0].map(Fence));
     }
 }

@@ -49,7 +49,7 @@ pub(super) fn with_outcome<B>(
 }
 
 /// Returns the response for a client whose request did not lead.
-pub(super) fn shared<R: Body<Data = Bytes>>(
+pub(super) fn stored_to_response<R: Body<Data = Bytes>>(
     config: &Config,
     stored: StoredResponse,
     source: Source,
@@ -156,7 +156,7 @@ pub(super) fn deadline_exceeded<R: Body<Data = Bytes>>() -> Response<ResponseBod
 }
 
 /// Returns 304 instead of a response that the client has already. A response that is not shared remains as it is.
-pub(super) fn confirm<R: Body<Data = Bytes>>(
+pub(super) fn not_modified_if_matches<R: Body<Data = Bytes>>(
     conditions: &RequestConditions,
     mut response: Response<ResponseBody<R>>,
     now: fn() -> SystemTime,
@@ -184,7 +184,7 @@ pub(super) fn from_cached_get<R: Body<Data = Bytes>>(
     response: Response<ResponseBody<R>>,
     now: fn() -> SystemTime,
 ) -> Option<Response<ResponseBody<R>>> {
-    let response = confirm(conditions, response, now);
+    let response = not_modified_if_matches(conditions, response, now);
     if response.status() == StatusCode::NOT_MODIFIED {
         Some(response)
     } else if conditions.is_head {

@@ -23,7 +23,7 @@ use super::{
 };
 use crate::{
     group::Reporter,
-    monitor::{Execution, ExecutionResult, Request as MonitoredRequest},
+    monitor::{ExecutionResult, MonitoredExecution, MonitoredRequest},
 };
 
 /// The response future of [`Singleflight`](super::Singleflight).
@@ -33,7 +33,7 @@ where
     S: Service<Request<B>, Response = Response<R>>,
     R: Body;
 
-type Coalesced<R, E> = Pin<Box<dyn Future<Output = Result<Response<ResponseBody<R>>, E>> + Send>>;
+type Boxed<R, E> = Pin<Box<dyn Future<Output = Result<Response<ResponseBody<R>>, E>> + Send>>;
 
 #[pin_project(project = KindProjection)]
 enum Kind<S, B, R>
@@ -47,11 +47,11 @@ where
         reason: BypassReason,
         /// `None` if the headers of the response stay as they are.
         context: Option<Arc<Context>>,
-        monitored: Option<(MonitoredRequest, Execution)>,
+        monitored: Option<(MonitoredRequest, MonitoredExecution)>,
         /// Receives the response in shadow mode.
         reporter: Option<Reporter<Shadowed>>,
     },
-    Coalesced(Coalesced<R, S::Error>),
+    Boxed(Boxed<R, S::Error>),
     Answered(Option<(Response<ResponseBody<R>>, MonitoredRequest)>),
 }
 
@@ -66,7 +66,7 @@ where
         request: Request<B>,
         reason: BypassReason,
         context: Option<Arc<Context>>,
-        monitored: (MonitoredRequest, Execution),
+        monitored: (MonitoredRequest, MonitoredExecution),
     ) -> Self {
         let response = Oneshot::new(inner, request);
         Self(Kind::Bypassed { response, reason, context, monitored: Some(monitored), reporter: None })
@@ -87,7 +87,7 @@ where
         B: Send + 'static,
         R: Body<Data = Bytes> + Send + 'static,
     {
-        Self::coalesced(async move { Ok(Oneshot::new(inner, request).await?.map(ResponseBody::untouched)) })
+        Self::boxed(async move { Ok(Oneshot::new(inner, request).await?.map(ResponseBody::untouched)) })
     }
 
     /// Calls `layer` when the flights of all outer layers have ended.
@@ -100,7 +100,7 @@ where
         L: Service<Request<C>, Response = Response<ResponseBody<R>>, Error = S::Error, Future: Send> + Send + 'static,
         C: Send + 'static,
     {
-        Self::coalesced(async move {
+        Self::boxed(async move {
             ended.await;
             layer.call(request).await
         })
@@ -111,10 +111,10 @@ where
         Self(Kind::Answered(Some((response, monitored))))
     }
 
-    pub(super) fn coalesced(
+    pub(super) fn boxed(
         response: impl Future<Output = Result<Response<ResponseBody<R>>, S::Error>> + Send + 'static,
     ) -> Self {
-        Self(Kind::Coalesced(Box::pin(response)))
+        Self(Kind::Boxed(Box::pin(response)))
     }
 }
 
@@ -143,7 +143,7 @@ where
                 let cache_status = context.as_ref().and_then(|context| context.config.cache_status.as_ref());
                 Poll::Ready(Ok(with_outcome(response, Outcome::Bypassed(*reason), Duration::ZERO, cache_status)))
             }
-            KindProjection::Coalesced(response) => response.as_mut().poll(cx),
+            KindProjection::Boxed(response) => response.as_mut().poll(cx),
             KindProjection::Answered(answered) => {
                 let (response, monitored) = answered.take().expect("a future is not polled after its end");
                 monitored.record();

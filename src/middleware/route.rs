@@ -38,7 +38,7 @@ pub(crate) enum Route<B> {
     /// To the inner service.
     Bypass(Request<B>, BypassReason),
     /// To the inner service, and a successful response invalidates the URI, unless the check finds that it is a rejection.
-    Change(Request<B>, Option<ResponseCheck>),
+    Write(Request<B>, Option<ResponseCheck>),
     /// With others for the same key.
     Coalesce(Request<B>, Key, RequestConditions),
     /// The client accepts only a cached response, and there is none.
@@ -48,7 +48,7 @@ pub(crate) enum Route<B> {
 /// Decides where an HTTP request goes whose content is not part of its key.
 pub(crate) fn by_head<B: Body>(config: &Config, request: Request<B>) -> Route<B> {
     if config.invalidation.is_enabled && is_unsafe(request.method()) {
-        return Route::Change(request, None);
+        return Route::Write(request, None);
     }
     let (mut head, body) = request.into_parts();
     let cookies = config.identity.remove_ambiguous_cookies(&mut head.headers);
@@ -92,8 +92,8 @@ pub(crate) fn without_content<B: Body<Data = Bytes>>(
         return Route::NotCached(request.map(RequestBody::untouched));
     }
     match by_head(config, request.map(RequestBody::untouched)) {
-        Route::Change(request, _) if request.method() == Method::POST && !is_grpc(request.headers()) => {
-            Route::Change(request, body_key.rejection_check())
+        Route::Write(request, _) if request.method() == Method::POST && !is_grpc(request.headers()) => {
+            Route::Write(request, body_key.rejection_check())
         }
         route => route,
     }
@@ -141,7 +141,7 @@ pub(crate) async fn by_content<B: Body<Data = Bytes>>(
             cookies.restore(&mut parts.headers);
             let request = Request::from_parts(parts, body.into());
             return match may_write {
-                true if config.invalidation.is_enabled => Route::Change(request, is_rejection),
+                true if config.invalidation.is_enabled => Route::Write(request, is_rejection),
                 false if only_if_cached => Route::NotCached(request),
                 _ => Route::Bypass(request, reason),
             };

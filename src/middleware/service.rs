@@ -17,7 +17,7 @@ use super::{
     coalesce::{bypass::call_alone, coalesce, context::Context, hit_or_flight, pending_request::Call},
     hit::{expects_remote_hit, hit_key, local_hit, remote_hit},
     invalidate::change,
-    nesting::{is_led_as_grpc, is_led_as_http, offer_count, take_over},
+    nesting::{end_outer_flights, is_inside_grpc_flight, is_inside_http_flight, offer_count},
     outcome::{BypassReason, Outcome},
     ranges::{coalesce_with_parts, may_use_parts},
     request::{
@@ -30,9 +30,9 @@ use super::{
     respond::{deadline_exceeded, not_cached},
     response_future::ResponseFuture,
     route::{self, Route},
-    unshared::Unshared,
+    unshared::OffOrShadow,
 };
-use crate::{group::Mode, key::Key, monitor::Request as MonitoredRequest, semantics::grpc::timeout::timeout};
+use crate::{group::Mode, key::Key, monitor::MonitoredRequest, semantics::grpc::timeout::timeout};
 
 /// Marks a layer for HTTP requests whose body is not part of the key. The inner service receives request bodies unchanged.
 #[derive(Clone, Debug, Default)]
@@ -57,7 +57,7 @@ pub struct Grpc(pub(super) Arc<CallKeys>);
 pub struct Singleflight<S, M = Http> {
     pub(super) inner: S,
     pub(super) context: Arc<Context>,
-    pub(super) mode: M,
+    pub(super) traffic: M,
 }
 
 impl<S, M> Singleflight<S, M> {
@@ -100,16 +100,16 @@ where
     }
 
     fn call(&mut self, mut request: Request<B>) -> ResponseFuture<S, B, R> {
-        if is_led_as_grpc(&request) {
+        if is_inside_grpc_flight(&request) {
             return ResponseFuture::passed(self.inner.clone(), request);
         }
-        if let Some(taken_over) = take_over(&mut request, self.context.address()) {
-            return ResponseFuture::after(taken_over, self.clone(), request);
+        if let Some(ended) = end_outer_flights(&mut request, self.context.address()) {
+            return ResponseFuture::after(ended, self.clone(), request);
         }
-        if let Some(unshared) = Unshared::of(&self.context) {
+        if let Some(unshared) = OffOrShadow::of(&self.context) {
             return unshared.call(self.inner.clone(), request, |request| route::by_head(&self.context.config, request));
         }
-        serve(&self.context, &self.inner, route::by_head(&self.context.config, request))
+        dispatch(&self.context, &self.inner, route::by_head(&self.context.config, request))
     }
 }
 
@@ -130,27 +130,27 @@ where
     }
 
     fn call(&mut self, mut request: Request<B>) -> Self::Future {
-        if is_led_as_grpc(&request) {
+        if is_inside_grpc_flight(&request) {
             return ResponseFuture::passed(self.inner.clone(), request.map(RequestBody::untouched));
         }
-        if let Some(taken_over) = take_over(&mut request, self.context.address()) {
-            return ResponseFuture::after(taken_over, self.clone(), request);
+        if let Some(ended) = end_outer_flights(&mut request, self.context.address()) {
+            return ResponseFuture::after(ended, self.clone(), request);
         }
-        if let Some(unshared) = Unshared::of(&self.context) {
-            return unshared.call_with_content(self.inner.clone(), request, &self.mode.0);
+        if let Some(unshared) = OffOrShadow::of(&self.context) {
+            return unshared.call_with_content(self.inner.clone(), request, &self.traffic.0);
         }
-        if !self.mode.0.is_candidate(&request) {
-            let route = route::without_content(&self.context.config, &self.mode.0, request);
-            return serve(&self.context, &self.inner, route);
+        if !self.traffic.0.is_candidate(&request) {
+            let route = route::without_content(&self.context.config, &self.traffic.0, request);
+            return dispatch(&self.context, &self.inner, route);
         }
         let inner = self.inner.clone();
         let context = Arc::clone(&self.context);
-        let body_key = self.mode.0.clone();
-        ResponseFuture::coalesced(async move {
+        let body_key = self.traffic.0.clone();
+        ResponseFuture::boxed(async move {
             let mut monitored = context.monitor.request(|| original_path(&request));
             let route = route::by_content(&context.config, &context.monitor, &body_key, request).await;
-            let response = respond(&context, inner, route, &mut monitored).await;
-            finish(&context, monitored, response)
+            let response = dispatch_async(&context, inner, route, &mut monitored).await;
+            finish_request(&context, monitored, response)
         })
     }
 }
@@ -172,30 +172,30 @@ where
     }
 
     fn call(&mut self, mut request: Request<B>) -> Self::Future {
-        if is_led_as_http(&request) {
+        if is_inside_http_flight(&request) {
             return ResponseFuture::passed(self.inner.clone(), request.map(RequestBody::untouched));
         }
-        if let Some(taken_over) = take_over(&mut request, self.context.address()) {
-            return ResponseFuture::after(taken_over, self.clone(), request);
+        if let Some(ended) = end_outer_flights(&mut request, self.context.address()) {
+            return ResponseFuture::after(ended, self.clone(), request);
         }
-        if let Some(unshared) = Unshared::of(&self.context) {
-            return unshared.call_grpc(self.inner.clone(), request, &self.mode.0);
+        if let Some(unshared) = OffOrShadow::of(&self.context) {
+            return unshared.call_grpc(self.inner.clone(), request, &self.traffic.0);
         }
         let (mut head, body) = request.into_parts();
-        if let Some(reason) = route::grpc_bypass_reason(&self.context, &self.mode.0, &mut head) {
+        if let Some(reason) = route::grpc_bypass_reason(&self.context, &self.traffic.0, &mut head) {
             let request = Request::from_parts(head, RequestBody::untouched(body));
-            return serve(&self.context, &self.inner, Route::Bypass(request, reason));
+            return dispatch(&self.context, &self.inner, Route::Bypass(request, reason));
         }
         // Counted from now rather than from the first poll: a server outside the layer measures the same time.
         let deadline = timeout(&head.headers).and_then(|time| Instant::now().checked_add(time));
         let context = Arc::clone(&self.context);
         let inner = self.inner.clone();
-        let calls = Arc::clone(&self.mode.0);
-        ResponseFuture::coalesced(async move {
+        let calls = Arc::clone(&self.traffic.0);
+        ResponseFuture::boxed(async move {
             let mut monitored = context.monitor.request(|| original(&head).path());
             let response = async {
                 let route = route::grpc_call(&context.config, &calls, deadline, Request::from_parts(head, body)).await;
-                respond(&context, inner, route, &mut monitored).await
+                dispatch_async(&context, inner, route, &mut monitored).await
             };
             let response = match deadline {
                 None => response.await,
@@ -204,13 +204,13 @@ where
                     Err(_) => Ok(deadline_exceeded().map(|body| body.with_deadline(deadline))),
                 },
             };
-            finish(&context, monitored, response)
+            finish_request(&context, monitored, response)
         })
     }
 }
 
 /// Answers a request in the cheapest way: as a local hit, with one read, or in a flight. Other routes lead to the inner service.
-fn serve<S, B, R>(context: &Arc<Context>, inner: &S, route: Route<B>) -> ResponseFuture<S, B, R>
+fn dispatch<S, B, R>(context: &Arc<Context>, inner: &S, route: Route<B>) -> ResponseFuture<S, B, R>
 where
     S: Service<Request<B>, Response = Response<R>, Future: Send + 'static, Error: Send + 'static>
         + Clone
@@ -225,18 +225,19 @@ where
     {
         if let Some(mut response) = local_hit(context, &key, conditions, request.headers()) {
             let mut monitored = context.monitor.request(|| original_path(request));
-            conclude(context, &mut monitored, &mut response);
+            finish_response(context, &mut monitored, &mut response);
             return ResponseFuture::answered(response, monitored);
         }
         // With full buffers, `coalesce` decides whether a miss may still start a flight.
-        remote_key = (expects_remote_hit(context, &key, request.headers()) && !context.is_crowded()).then_some(key);
+        remote_key =
+            (expects_remote_hit(context, &key, request.headers()) && !context.buffers_are_full()).then_some(key);
     }
 
     // A clone, because `poll_ready` was not called on this one.
     let inner = inner.clone();
     match (route, remote_key) {
         (Route::Coalesce(request, base, conditions), Some(key)) => {
-            ResponseFuture::coalesced(read_first(Arc::clone(context), inner, request, base, key, conditions))
+            ResponseFuture::boxed(read_first(Arc::clone(context), inner, request, base, key, conditions))
         }
         (Route::Bypass(mut request, reason), _) => {
             let mut monitored = context.monitor.request(|| original_path(&request));
@@ -250,24 +251,24 @@ where
         (Route::Coalesce(request, key, conditions), None) if !may_use_parts(context, &key, &conditions, &request) => {
             let context = Arc::clone(context);
             let call = Call::new(inner, request);
-            ResponseFuture::coalesced(async move {
+            ResponseFuture::boxed(async move {
                 let mut monitored = context.monitor.request(|| original_path(&call.request));
                 let start = monitored.started();
                 let response = coalesce(&context, key, conditions, call, start, &mut monitored).await;
-                finish(&context, monitored, response)
+                finish_request(&context, monitored, response)
             })
         }
         (route, _) => {
             let context = Arc::clone(context);
-            ResponseFuture::coalesced(async move {
+            ResponseFuture::boxed(async move {
                 let mut monitored = context.monitor.request(|| match &route {
-                    Route::Bypass(request, _) | Route::Change(request, _) | Route::Coalesce(request, ..) => {
+                    Route::Bypass(request, _) | Route::Write(request, _) | Route::Coalesce(request, ..) => {
                         original_path(request)
                     }
                     Route::NotCached(_) => "",
                 });
-                let response = respond(&context, inner, route, &mut monitored).await;
-                finish(&context, monitored, response)
+                let response = dispatch_async(&context, inner, route, &mut monitored).await;
+                finish_request(&context, monitored, response)
             })
         }
     }
@@ -293,7 +294,7 @@ where
         let start = monitored.started();
 
         let read = match remote_hit(&context, &base, &key, &conditions, request.headers()).await {
-            Ok(response) => return finish(&context, monitored, Ok(response)),
+            Ok(response) => return finish_request(&context, monitored, Ok(response)),
             Err(read) => Box::new((key, read)),
         };
 
@@ -301,12 +302,12 @@ where
         let call = Call::new(inner, request);
         let flight = Box::pin(hit_or_flight(&context, base, Some(read), conditions, call, start, &mut monitored));
         let response = flight.await;
-        finish(&context, monitored, response)
+        finish_request(&context, monitored, response)
     }
 }
 
-/// Like [`serve`], within the future of a request.
-async fn respond<S, B, R>(
+/// Like [`dispatch`], within the future of a request.
+async fn dispatch_async<S, B, R>(
     context: &Arc<Context>,
     inner: S,
     route: Route<B>,
@@ -319,7 +320,7 @@ where
 {
     match route {
         Route::Bypass(request, reason) => call_alone(context, inner, request, reason, monitored).await,
-        Route::Change(request, is_rejection) => {
+        Route::Write(request, is_rejection) => {
             let execution = monitored.call_alone(BypassReason::Method.text());
             change(Arc::clone(context), Mode::On, inner, request, is_rejection, execution).await
         }
@@ -342,20 +343,20 @@ where
 }
 
 /// Counts a request by the outcome of its response, and removes the headers that are not for its client.
-fn finish<R, E>(
+fn finish_request<R, E>(
     context: &Context,
     mut monitored: MonitoredRequest,
     mut response: Result<Response<R>, E>,
 ) -> Result<Response<R>, E> {
     match &mut response {
-        Ok(response) => conclude(context, &mut monitored, response),
+        Ok(response) => finish_response(context, &mut monitored, response),
         Err(_) => monitored.set(|| Outcome::Led.into()),
     }
     monitored.record();
     response
 }
 
-fn conclude<R>(context: &Context, monitored: &mut MonitoredRequest, response: &mut Response<R>) {
+fn finish_response<R>(context: &Context, monitored: &mut MonitoredRequest, response: &mut Response<R>) {
     context.config.tags.remove_headers(response.headers_mut());
     monitored.set(|| response.extensions().get().copied().unwrap_or(Outcome::Led).into());
 }

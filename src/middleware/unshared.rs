@@ -30,12 +30,12 @@ use crate::{
 
 /// A layer that shares nothing.
 #[derive(Clone, Copy)]
-pub(super) struct Unshared<'a> {
+pub(super) struct OffOrShadow<'a> {
     context: &'a Arc<Context>,
     mode: Mode,
 }
 
-impl<'a> Unshared<'a> {
+impl<'a> OffOrShadow<'a> {
     /// Returns `None` in the mode "on".
     pub(super) fn of(context: &'a Arc<Context>) -> Option<Self> {
         let mode = context.config.rollout.mode();
@@ -93,9 +93,9 @@ impl<'a> Unshared<'a> {
         }
 
         let (context, mode, body_key) = (Arc::clone(self.context), self.mode, body_key.clone());
-        ResponseFuture::coalesced(async move {
+        ResponseFuture::boxed(async move {
             let route = route::by_content(&context.config, &context.monitor, &body_key, copy).await;
-            Unshared { context: &context, mode }.serve(inner, sent, route).await
+            OffOrShadow { context: &context, mode }.serve(inner, sent, route).await
         })
     }
 
@@ -123,9 +123,9 @@ impl<'a> Unshared<'a> {
         }
 
         let (context, mode, calls) = (Arc::clone(self.context), self.mode, Arc::clone(calls));
-        ResponseFuture::coalesced(async move {
+        ResponseFuture::boxed(async move {
             let route = route::grpc_call(&context.config, &calls, None, Request::from_parts(head, body)).await;
-            Unshared { context: &context, mode }.serve(inner, sent, route).await
+            OffOrShadow { context: &context, mode }.serve(inner, sent, route).await
         })
     }
 
@@ -156,11 +156,11 @@ impl<'a> Unshared<'a> {
             Route::NotCached(request) => {
                 return self.bypass(inner, sent, request.into_body(), BypassReason::OnlyIfCached);
             }
-            Route::Change(request, is_rejection) => {
+            Route::Write(request, is_rejection) => {
                 self.count_bypass(&sent, BypassReason::Method);
                 let request = Request::from_parts(sent, request.into_body());
                 let (context, mode) = (Arc::clone(context), self.mode);
-                return ResponseFuture::coalesced(async move {
+                return ResponseFuture::boxed(async move {
                     let mut monitored = context.monitor.request(|| original_path(&request));
                     let execution = monitored.call_alone(BypassReason::Method.text());
                     let response = change(context, mode, inner, request, is_rejection, execution).await;

@@ -225,7 +225,7 @@ impl Drop for ConnectionMonitor {
 
 /// Records the duration and the result of an exchange with the backend. `result` returns the value of its label.
 #[cfg_attr(not(feature = "__monitor"), expect(dead_code, reason = "the silent version does not read the clock"))]
-pub(crate) fn exchange<F: Future>(
+pub(crate) fn time_round_trip<F: Future>(
     operation: &'static str,
     answer: F,
     result: fn(&F::Output) -> &'static str,
@@ -242,7 +242,7 @@ pub(crate) fn exchange<F: Future>(
         );
         tracing::Instrument::instrument(answer, span)
     };
-    Exchange { operation, sent: cfg!(feature = "__metrics").then(Instant::now), answer, result }
+    RoundTrip { operation, sent: cfg!(feature = "__metrics").then(Instant::now), answer, result }
 }
 
 /// Counts the hits of a near cache.
@@ -264,7 +264,7 @@ impl NearMonitor {
 ///
 /// Written by hand, because the future of an `async fn` would contain its argument several times.
 #[pin_project]
-struct Exchange<F: Future> {
+struct RoundTrip<F: Future> {
     operation: &'static str,
     /// `None` without metrics, which saves two readings of the clock.
     sent: Option<Instant>,
@@ -273,7 +273,7 @@ struct Exchange<F: Future> {
     result: fn(&F::Output) -> &'static str,
 }
 
-impl<F: Future> Future for Exchange<F> {
+impl<F: Future> Future for RoundTrip<F> {
     type Output = F::Output;
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<F::Output> {

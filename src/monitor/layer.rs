@@ -109,16 +109,16 @@ impl Monitor {
     }
 
     /// Starts a request for a path, which is empty for the call of a group.
-    pub(crate) fn request<'a>(&self, path: impl FnOnce() -> &'a str) -> Request {
+    pub(crate) fn request<'a>(&self, path: impl FnOnce() -> &'a str) -> MonitoredRequest {
         let counted = IS_COUNTING.then(|| {
             let (monitor, started) = (self.clone(), Instant::now());
             let target = self.0.activity.target(path, started);
             CountedRequest { monitor, started, target, header: None, claim: None }
         });
-        Request { outcome: Some(RequestOutcome::Cancelled), counted }
+        MonitoredRequest { outcome: Some(RequestOutcome::Cancelled), counted }
     }
 
-    /// Counts a call of a group that was a hit in this process. Unlike a [`Request`], it writes to no memory that threads share.
+    /// Counts a call of a group that was a hit in this process. Unlike a [`MonitoredRequest`], it writes to no memory that threads share.
     pub(crate) fn local_hit(&self, at: impl FnOnce() -> Instant) {
         if IS_COUNTING {
             let at = at();
@@ -128,8 +128,8 @@ impl Monitor {
     }
 
     /// Starts an execution: a call of the inner service, or the work of a group. Other requests can wait for `key`.
-    pub(crate) fn execution<'a>(&self, path: impl FnOnce() -> &'a str, key: Option<&Key>) -> Execution {
-        Execution(IS_COUNTING.then(|| self.execution_of(self.0.activity.target(path, Instant::now()), key)))
+    pub(crate) fn execution<'a>(&self, path: impl FnOnce() -> &'a str, key: Option<&Key>) -> MonitoredExecution {
+        MonitoredExecution(IS_COUNTING.then(|| self.execution_of(self.0.activity.target(path, Instant::now()), key)))
     }
 
     fn execution_of(&self, target: Target, key: Option<&Key>) -> CountedExecution {
@@ -244,7 +244,7 @@ impl fmt::Debug for Monitor {
 
 /// A request, which is counted when this is dropped.
 #[derive(Debug)]
-pub(crate) struct Request {
+pub(crate) struct MonitoredRequest {
     /// `None` if another layer counts the request.
     outcome: Option<RequestOutcome>,
     /// `None` if only its span receives the outcome.
@@ -276,7 +276,7 @@ impl Claim {
     }
 }
 
-impl Request {
+impl MonitoredRequest {
     /// Sets the outcome, unless there is one. Without it, the client has left before the response.
     pub(crate) fn set(&mut self, outcome: impl FnOnce() -> RequestOutcome) {
         if self.outcome == Some(RequestOutcome::Cancelled) {
@@ -300,10 +300,10 @@ impl Request {
     }
 
     /// Starts a call of the inner service for this request only.
-    pub(crate) fn call_alone(&mut self, reason: &'static str) -> Execution {
+    pub(crate) fn call_alone(&mut self, reason: &'static str) -> MonitoredExecution {
         self.set(|| RequestOutcome::Bypassed(reason));
-        let Some(counted) = self.counted.as_mut().filter(|_| IS_COUNTING) else { return Execution(None) };
-        let mut execution = Execution(Some(counted.monitor.execution_of(counted.target.clone(), None)));
+        let Some(counted) = self.counted.as_mut().filter(|_| IS_COUNTING) else { return MonitoredExecution(None) };
+        let mut execution = MonitoredExecution(Some(counted.monitor.execution_of(counted.target.clone(), None)));
         if self.outcome.is_none() {
             execution.delegate();
         }
@@ -322,7 +322,7 @@ impl Request {
     }
 }
 
-impl Drop for Request {
+impl Drop for MonitoredRequest {
     fn drop(&mut self) {
         if IS_COUNTING && thread::panicking() {
             self.set(|| RequestOutcome::Led);
@@ -352,7 +352,7 @@ impl CountedRequest {
 }
 
 /// An execution, which is counted when this is dropped.
-pub(crate) struct Execution(Option<CountedExecution>);
+pub(crate) struct MonitoredExecution(Option<CountedExecution>);
 
 struct CountedExecution {
     monitor: Monitor,
@@ -365,7 +365,7 @@ struct CountedExecution {
     claim: Claim,
 }
 
-impl Execution {
+impl MonitoredExecution {
     /// Sets the result, unless there is one. Without it, the execution was cancelled or has panicked.
     pub(crate) fn set(&mut self, result: ExecutionResult) {
         if let Some(counted) = self.0.as_mut().filter(|counted| counted.result == Some(ExecutionResult::Abandoned)) {

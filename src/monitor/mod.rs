@@ -53,7 +53,7 @@ mod span;
 mod trace_id;
 
 #[cfg(all(feature = "__monitor", feature = "redis"))]
-pub(crate) use self::backend::exchange;
+pub(crate) use self::backend::time_round_trip;
 #[cfg(feature = "redis")]
 pub(crate) use self::backend::{BackendMonitor, ConnectionMonitor, NearMonitor};
 #[cfg(all(feature = "__monitor", not(feature = "admin")))]
@@ -66,7 +66,7 @@ pub(crate) use self::silent::*;
 pub(crate) const IS_ENABLED: bool = cfg!(feature = "__monitor");
 
 #[cfg(feature = "__monitor")]
-pub(crate) use self::layer::{Claim, Execution, Monitor, Request};
+pub(crate) use self::layer::{Claim, Monitor, MonitoredExecution, MonitoredRequest};
 pub use self::trace_id::TraceId;
 #[cfg(feature = "admin")]
 pub(crate) use self::{

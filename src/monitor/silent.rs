@@ -15,10 +15,10 @@ use crate::key::Key;
 pub(crate) struct Monitor(());
 
 #[derive(Debug)]
-pub(crate) struct Request;
+pub(crate) struct MonitoredRequest;
 
 #[derive(Debug)]
-pub(crate) struct Execution;
+pub(crate) struct MonitoredExecution;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Claim(());
@@ -40,12 +40,12 @@ impl Monitor {
         ""
     }
 
-    pub(crate) fn request<'a>(&self, _: impl FnOnce() -> &'a str) -> Request {
-        Request
+    pub(crate) fn request<'a>(&self, _: impl FnOnce() -> &'a str) -> MonitoredRequest {
+        MonitoredRequest
     }
 
-    pub(crate) fn execution<'a>(&self, _: impl FnOnce() -> &'a str, _: Option<&Key>) -> Execution {
-        Execution
+    pub(crate) fn execution<'a>(&self, _: impl FnOnce() -> &'a str, _: Option<&Key>) -> MonitoredExecution {
+        MonitoredExecution
     }
 
     pub(crate) fn local_hit(&self, _: impl FnOnce() -> Instant) {}
@@ -62,7 +62,7 @@ impl Monitor {
     pub(crate) fn not_cached(&self, _: &Target, _: impl FnOnce() -> (&'static str, Option<String>)) {}
 }
 
-impl Request {
+impl MonitoredRequest {
     pub(crate) fn set(&mut self, _: impl FnOnce() -> RequestOutcome) {}
     pub(crate) fn set_header(&mut self, _: impl FnOnce() -> Option<String>) {}
     pub(crate) fn record(&self) {}
@@ -71,14 +71,14 @@ impl Request {
         Instant::now()
     }
 
-    pub(crate) fn call_alone(&mut self, _: &'static str) -> Execution {
-        Execution
+    pub(crate) fn call_alone(&mut self, _: &'static str) -> MonitoredExecution {
+        MonitoredExecution
     }
 
     pub(crate) fn delegate(&mut self) {}
 }
 
-impl Execution {
+impl MonitoredExecution {
     pub(crate) fn set(&mut self, _: ExecutionResult) {}
 
     pub(crate) fn claim(&self) -> Claim {
@@ -93,6 +93,10 @@ impl Execution {
 }
 
 #[cfg(feature = "redis")]
-pub(crate) fn exchange<T, F: Future<Output = T>>(_: &'static str, answer: F, _: impl Fn(&T) -> &'static str) -> F {
+pub(crate) fn time_round_trip<T, F: Future<Output = T>>(
+    _: &'static str,
+    answer: F,
+    _: impl Fn(&T) -> &'static str,
+) -> F {
     answer
 }

@@ -58,14 +58,14 @@ async fn read(world: Shared, cache: Arc<NearCache>, key: Key) {
             world.hits[usize::from(is_old)] += 1;
             continue;
         }
-        let exchange = cache.start(&key);
+        let near_read = cache.start(&key);
         pause(&world, 100).await;
         let version = world.borrow().replaced.len();
         pause(&world, 100).await;
         let lifetimes = Lifetimes { fresh: TIME, ..Lifetimes::default() };
         let (fence, payload) = (Fence(1), Bytes::from(version.to_string()));
         let (age, cost, trace, tags) = (Duration::ZERO, Duration::ZERO, None, Tags::default());
-        cache.keep(&key, exchange, &Found { fence, age, lifetimes, cost, trace, tags, payload });
+        cache.keep(&key, near_read, &Found { fence, age, lifetimes, cost, trace, tags, payload });
     }
 }
 

@@ -19,7 +19,7 @@ use crate::{
         transport::Sent,
     },
     key::Key,
-    monitor::exchange,
+    monitor::time_round_trip,
 };
 
 impl AttemptStore for Redis {
@@ -36,7 +36,7 @@ impl AttemptStore for Redis {
         };
         let applied =
             async move { Ok(on_server!(self.0.route(key), |server| server.apply_attempt(key, operation, retention))?) };
-        Box::pin(exchange(name, applied, label))
+        Box::pin(time_round_trip(name, applied, label))
     }
 }
 

@@ -201,7 +201,7 @@ impl Client {
         if purges.head.is_some() {
             return self.copy_purges().await;
         }
-        if purges.is_outdated(purges.signs()) {
+        if purges.is_outdated(purges.gaps()) {
             Box::pin(self.briefly(self.copy_purges())).await;
         }
         Ok(())
@@ -217,30 +217,30 @@ impl Client {
 
     /// Compares the copy with the list, and completes it.
     pub(super) async fn compare_purges(self: &Arc<Self>) -> Result<(), Failure> {
-        let signs = self.local.purges.signs();
+        let gaps = self.local.purges.gaps();
         let mut read = redis::cmd("GET");
         read.arg(&self.local.names.purges()[0]);
         let head = on_server!(self.route_to_purges(), |server| server.commands.command(&read))?;
-        self.local.purges.compare(body(head), signs);
+        self.local.purges.compare(body(head), gaps);
         self.copy_purges().await
     }
 
     /// Copies the purges that this process has missed.
     pub(super) async fn copy_purges(self: &Arc<Self>) -> Result<(), Failure> {
-        let signs = self.local.purges.signs();
-        if !self.local.purges.is_outdated(signs) {
+        let gaps = self.local.purges.gaps();
+        if !self.local.purges.is_outdated(gaps) {
             return Ok(());
         }
         let client = Arc::clone(self);
-        in_task(async move { client.copy_missing_purges(signs).await }).await
+        in_task(async move { client.copy_missing_purges(gaps).await }).await
     }
 
-    /// Copies all purges that were known at this number of signs, or skips them if they are more than a page.
+    /// Copies the purges that the first `needed` gaps may have hidden, or skips them if they are more than a page.
     async fn copy_missing_purges(&self, needed: u64) -> Result<(), Failure> {
         let purges = &self.local.purges;
-        let _turn = purges.turn.lock().await;
+        let _turn = purges.sync_lock.lock().await;
         while purges.is_outdated(needed) {
-            let signs = purges.signs();
+            let gaps = purges.gaps();
             let (page, last) = self.page_of_purges(purges.last()).await?;
             purges.known.change(|list| {
                 list.apply(&page);
@@ -249,7 +249,7 @@ impl Client {
                 }
             });
             // Other callers wait until now.
-            purges.handled.fetch_max(signs, Ordering::AcqRel);
+            purges.synced_gaps.fetch_max(gaps, Ordering::AcqRel);
         }
         Ok(())
     }
@@ -257,7 +257,7 @@ impl Client {
     /// Copies the skipped purges that are later than a result.
     async fn fetch_skipped_purges(&self, tags: &Tags) -> Result<(), Failure> {
         let purges = &self.local.purges;
-        let _turn = purges.older_turn.lock().await;
+        let _turn = purges.skipped_lock.lock().await;
         if let Some(until) = purges.known.read(|list| list.lacks(tags).then(|| list.skipped())) {
             self.copy_purges_between(tags.last_purge, until).await?;
             purges.known.change(|list| list.has_fetched(tags.last_purge, until));

@@ -12,7 +12,7 @@ use crate::{
         transport::Transport,
     },
     key::Key,
-    monitor::exchange,
+    monitor::time_round_trip,
 };
 
 /// The Redis backend, shared by all replicas of an application.
@@ -127,7 +127,7 @@ impl Backend for Redis {
 
     fn at_hand(&self, key: &Key) -> Option<AtHand> {
         let Local { near, purges, .. } = &self.0.local;
-        near.as_ref()?.get(key, &purges.known).filter(|_| !purges.is_outdated(purges.signs()))
+        near.as_ref()?.get(key, &purges.known).filter(|_| !purges.is_outdated(purges.gaps()))
     }
 
     fn is_known_fresh(&self, key: &Key) -> bool {
@@ -143,24 +143,24 @@ impl Backend for Redis {
 
     async fn begin(&self, key: &Key, begin: Begin) -> Result<Begun, BackendError> {
         let begin = async {
-            let exchange = self.0.local.start(key);
+            let near_read = self.0.local.start_near_read(key);
             let begun = self.0.begin(key, begin).await?;
             if let Begun::Hit(found) | Begun::Stale(found) = &begun {
-                self.0.local.keep(key, exchange, Some(found));
+                self.0.local.keep_near_copy(key, near_read, Some(found));
             }
             Ok(begun)
         };
-        exchange("begin", begin, label).await
+        time_round_trip("begin", begin, label).await
     }
 
     async fn renew(&self, key: &Key, owner: Owner, lease: Duration) -> Result<Renewed, BackendError> {
-        exchange("renew", self.0.renew(key, owner, lease, false), label).await
+        time_round_trip("renew", self.0.renew(key, owner, lease, false), label).await
     }
 
     async fn renew_soon(&self, key: &Key, owner: Owner, lease: Duration) -> Result<Renewed, BackendError> {
         // The renewal is sent after a third of the lease.
         let may_wait = self.0.has_many_flights() && lease > 5 * LINGER;
-        exchange("renew", self.0.renew(key, owner, lease, may_wait), label).await
+        time_round_trip("renew", self.0.renew(key, owner, lease, may_wait), label).await
     }
 
     fn keep_lease(&self, key: &Key, owner: Owner, lease: Duration, limit: Duration) -> Option<KeptLease> {
@@ -196,7 +196,7 @@ impl Backend for Redis {
     ) -> Result<Completed, BackendError> {
         self.0.set_last_purge(&mut record);
         let sent = Instant::now();
-        exchange(
+        time_round_trip(
             "complete",
             async { Ok(on_server!(self.0.route(key), |server| server.complete(key, owner, fence, &record, sent))?) },
             label,
@@ -205,18 +205,19 @@ impl Backend for Redis {
     }
 
     async fn abort(&self, key: &Key, owner: Owner, reason: Reason) -> Result<(), BackendError> {
-        let _change = matches!(reason, Reason::Uncacheable(result) if result.evicts).then(|| self.0.local.change(key));
-        exchange("abort", self.0.abort(key, owner, reason), label).await
+        let _change = matches!(reason, Reason::Uncacheable(result) if result.evicts)
+            .then(|| self.0.local.invalidate_near_copies(key));
+        time_round_trip("abort", self.0.abort(key, owner, reason), label).await
     }
 
     async fn hand_over(&self, key: &Key, owner: Owner, handover: Handover) -> Result<bool, BackendError> {
         let send = async { Ok(on_server!(self.0.route(key), |server| server.hand_over(key, owner, &handover))?) };
-        exchange(if matches!(handover, Handover::Running(_)) { "renew" } else { "complete" }, send, label).await
+        time_round_trip(if matches!(handover, Handover::Running(_)) { "renew" } else { "complete" }, send, label).await
     }
 
     async fn follow_superseded(&self, key: &Key, fence: Fence) -> Result<Option<Superseded>, BackendError> {
         let follow = async { Ok(on_server!(self.0.route(key), |server| server.follow_superseded(key, fence))?) };
-        exchange("begin", follow, label).await
+        time_round_trip("begin", follow, label).await
     }
 
     fn transport(&self) -> Option<Arc<dyn Transport>> {
@@ -246,17 +247,17 @@ impl Backend for Redis {
     }
 
     async fn invalidate(&self, key: &Key) -> Result<(), BackendError> {
-        let _change = self.0.local.change(key);
+        let _change = self.0.local.invalidate_near_copies(key);
         let invalidate = async {
             let write = self.0.recent_writes.start();
             write.invalidated(key, on_server!(self.0.route(key), |server| server.invalidate(key, None))?);
             Ok(())
         };
-        exchange("invalidate", invalidate, label).await
+        time_round_trip("invalidate", invalidate, label).await
     }
 
     async fn put(&self, key: &Key, mut record: Record) -> Result<(), BackendError> {
-        let _change = self.0.local.change(key);
+        let _change = self.0.local.invalidate_near_copies(key);
         let put = async {
             self.0.copy_purges_for_any_key().await?;
             self.0.set_last_purge(&mut record);
@@ -264,21 +265,21 @@ impl Backend for Redis {
             write.invalidated(key, on_server!(self.0.route(key), |server| server.put(key, &record))?);
             Ok(())
         };
-        exchange("put", put, label).await
+        time_round_trip("put", put, label).await
     }
 
     async fn get(&self, key: &Key) -> Result<Option<Found>, BackendError> {
         let read = async {
-            let exchange = self.0.local.start(key);
+            let near_read = self.0.local.start_near_read(key);
             let found = on_server!(self.0.route(key), |server| server.get(key))?;
             let found = self.0.unless_purged(key, found).await?;
-            self.0.local.keep(key, exchange, found.as_ref());
+            self.0.local.keep_near_copy(key, near_read, found.as_ref());
             Ok(found)
         };
-        exchange("get", read, label).await
+        time_round_trip("get", read, label).await
     }
 
     async fn purge(&self, purge: Purge) -> Result<(), BackendError> {
-        exchange("purge", async { Ok(self.0.purge(&purge).await?) }, label).await
+        time_round_trip("purge", async { Ok(self.0.purge(&purge).await?) }, label).await
     }
 }

@@ -15,7 +15,7 @@ use crate::{
     backend::{
         Found, Watches,
         lock::LockMessage,
-        near_cache::{Change, Exchange, NearCache},
+        near_cache::{Change, NearCache, NearRead},
         transport::Ports,
     },
     key::Key,
@@ -53,19 +53,19 @@ pub(super) struct Local {
 
 impl Local {
     /// Call this before a record is read or written whose copy may be kept.
-    pub(super) fn start(&self, key: &Key) -> Option<Exchange> {
+    pub(super) fn start_near_read(&self, key: &Key) -> Option<NearRead> {
         self.near.as_ref().map(|near| near.start(key))
     }
 
     /// Keeps a copy of a record, if there is a near cache.
-    pub(super) fn keep(&self, key: &Key, exchange: Option<Exchange>, found: Option<&Found>) {
-        if let (Some(near), Some(exchange), Some(found)) = (&self.near, exchange, found) {
-            near.keep(key, exchange, found);
+    pub(super) fn keep_near_copy(&self, key: &Key, near_read: Option<NearRead>, found: Option<&Found>) {
+        if let (Some(near), Some(near_read), Some(found)) = (&self.near, near_read, found) {
+            near.keep(key, near_read, found);
         }
     }
 
     /// Ends the copies of a record and its variants, now and when the returned value is dropped.
-    pub(super) fn change(&self, key: &Key) -> Option<Change<'_>> {
+    pub(super) fn invalidate_near_copies(&self, key: &Key) -> Option<Change<'_>> {
         self.near.as_deref().map(|near| Change::start(near, key))
     }
 }

@@ -216,28 +216,28 @@ impl Server {
         let mut lifetime = redis::cmd("PTTL");
         lifetime.arg(&name);
         let purges = &self.local.purges;
-        let read_floor = self.read_floor(key);
+        let read_epoch = self.read_epoch(key);
         let read = purges.read_with(&name);
         for _ in 0..ATTEMPTS {
-            let signs = purges.signs();
+            let gaps = purges.gaps();
             // The lifetime is read first: a record that is replaced in between seems older than it is, never younger.
-            let (left, reply, floor) = match &read_floor {
+            let (left, reply, epoch) = match &read_epoch {
                 None => {
                     let [left, reply] = connection.reads([lifetime.clone(), read.clone()]).await?;
                     (left, reply, Fence::NONE)
                 }
-                Some(read_floor) => {
-                    let reads = [lifetime.clone(), read.clone(), read_floor.clone()];
-                    let [left, reply, floor] = connection.reads(reads).await?;
-                    (left, reply, floor_of(floor))
+                Some(read_epoch) => {
+                    let reads = [lifetime.clone(), read.clone(), read_epoch.clone()];
+                    let [left, reply, epoch] = connection.reads(reads).await?;
+                    (left, reply, epoch_in(epoch))
                 }
             };
 
-            let record = purges.record_in(reply, signs);
+            let record = purges.record_in(reply, gaps);
             let Value::Int(left @ 0..) = left else { return Ok(None) };
             let left = Duration::from_millis(left.unsigned_abs());
             let found = body(record).and_then(|body| record::decode(body)?.of(key));
-            let Some(found) = found.filter(|found| found.fence > floor) else { return Ok(None) };
+            let Some(found) = found.filter(|found| found.fence > epoch) else { return Ok(None) };
             // A remaining lifetime above the total one belongs to the record that was replaced.
             if let Some(age) = found.lifetimes.keep.checked_sub(left) {
                 return Ok(Some(Found { age, ..found }));
@@ -246,10 +246,10 @@ impl Server {
         Ok(None)
     }
 
-    /// Returns the command that reads the floor of a variant: records with a fence up to it are invalidated.
+    /// Returns the command that reads the variant epoch of a key: records with a fence up to it are invalidated.
     ///
     /// It must follow the read of the record, so that an invalidation between the two is noticed.
-    pub(super) fn read_floor(&self, key: &Key) -> Option<Cmd> {
+    pub(super) fn read_epoch(&self, key: &Key) -> Option<Cmd> {
         let family = self.local.names.family(key)?;
         let mut command = redis::cmd("HGET");
         command.arg(family).arg("v");
@@ -271,10 +271,10 @@ impl Server {
     }
 }
 
-/// Returns the floor in a reply. Without a floor, all records of the variants are invalidated.
-pub(super) fn floor_of(reply: Value) -> Fence {
-    let floor = body(reply).and_then(|digits| str::from_utf8(&digits).ok()?.parse().ok());
-    floor.map_or(Fence(u64::MAX), Fence)
+/// Returns the variant epoch in a reply. Without one, all records of the variants are invalidated.
+pub(super) fn epoch_in(reply: Value) -> Fence {
+    let epoch = body(reply).and_then(|digits| str::from_utf8(&digits).ok()?.parse().ok());
+    epoch.map_or(Fence(u64::MAX), Fence)
 }
 
 /// A record as `begin.lua` saw it.
@@ -338,9 +338,9 @@ impl Server {
             let call = ScriptCall { script: &script::BEGIN, keys, family, args };
 
             let sent = Instant::now();
-            let signs = purges.signs();
+            let gaps = purges.gaps();
             let (reply, body) = connection.call(None, &call, read.as_ref()).await?;
-            let body = if read.is_some() { purges.record_in(body, signs) } else { body };
+            let body = if read.is_some() { purges.record_in(body, gaps) } else { body };
 
             if let Value::Int(_) = reply {
                 // The usual lead is a bare fence, because an array costs Redis more to convert.
@@ -401,7 +401,7 @@ impl Server {
         record: &Record,
         sent: Instant,
     ) -> Result<Completed, Failure> {
-        let exchange = self.local.start(key);
+        let near_read = self.local.start_near_read(key);
         let hex = hex(&owner.0.to_be_bytes());
         let fence_digits = fence.0.to_string();
         let server_time = self.clock.at(sent).to_string();
@@ -436,7 +436,7 @@ impl Server {
             STORED => {
                 let Record { lifetimes, cost, trace, tags, payload } = record.clone();
                 let found = Found { fence, age: Duration::ZERO, lifetimes, cost, trace, tags, payload };
-                self.local.keep(key, exchange, Some(&found));
+                self.local.keep_near_copy(key, near_read, Some(&found));
 
                 let fresh_until = sent + Duration::from_millis(record::millis(record.lifetimes.fresh));
                 let size = record::encoded_len(record);

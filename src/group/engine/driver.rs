@@ -24,7 +24,7 @@ use super::{
     nesting::LedKeys,
     outage::{Copies, FlightCopies},
     purges::Purges,
-    store_client::{EXTENSION, Request, StoreClient, StoreReply},
+    store_client::{EXTENSION, StoreClient, StoreFuture, StoreReply},
     table::Table,
 };
 use crate::{
@@ -56,7 +56,7 @@ pub(super) struct Driver<T: Clone + Send + Sync + 'static> {
     /// The last purge after the first answer to a begin. No later one was acknowledged before this flight existed.
     first_purges: Option<PurgeNumber>,
     /// Each with the last caller for whom it asks for the purges.
-    requests: Vec<(Request<T>, Option<CallerId>)>,
+    requests: Vec<(StoreFuture<T>, Option<CallerId>)>,
     watch: Option<Watch>,
     timer: PatientTimer,
     /// Callers wait for the store until then in any case.
@@ -473,10 +473,10 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
                     self.store.timing.first_lease = leases.max().unwrap_or(first.first_lease);
                     state.flight.set_timing(now(), self.store.timing);
                 }
-                Action::Confirm(output, state.unsure_of_purges())
+                Action::Confirming(output, state.unsure_of_purges())
             }
-            Output::Renew { .. } | Output::Complete { .. } => Action::Confirm(output, state.unsure_of_purges()),
-            output => Action::Other(output),
+            Output::Renew { .. } | Output::Complete { .. } => Action::Confirming(output, state.unsure_of_purges()),
+            output => Action::Command(output),
         };
         actions.push(action);
     }
@@ -650,12 +650,12 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
                 });
                 return;
             }
-            Action::Other(Output::Cancel) => {
+            Action::Command(Output::Cancel) => {
                 return self.executions.drain(..).for_each(|execution| execution.task.abort());
             }
-            Action::Other(Output::Release) => return self.release_outrun(),
-            Action::Other(Output::LeaveTable) => return self.table.remove(&self.flight),
-            Action::Confirm(command, last_caller) => {
+            Action::Command(Output::Release) => return self.release_outrun(),
+            Action::Command(Output::LeaveTable) => return self.table.remove(&self.flight),
+            Action::Confirming(command, last_caller) => {
                 // A begin that reads a record reads the purges with it.
                 let reads_purges = matches!(command, Output::Begin { expects_record: true, .. });
                 let check = match command {
@@ -672,13 +672,13 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
                 let asks = last_caller.is_some() && !reads_purges;
                 (if asks { self.store.with_purges(request) } else { request }, last_caller)
             }
-            Action::Other(command) => (self.request(command), None),
+            Action::Command(command) => (self.request(command), None),
         };
         self.requests.push(request);
     }
 
     /// Returns the request to the store for a command.
-    fn request(&mut self, command: Output) -> Request<T> {
+    fn request(&mut self, command: Output) -> StoreFuture<T> {
         let ended = || self.results.ended.as_ref().expect("only the result of ended work is sent");
         match command {
             Output::Begin { attempt, followed, expects_record, is_superseded } => {
@@ -812,10 +812,10 @@ enum Action<T> {
     /// Look for a copy in the cache for outages, which may spare the queued work.
     Recall,
     /// A command that can confirm callers. It also asks for the purges, if they are unknown for the callers up to this one.
-    Confirm(Output, Option<CallerId>),
+    Confirming(Output, Option<CallerId>),
     /// Callers wait from now on.
     Wait(Vec<CallerSpan>),
-    Other(Output),
+    Command(Output),
 }
 
 /// The next step of queued work.

@@ -68,7 +68,7 @@ use crate::{
 const FIRST_LEASE: Duration = Duration::from_millis(750);
 
 /// If a leader or the store fails, followers wait for less than a second longer than for the work.
-const TRUST: Duration = Duration::from_millis(800);
+const MAX_LEADER_SILENCE: Duration = Duration::from_millis(800);
 
 /// Coalesces work by key, within this process and across replicas. Clones share everything.
 pub(crate) struct Engine<T> {
@@ -362,7 +362,7 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
             lease,
             // A job must not run twice, even if its process is paused for a moment.
             first_lease: if options.strict { lease } else { lease.min(FIRST_LEASE) },
-            trust: TRUST,
+            trust: MAX_LEADER_SILENCE,
             budget: self.backend.budget(),
             max_work: options.max_work,
             detached: DETACHED,

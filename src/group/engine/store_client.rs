@@ -33,7 +33,7 @@ const UNENCODABLE: Uncacheable = Uncacheable { ttl: Duration::from_secs(1), wait
 pub(super) const EXTENSION: Duration = Duration::from_millis(15);
 
 /// A request that is being sent.
-pub(super) type Request<T> = Pin<Box<dyn Future<Output = StoreReply<T>> + Send>>;
+pub(super) type StoreFuture<T> = Pin<Box<dyn Future<Output = StoreReply<T>> + Send>>;
 
 /// Sends the requests of one flight.
 pub(super) struct StoreClient<T> {
@@ -158,7 +158,7 @@ impl<T: Send + 'static> StoreClient<T> {
         expects_record: bool,
         spares_stale: bool,
         asked_lease: Arc<AskedLease>,
-    ) -> Request<T> {
+    ) -> StoreFuture<T> {
         let backend = Arc::clone(&self.backend);
         let codec = Arc::clone(&self.codec);
         let key = self.key.clone();
@@ -263,7 +263,7 @@ impl<T: Send + 'static> StoreClient<T> {
     }
 
     /// Asks for the result of the superseded flight with this fence, and sends `begin` if there will be none.
-    pub(super) fn follow_superseded(&self, attempt: Attempt, fence: Fence, begin: Request<T>) -> Request<T> {
+    pub(super) fn follow_superseded(&self, attempt: Attempt, fence: Fence, begin: StoreFuture<T>) -> StoreFuture<T> {
         let backend = Arc::clone(&self.backend);
         let codec = Arc::clone(&self.codec);
         let key = self.key.clone();
@@ -284,7 +284,7 @@ impl<T: Send + 'static> StoreClient<T> {
     }
 
     /// Asks whether the flight with this fence still runs, and sends `begin` unless that is certain.
-    pub(super) fn check_leader(&self, attempt: Attempt, fence: Fence, begin: Request<T>) -> Request<T> {
+    pub(super) fn check_leader(&self, attempt: Attempt, fence: Fence, begin: StoreFuture<T>) -> StoreFuture<T> {
         let backend = Arc::clone(&self.backend);
         let key = self.key.clone();
         let last = self.leader.clone();
@@ -302,7 +302,7 @@ impl<T: Send + 'static> StoreClient<T> {
     }
 
     /// Asks for the purges in the same round trip as `request`.
-    pub(super) fn with_purges(&self, request: Request<T>) -> Request<T> {
+    pub(super) fn with_purges(&self, request: StoreFuture<T>) -> StoreFuture<T> {
         let backend = Arc::clone(&self.backend);
         Box::pin(async move { tokio::join!(request, backend.sync_purges()).0 })
     }
@@ -314,7 +314,7 @@ impl<T: Send + 'static> StoreClient<T> {
         asked: Joins,
         is_urgent: bool,
         asked_lease: Arc<AskedLease>,
-    ) -> Request<T> {
+    ) -> StoreFuture<T> {
         let backend = Arc::clone(&self.backend);
         let key = self.key.clone();
         let owner = self.owner(attempt);
@@ -334,7 +334,7 @@ impl<T: Send + 'static> StoreClient<T> {
     }
 
     /// Tells the replicas that followed superseded work that it still runs.
-    pub(super) fn keep_followers(&self, attempt: Attempt) -> Request<T> {
+    pub(super) fn keep_followers(&self, attempt: Attempt) -> StoreFuture<T> {
         let backend = Arc::clone(&self.backend);
         let key = self.key.clone();
         let owner = self.owner(attempt);
@@ -343,7 +343,7 @@ impl<T: Send + 'static> StoreClient<T> {
     }
 
     /// Sends the result of superseded work to the replicas that followed it.
-    pub(super) fn hand_over(&self, attempt: Attempt, fence: Fence, ended: &Ended<T>) -> Request<T> {
+    pub(super) fn hand_over(&self, attempt: Attempt, fence: Fence, ended: &Ended<T>) -> StoreFuture<T> {
         let Some(record) = self.record(ended, Lifetimes::default()) else { return self.give_back(attempt) };
         let backend = Arc::clone(&self.backend);
         let key = self.key.clone();
@@ -358,7 +358,7 @@ impl<T: Send + 'static> StoreClient<T> {
     }
 
     /// Ends the flight without a result.
-    pub(super) fn abort(&self, attempt: Attempt, reason: Reason) -> Request<T> {
+    pub(super) fn abort(&self, attempt: Attempt, reason: Reason) -> StoreFuture<T> {
         let backend = Arc::clone(&self.backend);
         let key = self.key.clone();
         let owner = self.owner(attempt);
@@ -366,7 +366,7 @@ impl<T: Send + 'static> StoreClient<T> {
     }
 
     /// Gives back a lease that no work uses. Repeats it as long as the lease may hold up other replicas.
-    pub(super) fn give_back(&self, attempt: Attempt) -> Request<T> {
+    pub(super) fn give_back(&self, attempt: Attempt) -> StoreFuture<T> {
         let backend = Arc::clone(&self.backend);
         let key = self.key.clone();
         let owner = self.owner(attempt);
@@ -389,7 +389,7 @@ impl<T: Send + 'static> StoreClient<T> {
         fence: Fence,
         ended: &Ended<T>,
         lifetimes: Lifetimes,
-    ) -> Request<T> {
+    ) -> StoreFuture<T> {
         let backend = Arc::clone(&self.backend);
         let key = self.key.clone();
         let owner = self.owner(attempt);

@@ -135,7 +135,7 @@ impl<T> Table<T> {
             is_undecided = state.flight.is_undecided();
             let caller = state.add(waiter);
             let strict = options.strict;
-            let within = options.within;
+            let within = options.ancestors;
             (Ok(caller), Some(Input::Join { caller, strict, within, rejoins }))
         });
         drop(shard);

@@ -20,10 +20,10 @@ use crate::{
         nesting::offer_count,
         outcome::{BypassReason, Outcome, insert_outcome},
         request::{classify::header_with_reason, conditions::RequestConditions, target::head_of},
-        respond::{confirm, overloaded, replay, with_outcome},
+        respond::{not_modified_if_matches, overloaded, replay, with_outcome},
         response::{cache_status::Forwarded, stored::StoredResponse},
     },
-    monitor::{ExecutionResult, Request as MonitoredRequest, RequestOutcome},
+    monitor::{ExecutionResult, MonitoredRequest, RequestOutcome},
 };
 
 /// Sends a request to an inner layer, which decides about it.
@@ -143,7 +143,7 @@ where
     if let Some(cache_status) = &config.cache_status {
         cache_status.append(response.headers_mut(), outcome, Duration::ZERO, forwarded);
     }
-    Ok(confirm(conditions, with_outcome(response, outcome, Duration::ZERO, None), SystemTime::now))
+    Ok(not_modified_if_matches(conditions, with_outcome(response, outcome, Duration::ZERO, None), SystemTime::now))
 }
 
 /// Calls the inner service, and counts the call.

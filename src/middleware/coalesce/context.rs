@@ -191,7 +191,7 @@ impl Context {
     }
 
     /// Returns whether another body of the maximum size might not fit into the buffers. A single body always fits.
-    pub(crate) fn is_crowded(&self) -> bool {
+    pub(crate) fn buffers_are_full(&self) -> bool {
         let used = self.storage.recorded.used();
         let limits = &self.config.limits;
         used > 0 && (used as u64).saturating_add(limits.max_body) > limits.max_buffered as u64
@@ -241,13 +241,13 @@ mod tests {
     /// Fails if requests are refused although a body of `max_body` fits, or accepted although it does not.
     #[test]
     fn buffers_are_crowded_if_another_body_may_not_fit() {
-        for (max_body, max_buffered, used, is_crowded) in
+        for (max_body, max_buffered, used, buffers_are_full) in
             [(4, 10, 0, false), (4, 10, 6, false), (4, 10, 7, true), (9, 4, 0, false), (9, 4, 1, true)]
         {
             let context = context(Memory::new(), Limits::new().max_body(max_body).max_buffered(max_buffered));
             let mut held = context.storage.recorded.hold();
             assert!(used == 0 || held.grow(used, max_buffered));
-            assert_eq!(context.is_crowded(), is_crowded, "{max_body}, {max_buffered}, {used}");
+            assert_eq!(context.buffers_are_full(), buffers_are_full, "{max_body}, {max_buffered}, {used}");
         }
     }
 

@@ -20,17 +20,17 @@ use crate::{
     key::Key,
     middleware::{
         body::response_body::ResponseBody,
-        nesting::flights,
+        nesting::ancestor_flights,
         outcome::{BypassReason, Outcome},
         request::{
             conditions::RequestConditions,
             target::{head_of, original_path},
         },
-        respond::{confirm, shared, with_outcome},
+        respond::{not_modified_if_matches, stored_to_response, with_outcome},
         response::stored::StoredResponse,
         warm_up::WarmUpRequest,
     },
-    monitor::Request as MonitoredRequest,
+    monitor::MonitoredRequest,
 };
 
 /// One step of a request.
@@ -80,16 +80,17 @@ where
         if let Some(cache_status) = &config.cache_status {
             cache_status.append(response.headers_mut(), outcome, fresh, forwarded);
         }
-        Ok(Step::Reply(Box::new(confirm(conditions, response, SystemTime::now))))
+        Ok(Step::Reply(Box::new(not_modified_if_matches(conditions, response, SystemTime::now))))
     };
-    let within = flights(call.request.headers(), base);
+    let ancestors = ancestor_flights(call.request.headers(), base);
     let warm_up = WarmUpRequest::of(&call.request);
     let pending = Arc::new(PendingRequest::new(call));
-    let mut work = lead(Arc::clone(context), key.clone(), Arc::clone(&pending), conditions.has_credentials, sender);
+    let mut work =
+        leader_work(Arc::clone(context), key.clone(), Arc::clone(&pending), conditions.has_credentials, sender);
     if let Some(scope) = &config.scope {
         work = scope.around(work);
     }
-    let mut options = Options { within, hosts_work: true, takes_offers: true, ..config.options(start) };
+    let mut options = Options { ancestors, hosts_work: true, takes_offers: true, ..config.options(start) };
     if warm_up.is_some() {
         (work, options) = WarmUpRequest::restrict(work, options);
     }
@@ -102,7 +103,7 @@ where
                 }
                 let response =
                     OwnRequest { context: Arc::clone(context), key, options, pending, receiver }.follow(stream, 0);
-                return Ok(Step::Reply(Box::new(confirm(conditions, response, SystemTime::now))));
+                return Ok(Step::Reply(Box::new(not_modified_if_matches(conditions, response, SystemTime::now))));
             }
             Err(answered) => answered,
         },
@@ -121,7 +122,11 @@ where
                 if stored.freshness().is_always_validated {
                     return Ok(Step::Validate(pending.reclaim(), stored));
                 }
-                return Ok(Step::Reply(Box::new(confirm(conditions, shared(config, stored, source), SystemTime::now))));
+                return Ok(Step::Reply(Box::new(not_modified_if_matches(
+                    conditions,
+                    stored_to_response(config, stored, source),
+                    SystemTime::now,
+                ))));
             }
             pending.reclaim()
         }
@@ -159,7 +164,7 @@ where
 }
 
 /// Returns the work of a flight: sends the request if it leads.
-fn lead<S, B, R>(
+fn leader_work<S, B, R>(
     context: Arc<Context>,
     key: Key,
     pending: Arc<PendingRequest<S, B>>,

@@ -20,7 +20,7 @@ use crate::{
             response_body::ResponseBody,
             spool::reader::Reader,
         },
-        respond::shared,
+        respond::stored_to_response,
         response::stored::StoredResponse,
         stream::StreamHead,
     },
@@ -120,7 +120,7 @@ impl<S: Send + 'static, B: Send + 'static, R: InnerBody, E: Send + 'static> OwnR
     /// Returns the response with the body of a stream. `reruns` is the number of streams that have broken off for this request.
     pub(super) fn follow(self, stream: Stream, reruns: u8) -> Response<ResponseBody<R>> {
         let Stream { head, reader, source, work, waiter } = stream;
-        let response = shared::<R>(&self.context.config, head.clone(), source);
+        let response = stored_to_response::<R>(&self.context.config, head.clone(), source);
         let rerun: Rerun = Box::new(move || {
             let response = self.rerun(work, reruns + 1);
             Box::pin(async move { Some(response.await?.map(BodyExt::boxed_unsync)) })
@@ -144,7 +144,7 @@ impl<S: Send + 'static, B: Send + 'static, R: InnerBody, E: Send + 'static> OwnR
             let own = match answer {
                 Answer::Value(stored, source) => match (source, self.receiver.try_recv()) {
                     (Source::Led | Source::Uncoordinated(_), Ok(own)) => own,
-                    _ => return serves(&stored).then(|| shared(&context.config, stored, source)),
+                    _ => return serves(&stored).then(|| stored_to_response(&context.config, stored, source)),
                 },
                 Answer::Running(_) | Answer::NotShared => self.receiver.await.ok()?,
                 Answer::Uncoordinated(work, _) => {

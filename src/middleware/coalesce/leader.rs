@@ -38,7 +38,7 @@ use crate::{
         },
         warm_up::WarmUpRequest,
     },
-    monitor::{Execution, ExecutionResult},
+    monitor::{ExecutionResult, MonitoredExecution},
     semantics::{
         freshness::{Freshness, ResponseTime},
         grpc::response::is_server_failure,
@@ -61,7 +61,7 @@ impl Leader<'_> {
         start: Start<StoredResponse>,
         mut call: Box<Call<S, B>>,
         sender: ResponseSender<R, S::Error>,
-        execution: &mut Execution,
+        execution: &mut MonitoredExecution,
     ) -> WorkResult<StoredResponse>
     where
         S: Service<Request<B>, Response = Response<R>, Future: Send, Error: Send> + Send + 'static,
@@ -154,7 +154,7 @@ impl Leader<'_> {
         if let Some(cached) = &cached
             && cached.is_confirmed_by(&head)
         {
-            return Box::pin(self.renew(cached, &head, time, sender)).await;
+            return Box::pin(self.apply_not_modified(cached, &head, time, sender)).await;
         }
         self.repair(&mut head, time);
 
@@ -243,7 +243,7 @@ impl Leader<'_> {
         };
         let mut cacheability = self.cacheability(&head, time);
         let stream = self.as_stream(&head, &cacheability, audience.is_stream_call);
-        if let (Some(_), Some(limiter)) = (&stream, &self.context.config.limit) {
+        if let (Some(_), Some(limiter)) = (&stream, &self.context.config.limiter) {
             release_permit(limiter);
         }
         // Even if it ends at once, it must not be stored: a client would reconnect, and receive the finished stream again and again.
@@ -303,7 +303,7 @@ impl Leader<'_> {
             NewBody::Checked(checked) => {
                 let (body, recorded, verdict) = *checked;
                 send(sender, head, body, fresh_if(is_stored(&recorded, verdict)), forwarded);
-                return self.settle(recorded, verdict, stored, cacheability, replaces_cached);
+                return self.result_for_body(recorded, verdict, stored, cacheability, replaces_cached);
             }
         };
 
@@ -323,7 +323,7 @@ impl Leader<'_> {
         if is_large && (is_unshared || !self.context.space().has_room_for(least_length)) {
             send(sender, head, ResponseBody::untouched(body), Duration::ZERO, forwarded);
             let recorded = if is_unshared { Recorded::OverLimit } else { Recorded::NoRoom };
-            return self.settle(recorded, Verdict::Passed, stored, cacheability, replaces_cached);
+            return self.result_for_body(recorded, Verdict::Passed, stored, cacheability, replaces_cached);
         }
 
         let mut recording = Recording::new(config, &self.context.storage, body, length);
@@ -332,7 +332,7 @@ impl Leader<'_> {
         if let Some(recorded @ (Recorded::Complete(_) | Recorded::Broken)) = ended {
             let verdict = self.verdict(&head, &recorded);
             send(sender, head, body, fresh_if(is_stored(&recorded, verdict)), forwarded);
-            return self.settle(recorded, verdict, stored, cacheability, replaces_cached);
+            return self.result_for_body(recorded, verdict, stored, cacheability, replaces_cached);
         }
 
         let unchecked = is_checked.then(|| Box::new(head.clone()));
@@ -349,12 +349,12 @@ impl Leader<'_> {
                 }
                 WorkResult::Streamed
             }
-            recorded => self.settle(recorded, verdict, stored, cacheability, replaces_cached),
+            recorded => self.result_for_body(recorded, verdict, stored, cacheability, replaces_cached),
         }
     }
 
     /// Renews the cached response after a 304.
-    async fn renew<R: Body<Data = Bytes>, E>(
+    async fn apply_not_modified<R: Body<Data = Bytes>, E>(
         &self,
         cached: &Revalidation,
         head: &Parts,

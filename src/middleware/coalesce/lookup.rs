@@ -12,10 +12,10 @@ use crate::{
     key::Key,
     middleware::{
         body::response_body::ResponseBody,
-        nesting::flights,
+        nesting::ancestor_flights,
         outcome::BypassReason,
         request::conditions::RequestConditions,
-        respond::{confirm, from_cached_get, not_cached, shared},
+        respond::{from_cached_get, not_cached, not_modified_if_matches, stored_to_response},
         response::stored::StoredResponse,
     },
     semantics::{
@@ -69,7 +69,11 @@ pub(crate) enum CacheLookup {
 }
 
 /// Returns whether any fresh response answers a request, as for most. [`lookup`] is a large future, and moving it costs time.
-pub(crate) fn is_direct(context: &Context, conditions: &RequestConditions, headers: &HeaderMap) -> bool {
+pub(crate) fn accepts_any_fresh_response(
+    context: &Context,
+    conditions: &RequestConditions,
+    headers: &HeaderMap,
+) -> bool {
     !conditions.looks_first() && context.config.cache.request_directives(headers) == RequestDirectives::default()
 }
 
@@ -96,15 +100,15 @@ pub(crate) async fn lookup<R: Body<Data = Bytes>>(
     }
     // The response to a `HEAD` belongs to its URI, and never answers a `GET`.
     let base = if conditions.is_head { base.variant("HEAD") } else { base };
-    let is_crowded = context.is_crowded();
-    if is_crowded || directives != RequestDirectives::default() {
+    let buffers_are_full = context.buffers_are_full();
+    if buffers_are_full || directives != RequestDirectives::default() {
         match find(context, &base, headers, &directives).await {
             CacheLookup::Usable(stored, source) => {
-                let response = shared(&context.config, stored, source);
-                return Lookup::Reply(confirm(conditions, response, SystemTime::now));
+                let response = stored_to_response(&context.config, stored, source);
+                return Lookup::Reply(not_modified_if_matches(conditions, response, SystemTime::now));
             }
             CacheLookup::Refused => return Lookup::Bypass(BypassReason::Directive),
-            _ if is_crowded => return Lookup::Bypass(BypassReason::Overloaded),
+            _ if buffers_are_full => return Lookup::Bypass(BypassReason::Overloaded),
             CacheLookup::OnError(..) | CacheLookup::Nothing => {}
         }
     }
@@ -121,7 +125,9 @@ pub(crate) fn from_get<R: Body<Data = Bytes>>(
     found: CacheLookup,
     standby: &mut Standby<R>,
 ) -> Option<Response<ResponseBody<R>>> {
-    let answer = |stored, source| from_cached_get(conditions, shared(&context.config, stored, source), SystemTime::now);
+    let answer = |stored, source| {
+        from_cached_get(conditions, stored_to_response(&context.config, stored, source), SystemTime::now)
+    };
     let (stored, source, is_usable) = match found {
         CacheLookup::Usable(stored, source) => (stored, source, true),
         CacheLookup::OnError(stored, source) => (stored, source, false),
@@ -154,7 +160,7 @@ pub(crate) async fn find_response<R: Body<Data = Bytes>>(
         CacheLookup::OnError(stored, source) if context.config.limits.options.refuses_late => (stored, source),
         _ => return None,
     };
-    Some(confirm(conditions, shared(&context.config, stored, source), SystemTime::now))
+    Some(not_modified_if_matches(conditions, stored_to_response(&context.config, stored, source), SystemTime::now))
 }
 
 /// Finds the cached response for a request with these headers.
@@ -168,16 +174,16 @@ pub(crate) async fn find(
     let otherwise = if request.no_cache { CacheLookup::Refused } else { CacheLookup::Nothing };
     let found = match find_stored(context, base, headers).await {
         Ok(found) => found.map(|found| (found, false)),
-        Err(Unanswered) => find_outage_copy(context, base, headers).map(|found| (found, true)),
+        Err(BackendUnavailable) => find_outage_copy(context, base, headers).map(|found| (found, true)),
     };
     let Some((Hit { value, age, fence }, is_outage_copy)) = found else { return otherwise };
 
     let source = |stale| Source::stored(age, stale, is_outage_copy);
     match value.freshness().reuse(age, request) {
-        Reuse::Fresh if is_refreshed_by(&flights(headers, base), fence) => otherwise,
+        Reuse::Fresh if is_refreshed_by(&ancestor_flights(headers, base), fence) => otherwise,
         Reuse::Fresh => CacheLookup::Usable(value, source(false)),
         // A gateway that refreshes its own copy needs a new response.
-        Reuse::Stale if flights(headers, base) != Ancestors::default() => otherwise,
+        Reuse::Stale if ancestor_flights(headers, base) != Ancestors::default() => otherwise,
         Reuse::Stale => CacheLookup::Usable(value, source(true)),
         Reuse::IfError | Reuse::IfValidated => match value.freshness().reuse(age, &RequestDirectives::default()) {
             // A flight would answer with this response.
@@ -193,25 +199,27 @@ pub(crate) async fn find(
 }
 
 /// The backend has not answered in time.
-pub(crate) struct Unanswered;
+pub(crate) struct BackendUnavailable;
 
 /// Reads the variant for a request with these headers, within the time limit for the backend.
 pub(crate) async fn find_stored(
     context: &Context,
     base: &Key,
     headers: &HeaderMap,
-) -> Result<Option<Hit<StoredResponse>>, Unanswered> {
+) -> Result<Option<Hit<StoredResponse>>, BackendUnavailable> {
     let local = context.engine.reader.local(&context.variant_of(base, headers));
     if let Some(found) = local.filter(|found| found.value.serves(headers)) {
         return Ok(Some(found));
     }
     if context.engine.is_slow(base) {
-        return Err(Unanswered);
+        return Err(BackendUnavailable);
     }
     let find = async {
         for _ in 0..MAX_VARIANT_LOOKUPS {
             let key = context.variant_of(base, headers);
-            let Some(stored) = context.engine.get_at_any_age(&key).await.map_err(|_| Unanswered)? else { break };
+            let Some(stored) = context.engine.get_at_any_age(&key).await.map_err(|_| BackendUnavailable)? else {
+                break;
+            };
             if stored.value.serves(headers) {
                 return Ok(for_later_requests(stored));
             }
@@ -222,7 +230,7 @@ pub(crate) async fn find_stored(
         }
         Ok(None)
     };
-    context.engine.within_budget(base, find).await.unwrap_or(Err(Unanswered))
+    context.engine.within_budget(base, find).await.unwrap_or(Err(BackendUnavailable))
 }
 
 fn find_outage_copy(context: &Context, base: &Key, headers: &HeaderMap) -> Option<Hit<StoredResponse>> {

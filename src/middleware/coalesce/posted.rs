@@ -67,8 +67,13 @@ where
     let recording = async {
         let (body, recorded) = context.record_whole(body, length).await;
         let verdict = leader.verdict(&head, &recorded);
-        let result =
-            leader.settle(recorded, verdict, stored.with_tags(tags), Cacheability::Cacheable(freshness), false);
+        let result = leader.result_for_body(
+            recorded,
+            verdict,
+            stored.with_tags(tags),
+            Cacheability::Cacheable(freshness),
+            false,
+        );
         // A failure must not count against `GET` requests. An error means that one of them leads.
         let _ = sender.send(if matches!(result, WorkResult::Value { .. }) { result } else { WorkResult::Declined });
         body

@@ -91,7 +91,7 @@ impl Leader<'_> {
     }
 
     /// Decides what others receive of a response, now that its body has ended.
-    pub(super) fn settle(
+    pub(super) fn result_for_body(
         &self,
         recorded: Recorded,
         verdict: Verdict,

@@ -12,7 +12,7 @@ use super::{
     bypass::{bypass, delegate, validate},
     context::Context,
     flight::{Step, join_or_lead},
-    lookup::{Lookup, MAX_VARIANT_LOOKUPS, Standby, find_response, is_direct, lookup},
+    lookup::{Lookup, MAX_VARIANT_LOOKUPS, Standby, accepts_any_fresh_response, find_response, lookup},
     pending_request::Call,
 };
 use crate::{
@@ -21,14 +21,14 @@ use crate::{
     middleware::{
         body::response_body::ResponseBody,
         hit::{expects_remote_hit, remote_hit},
-        nesting::is_led_for,
+        nesting::is_inside_own_flight,
         outcome::BypassReason,
         request::conditions::RequestConditions,
         respond::refused,
         response::stored::StoredResponse,
         warm_up::WarmUpRequest,
     },
-    monitor::{Request as MonitoredRequest, RequestOutcome},
+    monitor::{MonitoredRequest, RequestOutcome},
 };
 
 /// Returns the response for a request with this key: a cached one, that of another request, or its own. It waits since `start`.
@@ -45,7 +45,7 @@ where
     B: Send + 'static,
     R: Body<Data = Bytes, Error: Into<BoxError> + Send + 'static> + Send + 'static,
 {
-    if is_led_for(call.request.extensions(), &key) {
+    if is_inside_own_flight(call.request.extensions(), &key) {
         // The same layer has counted it.
         monitored.delegate();
         return Box::pin(bypass(context, conditions, *call, BypassReason::Nested, start, monitored)).await;
@@ -54,7 +54,7 @@ where
         monitored.delegate();
         return Box::pin(delegate(conditions, *call)).await;
     }
-    if is_direct(context, &conditions, call.request.headers()) && !context.is_crowded() {
+    if accepts_any_fresh_response(context, &conditions, call.request.headers()) && !context.buffers_are_full() {
         return hit_or_flight(context, key, None, conditions, call, start, monitored).await;
     }
     Box::pin(after_lookup(context, key, conditions, call, start, monitored)).await
@@ -149,7 +149,8 @@ where
             monitored.set(|| RequestOutcome::Refused(reason.text()));
             return Ok(refused(reason));
         }
-        if reason == BypassReason::Overloaded || reason == BypassReason::WaitTimeout && context.config.limit.is_some() {
+        if reason == BypassReason::Overloaded || reason == BypassReason::WaitTimeout && context.config.limiter.is_some()
+        {
             // A cached response needs no room.
             let response = Box::pin(find_response(context, &base, &conditions, call.request.headers())).await;
             if let Some(response) = response {

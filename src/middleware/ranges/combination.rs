@@ -21,7 +21,7 @@ use crate::{
             context::Context,
             lookup::{CacheLookup, find},
         },
-        respond::shared,
+        respond::stored_to_response,
         response::stored::StoredResponse,
     },
     semantics::{
@@ -117,7 +117,7 @@ impl Combination {
     /// Returns the head of the newest part, as that of a hit.
     pub(super) fn cached_head<R: Body<Data = Bytes>>(&self, context: &Context) -> Parts {
         let (stored, source) = self.newest.clone();
-        shared::<R>(&context.config, stored, source).into_parts().0
+        stored_to_response::<R>(&context.config, stored, source).into_parts().0
     }
 
     /// Adds the missing bytes from a 206. Returns `None` if it belongs to another representation, or lacks some of them.

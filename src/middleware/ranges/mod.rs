@@ -30,15 +30,15 @@ use super::{
         lookup::{CacheLookup, Standby, find, find_stored, from_get},
         pending_request::Call,
     },
-    nesting::is_led_for,
+    nesting::is_inside_own_flight,
     outcome::{BypassReason, Outcome},
     request::conditions::RequestConditions,
-    respond::{bad_gateway, confirm, with_outcome},
+    respond::{bad_gateway, not_modified_if_matches, with_outcome},
     warm_up::WarmUpRequest,
 };
 use crate::{
     key::Key,
-    monitor::Request as MonitoredRequest,
+    monitor::MonitoredRequest,
     semantics::{
         cache_control::RequestDirectives,
         partial::strong_validator,
@@ -71,7 +71,7 @@ pub(super) fn may_use_parts<B>(
         && has_use()
         && !conditions.only_if_cached
         && context.config.cache.request_directives(request.headers()) == RequestDirectives::default()
-        && !is_led_for(request.extensions(), base)
+        && !is_inside_own_flight(request.extensions(), base)
         && !context.is_delegated(base)
         && WarmUpRequest::of(request).is_none()
 }
@@ -165,7 +165,7 @@ async fn plan<R: Body<Data = Bytes>>(
     let cached = match cached.filter(|cached| if_range_matches(&removed, &cached.headers, now)) {
         Some(cached) if cached.missing.bytes.is_empty() => {
             let head = cached.cached_head::<R>(context);
-            return RangePlan::Reply(confirm(
+            return RangePlan::Reply(not_modified_if_matches(
                 conditions,
                 cached.into_response(head, status(conditions)),
                 SystemTime::now,

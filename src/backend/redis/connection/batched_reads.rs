@@ -27,13 +27,13 @@ const MAX_RECORDS: usize = 32;
 const MAX_SIZE: usize = 8 * 1024;
 
 /// The name of a record, and the caller that waits for it.
-type Read = (String, oneshot::Sender<Result<Value, Failure>>);
+type QueuedRead = (String, oneshot::Sender<Result<Value, Failure>>);
 
 /// The reads of records from one server.
 pub(crate) struct BatchedReads {
     in_flight: AtomicUsize,
     /// `None` on a cluster, where a command reads only keys of one slot.
-    queue: Option<mpsc::UnboundedSender<Read>>,
+    queue: Option<mpsc::UnboundedSender<QueuedRead>>,
 }
 
 /// One read in flight, until it is dropped.
@@ -75,7 +75,7 @@ impl Drop for ReadGuard<'_> {
     }
 }
 
-async fn collect(mut reads: mpsc::UnboundedReceiver<Read>, connection: Arc<Connection>, purges: Arc<PurgeCopy>) {
+async fn collect(mut reads: mpsc::UnboundedReceiver<QueuedRead>, connection: Arc<Connection>, purges: Arc<PurgeCopy>) {
     while let Some(first) = reads.recv().await {
         if reads.len() < MAX_RECORDS {
             // Other tasks that are ready add their reads.
@@ -88,16 +88,16 @@ async fn collect(mut reads: mpsc::UnboundedReceiver<Read>, connection: Arc<Conne
 }
 
 /// Reads the records and the head of the list of purges, and answers all callers.
-async fn send(batch: Vec<Read>, connection: Arc<Connection>, purges: Arc<PurgeCopy>) {
+async fn send(batch: Vec<QueuedRead>, connection: Arc<Connection>, purges: Arc<PurgeCopy>) {
     let mut command = redis::cmd("MGET");
     for name in batch.iter().map(|(name, _)| name).chain(&purges.head) {
         command.arg(name);
     }
 
-    let signs = purges.signs();
+    let gaps = purges.gaps();
     let failure = match connection.command(&command).await {
         Ok(Value::Array(mut records)) if records.len() == batch.len() + 1 => {
-            purges.compare(records.pop().and_then(body), signs);
+            purges.compare(records.pop().and_then(body), gaps);
             for ((_, caller), record) in batch.into_iter().zip(records) {
                 // An error means that the caller has left.
                 let _ = caller.send(Ok(record));

@@ -198,7 +198,7 @@ async fn receive(stream: &mut PubSubStream, local: &Local, near: Option<&NearInb
             Some(Message::PurgedSomewhere(number)) if number > purges.last() => purges.set_outdated(),
             Some(Message::Changed(primary)) => local.near.iter().for_each(|near| near.changed(primary)),
             Some(Message::Proof(sent)) => {
-                near.iter().for_each(|near| near.proved(sent, !purges.is_outdated(purges.signs())));
+                near.iter().for_each(|near| near.proved(sent, !purges.is_outdated(purges.gaps())));
             }
             Some(Message::LockGranted(key, grant)) => lock_watches.notify(key, &LockMessage::Granted(grant)),
             Some(Message::PurgedSomewhere(_)) | None => {}
@@ -269,8 +269,8 @@ async fn send(
         // Changes nothing, but fails if another server has become the primary.
         commands.uncounted(redis::cmd("PEXPIRE").arg(&name).arg(1)).await?;
         // Hits in the near cache do not notice that Redis has lost its data.
-        let signs = local.purges.signs();
-        local.purges.compare(body(commands.uncounted(redis::cmd("GET").arg(head)).await?), signs);
+        let gaps = local.purges.gaps();
+        local.purges.compare(body(commands.uncounted(redis::cmd("GET").arg(head)).await?), gaps);
     } else if let Some(key) = writes.key() {
         // A node that has restarted publishes seconds before it serves its slots.
         commands.uncounted(redis::cmd("PEXPIRE").arg(key).arg(1)).await?;

@@ -22,22 +22,23 @@ use crate::{
 #[derive(Debug)]
 pub(crate) struct PurgeCopy {
     pub(crate) known: Arc<KnownPurges>,
-    /// The number of signs that a purge is missing.
-    pub(crate) signs: AtomicU64,
-    /// The number of signs before the last copy was made.
-    pub(crate) handled: AtomicU64,
-    pub(crate) turn: Mutex<()>,
-    /// The turn to fetch skipped purges. That can take long, and must not hold up results that need none.
-    pub(crate) older_turn: Mutex<()>,
-    /// The name of the head, if it is on the server of every key.
+    /// The number of times that a purge may have been missed, such as after a lost connection.
+    pub(crate) gaps: AtomicU64,
+    /// The value of `gaps` before the list was last read. The copy is complete while both are equal.
+    pub(crate) synced_gaps: AtomicU64,
+    /// Lets one task at a time fetch missing purges.
+    pub(crate) sync_lock: Mutex<()>,
+    /// The same for purges that were skipped. That can take long, and must not hold up results that need none.
+    pub(crate) skipped_lock: Mutex<()>,
+    /// The name of the head of the list, which has its watermark and its last purge. `None` on a cluster.
     pub(crate) head: Option<String>,
 }
 
 impl PurgeCopy {
     pub(crate) fn new(known: Arc<KnownPurges>, names: &Names, is_cluster: bool) -> Self {
         let head = (!is_cluster).then(|| names.purges()[0].clone());
-        let (turn, older_turn) = Default::default();
-        Self { known, signs: AtomicU64::new(1), handled: AtomicU64::new(0), turn, older_turn, head }
+        let (sync_lock, skipped_lock) = Default::default();
+        Self { known, gaps: AtomicU64::new(1), synced_gaps: AtomicU64::new(0), sync_lock, skipped_lock, head }
     }
 
     /// Returns the last purge that this process knows.
@@ -56,43 +57,43 @@ impl PurgeCopy {
         command
     }
 
-    /// Returns the number of signs. Call it before the list is read: a later sign is not about that read.
-    pub(crate) fn signs(&self) -> u64 {
-        self.signs.load(Ordering::Acquire)
+    /// Returns the number of gaps so far. Call it before the list is read, because that read cannot close a later gap.
+    pub(crate) fn gaps(&self) -> u64 {
+        self.gaps.load(Ordering::Acquire)
     }
 
-    /// Returns the record in the reply to that command, and compares the head with the copy. `signs` is from before the read.
-    pub(crate) fn record_in(&self, reply: Value, signs: u64) -> Value {
+    /// Returns the record in the reply to that command, and compares the head with the copy. `gaps` is from before the read.
+    pub(crate) fn record_in(&self, reply: Value, gaps: u64) -> Value {
         let Value::Array(values) = reply else { return reply };
         let mut values = values.into_iter();
         let record = values.next().unwrap_or(Value::Nil);
-        self.compare(values.next().and_then(body), signs);
+        self.compare(values.next().and_then(body), gaps);
         record
     }
 
     /// Compares the head of the list with the copy.
-    pub(crate) fn compare(&self, head: Option<Bytes>, signs: u64) {
+    pub(crate) fn compare(&self, head: Option<Bytes>, gaps: u64) {
         let number = |at: usize| Some(u64::from_be_bytes(head.as_ref()?.get(at..at + 8)?.try_into().ok()?));
-        let (Some(floor), Some(last)) = (number(0), number(8)) else { return self.set_outdated() };
-        if floor == last && last > self.known.last().0 {
+        let (Some(watermark), Some(last)) = (number(0), number(8)) else { return self.set_outdated() };
+        if watermark == last && last > self.known.last().0 {
             // Without purged tags, the head is the whole list.
-            self.known.apply(&PurgeUpdate::restart(PurgeNumber(floor)));
+            self.known.apply(&PurgeUpdate::restart(PurgeNumber(watermark)));
         }
         if last > self.known.last().0 {
             self.set_outdated();
         } else {
-            self.handled.fetch_max(signs, Ordering::AcqRel);
+            self.synced_gaps.fetch_max(gaps, Ordering::AcqRel);
         }
     }
 
     /// Messages may have been lost.
     pub(crate) fn set_outdated(&self) {
-        self.signs.fetch_add(1, Ordering::AcqRel);
+        self.gaps.fetch_add(1, Ordering::AcqRel);
     }
 
-    /// Returns whether purges may be missing that were known at this number of signs.
-    pub(crate) fn is_outdated(&self, signs: u64) -> bool {
-        self.handled.load(Ordering::Acquire) < signs
+    /// Returns whether one of the first `gaps` gaps is still open.
+    pub(crate) fn is_outdated(&self, gaps: u64) -> bool {
+        self.synced_gaps.load(Ordering::Acquire) < gaps
     }
 
     /// Adds the purges of a message.

@@ -31,7 +31,7 @@ enum Way<'a> {
 }
 
 /// The server with a key.
-pub(super) enum Owner<'a> {
+pub(super) enum ServerRef<'a> {
     Single(&'a Server),
     Member(Arc<Server>),
 }
@@ -47,10 +47,10 @@ impl Servers {
     }
 
     /// Returns the server with this slot, if it is known.
-    pub(super) fn owner(&self, slot: impl FnOnce() -> Slot) -> Option<Owner<'_>> {
+    pub(super) fn owner(&self, slot: impl FnOnce() -> Slot) -> Option<ServerRef<'_>> {
         match self {
-            Self::Single(server) => Some(Owner::Single(server)),
-            Self::Cluster(cluster) => cluster.owner(slot()).map(Owner::Member),
+            Self::Single(server) => Some(ServerRef::Single(server)),
+            Self::Cluster(cluster) => cluster.owner(slot()).map(ServerRef::Member),
         }
     }
 
@@ -93,10 +93,10 @@ impl Servers {
 
 impl<'a> Route<'a> {
     /// Returns the server to which the operation is sent next.
-    pub(super) async fn server(&mut self) -> Result<Owner<'a>, Failure> {
+    pub(super) async fn server(&mut self) -> Result<ServerRef<'a>, Failure> {
         match &mut self.way {
-            Way::Single(server) => Ok(Owner::Single(server)),
-            Way::Cluster(route) => Box::pin(route.server()).await.map(Owner::Member),
+            Way::Single(server) => Ok(ServerRef::Single(server)),
+            Way::Cluster(route) => Box::pin(route.server()).await.map(ServerRef::Member),
         }
     }
 
@@ -143,7 +143,7 @@ macro_rules! on_server {
 }
 pub(super) use on_server;
 
-impl Deref for Owner<'_> {
+impl Deref for ServerRef<'_> {
     type Target = Server;
 
     fn deref(&self) -> &Server {

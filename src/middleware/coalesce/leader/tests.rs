@@ -17,7 +17,7 @@ use crate::{
         coalesce::context::Context,
         config::Config,
         limits::Limits,
-        respond::shared,
+        respond::stored_to_response,
     },
 };
 
@@ -256,7 +256,7 @@ fn cached_response_has_an_age() {
         let freshness =
             Freshness { age: Duration::from_millis(age), lifetime: Duration::from_secs(90), ..Freshness::default() };
         let stored = StoredResponse::new(&head, freshness, &[], None, Bytes::new(), None);
-        let response = shared::<Full<Bytes>>(&context().config, stored, source);
+        let response = stored_to_response::<Full<Bytes>>(&context().config, stored, source);
         response.headers().get(AGE).map(|age| age.to_str().unwrap().to_owned())
     };
     let age = Duration::from_millis(2900);
