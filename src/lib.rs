@@ -45,6 +45,10 @@
 //! - A leader holds a **lease** and keeps renewing it. If the leader's process dies, a follower takes over within a second.
 //! - A **hit** is a response served from the cache. A **stale** response is one that is past its TTL.
 //! - A request that **bypasses** the layer goes straight to the inner service and shares nothing.
+//! - A **record** is a result in the backend, which is also called the **store**. Its **fence** is a number that grows with each
+//!   flight of the key.
+//! - A **variant** is one of several results under one key, such as a response per language. Invalidating the key removes all.
+//! - A waiting request is **confirmed** once the backend has said, after its arrival, that no write has superseded its flight.
 //!
 //! # Guarantees
 //!

@@ -66,6 +66,8 @@ pub trait Backend: Send + Sync + 'static {
 
     /// Returns how long a caller waits for this backend, in total, before starting its work. After that, the caller fails open,
     /// and calls are coalesced within the process only. Default: 250 ms.
+    ///
+    /// The Redis backend extends the wait while its server keeps answering in time.
     fn budget(&self) -> Duration {
         BUDGET
     }

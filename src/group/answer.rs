@@ -213,7 +213,7 @@ pub(crate) enum EarlierPurges {
     AtMost(PurgeNumber),
 }
 
-/// A fresh stored value.
+/// A stored value with its age. Those of a `HitReader` are fresh.
 #[derive(Clone)]
 pub(crate) struct Hit<T> {
     pub(crate) value: T,

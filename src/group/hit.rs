@@ -161,27 +161,29 @@ impl<T: Clone + Send + Sync + 'static> HitReader<T> {
 
         let sent = Instant::now();
         let mut read = Arc::clone(&self.backend).get_if_known_fresh(key.clone());
-        match within_budget(&self.backend, &key, &mut read).await {
-            Some(Some(Ok(Some(found)))) if found.is_fresh() && !self.purges.is_purged(&found.tags) => {
+        let Some(reply) = within_budget(&self.backend, &key, &mut read).await else {
+            // The late read continues, because the backend judges its server by how the read ends.
+            let (running, late_read) = watch::channel(());
+            tokio::spawn(async move {
+                read.await;
+                drop(running);
+            });
+            return Read::Missed(Miss { spent: self.backend.budget(), late_read: Some(late_read) });
+        };
+        // The backend has forgotten the record since `expects_hit`, and has sent nothing.
+        let Some(reply) = reply else { return Read::Skipped };
+
+        match reply {
+            Ok(Some(found)) if found.is_fresh() && !self.purges.is_purged(&found.tags) => {
                 let expires_soon = found.expires_soon();
                 let hit = Hit { value: found.payload, age: found.age, fence: found.fence };
                 if expires_soon { Read::ExpiresSoon(hit) } else { Read::Fresh(hit) }
             }
-            Some(None) => Read::Skipped,
-            Some(Some(_)) => {
+            _ => {
                 // A read that outlasted the budget and was not late has waited for a busy runtime, which is not the backend's fault.
                 let budget = self.backend.budget();
                 let spent = Some(sent.elapsed()).filter(|spent| *spent < budget).unwrap_or(budget / 2);
                 Read::Missed(Miss { spent, late_read: None })
-            }
-            None => {
-                // The backend judges its server by how the read ends.
-                let (running, late_read) = watch::channel(());
-                tokio::spawn(async move {
-                    read.await;
-                    drop(running);
-                });
-                Read::Missed(Miss { spent: self.backend.budget(), late_read: Some(late_read) })
             }
         }
     }

@@ -1,4 +1,4 @@
-//! The settings of a flight, and the limits of a process.
+//! What the engine needs to know about one call.
 
 use std::{sync::Arc, time::Duration};
 
@@ -22,7 +22,7 @@ const MAX_DETACHED: usize = 256;
 /// The time limit of work without a waiting caller.
 pub(super) const DETACHED: Duration = Duration::from_secs(60);
 
-/// The settings of one call.
+/// The settings of a layer or group, and the circumstances of one call. The former keep a template, which each call copies and completes.
 #[derive(Clone, Debug)]
 pub(crate) struct Options {
     pub(crate) lease_ttl: Duration,

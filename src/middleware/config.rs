@@ -23,7 +23,7 @@ pub(super) struct Config {
     pub(super) cache: CacheConfig,
     pub(super) tags: TagConfig,
     pub(super) limits: Limits,
-    /// The limit of concurrent executions.
+    /// Enforces `max_executions`.
     pub(super) limiter: Option<Arc<Limiter>>,
     pub(super) invalidation: Invalidation,
     pub(super) semantics: ResponseSemantics,

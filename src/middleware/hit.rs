@@ -1,6 +1,7 @@
 //! Answers a request with a fresh response, without a flight: from the memory of this process, or with one read.
 //!
-//! The service tries [`local_hit`] and then [`remote_hit`]. Only a request that neither can answer reaches `coalesce`.
+//! The service tries [`local_hit`], and then [`remote_hit`] if this replica has seen the record. Its first hit of a record goes through
+//! a flight like a miss. `coalesce` also calls `remote_hit`, for requests that learn their key late: from their body, or from `Vary`.
 
 use std::time::SystemTime;
 

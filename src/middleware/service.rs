@@ -100,6 +100,7 @@ where
     }
 
     fn call(&mut self, mut request: Request<B>) -> ResponseFuture<S, B, R> {
+        // Rare cases first: an outer layer is already leading with this request, or this layer is not switched on.
         if is_inside_grpc_flight(&request) {
             return ResponseFuture::passed(self.inner.clone(), request);
         }
@@ -109,6 +110,7 @@ where
         if let Some(unshared) = OffOrShadow::of(&self.context) {
             return unshared.call(self.inner.clone(), request, |request| route::by_head(&self.context.config, request));
         }
+
         dispatch(&self.context, &self.inner, route::by_head(&self.context.config, request))
     }
 }
@@ -306,7 +308,9 @@ where
     }
 }
 
-/// Like [`dispatch`], within the future of a request.
+/// Answers a request whose route is known only after its body was read, or that takes a rare route.
+///
+/// This handles every route. The other branches of [`dispatch`] exist to give the common ones a small future, or none.
 async fn dispatch_async<S, B, R>(
     context: &Arc<Context>,
     inner: S,
@@ -356,6 +360,7 @@ fn finish_request<R, E>(
     response
 }
 
+/// Removes the headers that are not for the client, and notes the outcome of the request.
 fn finish_response<R>(context: &Context, monitored: &mut MonitoredRequest, response: &mut Response<R>) {
     context.config.tags.remove_headers(response.headers_mut());
     monitored.set(|| response.extensions().get().copied().unwrap_or(Outcome::Led).into());

@@ -66,7 +66,7 @@ pub(super) struct Driver<T: Clone + Send + Sync + 'static> {
     /// The work that runs.
     executions: Vec<Execution<T>>,
     results: Results<T>,
-    /// `None` if all work needs a task.
+    /// Decides whether work is polled inline. `None` if it never is.
     history: Option<Arc<WorkHistory>>,
     /// The driver has waited for the store. Brief work then saves little, and work that blocks could end the lease.
     has_waited: bool,
@@ -83,7 +83,8 @@ pub(super) struct Driver<T: Clone + Send + Sync + 'static> {
     /// `None` without a cache for outages.
     outage: Option<Box<FlightCopies<T>>>,
     is_over: bool,
-    leases: LeaseCounter,
+    /// Another replica leads, and has sent no notice yet. A lease that follows is counted as a takeover.
+    awaits_notice: bool,
     _unfinished: TaskTrackerToken,
 }
 
@@ -109,42 +110,14 @@ impl<T: Clone + Send + Sync + 'static> Future for Driver<T> {
                 this.is_over = true;
                 return Poll::Ready(());
             }
+
             let Some(event) = this.poll_event(cx, &next) else {
                 this.has_waited = true;
                 return Poll::Pending;
             };
             match event {
                 Event::Replied(reply, last_caller) => this.replied(reply, last_caller),
-                Event::Worked(mut execution, result) => {
-                    if let Some(start) = this.place.as_ref().and_then(Place::query_start) {
-                        execution.started = execution.started.max(start);
-                    }
-                    let refreshes = execution.refreshes;
-                    let started = execution.started;
-                    let marks = execution.marks.take();
-                    let (mut ended, outcome) = execution.end(result);
-                    let pauses = &this.table.refresh_pauses;
-                    if outcome == WorkOutcome::Value {
-                        pauses.succeeded(this.flight.key.digest(), started);
-                    } else if refreshes && (ended.error.is_some() || matches!(outcome, WorkOutcome::Failed { .. })) {
-                        pauses.failed(this.flight.key.digest(), Duration::ZERO);
-                    }
-                    if this.purges.tag(&mut ended) {
-                        lease(LeaseEvent::Superseded);
-                        this.supersede();
-                    }
-                    if let Some(history) = &this.history {
-                        history.record(ended.cost, ended.value.is_some() && !this.flight.state().work_waits);
-                    }
-                    let caller = ended.caller;
-                    if let (Some(outage), Some(marks)) = (&mut this.outage, marks) {
-                        let lease = this.flight.state().flight.led_under();
-                        outage.worked((&ended, outcome), &marks, lease);
-                    }
-                    this.results.ended = Some(ended);
-                    this.handle(Input::Worked(caller, outcome));
-                    this.release_outrun();
-                }
+                Event::Worked(execution, result) => this.work_ended(execution, result),
                 Event::Notified(notice) => this.notified(notice),
                 Event::Offered(head) => this.offered(*head),
                 Event::TimedOut => this.timed_out(&next),
@@ -185,7 +158,7 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
             max_detached: 0,
             queue: None,
             is_over: false,
-            leases: LeaseCounter::default(),
+            awaits_notice: false,
             _unfinished: unfinished,
         }
     }
@@ -244,6 +217,41 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
             }
         };
         expiry.is_ready().then_some(Event::TimedOut)
+    }
+
+    /// Passes the result of an execution to the flight.
+    fn work_ended(&mut self, mut execution: Execution<T>, result: Result<WorkResult<T>, Option<Panic>>) {
+        if let Some(start) = self.place.as_ref().and_then(Place::query_start) {
+            execution.started = execution.started.max(start);
+        }
+        let refreshes = execution.refreshes;
+        let started = execution.started;
+        let marks = execution.marks.take();
+        let (mut ended, outcome) = execution.end(result);
+
+        let pauses = &self.table.refresh_pauses;
+        if outcome == WorkOutcome::Value {
+            pauses.succeeded(self.flight.key.digest(), started);
+        } else if refreshes && (ended.error.is_some() || matches!(outcome, WorkOutcome::Failed { .. })) {
+            pauses.failed(self.flight.key.digest(), Duration::ZERO);
+        }
+
+        if self.purges.tag(&mut ended) {
+            lease(LeaseEvent::Superseded);
+            self.supersede();
+        }
+        if let Some(history) = &self.history {
+            history.record(ended.cost, ended.value.is_some() && !self.flight.state().work_waits);
+        }
+
+        let caller = ended.caller;
+        if let (Some(outage), Some(marks)) = (&mut self.outage, marks) {
+            let lease = self.flight.state().flight.led_under();
+            outage.worked((&ended, outcome), &marks, lease);
+        }
+        self.results.ended = Some(ended);
+        self.handle(Input::Worked(caller, outcome));
+        self.release_outrun();
     }
 
     fn timed_out(&mut self, next: &Next) {
@@ -305,7 +313,7 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
     }
 
     fn replied(&mut self, reply: StoreReply<T>, last_caller: Option<CallerId>) {
-        self.leases.replied(&reply);
+        self.count_lease(&reply);
         if let Some(last_caller) = last_caller.filter(|_| reply.confirms()) {
             self.flight.state().learn_purges(last_caller, self.purges.last());
         }
@@ -360,6 +368,22 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
         self.handle(input);
     }
 
+    /// Reports to the metrics what a reply says about the lease.
+    fn count_lease(&mut self, reply: &StoreReply<T>) {
+        match reply {
+            StoreReply::Begun { begun: Ok(begun), .. } => {
+                let awaited_notice = mem::replace(&mut self.awaits_notice, matches!(begun, Begun::Follow { .. }));
+                match begun {
+                    Begun::Lead { .. } if awaited_notice => lease(LeaseEvent::TakenOver),
+                    Begun::Poisoned => lease(LeaseEvent::Poisoned),
+                    _ => {}
+                }
+            }
+            StoreReply::Renewed(_, _, Some(Renewed::Lost)) => lease(LeaseEvent::Lost),
+            _ => {}
+        }
+    }
+
     /// Passes an offer to the flight, if a caller can take it. Otherwise they wait, and the leader ends its flight for that reason.
     fn offered(&mut self, head: Found) {
         let known = self.results.offer.as_ref().and_then(|known| known.offer());
@@ -375,7 +399,11 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
     }
 
     fn notified(&mut self, notice: Notice) {
-        self.leases.notified(&notice, !self.executions.is_empty());
+        self.awaits_notice = false;
+        if !self.executions.is_empty() && matches!(notice, Notice::Invalidated) {
+            lease(LeaseEvent::Superseded);
+        }
+
         let notice = notice.map(|found| {
             // The result of an older flight can arrive after that of a later one, which callers may still need.
             let found = found.filter(|found| self.results.found.as_ref().is_none_or(|last| last.fence <= found.fence));
@@ -520,7 +548,7 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
         let refreshes = self.previous.as_ref().is_some_and(|old| old.is_served);
         let host = (waiter.hosts_work && !refreshes).then(|| waiter.answer.for_host());
         state.flight.set_timing(now, self.store.timing);
-        Some(Action::Work { caller, work, led, span, lease, is_job, host, permit })
+        Some(Action::Work(ChosenWork { caller, work, led, span, lease, is_job, host, permit }))
     }
 
     /// Takes the next step for queued work. Returns whether the flight may have new commands.
@@ -597,59 +625,7 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
                     .for_each(|span| span.start(self.flight.monitor.name(), || self.flight.key.digest()));
             }
             Action::Recall => return self.recall(),
-            Action::Work { caller, work, mut led, span, lease, is_job, host, permit } => {
-                let marks = self.outage.as_mut().filter(|_| !is_job).map(|outage| outage.start());
-                let fence = lease.and_then(Result::ok);
-                let uncoordinated = lease.and_then(Result::err);
-                let announces = Arc::default();
-                let last_purge = self.purges.last();
-                let announce = self.flight.announce(caller, Arc::clone(&announces), last_purge);
-                let refreshes = self.previous.as_ref().is_some_and(|old| old.is_served);
-                // After `last_purge`: the work must not return a value that a purge before it concerns.
-                let previous =
-                    self.previous.clone().map(|old| old.value).filter(|old| !self.purges.is_purged(&old.tags));
-                let trace = span.work(self.flight.monitor.name(), || self.flight.key.digest(), refreshes);
-                let start = Start {
-                    previous,
-                    refreshes,
-                    uncoordinated,
-                    fence,
-                    last_purge,
-                    announce,
-                    trace: Some(trace.clone()),
-                };
-                // Nested work always has its own task, because a stack is limited.
-                let is_brief = self.history.as_ref().is_some_and(|history| history.is_brief());
-                let is_brief = is_brief && !self.has_waited && led.is_empty() && !refreshes;
-                let started = Instant::now();
-                let holding = permit.map(|permit| (Holding::new(permit, &mut led.holder), self.store.timing.max_work));
-                let work = || match holding {
-                    Some((holding, max_work)) => Box::pin(holding.run(max_work, work(start))),
-                    None => work(start),
-                };
-                let work = trace.carry(led.start(&*self.table, &self.flight.key, self.flight.waits(), work));
-                let task = match host {
-                    Some(caller) => {
-                        let (hosted, host) = Hosted::new(work, started);
-                        caller.send(host);
-                        Running::Hosted(hosted)
-                    }
-                    None => Running::start(work, &self.flight, is_brief.then_some(waker)),
-                };
-                self.executions.push(Execution {
-                    caller,
-                    task,
-                    trace,
-                    started,
-                    last_purge,
-                    is_job,
-                    refreshes,
-                    uncoordinated,
-                    marks,
-                    announces,
-                });
-                return;
-            }
+            Action::Work(work) => return self.start_work(work, waker),
             Action::Command(Output::Cancel) => {
                 return self.executions.drain(..).for_each(|execution| execution.task.abort());
             }
@@ -675,6 +651,56 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
             Action::Command(command) => (self.request(command), None),
         };
         self.requests.push(request);
+    }
+
+    /// Starts the work of a caller: within that caller, inline, or in a task.
+    fn start_work(&mut self, work: ChosenWork<T>, waker: &Waker) {
+        let ChosenWork { caller, work, mut led, span, lease, is_job, host, permit } = work;
+        let marks = self.outage.as_mut().filter(|_| !is_job).map(|outage| outage.start());
+        let fence = lease.and_then(Result::ok);
+        let uncoordinated = lease.and_then(Result::err);
+        let announces = Arc::default();
+        let last_purge = self.purges.last();
+        let announce = self.flight.announce(caller, Arc::clone(&announces), last_purge);
+
+        let refreshes = self.previous.as_ref().is_some_and(|old| old.is_served);
+        // After `last_purge`: the work must not return a value that a purge before it concerns.
+        let previous = self.previous.clone().map(|old| old.value).filter(|old| !self.purges.is_purged(&old.tags));
+        let trace = span.work(self.flight.monitor.name(), || self.flight.key.digest(), refreshes);
+        let start =
+            Start { previous, refreshes, uncoordinated, fence, last_purge, announce, trace: Some(trace.clone()) };
+
+        // Nested work always has its own task, because a stack is limited.
+        let is_brief = self.history.as_ref().is_some_and(|history| history.is_brief());
+        let is_brief = is_brief && !self.has_waited && led.is_empty() && !refreshes;
+        let started = Instant::now();
+        let holding = permit.map(|permit| (Holding::new(permit, &mut led.holder), self.store.timing.max_work));
+        let work = || match holding {
+            Some((holding, max_work)) => Box::pin(holding.run(max_work, work(start))),
+            None => work(start),
+        };
+        let work = trace.carry(led.start(&*self.table, &self.flight.key, self.flight.waits(), work));
+
+        let task = match host {
+            Some(caller) => {
+                let (hosted, host) = Hosted::new(work, started);
+                caller.send(host);
+                Running::Hosted(hosted)
+            }
+            None => Running::start(work, &self.flight, is_brief.then_some(waker)),
+        };
+        self.executions.push(Execution {
+            caller,
+            task,
+            trace,
+            started,
+            last_purge,
+            is_job,
+            refreshes,
+            uncoordinated,
+            marks,
+            announces,
+        });
     }
 
     /// Returns the request to the store for a command.
@@ -799,23 +825,27 @@ struct Next {
 /// A command with the callers that it concerns. They are taken out of the flight under its lock.
 enum Action<T> {
     Answer(Vec<(CallerId, Waiter<T>)>, CallerAnswer, Option<Announcement>),
-    Work {
-        caller: CallerId,
-        work: Work<T>,
-        led: LedKeys,
-        span: CallerSpan,
-        lease: Option<Result<Fence, Uncoordinated>>,
-        is_job: bool,
-        host: Option<HostReply<T>>,
-        permit: Option<ExecutionPermit>,
-    },
+    Work(ChosenWork<T>),
     /// Look for a copy in the cache for outages, which may spare the queued work.
     Recall,
-    /// A command that can confirm callers. It also asks for the purges, if they are unknown for the callers up to this one.
+    /// `begin`, `renew` or `complete`, whose reply can confirm callers. It also asks for the purges, if they are unknown for the callers up to this one.
     Confirming(Output, Option<CallerId>),
     /// Callers wait from now on.
     Wait(Vec<CallerSpan>),
+    /// Any other command of the flight.
     Command(Output),
+}
+
+/// The work of the caller that the flight has chosen, ready to start.
+struct ChosenWork<T> {
+    caller: CallerId,
+    work: Work<T>,
+    led: LedKeys,
+    span: CallerSpan,
+    lease: Option<Result<Fence, Uncoordinated>>,
+    is_job: bool,
+    host: Option<HostReply<T>>,
+    permit: Option<ExecutionPermit>,
 }
 
 /// The next step of queued work.
@@ -944,37 +974,5 @@ impl<T: Clone + Send + 'static> Results<T> {
             Answer::Outdated(..) => return,
         };
         span.end(outcome, leader, trace);
-    }
-}
-
-/// Counts the leases of one flight.
-#[derive(Debug, Default)]
-struct LeaseCounter {
-    /// Another replica leads, and has sent no notice yet.
-    awaits_notice: bool,
-}
-
-impl LeaseCounter {
-    fn replied<T>(&mut self, reply: &StoreReply<T>) {
-        let event = match reply {
-            StoreReply::Begun { begun: Ok(begun), .. } => {
-                let awaited_notice = mem::replace(&mut self.awaits_notice, matches!(begun, Begun::Follow { .. }));
-                match begun {
-                    Begun::Lead { .. } if awaited_notice => LeaseEvent::TakenOver,
-                    Begun::Poisoned => LeaseEvent::Poisoned,
-                    _ => return,
-                }
-            }
-            StoreReply::Renewed(_, _, Some(Renewed::Lost)) => LeaseEvent::Lost,
-            _ => return,
-        };
-        lease(event);
-    }
-
-    fn notified(&mut self, notice: &Notice, is_working: bool) {
-        self.awaits_notice = false;
-        if is_working && matches!(notice, Notice::Invalidated) {
-            lease(LeaseEvent::Superseded);
-        }
     }
 }

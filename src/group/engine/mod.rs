@@ -81,10 +81,10 @@ pub(crate) struct Engine<T> {
     pub(super) retries: Arc<RetryQueue>,
     pub(super) purges: Arc<KnownPurges>,
     pub(super) tags: Arc<TagsOf<T>>,
-    /// `None` if all work needs a task.
+    /// Decides whether work is polled inline. `None` if it never is.
     pub(super) history: Option<Arc<WorkHistory>>,
     pub(crate) monitor: Monitor,
-    /// It uses the cache for outages, if the backend has one.
+    /// Whether this engine uses the outage cache of the backend.
     pub(super) has_copies: bool,
 }
 

@@ -20,6 +20,7 @@ use crate::{
     key::Key,
     middleware::{
         body::response_body::ResponseBody,
+        config::Config,
         nesting::ancestor_flights,
         outcome::{BypassReason, Outcome},
         request::{
@@ -65,23 +66,9 @@ where
     // The engine shares stored responses only. The leader's client gets its own response, with its extensions and its stream,
     // through this channel.
     let (sender, mut receiver) = oneshot::channel::<LeaderAnswer<R, S::Error>>();
-    let own = |answer, outcome, monitored: &mut MonitoredRequest| {
-        let LeaderResponse { response, fresh, outcome: own, forwarded } = match answer {
-            LeaderAnswer::Response(response) => response?,
-            LeaderAnswer::Delegated(flight, response) => {
-                // The inner layer continues as soon as this flight has ended.
-                monitored.delegate();
-                drop(flight);
-                return Ok(Step::Delegated(response));
-            }
-        };
-        let outcome = own.unwrap_or(outcome);
-        let mut response = with_outcome(response, outcome, fresh, None);
-        if let Some(cache_status) = &config.cache_status {
-            cache_status.append(response.headers_mut(), outcome, fresh, forwarded);
-        }
-        Ok(Step::Reply(Box::new(not_modified_if_matches(conditions, response, SystemTime::now))))
-    };
+    let own_step = |answer, outcome, monitored: &mut _| step_of_leader(config, conditions, answer, outcome, monitored);
+
+    // Offer the request as the work of the flight. It stays in `pending`, from where it is taken back if another one leads.
     let ancestors = ancestor_flights(call.request.headers(), base);
     let warm_up = WarmUpRequest::of(&call.request);
     let pending = Arc::new(PendingRequest::new(call));
@@ -94,6 +81,8 @@ where
     if warm_up.is_some() {
         (work, options) = WarmUpRequest::restrict(work, options);
     }
+
+    // Wait for the flight. If its leader announces a body that is still arriving, follow that stream.
     let (answer, waiter) = match context.engine.coalesce_after(read, key.clone(), work, &options, None).await {
         answered @ (Answer::Announced(..), _) => match Box::pin(open_stream(context, &key, &options, answered)).await {
             Ok(stream) => {
@@ -109,14 +98,16 @@ where
         },
         answered => answered,
     };
+
     let call = match answer {
         Answer::Value(stored, source) => {
             context.remember_variant(base, &key, &stored);
             if let Some(warm_up) = &warm_up {
                 warm_up.shared(&stored);
             }
+
             if let (Source::Led | Source::Uncoordinated(_), Ok(response)) = (source, receiver.try_recv()) {
-                return own(response, source.into(), monitored);
+                return own_step(response, source.into(), monitored);
             }
             if pending.headers(|headers| stored.serves(headers)) == Some(true) {
                 if stored.freshness().is_always_validated {
@@ -128,12 +119,13 @@ where
                     SystemTime::now,
                 ))));
             }
+            // `Vary` has selected the response by other headers than those of this request.
             pending.reclaim()
         }
         Answer::Running(uncoordinated) => {
             let outcome = uncoordinated.map_or(Outcome::Led, |reason| Outcome::Bypassed(reason.into()));
             let response = receiver.await.expect("a leader sends its response before it announces it");
-            return match own(response, outcome, monitored)? {
+            return match own_step(response, outcome, monitored)? {
                 Step::Reply(response) => Ok(Step::Reply(Box::new(response.map(|body| body.with_waiter(waiter))))),
                 step => Ok(step),
             };
@@ -143,7 +135,7 @@ where
                 if let (Some(warm_up), LeaderAnswer::Response(Ok(own))) = (&warm_up, &answer) {
                     warm_up.not_shared(config, &own.response);
                 }
-                return own(answer, Outcome::Led, monitored);
+                return own_step(answer, Outcome::Led, monitored);
             }
             // The leader has declined to refresh the variant of another request.
             Err(_) => pending.reclaim(),
@@ -155,12 +147,38 @@ where
         Answer::Uncoordinated(_, reason) | Answer::Refused(reason) => {
             // The response to a warm-up could not be stored.
             if let Ok(response) = receiver.try_recv() {
-                return own(response, Outcome::Bypassed(reason.into()), monitored);
+                return own_step(response, Outcome::Bypassed(reason.into()), monitored);
             }
             return Ok(Step::Bypass(pending.reclaim(), reason.into()));
         }
     };
     Ok(Step::Retry(call))
+}
+
+/// Returns the step for a request whose own work has run. `outcome` applies unless the leader has chosen another one.
+fn step_of_leader<S, B, R: Body<Data = Bytes>, E>(
+    config: &Config,
+    conditions: &RequestConditions,
+    answer: LeaderAnswer<R, E>,
+    outcome: Outcome,
+    monitored: &mut MonitoredRequest,
+) -> Result<Step<S, B, R, E>, E> {
+    let LeaderResponse { response, fresh, outcome: chosen, forwarded } = match answer {
+        LeaderAnswer::Response(response) => response?,
+        LeaderAnswer::Delegated(flight, response) => {
+            // The inner layer continues as soon as this flight has ended.
+            monitored.delegate();
+            drop(flight);
+            return Ok(Step::Delegated(response));
+        }
+    };
+
+    let outcome = chosen.unwrap_or(outcome);
+    let mut response = with_outcome(response, outcome, fresh, None);
+    if let Some(cache_status) = &config.cache_status {
+        cache_status.append(response.headers_mut(), outcome, fresh, forwarded);
+    }
+    Ok(Step::Reply(Box::new(not_modified_if_matches(conditions, response, SystemTime::now))))
 }
 
 /// Returns the work of a flight: sends the request if it leads.
@@ -185,6 +203,7 @@ where
             if start.refreshes && start.previous.as_ref().is_some_and(is_foreign) {
                 return WorkResult::Declined;
             }
+
             let Some((mut call, headers)) = pending.send() else { return WorkResult::Declined };
             #[cfg(feature = "admin")]
             let host = crate::middleware::request::target::host_of(call.request.uri(), &headers);
@@ -205,6 +224,7 @@ where
                 refreshes,
                 target,
             };
+
             let result = leader.lead(start, call, sender, &mut execution).await;
             result.report(&mut execution);
             #[cfg(feature = "admin")]

@@ -48,6 +48,9 @@ use crate::{
     },
 };
 
+/// A call of the inner service.
+type InnerResponse<R, E> = Pin<Box<dyn Future<Output = Result<Response<R>, E>> + Send>>;
+
 /// The body of a new response.
 enum NewBody<R: Body> {
     Unread(R),
@@ -56,9 +59,11 @@ enum NewBody<R: Body> {
 }
 
 impl Leader<'_> {
+    /// Sends the request to the inner service. Its own client receives the response through `sender`, and the flight receives the
+    /// returned result for everybody else.
     pub(super) async fn lead<S, B, R>(
         &self,
-        start: Start<StoredResponse>,
+        mut start: Start<StoredResponse>,
         mut call: Box<Call<S, B>>,
         sender: ResponseSender<R, S::Error>,
         execution: &mut MonitoredExecution,
@@ -68,59 +73,33 @@ impl Leader<'_> {
         B: Send + 'static,
         R: Body<Data = Bytes, Error: Into<BoxError> + Send> + Send + 'static,
     {
-        let request = &mut call.request;
-        let mut cached = self.revalidation(start.previous);
-        let can_revalidate = self.is_get_or_head() && !self.context.config.cache.revalidation_window().is_zero();
-        if can_revalidate && let Some(cached) = &mut cached {
-            cached.add_conditions(request.headers_mut());
-        }
-        if !self.context.config.cache.body_checks.is_empty() {
-            accept_decodable(request.headers_mut());
-        }
-        insert_outcome(request, start.uncoordinated.map_or(Outcome::Led, |reason| Outcome::Bypassed(reason.into())));
-        match (start.fence, start.uncoordinated) {
-            (Some(fence), _) => add_flight(request.headers_mut(), self.key, fence),
-            // The store may still grant a lease to this flight.
-            (None, Some(_)) => add_flight(request.headers_mut(), self.key, UNKNOWN_FLIGHT),
-            (None, None) => {}
-        }
-        if let Some(trace) = &start.trace {
-            trace.set_header(|| Some(self.headers.get("traceparent")?.as_bytes()));
-        }
-        let is_grpc = matches!(self.context.config.semantics, ResponseSemantics::Grpc(_));
-        let flight = OuterFlight::start(request, self.context.address(), is_grpc, self.key);
-        let is_for_cache = self.refreshes || WarmUpRequest::of(request).is_some();
-        let is_stream_call =
-            self.context.config.stream_methods.iter().any(|method| method.matches(request.uri().path()));
+        let config = &self.context.config;
+        let is_grpc = matches!(config.semantics, ResponseSemantics::Grpc(_));
+        let is_stream_call = config.stream_methods.iter().any(|method| method.matches(call.request.uri().path()));
+        let is_for_cache = self.refreshes || WarmUpRequest::of(&call.request).is_some();
+        let mut cached = self.revalidation(start.previous.take());
+        self.prepare_request(&mut call.request, &start, cached.as_mut());
+
+        // Call the inner service. If it contains another layer, that one takes the request over.
+        let flight = OuterFlight::start(&mut call.request, self.context.address(), is_grpc, self.key);
         let sent = Instant::now();
-        let mut response: Pin<Box<dyn Future<Output = _> + Send>> =
-            match cached.as_ref().and_then(Revalidation::asked_about) {
-                Some(stored) => Box::pin(send_conditional(call.inner, call.request, stored.clone())),
-                None => Box::pin(call.inner.oneshot(call.request)),
-            };
+        let mut response: InnerResponse<R, S::Error> = match cached.as_ref().and_then(Revalidation::asked_about) {
+            Some(stored) => Box::pin(send_conditional(call.inner, call.request, stored.clone())),
+            None => Box::pin(call.inner.oneshot(call.request)),
+        };
         let Some(result) = flight.run(&mut response).await else {
-            self.context.delegate(self.key);
-            let cached = cached.map(|cached| replay(&self.context.config, cached.stored().clone(), None));
-            let response = Box::pin(async move {
-                let response = response.await?;
-                Ok(match cached {
-                    // The condition is that of this layer, and not of the client.
-                    Some(cached) if response.status() == StatusCode::NOT_MODIFIED => cached,
-                    _ => response.map(ResponseBody::untouched),
-                })
-            });
-            let _ = sender.send(LeaderAnswer::Delegated(flight, response));
-            return WorkResult::Delegated;
+            return self.delegate(flight, response, cached, sender);
         };
         // The body may still call inner layers.
         drop(flight);
         let time = ResponseTime { received_at: SystemTime::now(), delay: sent.elapsed() };
 
+        // A cached response may stand in for a failure (`stale-if-error`).
         let has_failed = result.as_ref().map_or(true, |response| {
             is_stale_if_error(response.status()) || is_grpc && is_server_failure(response.headers())
         });
-        // Only a lease comes with the stored response.
         if has_failed && start.uncoordinated == Some(Uncoordinated::Poisoned) {
+            // The stored response arrives with a lease. Work that keeps failing runs without one, and has to read it.
             let engine = &self.context.engine;
             let stored = Box::pin(engine.within_budget(self.key, engine.get_at_any_age(self.key))).await;
             cached = self.revalidation(stored.and_then(Result::ok).flatten());
@@ -139,6 +118,7 @@ impl Leader<'_> {
             execution.set(ExecutionResult::Failed);
             return self.serve_stale(cached, stored, age, sender);
         }
+
         let response = match result {
             Ok(response) => response,
             // "The cache MUST generate an error response [..] SHOULD generate a 504 (Gateway Timeout)" (RFC 9111 §5.2.2.2).
@@ -150,6 +130,7 @@ impl Leader<'_> {
                 return WorkResult::Failed(None);
             }
         };
+
         let (mut head, body) = response.into_parts();
         if let Some(cached) = &cached
             && cached.is_confirmed_by(&head)
@@ -158,6 +139,7 @@ impl Leader<'_> {
         }
         self.repair(&mut head, time);
 
+        // If the failure can be in the body or the trailers, the client must not receive the head before that is ruled out.
         let replaced = cached.as_ref().filter(|cached| cached.is_cached());
         let body = if let Some(cached) = replaced
             && (self.checks_body(&head)
@@ -180,11 +162,63 @@ impl Leader<'_> {
         } else {
             NewBody::Unread(body)
         };
+
         let Start { announce, fence, uncoordinated, last_purge, trace, .. } = start;
         let audience =
             Audience { announce, fence, uncoordinated, last_purge, trace, started: sent, is_for_cache, is_stream_call };
-        // Most requests wait for the head of the response only, so the rest needs no memory before.
+        // Boxed, so that this future stays small while it waits for the inner service.
         Box::pin(self.accept(head, body, time, replaced, sender, audience)).await
+    }
+
+    /// Adds what the inner service needs: the validators of the cached response, the outcome, and the fence of the flight.
+    fn prepare_request<B>(
+        &self,
+        request: &mut Request<B>,
+        start: &Start<StoredResponse>,
+        cached: Option<&mut Revalidation>,
+    ) {
+        let cache = &self.context.config.cache;
+        let can_revalidate = self.is_get_or_head() && !cache.revalidation_window().is_zero();
+        if can_revalidate && let Some(cached) = cached {
+            cached.add_conditions(request.headers_mut());
+        }
+        if !cache.body_checks.is_empty() {
+            accept_decodable(request.headers_mut());
+        }
+
+        insert_outcome(request, start.uncoordinated.map_or(Outcome::Led, |reason| Outcome::Bypassed(reason.into())));
+        match (start.fence, start.uncoordinated) {
+            (Some(fence), _) => add_flight(request.headers_mut(), self.key, fence),
+            // The store may still grant a lease to this flight.
+            (None, Some(_)) => add_flight(request.headers_mut(), self.key, UNKNOWN_FLIGHT),
+            (None, None) => {}
+        }
+        if let Some(trace) = &start.trace {
+            trace.set_header(|| Some(self.headers.get("traceparent")?.as_bytes()));
+        }
+    }
+
+    /// Ends the flight without a result, because the request has reached an inner layer. Its client continues to wait for `response`.
+    fn delegate<R: InnerBody, E: 'static>(
+        &self,
+        flight: OuterFlight,
+        response: InnerResponse<R, E>,
+        cached: Option<Revalidation>,
+        sender: ResponseSender<R, E>,
+    ) -> WorkResult<StoredResponse> {
+        self.context.delegate(self.key);
+
+        let cached = cached.map(|cached| replay(&self.context.config, cached.stored().clone(), None));
+        let response = Box::pin(async move {
+            let response = response.await?;
+            Ok(match cached {
+                // The condition is that of this layer, and not of the client.
+                Some(cached) if response.status() == StatusCode::NOT_MODIFIED => cached,
+                _ => response.map(ResponseBody::untouched),
+            })
+        });
+        let _ = sender.send(LeaderAnswer::Delegated(flight, response));
+        WorkResult::Delegated
     }
 
     /// Returns the stored response, if this request can use it.
@@ -214,7 +248,8 @@ impl Leader<'_> {
     ) -> WorkResult<StoredResponse> {
         let response = replay(&self.context.config, stored.clone(), None);
         let freshness = stored.freshness().clone();
-        let (fresh, outcome) = (cached.stored().freshness().fresh_for(), Some(Outcome::Stale { age }));
+        let fresh = cached.stored().freshness().fresh_for();
+        let outcome = Some(Outcome::Stale { age });
         let _ = sender.send(LeaderAnswer::Response(Ok(LeaderResponse {
             response,
             fresh,
@@ -235,12 +270,15 @@ impl Leader<'_> {
         audience: Audience,
     ) -> WorkResult<StoredResponse> {
         let replaces_cached = replaced.is_some();
-        let (range, completes) = (self.range(&head), self.part.as_ref().and_then(|part| part.completes.as_ref()));
+        let range = self.range(&head);
+        let completes = self.part.as_ref().and_then(|part| part.completes.as_ref());
         let forwarded = match completes {
             Some(_) => Forwarded::Partial,
             None if replaces_cached => Forwarded::Stale,
             None => Forwarded::Missing,
         };
+
+        // The head decides who may receive the response, and for how long.
         let mut cacheability = self.cacheability(&head, time);
         let stream = self.as_stream(&head, &cacheability, audience.is_stream_call);
         if let (Some(_), Some(limiter)) = (&stream, &self.context.config.limiter) {
@@ -265,6 +303,8 @@ impl Leader<'_> {
         {
             inherit(&mut head.headers, older);
         }
+
+        // A response that nobody else may receive passes through untouched.
         let length = match range {
             Some(range) => Ok(Some(range.length())),
             // The length in a response to `HEAD` is that of a body which is not sent.
@@ -289,6 +329,8 @@ impl Leader<'_> {
                 _ => self.uncacheable(false),
             };
         };
+
+        // From here on, `stored` is the shared copy. It receives its body in `result_for_body`.
         let config = &self.context.config;
         let selection = self.selection(&head, None);
         let targets = config.cache.targeted_headers();
@@ -317,6 +359,8 @@ impl Leader<'_> {
             ResponseSemantics::Http if config.stream_followers => Following::Soon,
             ResponseSemantics::Http => Following::Never,
         };
+
+        // A large body is not recorded if nobody can follow it, or if there is no space for it.
         let least_length = least_length(&body, length);
         let is_large = least_length > config.limits.max_body;
         let is_unshared = following == Following::Never || audience.is_for_cache;
@@ -326,6 +370,7 @@ impl Leader<'_> {
             return self.result_for_body(recorded, Verdict::Passed, stored, cacheability, replaces_cached);
         }
 
+        // The usual body is complete immediately.
         let mut recording = Recording::new(config, &self.context.storage, body, length);
         let ended = if is_large || !is_recorded { Some(Recorded::OverLimit) } else { recording.start().await };
         let body = recording.client(ended.as_ref());
@@ -335,6 +380,7 @@ impl Leader<'_> {
             return self.result_for_body(recorded, verdict, stored, cacheability, replaces_cached);
         }
 
+        // Any other body reaches its own client, and perhaps followers, while it is recorded.
         let unchecked = is_checked.then(|| Box::new(head.clone()));
         // Without a declared length, or before the check, it is not known whether the response will be cached.
         send(sender, head, body, fresh_if(ended.is_none() && length.is_some() && !is_checked), forwarded);
@@ -370,6 +416,7 @@ impl Leader<'_> {
             send(sender, head, body, Duration::ZERO, Forwarded::Confirmed);
             return WorkResult::Failed(None);
         };
+
         let mut cacheability = self.cacheability(&renewed, time);
         let tags = self.tags(&renewed, cached.stored().tags());
         // A `Set-Cookie` in a 304 is for the client of the leader.
@@ -381,6 +428,7 @@ impl Leader<'_> {
         let stored = cached.stored().with_head(&renewed, freshness.clone().unwrap_or_default(), targets, selection);
         let stored = stored.with_tags(tags.unwrap_or_default());
         self.list_part(&stored).await;
+
         let response = with_own_headers(replay(config, stored.clone(), None), head);
         let fresh = freshness.as_ref().map_or(Duration::ZERO, Freshness::fresh_for);
         let _ = sender.send(LeaderAnswer::Response(Ok(LeaderResponse {
@@ -389,6 +437,7 @@ impl Leader<'_> {
             outcome: None,
             forwarded: Forwarded::Confirmed,
         })));
+
         match (freshness, cacheability) {
             (Some(_), Cacheability::WaitingOnly(_)) => WorkResult::ForWaiters(stored),
             (Some(freshness), _) => {

@@ -41,7 +41,7 @@ use crate::{
     },
 };
 
-/// A request that leads.
+/// A request that leads. Its main path is `Leader::lead` in `leader.rs`.
 pub(super) struct Leader<'a> {
     pub(super) context: &'a Context,
     pub(super) key: &'a Key,
@@ -285,7 +285,8 @@ impl Leader<'_> {
         freshness: &Freshness,
         earlier_cost: Duration,
     ) -> WorkResult<StoredResponse> {
-        let (fresh, stale) = (freshness.fresh_for(), freshness.stale_for());
+        let fresh = freshness.fresh_for();
+        let stale = freshness.stale_for();
         let keep = self.context.kept_for(freshness).saturating_sub(fresh.saturating_add(stale));
         WorkResult::Value { value, fresh, stale, keep, earlier_cost }
     }

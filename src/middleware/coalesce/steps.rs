@@ -1,4 +1,4 @@
-//! The steps of a request: a look at the cache, the flights of its variants, and a bypass if they fail.
+//! The main path of a miss: a look at the cache if the request needs one, the flights of its variants, and a bypass if they fail.
 
 use std::sync::Arc;
 
@@ -141,6 +141,8 @@ where
             Step::Bypass(call, reason) => (call, reason),
         };
         call = bypassing;
+
+        // The flight has no response for this request.
         if let Some(warm_up) = WarmUpRequest::of(&call.request) {
             if Box::pin(warm_up.waits_after(reason)).await {
                 lookups = 0..MAX_VARIANT_LOOKUPS;
@@ -151,7 +153,7 @@ where
         }
         if reason == BypassReason::Overloaded || reason == BypassReason::WaitTimeout && context.config.limiter.is_some()
         {
-            // A cached response needs no room.
+            // A cached response needs neither a permit nor a buffer, so it is served even under overload.
             let response = Box::pin(find_response(context, &base, &conditions, call.request.headers())).await;
             if let Some(response) = response {
                 return Ok(response);
