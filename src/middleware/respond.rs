@@ -124,7 +124,7 @@ pub(super) fn refused<R: Body<Data = Bytes>>(reason: BypassReason) -> Response<R
     with_outcome(response, Outcome::Bypassed(reason), Duration::ZERO, None)
 }
 
-/// Returns 502 instead of a response that does not fit the range that the layer has sent.
+/// Returns 502 for a request that has been sent and has no usable response: one for another range, or none after a cancelled refresh.
 pub(super) fn bad_gateway<R: Body>() -> Response<ResponseBody<R>> {
     let mut response = Response::new(ResponseBody::default());
     *response.status_mut() = StatusCode::BAD_GATEWAY;

@@ -27,7 +27,7 @@ use crate::{
             conditions::RequestConditions,
             target::{head_of, original_path},
         },
-        respond::{not_modified_if_matches, stored_to_response, with_outcome},
+        respond::{bad_gateway, not_modified_if_matches, stored_to_response, with_outcome},
         response::stored::StoredResponse,
         warm_up::WarmUpRequest,
     },
@@ -109,18 +109,22 @@ where
             if let (Source::Led | Source::Uncoordinated(_), Ok(response)) = (source, receiver.try_recv()) {
                 return own_step(response, source.into(), monitored);
             }
-            if pending.headers(|headers| stored.serves(headers)) == Some(true) {
-                if stored.freshness().is_always_validated {
-                    return Ok(Step::Validate(pending.reclaim(), stored));
-                }
-                return Ok(Step::Reply(Box::new(not_modified_if_matches(
-                    conditions,
-                    stored_to_response(config, stored, source),
-                    SystemTime::now,
-                ))));
+            // `Vary` may have selected the response by other headers than those of this request.
+            let is_own_variant = pending.headers(|headers| stored.serves(headers)) == Some(true);
+            if is_own_variant && !stored.freshness().is_always_validated {
+                let response = stored_to_response(config, stored, source);
+                return Ok(Step::Reply(Box::new(not_modified_if_matches(conditions, response, SystemTime::now))));
             }
-            // `Vary` has selected the response by other headers than those of this request.
-            pending.reclaim()
+
+            match pending.try_reclaim() {
+                Some(call) if is_own_variant => return Ok(Step::Validate(call, stored)),
+                Some(call) => call,
+                // A refresh in the background has sent the request first, so its response is the only one that it can have.
+                None => {
+                    let Ok(answer) = receiver.await else { return Ok(Step::Reply(Box::new(bad_gateway()))) };
+                    return own_step(answer, Outcome::Led, monitored);
+                }
+            }
         }
         Answer::Running(uncoordinated) => {
             let outcome = uncoordinated.map_or(Outcome::Led, |reason| Outcome::Bypassed(reason.into()));

@@ -67,15 +67,16 @@ impl<S, B> PendingRequest<S, B> {
         }
     }
 
-    /// Takes the request back for the caller.
-    ///
-    /// # Panics
-    ///
-    /// If the flight has sent it.
-    pub(super) fn reclaim(&self) -> Box<Call<S, B>> {
+    /// Takes the request back for the caller, unless the flight has sent it.
+    pub(super) fn try_reclaim(&self) -> Option<Box<Call<S, B>>> {
         match mem::replace(&mut *self.state(), State::Reclaimed) {
-            State::Waiting(call) => call,
-            State::Sent(_) | State::Reclaimed => panic!("a flight returns a request only if it has not sent it"),
+            State::Waiting(call) => Some(call),
+            State::Sent(_) | State::Reclaimed => None,
         }
+    }
+
+    /// Takes the request back, after an answer that shows that its work has not started.
+    pub(super) fn reclaim(&self) -> Box<Call<S, B>> {
+        self.try_reclaim().expect("a flight returns a request only if it has not sent it")
     }
 }

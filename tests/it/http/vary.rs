@@ -1,10 +1,15 @@
 //! Responses with `Vary`: each request receives its variant, and each variant costs one execution.
 
+use std::{future::poll_fn, task::Poll};
+
 use axum::{Router, extract::Request};
 use tokio::time::{Instant, sleep};
 use tower_singleflight::{HttpCaching, Outcome, SingleflightLayer, backend::Memory};
 
-use crate::http::support::{Calls, app, fleet, get_with, outcome, secs, send, send_all, text};
+use crate::{
+    http::support::{Calls, app, fleet, get_with, outcome, secs, send, send_all, spawn, text},
+    slow_backend::SlowBackend,
+};
 
 const URI: &str = "http://a.test/report";
 
@@ -139,4 +144,34 @@ async fn stale_variant_is_served_only_to_matching_requests() {
     let new_replica = app(&memory.replica());
     assert_own_variants(requests(&[new_replica], 3, &["da"])).await;
     assert_own_variants(requests(&[app(&memory)], 1, &["de", "da"])).await;
+}
+
+/// Fails if a request is sent to refresh another variant, which is purged before that work starts. Its client then finds it gone.
+#[tokio::test(start_paused = true)]
+async fn request_keeps_its_call_when_the_foreign_variant_to_refresh_is_purged() {
+    let calls = Calls::default();
+    let memory = Memory::new();
+    let configure =
+        |layer: SingleflightLayer| layer.ttl(secs(5)).stale_while_revalidate(secs(60)).tags(|_, _| ["report"]);
+    let respond = |request: &Request, _| ([("vary", "accept-language")], values(request, "accept-language"));
+    let other = app(&configure(SingleflightLayer::new(memory.replica(), "test")), &calls, respond);
+    send(&other, get_with(URI, "accept-language", "de")).await;
+    sleep(secs(6)).await;
+
+    // This replica knows no variants yet, and its only permit is taken for a second.
+    let backend = SlowBackend::new(memory, |_| secs(1) / 100);
+    let layer = configure(SingleflightLayer::new(backend, "test")).max_executions(1);
+    let app = app(&layer, &calls, respond);
+    let busy = spawn(&app, get_with("http://a.test/busy", "accept-language", "de"));
+    sleep(secs(1) / 10).await;
+
+    // Its client is not polled again until the refresh has left the queue.
+    let mut danish = Box::pin(send(&app, get_with(URI, "accept-language", "da")));
+    assert!(poll_fn(|cx| Poll::Ready(danish.as_mut().poll(cx))).await.is_pending());
+    sleep(secs(1) / 10).await;
+    layer.handle().purge_tag("report").await.unwrap();
+    busy.await.unwrap();
+    sleep(secs(1) / 10).await;
+
+    assert_eq!(text(danish.await).await, r#"accept-language: ["da"]"#);
 }
