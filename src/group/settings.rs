@@ -184,7 +184,8 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     /// Sets how many callers may wait in this process, across all keys. Default: 262 144.
     ///
     /// A single key can use at most 65 536 of these slots. A caller above the limit runs its own work immediately, or receives an
-    /// error from [`run_strict`](Self::run_strict). The first caller of a key does not count.
+    /// error from [`run_strict`](Self::run_strict). The first caller of a key does not count, and neither do callers that
+    /// only wait for the read of a cached value.
     ///
     /// Groups with the same `T` on clones of the same backend handle are counted together.
     ///
@@ -192,6 +193,7 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     ///
     /// If it is zero.
     #[must_use]
+    #[doc(alias = "max_waiting")]
     pub fn max_waiters(self, callers: usize) -> Self {
         self.set(|config| config.options.set_max_waiters(callers))
     }

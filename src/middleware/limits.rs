@@ -187,12 +187,15 @@ impl Limits {
     /// Sets how many requests may wait concurrently. Any more count as an [overload](Self::overload). Default: 262 144.
     ///
     /// A single key can use at most 65 536 of these slots. The same number again may wait for a
-    /// [`max_executions`](super::SingleflightLayer::max_executions) permit.
+    /// [`max_executions`](super::SingleflightLayer::max_executions) permit. Requests that only wait for the read of a cached
+    /// response do not count.
     ///
     /// # Panics
     ///
     /// If `requests` is zero.
+    #[doc(alias = "max_waiters")]
     pub fn max_waiting(mut self, requests: usize) -> Self {
+        assert!(requests > 0, "`max_waiting` is zero, so no request would wait: set at least 1");
         self.options.set_max_waiters(requests);
         self
     }

@@ -85,3 +85,9 @@ async fn handle_refuses_a_uri_that_no_client_sends() {
 fn further_uris_without_invalidation_panic() {
     let _ = Invalidation::none().also(|_| ["/"]);
 }
+
+#[test]
+#[should_panic = "`max_waiting` is zero"]
+fn max_waiting_of_zero_is_refused_by_its_name() {
+    let _ = tower_singleflight::Limits::new().max_waiting(0);
+}
