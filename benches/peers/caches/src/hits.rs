@@ -13,7 +13,7 @@ use crate::{
     caches::{Library, Store, cachekit_without_l1, singleflight_with_near_cache},
     fleet::get,
     server::Server,
-    turns::{TURNS, shortest},
+    turns::{TURNS, median, shortest},
 };
 
 /// The requests of all clients in one turn.
@@ -37,9 +37,10 @@ impl Row {
         Self { name: name.to_owned(), apps: [in_process, redis.clone(), redis], times: Default::default() }
     }
 
-    /// Returns the shortest time in microseconds, if the cache supports this column.
+    /// Returns the time in microseconds, if the cache supports this column.
     fn time(&self, column: usize) -> Option<f64> {
-        self.apps[column].is_some().then(|| shortest(&self.times[column]))
+        let summary = if column == 0 { shortest } else { median };
+        self.apps[column].is_some().then(|| summary(&self.times[column]))
     }
 }
 
@@ -117,6 +118,6 @@ fn print(rows: &[Row]) {
     for row in caches {
         println!("| {} | {} |", row.name, [0, 1, 2].map(|column| cell(row, column).unwrap_or_default()).join(" | "));
     }
-    let times = [0, 1, 2].map(|column| format!("{:.1} µs", shortest(&without_cache.times[column])));
+    let times = [0, 1, 2].map(|column| format!("{:.1} µs", without_cache.time(column).expect("it has each column")));
     println!("| {} | {} |", without_cache.name, times.join(" | "));
 }
