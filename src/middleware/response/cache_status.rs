@@ -1,6 +1,6 @@
 //! The header `Cache-Status` (RFC 9211).
 
-use std::{sync::Arc, time::Duration};
+use std::{fmt::Write, sync::Arc, time::Duration};
 
 use http::{HeaderMap, HeaderName, HeaderValue};
 
@@ -61,10 +61,7 @@ impl CacheStatus {
             Outcome::Led if fresh.is_zero() => format!("{name}; fwd={}", forwarded.text()),
             Outcome::Led => format!("{name}; fwd={}; stored", forwarded.text()),
             Outcome::Joined { .. } => format!("{name}; fwd=uri-miss; collapsed"),
-            // Faster than `format!`.
-            Outcome::Hit { age } | Outcome::Stale { age } => {
-                [name, "; hit; ttl=", &remaining_ttl(fresh, age).to_string()].concat()
-            }
+            Outcome::Hit { age } | Outcome::Stale { age } => hit_member(name, remaining_ttl(fresh, age)),
             Outcome::OutageHit { age, .. } => {
                 format!("{name}; hit; ttl={}; detail=\"outage\"", remaining_ttl(fresh, age))
             }
@@ -78,6 +75,16 @@ impl CacheStatus {
             HeaderValue::try_from(member).expect("the name consists of visible ASCII and spaces"),
         );
     }
+}
+
+/// Returns the member for a hit. Its capacity is exact, so that it becomes a header value without another allocation.
+fn hit_member(name: &str, ttl: i64) -> String {
+    const HIT: &str = "; hit; ttl=";
+    let digits = ttl.unsigned_abs().max(1).ilog10() as usize + 1 + usize::from(ttl < 0);
+
+    let mut member = String::with_capacity(name.len() + HIT.len() + digits) + name + HIT;
+    write!(member, "{ttl}").expect("a string accepts any text");
+    member
 }
 
 /// Returns the remaining time in seconds, rounded down. It is negative for a stale response.
