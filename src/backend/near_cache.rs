@@ -277,7 +277,8 @@ impl OutageCache for NearCache {
         }
 
         let NearCopy { fence, lifetimes, cost, .. } = *copy;
-        let (tags, payload) = (copy.tags.clone(), copy.payload.bytes().clone());
+        let tags = copy.tags.clone();
+        let payload = copy.payload.bytes().clone();
         let found = Found { fence, age, lifetimes, cost, trace: None, tags, payload };
         Some((found, Mark { at, known: Known { changes: writes, ..known } }))
     }

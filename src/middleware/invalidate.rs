@@ -19,16 +19,15 @@ use http::{
     request::Parts,
     uri::Authority,
 };
-use http_body::Body;
 use http_body_util::Empty;
 use tokio::{
     runtime::Handle as Runtime,
     time::{Instant, sleep, timeout},
 };
-use tower::{BoxError, Service, ServiceExt};
+use tower::{Service, ServiceExt};
 
 use super::{
-    body::{recorder::Recorded, response_body::ResponseBody},
+    body::{recorder::InnerBody, recorder::Recorded, response_body::ResponseBody},
     coalesce::{context::Context, posted::store_posted},
     nesting::offer_count,
     outcome::{BypassReason, Outcome},
@@ -84,7 +83,7 @@ impl Target {
         response: Response<R>,
     ) -> Response<ResponseBody<R>>
     where
-        R: Body<Data = Bytes, Error: Into<BoxError> + Send> + Send + 'static,
+        R: InnerBody,
     {
         let (head, body) = response.into_parts();
         let (body, recorded) = self.context.record_whole(body, declared_length(&head).ok().flatten()).await;
@@ -290,7 +289,7 @@ where
     S::Future: Send + 'static,
     S::Error: Send + 'static,
     B: Send + 'static,
-    R: Body<Data = Bytes, Error: Into<BoxError> + Send> + Send + 'static,
+    R: InnerBody,
 {
     offer_count(&mut request, &execution);
     let is_on = mode == Mode::On;
@@ -302,7 +301,8 @@ where
     let target = Arc::new(Target { context, head: head.clone() });
     let request = Request::from_parts(head, body);
     let is_sent = Arc::new(AtomicBool::new(false));
-    let (changed, sent) = (Arc::clone(&target), Arc::clone(&is_sent));
+    let changed = Arc::clone(&target);
+    let sent = Arc::clone(&is_sent);
     // Its client may leave.
     let call = Box::pin(in_current_span(async move {
         let started = Instant::now();

@@ -224,7 +224,8 @@ fn partial<R: Body<Data = Bytes>>(
         RangeResponse::Multipart => return conditions.only_if_cached.then_some(response),
         RangeResponse::NotSatisfiable(content_range) => {
             // The lifetime and the validators are those of the whole response.
-            let (date, own) = (headers.get_all(DATE), headers.get_all(CACHE_STATUS));
+            let date = headers.get_all(DATE);
+            let own = headers.get_all(CACHE_STATUS);
             let lines = date.iter().map(|line| (DATE, line)).chain(own.iter().map(|line| (CACHE_STATUS, line)));
             *response.headers_mut() = lines.map(|(name, line)| (name, line.clone())).collect();
             (StatusCode::RANGE_NOT_SATISFIABLE, 0..0, content_range)

@@ -13,7 +13,7 @@ use tokio::time::{Instant, timeout_at};
 use tower::{BoxError, Service};
 
 use super::{
-    body::{request_body::RequestBody, response_body::ResponseBody},
+    body::{recorder::InnerBody, request_body::RequestBody, response_body::ResponseBody},
     coalesce::{bypass::call_alone, coalesce, context::Context, hit_or_flight, pending_request::Call},
     hit::{expects_remote_hit, hit_key, local_hit, remote_hit},
     invalidate::change,
@@ -219,7 +219,7 @@ where
         + Send
         + 'static,
     B: Body + Send + 'static,
-    R: Body<Data = Bytes, Error: Into<BoxError> + Send + 'static> + Send + 'static,
+    R: InnerBody,
 {
     let mut remote_key = None;
     if let Route::Coalesce(request, base, conditions) = &route
@@ -289,7 +289,7 @@ fn read_first<S, B, R>(
 where
     S: Service<Request<B>, Response = Response<R>, Future: Send + 'static, Error: Send + 'static> + Send + 'static,
     B: Send + 'static,
-    R: Body<Data = Bytes, Error: Into<BoxError> + Send + 'static> + Send + 'static,
+    R: InnerBody,
 {
     async move {
         let mut monitored = context.monitor.request(|| original_path(&request));
@@ -320,7 +320,7 @@ async fn dispatch_async<S, B, R>(
 where
     S: Service<Request<B>, Response = Response<R>, Future: Send + 'static, Error: Send + 'static> + Send + 'static,
     B: Send + 'static,
-    R: Body<Data = Bytes, Error: Into<BoxError> + Send + 'static> + Send + 'static,
+    R: InnerBody,
 {
     match route {
         Route::Bypass(request, reason) => call_alone(context, inner, request, reason, monitored).await,

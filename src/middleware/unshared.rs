@@ -92,7 +92,9 @@ impl<'a> OffOrShadow<'a> {
             return self.serve(inner, sent, route::without_content(&self.context.config, body_key, copy));
         }
 
-        let (context, mode, body_key) = (Arc::clone(self.context), self.mode, body_key.clone());
+        let context = Arc::clone(self.context);
+        let mode = self.mode;
+        let body_key = body_key.clone();
         ResponseFuture::boxed(async move {
             let route = route::by_content(&context.config, &context.monitor, &body_key, copy).await;
             OffOrShadow { context: &context, mode }.serve(inner, sent, route).await
@@ -122,7 +124,9 @@ impl<'a> OffOrShadow<'a> {
             return self.bypass(inner, sent, RequestBody::untouched(body), reason);
         }
 
-        let (context, mode, calls) = (Arc::clone(self.context), self.mode, Arc::clone(calls));
+        let context = Arc::clone(self.context);
+        let mode = self.mode;
+        let calls = Arc::clone(calls);
         ResponseFuture::boxed(async move {
             let route = route::grpc_call(&context.config, &calls, None, Request::from_parts(head, body)).await;
             OffOrShadow { context: &context, mode }.serve(inner, sent, route).await
@@ -159,7 +163,8 @@ impl<'a> OffOrShadow<'a> {
             Route::Write(request, is_rejection) => {
                 self.count_bypass(&sent, BypassReason::Method);
                 let request = Request::from_parts(sent, request.into_body());
-                let (context, mode) = (Arc::clone(context), self.mode);
+                let context = Arc::clone(context);
+                let mode = self.mode;
                 return ResponseFuture::boxed(async move {
                     let mut monitored = context.monitor.request(|| original_path(&request));
                     let execution = monitored.call_alone(BypassReason::Method.text());

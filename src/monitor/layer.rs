@@ -111,7 +111,8 @@ impl Monitor {
     /// Starts a request for a path, which is empty for the call of a group.
     pub(crate) fn request<'a>(&self, path: impl FnOnce() -> &'a str) -> MonitoredRequest {
         let counted = IS_COUNTING.then(|| {
-            let (monitor, started) = (self.clone(), Instant::now());
+            let monitor = self.clone();
+            let started = Instant::now();
             let target = self.0.activity.target(path, started);
             CountedRequest { monitor, started, target, header: None, claim: None }
         });
@@ -133,7 +134,8 @@ impl Monitor {
     }
 
     fn execution_of(&self, target: Target, key: Option<&Key>) -> CountedExecution {
-        let (monitor, started) = (self.clone(), Instant::now());
+        let monitor = self.clone();
+        let started = Instant::now();
         let in_flight = self.0.in_flight.frequent_gauge(started);
         in_flight.increment(1);
         let running = self.0.activity.start(started, target.clone(), key);

@@ -119,7 +119,8 @@ where
     B: 'static,
     R: Body<Data = Bytes>,
 {
-    let (reason, config) = (BypassReason::NoCache, &context.config);
+    let reason = BypassReason::NoCache;
+    let config = &context.config;
     let outcome = Outcome::Bypassed(reason);
     let is_conditional = add_validators(&stored, call.request.headers_mut());
     insert_outcome(&mut call.request, outcome);

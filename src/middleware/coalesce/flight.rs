@@ -6,7 +6,7 @@ use bytes::Bytes;
 use http::{HeaderMap, Request, Response};
 use http_body::Body;
 use tokio::{sync::oneshot, time::Instant};
-use tower::{BoxError, Service};
+use tower::Service;
 
 use super::{
     context::Context,
@@ -19,7 +19,7 @@ use crate::{
     group::{Answer, Options, Read, Source, StoredValue, Work, WorkResult},
     key::Key,
     middleware::{
-        body::response_body::ResponseBody,
+        body::{recorder::InnerBody, response_body::ResponseBody},
         config::Config,
         nesting::ancestor_flights,
         outcome::{BypassReason, Outcome},
@@ -60,7 +60,7 @@ pub(super) async fn join_or_lead<S, B, R>(
 where
     S: Service<Request<B>, Response = Response<R>, Future: Send + 'static, Error: Send + 'static> + Send + 'static,
     B: Send + 'static,
-    R: Body<Data = Bytes, Error: Into<BoxError> + Send + 'static> + Send + 'static,
+    R: InnerBody,
 {
     let config = &context.config;
     // The engine shares stored responses only. The leader's client gets its own response, with its extensions and its stream,
@@ -196,7 +196,7 @@ fn leader_work<S, B, R>(
 where
     S: Service<Request<B>, Response = Response<R>, Future: Send + 'static, Error: Send + 'static> + Send + 'static,
     B: Send + 'static,
-    R: Body<Data = Bytes, Error: Into<BoxError> + Send + 'static> + Send + 'static,
+    R: InnerBody,
 {
     Box::new(move |start| {
         Box::pin(async move {

@@ -132,7 +132,9 @@ impl<S: Send + 'static, B: Send + 'static, R: InnerBody, E: Send + 'static> OwnR
     /// Joins the next flight, so that all clients of a broken stream share one execution.
     fn rerun(mut self, work: Work<StoredResponse>, reruns: u8) -> Rerunning<R> {
         Box::pin(async move {
-            let (context, key, pending) = (&Arc::clone(&self.context), &self.key.clone(), Arc::clone(&self.pending));
+            let context = &Arc::clone(&self.context);
+            let key = &self.key.clone();
+            let pending = Arc::clone(&self.pending);
             let options = Options { waited: Duration::ZERO, ..self.options.clone() };
             let serves = |head: &StoredResponse| pending.headers(|headers| head.serves(headers)) == Some(true);
             let answered = context.engine.coalesce(key.clone(), work, &options).await;

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use http::{Method, Request, Response, StatusCode, header::SET_COOKIE, response::Parts};
 use http_body::Body;
 use tokio::{sync::oneshot, time::Instant};
-use tower::{BoxError, Service, ServiceExt};
+use tower::{Service, ServiceExt};
 
 use super::{
     broadcast::{Audience, Following, SharedBody},
@@ -71,7 +71,7 @@ impl Leader<'_> {
     where
         S: Service<Request<B>, Response = Response<R>, Future: Send, Error: Send> + Send + 'static,
         B: Send + 'static,
-        R: Body<Data = Bytes, Error: Into<BoxError> + Send> + Send + 'static,
+        R: InnerBody,
     {
         let config = &self.context.config;
         let is_grpc = matches!(config.semantics, ResponseSemantics::Grpc(_));

@@ -2,16 +2,14 @@
 
 use bytes::Bytes;
 use http::{Method, Response, request};
-use http_body::Body;
 use tokio::sync::oneshot;
-use tower::BoxError;
 
 use super::{context::Context, sharing::Leader};
 use crate::{
     group::{Options, Work, WorkResult},
     key::Key,
     middleware::{
-        body::response_body::ResponseBody,
+        body::{recorder::InnerBody, response_body::ResponseBody},
         response::{
             caching::{Cacheability, declared_length},
             stored::StoredResponse,
@@ -33,10 +31,11 @@ pub(in crate::middleware) async fn store_posted<R>(
     target: Target,
 ) -> Response<ResponseBody<R>>
 where
-    R: Body<Data = Bytes, Error: Into<BoxError> + Send> + Send + 'static,
+    R: InnerBody,
 {
     let ((mut head, body), config) = (response.into_parts(), &context.config);
-    let (key, targets) = (context.variant_of(&base, &get.headers), config.cache.targeted_headers());
+    let key = context.variant_of(&base, &get.headers);
+    let targets = config.cache.targeted_headers();
     let leader = Leader {
         context,
         key: &key,

@@ -2,11 +2,9 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use http::{Request, Response};
-use http_body::Body;
 use tokio::time::Instant;
-use tower::{BoxError, Service};
+use tower::Service;
 
 use super::{
     bypass::{bypass, delegate, validate},
@@ -19,7 +17,7 @@ use crate::{
     group::Read,
     key::Key,
     middleware::{
-        body::response_body::ResponseBody,
+        body::{recorder::InnerBody, response_body::ResponseBody},
         hit::{expects_remote_hit, remote_hit},
         nesting::is_inside_own_flight,
         outcome::BypassReason,
@@ -43,7 +41,7 @@ pub(in crate::middleware) async fn coalesce<S, B, R>(
 where
     S: Service<Request<B>, Response = Response<R>, Future: Send + 'static, Error: Send + 'static> + Send + 'static,
     B: Send + 'static,
-    R: Body<Data = Bytes, Error: Into<BoxError> + Send + 'static> + Send + 'static,
+    R: InnerBody,
 {
     if is_inside_own_flight(call.request.extensions(), &key) {
         // The same layer has counted it.
@@ -72,7 +70,7 @@ async fn after_lookup<S, B, R>(
 where
     S: Service<Request<B>, Response = Response<R>, Future: Send + 'static, Error: Send + 'static> + Send + 'static,
     B: Send + 'static,
-    R: Body<Data = Bytes, Error: Into<BoxError> + Send + 'static> + Send + 'static,
+    R: InnerBody,
 {
     let mut standby = Standby::none();
     let result = match lookup(context, key, &conditions, call.request.headers(), &mut standby).await {
@@ -102,7 +100,7 @@ pub(in crate::middleware) async fn hit_or_flight<S, B, R>(
 where
     S: Service<Request<B>, Response = Response<R>, Future: Send + 'static, Error: Send + 'static> + Send + 'static,
     B: Send + 'static,
-    R: Body<Data = Bytes, Error: Into<BoxError> + Send + 'static> + Send + 'static,
+    R: InnerBody,
 {
     let mut lookups = 0..MAX_VARIANT_LOOKUPS;
     while lookups.next().is_some() {

@@ -15,14 +15,14 @@ use http::{
 };
 use http_body::Body;
 use tokio::time::Instant;
-use tower::{BoxError, Service};
+use tower::Service;
 
 use self::{
     combination::Combination,
     part_index::{PartId, PartRequest, Representation, listed},
 };
 use super::{
-    body::response_body::ResponseBody,
+    body::{recorder::InnerBody, response_body::ResponseBody},
     coalesce::{
         bypass::bypass,
         coalesce,
@@ -87,7 +87,7 @@ pub(super) async fn coalesce_with_parts<S, B, R>(
 where
     S: Service<Request<B>, Response = Response<R>, Future: Send + 'static, Error: Send + 'static> + Send + 'static,
     B: Send + 'static,
-    R: Body<Data = Bytes, Error: Into<BoxError> + Send + 'static> + Send + 'static,
+    R: InnerBody,
 {
     let start = Instant::now();
     let headers = call.request.headers();

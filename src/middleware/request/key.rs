@@ -246,7 +246,8 @@ impl<'a> RequestKey<'a> {
         }
         // No host, or an internal one.
         let Some(host) = self.host.as_deref().filter(|host| !host.is_empty()) else { return };
-        let (from_uri, from_host) = (self.uri.authority(), self.scan.host());
+        let from_uri = self.uri.authority();
+        let from_host = self.scan.host();
         let mut sent =
             from_uri.map(|uri| uri.as_str().as_bytes()).into_iter().chain(from_host.map(HeaderValue::as_bytes));
         // A scheme may precede it.
@@ -302,7 +303,8 @@ impl<'a> RequestKey<'a> {
     /// Adds the URI as the handler sees it, if a middleware has changed it. `None` if part of that is lost: `nest` has
     /// captured it as a parameter.
     fn add_rewritten(&mut self) -> Option<()> {
-        let (seen, mount) = (&self.head.uri, mount(self.head));
+        let seen = &self.head.uri;
+        let mount = mount(self.head);
         if std::ptr::eq(seen, self.uri) && mount.is_none() {
             return Some(());
         }

@@ -44,7 +44,8 @@ pub(super) fn plain_host<'a>(version: Version, uri: &Uri, line: Option<&'a Heade
     if !matches!(port, [] | [b':', ..]) || !port.iter().skip(1).all(u8::is_ascii_digit) {
         return None;
     }
-    let (host, last) = (str::from_utf8(host).ok()?, host.last()?);
+    let last = host.last()?;
+    let host = str::from_utf8(host).ok()?;
     if let Some(authority) = uri.authority() {
         // Another port may be the default one, which does not count.
         let is_usual = is_from_client(version, uri) && authority.as_str().as_bytes() == line;

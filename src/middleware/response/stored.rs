@@ -67,7 +67,8 @@ impl StoredResponse {
     ) -> Self {
         let headers = freshness.shared_headers(&head.headers);
         let trailers = trailers.map(|trailers| freshness.shared_headers(&trailers));
-        let (status, targeted_headers) = (head.status, targeted_headers.to_vec());
+        let status = head.status;
+        let targeted_headers = targeted_headers.to_vec();
         let tags = Vec::new();
         Self { head: Arc::new(Head { status, freshness, targeted_headers, selection, headers, trailers, tags }), body }
     }

@@ -76,7 +76,8 @@ impl Flight {
             return self.start_over();
         }
 
-        let (joins, confirmed) = (self.joins, self.confirmed);
+        let joins = self.joins;
+        let confirmed = self.confirmed;
         let Phase::Leading(leading) = &mut self.phase else { return };
         let lease = core::mem::replace(&mut leading.lease, Err(Uncoordinated::Superseded));
         if lease == Err(Uncoordinated::Unavailable) {

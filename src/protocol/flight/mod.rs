@@ -385,7 +385,8 @@ impl Flight {
             leading.runners.remove(&caller);
             if leading.runners.is_empty() {
                 // The caller left before its work started: the next caller leads under the same lease.
-                let (lease, others) = (leading.lease, leading.others);
+                let lease = leading.lease;
+                let others = leading.others;
                 return self.lead(now, lease, others);
             }
         }

@@ -36,7 +36,7 @@ async fn lead<S, R>(
 ) -> WorkResult<StoredResponse>
 where
     S: Service<Request<()>, Response = Response<R>, Future: Send, Error: Send> + Send + 'static,
-    R: Body<Data = Bytes, Error: Into<BoxError> + Send> + Send + 'static,
+    R: InnerBody,
 {
     let (context, key, headers) = (context(), Key::builder("test").finish(), HeaderMap::new());
     let (context, key, headers, method) = (&context, &key, &headers, request.method().clone());
@@ -59,7 +59,7 @@ where
 /// Returns the response for the client of the leader, and the result for others.
 async fn lead_with<R>(method: Method, response: Response<R>) -> (Response<ResponseBody<R>>, WorkResult<StoredResponse>)
 where
-    R: Body<Data = Bytes, Error: Into<BoxError> + Send> + Send + 'static,
+    R: InnerBody,
 {
     let request = Request::builder().method(method).body(()).unwrap();
     let mut response = Some(response);
