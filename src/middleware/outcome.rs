@@ -97,7 +97,7 @@ pub enum BypassReason {
     WaitTimeout,
     /// The backend did not answer in time. Waiting requests on this replica may still share the response.
     BackendUnavailable,
-    /// Several leaders in a row failed or died.
+    /// Several flights in a row ended without a response for this request, usually because their leaders failed or died.
     RepeatedFailures,
     /// The lease ended before the response was stored.
     LeaseLost,
