@@ -5,6 +5,8 @@ use std::{fmt, future::Future, sync::Arc, time::Duration};
 use tokio::runtime::Handle;
 use tokio_util::task::AbortOnDropHandle;
 
+#[cfg(feature = "__simulation")]
+use super::connection::dialer::SimulatedNetwork;
 use super::{
     client::{Client, replay_writes, restart_check},
     connection::{
@@ -96,6 +98,8 @@ pub struct RedisBuilder {
     credentials: Option<CredentialSource>,
     sentinel_credentials: Option<Credentials>,
     address_map: Option<AddressMap>,
+    #[cfg(feature = "__simulation")]
+    simulated: Option<SimulatedNetwork>,
     #[cfg(any(feature = "tls-rustls-no-provider", feature = "tls-native"))]
     certificates: redis::TlsCertificates,
 }
@@ -118,6 +122,8 @@ impl RedisBuilder {
             credentials: None,
             sentinel_credentials: None,
             address_map: None,
+            #[cfg(feature = "__simulation")]
+            simulated: None,
             #[cfg(any(feature = "tls-rustls-no-provider", feature = "tls-native"))]
             certificates: redis::TlsCertificates { client_tls: None, root_cert: None },
         }
@@ -303,6 +309,17 @@ impl RedisBuilder {
         self
     }
 
+    /// Opens all connections with `connect` instead of a socket. This is for the simulations of this crate, and not a stable API.
+    #[cfg(feature = "__simulation")]
+    #[doc(hidden)]
+    pub fn simulated_network<S>(mut self, connect: impl Fn() -> std::io::Result<S> + Send + Sync + 'static) -> Self
+    where
+        S: redis::aio::AsyncStream + Send + 'static,
+    {
+        self.simulated = Some(SimulatedNetwork(Arc::new(move || Ok(Box::pin(connect()?)))));
+        self
+    }
+
     /// Sets the PEM certificate of the CA that signed the server's certificate, or the server's own certificate if it is
     /// self-signed. It has no effect unless the address uses TLS. Default: the CAs that the system trusts.
     #[cfg(any(feature = "tls-rustls-no-provider", feature = "tls-native"))]
@@ -408,6 +425,8 @@ impl RedisBuilder {
         };
 
         let dialer = Dialer::new(address, tls, address_map);
+        #[cfg(feature = "__simulation")]
+        let dialer = dialer.on(self.simulated);
         let endpoint =
             Endpoint::new(address, dialer, credentials, &settings, Arc::clone(&monitor), restart_check(&local.names));
         let connections = endpoint.events.connections.clone();

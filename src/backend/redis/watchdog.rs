@@ -62,6 +62,12 @@ impl Watchdog {
 
     /// Watches a lease until it is dropped.
     pub(super) fn keep(self: &Arc<Self>, lease: &KeptLease) {
+        // The thread runs on the real clock, and nothing blocks a simulated runtime.
+        #[cfg(feature = "__simulation")]
+        if self.endpoint.is_simulated() {
+            return;
+        }
+
         let Some(runtime) = &*RUNTIME else { return };
         let mut kept = self.kept();
         if kept.is_none() {

@@ -41,6 +41,13 @@ pub(crate) struct AddressMap(pub(crate) Arc<MapAddress>);
 
 type MapAddress = dyn Fn(&str, u16) -> (String, u16) + Send + Sync;
 
+/// Opens streams in place of the operating system.
+#[cfg(feature = "__simulation")]
+#[derive(Clone)]
+pub(crate) struct SimulatedNetwork(pub(crate) Arc<dyn Fn() -> io::Result<Stream> + Send + Sync>);
+
+type Stream = Pin<Box<dyn AsyncStream + Send>>;
+
 /// The way to one server.
 #[derive(Clone, Debug)]
 pub(crate) struct Dialer {
@@ -51,6 +58,8 @@ pub(crate) struct Dialer {
     /// The hosts in the address of the handle.
     seeds: Arc<[Host]>,
     map: Option<AddressMap>,
+    #[cfg(feature = "__simulation")]
+    simulated: Option<SimulatedNetwork>,
 }
 
 impl Dialer {
@@ -71,7 +80,25 @@ impl Dialer {
         let redis = info.redis_settings().clone().set_protocol(ProtocolVersion::RESP2).set_skip_set_lib_name();
         let info = info.set_tcp_settings(tcp).set_redis_settings(redis);
         let names = address.hosts.iter().take(1).map(|host| host.name.clone()).collect();
-        Self { info, tls, names, seeds: address.hosts.clone().into(), map }
+        Self {
+            info,
+            tls,
+            names,
+            seeds: address.hosts.clone().into(),
+            map,
+            #[cfg(feature = "__simulation")]
+            simulated: None,
+        }
+    }
+
+    #[cfg(feature = "__simulation")]
+    pub(crate) fn on(self, simulated: Option<SimulatedNetwork>) -> Self {
+        Self { simulated, ..self }
+    }
+
+    #[cfg(feature = "__simulation")]
+    pub(crate) fn is_simulated(&self) -> bool {
+        self.simulated.is_some()
     }
 
     /// Returns the way to a host in the address of the handle.
@@ -142,7 +169,12 @@ impl Dialer {
     }
 
     /// Returns `None` if the client library must connect.
-    async fn stream(&self) -> io::Result<Option<Pin<Box<dyn AsyncStream + Send>>>> {
+    async fn stream(&self) -> io::Result<Option<Stream>> {
+        #[cfg(feature = "__simulation")]
+        if let Some(SimulatedNetwork(connect)) = &self.simulated {
+            return connect().map(Some);
+        }
+
         let settings = self.info.tcp_settings();
         Ok(Some(match (self.info.addr(), &self.tls) {
             (ConnectionAddr::Tcp(host, port), _) => Box::pin(tcp(host, *port, settings).await?),
@@ -180,5 +212,12 @@ async fn tcp(host: &str, port: u16, settings: &TcpSettings) -> io::Result<TcpStr
 impl fmt::Debug for AddressMap {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("AddressMap")
+    }
+}
+
+#[cfg(feature = "__simulation")]
+impl fmt::Debug for SimulatedNetwork {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("SimulatedNetwork")
     }
 }
