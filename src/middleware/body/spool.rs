@@ -73,6 +73,8 @@ struct State {
     holds: usize,
     /// The holds were not dropped when there was no room, and no longer count.
     ignores_holds: bool,
+    /// Its start has once taken too much room.
+    is_crowded: bool,
     /// The number of readers so far.
     readers: u64,
     /// The readers that wait for more, by their numbers.
@@ -221,8 +223,13 @@ impl Spool {
 
     /// Waits until no further readers should begin: the body has ended, nobody reads it, or its start takes too much room.
     pub(crate) async fn until_closing(&self) {
-        if self.state().progress == Progress::Filling {
+        while self.state().progress == Progress::Filling {
             self.closing.notified().await;
+            // The leader's client may have left just before a follower began to read.
+            let state = self.state();
+            if state.is_crowded || state.positions.is_empty() {
+                return;
+            }
         }
     }
 

@@ -73,10 +73,11 @@ impl Spool {
     async fn spill(&self, space: &Space) -> bool {
         let disk = &space.storage.disk;
         let (start, blocks) = {
-            let state = self.state();
+            let mut state = self.state();
             // Half of the disk is reserved for clients that are reading, as opposed to those that may still come.
             let is_unfollowed = state.readers == 1 && state.length > MAX_UNFOLLOWED;
             if is_unfollowed || disk.used() > space.max_disk / 2 {
+                state.is_crowded = true;
                 self.closing.notify_one();
             }
             let permits = (0..BATCH.min(state.kept() / BLOCK)).map_while(|_| disk.reserve(space.max_disk));
@@ -99,6 +100,7 @@ impl Spool {
     /// Waits until the oldest bytes are no longer needed.
     async fn wait_for_slowest(&self) {
         stream(StreamEvent::NoRoom);
+        self.state().is_crowded = true;
         self.closing.notify_one();
         let target = {
             let state = self.state();

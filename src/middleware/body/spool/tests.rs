@@ -221,3 +221,17 @@ async fn readers_receive_the_body_in_chunks_of_any_size() {
         assert_free(&space);
     }
 }
+
+/// Fails if a moment without readers closes the spool for good, so that later requests run again although others still read.
+#[tokio::test(start_paused = true)]
+async fn spool_stays_open_if_a_reader_begins_after_the_first_has_left() {
+    let hold = Hold::new(SizeHint::new());
+    let spool = Arc::clone(hold.spool());
+    let _source = tokio::spawn(async move { spool.until_unshared().await });
+    sleep(HOUR).await;
+
+    let follower = hold.reader();
+    assert!(timeout(HOUR, hold.spool().until_closing()).await.is_err(), "it closes although somebody reads");
+    drop(follower);
+    assert!(timeout(HOUR, hold.spool().until_closing()).await.is_ok(), "it stays open although nobody reads");
+}
