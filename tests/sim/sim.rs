@@ -5,7 +5,6 @@
 
 #![allow(clippy::disallowed_methods, reason = "a simulation reads its paused clock")]
 
-#[cfg(feature = "metrics")]
 mod counts;
 mod exchange;
 mod fleet;
@@ -123,13 +122,11 @@ fn clients_receive_their_pages_among_hostile_peers() {
 }
 
 /// Half a million requests each. Fails if a request or an execution is not counted, or counted twice.
-#[cfg(feature = "metrics")]
 #[test]
 fn every_request_counts_once() {
     run_all(&"counts", 50, async |_, seed| counts::run(false, seed).await, |tally, _| tally.assert_not_empty());
 }
 
-#[cfg(feature = "metrics")]
 #[test]
 fn every_request_counts_once_on_faulty_network() {
     run_all(&"counts, faults", 50, async |_, seed| counts::run(true, seed).await, |tally, _| tally.assert_not_empty());
