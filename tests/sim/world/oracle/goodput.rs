@@ -1,0 +1,147 @@
+//! Guarantee 3 for the service as a whole: how many clients are served before they leave.
+
+use std::ops::Range;
+
+use super::{Evidence, RECOVERY, Symptom, Violation};
+use crate::{
+    clock::{Ms, Time},
+    feature::Feature::*,
+    history::{History, Request},
+    scenario::TRAFFIC,
+    traffic::Visit,
+};
+
+/// Clients are counted by the time of their arrival, in windows of this length.
+const WINDOW: Ms = 4000;
+
+/// The share of the expected clients that must be served.
+const SHARE: f64 = 0.9;
+
+/// The clients per window that may differ by chance, such as the one whose body breaks.
+const CHANCE: f64 = 4.0;
+
+/// The longest failover delay for the followers of a replica that stops: the lease, or 10 s for a stream.
+const FAILOVER: [Ms; 2] = [5000, 10_000];
+
+pub fn check(evidence: &Evidence<'_>) -> Vec<Violation> {
+    let counts =
+        Counts { evidence, with: served(evidence, evidence.with), without: served(evidence, evidence.without) };
+    let mut violations = Vec::new();
+    let mut note = |symptom, span: &Range<Ms>, finding: Option<String>| {
+        let text = finding.map(|text| format!("from {} to {}, {text}", Time(span.start), Time(span.end)));
+        violations.extend(text.map(|text| Violation { symptom, span: span.clone(), page: None, text }));
+    };
+
+    // The episodes count as a whole, because the layer may serve other clients during them: a slow execution that requests share can
+    // outlast the slowdown.
+    let faults = &evidence.with.faults;
+    let first = faults.iter().map(|fault| fault.span.start.saturating_sub(WINDOW / 2)).min();
+    let calm = faults.iter().map(|fault| fault.span.end + RECOVERY).max().unwrap_or(0);
+    if let Some(first) = first {
+        note(Symptom::FewerServed, &(first..calm), counts.fewer_served(&(first..calm)));
+    }
+
+    for window in (TRAFFIC.start..=TRAFFIC.end - WINDOW).step_by(500).map(|start| start..start + WINDOW) {
+        if faults.is_empty() {
+            note(Symptom::FewerServed, &window, counts.fewer_served(&window));
+        } else if window.start >= calm {
+            note(Symptom::NoRecovery, &window, counts.low_goodput(&window).or_else(|| counts.fewer_served(&window)));
+            continue;
+        }
+        note(Symptom::LowGoodput, &window, counts.low_goodput(&window));
+    }
+    violations
+}
+
+/// Returns for each visit whether one of its requests was served.
+fn served(evidence: &Evidence<'_>, history: &History) -> Vec<bool> {
+    let mut served = vec![false; evidence.visits.len()];
+    history.requests.iter().filter(|request| request.is_served()).for_each(|request| served[request.visit] = true);
+    served
+}
+
+struct Counts<'a> {
+    evidence: &'a Evidence<'a>,
+    with: Vec<bool>,
+    without: Vec<bool>,
+}
+
+impl Counts<'_> {
+    fn arrivals(&self, window: &Range<Ms>) -> Range<usize> {
+        let first = |time| self.evidence.visits.partition_point(|visit| visit.at < time);
+        first(window.start)..first(window.end)
+    }
+
+    /// Streamed bodies are counted apart, because they are so few that the pages would hide their loss.
+    fn fewer_served(&self, window: &Range<Ms>) -> Option<String> {
+        self.fewer_of_a_kind(window, false).or_else(|| self.fewer_of_a_kind(window, true))
+    }
+
+    fn fewer_of_a_kind(&self, window: &Range<Ms>, is_streamed: bool) -> Option<String> {
+        let visits = self.evidence.visits;
+        let is_counted = |visit: &usize| {
+            visits[*visit].page.is_streamed() == is_streamed && (self.with[*visit] || !self.is_excused(*visit))
+        };
+        let counted: Vec<_> = self.arrivals(window).filter(is_counted).collect();
+        let [with, without] =
+            [&self.with, &self.without].map(|served| counted.iter().filter(|visit| served[**visit]).count());
+
+        let what = if is_streamed { "streamed bodies" } else { "pages" };
+        let text = format!("{with} of {} {what} were served, and {without} without the layer", counted.len());
+        is_too_few(with, without as f64).then_some(text)
+    }
+
+    /// The capacity is known only while the database, Redis and the replicas are healthy.
+    fn low_goodput(&self, window: &Range<Ms>) -> Option<String> {
+        let scenario = self.evidence.scenario;
+        let is_fault = |feature| !matches!(feature, Crowd | Crawler | SlowReaders | Import);
+        let until_answered = window.start..window.end + scenario.patience.min(WINDOW);
+        if !scenario.has(MaxExecutions) || self.evidence.has_fault(is_fault, until_answered, RECOVERY) {
+            return None;
+        }
+
+        // Capacity that is idle in one second cannot serve the clients of another.
+        let seconds = window.clone().step_by(1000).map(|start| self.arrivals(&(start..start + 1000)).len());
+        let possible: f64 = seconds.map(|offered| scenario.capacity().min(offered as f64)).sum();
+        let arrivals = self.arrivals(window);
+        let served = self.with[arrivals.clone()].iter().filter(|is_served| **is_served).count();
+
+        let text =
+            format!("{served} of {} clients were served, and the database can serve {possible:.0}", arrivals.len());
+        is_too_few(served, possible).then_some(text)
+    }
+
+    /// Returns whether a visit has failed because its query did, because the user chose to shed load, or because it followed a replica
+    /// that stopped.
+    fn is_excused(&self, number: usize) -> bool {
+        let Evidence { scenario, with, .. } = self.evidence;
+        let mut heads =
+            with.requests.iter().filter(|request| request.visit == number).filter_map(|request| request.head);
+        heads.any(|head| match head.status {
+            500 => {
+                self.evidence.has_fault(|fault| fault == DatabaseErrors, head.at..head.at, self.evidence.round_trips())
+            }
+            503 => scenario.has(Shedding),
+            _ => false,
+        }) || self.has_lost_its_leader(&self.evidence.visits[number])
+    }
+
+    fn has_lost_its_leader(&self, &Visit { at, page, .. }: &Visit) -> bool {
+        let Evidence { scenario, with, .. } = self.evidence;
+        let failover = FAILOVER[usize::from(page.is_streamed())];
+        let stops = with.faults.iter().filter(|fault| matches!(fault.feature, Freeze | Kill));
+        stops.filter(|fault| at < fault.span.start + failover).any(|fault| {
+            // Work continues for a while after its client has left.
+            let was_open =
+                |request: &&Request| (request.start..=request.ended_at() + scenario.query).contains(&fault.span.start);
+            with.requests
+                .iter()
+                .filter(was_open)
+                .any(|request| request.page == page && Some(request.process) == fault.process)
+        })
+    }
+}
+
+fn is_too_few(served: usize, expected: f64) -> bool {
+    (served as f64) < SHARE * expected - CHANCE
+}

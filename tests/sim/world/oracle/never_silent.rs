@@ -1,0 +1,70 @@
+//! Guarantee 5: each lasting degradation has a warning, and no warning is false or floods the log.
+
+use std::collections::HashMap;
+
+use super::{Evidence, Symptom, Violation};
+use crate::{
+    clock::{Ms, Time},
+    feature::Feature::*,
+    log::{Level, Line},
+};
+
+/// A fault of Redis that takes this long is lasting.
+const LASTING: Ms = 3000;
+
+/// A warning may be repeated after its cause has been absent for this time.
+const QUIET: Ms = 10_000;
+
+/// `others` are the violations of the other guarantees.
+pub fn check(evidence: &Evidence<'_>, others: &[Violation]) -> Vec<Violation> {
+    let warnings: Vec<_> = evidence.with.log.iter().filter(|line| line.level == Level::Warning).collect();
+    let mut violations = silences(evidence, others, &warnings);
+    violations.extend(false_alarm(evidence, &warnings));
+    violations.extend(flood(&warnings));
+    violations
+}
+
+fn silences(evidence: &Evidence<'_>, others: &[Violation], warnings: &[&Line]) -> Vec<Violation> {
+    use Symptom::{FewerServed, JoinedStalledBody, LowGoodput, NoRecovery};
+    let harm = others
+        .iter()
+        .filter(|other| matches!(other.symptom, FewerServed | LowGoodput | NoRecovery | JoinedStalledBody));
+    let harm = harm.map(|other| (other.span.clone(), other.text.clone()));
+    // A full Redis still serves hits, so it degrades nothing until there is a miss.
+    let outages =
+        evidence.with.faults.iter().filter(|fault| fault.feature.disturbs_redis() && fault.feature != RedisFull);
+    let outages = outages.filter(|fault| fault.span.end - fault.span.start >= LASTING);
+    let outages =
+        outages.map(|fault| (fault.span.clone(), format!("{:?} began at {}", fault.feature, Time(fault.span.start))));
+
+    // A run is shorter than the minute after which a lasting cause is logged again, so any earlier warning counts.
+    let silent = harm.chain(outages).filter(|(span, _)| warnings.iter().all(|line| line.at > span.end + LASTING));
+    silent
+        .map(|(span, text)| Violation {
+            symptom: Symptom::Silent,
+            span,
+            page: None,
+            text: format!("no warning, although {text}"),
+        })
+        .collect()
+}
+
+fn false_alarm(evidence: &Evidence<'_>, warnings: &[&Line]) -> Option<Violation> {
+    let scenario = evidence.scenario;
+    let line = warnings.first()?;
+    let has_cause = evidence.has_fault(|fault| fault != Import, 0..line.at, 0)
+        || scenario.has(SmallBudgets)
+        || scenario.has(NoDisk);
+    let text = format!("a healthy fleet logged at {}: {}", Time(line.at), line.text);
+    (!has_cause).then_some(Violation { symptom: Symptom::FalseAlarm, span: line.at..line.at, page: None, text })
+}
+
+fn flood(warnings: &[&Line]) -> Option<Violation> {
+    // The replicas write into one log, and each process may write its own line.
+    let mut last = HashMap::new();
+    warnings.iter().find_map(|line| {
+        let before = last.insert((line.process, &line.text), line.at).filter(|before| line.at - before < QUIET)?;
+        let text = format!("a replica logged at {} and again at {}: {}", Time(before), Time(line.at), line.text);
+        Some(Violation { symptom: Symptom::LogFlood, span: before..line.at, page: None, text })
+    })
+}

@@ -1,0 +1,62 @@
+//! Guarantee 4: while the fleet is healthy, the handler does not run for a page whose last response could have been shared.
+
+use super::{Evidence, RECOVERY, Symptom, Violation, splits_the_fleet};
+use crate::{
+    clock::{Ms, Time},
+    feature::Feature::*,
+    history::{Execution, Finish},
+    page::Page,
+};
+
+pub fn check(evidence: &Evidence<'_>) -> Vec<Violation> {
+    let mut violations = Vec::new();
+    for (page, executions) in evidence.reads_by_page() {
+        for (first, second) in executions.iter().zip(&executions[1..]) {
+            if second.start < shared_until(evidence, first) && !is_excused(evidence, first, second) {
+                let text = format!("{page} ran at {}, and again at {}", Time(first.start), Time(second.start));
+                violations.push(Violation {
+                    symptom: Symptom::RanTwice,
+                    span: first.start..second.start,
+                    page: Some(page),
+                    text,
+                });
+            }
+        }
+    }
+    violations
+}
+
+/// Returns the time until which an execution must serve all requests for its page.
+fn shared_until(evidence: &Evidence<'_>, execution: &Execution) -> Ms {
+    let scenario = evidence.scenario;
+    let (Some(head_at), Some((end, Finish::Whole))) = (execution.head_at, execution.end) else { return 0 };
+    if execution.page == Page::Account {
+        0
+    } else if !execution.page.is_streamed() {
+        // An early refresh starts after half of the lifetime. A declared one includes the time of the handler, as in RFC 9111.
+        let born = if scenario.max_age.is_some() { execution.start } else { end };
+        end.max(born + scenario.lifetime() / 2)
+    } else if scenario.has(SmallBudgets) {
+        0
+    } else {
+        // A body need not be shared beyond the shortest lifetime that a scenario declares.
+        end.min(head_at + 1000)
+    }
+}
+
+fn is_excused(evidence: &Evidence<'_>, first: &Execution, second: &Execution) -> bool {
+    // A flight begins before its work does: with its first request, which may queue for a permit.
+    let began = evidence.with.requests[first.request].start.min(evidence.with.requests[second.request].start);
+    let span = began.saturating_sub(evidence.round_trips())..second.start;
+
+    let is_written = evidence.with.changes.iter().any(|change| {
+        let write = &evidence.with.executions[change.execution];
+        (change.page == first.page || write.page == Page::Import)
+            && change.committed <= span.end
+            && span.start <= write.ended_at()
+    });
+    let is_failing = |fault| matches!(fault, DatabaseErrors | BrokenBody | StalledBody);
+    // Full buffers are an overload, in which misses bypass.
+    let lacks_room = evidence.scenario.has(SmallBudgets) && evidence.scenario.has(SlowReaders);
+    is_written || lacks_room || evidence.has_fault(|fault| splits_the_fleet(fault) || is_failing(fault), span, RECOVERY)
+}

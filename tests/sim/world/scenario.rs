@@ -1,0 +1,210 @@
+//! What a seed draws: the service, the settings and the episodes.
+//!
+//! Each feature has its own random numbers. So leaving one out changes nothing else, which lets a failure shrink.
+
+use std::{
+    fmt,
+    hash::{DefaultHasher, Hash, Hasher},
+    ops::Range,
+};
+
+use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IndexedRandom};
+
+use crate::{
+    clock::{Ms, Time},
+    feature::{Feature, Feature::*, Features},
+};
+
+/// Clients arrive during this time. Before it, the replicas connect.
+pub const TRAFFIC: Range<Ms> = 500..24_000;
+
+/// The time for which a client waits without [`ImpatientClients`].
+const PATIENT: Ms = 30_000;
+
+/// The values of one run. Those of a feature that is left out are zero or `None`.
+#[derive(Debug)]
+pub struct Scenario {
+    pub seed: u64,
+    pub features: Features,
+    pub replicas: usize,
+    /// The connections of the database, and the value of `max_executions`.
+    pub pool: usize,
+    /// The mean time of a query.
+    pub query: Ms,
+    /// The steady traffic, as a share of the capacity. Outside episodes, the service needs no layer.
+    pub load: f64,
+    pub page_bytes: usize,
+    /// The time for which a client waits for a head, or for the next part of a body.
+    pub patience: Ms,
+    pub retries: u32,
+    pub lag: Ms,
+    /// The delay in each direction between a replica and Redis.
+    pub redis_delay: Ms,
+    pub ttl: Ms,
+    pub max_age: Option<Ms>,
+    pub stale_while_revalidate: Ms,
+    pub stale_if_error: Ms,
+    pub outage_ttl: Ms,
+    pub wait_timeout: Option<Ms>,
+    pub max_spooled: Option<usize>,
+    pub episodes: Vec<Episode>,
+}
+
+/// A fault, or a burst of traffic.
+#[derive(Clone, Debug)]
+pub struct Episode {
+    pub feature: Feature,
+    pub span: Range<Ms>,
+    /// The replica that it hits, if it hits one.
+    pub slot: usize,
+    /// For traffic, a multiple of the capacity. For a slowdown, a multiple of the time of a query.
+    pub factor: f64,
+}
+
+/// Returns the random numbers of a seed for one purpose.
+pub fn random(seed: u64, purpose: impl fmt::Debug) -> StdRng {
+    let mut hasher = DefaultHasher::new();
+    (seed, format!("{purpose:?}")).hash(&mut hasher);
+    StdRng::seed_from_u64(hasher.finish())
+}
+
+pub fn one_of<T: Copy>(random: &mut StdRng, values: &[T]) -> T {
+    *values.choose(random).expect("there is a value")
+}
+
+/// Draws the features of a seed. Sparse worlds show a fault that others would hide, and dense ones combine features.
+pub fn features_of(seed: u64) -> Features {
+    let density = one_of(&mut random(seed, "density"), &[0.6, 1.0, 1.4]);
+    let is_drawn = |feature: &Feature| random(seed, ("drawn", feature)).random_bool(feature.chance() * density);
+    Features(Feature::ALL.iter().copied().filter(is_drawn).collect())
+}
+
+/// Returns the features that have a beginning and an end.
+pub fn episodic() -> impl Iterator<Item = Feature> {
+    Feature::ALL.iter().copied().filter(|feature| Episode::draw(0, *feature, 1).is_some())
+}
+
+impl Scenario {
+    pub fn new(seed: u64, features: Features) -> Self {
+        let base = &mut random(seed, "service");
+        let replicas = one_of(base, &[2, 2, 3]);
+        let (pool, query) = one_of(base, &[(4, 50), (4, 100), (10, 100), (10, 200), (16, 100), (32, 200)]);
+        let value = |feature, values: &[Ms]| features.has(feature).then(|| one_of(&mut random(seed, feature), values));
+
+        Self {
+            seed,
+            replicas,
+            pool,
+            query,
+            load: one_of(base, &[0.3, 0.5, 0.8]),
+            page_bytes: one_of(base, &[300, 300, 20_000, 200_000]),
+            patience: value(ImpatientClients, &[1000, 2000]).unwrap_or(PATIENT),
+            retries: value(Retries, &[1, 2]).unwrap_or(0) as u32,
+            lag: value(Lag, &[100, 300, 1000]).unwrap_or(0),
+            redis_delay: value(DistantRedis, &[1, 2, 4]).unwrap_or(0),
+            ttl: value(Ttl, &[1000, 3000, 60_000]).unwrap_or(0),
+            max_age: value(MaxAge, &[1000, 2000, 10_000]),
+            stale_while_revalidate: value(StaleWhileRevalidate, &[1000, 30_000]).unwrap_or(0),
+            stale_if_error: value(StaleIfError, &[3000, 60_000]).unwrap_or(0),
+            outage_ttl: value(OutageCache, &[2000, 60_000]).unwrap_or(0),
+            wait_timeout: value(Shedding, &[5, 10]).map(|queries| queries * query),
+            max_spooled: value(SmallBudgets, &[0, 1 << 20, 4 << 20]).map(|bytes| bytes as usize),
+            episodes: features.0.iter().filter_map(|feature| Episode::draw(seed, *feature, replicas)).collect(),
+            features,
+        }
+    }
+
+    pub fn has(&self, feature: Feature) -> bool {
+        self.features.has(feature)
+    }
+
+    pub fn episode(&self, feature: Feature) -> Option<&Episode> {
+        self.episodes.iter().find(|episode| episode.feature == feature)
+    }
+
+    /// Returns the episode of this feature if it is under way.
+    pub fn during(&self, feature: Feature, now: Ms) -> Option<&Episode> {
+        self.episode(feature).filter(|episode| episode.span.contains(&now))
+    }
+
+    /// Returns the queries per second that the database can answer.
+    pub fn capacity(&self) -> f64 {
+        self.pool as f64 * 1000.0 / self.query as f64
+    }
+
+    /// Returns how long a cached response is fresh.
+    pub fn lifetime(&self) -> Ms {
+        self.max_age.unwrap_or(self.ttl)
+    }
+}
+
+impl Episode {
+    /// Returns `None` for a feature that lasts for the whole run.
+    fn draw(seed: u64, feature: Feature, replicas: usize) -> Option<Self> {
+        let (lengths, factors): (&[Ms], &[f64]) = match feature {
+            Crowd => (&[2000, 6000], &[2.0, 4.0]),
+            Crawler => (&[6000, 8000], &[1.0, 2.0, 3.0]),
+            Slowdown => (&[2000, 4000], &[5.0, 8.0, 15.0]),
+            SlowReaders => (&[6000, 8000], &[1.0]),
+            DatabaseErrors | RedisDown | RedisRestart | RedisHangs | RedisFull | Partition | Deploy | Freeze | Kill => {
+                (&[1000, 3000, 7000], &[1.0])
+            }
+            Import | StalledBody | BrokenBody | RedisFlush | ConnectionReset => (&[1], &[1.0]),
+            _ => return None,
+        };
+
+        let random = &mut random(seed, feature);
+        let start = random.random_range(3000..7000);
+        let span = start..start + one_of(random, lengths);
+        Some(Self { feature, span, slot: random.random_range(0..replicas), factor: one_of(random, factors) })
+    }
+}
+
+impl fmt::Display for Scenario {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { replicas, pool, query, page_bytes, patience, retries, .. } = self;
+        let capacity = self.capacity();
+        writeln!(
+            f,
+            "{replicas} replicas; a database with {pool} connections and {query} ms per query ({capacity:.0}/s)"
+        )?;
+        let rate = self.load * capacity;
+        write!(f, "{rate:.0} requests/s for pages of {page_bytes} bytes; clients wait {}", Time(*patience))?;
+        if *retries > 0 {
+            write!(f, ", and retry up to {retries} times")?;
+        }
+
+        let times = [
+            ("ttl", self.ttl),
+            ("max-age", self.max_age.unwrap_or(0)),
+            ("stale_while_revalidate", self.stale_while_revalidate),
+            ("stale_if_error", self.stale_if_error),
+            ("outage_cache", self.outage_ttl),
+            ("wait_timeout", self.wait_timeout.unwrap_or(0)),
+            ("lag", self.lag),
+            ("round trip to Redis", 2 * self.redis_delay),
+        ];
+        let mut values: Vec<_> =
+            times.iter().filter(|(_, time)| *time > 0).map(|(name, time)| format!("{name} {}", Time(*time))).collect();
+        values.extend(self.has(MaxExecutions).then(|| format!("max_executions {pool}")));
+        values.extend(self.max_spooled.map(|bytes| format!("max_spooled {bytes}")));
+        if !values.is_empty() {
+            write!(f, "\n{}", values.join(", "))?;
+        }
+        Ok(())
+    }
+}
+
+impl fmt::Display for Episode {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { feature, span, slot, factor } = self;
+        write!(f, "{feature:?}")?;
+        match feature {
+            Crowd | Crawler => write!(f, " at {factor} times the capacity")?,
+            Slowdown => write!(f, " by {factor} times")?,
+            Partition | Deploy | Freeze | Kill => write!(f, " of replica {slot}")?,
+            _ => {}
+        }
+        if span.end > span.start + 1 { write!(f, " until {}", Time(span.end)) } else { Ok(()) }
+    }
+}

@@ -1,0 +1,160 @@
+//! Chooses the seeds, runs them on all cores, and checks the simulation itself.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    env,
+    fmt::Display,
+    num::NonZero,
+    str::FromStr,
+    sync::{
+        Mutex,
+        atomic::{AtomicUsize, Ordering},
+    },
+    thread,
+    time::{Duration, Instant},
+};
+
+use crate::{
+    coverage::PATHS,
+    feature::{Feature, Features},
+    known::KNOWN,
+    redis::conformance,
+    scenario::{episodic, features_of},
+    trial::Trial,
+    verdict::Verdict,
+};
+
+/// The number of seeds without `SIM_SEEDS`.
+const USUAL_SEEDS: u64 = 40;
+
+/// The number of seeds with which each episode also runs alone.
+const SEEDS_PER_EPISODE: u64 = 4;
+
+/// The run ends after this many scenarios have failed, because shrinking takes many trials.
+const MAX_FAILURES: usize = 3;
+
+type Scenarios = Box<dyn Iterator<Item = (u64, Features)> + Send>;
+
+/// Runs what the environment asks for, and returns whether all has passed.
+pub fn run() -> bool {
+    let chosen = chosen();
+    let is_usual = chosen.is_none();
+    let verdicts = judge_all(chosen.unwrap_or_else(usual), env::var_os("SIM_SEED").is_some());
+    summarize(&verdicts);
+
+    let mut results: Vec<_> = verdicts.iter().map(|verdict| !verdict.has_failed).collect();
+    if is_usual && !results.contains(&false) {
+        for check in [known_kinds_occur(&verdicts), seeds_reach_all(&verdicts), seeds_repeat(), conformance::compare()]
+        {
+            results.push(check.map_err(|problem| println!("FAILED: {problem}")).is_ok());
+        }
+    }
+
+    let passed = results.iter().filter(|has_passed| **has_passed).count();
+    println!("world: {passed} passed, {} failed", results.len() - passed);
+    passed == results.len()
+}
+
+fn chosen() -> Option<Scenarios> {
+    let features = variable::<Features>("SIM_FEATURES");
+    let scenario = move |seed| (seed, features.clone().unwrap_or_else(|| features_of(seed)));
+    if let Some(seed) = variable("SIM_SEED") {
+        Some(Box::new([scenario(seed)].into_iter()))
+    } else if let Some(seconds) = variable("SIM_SECONDS") {
+        let end = Instant::now() + Duration::from_secs(seconds);
+        Some(Box::new((rand::random::<u32>().into()..).take_while(move |_| Instant::now() < end).map(scenario)))
+    } else {
+        let count = variable("SIM_SEEDS").or(env::var_os("SIM_FEATURES").map(|_| USUAL_SEEDS))?;
+        Some(Box::new((0..count).map(scenario)))
+    }
+}
+
+/// Few drawn seeds let a given fault hit a body halfway, so each episode also runs alone beside downloads and event streams.
+fn usual() -> Scenarios {
+    let seeds: BTreeSet<_> = (0..USUAL_SEEDS).chain(KNOWN.iter().map(|kind| kind.seed)).collect();
+    let drawn = seeds.into_iter().map(|seed| (seed, features_of(seed)));
+
+    let alone = |(episode, seed): (Feature, u64)| {
+        let varying = (seed % 2 == 1).then_some(Feature::VaryingBodies);
+        (seed, Features([episode, Feature::Downloads, Feature::EventStreams].into_iter().chain(varying).collect()))
+    };
+    let episodes = episodic().flat_map(|episode| (0..SEEDS_PER_EPISODE).map(move |seed| (episode, seed)));
+    Box::new(drawn.chain(episodes.map(alone)))
+}
+
+fn variable<T: FromStr<Err: Display>>(name: &str) -> Option<T> {
+    let text = env::var(name).ok()?;
+    Some(text.parse().unwrap_or_else(|error| {
+        eprintln!("cannot use {name}={text}: {error}");
+        std::process::exit(2)
+    }))
+}
+
+/// Prints each report as soon as it exists. Returns the verdicts in the order of their scenarios.
+fn judge_all(scenarios: Scenarios, shows_known: bool) -> Vec<Verdict> {
+    let scenarios = Mutex::new(scenarios.enumerate());
+    let failures = AtomicUsize::new(0);
+    let verdicts = Mutex::new(BTreeMap::new());
+
+    let next = || scenarios.lock().unwrap().next().filter(|_| failures.load(Ordering::Relaxed) < MAX_FAILURES);
+    let work = || {
+        while let Some((place, (seed, features))) = next() {
+            let verdict = Verdict::of(seed, features, shows_known);
+            verdict.reports.iter().for_each(|report| println!("{report}"));
+            failures.fetch_add(verdict.has_failed.into(), Ordering::Relaxed);
+            verdicts.lock().unwrap().insert(place, verdict);
+        }
+    };
+    thread::scope(|scope| {
+        for _ in 0..thread::available_parallelism().map_or(1, NonZero::get) {
+            scope.spawn(work);
+        }
+    });
+    verdicts.into_inner().unwrap().into_values().collect()
+}
+
+fn summarize(verdicts: &[Verdict]) {
+    for verdict in verdicts.iter().filter(|verdict| !verdict.symptoms.is_empty()) {
+        let Verdict { seed, features, symptoms, has_failed, .. } = verdict;
+        let chosen = if *features == features_of(*seed) { String::new() } else { format!(" with {features}") };
+        println!("seed {seed}{chosen}: {symptoms:?}, {}", if *has_failed { "FAILED" } else { "known" });
+    }
+
+    for (index, kind) in KNOWN.iter().enumerate() {
+        let seeds: Vec<_> =
+            verdicts.iter().filter(|verdict| verdict.kinds.contains(&index)).map(|verdict| verdict.seed).collect();
+        if let Some(first) = seeds.first() {
+            println!("known {:>3} times, first in seed {first:>4}: {}", seeds.len(), kind.summary);
+        }
+    }
+
+    let clean = verdicts.iter().filter(|verdict| verdict.symptoms.is_empty()).count();
+    let requests: usize = verdicts.iter().map(|verdict| verdict.requests).sum();
+    println!("scenarios: {}, without any violation: {clean}, requests: {requests}", verdicts.len());
+}
+
+fn known_kinds_occur(verdicts: &[Verdict]) -> Result<(), String> {
+    let is_gone = |index: &usize| verdicts.iter().all(|verdict| !verdict.kinds.contains(index));
+    let gone: Vec<_> = (0..KNOWN.len()).filter(is_gone).map(|index| KNOWN[index].summary).collect();
+    let remedy = "If they are fixed, delete them from tests/sim/world/known.rs. Otherwise find other seeds for them with SIM_SEEDS=1000";
+    if gone.is_empty() { Ok(()) } else { Err(format!("these known kinds no longer occur: {gone:#?}\n{remedy}.")) }
+}
+
+fn seeds_reach_all(verdicts: &[Verdict]) -> Result<(), String> {
+    let drawn: BTreeSet<_> = verdicts.iter().flat_map(|verdict| verdict.features.0.clone()).collect();
+    let features = Feature::ALL.iter().filter(|feature| !drawn.contains(feature)).map(|feature| format!("{feature:?}"));
+    let paths = PATHS.iter().map(|(name, _)| (*name).to_owned());
+    let missed: Vec<_> =
+        paths.filter(|path| verdicts.iter().all(|verdict| !verdict.reached.contains(path))).chain(features).collect();
+    if missed.is_empty() { Ok(()) } else { Err(format!("no seed has reached {missed:?}: run more of them")) }
+}
+
+/// With all features, so that every source of chance takes part.
+fn seeds_repeat() -> Result<(), String> {
+    let all = Features(Feature::ALL.iter().copied().collect()).without(Feature::NoDisk);
+    let [first, second] =
+        thread::scope(|scope| [(); 2].map(|()| scope.spawn(|| Trial::run(0, &all))).map(|trial| trial.join().unwrap()));
+    let problem =
+        "two runs of one seed differ: look for a source of time or chance that tests/sim/world/determinism.rs misses";
+    if first.requests > 0 && first.digest == second.digest { Ok(()) } else { Err(problem.into()) }
+}
