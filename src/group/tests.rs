@@ -8,7 +8,9 @@ mod hits;
 mod hooked;
 mod leaving;
 mod limits;
+mod overdue;
 mod purged;
+mod queued;
 mod refreshed;
 mod variants;
 

@@ -37,9 +37,10 @@ impl Flight {
             return;
         }
 
-        // Strict callers do not take an announcement, but wait until the result is stored. Runners have their own work.
+        // Strict callers do not take an announcement, but wait until the result is stored. Runners have their own work, and take no
+        // stale record either: another thread may have seen the window end, and chosen one, after `now` was read.
         let runners = leading.runners.clone();
-        let takes = |id: &CallerId, caller: &Caller| is_stale || !caller.strict && !runners.contains(id);
+        let takes = |id: &CallerId, caller: &Caller| (is_stale || !caller.strict) && !runners.contains(id);
         let served = self.callers.iter().filter(|(id, caller)| takes(id, caller) && caller.position <= entitled);
         let served: Vec<_> = served.map(|(id, _)| *id).collect();
         if !is_stale {

@@ -269,6 +269,16 @@ impl Flight {
             return;
         }
         leading.overdue.clone_from(&leading.runners);
+        // These callers only wait for the renewal that confirms the stale record, so the lease must not end. They also keep their
+        // work: if the record turns out to be purged, they need it to join another flight.
+        if let Others::Stale(until) = leading.others
+            && until > now
+            && !self.callers.is_empty()
+        {
+            leading.overdue_at = leading.overdue_at.min(until);
+            return;
+        }
+
         let started = leading.started;
         self.end_handover(false);
         let strict = self.strict_callers();
@@ -286,6 +296,8 @@ impl Flight {
     fn run_also(&mut self, now: Instant, caller: CallerId) {
         let Phase::Leading(leading) = &mut self.phase else { return };
         leading.runners.insert(caller);
+        // A caller that joined within the stale window has left the refresh detached. Eviction would cancel its work while it waits.
+        leading.detached_until = None;
         if let Ok(Lease { renewal: renewal @ Renewal::Ended, .. }) = &mut leading.lease {
             *renewal = Renewal::Due(now);
         }
@@ -300,6 +312,8 @@ impl Flight {
         }
         match &mut self.phase {
             Phase::Leading(Leading { lease: Err(Uncoordinated::WaitTimeout), .. }) => {}
+            // The stale record is one renewal away, and the caller needs its work if that record turns out to be purged.
+            Phase::Leading(Leading { others: Others::Stale(until), .. }) if *until > now => {}
             Phase::Leading(Leading { runners, .. }) if runners.len() == 1 => self.run_also(now, caller),
             Phase::Beginning { attempt, sent, .. } => {
                 self.abandoned = Some((*attempt, *sent));

@@ -274,6 +274,9 @@ fn flight_follows_its_transition_table() {
         ("join 1, lead 1 stale 4",                              "for-waiters",       "abort 1 Abandon"), // The stored record stays.
         ("join 1, lead 1 stale 2, wait 2000, join 2",           "for-waiters & stored 1", "complete 1 for waiters; [2] Value(Computed(1))"),
         ("join 1, lead 1 failures 1 stale 4",                   "failure",           "abort 1 Retry"),
+        ("join 1, lead 1 stale 4, join 2",                      "impatient 2 & held 1", "[2] Stale"),
+        ("join 1, lead 1 stale 1, wait 500, join 2, wait 500",  "impatient 2",       "work 2"),
+        ("join 1, lead 1 stale 1, wait 500, join 2, wait 500, impatient 2", "evict", ""), // Caller 2 waits for its work.
         // Refreshing a fresh record early. The work runs only if it replaces this record.
         ("",                                                    "refresh 1",         "begin 1"),
         ("refresh 1",                                           "lead 1 stale 4",    "work 1; [1] Stale"),
@@ -469,4 +472,19 @@ fn end_of_work_is_reported_again_within_the_lease() {
     ] {
         assert_eq!(run(&mut flight, &mut clock, event), commands, "{event}");
     }
+}
+
+/// Fails if a caller whose work has started receives the stale record. Threads read the clock before they lock the flight, so an event
+/// from within the stale window can follow one from after its end.
+#[test]
+fn runner_takes_no_stale_record_when_clock_readings_are_reordered() {
+    let mut flight = Flight::new(TIMING);
+    let mut early = Instant::ZERO;
+    for event in ["join 1", "lead 1 stale 1", "wait 999", "join 2"] {
+        run(&mut flight, &mut early, event);
+    }
+
+    let mut late = early.after(Duration::from_millis(1));
+    assert_eq!(run(&mut flight, &mut late, "impatient 2"), "work 2");
+    assert_eq!(run(&mut flight, &mut early, "held 1"), "");
 }

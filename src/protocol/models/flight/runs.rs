@@ -205,6 +205,16 @@ configurations! {
         horizon: 8,
         ..CALM
     } => [Late Joined];
+    overdue_refresh: Setup {
+        callers: &[(0, false), (0, false)],
+        lifetimes: Lifetimes { stale: Duration::from_secs(2), ..CACHED },
+        past: Past::Stale,
+        max_work: Some(Duration::from_secs(1)),
+        faults: &[(&[Fault::LosePatience], 1)],
+        horizon: 6,
+        beat: 1,
+        ..SLOW
+    } => [Stale Late Evicted];
     failing: Setup { past: Past::Failures(1), ..OUTCOMES } => [TakenOver];
     failed: Setup { past: Past::Failures(3), ..OUTCOMES } => [Poisoned Uncoordinated];
     poisoned: Setup { callers: PAIR, past: Past::Dead(2), faults: &[(&[Fault::Crash], 1)], horizon: 10, ..CALM } => [Poisoned];
