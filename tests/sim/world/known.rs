@@ -48,7 +48,13 @@ pub const KNOWN: &[Kind] = &[
         summary: "slow readers take all permits",
         symptoms: &[FewerServed, LowGoodput, NoRecovery, Silent],
         cause: Cause::Features(&[SlowReaders, MaxExecutions]),
-        seed: 0,
+        seed: 57,
+    },
+    Kind {
+        summary: "bodies that are produced slowly hold the permits while the database idles",
+        symptoms: &[NoRecovery, FewerServed, LowGoodput, Silent],
+        cause: Cause::Features(&[Downloads, MaxExecutions]),
+        seed: 230,
     },
     Kind {
         summary: "cancelled work returns its permit while its query still runs",
@@ -88,7 +94,7 @@ pub struct Kind {
     /// The first one must occur. The others come with it in some seeds.
     pub symptoms: &'static [Symptom],
     pub cause: Cause,
-    /// A seed that shows it. It runs in addition to the usual ones.
+    /// A seed that shows it, as drawn or with an episode alone. It runs in addition to the usual ones.
     pub seed: u64,
 }
 

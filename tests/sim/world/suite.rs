@@ -16,7 +16,7 @@ use std::{
 
 use crate::{
     coverage::PATHS,
-    feature::{Feature, Features},
+    feature::{Feature, Feature::*, Features},
     known::KNOWN,
     redis::conformance,
     scenario::{episodic, features_of},
@@ -27,8 +27,9 @@ use crate::{
 /// The number of seeds without `SIM_SEEDS`.
 const USUAL_SEEDS: u64 = 40;
 
-/// The number of seeds with which each episode also runs alone.
-const SEEDS_PER_EPISODE: u64 = 4;
+/// The further features of the scenarios in which an episode runs alone.
+const COMPANY: [&[Feature]; 4] =
+    [&[], &[VaryingBodies], &[Ttl, Writes, OutageCache], &[VaryingBodies, Ttl, Writes, NearCache, OutageCache]];
 
 /// The run ends after this many scenarios have failed, because shrinking takes many trials.
 const MAX_FAILURES: usize = 3;
@@ -69,17 +70,17 @@ fn chosen() -> Option<Scenarios> {
     }
 }
 
-/// Few drawn seeds let a given fault hit a body halfway, so each episode also runs alone beside downloads and event streams.
+/// Few drawn seeds let a given fault hit a body or a write halfway, so each episode also runs alone beside downloads and event streams.
 fn usual() -> Scenarios {
     let seeds: BTreeSet<_> = (0..USUAL_SEEDS).chain(KNOWN.iter().map(|kind| kind.seed)).collect();
     let drawn = seeds.into_iter().map(|seed| (seed, features_of(seed)));
 
-    let alone = |(episode, seed): (Feature, u64)| {
-        let varying = (seed % 2 == 1).then_some(Feature::VaryingBodies);
-        (seed, Features([episode, Feature::Downloads, Feature::EventStreams].into_iter().chain(varying).collect()))
+    let alone = |episode| {
+        let features =
+            move |company: &[Feature]| company.iter().copied().chain([episode, Downloads, EventStreams]).collect();
+        (0..).zip(COMPANY).map(move |(seed, company)| (seed, Features(features(company))))
     };
-    let episodes = episodic().flat_map(|episode| (0..SEEDS_PER_EPISODE).map(move |seed| (episode, seed)));
-    Box::new(drawn.chain(episodes.map(alone)))
+    Box::new(drawn.chain(episodic().flat_map(alone)))
 }
 
 fn variable<T: FromStr<Err: Display>>(name: &str) -> Option<T> {
@@ -151,7 +152,7 @@ fn seeds_reach_all(verdicts: &[Verdict]) -> Result<(), String> {
 
 /// With all features, so that every source of chance takes part.
 fn seeds_repeat() -> Result<(), String> {
-    let all = Features(Feature::ALL.iter().copied().collect()).without(Feature::NoDisk);
+    let all = Features(Feature::ALL.iter().copied().collect()).without(NoDisk);
     let [first, second] =
         thread::scope(|scope| [(); 2].map(|()| scope.spawn(|| Trial::run(0, &all))).map(|trial| trial.join().unwrap()));
     let problem =
