@@ -109,6 +109,8 @@ pub fn build() -> &'static PathBuf {
         let profile = test.ancestors().nth(2).expect("the test is in the directory of its profile");
         let mut build = without_package(env!("CARGO"));
         build.args(["build", "--quiet", "--all-features", "--workspace", "--examples"]);
+        // These packages enable further features of the dependencies, so Cargo would build the crate and most of those again.
+        build.args(["models", "payments", "postgres", "sessions", "sim"].map(|package| format!("--exclude={package}")));
         build.args(["--manifest-path", concat!(env!("CARGO_MANIFEST_DIR"), "/Cargo.toml")]);
         build.arg("--target-dir").arg(profile.with_file_name(""));
         if profile.file_name() == Some(OsStr::new("release")) {
