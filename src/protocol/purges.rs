@@ -238,7 +238,7 @@ impl PurgeList {
     }
 }
 
-#[cfg(test)]
+#[cfg(feature = "models")]
 mod model;
 #[cfg(test)]
 mod tests;
