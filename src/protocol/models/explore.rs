@@ -1,9 +1,9 @@
 //! An exhaustive search: visits every reachable state of a model once.
 
-use core::{fmt::Debug, hash::Hash};
+use core::{fmt::Debug, hash::Hash, iter, ops::Range};
 use std::{
     collections::{BTreeSet, HashMap, VecDeque},
-    hash::Hasher,
+    hash::{BuildHasherDefault, Hasher},
 };
 
 use xxhash_rust::xxh3::xxh3_64;
@@ -72,7 +72,7 @@ impl<T: Hash> Air<T> {
     }
 }
 
-fn fingerprint(item: &impl Hash) -> u64 {
+pub fn fingerprint(item: &impl Hash) -> u64 {
     let mut hasher = Buffered(Vec::with_capacity(1000));
     item.hash(&mut hasher);
     hasher.finish()
@@ -89,6 +89,20 @@ impl Hasher for Buffered {
 
     fn finish(&self) -> u64 {
         xxh3_64(&self.0)
+    }
+}
+
+/// Passes a fingerprint to a hash table, which need not hash it again.
+#[derive(Default)]
+struct Unhashed(u64);
+
+impl Hasher for Unhashed {
+    fn write(&mut self, bytes: &[u8]) {
+        self.0 = u64::from_ne_bytes(bytes.try_into().expect("a fingerprint has 8 bytes"));
+    }
+
+    fn finish(&self) -> u64 {
+        self.0
     }
 }
 
@@ -124,23 +138,51 @@ impl<M: Model> Report<M> {
     }
 }
 
+/// The order in which a search visits states. Both orders reach the same states by the same steps.
+#[derive(Clone, Copy)]
+enum Order {
+    BreadthFirst,
+    DepthFirst,
+}
+
 /// Searches breadth first, so that the path to a broken promise is the shortest one.
 pub fn explore<M: Model>(first: M, setup: &M::Setup) -> Report<M> {
-    let mut numbers = HashMap::from([(fingerprint(&first), 0_u32)]);
+    search(first, setup, Order::BreadthFirst)
+}
+
+/// Like [`explore`], but faster if no promise is broken: depth first, the few states that wait stay in the CPU cache.
+pub fn verify<M: Model>(first: M, setup: &M::Setup) -> Report<M> {
+    let report = search(first.clone(), setup, Order::DepthFirst);
+    if report.broken.is_none() {
+        return report;
+    }
+
+    let shortest = explore(first, setup);
+    assert!(shortest.broken.is_some(), "the result depends on the order, so the hash misses a part of the state");
+    shortest
+}
+
+fn search<M: Model>(first: M, setup: &M::Setup, order: Order) -> Report<M> {
+    let mut numbers = HashMap::<u64, u32, BuildHasherDefault<Unhashed>>::from_iter([(fingerprint(&first), 0)]);
     // By state: the state and the action that led to it first. The initial state has none.
     let mut ways: Vec<Option<(u32, M::Action)>> = vec![None];
-    let mut edges: Vec<(u32, u32)> = Vec::new();
+    let mut graph = Graph::default();
     let mut trail = Trail(BTreeSet::new());
     let mut queue = VecDeque::from([(0_u32, first)]);
     let mut broken = None;
-    'worlds: while let Some((number, world)) = queue.pop_front() {
+    let take = match order {
+        Order::BreadthFirst => VecDeque::pop_front,
+        Order::DepthFirst => VecDeque::pop_back,
+    };
+
+    'worlds: while let Some((number, world)) = take(&mut queue) {
         let next = world.actions(setup);
         if let Err(found) = world.rests(setup, &next) {
             broken = Some((found, way(&ways, number)));
             break;
         }
-        for action in next {
-            let mut world = world.clone();
+        // The last action takes the state itself, which saves a copy.
+        for (mut world, action) in iter::repeat_n(world, next.len()).zip(next) {
             if let Err(found) = world.step(setup, &mut trail, action) {
                 let mut steps = way(&ways, number);
                 steps.push(action);
@@ -149,7 +191,7 @@ pub fn explore<M: Model>(first: M, setup: &M::Setup) -> Report<M> {
             }
             let new = ways.len() as u32;
             let child = *numbers.entry(fingerprint(&world)).or_insert(new);
-            edges.push((number, child));
+            graph.add(number, child);
             if child == new {
                 ways.push(Some((number, action)));
                 queue.push_back((child, world));
@@ -157,10 +199,11 @@ pub fn explore<M: Model>(first: M, setup: &M::Setup) -> Report<M> {
         }
         assert!(ways.len() < ENOUGH, "the search does not end: {} of {} states are left", queue.len(), ways.len());
     }
-    if broken.is_none() && goes_round(ways.len(), &edges) {
+
+    if broken.is_none() && graph.goes_round() {
         broken = Some((Broken::new(M::END, "a state can be reached from itself"), Vec::new()));
     }
-    Report { worlds: ways.len(), steps: edges.len(), trail, broken }
+    Report { worlds: ways.len(), steps: graph.targets.len(), trail, broken }
 }
 
 fn way<A: Copy>(ways: &[Option<(u32, A)>], mut number: u32) -> Vec<A> {
@@ -173,24 +216,42 @@ fn way<A: Copy>(ways: &[Option<(u32, A)>], mut number: u32) -> Vec<A> {
     steps
 }
 
-/// Returns whether a state can be reached from itself: removes states without incoming edges until none is left.
-fn goes_round(worlds: usize, edges: &[(u32, u32)]) -> bool {
-    let mut entries = vec![0_u32; worlds];
-    edges.iter().for_each(|(_, to)| entries[*to as usize] += 1);
-    let mut free: Vec<u32> = (0..worlds as u32).filter(|world| entries[*world as usize] == 0).collect();
-    let mut gone = 0;
-    while let Some(world) = free.pop() {
-        gone += 1;
-        // States are visited in the order of their numbers, so their edges are sorted by the same numbers.
-        let start = edges.partition_point(|(from, _)| *from < world);
-        for (_, to) in edges[start..].iter().take_while(|(from, _)| *from == world) {
-            entries[*to as usize] -= 1;
-            if entries[*to as usize] == 0 {
-                free.push(*to);
+/// The steps between states.
+#[derive(Default)]
+struct Graph {
+    /// By state: the part of `targets` that its steps lead to.
+    steps: Vec<Range<usize>>,
+    targets: Vec<u32>,
+}
+
+impl Graph {
+    /// Adds a step. All steps from one state must be added in a row.
+    fn add(&mut self, from: u32, to: u32) {
+        self.steps.resize(self.steps.len().max(from.max(to) as usize + 1), 0..0);
+        self.targets.push(to);
+
+        let steps = &mut self.steps[from as usize];
+        *steps = self.targets.len() - steps.len() - 1..self.targets.len();
+    }
+
+    /// Returns whether a state can be reached from itself: removes states without incoming steps until none is left.
+    fn goes_round(&self) -> bool {
+        let mut entries = vec![0_u32; self.steps.len()];
+        self.targets.iter().for_each(|to| entries[*to as usize] += 1);
+        let mut free: Vec<usize> = (0..entries.len()).filter(|world| entries[*world] == 0).collect();
+
+        let mut gone = 0;
+        while let Some(world) = free.pop() {
+            gone += 1;
+            for to in self.targets[self.steps[world].clone()].iter().map(|to| *to as usize) {
+                entries[to] -= 1;
+                if entries[to] == 0 {
+                    free.push(to);
+                }
             }
         }
+        gone < entries.len()
     }
-    gone < worlds
 }
 
 /// Defines a test for each configuration, with the events that it must reach.
@@ -200,7 +261,7 @@ macro_rules! configurations {
             #[test]
             fn $name() {
                 let setup = $setup;
-                explore(World::new(&setup), &setup).keeps_all(stringify!($name), &[$(Event::$event),*]);
+                verify(World::new(&setup), &setup).keeps_all(stringify!($name), &[$(Event::$event),*]);
             }
         )*
     };
@@ -226,11 +287,15 @@ pub(super) use {configurations, mutants};
 fn goes_round_finds_every_cycle() {
     for (edges, round) in [
         (&[(0, 1), (0, 2), (1, 3), (2, 3)][..], false),
+        (&[(0, 1), (0, 2), (2, 3), (1, 3)], false),
+        (&[(0, 1), (0, 2), (2, 3), (3, 1), (1, 2)], true),
         (&[(0, 1), (1, 2), (2, 3)], false),
         (&[(0, 1), (1, 2), (2, 3), (3, 3)], true),
         (&[(0, 1), (1, 2), (2, 1), (2, 3)], true),
         (&[(0, 1), (1, 2), (2, 3), (3, 0)], true),
     ] {
-        assert_eq!(goes_round(4, edges), round, "{edges:?}");
+        let mut graph = Graph::default();
+        edges.iter().for_each(|(from, to)| graph.add(*from, *to));
+        assert_eq!(graph.goes_round(), round, "{edges:?}");
     }
 }

@@ -6,3 +6,4 @@ mod flight;
 mod lock;
 mod near;
 mod permits;
+mod shared;

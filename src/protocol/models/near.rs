@@ -3,7 +3,7 @@
 
 use core::time::Duration;
 
-use super::explore::{Broken, Model, Trail, configurations, explore, mutants};
+use super::explore::{Broken, Model, Trail, configurations, explore, mutants, verify};
 use crate::protocol::{
     near::*,
     time::{Instant, Local},

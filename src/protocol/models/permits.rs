@@ -2,7 +2,7 @@
 
 use core::time::Duration;
 
-use super::explore::{Air, Broken, Model, Trail, configurations, explore, mutants};
+use super::explore::{Air, Broken, Model, Trail, configurations, explore, mutants, verify};
 use crate::protocol::{permits::*, time::Instant};
 
 const S: u64 = 1_000_000;

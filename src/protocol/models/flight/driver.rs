@@ -52,7 +52,7 @@ impl Driver<'_> {
         let flight = *known.get_or_insert_with(|| {
             let id = replica.opened;
             replica.opened += 1;
-            replica.holders.push(Holder {
+            let holder = Holder {
                 id,
                 flight: Flight::new(timing),
                 refreshes,
@@ -68,7 +68,8 @@ impl Driver<'_> {
                 armed: false,
                 is_cut_off: false,
                 arming: None,
-            });
+            };
+            replica.holders.push(holder.into());
             id
         });
         let address = Address { replica: at, life: replica.life, flight };
@@ -212,7 +213,7 @@ impl Driver<'_> {
                 continue;
             }
             let mut listening = Vec::new();
-            for holder in &mut self.world.replicas[replica].holders {
+            for holder in self.world.replicas[replica].holders.iter_mut().map(|holder| &mut **holder) {
                 match &mut holder.arming {
                     Some(arming) => arming.push(message.clone()),
                     None if holder.armed => listening.push(Address { replica, life, flight: holder.id }),

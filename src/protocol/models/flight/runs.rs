@@ -9,7 +9,7 @@ use super::{
 use crate::protocol::{
     flight::WorkOutcome,
     lease::Lifetimes,
-    models::explore::{configurations, explore},
+    models::explore::{configurations, verify},
 };
 
 const VALUE: &[WorkOutcome] = &[WorkOutcome::Value];

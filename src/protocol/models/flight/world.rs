@@ -7,7 +7,7 @@ use super::mutation::Mutation;
 use crate::protocol::{
     flight::{Attempt, CallerId, Flight, Input, Joins, Timing, WorkOutcome},
     lease::{Begin, Begun, Fence, Inbox, Lifetimes, Notice, Owner, Reason, Uncacheable},
-    models::explore::Air,
+    models::{explore::Air, shared::Shared},
     store::Slot,
     time::{Instant, Local, Store},
 };
@@ -242,14 +242,14 @@ pub(super) struct Holder {
     pub arming: Option<Vec<Message>>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, Hash)]
 pub(super) struct Replica {
     pub life: u8,
     /// The number of flights in this life.
     pub opened: u8,
     /// The flight that new callers join.
     pub table: Option<u8>,
-    pub holders: Vec<Holder>,
+    pub holders: Vec<Shared<Holder>>,
     /// The last invalidation that this replica was notified of.
     pub epoch: u8,
 }
@@ -316,24 +316,24 @@ pub(super) struct Ledger {
     pub worked: BTreeSet<CallerId>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, Hash)]
 pub(super) struct World {
     pub now: u64,
-    pub slot: Slot,
+    pub slot: Shared<Slot>,
     /// The payload of the stored record, and its lifetimes.
     pub payload: Option<(Found, Lifetimes)>,
     /// The results of superseded flights that replicas waited for.
     pub handed_over: Vec<Found>,
     /// The offers so far. Each can reach any flight at any time, or never, which covers every way of a notice and of an answer.
     pub offers: Vec<(Fence, Value)>,
-    pub requests: Air<Request>,
-    pub responses: Air<Response>,
-    pub messages: Air<Message>,
+    pub requests: Shared<Air<Request>>,
+    pub responses: Shared<Air<Response>>,
+    pub messages: Shared<Air<Message>>,
     pub replicas: [Replica; 2],
     pub callers: Vec<Person>,
     /// The remaining number of each group of faults.
     pub faults: Vec<u8>,
-    pub ledger: Ledger,
+    pub ledger: Shared<Ledger>,
 }
 
 impl World {
@@ -341,17 +341,17 @@ impl World {
         let replica = Replica { life: 0, opened: 0, table: None, holders: Vec::new(), epoch: 0 };
         let mut world = Self {
             now: S,
-            slot: Slot::default(),
+            slot: Shared::default(),
             payload: None,
             handed_over: Vec::new(),
             offers: Vec::new(),
-            requests: Air(Vec::new()),
-            responses: Air(Vec::new()),
-            messages: Air(Vec::new()),
+            requests: Air(Vec::new()).into(),
+            responses: Air(Vec::new()).into(),
+            messages: Air(Vec::new()).into(),
             replicas: [replica.clone(), replica],
             callers: vec![Person::Away; setup.callers.len()],
             faults: setup.faults.iter().map(|(_, left)| *left).collect(),
-            ledger: Ledger::default(),
+            ledger: Shared::default(),
         };
         world.live_through(setup);
         world
@@ -406,7 +406,7 @@ impl World {
         if replica.life != at.life {
             return None;
         }
-        replica.holders.iter_mut().find(|holder| holder.id == at.flight)
+        replica.holders.iter_mut().find(|holder| holder.id == at.flight).map(|holder| &mut **holder)
     }
 
     /// Returns whether a fault of one of these kinds has happened.

@@ -27,7 +27,7 @@ pub(super) fn process(
     let Executed { vote, fence, grant } = execute(lock, *now, setup, request, unreachable);
     let after = lock.inspect(*now);
 
-    let CheckerState { newest, source, .. } = &mut world.checker;
+    let CheckerState { newest, source, .. } = &mut *world.checker;
     let (newest, source) = (&mut newest[node], &mut source[node]);
     let (was_own, is_own) = (is_of(before.as_ref(), from), is_of(after.as_ref(), from));
     check_holder(before.as_ref(), after.as_ref(), request, newest[from])?;

@@ -6,7 +6,7 @@ use super::mutation::Mutation;
 use crate::protocol::{
     lease::{Fence, Inbox},
     lock::{Grant, Lock, LockWaiter},
-    models::explore::Air,
+    models::{explore::Air, shared::Shared},
     quorum::{QuorumVotes, RequestedLease, Validity, Vote},
     time::{Instant, Local, Store},
 };
@@ -217,17 +217,17 @@ pub(super) struct CheckerState {
     pub last: Option<(usize, Fence)>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, Hash)]
 pub(super) struct World {
     pub ticks: u64,
-    pub nodes: Vec<Node>,
+    pub nodes: Shared<Vec<Node>>,
     pub contenders: [Contender; 2],
     pub requests: Air<Request>,
     pub replies: Air<Reply>,
     pub messages: Air<Message>,
     /// The remaining faults of each group.
     pub faults: Vec<u8>,
-    pub checker: CheckerState,
+    pub checker: Shared<CheckerState>,
 }
 
 impl Waiting {
@@ -249,20 +249,21 @@ impl World {
             extensions: setup.extensions[who],
             shortenings: setup.shortenings[who],
         };
+        let nodes: Vec<_> = setup.nodes.iter().map(|ahead| Node { lock: Lock::default(), now: now(ahead) }).collect();
         Self {
             ticks: 0,
-            nodes: setup.nodes.iter().map(|ahead| Node { lock: Lock::default(), now: now(ahead) }).collect(),
+            nodes: nodes.into(),
             contenders: [0, 1].map(contender),
             requests: Air(Vec::new()),
             replies: Air(Vec::new()),
             messages: Air(Vec::new()),
             faults: setup.faults.iter().map(|(_, budget)| *budget).collect(),
-            checker: CheckerState {
+            checker: Shared::from(CheckerState {
                 newest: vec![[0; 2]; setup.nodes.len()],
                 source: vec![GrantSource::Request; setup.nodes.len()],
                 fence: Fence::NONE,
                 last: None,
-            },
+            }),
         }
     }
 
