@@ -23,7 +23,7 @@ use crate::{
     histories::{END, family, histories, on_backend, on_model},
     support::{
         Proxy, Server,
-        calls::{LONG, begin, hit, key, lead, noise, record, until_ok},
+        calls::{LONG, PATIENCE, begin, follow, hit, key, lead, noise, record, until_ok},
         forge,
     },
 };
@@ -181,6 +181,40 @@ async fn every_operation(redis: &Redis, key: &Key, done: impl AsyncFn(&str)) {
     let uncacheable = Uncacheable { ttl: Duration::from_micros(1), waited: true, evicts: true };
     redis.abort(key, Owner(4), Reason::Uncacheable(uncacheable)).await.unwrap();
     done("abort").await;
+}
+
+/// `PEXPIRE` deletes a key if the lifetime passes while the command runs. The proxy forces that race with a lifetime of zero.
+///
+/// Fails if a script writes the header of a large record after its `PEXPIRE`, which leaves a fragment that never expires.
+#[tokio::test]
+async fn record_that_expires_within_its_script_leaves_no_key() {
+    let server = Server::start();
+    let proxy = Proxy::start(server.port()).await;
+    proxy.rewrite_scripts("'PEXPIRE', KEYS[1], ", "'PEXPIRE', KEYS[1], 0 * ");
+    let connect = async |url: String| Redis::builder("expiry").command_timeout(PATIENCE).connect(&url).await.unwrap();
+    let leader = connect(proxy.url()).await;
+    let follower = connect(server.url()).await;
+
+    let assert_gone = async |key: &Key, script: &str| {
+        let commands: String = server.run(&["INFO", "commandstats"]).await;
+        assert!(commands.contains("cmdstat_setrange:"), "{script} has not written the header");
+        let left: i64 = server.run(&["PTTL", &forge::name("expiry", key, "r")]).await;
+        assert_eq!(left, -2, "{script} has left a key with this TTL, where -1 means none");
+    };
+
+    // For a follower, the record is kept beyond its own lifetime, and the script writes the longer one into the header.
+    let completed = key("completed");
+    let (fence, _watch) = lead(&leader, &completed, 1).await;
+    let _following = follow(&follower, &completed, 2).await;
+    let () = server.run(&["CONFIG", "RESETSTAT"]).await;
+    let stored = leader.complete(&completed, Owner(1), fence, record(noise(20_000), Duration::from_secs(60))).await;
+    assert_eq!(stored.unwrap(), Completed::Stored);
+    assert_gone(&completed, "complete.lua").await;
+
+    let put = key("put");
+    let () = server.run(&["CONFIG", "RESETSTAT"]).await;
+    leader.put(&put, record(noise(20_000), LONG)).await.unwrap();
+    assert_gone(&put, "put.lua").await;
 }
 
 /// Fails if an operation needs a second round trip although the server knows the scripts.
