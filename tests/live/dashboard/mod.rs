@@ -3,10 +3,10 @@
 mod clients;
 mod prometheus;
 
-use std::{fs, process::Command};
+use std::{fs, process::Command, time::Duration};
 
 use serde_json::Value;
-use tokio::task::JoinSet;
+use tokio::{task::JoinSet, time::timeout};
 
 use self::{
     clients::Clients,
@@ -16,6 +16,9 @@ use crate::support::{Server, example, replica::Replica};
 
 const DASHBOARD: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/examples/dashboard/grafana.json");
 const ALERTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/examples/dashboard/alerts.yml");
+
+/// The clients never stop by themselves, so a request that hangs must fail the test.
+const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Returns the queries of each panel.
 fn panels() -> Vec<Vec<String>> {
@@ -79,13 +82,13 @@ async fn dashboard_shows_faults_and_the_exact_share_of_executions_spared() {
     alert("SingleflightWithoutRedis").await;
     server.restart().await;
     alert("SingleflightLeasesLost").await;
-    slow.await.unwrap().unwrap();
+    timeout(PATIENCE, slow).await.expect("the request without a lease hangs").unwrap().unwrap();
 
     server.pause();
     // A breaker opens after three timeouts. The clients alone may send fewer commands before their replica skips the slow Redis.
     let cold = places.iter().flat_map(|place| (100..104).map(move |report| format!("http://{place}/report/{report}")));
     let cold: JoinSet<_> = cold.map(async |url| reqwest::get(url).await.unwrap().bytes().await.unwrap()).collect();
-    let cold = cold.join_all().await.len() as u64;
+    let cold = timeout(PATIENCE, cold.join_all()).await.expect("a request hangs while redis does").len() as u64;
     prometheus.until("sum(singleflight_backend_breaker_open)", 2.0).await;
     server.resume();
     prometheus.until("sum(singleflight_backend_breaker_open)", 0.0).await;
