@@ -12,7 +12,7 @@ use std::{
     time::Duration,
 };
 
-use redis::aio::MultiplexedConnection;
+use redis::{AsyncConnectionConfig, aio::MultiplexedConnection};
 use rustix::process::{Pid, Signal, kill_process};
 
 /// The pattern of the channels that belong to one replica.
@@ -172,7 +172,10 @@ impl Server {
     /// Opens a connection that ends when it is dropped, and must not stay idle.
     pub(super) async fn short_connection(&self) -> MultiplexedConnection {
         let client = redis::Client::open(self.direct_url()).expect("the address is well-formed");
-        client.get_multiplexed_async_connection().await.expect("the server accepts connections")
+        // A busy machine exceeds the defaults, which are a second and less.
+        let patience = Some(Duration::from_secs(30));
+        let config = AsyncConnectionConfig::new().set_connection_timeout(patience).set_response_timeout(patience);
+        client.get_multiplexed_async_connection_with_config(&config).await.expect("the server accepts connections")
     }
 
     /// Runs one command on a new connection.
