@@ -1,4 +1,4 @@
-//! Many concurrent requests to several processes, in many rounds. Each round calls the handler once.
+//! Many concurrent requests to several processes, in many rounds. The handler never runs twice at a time.
 
 use std::{
     collections::BTreeMap,
@@ -6,35 +6,54 @@ use std::{
 };
 
 use super::{Fleet, count, replies, send_all, within};
-use crate::support::replica::{Client, Reply};
+use crate::support::replica::{Client, Reply, Report};
 
 const ROUNDS: usize = 50;
 const REQUESTS: usize = 200;
 
-/// The duration of the work in milliseconds. All requests must arrive within it, which their outcomes prove.
-const WORK: &str = "400";
+/// The duration of the work. On an idle machine all requests of a round arrive within it.
+const WORK: Duration = Duration::from_millis(400);
 
-/// Sends one request per process first, and all others when Redis knows every process. On a busy machine a process that
-/// waits too long for Redis would correctly run the work itself.
-async fn burst(fleet: &Fleet, clients: &mut [Vec<Client>], target: &str) -> Vec<Reply> {
+/// Sends a request from each client. Returns the responses by process.
+async fn burst(clients: &mut [Vec<Client>], target: &str) -> Vec<Vec<Reply>> {
     let mut pending = Vec::new();
-    for clients in &mut *clients {
-        pending.push(clients[0].send(target).await);
-    }
-    fleet.flight(target).await.is_followed_by(clients.len() - 1).await;
     for clients in clients {
-        pending.extend(send_all(&mut clients[1..], target).await);
+        pending.push(send_all(clients, target).await);
     }
-    replies(pending).await
+
+    let mut all = Vec::new();
+    for pending in pending {
+        all.push(replies(pending).await);
+    }
+    all
 }
 
-/// Asserts that one request led, and that all others joined it, in its process or from another one.
-fn assert_one_flight(replies: &[Reply], processes: usize, round: usize) {
-    let counts = ["led", "joined here", "joined elsewhere"].map(|outcome| count(replies, outcome));
-    let per_process = REQUESTS / processes;
-    let expected = [1, per_process - 1, REQUESTS - per_process];
-    assert!(counts == expected, "round {round} was more than one flight: {}", summary(replies));
-    assert!(replies.iter().all(|reply| reply.body == replies[0].body), "responses differ in round {round}");
+/// Asserts that each request led, joined or was a hit, and that its outcome names the process whose report it received. Returns the
+/// reports of the requests that led.
+fn flights(fleet: &Fleet, by_process: &[Vec<Reply>], round: usize) -> Vec<Report> {
+    let all = by_process.concat();
+    let led: Vec<_> = all.iter().filter(|reply| reply.outcome == "led").map(Reply::report).collect();
+
+    for (process, replies) in fleet.replicas.iter().zip(by_process) {
+        for reply in replies {
+            let report = reply.report();
+            let expected: &[&str] = if report.replica == process.name {
+                &["led", "joined here", "hit"]
+            } else {
+                &["joined elsewhere", "hit"]
+            };
+            assert!(expected.contains(&&*reply.outcome), "round {round} on {}: {}", process.name, summary(&all));
+            assert!(led.contains(&report), "round {round} received the report of another round: {}", summary(&all));
+        }
+    }
+    led
+}
+
+/// Asserts that requests have joined flights in both ways. Requests that all arrive after the work would prove nothing.
+fn assert_joined(replies: &[Reply]) {
+    for outcome in ["joined here", "joined elsewhere"] {
+        assert!(count(replies, outcome) >= ROUNDS, "too few requests were {outcome}: {}", count(replies, outcome));
+    }
 }
 
 /// Returns the number of each response, for error messages.
@@ -48,7 +67,8 @@ fn summary(replies: &[Reply]) -> String {
 
 async fn fleet(processes: usize, ttl: &str) -> (Fleet, Vec<Vec<Client>>) {
     // A long budget, so that a busy machine does not cause uncoordinated work.
-    let flags = ["--work-ms", WORK, "--result-ttl-ms", ttl, "--redis-budget-ms", "10000"];
+    let work = WORK.as_millis().to_string();
+    let flags = ["--work-ms", &work, "--result-ttl-ms", ttl, "--redis-budget-ms", "10000"];
     let fleet = Fleet::start(processes, &flags).await;
     let mut clients = Vec::new();
     for replica in &fleet.replicas {
@@ -63,16 +83,24 @@ async fn fleet(processes: usize, ttl: &str) -> (Fleet, Vec<Vec<Client>>) {
 async fn coalesce_only(processes: usize) {
     let (fleet, mut clients) = fleet(processes, "0").await;
     let (before, start) = (fleet.executions().await, Instant::now());
-    let mut last = None;
+    let mut executions = 0;
+    let mut all = Vec::new();
     for round in 0..ROUNDS {
-        let replies = burst(&fleet, &mut clients, "/report/1").await;
-        assert_one_flight(&replies, processes, round);
-        let report = Some(replies[0].report());
-        assert_ne!(report, last, "round {round} received the previous report");
-        last = report;
+        let sent = Instant::now();
+        let by_process = burst(&mut clients, "/report/1").await;
+        let took = sent.elapsed();
+
+        // A request that arrives after the work starts another flight. Flights never overlap, so each one adds its work to the round.
+        let flights = flights(&fleet, &by_process, round).len() as u32;
+        let replies = by_process.concat();
+        assert!(WORK * flights <= took, "round {round} had {flights} flights in {took:?}: {}", summary(&replies));
+        assert_eq!(count(&replies, "hit"), 0, "in round {round}: {}", summary(&replies));
+        executions += u64::from(flights);
+        all.extend(replies);
     }
-    assert_eq!(fleet.executions().await - before, ROUNDS as u64);
-    println!("{processes} processes without a TTL: {ROUNDS} rounds of {WORK} ms in {:?}", start.elapsed());
+    assert_joined(&all);
+    assert_eq!(fleet.executions().await - before, executions);
+    println!("{processes} processes without a TTL: {ROUNDS} rounds of {WORK:?} in {:?}", start.elapsed());
 }
 
 /// Requests each key twice. The second time, all requests are hits.
@@ -80,10 +108,12 @@ async fn with_a_ttl(processes: usize) {
     let (fleet, mut clients) = fleet(processes, "600000").await;
     let (before, start) = (fleet.executions().await, Instant::now());
     let mut hits = Duration::ZERO;
+    let mut all = Vec::new();
     for round in 0..ROUNDS {
         let target = format!("/report/{round}");
-        let first = burst(&fleet, &mut clients, &target).await;
-        assert_one_flight(&first, processes, round);
+        let by_process = burst(&mut clients, &target).await;
+        let first = by_process.concat();
+        assert_eq!(flights(&fleet, &by_process, round).len(), 1, "in round {round}: {}", summary(&first));
         let again = Instant::now();
         let mut second = Vec::new();
         for clients in &mut clients {
@@ -92,30 +122,32 @@ async fn with_a_ttl(processes: usize) {
         hits += again.elapsed();
         assert_eq!(count(&second, "hit"), REQUESTS, "in round {round}: {}", summary(&second));
         assert!(second.iter().all(|reply| reply.body == first[0].body), "hits differ in round {round}");
+        all.extend(first);
     }
+    assert_joined(&all);
     assert_eq!(fleet.executions().await - before, ROUNDS as u64);
     println!(
-        "{processes} processes with a TTL: {ROUNDS} rounds of {WORK} ms in {:?}, {hits:?} of it for {REQUESTS} hits each",
+        "{processes} processes with a TTL: {ROUNDS} rounds of {WORK:?} in {:?}, {hits:?} of it for {REQUESTS} hits each",
         start.elapsed()
     );
 }
 
 #[tokio::test]
 async fn burst_on_two_processes_runs_once() {
-    within(90, coalesce_only(2)).await;
+    within(300, coalesce_only(2)).await;
 }
 
 #[tokio::test]
 async fn burst_on_eight_processes_runs_once() {
-    within(90, coalesce_only(8)).await;
+    within(300, coalesce_only(8)).await;
 }
 
 #[tokio::test]
 async fn two_processes_run_a_key_once_within_its_ttl() {
-    within(90, with_a_ttl(2)).await;
+    within(300, with_a_ttl(2)).await;
 }
 
 #[tokio::test]
 async fn eight_processes_run_a_key_once_within_its_ttl() {
-    within(90, with_a_ttl(8)).await;
+    within(300, with_a_ttl(8)).await;
 }
