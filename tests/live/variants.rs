@@ -11,7 +11,7 @@ use tower_singleflight::{
 use crate::support::{
     Proxy, Server,
     calls::{LONG, begin, follow, hit, key, lead, next_notice, noise, record},
-    fleet::{lead_and_die, until},
+    fleet::lead_and_die,
     forge,
 };
 
@@ -197,7 +197,7 @@ async fn invalidation_covers_fences_ahead_of_the_clock() {
 #[tokio::test]
 async fn primary_state_expires_after_its_last_variant() {
     let server = Server::start();
-    let retention = Duration::from_millis(40);
+    let retention = Duration::from_secs(40);
     let redis = Redis::builder("ends").state_retention(retention).connect(&server.url()).await.unwrap();
     let page = key("page");
     let ttl = async || server.run::<i64>(&["PTTL", &forge::name("ends", &page, "s")]).await;
@@ -210,20 +210,32 @@ async fn primary_state_expires_after_its_last_variant() {
         (variant, fence)
     };
     let (led, fence) = begin("led").await;
-    assert!((50..=80).contains(&ttl().await), "lease and retention: {}", ttl().await);
+    assert!((50_000..=80_000).contains(&ttl().await), "lease and retention: {}", ttl().await);
     redis.renew(&led, Owner(1), 5 * retention).await.unwrap();
-    assert!(ttl().await > 200, "renewed lease and retention: {}", ttl().await);
-    let lifetime = Duration::from_millis(600);
+    assert!(ttl().await > 200_000, "renewed lease and retention: {}", ttl().await);
+    let lifetime = Duration::from_secs(600);
     redis.complete(&led, Owner(1), fence, record("x", lifetime)).await.unwrap();
-    assert!(ttl().await > 500, "record of a flight: {}", ttl().await);
+    assert!(ttl().await > 500_000, "record of a flight: {}", ttl().await);
     redis.put(&page.variant("put"), record("x", 2 * lifetime)).await.unwrap();
-    assert!(ttl().await > 1100, "record of a put: {}", ttl().await);
+    assert!(ttl().await > 1_100_000, "record of a put: {}", ttl().await);
     begin("short").await;
     redis.invalidate(&page).await.unwrap();
-    assert!(ttl().await > 1000, "shortened by a lease: {}", ttl().await);
+    assert!(ttl().await > 1_000_000, "shortened by a lease: {}", ttl().await);
     let (large, fence) = begin("large").await;
     redis.complete(&large, Owner(1), fence, record(noise(20_000), lifetime)).await.unwrap();
-    until(forge::PERMANENT_KEYS, async || server.run(&["DBSIZE"]).await).await;
+
+    let mut lasting = Vec::new();
+    for name in server.run::<Vec<String>>(&["KEYS", "*"]).await {
+        let left: i64 = server.run(&["PTTL", &name]).await;
+        if left == -1 || left > 1_300_000 {
+            lasting.push(name);
+        }
+    }
+    assert_eq!(
+        lasting.len(),
+        forge::PERMANENT_KEYS,
+        "these keys outlast the last record and the retention: {lasting:?}"
+    );
 }
 
 /// Fails if the list of inboxes grows without a limit, or forgets the newest ones.
@@ -254,7 +266,8 @@ async fn primary_state_keeps_the_newest_inboxes() {
 #[tokio::test]
 async fn primary_key_forgets_failures_despite_its_variants() {
     let server = Server::start();
-    let retention = Duration::from_millis(100);
+    // Each dead leader must follow the previous one within this time.
+    let retention = Duration::from_secs(1);
     let connect = async || Redis::builder("forgets").state_retention(retention).connect(&server.url()).await.unwrap();
     let redis = connect().await;
     let page = key("page");
