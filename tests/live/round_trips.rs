@@ -1,6 +1,6 @@
 //! The number of round trips between a replica and Redis, counted at the socket.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use axum::{Router, body::Body, extract::Request, response::Response};
 use http_body_util::BodyExt;
@@ -101,6 +101,21 @@ fn is_hit(cost: &(usize, String), known: (usize, &str), round: usize, callers: u
     *cost == plus(known, later) || *cost == plus(FOLLOWED, later) && round == 1
 }
 
+/// Asserts the costs of a flight that began at `start`. They are exact until its first renewal is due. A busy machine may take longer, and
+/// each renewal or check of the leader then adds a round trip, or two if Redis does not know the script yet.
+#[track_caller]
+fn assert_costs(costs: &[(usize, String)], expected: &[(usize, String)], start: Instant, flight: &str) {
+    const FIRST_RENEWAL: Duration = Duration::from_millis(250);
+
+    let timers = start.elapsed().div_duration_f64(FIRST_RENEWAL) as usize;
+    if timers == 0 {
+        assert_eq!(costs, expected, "{flight}");
+    }
+    for (cost, expected) in costs.iter().zip(expected) {
+        assert!(cost.0 <= expected.0 + 2 * timers, "{flight}: {cost:?} instead of {expected:?}, after {timers} timers");
+    }
+}
+
 /// Runs one flight, in which the first replica leads and all others follow. Returns its cost.
 async fn cost_of_flight(
     server: &Server,
@@ -134,8 +149,9 @@ async fn flight_of_n_replicas_takes_n_plus_one_round_trips() {
         warm(&groups[0], 0).await;
         for per_replica in [1, 10, 100] {
             let key = format!("{per_replica} callers on {n} replicas");
+            let start = Instant::now();
             let costs = cost_of_flight(&server, (&proxies, &groups), per_replica, &key, Job::held()).await;
-            assert_eq!(costs, expected_flight(LED, FOLLOWED, n, per_replica), "{key}");
+            assert_costs(&costs, &expected_flight(LED, FOLLOWED, n, per_replica), start, &key);
             for round in 1..=2 {
                 let (before, job) = (counts(&proxies), Job::quick());
                 let calls: Vec<_> = groups.iter().flat_map(|group| callers(group, per_replica, &key, &job)).collect();
@@ -163,8 +179,9 @@ async fn large_record_costs_each_follower_one_more_round_trip() {
             warm(&groups[0], size).await;
             for per_replica in [1, 10] {
                 let key = format!("{size} bytes for {per_replica} callers on {n} replicas");
+                let start = Instant::now();
                 let costs = cost_of_flight(&server, (&proxies, &groups), per_replica, &key, Job::sized(size)).await;
-                assert_eq!(costs, expected_flight(LED_LARGE_UNKEPT, FOLLOWED_LARGE, n, per_replica), "{key}");
+                assert_costs(&costs, &expected_flight(LED_LARGE_UNKEPT, FOLLOWED_LARGE, n, per_replica), start, &key);
             }
         }
     }
@@ -227,6 +244,7 @@ async fn request_takes_as_many_round_trips_as_a_call() {
                 apps.iter().flat_map(|app| (0..per_replica).map(|_| send(app, &path))).collect()
             };
             let before = counts(&proxies);
+            let start = Instant::now();
             let mut sent = all(&apps[..1]);
             job.started(1).await;
             sent.extend(all(&apps[1..]));
@@ -236,11 +254,8 @@ async fn request_takes_as_many_round_trips_as_a_call() {
             until_stored(&server, &request_key(&path)).await;
             assert!(responses.iter().all(|(_, body)| *body == job.value(1)), "{responses:?}");
             assert_eq!(responses.iter().filter(|(outcome, _)| *outcome == Outcome::Led).count(), 1);
-            assert_eq!(
-                (since(&before, &proxies), job.runs()),
-                (expected_flight(leading, following, n, per_replica), 1),
-                "{path}"
-            );
+            assert_eq!(job.runs(), 1, "{path}");
+            assert_costs(&since(&before, &proxies), &expected_flight(leading, following, n, per_replica), start, &path);
             let before = counts(&proxies);
             let responses = answers(all(&apps)).await;
             assert!(responses.iter().all(|(_, body)| *body == job.value(1)), "{responses:?}");
@@ -261,10 +276,11 @@ async fn concurrent_flights_begin_once_each() {
     let calls: Vec<_> = (0..100).map(|n| callers(&groups[0], 10, format!("{n}"), &job)).collect();
     job.started(100).await;
     let begun = since(&before, &proxies).remove(0).1;
-    // Each begin has one `MGET`. A slow machine adds scripts that renew the first leases.
+    // Each begin has one `MGET`. A slow machine adds scripts that renew the first leases, and may read the purges with each.
     let count = |name| begun.split(' ').filter(|command| *command == name).count();
     assert_eq!(count("MGET"), 100);
-    assert_eq!(count("EVALSHA") + count("EVAL") + 100, begun.split(' ').count(), "{begun}");
+    assert!(count("GET") + 100 <= count("EVALSHA"), "{begun}");
+    assert_eq!(count("EVALSHA") + count("EVAL") + count("GET") + 100, begun.split(' ').count(), "{begun}");
     job.release();
     for calls in calls {
         answers(calls).await;
