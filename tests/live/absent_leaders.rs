@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use tower_singleflight::Group;
 
 use crate::support::{
-    Server,
+    Server, Stopwatch,
     calls::LONG,
     fleet::{
         APP, Job, MS, answers, assert_all, assert_coalesced, call, group_key, proxied, replicas, until, until_followed,
@@ -19,7 +19,7 @@ const LIMIT: Duration = Duration::from_secs(1);
 
 /// Returns the longest time that one of these replicas needs for a call whose work returns at once.
 async fn longest_call(groups: &[Group<String>], key: &str) -> Duration {
-    let start = Instant::now();
+    let start = Stopwatch::start();
     let calls = groups.iter().map(|group| call(group, key, &Job::quick()));
     answers(calls).await;
     start.elapsed()
@@ -96,7 +96,7 @@ async fn leader_that_cannot_store_its_result_gives_the_lease_back() {
     // This caller waits for the answer of Redis, and then runs its own work.
     assert_all(&answers([call(&groups[0], "key", &Job::quick())]).await, "run 1");
     proxies[0].refuse(false);
-    let start = Instant::now();
+    let start = Stopwatch::start();
     answers([follower]).await;
     println!("the follower was answered {:?} after the link was back", start.elapsed());
     assert!(start.elapsed() < LIMIT);

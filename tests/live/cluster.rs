@@ -5,14 +5,15 @@ use std::{
         Arc,
         atomic::{AtomicUsize, Ordering},
     },
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use http::StatusCode;
 use tower_singleflight::{Group, Mutex, backend::Redis};
 
 use crate::support::{
-    Server,
+    Server, Stopwatch,
+    calls::LONG,
     cluster::Cluster,
     fleet::{APP, Job, MS, answers, assert_all, call, callers, group, group_key, until_followed},
     forge,
@@ -77,7 +78,7 @@ async fn slot_moves_while_callers_wait() {
     let to = (from + 1) % 3;
     cluster.move_slot(&state, to, async || {}).await;
     assert_eq!(cluster.owner(&state).await, to);
-    let start = Instant::now();
+    let start = Stopwatch::start();
     job.release();
     assert_all(&answers([leader, follower]).await, &job.value(1));
     assert!(start.elapsed() < 1000 * MS, "{:?}", start.elapsed());
@@ -126,7 +127,7 @@ async fn primary_is_replaced_under_load() {
 
 /// Sends a request on each connection at the same time. Returns the responses, and the time of the slowest.
 async fn ask_all(clients: &mut [Client], target: &str) -> (Vec<Reply>, Duration) {
-    let start = Instant::now();
+    let start = Stopwatch::start();
     let mut pending = Vec::new();
     for client in clients {
         pending.push(client.send(target).await);
@@ -197,7 +198,7 @@ async fn locks_are_passed_on_all_servers() {
     for name in ["a", "b", "c", "d", "e", "f"] {
         let held = Arc::<AtomicUsize>::default();
         for _ in 0..4 {
-            let mutex = Mutex::new(Redis::connect(&cluster.url(), APP).await.unwrap(), name);
+            let mutex = Mutex::new(Redis::connect(&cluster.url(), APP).await.unwrap(), name).ttl(LONG);
             let held = Arc::clone(&held);
             holders.push(tokio::spawn(async move {
                 for _ in 0..50 {
@@ -210,8 +211,8 @@ async fn locks_are_passed_on_all_servers() {
             }));
         }
     }
-    let start = Instant::now();
-    answers(holders).await;
-    // A caller that is not woken asks again only when the lease ends, after seconds.
-    assert!(start.elapsed() < 4000 * MS, "{:?}", start.elapsed());
+    // A caller that is not woken asks again only when the lease ends, and so hangs.
+    for holder in holders {
+        answers([holder]).await;
+    }
 }

@@ -9,7 +9,7 @@ use tower_singleflight::{
 };
 
 use crate::support::{
-    Server,
+    Server, Stopwatch,
     calls::LONG,
     fleet::{
         Job, MS, answers, assert_all, assert_coalesced, call, callers, group_key, replicas, strict, until_followed,
@@ -54,7 +54,7 @@ fn follower_leads_when_the_lease_of_a_dead_leader_ends() {
         let next = Job::held();
         let calls: Vec<_> = groups.iter().flat_map(|group| callers(group, 10, "key", &next)).collect();
         until_followed(&server, &group_key("key"), 2).await;
-        let start = Instant::now();
+        let start = Stopwatch::start();
         dies.shutdown_background();
         next.started(1).await;
         let waited = start.elapsed();
@@ -85,7 +85,7 @@ fn leader_without_connections_is_replaced_within_a_second() {
         let next = Job::held();
         let calls: Vec<_> = groups.iter().flat_map(|group| callers(group, 10, "key", &next)).collect();
         until_followed(&server, &group_key("key"), 2).await;
-        let start = Instant::now();
+        let start = Stopwatch::start();
         dies.shutdown_background();
         next.started(1).await;
         let waited = start.elapsed();
@@ -108,7 +108,7 @@ fn followers_wait_for_the_rest_of_the_leaders_lease() {
     test(async || {
         let groups = replicas(&server, 1, |group| group.lease_ttl(LONG)).await;
         dies.shutdown_background();
-        let start = Instant::now();
+        let start = Stopwatch::start();
         assert_all(&answers(callers(&groups[0], 10, "key", &Job::quick())).await, "run 1");
         assert!(start.elapsed() < lease + Duration::from_secs(1), "{:?}", start.elapsed());
         drop(gone);

@@ -7,7 +7,7 @@ use tower_singleflight::backend::{
 };
 
 use crate::support::{
-    Proxy, Server,
+    Proxy, Server, Stopwatch,
     calls::{LONG, begin, follow, hit, key, lead, next_notice, noise, record, until_ok},
 };
 
@@ -120,7 +120,7 @@ async fn operations_fail_quickly_until_the_server_restarts() {
     let (_, mut watch) = follow(&redis, &key("kill"), 2).await;
     for _ in 0..3 {
         server.kill();
-        let start = Instant::now();
+        let start = Stopwatch::start();
         for number in 0..20 {
             let error = redis.begin(&key(&format!("kill {number}")), begin(9)).await.unwrap_err();
             assert!(matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::Unknown), "{error}");
@@ -158,7 +158,7 @@ async fn hung_server_delays_three_commands() {
     let redis = Redis::builder("hung").command_timeout(timeout).connect(&server.url()).await.unwrap();
     redis.put(&key("hung"), record("x", LONG)).await.unwrap();
     server.pause();
-    let start = Instant::now();
+    let start = Stopwatch::start();
     for number in 0..50 {
         let error = redis.put(&key("hung"), record("y", LONG)).await.unwrap_err();
         // The third timeout may be that of a ping.
@@ -246,7 +246,7 @@ async fn operations_fail_quickly_while_connections_are_refused() {
     redis.put(&key("network"), record("x", LONG)).await.unwrap();
     proxy.refuse(true);
     proxy.cut();
-    let start = Instant::now();
+    let start = Stopwatch::start();
     for _ in 0..20 {
         let error = redis.get(&key("network")).await.unwrap_err();
         assert!(matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::Unknown), "{error}");
@@ -298,7 +298,7 @@ async fn slow_server_is_asked_for_callers_that_follow_only() {
         follow(&redis, &key("followed"), owner).await;
     }
     assert!(redis.is_slow(&key("a")));
-    let start = Instant::now();
+    let start = Stopwatch::start();
     let error = redis.begin(&key("new"), begin(1)).await.unwrap_err();
     assert!(error.to_string().contains("longer than 250ms"), "{error}");
     assert!(start.elapsed() < Duration::from_millis(400));

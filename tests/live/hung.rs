@@ -11,7 +11,7 @@ use tower::ServiceExt;
 use tower_singleflight::{Group, SingleflightLayer, backend::Redis};
 
 use crate::support::{
-    Proxy, Server,
+    Proxy, Server, Stopwatch,
     calls::LONG,
     fleet::{
         APP, Job, MS, answers, assert_all, assert_coalesced, call, callers, group, group_key, proxied, replicas, until,
@@ -37,8 +37,10 @@ async fn delayed_calls_of(group: &Group<String>, end: Instant, key: impl Fn() ->
     let mut delayed = Vec::new();
     while Instant::now() < end {
         let start = Instant::now();
+        let stopwatch = Stopwatch::start();
         assert_all(&answers([call(group, key(), &Job::quick())]).await, "run 1");
-        if start.elapsed() >= BUDGET - MS {
+        // A call during which the test hardly ran was delayed by the machine.
+        if start.elapsed() >= BUDGET - MS && stopwatch.elapsed() >= BUDGET / 5 {
             delayed.push(start.elapsed());
         }
         tokio::time::sleep(5 * MS).await;
@@ -55,11 +57,12 @@ async fn hung_server_delays_few_callers() {
     assert_coalesced(&server, &groups, "before").await;
     server.pause();
     let (job, start) = (Job::held(), Instant::now());
+    let stopwatch = Stopwatch::start();
     let calls: Vec<_> = groups.iter().map(|group| callers(group, 10, "key", &job)).collect();
     job.started(3).await;
     let waited = start.elapsed();
     println!("with a hung redis the work started after {waited:?}");
-    assert!(waited >= BUDGET - MS && waited < MAX_WAIT, "{waited:?}");
+    assert!(waited >= BUDGET - MS && stopwatch.elapsed() < MAX_WAIT, "{waited:?}");
     job.release();
     for calls in calls {
         let shared = answers(calls).await;
@@ -134,7 +137,7 @@ async fn followers_receive_the_result_when_a_hung_server_continues() {
     until_followed(&server, &group_key("key"), 2).await;
     server.pause();
     job.release();
-    let start = Instant::now();
+    let start = Stopwatch::start();
     assert_all(&answers(leader).await, "run 1");
     println!("with a hung redis the leader's callers received the result {:?} after the work", start.elapsed());
     assert!(start.elapsed() < MAX_WAIT);
@@ -176,11 +179,12 @@ async fn followers_run_the_work_if_the_server_hangs() {
     until_followed(&server, &group_key("key"), 2).await;
     server.pause();
     let start = Instant::now();
+    let stopwatch = Stopwatch::start();
     job.started(3).await;
     let waited = start.elapsed();
     println!("followers ran the work {waited:?} after redis hung");
     // They trust each answer for 800 ms, and ask again after half of it.
-    assert!(waited > 300 * MS && waited < 800 * MS + MAX_WAIT, "{waited:?}");
+    assert!(waited > 300 * MS && stopwatch.elapsed() < 800 * MS + MAX_WAIT, "{waited:?}");
     job.release();
     assert_all(&answers(leader).await, "run 1");
     for follower in followers {

@@ -9,7 +9,7 @@ use tower_singleflight::{
 };
 
 use crate::support::{
-    Server,
+    Server, Stopwatch,
     calls::LONG,
     fleet::{
         APP, Job, answers, assert_all, assert_coalesced, callers, group, group_key, replicas, until_followed,
@@ -19,7 +19,7 @@ use crate::support::{
 
 /// Asserts that each replica runs the work once for all of its callers. Returns how long the work was delayed.
 async fn assert_coalesced_per_replica(groups: &[Group<String>], key: &str) -> Duration {
-    let (job, start) = (Job::held(), Instant::now());
+    let (job, start) = (Job::held(), Stopwatch::start());
     let calls: Vec<_> = groups.iter().map(|group| callers(group, 10, key, &job)).collect();
     job.started(groups.len()).await;
     let waited = start.elapsed();
@@ -70,7 +70,7 @@ async fn server_out_of_memory_delays_no_follower() {
     job.started(1).await;
     until_followed(&server, &group_key("key"), 2).await;
     let () = server.run(&["CONFIG", "SET", "maxmemory", "1"]).await;
-    let start = Instant::now();
+    let start = Stopwatch::start();
     job.release();
     for calls in calls {
         let shared = answers(calls).await;
@@ -125,11 +125,12 @@ async fn server_killed_during_the_work_delays_followers_by_less_than_a_second() 
     until_followed(&server, &group_key("key"), 2).await;
     server.kill();
     let start = Instant::now();
+    let stopwatch = Stopwatch::start();
     job.started(3).await;
     let waited = start.elapsed();
     println!("followers ran the work {waited:?} after redis was killed");
     // They trust the last answer for 800 ms. The server may be back by then.
-    assert!(waited > Duration::from_millis(300) && waited < Duration::from_millis(1300), "{waited:?}");
+    assert!(waited > Duration::from_millis(300) && stopwatch.elapsed() < Duration::from_millis(1300), "{waited:?}");
     job.release();
     assert_all(&answers(leader).await, "run 1");
     for follower in followers {
@@ -157,7 +158,7 @@ async fn followers_retry_after_a_restart_that_lost_the_result() {
     until_followed(&server, &group_key("key"), 2).await;
     server.kill();
     job.release();
-    let start = Instant::now();
+    let start = Stopwatch::start();
     assert_all(&answers(leader).await, "run 1");
     println!("the leader's callers received the result {:?} after the work", start.elapsed());
     assert!(start.elapsed() < Duration::from_secs(1));

@@ -1,6 +1,6 @@
 //! Strict calls return an error instead of risking a second execution.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tower_singleflight::{
     backend::Redis,
@@ -8,7 +8,7 @@ use tower_singleflight::{
 };
 
 use crate::support::{
-    Server,
+    Server, Stopwatch,
     calls::LONG,
     fleet::{APP, Job, answers, assert_coalesced, group, group_key, replicas, strict, until_followed, until_recovered},
 };
@@ -40,7 +40,7 @@ async fn strict_call_is_refused_without_redis() {
     groups.push(group(Redis::connect_lazy(&server.url(), APP).unwrap()));
     let job = Job::quick();
     for round in 0..5 {
-        let start = Instant::now();
+        let start = Stopwatch::start();
         let calls = groups.iter().flat_map(|group| (0..5).map(|_| strict(group, format!("{round}"), &job)));
         assert_refused(&answers(calls.collect::<Vec<_>>()).await, Uncoordinated::Unavailable, 0);
         assert!(start.elapsed() < Duration::from_secs(2), "{:?}", start.elapsed());
@@ -60,7 +60,7 @@ async fn strict_call_is_refused_while_redis_hangs() {
     let groups = replicas(&server, 3, |group| group.lease_ttl(LONG)).await;
     let job = Job::quick();
     server.pause();
-    let start = Instant::now();
+    let start = Stopwatch::start();
     let calls: Vec<_> = groups.iter().flat_map(|group| (0..5).map(|_| strict(group, "key", &job))).collect();
     assert_refused(&answers(calls).await, Uncoordinated::Unavailable, 0);
     let took = start.elapsed();

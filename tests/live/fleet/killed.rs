@@ -1,9 +1,9 @@
 //! The leading process is killed.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use super::{Fleet, count, replies, send_all, within};
-use crate::support::Server;
+use crate::support::{Server, Stopwatch};
 
 /// The number of other keys that expire during the test. They delay the expiry of keys in Redis.
 const OTHERS: usize = 100_000;
@@ -55,7 +55,7 @@ async fn killed_leader_is_replaced_within_a_second() {
         flight.is_followed_by(3).await;
         let keys: usize = fleet.server.run(&["DBSIZE"]).await;
         leader.kill();
-        let killed = Instant::now();
+        let killed = Stopwatch::start();
 
         for lost in leading {
             assert!(lost.await.unwrap().is_err(), "the killed process sent a response");

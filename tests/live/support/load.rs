@@ -6,13 +6,16 @@ use std::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use tokio::{task::JoinHandle, time::sleep};
 use tower_singleflight::{Group, group::Source};
 
-use super::fleet::{Job, MS, answers, until};
+use super::{
+    Stopwatch,
+    fleet::{Job, MS, answers, until},
+};
 
 /// Callers of many keys, which check each answer.
 pub struct Load {
@@ -26,6 +29,7 @@ pub struct Summary {
     pub calls: usize,
     /// The calls whose work ran without Redis.
     pub uncoordinated: usize,
+    /// On a [`Stopwatch`].
     pub longest: Duration,
 }
 
@@ -35,7 +39,9 @@ const WORK: Duration = MS.saturating_mul(20);
 impl Load {
     pub fn start(groups: &[Group<String>]) -> Self {
         let stop = Arc::<AtomicBool>::default();
+        let clock = Arc::new(Stopwatch::start());
         let caller = |at: usize| {
+            let clock = Arc::clone(&clock);
             let (group, stop) = (groups[at % groups.len()].clone(), Arc::clone(&stop));
             tokio::spawn(async move {
                 let mut summary = Summary::default();
@@ -43,7 +49,7 @@ impl Load {
                     if stop.load(Ordering::Relaxed) {
                         break;
                     }
-                    let (key, start) = (format!("load {}", call % 50), Instant::now());
+                    let (key, start) = (format!("load {}", call % 50), clock.elapsed());
                     let result = key.clone();
                     let work = || async {
                         sleep(WORK).await;
@@ -53,7 +59,7 @@ impl Load {
                     assert_eq!(answer.value, key);
                     summary.calls += 1;
                     summary.uncoordinated += usize::from(matches!(answer.source, Source::Uncoordinated(_)));
-                    summary.longest = summary.longest.max(start.elapsed());
+                    summary.longest = summary.longest.max(clock.elapsed() - start);
                 }
                 summary
             })
@@ -73,7 +79,7 @@ impl Load {
 
 /// Waits until replicas share these keys, and returns the time.
 pub async fn until_shared(groups: &[Group<String>], keys: &[String]) -> Duration {
-    let start = Instant::now();
+    let start = Stopwatch::start();
     for (key, group) in keys.iter().flat_map(|key| groups.iter().map(move |group| (key, group))) {
         // Only strict calls fail without Redis.
         until(true, async || group.run_strict(key, || Job::quick().run()).await.is_ok()).await;

@@ -15,5 +15,6 @@ pub mod proxy;
 pub mod replica;
 pub mod sentinel;
 pub mod server;
+mod stopwatch;
 
-pub use self::{proxy::Proxy, server::Server};
+pub use self::{proxy::Proxy, server::Server, stopwatch::Stopwatch};
