@@ -13,7 +13,7 @@ use tower_singleflight::{Group, Mutex, backend::Redis};
 
 use crate::support::{
     Server, Stopwatch,
-    calls::LONG,
+    calls::{LONG, PATIENCE},
     cluster::Cluster,
     fleet::{APP, Job, MS, answers, assert_all, call, callers, group, group_key, until_followed},
     forge,
@@ -66,7 +66,8 @@ async fn address_can_name_any_node() {
 #[tokio::test]
 async fn slot_moves_while_callers_wait() {
     let cluster = Cluster::start(3, 0).await;
-    let groups = replicas(&cluster, 2).await;
+    let connect = async || Redis::builder(APP).budget(PATIENCE).command_timeout(PATIENCE).connect(&cluster.url()).await;
+    let groups = [group(connect().await.unwrap()), group(connect().await.unwrap())];
     let load = Load::start(&groups);
     let job = Job::held();
     let leader = call(&groups[0], "moved", &job);

@@ -14,6 +14,7 @@ use tower_singleflight::backend::{ErrorKind, Redis, redis::Credentials};
 
 use crate::support::{
     Server,
+    calls::PATIENCE,
     fleet::{APP, group},
     load::{Load, Summary},
 };
@@ -46,7 +47,7 @@ async fn password_changes_under_load() {
     let mut groups = Vec::new();
     for _ in 0..2 {
         let passwords = passwords.clone();
-        let redis = Redis::builder(APP).credentials(move || {
+        let redis = Redis::builder(APP).budget(PATIENCE).command_timeout(PATIENCE).credentials(move || {
             let credentials = passwords.credentials();
             async { Ok::<_, io::Error>(credentials) }
         });
