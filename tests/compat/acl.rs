@@ -1,19 +1,32 @@
-//! Redis users with the ACL permissions that the release documented.
+//! Redis users with the ACL permissions that the releases documented.
 
 use crate::{
     fleet::Fleet,
-    process::Version::{Checkout, Release},
+    process::Version::{self, Checkout},
+    release::Release,
     support::{Server, cluster::Cluster},
 };
 
-const RELEASED: &str = "ACL SETUSER shop on >password ~sf2:shop:* resetchannels &sf2:shop:inbox:* -@all +ping +subscribe +publish \
-    +evalsha +eval +time +get +mget +set +getrange +setrange +exists +rename +unlink +pttl +pexpire +hget +hgetall +hmget +hset +hdel \
-    +zadd +zrange +zrangebyscore +zremrangebyscore +wait +pubsub|numsub";
+/// The permissions in a guide on Redis.
+#[derive(PartialEq, Eq)]
+struct Permissions {
+    on_a_server: String,
+    also_on_a_cluster: String,
+    on_a_sentinel: String,
+}
 
-const ON_A_CLUSTER: &str = "+cluster|slots +asking";
+impl Permissions {
+    fn of(release: Release) -> Self {
+        Self::in_guide(&release.read("docs/redis.md"))
+    }
 
-const ON_A_SENTINEL: &str = "ACL SETUSER shop on >password resetchannels &+switch-master -@all +ping +subscribe \
-    +sentinel|get-master-addr-by-name";
+    fn in_guide(guide: &str) -> Self {
+        let users = || guide.lines().map(str::trim).filter(|line| line.starts_with("ACL SETUSER shop "));
+        let user = |word| users().find(|line| line.contains(word)).expect("the guide has this ACL line").to_owned();
+        let cluster = guide.split('`').find(|code| code.starts_with("+cluster|")).expect("the guide covers a cluster");
+        Self { on_a_server: user("+eval"), also_on_a_cluster: cluster.to_owned(), on_a_sentinel: user("+sentinel|") }
+    }
+}
 
 async fn create_user(server: &Server, lines: &[&str]) {
     let () = server.run(&lines.iter().flat_map(|line| line.split(' ')).collect::<Vec<_>>()).await;
@@ -23,12 +36,21 @@ fn with_user(url: &str) -> String {
     url.replace("://", "://shop:password@")
 }
 
-/// Runs the scenarios with the checkout in both roles, and with the release beside it.
-async fn assert_everything_works(servers: &[Server], url: &str) {
-    for versions in [[Checkout, Checkout], [Release, Checkout], [Checkout, Release]] {
+/// Runs the scenarios with a release beside the checkout, and with the checkout in both roles.
+async fn assert_everything_works(release: Release, servers: &[Server], url: &str) {
+    // Two replicas of the checkout need only one run for the same permissions.
+    let first = Release::all().find(|other| Permissions::of(*other) == Permissions::of(release));
+    let alone = (first == Some(release)).then_some([Checkout, Checkout]);
+
+    for versions in Version::pairs(release).into_iter().chain(alone) {
         let fleet = Fleet::start(versions, servers, &with_user(url), &[]).await;
         fleet.burst_runs_once().await;
         fleet.lock_has_one_holder().await;
+        if fleet.release.includes("0440891") {
+            fleet.stream_reaches_the_other().await;
+            fleet.permits_are_shared().await;
+            fleet.duplicate_waits_for_the_first_attempt().await;
+        }
         fleet.stored_results_are_hits().await;
         fleet.write_during_a_flight_prevents_its_storing().await;
         fleet.writes_reach_the_other().await;
@@ -44,48 +66,67 @@ async fn assert_everything_works(servers: &[Server], url: &str) {
 /// `tests/live/acl.rs` shows that the line in today's guide suffices for every operation of the backend.
 #[test]
 fn documented_permissions_are_among_the_released_ones() {
-    let guide = include_str!("../../docs/redis.md");
-    let line = guide.lines().find(|line| line.starts_with("ACL SETUSER shop ")).expect("the guide has an ACL line");
-    let added: Vec<_> = line.split(' ').filter(|word| !RELEASED.split(' ').any(|released| released == *word)).collect();
-    assert!(
-        added.is_empty(),
-        "users of the release lack {added:?}: work without it, and list it below the line as optional"
-    );
+    let lines = |acl: Permissions| [acl.on_a_server, acl.also_on_a_cluster, acl.on_a_sentinel];
+    let documented = lines(Permissions::in_guide(include_str!("../../docs/redis.md")));
+    for release in Release::all() {
+        for (line, released) in documented.iter().zip(lines(Permissions::of(release))) {
+            let added: Vec<_> =
+                line.split(' ').filter(|word| !released.split(' ').any(|other| other == *word)).collect();
+            assert!(
+                added.is_empty(),
+                "users of {release} lack {added:?}: work without it, and list it below the line as optional"
+            );
+        }
+    }
 }
 
 #[tokio::test]
 async fn released_permissions_suffice() {
-    let servers = [Server::start_with(&[])];
-    create_user(&servers[0], &[RELEASED]).await;
-    assert_everything_works(&servers, &servers[0].url()).await;
+    for release in Release::all() {
+        let servers = [Server::start_with(&[])];
+        create_user(&servers[0], &[&Permissions::of(release).on_a_server]).await;
+        assert_everything_works(release, &servers, &servers[0].url()).await;
+    }
 }
 
 #[tokio::test]
 async fn released_permissions_suffice_on_a_cluster() {
-    let cluster = Cluster::start(2, 0).await;
-    for server in &cluster.servers {
-        create_user(server, &[RELEASED, ON_A_CLUSTER]).await;
+    for release in Release::all() {
+        let permissions = Permissions::of(release);
+        let cluster = Cluster::start(2, 0).await;
+        for server in &cluster.servers {
+            // A node that a busy machine holds up must not count as failed.
+            let () = server.run(&["CONFIG", "SET", "cluster-node-timeout", "3600000"]).await;
+            create_user(server, &[&permissions.on_a_server, &permissions.also_on_a_cluster]).await;
+        }
+        assert_everything_works(release, &cluster.servers, &cluster.url()).await;
     }
-    assert_everything_works(&cluster.servers, &cluster.url()).await;
 }
 
 #[tokio::test]
 async fn released_permissions_suffice_behind_a_sentinel() {
-    let servers = [Server::start_with(&[])];
-    create_user(&servers[0], &[RELEASED]).await;
-    let sentinel = Server::start_with(&["--sentinel"]);
-    let () = sentinel.run(&["SENTINEL", "MONITOR", "primary", "127.0.0.1", &servers[0].port().to_string(), "1"]).await;
-    create_user(&sentinel, &[ON_A_SENTINEL]).await;
-    let () = sentinel.run(&["ACL", "SETUSER", "default", "off"]).await;
+    for release in Release::all() {
+        let permissions = Permissions::of(release);
+        let servers = [Server::start_with(&[])];
+        create_user(&servers[0], &[&permissions.on_a_server]).await;
+        let sentinel = Server::start_with(&["--sentinel"]);
+        let () =
+            sentinel.run(&["SENTINEL", "MONITOR", "primary", "127.0.0.1", &servers[0].port().to_string(), "1"]).await;
+        create_user(&sentinel, &[&permissions.on_a_sentinel]).await;
+        let () = sentinel.run(&["ACL", "SETUSER", "default", "off"]).await;
 
-    assert_everything_works(&servers, &format!("redis-sentinel://127.0.0.1:{}/primary", sentinel.port())).await;
+        let url = format!("redis-sentinel://127.0.0.1:{}/primary", sentinel.port());
+        assert_everything_works(release, &servers, &url).await;
+    }
 }
 
 #[tokio::test]
 async fn released_permissions_suffice_in_another_database() {
-    let servers = [Server::start_with(&[])];
-    create_user(&servers[0], &[RELEASED, "+select"]).await;
-    let url = with_user(&format!("{}3", servers[0].url()));
+    for release in Release::all() {
+        let servers = [Server::start_with(&[])];
+        create_user(&servers[0], &[&Permissions::of(release).on_a_server, "+select"]).await;
+        let url = with_user(&format!("{}3", servers[0].url()));
 
-    Fleet::start([Release, Checkout], &servers, &url, &[]).await.stored_results_are_hits().await;
+        Fleet::start([Version::Release(release), Checkout], &servers, &url, &[]).await.stored_results_are_hits().await;
+    }
 }

@@ -40,10 +40,24 @@ pub enum Command {
     Executions,
     /// Waits until Redis has all results. -> `()`
     Drain,
+    /// All metrics, in the format of Prometheus. -> `String`
+    Metrics,
+
+    // Since 0440891.
+    /// Sends a `GET` through [`Layer::Plain`], whose handler produces its body in parts. -> `Served<Download>`
+    Stream(Stream),
+    /// Lets each handler of a `Stream` produce this many parts. -> `()`
+    AllowParts(usize),
+    /// The number of bytes that the client of the last `Stream` has read. -> `usize`
+    Received,
+    /// Resolves an idempotency key with a response that has this body, or releases it. -> `String`, its previous `KeyState`
+    Resolve { scope: String, key: String, body: Option<String> },
+    /// Reads a settings file in JSON. -> `Option<String>`, the error
+    Parse(Settings, String),
 }
 
 /// The layers of a replica. Each derives its keys, or stores its responses, in another way.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Layer {
     /// Caches for a day.
     Plain,
@@ -66,6 +80,49 @@ pub enum Layer {
     Graphql,
     /// Has the metadata `x-theme` in its key.
     Grpc,
+
+    // Since 0440891.
+    /// An `IdempotencyLayer` with the scope `x-account`, also nested below `/nested`. It stores neither a 400 nor more than 20 000 bytes.
+    Idempotent,
+    /// `Plain` in shadow mode. It ignores the cookie `_ga`.
+    Shadow,
+    /// Shares event streams.
+    SharingStreams,
+    /// Has two permits, of the limit with this name or of its own.
+    Limited(Option<String>),
+    /// Has the settings in this JSON.
+    FromFile(String),
+    GrpcFromFile(String),
+}
+
+/// The types in the module `settings`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Settings {
+    Backend,
+    Group,
+    Grpc,
+    Layer,
+}
+
+/// A request for a response whose body is produced in parts.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Stream {
+    pub uri: String,
+    pub headers: Lines,
+    /// The length of each part.
+    pub parts: Vec<usize>,
+    /// The position of the part in whose place the body fails.
+    pub breaks_before: Option<usize>,
+    pub trailers: Lines,
+}
+
+/// What the client of a [`Stream`] has received.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Download {
+    pub headers: Lines,
+    /// The body had exactly the bytes of all parts.
+    pub is_whole: bool,
+    pub trailers: Lines,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -95,6 +152,14 @@ pub enum Key {
     Pair(String, u64),
     /// A number, in the group with `version(2)`.
     Version2(u64),
+
+    // Since 0440891.
+    /// A number, in shadow mode.
+    Shadow(u64),
+    /// A number, in a shadow mode that observes half of all keys.
+    Sampled(u64),
+    /// A number, with two permits of the limit with this name or of the group's own.
+    Limited(Option<String>, u64),
 }
 
 /// A value of the group.
@@ -104,7 +169,7 @@ pub struct Value {
     pub tags: Vec<String>,
 }
 
-/// A page or a value, with its `Outcome` as text.
+/// A page or a value, with its `Outcome` as text, which is empty if it has none.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Served<T> {
     pub outcome: String,

@@ -1,53 +1,72 @@
-//! The data that the release has left in Redis, as committed fixtures.
+//! The data that the releases have left in Redis, as committed fixtures.
 
 use std::{
-    collections::BTreeMap,
-    fs::{self, File},
+    collections::{BTreeMap, BTreeSet},
+    fs,
+    io::{Seek, Write},
     path::Path,
     process::Command as Program,
 };
 
 use crate::{
     commands::{Command, Held},
+    observe::until,
     process::{Replica, Version},
+    release::Release,
     samples,
-    support::{Server, fleet::until},
+    support::Server,
 };
 
-const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/compat/fixtures/393e657.redis");
+/// Stands for the id of the server's process, which the list of purges contains. Replicas take another id for a restart from a snapshot,
+/// and purge everything, whereas a deploy finds the same server.
+const RUN_ID: &str = "<run_id>";
 
-/// `tests/compat/run record` copies this file to [`FIXTURES`].
-const RECORDING: &str = concat!(env!("CARGO_TARGET_TMPDIR"), "/393e657.redis");
-
-/// Fails if a key, a record, a response, the list of purges or a lock changes its name or its format.
+/// Fails if a key, a record, a response, the list of purges, a lock, an idempotency key, a fingerprint or a pool of permits changes its
+/// name or its format.
 #[tokio::test]
-async fn fixtures_of_the_release_open_whole() {
-    assert_open(Path::new(FIXTURES)).await;
+async fn fixtures_of_each_release_open_whole() {
+    for release in Release::all() {
+        assert_open(&release.fixture("redis"), release).await;
+    }
 }
 
-/// Fails if the fixtures can no longer be made again.
+/// Fails if the fixtures can no longer be made again. `tests/compat/run record` copies one of these recordings.
 #[tokio::test]
-async fn new_recording_of_the_release_opens_whole() {
-    let server = Server::start_with(&[]);
-    let release = Replica::start(Version::Release, &server.url(), &[]).await;
-    samples::write(&release).await;
+async fn new_recording_of_each_release_opens_whole() {
+    for release in Release::all() {
+        let recording = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("{release}.redis"));
+        fs::write(&recording, record(release).await).unwrap();
+        assert_open(&recording, release).await;
+    }
+}
 
-    assert!(release.ask::<bool>(Command::TryPrefixedLock).await);
+async fn record(release: Release) -> String {
+    let server = Server::start_with(&[]);
+    let replica = Replica::start(Version::Release(release), &server.url(), &[]).await;
+    samples::write(&replica, release).await;
+
+    assert!(replica.ask::<bool>(Command::TryPrefixedLock).await);
     // A lock with a holder, and a caller in its queue.
-    let _: Held = release.ask(Command::Lock { token: "holder".into() }).await;
-    let _waiter = release.ask::<Held>(Command::Lock { token: "waiter".into() });
+    let _: Held = replica.ask(Command::Lock { token: "holder".into() }).await;
+    let _waiter = replica.ask::<Held>(Command::Lock { token: "waiter".into() });
     until(true, async || crate::fleet::is_queued(&server, "waiter").await).await;
 
-    fs::write(RECORDING, dump(&server).await).unwrap();
-    assert_open(Path::new(RECORDING)).await;
+    dump(&server).await
 }
 
-async fn assert_open(commands: &Path) {
+async fn assert_open(commands: &Path, release: Release) {
+    println!("loading {}", commands.display());
     let server = Server::start_with(&[]);
-    load(&server, commands);
+    let commands = fs::read_to_string(commands).expect("`tests/compat/run record COMMIT` makes the fixture");
+    load(&server, &commands).await;
     let checkout = Replica::start(Version::Checkout, &server.url(), &[]).await;
 
-    samples::assert_open(&checkout).await;
+    samples::assert_open(&checkout, release).await;
+
+    // A pool under another name would give a limit twice its permits during a deploy.
+    let recorded = commands.lines().filter_map(|line| line.split(' ').nth(1)).filter(|key| key.ends_with("}:e"));
+    let recorded: BTreeSet<_> = recorded.map(str::to_owned).collect();
+    assert_eq!(server.run::<BTreeSet<String>>(&["KEYS", "*}:e"]).await, recorded, "the pools of permits");
 
     assert!(!checkout.ask::<bool>(Command::TryPrefixedLock).await, "the lock with a prefix has a second holder");
     let try_lock = async || checkout.ask::<Option<Held>>(Command::TryLock { token: "next".into() }).await;
@@ -68,6 +87,8 @@ async fn dump(server: &Server) -> String {
 
     let mut commands = String::new();
     for key in &keys {
+        // The lifetime is read first, so that a key which expires in between is left out.
+        let left: i64 = server.run(&["PTTL", key]).await;
         let (command, arguments) = match &*server.run::<String>(&["TYPE", key]).await {
             "string" => ("SET", vec![quoted(&server.run::<Vec<u8>>(&["GET", key]).await)]),
             "hash" => {
@@ -78,19 +99,29 @@ async fn dump(server: &Server) -> String {
                 let members: Vec<(Vec<u8>, String)> = server.run(&["ZRANGE", key, "0", "-1", "WITHSCORES"]).await;
                 ("ZADD", members.iter().map(|(member, score)| format!("{score} {}", quoted(member))).collect())
             }
-            other => panic!("{key} is a {other}, which the release does not write"),
+            "none" => continue,
+            other => panic!("{key} is a {other}, which no release writes"),
         };
         commands += &format!("{command} {key} {}\n", arguments.join(" "));
-        if let left @ 0.. = server.run::<i64>(&["PTTL", key]).await {
+        if left >= 0 {
             commands += &format!("PEXPIRE {key} {left}\n");
         }
     }
-    commands
+    commands.replace(&run_id(server).await, RUN_ID)
 }
 
-fn load(server: &Server, commands: &Path) {
+async fn run_id(server: &Server) -> String {
+    let info: String = server.run(&["INFO", "server"]).await;
+    info.lines().find_map(|line| line.strip_prefix("run_id:")).expect("a server has an id").to_owned()
+}
+
+async fn load(server: &Server, commands: &str) {
+    let mut input = tempfile::tempfile().unwrap();
+    input.write_all(commands.replace(RUN_ID, &run_id(server).await).as_bytes()).unwrap();
+    input.rewind().unwrap();
+
     let mut cli = Program::new("redis-cli");
-    cli.args(["-p", &server.port().to_string()]).stdin(File::open(commands).expect("the fixtures exist"));
+    cli.args(["-p", &server.port().to_string()]).stdin(input);
     let output = cli.output().expect("redis-cli is missing: run `./test compat`, which installs it");
 
     let replies = String::from_utf8_lossy(&output.stdout);

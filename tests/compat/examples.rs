@@ -1,6 +1,6 @@
-//! The examples, with every flag and every route that they had at the release.
+//! The examples, with every flag and every route that they had in a release.
 
-use std::process::Stdio;
+use std::{collections::BTreeSet, fs, path::Path, process::Stdio};
 
 use axum::Router;
 use http::{Method, Request};
@@ -11,10 +11,13 @@ use tokio::{
     process::Command,
 };
 
-use crate::support::{
-    Server,
-    example::{self, Example},
-    http2,
+use crate::{
+    release::{ROOT, Release},
+    support::{
+        Server,
+        example::{self, Example},
+        http2,
+    },
 };
 
 /// A method, a path, a request body, and the status of the response.
@@ -39,11 +42,69 @@ async fn assert_fields(address: &str, path: &str, fields: &[&str]) {
     assert!(fields.iter().all(|field| object.get(field).is_some()), "{path} must have {fields:?}: {object}");
 }
 
+/// Fails if an example, one of its flags or one of its routes is removed or renamed. The sources of the releases name them all. The
+/// tests below add values, methods and responses.
+#[tokio::test]
+async fn released_flags_and_routes_exist() {
+    for release in Release::all() {
+        let examples = fs::read_dir(release.root().join("examples")).unwrap().map(|entry| entry.unwrap().path());
+        let mut count = 0;
+        for released in examples.filter(|directory| directory.join("main.rs").exists()) {
+            let name = released.file_name().unwrap().to_str().unwrap();
+            let released = source(&released);
+            let current = source(&Path::new(ROOT).join("examples").join(name));
+            let removed: Vec<_> = routes(&released).difference(&routes(&current)).copied().collect();
+            assert!(removed.is_empty(), "{name} of {release} has the routes {removed:?}");
+
+            let flags = declared_flags(&released);
+            count += flags.len();
+            if flags.is_empty() {
+                continue;
+            }
+            // It is not built with the others, because it needs sqlx. The tier `postgres` runs it.
+            let accepted = if name == "payments" { declared_flags(&current) } else { flags_in_help(name).await };
+            let removed: Vec<_> = flags.difference(&accepted).collect();
+            assert!(removed.is_empty(), "{name} of {release} has the flags {removed:?}");
+        }
+        assert!(count > 60, "only {count} flags are found in {release}, so this test proves too little");
+    }
+}
+
+/// Returns the code of the example in a directory.
+fn source(directory: &Path) -> String {
+    let files = fs::read_dir(directory).unwrap_or_else(|error| panic!("{}: {error}", directory.display()));
+    let files = files.map(|entry| entry.unwrap().path()).filter(|file| file.extension().is_some_and(|end| end == "rs"));
+    files.map(|file| fs::read_to_string(file).unwrap()).collect()
+}
+
+/// Returns the paths that are passed to axum's `route`.
+fn routes(source: &str) -> BTreeSet<&str> {
+    let arguments = source.split(".route(").skip(1);
+    arguments.filter_map(|rest| rest.trim_start().strip_prefix('"')?.split('"').next()).collect()
+}
+
+/// Returns the flags that clap derives from the fields of a `Parser`.
+fn declared_flags(source: &str) -> BTreeSet<String> {
+    let structs = source.split("#[derive(Parser)]").skip(1).map(|rest| rest.split("\n}").next().unwrap());
+    let fields =
+        structs.flat_map(str::lines).filter_map(|line| line.trim().trim_start_matches("pub ").split_once(": "));
+    let is_name = |name: &&str| name.chars().all(|letter| letter.is_ascii_alphanumeric() || letter == '_');
+    fields.map(|(name, _)| name).filter(is_name).map(|name| format!("--{}", name.replace('_', "-"))).collect()
+}
+
+async fn flags_in_help(example: &str) -> BTreeSet<String> {
+    let help = Command::new(example::build().join(example)).arg("--help").output().await.unwrap().stdout;
+    let help = String::from_utf8(help).unwrap();
+    // Descriptions mention flags too, but in backticks. An alias is listed in brackets.
+    let words = help.split([' ', '\n', '[', ']', ',']);
+    words.filter(|word| word.starts_with("--")).map(str::to_owned).collect()
+}
+
 #[tokio::test]
 async fn axum_keeps_its_flags_and_routes() {
     let redis = Server::start_with(&[]);
     let flags = "--work-ms 1 --result-ttl-ms 60000 --warm-up 2 --lock-ttl-ms 60000 --redis-budget-ms 10000 --near-cache-mb 1 \
-        --replica one --metrics --live-page";
+        --replica one --metrics --live-page --mode on --outage-ttl-ms 1000 --max-executions 2";
     let axum = start("axum", &format!("--redis {} {flags}", redis.url())).await;
 
     let routes = [
@@ -136,6 +197,9 @@ async fn reverse_proxy_keeps_its_flags() {
         &format!("--policy origin {switches}"),
         &format!("--policy origin {}", with_value(true)),
         &format!("--rfc {}", with_value(false)),
+        "--mode on --outage-ttl-ms 1000 --max-executions 2 --share-streams --idempotency-scope x-account",
+        "--mode off",
+        "--mode shadow",
     ] {
         let proxy =
             start("reverse-proxy", &format!("--upstream http://{upstream} --redis {} {flags}", redis.url())).await;
@@ -144,9 +208,16 @@ async fn reverse_proxy_keeps_its_flags() {
 }
 
 #[tokio::test]
+async fn stream_keeps_its_routes() {
+    let stream = start("stream", "").await;
+
+    assert_routes(&stream.place, &[("GET", "/", "", 200), ("POST", "/answer", "a prompt", 200)]).await;
+}
+
+#[tokio::test]
 async fn tonic_keeps_its_flags_and_methods() {
     let redis = Server::start_with(&[]);
-    let flags = "--redis-budget-ms 1000 --near-cache-mb 1 --work-ms 1";
+    let flags = "--redis-budget-ms 1000 --near-cache-mb 1 --work-ms 1 --outage-ttl-ms 1000 --max-executions 2";
     let tonic = start("tonic", &format!("--redis {} {flags}", redis.url())).await;
 
     let mut client = http2::client(&tonic).await;
@@ -174,12 +245,15 @@ async fn programs_keep_their_flags() {
 
     for line in [
         "client --upstream http://127.0.0.1:1/ --redis redis://127.0.0.1:1/ --workers 2 --requests 2 --work-ms 1",
+        "axum --mode off",
+        "axum --mode shadow",
         "group --redis redis://127.0.0.1:1/",
         "mutex --redis redis://127.0.0.1:1/ --redis redis://127.0.0.1:2/",
         "replicas --replicas 2 --requests 2 --rounds 1 --work-ms 1 --redis redis://127.0.0.1:1/",
         "replicas --topology single",
         "replicas --topology sentinel",
         "replicas --topology cluster",
+        "stream --redis redis://127.0.0.1:1/",
     ] {
         assert!(parses(line).await, "{line}");
     }

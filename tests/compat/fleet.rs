@@ -1,4 +1,4 @@
-//! A rolling deploy: a replica of the release and one of the checkout on one Redis. Each scenario runs with both in each role.
+//! A rolling deploy: a replica of a release and one of the checkout on one Redis. Each scenario runs with both in each role.
 
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
@@ -6,54 +6,70 @@ use serde::de::DeserializeOwned;
 
 use crate::{
     commands::{Command, Held, Key, Layer, Page, Served, Value},
+    observe::until,
     process::{Replica, Version},
+    release::Release,
     samples::{self, assert_whole, get, noise, page, request, value},
-    support::{Server, fleet::until},
+    support::Server,
 };
 
 /// Two replicas, and the servers that have their data.
 pub struct Fleet<'a> {
-    servers: &'a [Server],
-    a: Replica,
-    b: Replica,
+    pub servers: &'a [Server],
+    pub a: Replica,
+    pub b: Replica,
+    /// The newest release whose features both have.
+    pub release: Release,
+    database: u8,
 }
 
-/// Defines two tests for each scenario: `a` is the release in one of them, and the checkout in the other.
+/// Defines two tests for each scenario, which run it with these releases: `a` is the release in one of them, and the checkout in the
+/// other.
 macro_rules! in_both_roles {
-    ($($scenario:ident $flags:expr;)*) => {
+    ($($scenario:ident $flags:tt for $releases:expr;)*) => {
         $(mod $scenario {
-            in_both_roles!(@ $scenario $flags; release_first Release Checkout);
-            in_both_roles!(@ $scenario $flags; checkout_first Checkout Release);
+            in_both_roles!(@ $scenario $flags $releases; release_first 0);
+            in_both_roles!(@ $scenario $flags $releases; checkout_first 1);
         })*
     };
-    (@ $scenario:ident $flags:expr; $test:ident $a:ident $b:ident) => {
+    (@ $scenario:ident $flags:tt $releases:expr; $test:ident $order:literal) => {
         #[tokio::test]
         async fn $test() {
-            use super::{Fleet, Server, Version};
+            use super::{Fleet, Release, Server, Version};
 
-            let servers = [Server::start_with(&[])];
-            let fleet = Fleet::start([Version::$a, Version::$b], &servers, &servers[0].url(), &$flags).await;
-            fleet.$scenario().await;
+            for release in $releases {
+                let servers = [Server::start_with(&[])];
+                let fleet = Fleet::start(Version::pairs(release)[$order], &servers, &servers[0].url(), &$flags).await;
+                fleet.$scenario().await;
+            }
         }
     };
 }
 
 in_both_roles! {
-    burst_runs_once [];
-    large_body_runs_on_each_version [];
-    follower_replaces_a_leader_without_a_result [];
-    stored_results_are_hits [];
-    writes_reach_the_other [];
-    write_during_a_flight_prevents_its_storing [];
-    purge_all_reaches_results_without_tags [];
-    writes_reach_the_near_cache ["--near-cache"];
-    lock_has_one_holder [];
+    burst_runs_once [] for Release::all();
+    follower_replaces_a_leader_without_a_result [] for Release::all();
+    stored_results_are_hits [] for Release::all();
+    writes_reach_the_other [] for Release::all();
+    write_during_a_flight_prevents_its_storing [] for Release::all();
+    purge_all_reaches_results_without_tags [] for Release::all();
+    writes_reach_the_near_cache ["--near-cache"] for Release::all();
+    lock_has_one_holder [] for Release::all();
+
+    large_body_runs_on_each_version [] for Release::before("0440891");
+
+    stream_reaches_the_other [] for Release::since("0440891");
+    broken_stream_resumes_on_the_other [] for Release::since("0440891");
+    permits_are_shared [] for Release::since("0440891");
+    duplicate_waits_for_the_first_attempt [] for Release::since("0440891");
+    attempt_of_a_dead_replica_is_not_repeated [] for Release::since("0440891");
+    invalidation_removes_the_fingerprint [] for Release::since("0440891");
 }
 
 /// Fails if the versions do not work together in a database other than 0, where their messages differ.
 #[tokio::test]
 async fn fleet_works_in_another_database() {
-    for versions in [[Version::Release, Version::Checkout], [Version::Checkout, Version::Release]] {
+    for versions in Release::all().flat_map(Version::pairs) {
         let servers = [Server::start_with(&[])];
         let url = format!("{}1", servers[0].url());
         Fleet::start(versions, &servers, &url, &["--near-cache"]).await.writes_reach_the_near_cache().await;
@@ -68,7 +84,7 @@ async fn fleet_works_in_another_database() {
 /// Fails if a purge by one version in the database 1 removes what the other version has stored in the database 0.
 #[tokio::test]
 async fn purges_stay_in_their_database() {
-    for [production, staging] in [[Version::Release, Version::Checkout], [Version::Checkout, Version::Release]] {
+    for [production, staging] in Release::all().flat_map(Version::pairs) {
         let servers = [Server::start_with(&[])];
         let fleet = Fleet::start([production; 2], &servers, &servers[0].url(), &["--near-cache"]).await;
         let staging = Replica::start(staging, &format!("{}1", servers[0].url()), &[]).await;
@@ -87,7 +103,18 @@ async fn purges_stay_in_their_database() {
 
 impl<'a> Fleet<'a> {
     pub async fn start([a, b]: [Version; 2], servers: &'a [Server], url: &str, flags: &[&str]) -> Self {
-        Self { servers, a: Replica::start(a, url, flags).await, b: Replica::start(b, url, flags).await }
+        let release = match (a, b) {
+            (Version::Release(release), _) | (_, Version::Release(release)) => release,
+            _ => Release::all().last().expect("there is a release"),
+        };
+        let database = url.rsplit('/').next().and_then(|path| path.parse().ok()).unwrap_or(0);
+        Self {
+            servers,
+            database,
+            a: Replica::start(a, url, flags).await,
+            b: Replica::start(b, url, flags).await,
+            release,
+        }
     }
 
     /// Fails if `b` does not wait for a flight of `a`, or cannot read its result: in the notice, after it, or from an upload.
@@ -111,7 +138,7 @@ impl<'a> Fleet<'a> {
         assert!(self.burst::<Value>(job, 10).await.iter().all(|value| value.text == "once"));
     }
 
-    /// The release neither offers nor reads streams. Fails if `b` keeps waiting for a body that it cannot receive.
+    /// The first release neither offers nor reads streams. Fails if `b` keeps waiting for a body that it cannot receive.
     pub async fn large_body_runs_on_each_version(&self) {
         let Self { a, b, .. } = self;
         let pages = ["a", "b"].map(|letter| page(&[], &letter.repeat(1_200_000)));
@@ -119,7 +146,7 @@ impl<'a> Fleet<'a> {
 
         a.execute(Command::Hold(true)).await;
         let leader = a.ask::<Served<Page>>(request(&pages[0]));
-        until(1, async || a.executions().await).await;
+        self.until_leading(1).await;
         let follower = b.ask::<Served<Page>>(request(&pages[1]));
         until(true, async || self.has_follower().await).await;
         a.execute(Command::Hold(false)).await;
@@ -136,7 +163,7 @@ impl<'a> Fleet<'a> {
 
         a.execute(Command::Hold(true)).await;
         let leading = send(a);
-        until(before.0 + 1, async || a.executions().await).await;
+        self.until_leading(before.0 + 1).await;
         let following = send(b);
         until(true, async || self.has_follower().await).await;
         a.execute(Command::Hold(false)).await;
@@ -161,9 +188,7 @@ impl<'a> Fleet<'a> {
 
             a.execute(Command::Hold(true)).await;
             let leader = a.ask::<Served<Page>>(request(result.clone().unwrap_or(page(&[], "of a"))));
-            until(before.0 + 1, async || a.executions().await).await;
-            let first_deadline = self.of_the_flight("d").await;
-            until(true, async || self.of_the_flight("d").await != first_deadline).await;
+            self.until_leading(before.0 + 1).await;
 
             let follower = b.ask::<Served<Page>>(request(page(&[], "of b")));
             until(true, async || self.has_follower().await).await;
@@ -181,27 +206,39 @@ impl<'a> Fleet<'a> {
         }
     }
 
-    async fn has_follower(&self) -> bool {
+    /// Waits until `a` has started this many executions, and has renewed the lease of the last one. The first lease is shorter than a
+    /// second, so a follower could rightly take over from a leader that a busy machine holds up.
+    pub async fn until_leading(&self, executions: u64) {
+        until(executions, async || self.a.executions().await).await;
+
+        let (now, _): (u64, u64) = self.servers[0].run(&["TIME"]).await;
+        let is_far =
+            |deadline: Vec<u8>| String::from_utf8(deadline).unwrap().parse::<u64>().unwrap() / 1_000_000 > now + 3600;
+        until(true, async || self.of_the_flight("d").await.is_some_and(is_far)).await;
+    }
+
+    pub async fn has_follower(&self) -> bool {
         self.of_the_flight("w").await.is_some_and(|inboxes| !inboxes.is_empty())
     }
 
     /// Returns a field in the state of the running flight. Released replicas read the same fields, so their names are fixed.
-    async fn of_the_flight(&self, field: &str) -> Option<String> {
+    pub async fn of_the_flight(&self, field: &str) -> Option<Vec<u8>> {
+        // One script, because this is polled while a hundred other keys may have a state.
+        const FIND: &str = "if ARGV[2] ~= '0' then redis.call('SELECT', ARGV[2]) end
+        for _, state in ipairs(redis.call('KEYS', 'sf2:shop:*:s')) do
+            if redis.call('HEXISTS', state, 'o') == 1 then return redis.call('HGET', state, ARGV[1]) end
+        end";
         for server in self.servers {
-            for state in server.run::<Vec<String>>(&["KEYS", "sf2:shop:*:s"]).await {
-                let (leader, value): (Option<Vec<u8>>, Option<String>) =
-                    server.run(&["HMGET", &state, "o", field]).await;
-                if leader.is_some() {
-                    return value;
-                }
+            if let Some(value) = server.run(&["EVAL", FIND, "0", field, &self.database.to_string()]).await {
+                return Some(value);
             }
         }
         None
     }
 
     pub async fn stored_results_are_hits(&self) {
-        samples::write(&self.a).await;
-        samples::assert_open(&self.b).await;
+        samples::write(&self.a, self.release).await;
+        samples::assert_open(&self.b, self.release).await;
     }
 
     /// Fails if `b` returns a result that it has stored and read after `a` has changed it.
@@ -239,7 +276,7 @@ impl<'a> Fleet<'a> {
             let before = a.executions().await;
             a.execute(Command::Hold(true)).await;
             let leader = a.ask::<Served<Value>>(Command::Run { key: key.clone(), value: value("old", &["flight"]) });
-            until(before + 1, async || a.executions().await).await;
+            self.until_leading(before + 1).await;
 
             b.execute(write).await;
             a.execute(Command::Hold(false)).await;

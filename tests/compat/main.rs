@@ -1,17 +1,24 @@
-//! The promises of `docs/stability.md` that `cargo-semver-checks` cannot see. `./test compat` runs both.
+//! The promises of `docs/stability.md` that only running code can show. `api/` checks the others, and `./test compat` runs both.
 //!
-//! What these tests expect is what the release did. If one fails, change the crate, and not the test.
+//! What these tests expect is what the releases did. If one fails, change the crate, and not the test.
 
-#![allow(deprecated, reason = "what has been deprecated since the release must still work")]
+#![allow(deprecated, reason = "what has been deprecated since a release must still work")]
 
 mod acl;
 mod commands;
 mod data;
 mod examples;
 mod fleet;
+mod idempotency;
 mod metrics;
+mod observe;
+mod permits;
 mod process;
+mod release;
 mod samples;
+mod settings;
+mod shadow;
+mod streams;
 #[path = "../live/support/mod.rs"]
 #[allow(dead_code, reason = "the live tests use the other helpers")]
 mod support;

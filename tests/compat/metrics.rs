@@ -1,6 +1,6 @@
-//! The metrics as Prometheus reads them: a service that has met each event must export the series of the release.
+//! The metrics as Prometheus reads them: a service that has met each event must export the series of each release.
 
-use std::{collections::BTreeSet, convert::Infallible, future::pending, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, convert::Infallible, fs, future::pending, sync::Arc, time::Duration};
 
 use axum::{
     Router,
@@ -10,17 +10,19 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
+use serde_json::json;
 use tokio::{sync::Notify, task::JoinSet, time::sleep};
 use tower::ServiceExt;
 use tower_singleflight::{
-    BypassReason, Group, Limits, Mutex, Overload, SingleflightLayer,
-    backend::{Memory, Redis},
+    BypassReason, ExecutionLimit, Group, IdempotencyLayer, Limits, Mode, Mutex, Overload, SingleflightLayer,
+    backend::Memory, settings::BackendSettings,
 };
 
-use crate::support::{Server, calls::LONG, calls::PATIENCE, fleet::until};
-
-/// One series per line: its type, its name, and its labels. `*` stands for any value.
-const RELEASED: &str = include_str!("fixtures/393e657.metrics");
+use crate::{
+    observe::{PATIENCE, until},
+    release::Release,
+    support::{Server, calls::LONG},
+};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -31,11 +33,32 @@ fn released_series_are_exported() {
     let runtime =
         |is_paused| tokio::runtime::Builder::new_current_thread().enable_all().start_paused(is_paused).build().unwrap();
     runtime(true).block_on(serve_requests());
+    runtime(true).block_on(use_additions_of_0440891());
     runtime(false).block_on(use_redis(&metrics));
 
     let exported = metrics.render();
-    let missing: Vec<_> = RELEASED.lines().filter(|series| !is_exported(&exported, series)).collect();
-    assert!(missing.is_empty(), "these series of the release are missing:\n{}\n\n{exported}", missing.join("\n"));
+    for release in Release::all() {
+        // One series per line: its type, its name, and its labels. `*` stands for any value. A release that adds none has no file.
+        let series = fs::read_to_string(release.fixture("metrics")).unwrap_or_default();
+        let missing: Vec<_> = series.lines().filter(|series| !is_exported(&exported, series)).collect();
+        assert!(missing.is_empty(), "these series of {release} are missing:\n{}\n\n{exported}", missing.join("\n"));
+    }
+}
+
+/// Fails if a release has a metric that the fixtures, and therefore the test above, leave out.
+#[test]
+fn fixtures_list_each_released_metric() {
+    let mut listed = String::new();
+    for release in Release::all() {
+        listed += &fs::read_to_string(release.fixture("metrics")).unwrap_or_default();
+        let source = release.read("src/monitor/metrics.rs");
+        let names: Vec<_> = source.split('"').filter(|text| text.starts_with("singleflight_")).collect();
+        assert!(names.len() > 20, "{release} declares its metrics in another place");
+
+        for name in names {
+            assert!(listed.split_whitespace().any(|word| word == name), "add {name} to fixtures/{release}.metrics");
+        }
+    }
 }
 
 /// The label `reason` has these texts, with underscores. The test above provokes only some of them.
@@ -67,13 +90,15 @@ fn bypass_reasons_keep_their_texts() {
         (LeaseLost, "lease lost"),
         (Deadline, "deadline exceeded"),
         (Overloaded, "overloaded"),
+        (Off, "off"),
+        (Shadow, "shadow"),
     ];
     for (reason, text) in reasons {
         assert_eq!(reason.to_string(), text);
     }
 }
 
-/// Returns whether the metric has the type, and a series with at least the labels, of a line of [`RELEASED`].
+/// Returns whether the metric has the type, and a series with at least the labels, of a line in a fixture.
 fn is_exported(exported: &str, series: &str) -> bool {
     let words: Vec<_> = series.split(' ').collect();
     let [kind, name, labels @ ..] = &words[..] else { panic!("a type and a name: {series}") };
@@ -167,11 +192,80 @@ async fn serve_requests() {
     sleep(LONG).await;
 }
 
-/// Runs each operation on Redis, uses a lock, and makes Redis close the connections.
+/// Provokes the events of the modes, of limits, of codecs, of large bodies and of idempotency keys.
+async fn use_additions_of_0440891() {
+    let memory = Memory::new();
+    let group = |name| Group::<String>::new(memory.clone(), name).ttl(LONG);
+    let run = |group: &Group<String>, key: u32| {
+        let group = group.clone();
+        let work = async || {
+            sleep(10 * SECOND).await;
+            Ok::<_, Infallible>("value".to_owned())
+        };
+        async move { group.run(key, work).await.unwrap() }
+    };
+
+    run(&group("off").mode(Mode::Off), 1).await;
+    let shadow = group("shadow").mode(Mode::Shadow);
+    for _ in 0..2 {
+        run(&shadow, 1).await;
+    }
+    // More ids than shadow mode observes at a time. Their tasks end with this runtime.
+    let flood = shadow.run_many(0..16_400_u32, async |_| pending::<Result<Vec<(u32, String)>, Infallible>>().await);
+
+    let limited = group("limited").max_executions(ExecutionLimit::named("postgres", 1));
+    JoinSet::from_iter([1, 2].map(|key| run(&limited, key))).join_all().await;
+    JoinSet::from_iter([3, 4].map(|key| run(&limited.clone().wait_timeout(SECOND), key))).join_all().await;
+    JoinSet::from_iter([5, 6, 7].map(|key| run(&limited.clone().max_waiters(1), key))).join_all().await;
+
+    // JSON has no NaN, and a text is no number.
+    let numbers = Group::<f64>::new(memory.replica(), "numbers").ttl(LONG);
+    run(&group("numbers"), 1).await;
+    numbers.run(1_u32, async || Ok::<_, Infallible>(f64::NAN)).await.unwrap();
+
+    let send = |app: &Router, request: http::request::Builder, body: &'static str| {
+        let response = app.clone().oneshot(request.body(Body::from(body)).unwrap());
+        async { response.await.unwrap() }
+    };
+    let payments =
+        Router::new().fallback(handle).layer(IdempotencyLayer::new(memory.clone(), "payments", |_| Some("ada")));
+    for body in ["first", "first", "another"] {
+        send(&payments, Request::post("/").header("idempotency-key", "7"), body).await;
+    }
+    send(&payments, Request::post("/"), "").await;
+
+    // The part of a body that only one of two clients has read goes to the disk.
+    let layer = SingleflightLayer::new(memory, "downloads").limits(Limits::new().max_body(1000).max_buffered(1000));
+    let download = async || {
+        let (mut sender, body) = http_body_util::channel::Channel::<axum::body::Bytes>::new(1);
+        tokio::spawn(async move {
+            for _ in 0..8 {
+                sender.send_data(vec![0; 1 << 20].into()).await.ok()?;
+            }
+            Some(())
+        });
+        sleep(SECOND).await;
+        Body::new(body)
+    };
+    let downloads = Router::new().fallback(download).layer(layer);
+    let (fast, _slow) = tokio::join!(send(&downloads, Request::get("/"), ""), send(&downloads, Request::get("/"), ""));
+    axum::body::to_bytes(fast.into_body(), usize::MAX).await.unwrap();
+
+    tokio::select! {
+        biased;
+        _ = flood => unreachable!("the query never ends"),
+        () = std::future::ready(()) => {}
+    }
+}
+
+/// Runs each operation on Redis, uses a lock, and makes Redis refuse writes, close the connections, and stop.
 async fn use_redis(metrics: &PrometheusHandle) {
-    let server = Server::start_with(&[]);
-    let builder = Redis::builder("shop").budget(PATIENCE).command_timeout(PATIENCE).near_cache(1 << 20);
-    let redis = builder.connect(&server.url()).await.unwrap();
+    let mut server = Server::start_with(&[]);
+    let settings = json!({
+        "address": server.url(), "application": "shop", "connect_timeout": "1h", "budget": "1h", "command_timeout": "1h",
+        "body_timeout": "1h", "near_cache": 1 << 20, "outage_cache": { "ttl": "1h", "bytes": 1 << 20 },
+    });
+    let redis = serde_json::from_value::<BackendSettings>(settings).unwrap().connect().await.unwrap();
     let group: Group<String> = Group::new(redis.clone(), "values").ttl(LONG);
     let until_exported = async |series| until(true, async || is_exported(&metrics.render(), series)).await;
 
@@ -206,4 +300,13 @@ async fn use_redis(metrics: &PrometheusHandle) {
 
     let _: u32 = server.run(&["CLIENT", "KILL", "TYPE", "pubsub"]).await;
     until_exported("counter singleflight_backend_reconnects_total").await;
+
+    server.kill();
+    until(true, async || {
+        group.run(5, async || Ok::<_, Infallible>("a copy".to_owned())).await.unwrap();
+        is_exported(&metrics.render(), "counter singleflight_requests_total reason=outage")
+    })
+    .await;
+    // More tags than wait for a retry.
+    group.purge_tags((0..10_001).map(|tag| tag.to_string())).await.unwrap_err();
 }

@@ -1,27 +1,28 @@
-//! The program in `replica/` as a process, built with the release or with the checkout.
+//! The program in `replica/` as a process, built with a release or with the checkout.
 
-use std::{
-    path::{Path, PathBuf},
-    process::Stdio,
-    sync::OnceLock,
-    time::Duration,
-};
+use std::process::Stdio;
 
 use rustix::process::Signal;
 use serde::de::DeserializeOwned;
 
 use crate::{
     commands::{Command, Key, Page, Request, Served, Value},
+    observe::PATIENCE,
+    release::Release,
     support::example::{self, Example},
 };
 
-/// Longer than the time limits of a replica, whose errors say more.
-const PATIENCE: Duration = Duration::from_secs(60);
-
 #[derive(Clone, Copy, Debug)]
 pub enum Version {
-    Release,
+    Release(Release),
     Checkout,
+}
+
+impl Version {
+    /// Returns a release and the checkout, in both orders.
+    pub fn pairs(release: Release) -> [[Self; 2]; 2] {
+        [[Self::Release(release), Self::Checkout], [Self::Checkout, Self::Release(release)]]
+    }
 }
 
 /// A running replica. Dropping it kills its process.
@@ -34,16 +35,18 @@ pub struct Replica {
 impl Replica {
     pub async fn start(version: Version, redis: &str, flags: &[&str]) -> Self {
         let program = match version {
-            Version::Release => build_release().to_owned(),
+            Version::Release(release) => release.replica(),
             Version::Checkout => example::build().join("compat-replica"),
         };
+        // A test covers several releases, and this tells in which one it has failed.
+        println!("starting {version:?}");
         let process = Example::start_program(&program, &[&[redis], flags].concat(), Stdio::inherit()).await;
         Self { version, process, client: reqwest::Client::new() }
     }
 
     /// Sends a command now, and returns a future of its reply. The future panics if the command fails.
     pub fn ask<T: DeserializeOwned>(&self, command: Command) -> impl Future<Output = T> + use<T> {
-        let request = self.client.post(format!("http://{}/", self.process.place)).timeout(PATIENCE);
+        let request = self.client.post(format!("http://{}/", self.process.place)).timeout(2 * PATIENCE);
         let request = request.header("content-type", "application/json").body(serde_json::to_vec(&command).unwrap());
         let reply = tokio::spawn(async { request.send().await?.error_for_status()?.bytes().await });
         let version = self.version;
@@ -81,15 +84,13 @@ impl Replica {
     pub async fn executions(&self) -> u64 {
         self.ask(Command::Executions).await
     }
-}
 
-/// Builds the replica with the release, and returns its path. Only the first call takes time.
-fn build_release() -> &'static Path {
-    static PROGRAM: OnceLock<Option<PathBuf>> = OnceLock::new();
-    let program = PROGRAM.get_or_init(|| {
-        let mut build = example::without_package(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/compat/run"));
-        let output = build.arg("build-release").stderr(Stdio::inherit()).output().expect("bash is installed");
-        output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim_end().into())
-    });
-    program.as_deref().expect("the release cannot be built: `tests/compat/run build-release` prints the reason")
+    /// Returns the sum of all series of each counter, at one moment.
+    pub async fn counts<const N: usize>(&self, counters: [&str; N]) -> [u64; N] {
+        let metrics: String = self.ask(Command::Metrics).await;
+        counters.map(|counter| {
+            let series = metrics.lines().filter(|line| line.starts_with(counter));
+            series.map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap()).sum()
+        })
+    }
 }

@@ -1,21 +1,25 @@
 //! One sample of each kind of key, record and response, which one replica writes and another one must open whole.
 //!
-//! The fixtures contain these samples, so a change here needs `tests/compat/run record`.
+//! The fixtures contain these samples, so a sample cannot change once it is recorded. A new one is for the releases from some commit on.
 
-use std::fmt::Write;
+use std::{fmt::Write, sync::LazyLock};
 
 use sha2::{Digest, Sha256};
 
 use crate::{
     commands::{Command, Key, Layer, Lines, Page, Request, Served, Value},
+    idempotency,
+    observe::until,
+    permits,
     process::Replica,
-    support::fleet::until,
+    release::Release,
+    settings, shadow,
 };
 
-const GRPC: (&str, &str) = ("content-type", "application/grpc");
+pub const GRPC: (&str, &str) = ("content-type", "application/grpc");
 const JSON: (&str, &str) = ("content-type", "application/json");
 
-fn lines(lines: &[(&str, &str)]) -> Lines {
+pub fn lines(lines: &[(&str, &str)]) -> Lines {
     lines.iter().map(|&(name, value)| (name.to_owned(), value.to_owned())).collect()
 }
 
@@ -38,8 +42,12 @@ pub fn value(text: &str, tags: &[&str]) -> Value {
 
 /// Returns text that compression does not shorten, and that is the same in every run.
 pub fn noise(length: usize) -> String {
-    let bytes = (0_u32..).flat_map(|block| Sha256::digest(block.to_be_bytes()));
-    bytes.map(char::from).filter(char::is_ascii_alphanumeric).take(length).collect()
+    // Hashing is slow without optimization.
+    static NOISE: LazyLock<String> = LazyLock::new(|| {
+        let bytes = (0_u32..).flat_map(|block| Sha256::digest(block.to_be_bytes()));
+        bytes.map(char::from).filter(char::is_ascii_alphanumeric).take(200_000).collect()
+    });
+    NOISE[..length].to_owned()
 }
 
 /// Returns text that compression shortens.
@@ -117,6 +125,18 @@ fn pages() -> Vec<(Request, Page)> {
     ]
 }
 
+/// Returns the cached responses that a release has.
+fn pages_of(release: Release) -> Vec<(Request, Page)> {
+    let mut pages = pages();
+    if release.includes("0440891") {
+        let feed = |headers| request(Layer::SharingStreams, "GET", "/feed", headers, "");
+        pages.push((feed(&[("accept", "text/event-stream")]), page(&[], "for a client that accepts events")));
+        pages.push((feed(&[("last-event-id", "7")]), page(&[], "after an event")));
+        pages.extend(settings::pages());
+    }
+    pages
+}
+
 /// Keys with the values that their work returns.
 fn values() -> [(Key, Value); 6] {
     [
@@ -146,12 +166,12 @@ const BEFORE_PURGE_ALL: Key = Key::Number(102);
 const BEFORE_PURGE_TAG: Key = Key::Number(103);
 const AFTER_PURGE_TAG: Key = Key::Number(104);
 
-/// Stores all samples. Some of them are then purged or invalidated in a way that leaves their records in Redis.
-pub async fn write(replica: &Replica) {
+/// Stores all samples that `release` has. Some of them are then purged or invalidated in a way that leaves their records in Redis.
+pub async fn write(replica: &Replica, release: Release) {
     replica.run(&BEFORE_PURGE_ALL, &value("old", &["kept"])).await;
     replica.execute(Command::PurgeAll).await;
 
-    for (request, page) in pages() {
+    for (request, page) in pages_of(release) {
         let served = replica.request(&request, &page).await;
         assert_eq!(served.outcome, "led", "{request:?}");
     }
@@ -174,14 +194,20 @@ pub async fn write(replica: &Replica) {
         replica.request(&request, &page(&[("vary", "accept-language")], "old")).await;
     }
     replica.execute(Command::InvalidateUri(get("/invalidated", &[]).uri)).await;
+
+    if release.includes("0440891") {
+        idempotency::write(replica).await;
+        shadow::write(replica).await;
+        permits::use_each_limit(replica, 200).await;
+    }
 }
 
 /// Fails unless all that [`write`] has stored is a complete hit, and all that it has removed is a miss.
-pub async fn assert_open(replica: &Replica) {
+pub async fn assert_open(replica: &Replica, release: Release) {
     let new_page = page(&[("vary", "accept-language")], "new");
     let new_value = value("new", &[]);
 
-    for (request, page) in pages() {
+    for (request, page) in pages_of(release) {
         let served = replica.request(&request, &new_page).await;
         assert_eq!(served.outcome, "hit", "{request:?}");
         assert_whole(served.content, &page);
@@ -207,6 +233,12 @@ pub async fn assert_open(replica: &Replica) {
     let languages = ["da", "de"].map(|language| get("/invalidated", &[("accept-language", language)]));
     for request in [get("/purged", &[])].into_iter().chain(languages) {
         assert_eq!(replica.request(&request, &new_page).await.content.body, "new", "{request:?} was removed");
+    }
+
+    if release.includes("0440891") {
+        idempotency::assert_open(replica).await;
+        shadow::assert_open(replica).await;
+        permits::use_each_limit(replica, 300).await;
     }
 }
 

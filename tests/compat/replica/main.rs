@@ -1,18 +1,22 @@
 //! A replica with layers, a group and a lock on Redis, which executes the [`Command`]s that it receives as `POST /`.
 //!
-//! `compat-replica --listen ADDRESS REDIS_URL [--near-cache]`. It must build with the release, so it can use nothing newer.
+//! `compat-replica --listen ADDRESS REDIS_URL [--near-cache]`. This file must build with the first release. What needs a later
+//! one is in a module that is named after it.
 
-#![allow(deprecated, reason = "the release has no replacement for what has been deprecated since")]
+#![allow(deprecated, reason = "a release has no replacement for what has been deprecated since")]
 
 #[path = "../commands.rs"]
 mod commands;
+#[cfg(not(feature = "before-0440891"))]
+mod since_0440891;
 
 use std::{
+    any::Any,
     convert::Infallible,
     future::ready,
     sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
+        self, Arc,
+        atomic::{AtomicU64, AtomicUsize, Ordering},
     },
     time::Duration,
 };
@@ -26,24 +30,28 @@ use axum::{
     routing::{get, post},
 };
 use http_body_util::BodyExt;
+use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
 use serde::Serialize;
 use tokio::{net::TcpListener, sync::watch};
 use tower::ServiceExt;
 use tower_singleflight::{
-    BodyKey, Group, GrpcSingleflightLayer, HttpCaching, Identity, KeyBuilder, LockError, Mutex, MutexGuard, Outcome,
-    SingleflightLayer, backend::Redis, group::GroupKey,
+    BodyKey, Group, GrpcSingleflightLayer, HttpCaching, Identity, KeyBuilder, Limits, LockError, Mutex, MutexGuard,
+    Outcome, SingleflightLayer, backend::Redis, group::GroupKey,
 };
 
 use self::commands::{Command, Held, Key, Layer, Lines, Page, Request, Served, Value};
 
+/// The TTL of results, and the length of leases, so that no replica takes over from one that is only slow.
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
 /// Every time limit, so that a slow machine does not make a replica continue without Redis.
-const PATIENCE: Duration = Duration::from_secs(30);
+const PATIENCE: Duration = Duration::from_secs(100);
 
 struct Replica {
     redis: Redis,
     work: Arc<Work>,
+    metrics: PrometheusHandle,
+    retained: sync::Mutex<Vec<Box<dyn Any + Send>>>,
 }
 
 /// The handler of all layers, and the work of the group.
@@ -51,14 +59,19 @@ struct Replica {
 struct Work {
     executions: AtomicU64,
     is_held: watch::Sender<bool>,
+    allowed_parts: watch::Sender<usize>,
+    /// The number of bytes that the client of the last stream has read.
+    received: AtomicUsize,
 }
 
-#[tokio::main]
+// With one thread, `Command::Metrics` never sees only some of the counts of one event.
+#[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), BoxError> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let [_, address, url, flags @ ..] = &arguments[..] else {
         return Err("usage: compat-replica --listen ADDRESS REDIS_URL [--near-cache]".into());
     };
+    let metrics = PrometheusBuilder::new().install_recorder()?;
     let redis = Redis::builder("shop")
         .connect_timeout(PATIENCE)
         .budget(PATIENCE)
@@ -67,7 +80,7 @@ async fn main() -> Result<(), BoxError> {
         .near_cache(if flags == ["--near-cache"] { 16 << 20 } else { 0 })
         .connect(url)
         .await?;
-    let replica = Arc::new(Replica { redis, work: Arc::default() });
+    let replica = Arc::new(Replica { redis, work: Arc::default(), metrics, retained: sync::Mutex::default() });
 
     let execute = async |State(replica): State<Arc<Replica>>, Json(command): Json<Command>| {
         replica.execute(command).await.unwrap_or_else(|error| Json(Err::<(), _>(format!("{error:?}"))).into_response())
@@ -116,6 +129,11 @@ impl Replica {
                 self.redis.drain(PATIENCE).await;
                 reply(())
             }
+            Command::Metrics => reply(self.metrics.render()),
+            #[cfg(not(feature = "before-0440891"))]
+            other => self.execute_since_0440891(other).await?,
+            #[cfg(feature = "before-0440891")]
+            other => return Err(format!("this release has no {other:?}").into()),
         })
     }
 
@@ -124,19 +142,19 @@ impl Replica {
         let mut request = http::Request::builder().method(&*method).uri(uri).extension(page).body(Body::from(body))?;
         *request.headers_mut() = header_map(headers);
 
-        let (head, body) = self.service(layer).oneshot(request).await?.into_parts();
+        let (head, body) = self.service(layer)?.oneshot(request).await?.into_parts();
         let body = body.collect().await?;
         let trailers = body.trailers().map(lines).unwrap_or_default();
         let body = String::from_utf8(body.to_bytes().into())?;
         Ok(Served {
-            outcome: head.extensions.get::<Outcome>().ok_or("the response has no outcome")?.to_string(),
+            outcome: outcome(&head),
             content: Page { status: head.status.as_u16(), headers: lines(&head.headers), body, trailers },
         })
     }
 
-    fn service(&self, layer: Layer) -> Router {
+    fn service(&self, layer: Layer) -> Result<Router, BoxError> {
         let app = Router::new().fallback(handle).with_state(Arc::clone(&self.work));
-        match layer {
+        Ok(match layer {
             Layer::Plain => app.layer(self.layer("plain")),
             Layer::Uncached => app.layer(self.layer("uncached").ttl(Duration::ZERO)),
             Layer::Keyed => app.layer(
@@ -167,21 +185,33 @@ impl Replica {
                 GrpcSingleflightLayer::new(self.redis.clone(), "grpc")
                     .methods(["/shop.Catalog/Find"])
                     .metadata(["x-theme"])
-                    .ttl(DAY),
+                    .ttl(DAY)
+                    .limits(limits()),
             ),
-        }
+            #[cfg(not(feature = "before-0440891"))]
+            other => self.service_since_0440891(other, app)?,
+            #[cfg(feature = "before-0440891")]
+            other => return Err(format!("this release has no {other:?}").into()),
+        })
     }
 
     fn layer(&self, name: &str) -> SingleflightLayer {
-        SingleflightLayer::new(self.redis.clone(), name).ttl(DAY)
+        SingleflightLayer::new(self.redis.clone(), name).ttl(DAY).limits(limits())
     }
 
     fn group(&self) -> Group<Value> {
-        Group::new(self.redis.clone(), "values").ttl(DAY).tags(|value: &Value| value.tags.clone())
+        let group = Group::new(self.redis.clone(), "values").ttl(DAY).lease_ttl(DAY).max_work(DAY);
+        group.tags(|value: &Value| value.tags.clone())
     }
 
     fn group_of(&self, key: &Key) -> Group<Value> {
-        if matches!(key, Key::Version2(_)) { self.group().version(2) } else { self.group() }
+        match key {
+            Key::Version2(_) => self.group().version(2),
+            #[cfg(not(feature = "before-0440891"))]
+            _ => self.group_since_0440891(key),
+            #[cfg(feature = "before-0440891")]
+            _ => self.group(),
+        }
     }
 
     fn mutex(&self) -> Mutex {
@@ -205,6 +235,7 @@ impl GroupKey for Key {
     fn add_to(&self, key: KeyBuilder) -> KeyBuilder {
         match self {
             Self::Number(number) | Self::Version2(number) => number.add_to(key),
+            Self::Shadow(number) | Self::Sampled(number) | Self::Limited(_, number) => number.add_to(key),
             Self::Negative(number) => number.add_to(key),
             Self::Text(text) => text.add_to(key),
             Self::Pair(text, number) => (text, number).add_to(key),
@@ -221,6 +252,14 @@ async fn handle(State(work): State<Arc<Work>>, Extension(page): Extension<Page>)
     }
     let status = StatusCode::from_u16(page.status).expect("the test sends a valid status");
     (status, header_map(page.headers), body).into_response()
+}
+
+fn limits() -> Limits {
+    Limits::new().lease_ttl(DAY).max_work(DAY).body_timeout(DAY)
+}
+
+fn outcome(head: &http::response::Parts) -> String {
+    head.extensions.get::<Outcome>().map(Outcome::to_string).unwrap_or_default()
 }
 
 /// Keeps the lock after its guard is gone.

@@ -1,0 +1,266 @@
+//! Settings files that were written for a release. They must still be accepted, and mean the same.
+
+use std::{fmt::Debug, time::Duration};
+
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+use tower_singleflight::{
+    ExecutionLimit, Group, GrpcSingleflightLayer, HttpCaching, Identity, Limits, Mode, Overload, SingleflightLayer,
+    backend::{Memory, MemoryOrRedis, Redis},
+    settings::BackendSettings,
+};
+
+use crate::{
+    commands::{Command, Layer, Page, Request, Settings},
+    process::{Replica, Version},
+    release::Release,
+    samples::{GRPC, lines, page, request},
+    support::Server,
+};
+
+/// A settings file, and what the checkout makes of it and of the builder methods for which it stood in 0440891.
+struct Sample {
+    kind: Settings,
+    file: Value,
+    by_file: String,
+    by_methods: String,
+}
+
+/// Fails if a field is removed or renamed. The releases tell their fields themselves, so this needs no sample.
+#[tokio::test]
+async fn released_fields_are_accepted() {
+    let server = Server::start_with(&[]);
+    let checkout = Replica::start(Version::Checkout, &server.url(), &[]).await;
+    for release in Release::since("0440891") {
+        let replica = Replica::start(Version::Release(release), &server.url(), &[]).await;
+        for kind in [Settings::Backend, Settings::Group, Settings::Grpc, Settings::Layer] {
+            let mut paths = fields(&replica, kind, &[]).await;
+            assert!(paths.len() > 5, "the error of {release} no longer lists the fields of {kind:?}");
+            assert!(is_unknown(&checkout, kind, &["invented".into()]).await, "no error names an unknown field");
+
+            while let Some(path) = paths.pop() {
+                assert!(!is_unknown(&checkout, kind, &path).await, "{kind:?} of {release} has the field {path:?}");
+                paths.extend(fields(&replica, kind, &path).await);
+            }
+        }
+    }
+}
+
+/// Returns the paths of the fields in a section, which the error for an unknown one lists.
+async fn fields(replica: &Replica, kind: Settings, section: &[String]) -> Vec<Vec<String>> {
+    let path = |field: &str| [section, &[field.to_owned()]].concat();
+    let error = error(replica, kind, &with_field(&path("invented"))).await.unwrap_or_default();
+    let Some(expected) = error.strip_prefix("unknown field `invented`") else { return Vec::new() };
+    expected.split('`').skip(1).step_by(2).map(path).collect()
+}
+
+async fn is_unknown(replica: &Replica, kind: Settings, path: &[String]) -> bool {
+    error(replica, kind, &with_field(path)).await.is_some_and(|error| error.contains("unknown field"))
+}
+
+/// Returns a file that has only this field, without a value.
+fn with_field(path: &[String]) -> Value {
+    path.iter().rev().fold(Value::Null, |inner, field| json!({ field: inner }))
+}
+
+async fn error(replica: &Replica, kind: Settings, file: &Value) -> Option<String> {
+    replica.ask(Command::Parse(kind, file.to_string())).await
+}
+
+/// Fails if a value is no longer accepted, or if a field sets nothing or something else.
+#[tokio::test]
+async fn released_files_keep_their_meaning() {
+    let server = Server::start_with(&[]);
+    let samples: Vec<_> = [layers(), grpc_layers(), groups(), backends(&server.url())].into_iter().flatten().collect();
+
+    for release in Release::since("0440891") {
+        let replica = Replica::start(Version::Release(release), &server.url(), &[]).await;
+        for Sample { kind, file, .. } in &samples {
+            assert_eq!(error(&replica, *kind, file).await, None, "{release} refuses {file}");
+        }
+    }
+    for Sample { file, by_file, by_methods, .. } in samples {
+        assert_eq!(by_file, by_methods, "{file}");
+    }
+}
+
+fn sample<S: DeserializeOwned, T: Debug>(
+    kind: Settings,
+    file: Value,
+    apply: impl Fn(&S) -> T,
+    by_methods: T,
+) -> Sample {
+    let settings = serde_json::from_str(&file.to_string()).unwrap_or_else(|error| panic!("{error}: {file}"));
+    Sample { kind, file, by_file: format!("{:?}", apply(&settings)), by_methods: format!("{by_methods:?}") }
+}
+
+fn secs(seconds: u64) -> Duration {
+    Duration::from_secs(seconds)
+}
+
+fn identity() -> (Value, Identity) {
+    let file = json!({
+        "headers": ["X-User"], "ignore_headers": ["x-b3-*"], "ignore_cookies": ["_ga", "_ga_*"], "rfc9111_authorization": true,
+    });
+    let identity = Identity::new().ignore_header("x-b3-*").header("x-user").ignore_cookies(["_ga", "_ga_*"]);
+    (file, identity.rfc9111_authorization())
+}
+
+fn limits() -> (Value, Limits) {
+    let file = json!({
+        "wait_timeout": "2s", "max_work": "3s", "lease_ttl": "4s", "uncacheable_ttl": "5s", "body_timeout": "6s", "max_body": 7,
+        "max_buffered": 8, "max_spooled": 9, "spool_dir": "spool", "join_window": "10s", "max_waiting": 11, "max_detached": 12,
+        "overload": { "refuse": { "retry_after": "13s" } },
+    });
+    let limits = Limits::new().wait_timeout(secs(2)).max_work(secs(3)).lease_ttl(secs(4)).uncacheable_ttl(secs(5));
+    let limits = limits.body_timeout(secs(6)).max_body(7).max_buffered(8).max_spooled(9).spool_dir("spool");
+    let limits = limits.join_window(secs(10)).max_waiting(11).max_detached(12);
+    (file, limits.overload(Overload::Refuse { retry_after: secs(13) }))
+}
+
+fn layers() -> Vec<Sample> {
+    // What the code has set stays unless the file replaces it.
+    let layer = || SingleflightLayer::new(Memory::new(), "pages").ttl(secs(77)).limits(limits().1);
+    let sample = |file, by_methods| sample(Settings::Layer, file, |settings| layer().settings(settings), by_methods);
+    let caching = |file, caching| sample(json!({ "http_caching": file }), layer().http_caching(caching));
+    let new = HttpCaching::new;
+
+    let mut samples = vec![
+        sample(json!({}), layer()),
+        sample(
+            json!({ "mode": "on", "max_executions": 3, "shadow_sample": 1, "ttl": null }),
+            layer().max_executions(3),
+        ),
+        sample(json!({ "mode": "off", "cache_status": true }), layer().mode(Mode::Off).cache_status(true)),
+        sample(
+            json!({
+                "mode": "shadow", "shadow_sample": 0.25, "max_executions": { "name": "postgres", "executions": 20 },
+                "stale_while_revalidate": "2s", "stale_if_error": "3s", "stream_followers": false, "identity": identity().0,
+            }),
+            layer()
+                .mode(Mode::Shadow)
+                .shadow_sample(0.25)
+                .max_executions(ExecutionLimit::named("postgres", 20))
+                .stale_while_revalidate(secs(2))
+                .stale_if_error(secs(3))
+                .stream_followers(false)
+                .identity(identity().1),
+        ),
+        sample(
+            json!({ "limits": {
+                "overload": "bypass", "lease_ttl": "10ms", "uncacheable_ttl": "0s", "join_window": "0s", "max_spooled": 0, "max_detached": 0,
+            } }),
+            layer().limits(
+                (limits().1.overload(Overload::Bypass).lease_ttl(Duration::from_millis(10)))
+                    .uncacheable_ttl(Duration::ZERO)
+                    .join_window(Duration::ZERO)
+                    .max_spooled(0)
+                    .max_detached(0),
+            ),
+        ),
+        caching(json!({}), new()),
+        caching(
+            json!({
+                "max_ttl": "1s", "max_stale": "2s", "revalidation_window": "3s", "heuristic_ttl": "4s",
+                "targeted_headers": ["CDN-Cache-Control", "edge-control"],
+            }),
+            (new().max_ttl(secs(1)).max_stale(secs(2)).revalidation_window(secs(3)).heuristic_ttl(secs(4)))
+                .targeted_headers(["cdn-cache-control", "edge-control"]),
+        ),
+        caching(json!({ "cache_errors": true }), new().cache_errors(true)),
+        caching(json!({ "store_no_cache": true }), new().store_no_cache(true)),
+        caching(json!({ "cache_ranges": true }), new().cache_ranges(true)),
+        caching(json!({ "cache_post": true }), new().cache_post(true)),
+        caching(json!({ "normalize_headers": true }), new().normalize_headers(true)),
+        caching(json!({ "request_directives": true }), new().request_directives(true)),
+    ];
+
+    let durations = [
+        ("0s", 0),
+        ("5000us", 5),
+        ("250ms", 250),
+        ("1.5s", 1500),
+        ("10 seconds", 10_000),
+        ("1m 30s", 90_000),
+        ("5min", 300_000),
+        ("1h30m", 5_400_000),
+        ("2days", 172_800_000),
+        ("1w", 604_800_000),
+    ];
+    samples.extend(
+        durations.map(|(text, millis)| sample(json!({ "ttl": text }), layer().ttl(Duration::from_millis(millis)))),
+    );
+    samples
+}
+
+fn grpc_layers() -> Vec<Sample> {
+    let layer = || GrpcSingleflightLayer::new(Memory::new(), "grpc");
+    let sample = |file, by_methods| sample(Settings::Grpc, file, |settings| layer().settings(settings), by_methods);
+    let file = json!({
+        "mode": "shadow", "shadow_sample": 0.25, "max_executions": 3, "ttl": "1s", "stale_while_revalidate": "2s", "stale_if_error": "3s",
+        "cache_status": true, "share_streams": ["/shop.Catalog/Watch"], "share_codes": [3, 5, 6, 9, 11, 12], "identity": identity().0,
+        "limits": limits().0,
+    });
+    let by_methods = layer().mode(Mode::Shadow).shadow_sample(0.25).max_executions(3).ttl(secs(1));
+    let by_methods = by_methods.stale_while_revalidate(secs(2)).stale_if_error(secs(3)).cache_status(true);
+    let by_methods = by_methods.share_streams(["/shop.Catalog/Watch"]).share_codes([3, 5, 6, 9, 11, 12]);
+    vec![sample(json!({}), layer()), sample(file, by_methods.identity(identity().1).limits(limits().1))]
+}
+
+fn groups() -> Vec<Sample> {
+    let group = || Group::<u8>::new(Memory::new(), "values").ttl(secs(77));
+    let sample = |file, by_methods| sample(Settings::Group, file, |settings| group().settings(settings), by_methods);
+    let file = json!({
+        "mode": "shadow", "shadow_sample": 0.25, "ttl": "1s", "stale_while_revalidate": "2s", "lease_ttl": "3s", "wait_timeout": "4s",
+        "max_work": "5s", "max_waiters": 6, "max_detached": 7, "max_executions": 8,
+    });
+    let by_methods = group().mode(Mode::Shadow).shadow_sample(0.25).ttl(secs(1)).stale_while_revalidate(secs(2));
+    let by_methods = by_methods.lease_ttl(secs(3)).wait_timeout(secs(4)).max_work(secs(5));
+    vec![sample(json!({}), group()), sample(file, by_methods.max_waiters(6).max_detached(7).max_executions(8))]
+}
+
+/// `Debug` shows neither the near cache nor the outage cache. The test of the metrics takes both from a file.
+fn backends(url: &str) -> Vec<Sample> {
+    let connect = |settings: &BackendSettings| settings.connect_lazy().unwrap();
+    let sample = |file, by_methods| sample(Settings::Backend, file, connect, by_methods);
+    let file = json!({
+        "address": url, "application": "blog", "connect_timeout": "11s", "budget": "12s", "command_timeout": "13s", "body_timeout": "14s",
+        "state_retention": "15s", "breaker_pause": "16s", "inline_limit": 17, "near_cache": 0, "outage_cache": { "ttl": "0s", "bytes": 0 },
+    });
+    let redis = Redis::builder("blog").connect_timeout(secs(11)).budget(secs(12)).command_timeout(secs(13));
+    let redis = redis.body_timeout(secs(14)).state_retention(secs(15)).breaker_pause(secs(16)).inline_limit(17);
+    vec![
+        sample(file, redis.connect_lazy(url).unwrap().into()),
+        sample(json!({ "address": url, "application": "shop" }), MemoryOrRedis::connect_lazy(url, "shop").unwrap()),
+        sample(json!({ "address": "memory://", "application": "shop", "budget": "1s" }), Memory::new().into()),
+    ]
+}
+
+/// Returns responses of layers whose keys come from a file. `Debug` does not show such settings, but a response that a release has stored
+/// is only a hit while each of them means the same.
+pub fn pages() -> Vec<(Request, Page)> {
+    let get = |file: Value, path, headers| request(Layer::FromFile(file.to_string()), "GET", path, headers, "");
+    let with_key = |key: Value, path, headers| get(json!({ "ttl": "1day", "key": key }), path, headers);
+    let query = json!({ "headers": ["x-plan"], "ignore_query": ["utm_*"], "sort_query": true, "host": true });
+    let ignoring = json!({
+        "only_query": ["size"], "ignore_forwarded": ["x-forwarded-proto"], "path_patterns": ["/users/{id}/{_version}"], "ignore_host": true,
+    });
+    let grpc = json!({
+        "ttl": "1day", "methods": ["/shop.Catalog/Fi*"], "metadata": ["x-theme"], "max_message": 70_000, "key": { "ignore_host": true },
+    });
+    // It is longer than the default of `max_message`.
+    let message = format!("\0\0\x01\x02\0{}", "x".repeat(0x1_0200));
+    let metadata = [GRPC, ("te", "trailers"), ("x-theme", "dark")];
+
+    vec![
+        (with_key(query, "/search?q=hats&utm_source=mail&color=red", &[("x-plan", "gold")]), page(&[], "by its query")),
+        (with_key(ignoring, "/users/7/v3?size=64&t=1", &[("x-forwarded-proto", "https")]), page(&[], "by a pattern")),
+        (with_key(json!({ "only_query": [] }), "/any?t=1", &[]), page(&[], "without its query")),
+        (with_key(json!({ "ignore_query": [] }), "/all?b=%20&&a", &[]), page(&[], "with its query as it was sent")),
+        (get(json!({ "ttl": "1day", "share_streams": true }), "/feed", &[("last-event-id", "7")]), page(&[], "a feed")),
+        (
+            request(Layer::GrpcFromFile(grpc.to_string()), "POST", "/shop.Catalog/Find", &metadata, &message),
+            Page { trailers: lines(&[("grpc-status", "0")]), ..page(&[GRPC], "\0\0\0\0\x05reply") },
+        ),
+    ]
+}

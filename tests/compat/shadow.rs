@@ -1,0 +1,143 @@
+//! The fingerprints of shadow mode. If the versions computed them differently, each deploy would report responses as wrongly shared.
+
+use std::collections::BTreeMap;
+
+use tower_singleflight::group::GroupKey;
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::{
+    commands::{Command, Key, Layer, Page},
+    fleet::Fleet,
+    observe::until,
+    process::{Replica, Version},
+    release::Release,
+    samples::{get, lines, page, request, value},
+    support::Server,
+};
+
+/// The first bytes of a fingerprint.
+const MAGIC: &[u8] = b"\xfeshadow 1";
+
+/// What shadow mode has found for a call.
+#[derive(Debug, PartialEq, Eq)]
+enum Finding {
+    NoFingerprint,
+    Equal,
+    Different,
+}
+
+/// Returns calls whose results contain `text`.
+fn calls(text: &str) -> Vec<Command> {
+    let get =
+        |path, headers, page| Command::Request { request: request(Layer::Shadow, "GET", path, headers, ""), page };
+    let headers = [
+        ("content-type", "text/html"),
+        ("link", "</a.css>; rel=preload"),
+        ("link", "</b.css>; rel=preload"),
+        // Fingerprints leave these out.
+        ("date", "Sat, 21 Nov 2026 12:00:00 GMT"),
+        ("x-response-time", "3"),
+    ];
+    let vary = [("vary", "accept-language")];
+
+    let mut calls = vec![
+        get("/shadow/body", &[("x-plan", "gold"), ("cookie", "_ga=1"), ("x-request-id", "7")], page(&headers, text)),
+        get("/shadow/header", &[], Page { status: 301, ..page(&[("location", text)], "") }),
+        get("/shadow/trailers", &[], Page { trailers: lines(&[("x-checksum", text)]), ..page(&[], "body") }),
+        get("/shadow/languages", &[("accept-language", "da")], page(&vary, &format!("dansk {text}"))),
+        get("/shadow/languages", &[("accept-language", "de")], page(&vary, &format!("Deutsch {text}"))),
+        Command::Run { key: Key::Shadow(500), value: value(text, &["kept"]) },
+    ];
+    let sampled = (600..).filter(|number| is_sampled(*number)).take(8);
+    calls.extend(sampled.map(|number| Command::Run { key: Key::Sampled(number), value: value(text, &[]) }));
+    calls
+}
+
+/// Returns whether the releases observe a key with `shadow_sample(0.5)`. All replicas must choose the same keys.
+fn is_sampled(number: u64) -> bool {
+    let key = number.add_to(tower_singleflight::Key::builder("group").part("values").part(1_u32.to_be_bytes()));
+    xxh3_64(key.finish().canonical()) < u64::MAX / 2
+}
+
+/// Executes a call, and waits until shadow mode has finished with it.
+async fn observe(replica: &Replica, call: &Command) -> Finding {
+    let counters = [
+        "singleflight_shadow_requests_total",
+        "singleflight_shadow_comparisons_total",
+        "singleflight_shadow_mismatches_total",
+    ];
+    let before = replica.counts(counters).await;
+
+    replica.ask::<serde_json::Value>(call.clone()).await;
+    until(before[0] + 1, async || replica.counts(counters).await[0]).await;
+    replica.execute(Command::Drain).await;
+
+    let after = replica.counts(counters).await;
+    match (after[1] - before[1], after[2] - before[2]) {
+        (0, _) => Finding::NoFingerprint,
+        (_, 0) => Finding::Equal,
+        _ => Finding::Different,
+    }
+}
+
+pub async fn write(replica: &Replica) {
+    for call in calls("first") {
+        assert_eq!(observe(replica, &call).await, Finding::NoFingerprint, "{call:?}");
+    }
+}
+
+/// Fails if a fingerprint is not found, cannot be read, has another digest, or is served as a result.
+pub async fn assert_open(replica: &Replica) {
+    for call in calls("first") {
+        assert_eq!(observe(replica, &call).await, Finding::Equal, "{call:?}");
+    }
+    for call in &calls("second")[..6] {
+        assert_eq!(observe(replica, call).await, Finding::Different, "{call:?}");
+    }
+
+    assert_eq!(replica.request(&get("/shadow/body", &[]), &page(&[], "on")).await.outcome, "led");
+    assert_eq!(replica.run(&Key::Number(500), &value("on", &[])).await.outcome, "led");
+}
+
+/// Fails if the hashes of the single headers and cookies change. Only the log shows them, where it names the cause of a mismatch.
+#[tokio::test]
+async fn fingerprints_have_the_released_bytes() {
+    let current = stored_by(Version::Checkout).await;
+    for release in Release::since("0440891") {
+        let released = stored_by(Version::Release(release)).await;
+        assert_eq!(released.len(), calls("").len(), "each call leaves a fingerprint");
+        for (name, fingerprint) in released {
+            // A release ignores what follows the fields that it knows.
+            let own = current.get(&name).map_or(&[][..], Vec::as_slice);
+            assert!(own.starts_with(&fingerprint), "{name}:\n{}\n{}", fingerprint.escape_ascii(), own.escape_ascii());
+        }
+    }
+}
+
+/// Returns the fingerprints that a version stores, by the names of their records.
+async fn stored_by(version: Version) -> BTreeMap<String, Vec<u8>> {
+    let server = Server::start_with(&[]);
+    write(&Replica::start(version, &server.url(), &[]).await).await;
+
+    let mut fingerprints = BTreeMap::new();
+    for name in server.run::<Vec<String>>(&["KEYS", "*:r"]).await {
+        let record: Vec<u8> = server.run(&["GET", &name]).await;
+        let start = record.windows(MAGIC.len()).position(|bytes| bytes == MAGIC).unwrap_or(0);
+        fingerprints.insert(name, record[start..].to_vec());
+    }
+    fingerprints
+}
+
+impl Fleet<'_> {
+    /// Fails if a write on `a`, which is on, leaves the fingerprints of `b`, so that the new result counts as a mismatch.
+    pub async fn invalidation_removes_the_fingerprint(&self) {
+        let Self { a, b, .. } = self;
+        let [first, second] = ["first", "second"].map(calls);
+        let writes = [(0, Command::InvalidateUri(get("/shadow/body", &[]).uri)), (5, Command::PurgeTag("kept".into()))];
+        for (call, write) in writes {
+            observe(b, &first[call]).await;
+            a.execute(write).await;
+            assert_eq!(observe(b, &second[call]).await, Finding::NoFingerprint, "{:?}", second[call]);
+        }
+    }
+}
