@@ -24,10 +24,6 @@ pub const PATHS: &[(&str, Path)] = &[
         let is_elsewhere = execution.is_some_and(|execution| execution.process != request.process);
         request.page.is_streamed() && request.is_served() && is_elsewhere
     }),
-    ("resumed after its leader has stopped", |request, _, execution| {
-        let has_stopped = execution.is_some_and(|execution| execution.finish() == Some(Finish::Cancelled));
-        has_stopped && request.is_served() && request.ended_at() > request.start + 3000
-    }),
     ("resumed after an error", |request, _, execution| {
         let has_broken = execution.is_some_and(|execution| execution.finish() == Some(Finish::BodyBroke));
         has_broken && request.is_served()

@@ -26,7 +26,7 @@ use crate::{
 };
 
 /// The header that names the execution of a response. A body without a declared length ends with it as a trailer.
-pub const EXECUTION: HeaderName = HeaderName::from_static("x-execution");
+pub const EXECUTION: &str = "x-execution";
 
 /// Runs the handler for a request on a process. `cache` is the handle of its layer.
 pub async fn handle(
@@ -256,7 +256,10 @@ impl Body for PageBody {
 impl Source {
     fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Frame<Bytes>>> {
         if self.sent == self.shape.length {
-            return Poll::Ready(Ok(Frame::trailers(HeaderMap::from_iter([(EXECUTION, self.running.id.into())]))));
+            return Poll::Ready(Ok(Frame::trailers(HeaderMap::from_iter([(
+                HeaderName::from_static(EXECUTION),
+                self.running.id.into(),
+            )]))));
         }
         if let Some(pause) = &mut self.pause {
             ready!(pause.as_mut().poll(cx));

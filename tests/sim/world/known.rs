@@ -29,7 +29,7 @@ pub const KNOWN: &[Kind] = &[
         summary: "a write that commits and then fails invalidates nothing",
         symptoms: &[OldAfterFailedWrite],
         cause: Cause::Features(&[FailingWrites]),
-        seed: 0,
+        seed: 107,
     },
     // Overload.
     Kind {
@@ -94,7 +94,7 @@ pub struct Kind {
     /// The first one must occur. The others come with it in some seeds.
     pub symptoms: &'static [Symptom],
     pub cause: Cause,
-    /// A seed that shows it, as drawn or with an episode alone. It runs in addition to the usual ones.
+    /// A seed that shows it. It runs in addition to the usual ones.
     pub seed: u64,
 }
 
