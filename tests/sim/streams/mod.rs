@@ -1,5 +1,5 @@
-//! One large or slow body for clients on three replicas, with the faults that the world does not draw: damaged packets, and clients that
-//! stall for minutes while there is no room.
+//! One large or slow body for clients on three replicas, with a fault in its middle. The world covers healthy streams and bodies that
+//! break off, but its faults of leaders and of Redis hit a followed body too rarely.
 
 mod net;
 
@@ -7,10 +7,7 @@ use std::{
     convert::Infallible,
     io,
     ops::AddAssign,
-    sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering},
-    },
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -35,11 +32,25 @@ const HOUR: Duration = Duration::from_secs(3600);
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Fault {
     LostPackets,
+    FullStore,
+    /// No replica reaches the store for three seconds, and they need another one to find each other.
+    BriefOutage,
+    /// The store is gone for good.
+    StoreKilled,
+    LeaderKilled,
     DiskFull,
     NoDirectory,
 }
 
-pub const FAULTS: [Fault; 3] = [Fault::LostPackets, Fault::DiskFull, Fault::NoDirectory];
+pub const FAULTS: [Fault; 7] = [
+    Fault::LostPackets,
+    Fault::FullStore,
+    Fault::BriefOutage,
+    Fault::StoreKilled,
+    Fault::LeaderKilled,
+    Fault::DiskFull,
+    Fault::NoDirectory,
+];
 
 #[derive(Debug, Default)]
 pub struct Tally {
@@ -67,7 +78,7 @@ impl Tally {
 impl Fault {
     /// Returns whether a client can lose the execution with which it has begun.
     fn can_break(self) -> bool {
-        self != Self::LostPackets
+        !matches!(self, Self::LostPackets | Self::FullStore | Self::BriefOutage)
     }
 }
 
@@ -78,7 +89,8 @@ struct Origin {
     gap: Duration,
     declares_length: bool,
     is_deterministic: bool,
-    executions: AtomicUsize,
+    /// The replica of each execution.
+    executions: Mutex<Vec<usize>>,
 }
 
 type Produced = Channel<Bytes, io::Error>;
@@ -90,8 +102,12 @@ impl Origin {
         Bytes::from(pattern.repeat(self.length / 251 + 1)).slice(..self.length)
     }
 
-    async fn respond(self: Arc<Self>) -> Result<Response<Produced>, Infallible> {
-        let execution = self.executions.fetch_add(1, Ordering::Relaxed) + 1;
+    async fn respond(self: Arc<Self>, replica: usize) -> Result<Response<Produced>, Infallible> {
+        let execution = {
+            let mut executions = self.executions.lock().unwrap();
+            executions.push(replica);
+            executions.len()
+        };
         sleep(WORK).await;
 
         let (mut sender, body) = Channel::new(1);
@@ -169,9 +185,9 @@ pub async fn run(&fault: &Fault, seed: u64) -> Tally {
         length,
         chunk: length / 30,
         gap: Duration::from_millis(40 + net.below(200)),
-        declares_length: net.below(2) == 0 && !fault.can_break(),
+        declares_length: net.below(2) == 0 && !matches!(fault, Fault::DiskFull | Fault::NoDirectory),
         is_deterministic: net.below(2) == 0,
-        executions: AtomicUsize::new(0),
+        executions: Mutex::default(),
     });
 
     let limits = Limits::new().max_body(64 << 10).max_buffered(1 << 20);
@@ -179,6 +195,8 @@ pub async fn run(&fault: &Fault, seed: u64) -> Tally {
         Fault::DiskFull => (limits.max_spooled(net.below(1 << 20) as usize), Packets::Delivered),
         Fault::NoDirectory => (limits.spool_dir("/dev/null/missing"), Packets::Delivered),
         Fault::LostPackets => (limits, Packets::Mangled),
+        Fault::FullStore => (limits, Packets::Refused),
+        _ => (limits, Packets::Delivered),
     };
     let store = Memory::new();
     let replicas = [(); 3].map(|()| Replica::new(&store, &net, packets));
@@ -187,7 +205,7 @@ pub async fn run(&fault: &Fault, seed: u64) -> Tally {
 
     let mut clients = JoinSet::new();
     // Without room, joining ends early.
-    let last_arrival = if fault.can_break() { 100 } else { 1000 };
+    let last_arrival = if matches!(fault, Fault::DiskFull | Fault::NoDirectory) { 100 } else { 1000 };
     for client in 0..4 + net.below(8) {
         let replica = net.below(3) as usize;
         let arrival = Duration::from_millis(if client == 0 { 0 } else { 10 + net.below(last_arrival) });
@@ -197,7 +215,7 @@ pub async fn run(&fault: &Fault, seed: u64) -> Tally {
         let origin = Arc::clone(&origin);
         let service = layers[replica].layer(service_fn({
             let origin = Arc::clone(&origin);
-            move |_| Arc::clone(&origin).respond()
+            move |_| Arc::clone(&origin).respond(replica)
         }));
         clients.spawn(async move {
             sleep(arrival).await;
@@ -208,16 +226,33 @@ pub async fn run(&fault: &Fault, seed: u64) -> Tally {
         });
     }
 
+    sleep(Duration::from_millis(1100 + net.below(1000))).await;
+    match fault {
+        Fault::LeaderKilled => replicas[origin.executions.lock().unwrap()[0]].cut_off(true),
+        Fault::StoreKilled | Fault::BriefOutage => replicas.iter().for_each(|replica| replica.cut_off(true)),
+        _ => {}
+    }
+    if fault == Fault::BriefOutage {
+        replicas.iter().for_each(|replica| replica.leave_alone(true));
+        sleep(Duration::from_secs(3)).await;
+        replicas.iter().for_each(|replica| replica.cut_off(false));
+        sleep(Duration::from_secs(1)).await;
+        replicas.iter().for_each(|replica| replica.leave_alone(false));
+    }
+
     let mut tally = Tally::default();
     for (outcome, pace, received) in timeout(HOUR, clients.join_all()).await.expect("a client hangs") {
         // The leader's request was sent already, so its client cannot continue with another execution.
-        let is_own_loss = outcome == Outcome::Led && pace != Pace::Fast;
-        let may_fail = fault.can_break() && (!origin.is_deterministic || is_own_loss);
+        let is_own_loss = matches!(fault, Fault::DiskFull | Fault::NoDirectory) && pace != Pace::Fast;
+        let may_fail = fault.can_break() && !origin.is_deterministic || outcome == Outcome::Led && is_own_loss;
         assert!(received != Received::Error || may_fail, "an error for a client that is {pace:?}, and {outcome}");
         tally.errors += u32::from(received == Received::Error);
         tally.resumed += u32::from(received == Received::Whole { resumed: true });
         tally.whole_elsewhere +=
             u32::from(outcome == Outcome::Joined { elsewhere: true } && matches!(received, Received::Whole { .. }));
+    }
+    if fault == Fault::FullStore {
+        assert_eq!(origin.executions.lock().unwrap().len(), 1);
     }
 
     sleep(HOUR).await;

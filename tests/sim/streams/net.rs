@@ -1,14 +1,20 @@
-//! A replica whose packets are delayed, lost, repeated and damaged.
+//! A replica whose packets are delayed, lost, repeated and damaged, and whose store can be cut off.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
 use bytes::Bytes;
 use tokio::time::sleep;
 use tower_singleflight::{
     Key,
     backend::{
-        Backend, BackendError, Begin, Begun, Completed, Fence, Found, Memory, Owner, ProcessState, Reason, Record,
-        Renewed,
+        Backend, BackendError, Begin, Begun, Completed, ErrorKind, Fence, Found, Memory, Owner, ProcessState, Reason,
+        Record, Renewed,
         transport::{Address, Offered, Port, Sent, Transport},
     },
 };
@@ -21,6 +27,8 @@ pub enum Packets {
     Delivered,
     /// As by a store that evicts, is flushed or loses connections.
     Mangled,
+    /// It has no memory for large ones.
+    Refused,
 }
 
 #[derive(Clone)]
@@ -28,16 +36,34 @@ pub struct Replica {
     store: Memory,
     net: Arc<Net>,
     packets: Packets,
+    is_cut_off: Arc<AtomicBool>,
+    /// The store says that nobody receives its packets, because their recipient has not connected again yet.
+    is_alone: Arc<AtomicBool>,
 }
 
 impl Replica {
     pub fn new(store: &Memory, net: &Arc<Net>, packets: Packets) -> Self {
-        Self { store: store.replica(), net: Arc::clone(net), packets }
+        Self {
+            store: store.replica(),
+            net: Arc::clone(net),
+            packets,
+            is_cut_off: Arc::default(),
+            is_alone: Arc::default(),
+        }
     }
 
-    async fn reach(&self) -> &Memory {
+    pub fn cut_off(&self, is_cut_off: bool) {
+        self.is_cut_off.store(is_cut_off, Ordering::Relaxed);
+    }
+
+    pub fn leave_alone(&self, is_alone: bool) {
+        self.is_alone.store(is_alone, Ordering::Relaxed);
+    }
+
+    async fn reach(&self) -> Result<&Memory, BackendError> {
         sleep(Duration::from_millis(self.net.below(3))).await;
-        &self.store
+        let error = || BackendError::new(ErrorKind::Unavailable, "not connected");
+        (!self.is_cut_off.load(Ordering::Relaxed)).then_some(&self.store).ok_or_else(error)
     }
 }
 
@@ -51,31 +77,31 @@ impl Backend for Replica {
     }
 
     async fn begin(&self, key: &Key, begin: Begin) -> Result<Begun, BackendError> {
-        self.reach().await.begin(key, begin).await
+        self.reach().await?.begin(key, begin).await
     }
 
     async fn renew(&self, key: &Key, owner: Owner, lease: Duration) -> Result<Renewed, BackendError> {
-        self.reach().await.renew(key, owner, lease).await
+        self.reach().await?.renew(key, owner, lease).await
     }
 
     async fn complete(&self, key: &Key, owner: Owner, fence: Fence, record: Record) -> Result<Completed, BackendError> {
-        self.reach().await.complete(key, owner, fence, record).await
+        self.reach().await?.complete(key, owner, fence, record).await
     }
 
     async fn abort(&self, key: &Key, owner: Owner, reason: Reason) -> Result<(), BackendError> {
-        self.reach().await.abort(key, owner, reason).await
+        self.reach().await?.abort(key, owner, reason).await
     }
 
     async fn invalidate(&self, key: &Key) -> Result<(), BackendError> {
-        self.reach().await.invalidate(key).await
+        self.reach().await?.invalidate(key).await
     }
 
     async fn put(&self, key: &Key, record: Record) -> Result<(), BackendError> {
-        self.reach().await.put(key, record).await
+        self.reach().await?.put(key, record).await
     }
 
     async fn get(&self, key: &Key) -> Result<Option<Found>, BackendError> {
-        self.reach().await.get(key).await
+        self.reach().await?.get(key).await
     }
 }
 
@@ -85,12 +111,19 @@ impl Transport for Replica {
     }
 
     fn offer<'a>(&'a self, key: &'a Key, fence: Fence, head: Record, served: usize) -> Sent<'a, Offered> {
-        Box::pin(async move { self.reach().await.offer(key, fence, head, served).await })
+        Box::pin(async move { self.reach().await?.offer(key, fence, head, served).await })
     }
 
     fn send<'a>(&'a self, key: &'a Key, to: Address, number: u64, packet: Bytes) -> Sent<'a, bool> {
         Box::pin(async move {
-            let store = self.reach().await;
+            let store = self.reach().await?;
+            if self.is_alone.load(Ordering::Relaxed) {
+                return Ok(false);
+            }
+            if self.packets == Packets::Refused && packet.len() > 8 << 10 {
+                return Err(BackendError::new(ErrorKind::Refused, "out of memory"));
+            }
+
             match (self.packets, self.net.below(30)) {
                 (Packets::Mangled, 0) => return Ok(true),
                 (Packets::Mangled, 1) => {
