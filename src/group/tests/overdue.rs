@@ -27,7 +27,7 @@ async fn hanging_refresh(memory: &Memory, window: Duration, max_work: Duration) 
 /// Purges the value in the store only, so that its flight continues.
 async fn purge(memory: &Memory) {
     settle().await;
-    memory.purge(Purge::Tags(vec![Tag::new("tag")])).await.unwrap();
+    memory.purge(Purge::Tags(vec![Tag::new("tag")])).await.expect("`Memory` can purge");
 }
 
 /// Fails if `max_work` starts the work of the caller, which then cannot join another flight and receives the purged value.
