@@ -1,4 +1,4 @@
-//! The queue for a permit while a stale value is served: only work whose caller has its answer is queued as a refresh.
+//! The queue for a permit while a stale value is served, and while the store hangs.
 
 use super::{
     hooked::{Hooked, takes},
@@ -64,4 +64,16 @@ async fn refresh_is_dropped_when_queue_is_full() {
     assert_eq!(group.run("key", || value(8, MS)).await, Ok(7));
     sleep(100 * MS).await;
     assert_eq!(group.get("key").await.unwrap().map(|shared| shared.value), Some(7));
+}
+
+/// Fails if a flight forgets its only caller when it would ask the store again, and finds its last begin still unanswered.
+#[tokio::test(start_paused = true)]
+async fn queued_work_runs_while_store_hangs() {
+    let backend = Hooked { begin: takes(Duration::from_secs(30)), ..Hooked::new(Memory::new()) };
+    let group: Group<u64> = Group::new(backend, "test").max_executions(1);
+    start_misses(&group, &["a"], Duration::from_secs(3)).await;
+    sleep(MS).await;
+
+    let queued = tokio::time::timeout(Duration::from_secs(4), group.run("b", || seven(MS)));
+    assert_eq!(queued.await, Ok(Ok(7)));
 }

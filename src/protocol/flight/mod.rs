@@ -257,6 +257,8 @@ impl Flight {
             return;
         }
         if self.begins_again_at().is_some_and(|due| due <= now) {
+            // If the store still hangs, the flight leads again immediately, and chooses among the callers that are not runners.
+            self.withdraw_unstarted();
             return self.begin(now);
         }
         match &mut self.phase {
