@@ -25,6 +25,7 @@ mod ranges;
 mod request_ids;
 mod revalidate;
 mod settings;
+mod sharing;
 mod slow_origin;
 mod stream;
 mod stream_followers;
