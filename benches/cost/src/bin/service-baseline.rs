@@ -1,0 +1,19 @@
+//! The small service with the layer of the older commit.
+
+macro_rules! connect {
+    ($url:expr) => {
+        baseline::backend::Redis::connect($url, "shop").await?
+    };
+}
+
+macro_rules! cached {
+    ($router:ident, $backend:ident) => {{
+        let layer = baseline::SingleflightLayer::new($backend.clone(), stringify!($router));
+        $router.layer(layer.ttl(std::time::Duration::from_secs(5)))
+    }};
+}
+
+#[path = "../service.rs"]
+mod service;
+
+use service::main;
