@@ -38,42 +38,26 @@
 //! [configuration](crate::docs::configuration) and [guarantees](crate::docs::guarantees).
 
 mod body;
-mod causes;
 #[expect(clippy::disallowed_methods, reason = "ages count from now, and dates need the wall clock")]
 mod coalesce;
 mod config;
-mod grpc_layer;
-mod handle;
-#[expect(clippy::disallowed_methods, reason = "conditional requests need the wall clock")]
-mod hit;
+mod context;
 #[cfg(feature = "idempotency")]
 pub mod idempotency;
-#[cfg(feature = "admin")]
-#[expect(clippy::disallowed_methods, reason = "shows the age of responses")]
-mod inspect;
-#[expect(clippy::disallowed_methods, reason = "the response to a `POST` can have an age")]
-mod invalidate;
-mod invalidation;
 mod layer;
 mod limits;
-mod nesting;
 mod outcome;
-#[expect(clippy::disallowed_methods, reason = "ages count from now, and dates need the wall clock")]
-mod ranges;
 mod request;
-mod respond;
 mod response;
-mod response_future;
 mod route;
-mod scope;
 #[expect(clippy::disallowed_methods, reason = "the timeout of a gRPC call counts from its arrival")]
 mod service;
 mod stream;
 mod strings;
-mod tags;
-mod unshared;
 #[expect(clippy::disallowed_methods, reason = "measures for how long the store does not answer")]
 mod warm_up;
+#[expect(clippy::disallowed_methods, reason = "the response to a `POST` can have an age")]
+mod writes;
 
 #[cfg(any(test, fuzzing))]
 #[doc(hidden)]
@@ -81,27 +65,22 @@ pub mod fuzzing;
 
 pub use self::{
     body::{request_body::RequestBody, response_body::ResponseBody},
-    grpc_layer::GrpcSingleflightLayer,
-    handle::Handle,
-    invalidation::Invalidation,
-    layer::SingleflightLayer,
+    config::{invalidation::Invalidation, scope::InnerCall, tags::TagHeader},
+    layer::{grpc::GrpcSingleflightLayer, handle::Handle, http::SingleflightLayer},
     limits::{Limits, Overload},
     outcome::{BypassReason, Outcome},
     request::{body_key::BodyKey, identity::Identity, key::RequestKey},
     response::{caching::Share, http_caching::HttpCaching},
-    response_future::ResponseFuture,
-    scope::InnerCall,
-    service::{Grpc, Http, HttpWithBody, Singleflight},
+    service::{Grpc, Http, HttpWithBody, Singleflight, future::ResponseFuture},
     strings::Strings,
-    tags::TagHeader,
     warm_up::{NotCached, WarmUp},
 };
 pub(crate) use self::{
-    grpc_layer::{is_method_pattern, is_shareable_code},
+    layer::grpc::{is_method_pattern, is_shareable_code},
     request::{identity::cookies::is_name as is_cookie_name, pattern::is_valid as is_path_pattern},
 };
 #[cfg(feature = "admin")]
 pub(crate) use self::{
-    inspect::PageAddress,
+    layer::inspect::PageAddress,
     request::{query::decoded, target::host_of},
 };

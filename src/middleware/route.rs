@@ -9,8 +9,8 @@ use tokio::time::Instant;
 
 use super::{
     body::request_body::{BodyProgress, PartialBody, RequestBody},
-    coalesce::context::Context,
     config::Config,
+    context::Context,
     outcome::BypassReason,
     request::{
         body_key::{BodyKey, NoKey, ResponseCheck},

@@ -9,18 +9,17 @@ use tokio::time::Instant;
 use tower::{Service, ServiceExt};
 
 use super::{
-    context::Context,
     pending_request::Call,
+    respond::{not_modified_if_matches, overloaded, replay, with_outcome},
     revalidate::{add_validators, renewed_head, send_conditional, with_own_headers},
 };
 use crate::{
     group::{Uncoordinated, with_permit},
     middleware::{
         body::response_body::ResponseBody,
-        nesting::offer_count,
+        context::Context,
         outcome::{BypassReason, Outcome, insert_outcome},
-        request::{classify::header_with_reason, conditions::RequestConditions, target::head_of},
-        respond::{not_modified_if_matches, overloaded, replay, with_outcome},
+        request::{classify::header_with_reason, conditions::RequestConditions, nesting::offer_count, target::head_of},
         response::{cache_status::Forwarded, stored::StoredResponse},
     },
     monitor::{ExecutionResult, MonitoredRequest, RequestOutcome},

@@ -9,10 +9,10 @@ use tokio::{sync::oneshot, time::Instant};
 use tower::Service;
 
 use super::{
-    context::Context,
     follow::{OwnRequest, open_stream},
     leader::{LeaderAnswer, LeaderResponse, PendingResponse, ResponseSender},
     pending_request::{Call, PendingRequest},
+    respond::{bad_gateway, not_modified_if_matches, stored_to_response, with_outcome},
     sharing::Leader,
 };
 use crate::{
@@ -21,15 +21,15 @@ use crate::{
     middleware::{
         body::{recorder::InnerBody, response_body::ResponseBody},
         config::Config,
-        nesting::ancestor_flights,
+        context::Context,
         outcome::{BypassReason, Outcome},
         request::{
             conditions::RequestConditions,
+            nesting::ancestor_flights,
             target::{head_of, original_path},
         },
-        respond::{bad_gateway, not_modified_if_matches, stored_to_response, with_outcome},
         response::stored::StoredResponse,
-        warm_up::WarmUpRequest,
+        warm_up::request::WarmUpRequest,
     },
     monitor::MonitoredRequest,
 };

@@ -9,7 +9,9 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use super::{broadcast::PartialResponse, context::Context, leader::LeaderAnswer, pending_request::PendingRequest};
+use super::{
+    broadcast::PartialResponse, leader::LeaderAnswer, pending_request::PendingRequest, respond::stored_to_response,
+};
 use crate::{
     group::{Announcement, Answer, Options, Source, Start, Uncoordinated, WaiterHandle, Work, with_permit},
     key::Key,
@@ -20,7 +22,7 @@ use crate::{
             response_body::ResponseBody,
             spool::reader::Reader,
         },
-        respond::stored_to_response,
+        context::Context,
         response::stored::StoredResponse,
         stream::StreamHead,
     },

@@ -16,6 +16,7 @@ use tower::{Service, ServiceExt};
 use super::{
     broadcast::{Audience, Following, SharedBody},
     pending_request::Call,
+    respond::replay,
     revalidate::{Revalidation, renewed_head, send_conditional, with_own_headers},
     sharing::Leader,
 };
@@ -26,9 +27,8 @@ use crate::{
             recorder::{InnerBody, Recorded, Recording, least_length},
             response_body::ResponseBody,
         },
-        nesting::{OuterFlight, add_flight},
         outcome::{Outcome, insert_outcome},
-        respond::replay,
+        request::nesting::{OuterFlight, add_flight},
         response::{
             body_check::{Verdict, accept_decodable},
             cache_status::Forwarded,
@@ -36,7 +36,7 @@ use crate::{
             semantics::ResponseSemantics,
             stored::StoredResponse,
         },
-        warm_up::WarmUpRequest,
+        warm_up::request::WarmUpRequest,
     },
     monitor::{ExecutionResult, MonitoredExecution},
     semantics::{

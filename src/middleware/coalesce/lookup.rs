@@ -6,16 +6,15 @@ use bytes::Bytes;
 use http::{HeaderMap, Response};
 use http_body::Body;
 
-use super::context::Context;
+use super::respond::{from_cached_get, not_cached, not_modified_if_matches, stored_to_response};
 use crate::{
     group::{Ancestors, Hit, Source, StoredValue, is_refreshed_by},
     key::Key,
     middleware::{
         body::response_body::ResponseBody,
-        nesting::ancestor_flights,
+        context::Context,
         outcome::BypassReason,
-        request::conditions::RequestConditions,
-        respond::{from_cached_get, not_cached, not_modified_if_matches, stored_to_response},
+        request::{conditions::RequestConditions, nesting::ancestor_flights},
         response::stored::StoredResponse,
     },
     semantics::{

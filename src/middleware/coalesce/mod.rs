@@ -2,20 +2,17 @@
 
 mod broadcast;
 pub(super) mod bypass;
-pub(super) mod context;
 mod flight;
 mod follow;
-#[cfg(feature = "admin")]
-mod known_variants;
+pub(super) mod hit;
 mod leader;
-pub(super) mod lookup;
+mod lookup;
 pub(super) mod pending_request;
-pub(super) mod posted;
-mod refusals;
+pub(super) mod ranges;
+pub(super) mod respond;
 mod revalidate;
 pub(super) mod shadowed;
-mod sharing;
+pub(super) mod sharing;
 mod steps;
-mod variants;
 
 pub(super) use self::steps::{coalesce, hit_or_flight};

@@ -7,7 +7,8 @@ use std::{
 
 use http::{HeaderMap, Request};
 
-use crate::{middleware::ranges::part_index::PartRequest, sync::lock};
+use super::ranges::part_index::PartRequest;
+use crate::sync::lock;
 
 /// A request and its inner service. They are large, so a waiting request has them on the heap.
 pub(in crate::middleware) struct Call<S, B> {

@@ -15,7 +15,7 @@ use http_body::Body;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::{context::Context, sharing::Leader};
+use super::sharing::Leader;
 use crate::{
     backend::Tag,
     group::{Fingerprint, Observed, Reporter, Sharing, shadow_key},
@@ -25,6 +25,7 @@ use crate::{
             response_body::ResponseBody,
             tap::{Content, Tap, Tapped},
         },
+        context::Context,
         outcome::{BypassReason, Outcome},
         request::{conditions::RequestConditions, identity::cookies::name_for_log},
         response::{
@@ -46,7 +47,7 @@ use crate::{
 };
 
 /// A request that would be coalesced.
-pub(in crate::middleware) struct Shadowed {
+pub(crate) struct Shadowed {
     context: Arc<Context>,
     /// The key of the fingerprints for its URI.
     base: Key,
@@ -59,7 +60,7 @@ pub(in crate::middleware) struct Shadowed {
 /// Its own response, or `None` after an error of the inner service.
 type Output = Option<OwnResponse>;
 
-pub(in crate::middleware) struct OwnResponse {
+pub(crate) struct OwnResponse {
     head: response::Parts,
     time: ResponseTime,
     body: Tapped,
@@ -68,7 +69,7 @@ pub(in crate::middleware) struct OwnResponse {
 }
 
 impl Shadowed {
-    pub(in crate::middleware) fn new(
+    pub(crate) fn new(
         context: Arc<Context>,
         key: &Key,
         head: request::Parts,
@@ -79,7 +80,7 @@ impl Shadowed {
     }
 
     /// Returns the result of the inner service as it is, and reports it when its client has read it.
-    pub(in crate::middleware) fn tap<R: Body<Data = Bytes>, E>(
+    pub(crate) fn tap<R: Body<Data = Bytes>, E>(
         reporter: Reporter<Self>,
         result: Result<Response<R>, E>,
     ) -> Result<Response<ResponseBody<R>>, E> {

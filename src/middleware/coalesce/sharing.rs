@@ -9,17 +9,18 @@ use http::{
     response::Parts,
 };
 
-use super::{
-    context::Context,
-    refusals::{Client, Refusal},
-};
+use super::ranges::part_index::PartRequest;
 use crate::{
     backend::{Fence, Tag},
     group::WorkResult,
     key::Key,
     middleware::{
         body::recorder::Recorded,
-        ranges::part_index::PartRequest,
+        config::tags::{UnknownTags, parent_tags},
+        context::{
+            Context,
+            refusals::{Client, Refusal},
+        },
         request::target::original,
         response::{
             body_check::Verdict,
@@ -27,7 +28,6 @@ use crate::{
             selection::Selection,
             stored::StoredResponse,
         },
-        tags::{UnknownTags, parent_tags},
     },
     monitor::Target,
     semantics::{
@@ -42,24 +42,24 @@ use crate::{
 };
 
 /// A request that leads. Its main path is `Leader::lead` in `leader.rs`.
-pub(super) struct Leader<'a> {
-    pub(super) context: &'a Context,
-    pub(super) key: &'a Key,
-    pub(super) method: Method,
-    pub(super) headers: &'a HeaderMap,
+pub(crate) struct Leader<'a> {
+    pub(crate) context: &'a Context,
+    pub(crate) key: &'a Key,
+    pub(crate) method: Method,
+    pub(crate) headers: &'a HeaderMap,
     /// Only if tags depend on it.
-    pub(super) head: Option<request::Parts>,
+    pub(crate) head: Option<request::Parts>,
     /// Only for a request whose range is part of its key.
-    pub(super) part: Option<Box<PartRequest>>,
-    pub(super) has_credentials: bool,
+    pub(crate) part: Option<Box<PartRequest>>,
+    pub(crate) has_credentials: bool,
     /// Other clients receive a stale response, which this request refreshes.
-    pub(super) refreshes: bool,
-    pub(super) target: Target,
+    pub(crate) refreshes: bool,
+    pub(crate) target: Target,
 }
 
 impl Leader<'_> {
     /// Corrects the headers of a new response.
-    pub(super) fn repair(&self, head: &mut Parts, time: ResponseTime) {
+    pub(crate) fn repair(&self, head: &mut Parts, time: ResponseTime) {
         if self.follows_headers() && !head.headers.contains_key(DATE) {
             // "A recipient with a clock that receives a response message without a Date header field MUST record the time
             // it was received and append a corresponding Date header field" (RFC 9110 §6.6.1).
@@ -73,14 +73,14 @@ impl Leader<'_> {
     }
 
     /// Returns whether the body of this response may reveal a failure.
-    pub(super) fn checks_body(&self, head: &Parts) -> bool {
+    pub(crate) fn checks_body(&self, head: &Parts) -> bool {
         !self.context.config.cache.body_checks.is_empty()
             && head.status.is_success()
             && head.status != StatusCode::PARTIAL_CONTENT
             && self.method != Method::HEAD
     }
 
-    pub(super) fn verdict(&self, head: &Parts, recorded: &Recorded) -> Verdict {
+    pub(crate) fn verdict(&self, head: &Parts, recorded: &Recorded) -> Verdict {
         let config = &self.context.config;
         match recorded {
             Recorded::Complete((body, _)) if self.checks_body(head) => {
@@ -91,7 +91,7 @@ impl Leader<'_> {
     }
 
     /// Decides what others receive of a response, now that its body has ended.
-    pub(super) fn result_for_body(
+    pub(crate) fn result_for_body(
         &self,
         recorded: Recorded,
         verdict: Verdict,
@@ -149,14 +149,14 @@ impl Leader<'_> {
     }
 
     /// Remembers that this client has received the page, if its copy can be served stale.
-    pub(super) fn admit(&self, freshness: &Freshness) {
+    pub(crate) fn admit(&self, freshness: &Freshness) {
         if !freshness.stale_while_revalidate.is_zero() || !freshness.stale_if_error.is_zero() {
             self.context.refusals.admit(self.key, Client::of(self.headers));
         }
     }
 
     /// Evicts the cached copy with this fence, if a denial shows that no client may receive it any longer.
-    pub(super) async fn evict_if_withdrawn(&self, denial: Denial, fence: Fence) {
+    pub(crate) async fn evict_if_withdrawn(&self, denial: Denial, fence: Fence) {
         let is_withdrawn = match (denial, self.has_credentials) {
             (Denial::Gone, false) if !self.refreshes => true,
             // A client can make up any number of credentials.
@@ -179,20 +179,20 @@ impl Leader<'_> {
     }
 
     /// Counts a response whose body is the reason why others do not receive it.
-    pub(super) fn not_cached(&self, reason: &'static str) {
+    pub(crate) fn not_cached(&self, reason: &'static str) {
         self.context.monitor.not_cached(&self.target, || (reason, None));
     }
 
-    pub(super) fn follows_headers(&self) -> bool {
+    pub(crate) fn follows_headers(&self) -> bool {
         self.context.config.cache.http.is_some()
     }
 
     /// Returns whether conditional headers apply: they have another meaning for other methods.
-    pub(super) fn is_get_or_head(&self) -> bool {
+    pub(crate) fn is_get_or_head(&self) -> bool {
         matches!(self.method, Method::GET | Method::HEAD)
     }
 
-    pub(super) fn cacheability(&self, head: &Parts, time: ResponseTime) -> Cacheability {
+    pub(crate) fn cacheability(&self, head: &Parts, time: ResponseTime) -> Cacheability {
         // The application has declared other methods to be reads.
         let method = if self.method == Method::HEAD { &Method::HEAD } else { &Method::GET };
         let request = RequestInfo { method, headers: self.headers, has_credentials: self.has_credentials };
@@ -218,7 +218,7 @@ impl Leader<'_> {
     }
 
     /// Returns how a response may be used, if it is a stream that the application shares from its first byte.
-    pub(super) fn as_stream(
+    pub(crate) fn as_stream(
         &self,
         head: &Parts,
         cacheability: &Cacheability,
@@ -245,20 +245,20 @@ impl Leader<'_> {
     }
 
     /// Returns the bytes in a 206 that can be cached.
-    pub(super) fn range(&self, head: &Parts) -> Option<ContentRange> {
+    pub(crate) fn range(&self, head: &Parts) -> Option<ContentRange> {
         let is_part = self.part.is_some() && head.status == StatusCode::PARTIAL_CONTENT;
         if is_part { ContentRange::of(head.status, &head.headers) } else { None }
     }
 
     /// Lets requests for other ranges find a part.
-    pub(super) async fn list_part(&self, stored: &StoredResponse) {
+    pub(crate) async fn list_part(&self, stored: &StoredResponse) {
         if let Some(part) = &self.part {
             Box::pin(part.list(self.context, stored, self.headers)).await;
         }
     }
 
     /// Returns the headers that select a response, and those that selected the response it renews.
-    pub(super) fn selection(&self, head: &Parts, renewed: Option<&Selection>) -> Option<Selection> {
+    pub(crate) fn selection(&self, head: &Parts, renewed: Option<&Selection>) -> Option<Selection> {
         let selection = Selection::of_response(&head.headers, renewed, self.headers)?;
         let by_meaning = self.context.config.cache.http.as_ref().is_some_and(|http| http.normalizes);
         Some(if by_meaning && head.status.is_success() {
@@ -269,7 +269,7 @@ impl Leader<'_> {
     }
 
     /// Returns the tags of a response, and those of the response that it renews.
-    pub(super) fn tags(&self, head: &Parts, renewed: &[Tag]) -> Result<Vec<Tag>, UnknownTags> {
+    pub(crate) fn tags(&self, head: &Parts, renewed: &[Tag]) -> Result<Vec<Tag>, UnknownTags> {
         let mut known = renewed.to_vec();
         if self.context.config.invalidation.collections
             && let Some(request) = &self.head
@@ -279,7 +279,7 @@ impl Leader<'_> {
         self.context.config.tags.of(self.key, self.head.as_ref(), head, &known)
     }
 
-    pub(super) fn cache(
+    pub(crate) fn cache(
         &self,
         value: StoredResponse,
         freshness: &Freshness,
@@ -292,7 +292,7 @@ impl Leader<'_> {
     }
 
     /// Returns the result for a response that other clients must not receive.
-    pub(super) fn uncacheable(&self, evicts: bool) -> WorkResult<StoredResponse> {
+    pub(crate) fn uncacheable(&self, evicts: bool) -> WorkResult<StoredResponse> {
         WorkResult::Uncacheable { ttl: self.context.config.limits.uncacheable_ttl, evicts }
     }
 }

@@ -8,23 +8,22 @@ use tower::Service;
 
 use super::{
     bypass::{bypass, delegate, validate},
-    context::Context,
     flight::{Step, join_or_lead},
+    hit::{expects_remote_hit, remote_hit},
     lookup::{Lookup, MAX_VARIANT_LOOKUPS, Standby, accepts_any_fresh_response, find_response, lookup},
     pending_request::Call,
+    respond::refused,
 };
 use crate::{
     group::Read,
     key::Key,
     middleware::{
         body::{recorder::InnerBody, response_body::ResponseBody},
-        hit::{expects_remote_hit, remote_hit},
-        nesting::is_inside_own_flight,
+        context::Context,
         outcome::BypassReason,
-        request::conditions::RequestConditions,
-        respond::refused,
+        request::{conditions::RequestConditions, nesting::is_inside_own_flight},
         response::stored::StoredResponse,
-        warm_up::WarmUpRequest,
+        warm_up::request::WarmUpRequest,
     },
     monitor::{MonitoredRequest, RequestOutcome},
 };

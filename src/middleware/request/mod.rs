@@ -9,6 +9,7 @@ pub(super) mod grpc_methods;
 pub(super) mod header_kind;
 pub(super) mod identity;
 pub(super) mod key;
+pub(super) mod nesting;
 pub(super) mod pattern;
 pub(super) mod query;
 pub(super) mod route_name;

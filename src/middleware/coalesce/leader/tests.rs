@@ -7,17 +7,17 @@ use tokio::{sync::oneshot, time::Instant};
 use tower::service_fn;
 
 use super::*;
-use crate::middleware::response::semantics::ResponseSemantics;
 use crate::{
     backend::Memory,
     group::Source,
     key::Key,
     middleware::{
         body::test_body::{End, TestBody, trailers},
-        coalesce::context::Context,
+        coalesce::respond::stored_to_response,
         config::Config,
+        context::Context,
         limits::Limits,
-        respond::stored_to_response,
+        response::semantics::ResponseSemantics,
     },
 };
 

@@ -14,7 +14,7 @@ use crate::group::Work;
 
 type Call = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// A call of the inner service that may outlive its request. See [`SingleflightLayer::scope`](super::SingleflightLayer::scope).
+/// A call of the inner service that may outlive its request. See [`SingleflightLayer::scope`](crate::middleware::SingleflightLayer::scope).
 #[must_use = "the inner service is called when this is polled"]
 pub struct InnerCall(Call);
 
@@ -33,17 +33,17 @@ impl fmt::Debug for InnerCall {
 }
 
 #[derive(Clone)]
-pub(super) struct Scope(Arc<dyn Fn(InnerCall) -> Call + Send + Sync>);
+pub(crate) struct Scope(Arc<dyn Fn(InnerCall) -> Call + Send + Sync>);
 
 impl Scope {
-    pub(super) fn new<F: Future<Output = ()> + Send + 'static>(
+    pub(crate) fn new<F: Future<Output = ()> + Send + 'static>(
         hook: impl Fn(InnerCall) -> F + Send + Sync + 'static,
     ) -> Self {
         Self(Arc::new(move |call| Box::pin(hook(call))))
     }
 
     /// Calls the hook now, while the task-local values of the request can be read. Its future runs only if the work does.
-    pub(super) fn around<T: Send + 'static>(&self, work: Work<T>) -> Work<T> {
+    pub(crate) fn around<T: Send + 'static>(&self, work: Work<T>) -> Work<T> {
         let (send_start, start) = oneshot::channel();
         let (send_result, mut result) = oneshot::channel();
         let scoped = self.0(InnerCall(Box::pin(async move {

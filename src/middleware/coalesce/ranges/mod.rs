@@ -1,7 +1,7 @@
 //! Requests that cached parts may answer: those with a range, and those for which no whole response is cached.
 
 mod combination;
-pub(super) mod part_index;
+pub(crate) mod part_index;
 
 use std::{
     sync::Arc,
@@ -22,22 +22,21 @@ use self::{
     part_index::{PartId, PartRequest, Representation, listed},
 };
 use super::{
-    body::{recorder::InnerBody, response_body::ResponseBody},
-    coalesce::{
-        bypass::bypass,
-        coalesce,
-        context::Context,
-        lookup::{CacheLookup, Standby, find, find_stored, from_get},
-        pending_request::Call,
-    },
-    nesting::is_inside_own_flight,
-    outcome::{BypassReason, Outcome},
-    request::conditions::RequestConditions,
+    bypass::bypass,
+    coalesce,
+    lookup::{CacheLookup, Standby, find, find_stored, from_get},
+    pending_request::Call,
     respond::{bad_gateway, not_modified_if_matches, with_outcome},
-    warm_up::WarmUpRequest,
 };
 use crate::{
     key::Key,
+    middleware::{
+        body::{recorder::InnerBody, response_body::ResponseBody},
+        context::Context,
+        outcome::{BypassReason, Outcome},
+        request::{conditions::RequestConditions, nesting::is_inside_own_flight},
+        warm_up::request::WarmUpRequest,
+    },
     monitor::MonitoredRequest,
     semantics::{
         cache_control::RequestDirectives,
@@ -56,7 +55,7 @@ enum RangePlan<R: Body> {
 }
 
 /// Returns whether cached parts may answer a request.
-pub(super) fn may_use_parts<B>(
+pub(crate) fn may_use_parts<B>(
     context: &Context,
     base: &Key,
     conditions: &RequestConditions,
@@ -77,7 +76,7 @@ pub(super) fn may_use_parts<B>(
 }
 
 /// Like [`coalesce`], with cached parts.
-pub(super) async fn coalesce_with_parts<S, B, R>(
+pub(crate) async fn coalesce_with_parts<S, B, R>(
     context: &Arc<Context>,
     base: Key,
     conditions: RequestConditions,

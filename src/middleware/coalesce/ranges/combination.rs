@@ -18,10 +18,10 @@ use crate::{
     middleware::{
         body::response_body::ResponseBody,
         coalesce::{
-            context::Context,
             lookup::{CacheLookup, find},
+            respond::stored_to_response,
         },
-        respond::stored_to_response,
+        context::Context,
         response::stored::StoredResponse,
     },
     semantics::{

@@ -5,23 +5,27 @@ use std::{fmt, sync::Arc, time::Duration};
 use http::{request, response::Parts};
 use tower_layer::Layer;
 
+use super::handle::Handle;
 #[cfg(feature = "admin")]
 use super::inspect::add_layer;
-use super::{
-    coalesce::context::Context,
-    config::Config,
-    handle::Handle,
-    invalidation::Invalidation,
-    limits::Limits,
-    request::{body_key::BodyKey, identity::Identity, key::RequestKey},
-    response::{cache_status::CacheStatus, caching::Share, http_caching::HttpCaching, semantics::ResponseSemantics},
-    scope::{InnerCall, Scope},
-    service::{Http, HttpWithBody, Singleflight},
-    tags::TagHeader,
-};
 use crate::{
     backend::Backend,
     group::{ExecutionLimit, Mode, ModeSwitch, Sample},
+    middleware::{
+        config::{
+            Config,
+            invalidation::Invalidation,
+            scope::{InnerCall, Scope},
+            tags::TagHeader,
+        },
+        context::Context,
+        limits::Limits,
+        request::{body_key::BodyKey, identity::Identity, key::RequestKey},
+        response::{
+            cache_status::CacheStatus, caching::Share, http_caching::HttpCaching, semantics::ResponseSemantics,
+        },
+        service::{Http, HttpWithBody, Singleflight},
+    },
 };
 
 /// Coalesces identical HTTP requests, on one replica and across replicas.
@@ -67,7 +71,7 @@ impl SingleflightLayer {
     /// Also coalesces read-only `POST` and `QUERY` requests, keyed by their request body.
     ///
     /// Use this only on routes where all such requests are read-only. The inner service then receives a
-    /// [`RequestBody`](super::RequestBody), which the routers of axum and tonic accept.
+    /// [`RequestBody`](crate::middleware::RequestBody), which the routers of axum and tonic accept.
     ///
     /// ```
     /// use axum::{Router, routing::post};
@@ -87,7 +91,7 @@ impl SingleflightLayer {
 }
 
 /// Returns the state of a layer with default settings.
-pub(super) fn named(backend: impl Backend, name: &str, semantics: ResponseSemantics) -> Context {
+pub(crate) fn named(backend: impl Backend, name: &str, semantics: ResponseSemantics) -> Context {
     assert!(
         CacheStatus::new(name).is_some(),
         "the name of a layer is {name:?}: use visible ASCII, such as \"catalog\""
@@ -104,7 +108,7 @@ impl<M> SingleflightLayer<M> {
     ///
     /// A frequently requested response is refreshed in the background shortly before it expires (refresh-ahead), so clients
     /// usually do not wait for the handler unless it takes longer than half the TTL or a minute.
-    /// [`Limits::max_detached`](super::Limits::max_detached) limits these refreshes.
+    /// [`Limits::max_detached`](crate::middleware::Limits::max_detached) limits these refreshes.
     pub fn ttl(self, ttl: Duration) -> Self {
         self.set(|config| config.cache.ttl = ttl)
     }

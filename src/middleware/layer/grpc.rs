@@ -5,25 +5,26 @@ use std::{fmt, sync::Arc, time::Duration};
 use http::{request, response};
 use tower_layer::Layer;
 
-use super::{
-    coalesce::context::Context,
-    config::Config,
-    handle::Handle,
-    layer::named,
-    limits::Limits,
-    request::{
-        grpc_key::{CallKeys, MethodPattern},
-        identity::Identity,
-        key::RequestKey,
-    },
-    response::{cache_status::CacheStatus, semantics::ResponseSemantics},
-    scope::{InnerCall, Scope},
-    service::{Grpc, Singleflight},
-    strings::Strings,
-};
+use super::{handle::Handle, http::named};
 use crate::{
     backend::Backend,
     group::{ExecutionLimit, Mode, ModeSwitch, Sample},
+    middleware::{
+        config::{
+            Config,
+            scope::{InnerCall, Scope},
+        },
+        context::Context,
+        limits::Limits,
+        request::{
+            grpc_key::{CallKeys, MethodPattern},
+            identity::Identity,
+            key::RequestKey,
+        },
+        response::{cache_status::CacheStatus, semantics::ResponseSemantics},
+        service::{Grpc, Singleflight},
+        strings::Strings,
+    },
     semantics::{grpc::response::ShareableCodes, headers::header_name},
 };
 
@@ -218,7 +219,7 @@ impl GrpcSingleflightLayer {
     }
 
     /// Limits how many cache misses run concurrently across all replicas, like
-    /// [`SingleflightLayer::max_executions`](super::SingleflightLayer::max_executions).
+    /// [`SingleflightLayer::max_executions`](crate::middleware::SingleflightLayer::max_executions).
     ///
     /// # Panics
     ///
@@ -229,7 +230,7 @@ impl GrpcSingleflightLayer {
     }
 
     /// Propagates task-local values into calls that outlive their request, like
-    /// [`SingleflightLayer::scope`](super::SingleflightLayer::scope).
+    /// [`SingleflightLayer::scope`](crate::middleware::SingleflightLayer::scope).
     pub fn scope<F>(self, scope: impl Fn(InnerCall) -> F + Send + Sync + 'static) -> Self
     where
         F: Future<Output = ()> + Send + 'static,

@@ -9,20 +9,20 @@ use http::{
 };
 use http_body::Body;
 
-use super::{
-    body::response_body::ResponseBody,
-    config::Config,
-    limits::Overload,
-    outcome::{BypassReason, Outcome},
-    request::conditions::RequestConditions,
-    response::{
-        cache_status::{CACHE_STATUS, CacheStatus, Forwarded},
-        semantics::{ResponseSemantics, deadline_headers, grpc_status_headers},
-        stored::StoredResponse,
-    },
-};
 use crate::{
     group::Source,
+    middleware::{
+        body::response_body::ResponseBody,
+        config::Config,
+        limits::Overload,
+        outcome::{BypassReason, Outcome},
+        request::conditions::RequestConditions,
+        response::{
+            cache_status::{CACHE_STATUS, CacheStatus, Forwarded},
+            semantics::{ResponseSemantics, deadline_headers, grpc_status_headers},
+            stored::StoredResponse,
+        },
+    },
     semantics::{
         conditional::{is_not_modified, not_modified_headers},
         partial::DESCRIBE_CONTENT,
@@ -31,7 +31,7 @@ use crate::{
 };
 
 /// Adds the outcome of the request to the response. `fresh` is how long the response is fresh in the cache.
-pub(super) fn with_outcome<B>(
+pub(crate) fn with_outcome<B>(
     mut response: Response<B>,
     outcome: Outcome,
     fresh: Duration,
@@ -49,7 +49,7 @@ pub(super) fn with_outcome<B>(
 }
 
 /// Returns the response for a client whose request did not lead.
-pub(super) fn stored_to_response<R: Body<Data = Bytes>>(
+pub(crate) fn stored_to_response<R: Body<Data = Bytes>>(
     config: &Config,
     stored: StoredResponse,
     source: Source,
@@ -64,7 +64,7 @@ pub(super) fn stored_to_response<R: Body<Data = Bytes>>(
 }
 
 /// Returns a stored response with its `Age`. `time_in_cache` is `None` if the response was made or validated just now.
-pub(super) fn replay<R: Body<Data = Bytes>>(
+pub(crate) fn replay<R: Body<Data = Bytes>>(
     config: &Config,
     stored: StoredResponse,
     time_in_cache: Option<Duration>,
@@ -113,26 +113,26 @@ fn age_value(seconds: u64) -> HeaderValue {
 
 /// Returns 504 for a request that accepts only a cached response (RFC 9111 §5.2.1.7). A response that is made here has no
 /// `Cache-Status` (RFC 9211 §2).
-pub(super) fn not_cached<R: Body<Data = Bytes>>() -> Response<ResponseBody<R>> {
+pub(crate) fn not_cached<R: Body<Data = Bytes>>() -> Response<ResponseBody<R>> {
     refused(BypassReason::OnlyIfCached)
 }
 
 /// Returns 504 for a request that must not reach the inner service.
-pub(super) fn refused<R: Body<Data = Bytes>>(reason: BypassReason) -> Response<ResponseBody<R>> {
+pub(crate) fn refused<R: Body<Data = Bytes>>(reason: BypassReason) -> Response<ResponseBody<R>> {
     let mut response = Response::new(ResponseBody::default());
     *response.status_mut() = StatusCode::GATEWAY_TIMEOUT;
     with_outcome(response, Outcome::Bypassed(reason), Duration::ZERO, None)
 }
 
 /// Returns 502 for a request that has been sent and has no usable response: one for another range, or none after a cancelled refresh.
-pub(super) fn bad_gateway<R: Body>() -> Response<ResponseBody<R>> {
+pub(crate) fn bad_gateway<R: Body>() -> Response<ResponseBody<R>> {
     let mut response = Response::new(ResponseBody::default());
     *response.status_mut() = StatusCode::BAD_GATEWAY;
     response
 }
 
 /// Returns the response for a request above a limit, or `None` if it bypasses.
-pub(super) fn overloaded<R: Body<Data = Bytes>>(
+pub(crate) fn overloaded<R: Body<Data = Bytes>>(
     config: &Config,
     reason: BypassReason,
 ) -> Option<Response<ResponseBody<R>>> {
@@ -149,14 +149,14 @@ pub(super) fn overloaded<R: Body<Data = Bytes>>(
 }
 
 /// Returns the response for a gRPC client whose deadline has passed.
-pub(super) fn deadline_exceeded<R: Body<Data = Bytes>>() -> Response<ResponseBody<R>> {
+pub(crate) fn deadline_exceeded<R: Body<Data = Bytes>>() -> Response<ResponseBody<R>> {
     let mut response = Response::new(ResponseBody::default());
     *response.headers_mut() = deadline_headers();
     with_outcome(response, Outcome::Bypassed(BypassReason::Deadline), Duration::ZERO, None)
 }
 
 /// Returns 304 instead of a response that the client has already. A response that is not shared remains as it is.
-pub(super) fn not_modified_if_matches<R: Body<Data = Bytes>>(
+pub(crate) fn not_modified_if_matches<R: Body<Data = Bytes>>(
     conditions: &RequestConditions,
     mut response: Response<ResponseBody<R>>,
     now: fn() -> SystemTime,
@@ -179,7 +179,7 @@ pub(super) fn not_modified_if_matches<R: Body<Data = Bytes>>(
 
 /// Answers a `HEAD`, conditional or `Range` request from the cached response to a `GET`. `None` if only the inner service can
 /// answer it.
-pub(super) fn from_cached_get<R: Body<Data = Bytes>>(
+pub(crate) fn from_cached_get<R: Body<Data = Bytes>>(
     conditions: &RequestConditions,
     response: Response<ResponseBody<R>>,
     now: fn() -> SystemTime,

@@ -1,5 +1,8 @@
 //! The services that the layers make.
 
+pub(super) mod future;
+mod unshared;
+
 use std::{
     fmt,
     sync::Arc,
@@ -12,25 +15,30 @@ use http_body::Body;
 use tokio::time::{Instant, timeout_at};
 use tower::{BoxError, Service};
 
+use self::{future::ResponseFuture, unshared::OffOrShadow};
 use super::{
     body::{recorder::InnerBody, request_body::RequestBody, response_body::ResponseBody},
-    coalesce::{bypass::call_alone, coalesce, context::Context, hit_or_flight, pending_request::Call},
-    hit::{expects_remote_hit, hit_key, local_hit, remote_hit},
-    invalidate::change,
-    nesting::{end_outer_flights, is_inside_grpc_flight, is_inside_http_flight, offer_count},
+    coalesce::{
+        bypass::call_alone,
+        coalesce,
+        hit::{expects_remote_hit, hit_key, local_hit, remote_hit},
+        hit_or_flight,
+        pending_request::Call,
+        ranges::{coalesce_with_parts, may_use_parts},
+        respond::{deadline_exceeded, not_cached},
+    },
+    context::Context,
     outcome::{BypassReason, Outcome},
-    ranges::{coalesce_with_parts, may_use_parts},
     request::{
         body_key::BodyKey,
         classify::header_with_reason,
         conditions::RequestConditions,
         grpc_key::CallKeys,
+        nesting::{end_outer_flights, is_inside_grpc_flight, is_inside_http_flight, offer_count},
         target::{head_of, original, original_path},
     },
-    respond::{deadline_exceeded, not_cached},
-    response_future::ResponseFuture,
     route::{self, Route},
-    unshared::OffOrShadow,
+    writes::change::change,
 };
 use crate::{group::Mode, key::Key, monitor::MonitoredRequest, semantics::grpc::timeout::timeout};
 

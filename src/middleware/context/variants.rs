@@ -16,14 +16,14 @@ use crate::{group::Recent, key::Key, middleware::response::selection::Selection}
 ///
 /// The number of variants has no limit. Any client can invent one, so a limit would let it decide which others are cached.
 #[derive(Debug, Default)]
-pub(super) struct Variants {
+pub(crate) struct Variants {
     /// The headers and the values that select the response under each URI's own key.
     uris: Recent<Key, Selection>,
 }
 
 impl Variants {
     /// Returns the key for a request with these headers: `base`, which is the URI's own key, or a variant of it.
-    pub(super) fn key_of(&self, base: &Key, request: &HeaderMap) -> Key {
+    pub(crate) fn key_of(&self, base: &Key, request: &HeaderMap) -> Key {
         let Some(uris) = self.uris.lock_if_used() else { return base.clone() };
         let Some(own) = uris.get(base) else { return base.clone() };
         let selected = Selection::of(Arc::clone(&own.names), request);
@@ -44,7 +44,7 @@ impl Variants {
     }
 
     /// Remembers the headers that selected the response under `key`, which is `base` or a variant of it.
-    pub(super) fn remember(&self, base: &Key, key: &Key, selection: &Selection) {
+    pub(crate) fn remember(&self, base: &Key, key: &Key, selection: &Selection) {
         let mut uris = self.uris.lock();
         // Variants by other headers have other keys.
         let is_new = |own: &Selection| own.names != selection.names || key == base && own != selection;

@@ -1,23 +1,25 @@
 //! The settings of a layer.
 
+pub(super) mod invalidation;
+pub(super) mod scope;
+pub(super) mod tags;
+
 use std::sync::Arc;
 
 use http::{Request, request};
 use tokio::time::Instant;
 
+use self::{invalidation::Invalidation, scope::Scope, tags::TagConfig};
 use super::{
-    invalidation::Invalidation,
     limits::Limits,
     request::{grpc_key::MethodPattern, identity::Identity, key::Keys, target::head_of},
     response::{cache_status::CacheStatus, caching::CacheConfig, semantics::ResponseSemantics},
-    scope::Scope,
-    tags::TagConfig,
 };
 use crate::group::{Limiter, Options, Rollout};
 
 /// The settings of a layer, by topic.
 #[derive(Clone, Debug)]
-pub(super) struct Config {
+pub(crate) struct Config {
     pub(super) keys: Keys,
     pub(super) identity: Identity,
     pub(super) cache: CacheConfig,

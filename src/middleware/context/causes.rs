@@ -8,19 +8,19 @@ use http::{
     request::Parts,
 };
 
-use super::{
-    config::Config,
-    outcome::BypassReason,
-    request::{
-        classify::lines_with_reason,
-        grpc_key::CallKeys,
-        grpc_methods::UnlistedCalls,
-        header_kind::{is_forwarding, selects_fragment},
-    },
-    response::semantics::ResponseSemantics,
-};
 use crate::{
     key::Digest,
+    middleware::{
+        config::Config,
+        outcome::BypassReason,
+        request::{
+            classify::lines_with_reason,
+            grpc_key::CallKeys,
+            grpc_methods::UnlistedCalls,
+            header_kind::{is_forwarding, selects_fragment},
+        },
+        response::semantics::ResponseSemantics,
+    },
     monitor::{Hints, Inspections, Severity},
     semantics::grpc::message::{is_grpc, is_grpc_web},
     sync::lock,
@@ -34,7 +34,7 @@ const MAX_VALUES: usize = 4096;
 
 /// The causes that a layer and its clones have found.
 #[derive(Debug, Default)]
-pub(super) struct Causes {
+pub(crate) struct Causes {
     hints: Hints,
     unlisted: UnlistedCalls,
     bypasses: Inspections,
@@ -45,14 +45,14 @@ pub(super) struct Causes {
 
 impl Causes {
     /// Names the headers and cookies because of which an HTTP request bypasses, if a setting can change that.
-    pub(super) fn inspect_bypass(&self, config: &Config, reason: BypassReason, head: impl FnOnce() -> Parts) {
+    pub(crate) fn inspect_bypass(&self, config: &Config, reason: BypassReason, head: impl FnOnce() -> Parts) {
         if matches!(config.semantics, ResponseSemantics::Http) && self.is_due(reason) {
             self.name_all(config, &head(), &[]);
         }
     }
 
     /// The same for a gRPC call. One of an unlisted method may show that a listed one is misspelt.
-    pub(super) fn inspect_call(&self, config: &Config, calls: &CallKeys, head: &Parts, reason: BypassReason) {
+    pub(crate) fn inspect_call(&self, config: &Config, calls: &CallKeys, head: &Parts, reason: BypassReason) {
         if reason == BypassReason::Method && is_grpc(&head.headers) {
             self.unlisted.inspect(&config.keys.layer, &self.hints, &calls.methods, head.uri.path());
         } else if reason == BypassReason::Content && is_grpc_web(&head.headers) && self.bypasses.is_due() {
@@ -141,7 +141,7 @@ impl Causes {
     /// Names the headers that are in the key by default, and have given requests for one URI different keys.
     ///
     /// It is called for misses, so hits pay nothing. `head` returns the head of the request with these headers.
-    pub(super) fn inspect_key(&self, config: &Config, headers: &HeaderMap, head: impl FnOnce() -> Parts) {
+    pub(crate) fn inspect_key(&self, config: &Config, headers: &HeaderMap, head: impl FnOnce() -> Parts) {
         let is_http = matches!(config.semantics, ResponseSemantics::Http);
         if !is_http || !self.misses.is_due() || !headers.keys().any(is_forwarding) {
             return;

@@ -4,10 +4,10 @@ use std::{fmt, sync::Arc};
 
 use http::{HeaderMap, HeaderName, request, response};
 
-use super::request::{key::site, query::decoded};
 use crate::{
     backend::Tag,
     key::Key,
+    middleware::request::{key::site, query::decoded},
     semantics::tags::{CACHE_GROUP_INVALIDATION, CACHE_GROUPS, Separator, groups, tags},
 };
 
@@ -17,7 +17,7 @@ const MAX_TAGS: usize = 500;
 /// The number of segments up to which collections are told apart.
 const MAX_DEPTH: usize = 16;
 
-/// A response header that contains tags, for [`SingleflightLayer::tag_header`](super::SingleflightLayer::tag_header).
+/// A response header that contains tags, for [`SingleflightLayer::tag_header`](crate::middleware::SingleflightLayer::tag_header).
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct TagHeader {
@@ -48,18 +48,18 @@ type TagsOf = dyn Fn(&request::Parts, &response::Parts, &mut dyn FnMut(&[u8])) +
 
 /// The settings of a layer for the tags of its responses.
 #[derive(Clone, Default)]
-pub(super) struct TagConfig {
+pub(crate) struct TagConfig {
     by: Option<Arc<TagsOf>>,
     headers: Vec<TagHeader>,
 }
 
 /// The response has too many tags, or they cannot be parsed. A purge could miss it.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct UnknownTags;
+pub(crate) struct UnknownTags;
 
 impl TagConfig {
     /// Sets the closure that returns the tags of a response.
-    pub(super) fn set<I>(&mut self, tags: impl Fn(&request::Parts, &response::Parts) -> I + Send + Sync + 'static)
+    pub(crate) fn set<I>(&mut self, tags: impl Fn(&request::Parts, &response::Parts) -> I + Send + Sync + 'static)
     where
         I: IntoIterator<Item: AsRef<str>>,
     {
@@ -68,19 +68,19 @@ impl TagConfig {
         }));
     }
 
-    pub(super) fn add_header(&mut self, header: TagHeader) {
+    pub(crate) fn add_header(&mut self, header: TagHeader) {
         self.headers.push(header);
     }
 
     /// Returns whether tags depend on the head of the request.
-    pub(super) fn needs_request(&self) -> bool {
+    pub(crate) fn needs_request(&self) -> bool {
         self.by.is_some()
     }
 
     /// Returns the tags of a response, and those of the response that it renews. `key` is that of its request.
     ///
     /// There are two for each name: one for the application, and one for other responses of the same host.
-    pub(super) fn of(
+    pub(crate) fn of(
         &self,
         key: &Key,
         request: Option<&request::Parts>,
@@ -109,12 +109,12 @@ impl TagConfig {
     }
 
     /// Returns the headers that clients do not receive.
-    pub(super) fn removed_headers(&self) -> impl Iterator<Item = &HeaderName> {
+    pub(crate) fn removed_headers(&self) -> impl Iterator<Item = &HeaderName> {
         self.headers.iter().filter(|header| !header.is_kept).map(|header| &header.name)
     }
 
     /// Removes the headers that clients do not receive.
-    pub(super) fn remove_headers(&self, headers: &mut HeaderMap) {
+    pub(crate) fn remove_headers(&self, headers: &mut HeaderMap) {
         for name in self.removed_headers() {
             headers.remove(name);
         }
@@ -128,20 +128,20 @@ impl fmt::Debug for TagConfig {
 }
 
 /// Returns the tags that the response to a change invalidates. `key` is that of its URI. An invalid header is ignored.
-pub(super) fn invalidated_tags(key: &Key, response: &HeaderMap) -> Vec<Tag> {
+pub(crate) fn invalidated_tags(key: &Key, response: &HeaderMap) -> Vec<Tag> {
     let groups = groups(response, CACHE_GROUP_INVALIDATION).unwrap_or_default();
     groups.iter().map(|group| tag_of_host(key, group.as_bytes())).collect()
 }
 
 /// Returns the tags of the collections that contain a path, the outermost one first. `key` is that of its URI.
-pub(super) fn parent_tags(key: &Key, path: &str) -> impl Iterator<Item = Tag> {
+pub(crate) fn parent_tags(key: &Key, path: &str) -> impl Iterator<Item = Tag> {
     let parents = path.match_indices('/').skip(1).take(MAX_DEPTH).map(|(end, _)| &path.as_bytes()[..end]);
     // No tag in a header contains a zero.
     parents.map(|parent| tag_of_host(key, &[0].into_iter().chain(decoded(parent)).collect::<Vec<_>>()))
 }
 
 /// Returns the tag of all paths below this one.
-pub(super) fn collection_tag(key: &Key, path: &str) -> Option<Tag> {
+pub(crate) fn collection_tag(key: &Key, path: &str) -> Option<Tag> {
     parent_tags(key, &format!("{}/", path.trim_end_matches('/'))).last()
 }
 

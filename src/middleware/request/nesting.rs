@@ -45,11 +45,11 @@ struct Handover {
 
 /// The flight of an outer layer. An inner one continues when this is dropped.
 #[derive(Debug)]
-pub(super) struct OuterFlight(Arc<Handover>);
+pub(crate) struct OuterFlight(Arc<Handover>);
 
 impl OuterFlight {
     /// Marks a request that leads a flight for `key` and its variants.
-    pub(super) fn start<B>(request: &mut Request<B>, layer: usize, is_grpc: bool, key: &Key) -> Self {
+    pub(crate) fn start<B>(request: &mut Request<B>, layer: usize, is_grpc: bool, key: &Key) -> Self {
         let handover = Arc::<Handover>::default();
         let layer = OuterLayer { layer, is_grpc, key: key.primary().clone(), handover: Arc::clone(&handover) };
         request.extensions_mut().get_or_insert_default::<OuterLayers>().0.push(layer);
@@ -57,7 +57,7 @@ impl OuterFlight {
     }
 
     /// Returns the result of the request, or `None` if it has reached an inner layer.
-    pub(super) async fn run<F: Future + Unpin>(&self, request: &mut F) -> Option<F::Output> {
+    pub(crate) async fn run<F: Future + Unpin>(&self, request: &mut F) -> Option<F::Output> {
         tokio::select! {
             biased;
             result = request => Some(result),
@@ -73,14 +73,14 @@ impl Drop for OuterFlight {
 }
 
 /// Lets an inner layer count a request that this one has not coalesced.
-pub(super) fn offer_count<B>(request: &mut Request<B>, execution: &MonitoredExecution) {
+pub(crate) fn offer_count<B>(request: &mut Request<B>, execution: &MonitoredExecution) {
     if IS_COUNTING {
         request.extensions_mut().insert(execution.claim());
     }
 }
 
 /// Returns a future that ends the flights of all outer layers, or `None` if there are none.
-pub(super) fn end_outer_flights<B>(
+pub(crate) fn end_outer_flights<B>(
     request: &mut Request<B>,
     layer: usize,
 ) -> Option<impl Future<Output = ()> + Send + use<B>> {
@@ -100,7 +100,7 @@ pub(super) fn end_outer_flights<B>(
 }
 
 /// Returns whether layers for gRPC lead with a request that has reached one for HTTP. It then shares nothing.
-pub(super) fn is_inside_grpc_flight<B>(request: &Request<B>) -> bool {
+pub(crate) fn is_inside_grpc_flight<B>(request: &Request<B>) -> bool {
     let outer = request.extensions().get::<OuterLayers>();
     outer.is_some_and(|outer| !outer.0.is_empty() && outer.0.iter().all(|outer| outer.is_grpc))
 }
@@ -108,14 +108,14 @@ pub(super) fn is_inside_grpc_flight<B>(request: &Request<B>) -> bool {
 /// Returns whether layers for HTTP lead with a request that has reached one for gRPC, and is no call.
 ///
 /// A client can claim that its request is a call. It is then not shared.
-pub(super) fn is_inside_http_flight<B>(request: &Request<B>) -> bool {
+pub(crate) fn is_inside_http_flight<B>(request: &Request<B>) -> bool {
     let outer = request.extensions().get::<OuterLayers>();
     let is_call = request.method() == Method::POST && is_grpc(request.headers());
     !is_call && outer.is_some_and(|outer| outer.0.iter().any(|outer| !outer.is_grpc))
 }
 
 /// Returns whether the same layer already leads with this request for `key` or another variant of it.
-pub(super) fn is_inside_own_flight(extensions: &Extensions, key: &Key) -> bool {
+pub(crate) fn is_inside_own_flight(extensions: &Extensions, key: &Key) -> bool {
     extensions.get::<OuterLayers>().is_some_and(|outer| outer.0.iter().any(|outer| outer.key == *key.primary()))
 }
 
@@ -123,13 +123,13 @@ pub(super) fn is_inside_own_flight(extensions: &Extensions, key: &Key) -> bool {
 static FENCE: HeaderName = HeaderName::from_static("singleflight-fence");
 
 /// Adds a flight to the headers of its leader.
-pub(super) fn add_flight(headers: &mut HeaderMap, key: &Key, fence: Fence) {
+pub(crate) fn add_flight(headers: &mut HeaderMap, key: &Key, fence: Fence) {
     let value = HeaderValue::try_from(format!("{}-{:016x}", fence.0, short_hash(key)));
     headers.append(&FENCE, value.expect("digits are visible ASCII"));
 }
 
 /// Returns the last flights for `key` and its variants that wait for a request with these headers.
-pub(super) fn ancestor_flights(headers: &HeaderMap, key: &Key) -> Ancestors {
+pub(crate) fn ancestor_flights(headers: &HeaderMap, key: &Key) -> Ancestors {
     let mut fences = Ancestors::default();
     // Most requests have few headers, and no such one. A look-up would compute a hash.
     if !headers.keys().any(|name| *name == FENCE) {

@@ -23,10 +23,10 @@ const ONLY_CLIENT_AFTER: Duration = Duration::from_secs(60);
 
 /// A hash of the headers in which clients differ. The default is a request without any.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Client(u64);
+pub(crate) struct Client(u64);
 
 impl Client {
-    pub(super) fn of(headers: &HeaderMap) -> Self {
+    pub(crate) fn of(headers: &HeaderMap) -> Self {
         let hash = |line| {
             let mut hasher = DefaultHasher::new();
             Hash::hash(&line, &mut hasher);
@@ -40,15 +40,15 @@ impl Client {
 
 /// An answer that denies a client the page, while a copy of it is cached.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Refusal {
-    pub(super) denial: Denial,
-    pub(super) client: Client,
+pub(crate) struct Refusal {
+    pub(crate) denial: Denial,
+    pub(crate) client: Client,
     /// Identifies the copy.
-    pub(super) fence: Fence,
+    pub(crate) fence: Fence,
     /// Other clients are being served the copy, so evicting it by mistake makes them wait.
-    pub(super) is_background: bool,
+    pub(crate) is_background: bool,
     /// The request has credentials that are not part of its key, and which may be the reason however long it is refused.
-    pub(super) has_credentials: bool,
+    pub(crate) has_credentials: bool,
 }
 
 /// What this replica has seen of the clients of one page.
@@ -62,16 +62,16 @@ struct Page {
 
 /// The pages with stale windows that this replica has recently fetched.
 #[derive(Debug, Default)]
-pub(super) struct Refusals(Recent<Key, Page>);
+pub(crate) struct Refusals(Recent<Key, Page>);
 
 impl Refusals {
     /// Records that the inner service has given the page to a client.
-    pub(super) fn admit(&self, key: &Key, client: Client) {
+    pub(crate) fn admit(&self, key: &Key, client: Client) {
         self.0.lock().insert(key.clone(), Page { admitted: client, refused: None });
     }
 
     /// Records a refusal, and returns whether it applies to all clients.
-    pub(super) fn is_for_everybody(&self, key: &Key, refusal: Refusal) -> bool {
+    pub(crate) fn is_for_everybody(&self, key: &Key, refusal: Refusal) -> bool {
         let mut pages = self.0.lock();
         let page = pages.get(key).copied().unwrap_or_default();
         let was_admitted = refusal.client == page.admitted;
@@ -90,7 +90,7 @@ impl Refusals {
     }
 
     /// Returns whether a refresh of this copy has found the page gone, and no later one has found it again.
-    pub(super) fn was_gone(&self, key: &Key, fence: Fence) -> bool {
+    pub(crate) fn was_gone(&self, key: &Key, fence: Fence) -> bool {
         let refused = self.0.lock_if_used().and_then(|pages| pages.get(key)?.refused);
         refused.is_some_and(|(first, _)| first.fence == fence && first.denial == Denial::Gone && !first.has_credentials)
     }

@@ -4,26 +4,26 @@ use std::{fmt, sync::Arc};
 
 use http::{Request, Uri, Version};
 
-use super::{coalesce::context::Context, response::semantics::ResponseSemantics};
 use crate::{
     backend::{BackendError, ErrorKind, Purge, Tag},
     group::Mode,
+    middleware::{context::Context, response::semantics::ResponseSemantics},
     monitor::invalidation,
 };
 
 /// A handle for invalidating a layer's cached responses and changing its mode at runtime.
 ///
-/// Returned by [`SingleflightLayer::handle`](super::SingleflightLayer::handle). To get one in another process, such as a
+/// Returned by [`SingleflightLayer::handle`](crate::middleware::SingleflightLayer::handle). To get one in another process, such as a
 /// background job, build a layer there with the same backend, name and key. Cloning is cheap.
 #[derive(Clone)]
-pub struct Handle(pub(super) Arc<Context>);
+pub struct Handle(pub(crate) Arc<Context>);
 
 impl Handle {
     /// Invalidates the cached responses for a URI on all replicas, including all variants by language, user or any other part of
     /// the key.
     ///
     /// Write the URI as this service receives it, with its host and query: `https://shop.example/products/7`. You can omit the
-    /// host only if the layer [ignores it](super::RequestKey::ignore_host). The scheme and port matter only when the layer wraps
+    /// host only if the layer [ignores it](crate::middleware::RequestKey::ignore_host). The scheme and port matter only when the layer wraps
     /// a client. Requests that are already in flight still receive their response, but it is not served to later requests.
     ///
     /// # Errors
@@ -75,7 +75,7 @@ impl Handle {
         server.and(client)
     }
 
-    /// Purges all responses with a [tag](super::SingleflightLayer::tags), on all replicas and in all groups and layers of the
+    /// Purges all responses with a [tag](crate::middleware::SingleflightLayer::tags), on all replicas and in all groups and layers of the
     /// application. In-flight responses that have the tag are not shared with later requests.
     ///
     /// A purge takes one round trip to Redis, however many responses it affects.
@@ -133,7 +133,7 @@ impl Handle {
 
     /// Changes the layer's [mode](crate::docs::rollout) in this process. Requests that have already started keep their mode.
     ///
-    /// The change also applies to clones of the layer, unless they have set their own [`mode`](super::SingleflightLayer::mode).
+    /// The change also applies to clones of the layer, unless they have set their own [`mode`](crate::middleware::SingleflightLayer::mode).
     pub fn set_mode(&self, mode: Mode) {
         self.0.config.rollout.switch.set(mode);
     }

@@ -4,12 +4,13 @@ use bytes::Bytes;
 use http::{Method, Response, request};
 use tokio::sync::oneshot;
 
-use super::{context::Context, sharing::Leader};
 use crate::{
     group::{Options, Work, WorkResult},
     key::Key,
     middleware::{
         body::{recorder::InnerBody, response_body::ResponseBody},
+        coalesce::sharing::Leader,
+        context::Context,
         response::{
             caching::{Cacheability, declared_length},
             stored::StoredResponse,
@@ -23,7 +24,7 @@ use crate::{
 };
 
 /// Stores a response as if it had answered the request `get`, and returns it when its body is recorded.
-pub(in crate::middleware) async fn store_posted<R>(
+pub(crate) async fn store_posted<R>(
     context: &Context,
     (base, get): (Key, request::Parts),
     response: Response<R>,

@@ -1,5 +1,11 @@
 //! The state that all services of a layer share.
 
+mod causes;
+#[cfg(feature = "admin")]
+mod known_variants;
+pub(super) mod refusals;
+mod variants;
+
 use std::{
     collections::HashSet,
     fmt,
@@ -10,27 +16,26 @@ use std::{
 use http::HeaderMap;
 
 #[cfg(feature = "admin")]
-use super::known_variants::KnownVariants;
-use super::{refusals::Refusals, variants::Variants};
+use self::known_variants::KnownVariants;
+use self::{causes::Causes, refusals::Refusals, variants::Variants};
+use super::{
+    body::{
+        recorder::{InnerBody, Recorded, Recording, least_length},
+        response_body::ResponseBody,
+        storage::{Space, Storage},
+    },
+    config::Config,
+    response::{
+        selection::Selection,
+        stored::{CodecWithAge, ResponseCodec, StoredResponse},
+    },
+    stream::Mirrors,
+};
 use crate::{
     backend::Backend,
     codec::Codec,
     group::{Budget, Engine, ExecutionLimit, Limiter, Recent},
     key::Key,
-    middleware::{
-        body::{
-            recorder::{InnerBody, Recorded, Recording, least_length},
-            response_body::ResponseBody,
-            storage::{Space, Storage},
-        },
-        causes::Causes,
-        config::Config,
-        response::{
-            selection::Selection,
-            stored::{CodecWithAge, ResponseCodec, StoredResponse},
-        },
-        stream::Mirrors,
-    },
     monitor::Monitor,
     semantics::freshness::Freshness,
 };
@@ -43,18 +48,18 @@ const MIN_REVALIDATION: Duration = Duration::from_secs(10);
 pub(crate) struct Context {
     pub(crate) config: Config,
     pub(crate) monitor: Monitor,
-    pub(in crate::middleware) causes: Arc<Causes>,
+    pub(crate) causes: Arc<Causes>,
     pub(crate) engine: Arc<Engine<StoredResponse>>,
     variants: Arc<Variants>,
-    pub(super) refusals: Arc<Refusals>,
+    pub(crate) refusals: Arc<Refusals>,
     #[cfg(feature = "admin")]
     pub(crate) known_variants: Arc<KnownVariants>,
     delegated: Delegated,
     /// The memory and the disk space of bodies, for all layers over one backend.
-    pub(super) storage: Arc<Storage>,
-    pub(super) mirrors: Arc<Mirrors>,
+    pub(crate) storage: Arc<Storage>,
+    pub(crate) mirrors: Arc<Mirrors>,
     /// The bytes of streamed bodies that wait in the store for other replicas.
-    pub(super) in_store: Arc<Budget>,
+    pub(crate) in_store: Arc<Budget>,
     /// The bytes of responses that were combined from parts, until their clients have read them.
     pub(crate) combined: Arc<Budget>,
     /// Calls that may change something, and whose clients have left.
@@ -76,10 +81,10 @@ impl Clone for Delegated {
 
 /// What all layers over one backend handle share.
 #[derive(Clone, Default)]
-pub(in crate::middleware) struct LayersState {
+pub(crate) struct LayersState {
     /// The layers that have a service, for the live page.
     #[cfg(feature = "admin")]
-    pub(in crate::middleware) layers: Arc<Mutex<Vec<std::sync::Weak<Context>>>>,
+    pub(crate) layers: Arc<Mutex<Vec<std::sync::Weak<Context>>>>,
     variants: Arc<Variants>,
     refusals: Arc<Refusals>,
     #[cfg(feature = "admin")]
@@ -137,12 +142,12 @@ impl Context {
         }
     }
 
-    pub(super) fn remember_selection(&self, base: &Key, key: &Key, selection: &Selection) {
+    pub(crate) fn remember_selection(&self, base: &Key, key: &Key, selection: &Selection) {
         self.variants.remember(base, key, selection);
     }
 
     /// Remembers that an inner layer handles requests for this key.
-    pub(super) fn delegate(&self, base: &Key) {
+    pub(crate) fn delegate(&self, base: &Key) {
         self.delegated.0.lock().insert(base.primary().clone(), ());
     }
 
@@ -172,11 +177,7 @@ impl Context {
     }
 
     /// Records a whole body before its client receives any of it.
-    pub(in crate::middleware) async fn record_whole<R: InnerBody>(
-        &self,
-        body: R,
-        length: Option<u64>,
-    ) -> (ResponseBody<R>, Recorded) {
+    pub(crate) async fn record_whole<R: InnerBody>(&self, body: R, length: Option<u64>) -> (ResponseBody<R>, Recorded) {
         if least_length(&body, length) > self.config.limits.max_body {
             return (ResponseBody::untouched(body), Recorded::OverLimit);
         }
@@ -186,7 +187,7 @@ impl Context {
     }
 
     /// Returns the room for a body that is shared while it is produced.
-    pub(super) fn space(&self) -> Space {
+    pub(crate) fn space(&self) -> Space {
         Space::new(&self.storage, &self.config.limits)
     }
 

@@ -26,27 +26,31 @@ use tokio::{
 };
 use tower::{Service, ServiceExt};
 
-use super::{
-    body::{recorder::InnerBody, recorder::Recorded, response_body::ResponseBody},
-    coalesce::{context::Context, posted::store_posted},
-    nesting::offer_count,
-    outcome::{BypassReason, Outcome},
-    request::{
-        body_key::ResponseCheck,
-        target::{is_from_client, original, set_uri},
-    },
-    respond::with_outcome,
-    response::{
-        body_check::{accept_decodable, decode},
-        caching::declared_length,
-    },
-    route::{self, Route},
-    tags::{collection_tag, invalidated_tags},
-};
+use super::posted::store_posted;
 use crate::{
     backend::Purge,
     group::Mode,
     key::Key,
+    middleware::{
+        body::{
+            recorder::{InnerBody, Recorded},
+            response_body::ResponseBody,
+        },
+        coalesce::respond::with_outcome,
+        config::tags::{collection_tag, invalidated_tags},
+        context::Context,
+        outcome::{BypassReason, Outcome},
+        request::{
+            body_key::ResponseCheck,
+            nesting::offer_count,
+            target::{is_from_client, original, set_uri},
+        },
+        response::{
+            body_check::{accept_decodable, decode},
+            caching::declared_length,
+        },
+        route::{self, Route},
+    },
     monitor::{ExecutionResult, MonitoredExecution, in_current_span, invalidation},
     semantics::{
         freshness::ResponseTime, grpc::message::is_grpc, shareable::is_stream, tags::CACHE_GROUP_INVALIDATION,
@@ -276,7 +280,7 @@ const MAX_ABANDONED: Duration = Duration::from_secs(60);
 /// Sends a request that may change its URI, and invalidates the cached responses before the client receives a 2xx or 3xx.
 /// With `is_rejection`, the body of the response can show that nothing has changed. Unless the `mode` is "on", the request and the
 /// response stay as they are, and nothing is stored.
-pub(super) fn change<S, B, R>(
+pub(crate) fn change<S, B, R>(
     context: Arc<Context>,
     mode: Mode,
     mut inner: S,

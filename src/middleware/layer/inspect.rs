@@ -16,17 +16,17 @@ use http::{
 use http_body_util::Empty;
 use serde::Serialize;
 
-use super::{
-    coalesce::context::{Context, LayersState},
-    handle::Handle,
-    request::header_kind::is_forwarding,
-    response::stored::StoredResponse,
-    route::{self, Route},
-};
+use super::handle::Handle;
 use crate::{
     backend::{BackendError, ProcessState},
     group::StoredValue,
     key::Key,
+    middleware::{
+        context::{Context, LayersState},
+        request::header_kind::is_forwarding,
+        response::stored::StoredResponse,
+        route::{self, Route},
+    },
     semantics::{cache_control::RequestDirectives, freshness::Reuse},
     sync::lock,
 };
@@ -63,7 +63,7 @@ struct CachedResponse {
 }
 
 /// Makes the layer of a new service known to the live page, which does not keep it alive.
-pub(super) fn add_layer(context: &Arc<Context>) {
+pub(crate) fn add_layer(context: &Arc<Context>) {
     let shared = context.engine.process_state().get::<LayersState>();
     let context = Arc::downgrade(context);
 

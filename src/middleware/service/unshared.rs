@@ -7,37 +7,38 @@ use http::{Request, Response, request::Parts};
 use http_body::Body;
 use tower::Service;
 
-use super::{
-    body::{recorder::InnerBody, request_body::RequestBody},
-    coalesce::{context::Context, shadowed::Shadowed},
-    invalidate::change,
-    nesting::offer_count,
-    outcome::BypassReason,
-    request::{
-        body_key::BodyKey,
-        classify::is_unsafe,
-        grpc_key::CallKeys,
-        route_name::route_name,
-        target::{original, original_path},
-    },
-    response_future::ResponseFuture,
-    route::{self, Route},
-};
+use super::future::ResponseFuture;
 use crate::{
     group::{Mode, Shadow},
+    middleware::{
+        body::{recorder::InnerBody, request_body::RequestBody},
+        coalesce::shadowed::Shadowed,
+        context::Context,
+        outcome::BypassReason,
+        request::{
+            body_key::BodyKey,
+            classify::is_unsafe,
+            grpc_key::CallKeys,
+            nesting::offer_count,
+            route_name::route_name,
+            target::{original, original_path},
+        },
+        route::{self, Route},
+        writes::change::change,
+    },
     monitor::ShadowRoute,
 };
 
 /// A layer that shares nothing.
 #[derive(Clone, Copy)]
-pub(super) struct OffOrShadow<'a> {
+pub(crate) struct OffOrShadow<'a> {
     context: &'a Arc<Context>,
     mode: Mode,
 }
 
 impl<'a> OffOrShadow<'a> {
     /// Returns `None` in the mode "on".
-    pub(super) fn of(context: &'a Arc<Context>) -> Option<Self> {
+    pub(crate) fn of(context: &'a Arc<Context>) -> Option<Self> {
         let mode = context.config.rollout.mode();
         (mode != Mode::On).then_some(Self { context, mode })
     }
@@ -52,7 +53,7 @@ impl<'a> OffOrShadow<'a> {
     }
 
     /// Sends a request whose head decides its `route`.
-    pub(super) fn call<S, B, R>(
+    pub(crate) fn call<S, B, R>(
         self,
         inner: S,
         request: Request<B>,
@@ -71,7 +72,7 @@ impl<'a> OffOrShadow<'a> {
     }
 
     /// Sends a request to a layer with a key for content. Only the content tells a write from a read, so it is read in every mode.
-    pub(super) fn call_with_content<S, B, R>(
+    pub(crate) fn call_with_content<S, B, R>(
         self,
         inner: S,
         request: Request<B>,
@@ -102,7 +103,7 @@ impl<'a> OffOrShadow<'a> {
     }
 
     /// Sends a gRPC call, which keeps its `grpc-timeout`.
-    pub(super) fn call_grpc<S, B, R>(
+    pub(crate) fn call_grpc<S, B, R>(
         self,
         inner: S,
         request: Request<B>,

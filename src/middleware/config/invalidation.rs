@@ -10,10 +10,10 @@ use http::{Uri, request::Parts};
 /// `Content-Location` of a 2xx, if they are on the same host. Only a 2xx or 3xx response triggers invalidation (RFC 9111 §4.4).
 /// `MOVE` and `COPY` also invalidate their `Destination`.
 ///
-/// If the response to the write lists [tags](super::SingleflightLayer::tags) in a `Cache-Group-Invalidation` header (RFC 9875),
+/// If the response to the write lists [tags](crate::middleware::SingleflightLayer::tags) in a `Cache-Group-Invalidation` header (RFC 9875),
 /// the responses with those tags are purged too, provided they have the same host and layer name.
 ///
-/// If the client disconnects and [a limit](super::Limits::max_detached) cancels the call, the outcome of the write is unknown.
+/// If the client disconnects and [a limit](crate::middleware::Limits::max_detached) cancels the call, the outcome of the write is unknown.
 /// The URI is then invalidated anyway, at most once per second.
 ///
 /// ```
@@ -25,8 +25,8 @@ use http::{Uri, request::Parts};
 #[derive(Clone)]
 #[must_use]
 pub struct Invalidation {
-    pub(super) is_enabled: bool,
-    pub(super) collections: bool,
+    pub(crate) is_enabled: bool,
+    pub(crate) collections: bool,
     also: Option<Arc<Also>>,
 }
 
@@ -45,7 +45,7 @@ impl Invalidation {
         Self::default()
     }
 
-    /// Disables automatic invalidation on writes. [`Handle::invalidate`](super::Handle::invalidate) still works.
+    /// Disables automatic invalidation on writes. [`Handle::invalidate`](crate::middleware::Handle::invalidate) still works.
     pub fn none() -> Self {
         Self { is_enabled: false, collections: false, also: None }
     }
@@ -53,7 +53,7 @@ impl Invalidation {
     /// Also invalidates everything below a path that `DELETE`, `MOVE` or `COPY` removes or replaces, as for WebDAV collections.
     ///
     /// This requires status 201, 202, 204 or 207, or a 200 with `Content-Length: 0`, and never applies to `/`. Responses get a
-    /// [tag](super::SingleflightLayer::tags) for each of their parent paths, so on Redis Cluster a hit needs a second round trip.
+    /// [tag](crate::middleware::SingleflightLayer::tags) for each of their parent paths, so on Redis Cluster a hit needs a second round trip.
     ///
     /// # Panics
     ///
@@ -81,7 +81,7 @@ impl Invalidation {
     }
 
     /// Returns the further URIs that a request invalidates.
-    pub(super) fn further_uris(&self, head: &Parts) -> Vec<Uri> {
+    pub(crate) fn further_uris(&self, head: &Parts) -> Vec<Uri> {
         self.also.as_ref().map_or_else(Vec::new, |also| also(head))
     }
 }

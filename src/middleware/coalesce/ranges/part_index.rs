@@ -21,7 +21,7 @@ use crate::{
     group::{Answer, Options, Source, StoredValue, Work, WorkResult},
     key::{Digest, Key},
     middleware::{
-        coalesce::context::Context,
+        context::Context,
         response::{
             selection::{EncodedSelection, Selection},
             stored::StoredResponse,

@@ -10,23 +10,28 @@ use http::{HeaderMap, Request, Response};
 use http_body::Body;
 
 use super::{
-    body::response_body::ResponseBody,
-    coalesce::{context::Context, lookup::accepts_any_fresh_response},
-    nesting::{ancestor_flights, is_inside_own_flight},
-    request::conditions::RequestConditions,
+    lookup::accepts_any_fresh_response,
     respond::{not_modified_if_matches, stored_to_response},
-    response::stored::StoredResponse,
-    warm_up::WarmUpRequest,
 };
 use crate::{
     group::{Ancestors, Hit, Read, Source, is_refreshed_by},
     key::Key,
+    middleware::{
+        body::response_body::ResponseBody,
+        context::Context,
+        request::{
+            conditions::RequestConditions,
+            nesting::{ancestor_flights, is_inside_own_flight},
+        },
+        response::stored::StoredResponse,
+        warm_up::request::WarmUpRequest,
+    },
 };
 
 /// Returns the key under which a hit for this request would be stored: `base`, or the variant of it that `Vary` selects.
 ///
 /// Returns `None` if a fresh response is not enough: the request has cache directives, warms the cache, or belongs to another layer.
-pub(super) fn hit_key<B>(
+pub(crate) fn hit_key<B>(
     context: &Context,
     base: &Key,
     conditions: &RequestConditions,
@@ -40,7 +45,7 @@ pub(super) fn hit_key<B>(
 }
 
 /// Returns the response under `key`, if it is fresh and in the memory of this process. Such a hit needs no future.
-pub(super) fn local_hit<R: Body<Data = Bytes>>(
+pub(crate) fn local_hit<R: Body<Data = Bytes>>(
     context: &Context,
     key: &Key,
     conditions: &RequestConditions,
@@ -60,13 +65,13 @@ pub(super) fn local_hit<R: Body<Data = Bytes>>(
 }
 
 /// Returns whether [`remote_hit`] is worth a round trip: this replica has seen the response, and it should still be fresh.
-pub(super) fn expects_remote_hit(context: &Context, key: &Key, headers: &HeaderMap) -> bool {
+pub(crate) fn expects_remote_hit(context: &Context, key: &Key, headers: &HeaderMap) -> bool {
     // Only a flight can tell whether a request from a gateway is part of the refresh of this very response.
     context.engine.reader.expects_hit(key) && ancestor_flights(headers, key) == Ancestors::default()
 }
 
 /// Reads the response under `key`, a variant of `base`. If it cannot answer the request, returns the read for the flight that follows.
-pub(super) async fn remote_hit<R: Body<Data = Bytes>>(
+pub(crate) async fn remote_hit<R: Body<Data = Bytes>>(
     context: &Context,
     base: &Key,
     key: &Key,

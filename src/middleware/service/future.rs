@@ -15,18 +15,18 @@ use http_body::Body;
 use pin_project::pin_project;
 use tower::{Service, util::Oneshot};
 
-use super::{
-    body::response_body::ResponseBody,
-    coalesce::{context::Context, shadowed::Shadowed},
-    outcome::{BypassReason, Outcome},
-    respond::with_outcome,
-};
 use crate::{
     group::Reporter,
+    middleware::{
+        body::response_body::ResponseBody,
+        coalesce::{respond::with_outcome, shadowed::Shadowed},
+        context::Context,
+        outcome::{BypassReason, Outcome},
+    },
     monitor::{ExecutionResult, MonitoredExecution, MonitoredRequest},
 };
 
-/// The response future of [`Singleflight`](super::Singleflight).
+/// The response future of [`Singleflight`](crate::middleware::Singleflight).
 #[pin_project]
 pub struct ResponseFuture<S, B, R>(#[pin] Kind<S, B, R>)
 where
@@ -61,7 +61,7 @@ where
     R: Body,
 {
     /// Sends the request to the inner service, and adds the reason to the response.
-    pub(super) fn bypassed(
+    pub(crate) fn bypassed(
         inner: S,
         request: Request<B>,
         reason: BypassReason,
@@ -73,7 +73,7 @@ where
     }
 
     /// Lets shadow mode see the response to a request that bypasses.
-    pub(super) fn observed_by(mut self, observer: Option<Reporter<Shadowed>>) -> Self {
+    pub(crate) fn observed_by(mut self, observer: Option<Reporter<Shadowed>>) -> Self {
         if let Kind::Bypassed { reporter, .. } = &mut self.0 {
             *reporter = observer;
         }
@@ -81,7 +81,7 @@ where
     }
 
     /// Returns the response of the inner service as it is.
-    pub(super) fn passed(inner: S, request: Request<B>) -> Self
+    pub(crate) fn passed(inner: S, request: Request<B>) -> Self
     where
         S: Service<Request<B>, Future: Send, Error: Send> + Send + 'static,
         B: Send + 'static,
@@ -91,7 +91,7 @@ where
     }
 
     /// Calls `layer` when the flights of all outer layers have ended.
-    pub(super) fn after<C, L>(
+    pub(crate) fn after<C, L>(
         ended: impl Future<Output = ()> + Send + 'static,
         mut layer: L,
         request: Request<C>,
@@ -107,11 +107,11 @@ where
     }
 
     /// Returns a response that is there already.
-    pub(super) fn answered(response: Response<ResponseBody<R>>, monitored: MonitoredRequest) -> Self {
+    pub(crate) fn answered(response: Response<ResponseBody<R>>, monitored: MonitoredRequest) -> Self {
         Self(Kind::Answered(Some((response, monitored))))
     }
 
-    pub(super) fn boxed(
+    pub(crate) fn boxed(
         response: impl Future<Output = Result<Response<ResponseBody<R>>, S::Error>> + Send + 'static,
     ) -> Self {
         Self(Kind::Boxed(Box::pin(response)))

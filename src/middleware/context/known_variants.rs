@@ -32,7 +32,7 @@ pub(crate) struct KnownVariants {
 
 impl KnownVariants {
     /// Remembers a response that was stored under `key`. `headers` are those of its request.
-    pub(super) fn remember(
+    pub(crate) fn remember(
         &self,
         host: Option<Authority>,
         key: &Key,

@@ -1,0 +1,4 @@
+//! Requests that change something: they invalidate cached responses, and the response to a `POST` may be stored.
+
+pub(super) mod change;
+mod posted;
