@@ -49,7 +49,7 @@ pub struct LivePage {
 impl LivePage {
     /// Creates the page for `backend`, which must be the handle that the layers were created with, or a clone of it.
     pub fn new(backend: impl Backend) -> Self {
-        Self { backend: Arc::new(backend) }
+        Self { backend: backend.into_any_backend() }
     }
 
     async fn respond(self, method: Method, uri: Uri, headers: HeaderMap) -> Response<PageBody> {
@@ -71,7 +71,7 @@ impl LivePage {
 
     async fn data(&self) -> Value {
         let ProcessState { process, fleet, .. } = self.backend.process_state();
-        let others = fleet.reports(self.backend.ask_replicas()).await;
+        let others = fleet.reports(self.backend.extras().ask_replicas()).await;
         overview(process.application(), process.report(), others)
     }
 

@@ -1,12 +1,15 @@
 use std::{
     future::{Future, Ready, ready},
+    pin::pin,
     sync::Arc,
     time::Duration,
 };
 
 use super::{
-    AtHand, BackendError, Begin, Completed, ErrorKind, Fence, Found, KeptLease, LeaderSign, Owner, ProcessState, Purge,
-    Reason, Record, Renewed, Watch, outage::OutageCache, permits::PermitStore, transport::Transport,
+    BackendError, Begin, Completed, ErrorKind, Fence, Found, Owner, ProcessState, Purge, Reason, Record, Renewed,
+    Watch,
+    erased::{AnyBackend, DynBackend, KnownRead},
+    extras::{NoExtras, Reply},
 };
 use crate::{key::Key, protocol::lease};
 
@@ -15,20 +18,6 @@ pub(crate) const BUDGET: Duration = Duration::from_millis(250);
 
 /// A backend's reply to a [`Begin`].
 pub type Begun = lease::Begun<Found, Watch>;
-
-/// A superseded flight that other replicas were following.
-#[doc(hidden)]
-pub type Superseded = lease::Superseded<Found, Watch>;
-
-/// What the leader of a superseded flight tells the replicas that followed it.
-#[doc(hidden)]
-#[derive(Clone, Debug)]
-pub enum Handover {
-    /// The work is still running. The leader will report again within this time.
-    Running(Duration),
-    /// The work of the flight with this fence has returned this result.
-    Landed(Fence, Record),
-}
 
 /// A store that several replicas share. The guide to [custom backends](crate::docs::custom_backends) explains how to implement
 /// it.
@@ -79,38 +68,6 @@ pub trait Backend: Send + Sync + 'static {
         false
     }
 
-    /// Returns whether a caller that is `overtime` past its budget should keep waiting because no single command is late: it
-    /// needs several round trips, or a large transfer is making progress. Default: `false`.
-    #[doc(hidden)]
-    fn is_answering(&self, key: &Key, overtime: Duration) -> bool {
-        let _ = (key, overtime);
-        false
-    }
-
-    /// Asks the other replicas for a report, which they send to the process state of this handle.
-    ///
-    /// Default: does nothing. The [live page](crate::admin) then shows this replica only.
-    #[cfg(feature = "admin")]
-    #[doc(hidden)]
-    fn ask_replicas(&self) -> impl Future<Output = ()> + Send {
-        ready(())
-    }
-
-    /// Returns the record of `key`, if it is fresh and in the memory of this process.
-    ///
-    /// Default: `None`. Only the backends of this crate keep records there.
-    #[doc(hidden)]
-    fn at_hand(&self, key: &Key) -> Option<AtHand> {
-        let _ = key;
-        None
-    }
-
-    /// Returns whether [`get_if_known_fresh`](Self::get_if_known_fresh) would read, without preparing that read.
-    #[doc(hidden)]
-    fn is_known_fresh(&self, key: &Key) -> bool {
-        self.get_if_known_fresh(key).is_some()
-    }
-
     /// Reads the record for `key`, if this handle knows that a fresh one exists.
     ///
     /// The future must not change the store, so that it can be dropped at any time. It returns `None` if the record has
@@ -138,41 +95,6 @@ pub trait Backend: Send + Sync + 'static {
         lease: Duration,
     ) -> impl Future<Output = Result<Renewed, BackendError>> + Send;
 
-    /// Like [`renew`](Self::renew), for when no caller is waiting for the reply. It may be delayed and batched with other
-    /// renewals.
-    #[doc(hidden)]
-    fn renew_soon(
-        &self,
-        key: &Key,
-        owner: Owner,
-        lease: Duration,
-    ) -> impl Future<Output = Result<Renewed, BackendError>> + Send {
-        self.renew(key, owner, lease)
-    }
-
-    /// Keeps renewing the lease that `owner` is about to request, even while its runtime is blocked, for at most `limit`.
-    /// Default: does nothing.
-    #[doc(hidden)]
-    fn keep_lease(&self, key: &Key, owner: Owner, lease: Duration, limit: Duration) -> Option<KeptLease> {
-        let _ = (key, owner, lease, limit);
-        None
-    }
-
-    /// Checks that the followed flight still has its leader, more cheaply than [`begin`](Self::begin). Followers do this
-    /// periodically. It confirms no caller.
-    ///
-    /// If no new watch is returned, the old one stays valid. The default returns `None`, which leaves the check to `begin`.
-    #[doc(hidden)]
-    fn check_leader(
-        &self,
-        key: &Key,
-        followed: Fence,
-        last: Option<LeaderSign>,
-    ) -> impl Future<Output = Option<(LeaderSign, Option<Watch>)>> + Send {
-        let _ = (key, followed, last);
-        ready(None)
-    }
-
     /// Stores the result of a flight, ends it, and notifies all waiting replicas.
     fn complete(
         &self,
@@ -184,58 +106,6 @@ pub trait Backend: Send + Sync + 'static {
 
     /// Ends a flight without a result. Does nothing unless `owner` is the leader.
     fn abort(&self, key: &Key, owner: Owner, reason: Reason) -> impl Future<Output = Result<(), BackendError>> + Send;
-
-    /// Notifies the replicas that were following `owner` before its flight was superseded, and ends its lease if it still holds
-    /// one. Returns whether any of them is waiting.
-    ///
-    /// Default: only ends the lease, so the followers start over.
-    #[doc(hidden)]
-    fn hand_over(
-        &self,
-        key: &Key,
-        owner: Owner,
-        handover: Handover,
-    ) -> impl Future<Output = Result<bool, BackendError>> + Send {
-        drop(handover);
-        async move { self.abort(key, owner, Reason::Abandon).await.map(|()| false) }
-    }
-
-    /// Waits for the result of the superseded flight with this fence. Returns `None` if none will come, which is the default.
-    #[doc(hidden)]
-    fn follow_superseded(
-        &self,
-        key: &Key,
-        fence: Fence,
-    ) -> impl Future<Output = Result<Option<Superseded>, BackendError>> + Send {
-        let _ = (key, fence);
-        ready(Ok(None))
-    }
-
-    /// Returns the transport that carries streamed bodies to other replicas. Default: none, so each replica runs such work
-    /// itself.
-    #[doc(hidden)]
-    fn transport(&self) -> Option<Arc<dyn Transport>> {
-        None
-    }
-
-    /// Returns the copies that are served while the store is unavailable. Default: none.
-    #[doc(hidden)]
-    fn outage_cache(&self) -> Option<&dyn OutageCache> {
-        None
-    }
-
-    /// Returns the store for execution permits. Default: none, so a limit applies per process.
-    #[doc(hidden)]
-    fn permit_store(&self) -> Option<Arc<dyn PermitStore>> {
-        None
-    }
-
-    /// Returns the store of idempotency keys. Default: none, so that `IdempotencyLayer` refuses this backend.
-    #[cfg(feature = "idempotency")]
-    #[doc(hidden)]
-    fn attempt_store(&self) -> Option<Arc<dyn super::attempts::AttemptStore>> {
-        None
-    }
 
     /// Deletes the record for `key` and those of all its variants. The result of a running flight is neither stored nor returned
     /// to later callers.
@@ -255,18 +125,74 @@ pub trait Backend: Send + Sync + 'static {
         ready(Err(BackendError::new(ErrorKind::Config, message)))
     }
 
-    /// Returns whether [`purge`](Self::purge) can succeed, given a correct configuration. Default: `false`.
-    #[doc(hidden)]
-    fn can_purge(&self) -> bool {
-        false
-    }
-
-    /// Brings this process up to date with all purges that were acknowledged before this call. Default: does nothing.
-    #[doc(hidden)]
-    fn sync_purges(&self) -> impl Future<Output = ()> + Send {
-        ready(())
-    }
-
     /// Returns the stored record, regardless of its age.
     fn get(&self, key: &Key) -> impl Future<Output = Result<Option<Found>, BackendError>> + Send;
+
+    /// Returns the form in which layers and groups keep this backend. Those of this crate add their [`Extras`](super::Extras) here.
+    #[doc(hidden)]
+    fn into_any_backend(self) -> AnyBackend
+    where
+        Self: Sized,
+    {
+        AnyBackend::new(self, NoExtras)
+    }
+}
+
+/// The object-safe form of any backend.
+impl<B: Backend> DynBackend for B {
+    fn process_state(&self) -> &ProcessState {
+        Backend::process_state(self)
+    }
+
+    fn budget(&self) -> Duration {
+        Backend::budget(self)
+    }
+
+    fn is_slow(&self, key: &Key) -> bool {
+        Backend::is_slow(self, key)
+    }
+
+    fn would_read(&self, key: &Key) -> bool {
+        Backend::get_if_known_fresh(self, key).is_some()
+    }
+
+    fn get_if_known_fresh(self: Arc<Self>, key: Key) -> KnownRead {
+        Box::pin(async move {
+            // Pinned as an `Option`, because unwrapping it would give this future room for the large read twice.
+            let read = pin!(Backend::get_if_known_fresh(&*self, &key));
+            Some(read.as_pin_mut()?.await)
+        })
+    }
+
+    fn begin<'a>(&'a self, key: &'a Key, begin: Begin) -> Reply<'a, Begun> {
+        Box::pin(Backend::begin(self, key, begin))
+    }
+
+    fn renew<'a>(&'a self, key: &'a Key, owner: Owner, lease: Duration) -> Reply<'a, Renewed> {
+        Box::pin(Backend::renew(self, key, owner, lease))
+    }
+
+    fn complete<'a>(&'a self, key: &'a Key, owner: Owner, fence: Fence, record: Record) -> Reply<'a, Completed> {
+        Box::pin(Backend::complete(self, key, owner, fence, record))
+    }
+
+    fn abort<'a>(&'a self, key: &'a Key, owner: Owner, reason: Reason) -> Reply<'a, ()> {
+        Box::pin(Backend::abort(self, key, owner, reason))
+    }
+
+    fn invalidate<'a>(&'a self, key: &'a Key) -> Reply<'a, ()> {
+        Box::pin(Backend::invalidate(self, key))
+    }
+
+    fn put<'a>(&'a self, key: &'a Key, record: Record) -> Reply<'a, ()> {
+        Box::pin(Backend::put(self, key, record))
+    }
+
+    fn purge(&self, purge: Purge) -> Reply<'_, ()> {
+        Box::pin(Backend::purge(self, purge))
+    }
+
+    fn get<'a>(&'a self, key: &'a Key) -> Reply<'a, Option<Found>> {
+        Box::pin(Backend::get(self, key))
+    }
 }

@@ -14,20 +14,15 @@ use bytes::Bytes;
 
 use self::store::{Replica, STATE_RETENTION, Store, TokenAndMetadata, with_total};
 use super::{
-    AtHand, Backend, BackendError, Begin, Begun, Completed, Fence, Found, Handover, Notice, Owner, ProcessState, Purge,
-    Reason, Record, Renewed, Superseded, Watches,
-    lock::LockMessage,
-    permits::PermitStore,
+    AnyBackend, AtHand, Backend, BackendError, Begin, Begun, Completed, ErrorKind, Fence, Found, Handover, Notice,
+    Owner, ProcessState, Purge, Reason, Record, Renewed, Superseded, Watch, Watches,
+    extras::{self, Extras, Pending},
+    lock::{AcquireReply, AcquireRequest, LockBackend, LockFuture, LockKey, LockMessage, StoredLock, TokenText},
+    permits::{PermitStore, Reply, Report},
     record::fresh_until_refresh,
-    transport::{Ports, Transport},
+    transport::{Address, Arrival, Offered, Port, Ports, Sent, Transport},
 };
 use crate::{
-    backend::{
-        ErrorKind, Watch,
-        lock::{AcquireReply, AcquireRequest, LockBackend, LockFuture, LockKey, StoredLock, TokenText},
-        permits::{Reply, Report},
-        transport::{Address, Arrival, Offered, Port, Sent},
-    },
     key::Key,
     protocol::{
         lease::{self, HANDED_OVER, Inbox, RecordInfo},
@@ -156,28 +151,6 @@ impl Backend for Memory {
         &self.process_state
     }
 
-    #[cfg(feature = "admin")]
-    async fn ask_replicas(&self) {
-        let others: Vec<_> = {
-            let store = self.store();
-            let others = store.replicas.iter().filter(|(inbox, _)| **inbox != self.inbox);
-            others.filter_map(|(_, replica)| replica.process.upgrade()).collect()
-        };
-        let fleet = &self.process_state.fleet;
-        others.iter().for_each(|process| fleet.receive(&process.report().encode(), 0));
-    }
-
-    fn at_hand(&self, key: &Key) -> Option<AtHand> {
-        let mut store = self.store();
-        let now = store.now();
-        let Store { entries, purges, .. } = &mut *store;
-        let entry = entries.get_mut(key)?;
-        let RecordInfo { fence, age, lifetimes } = entry.slot.get(now)?;
-        let is_fresh = age < lifetimes.fresh && age <= fresh_until_refresh(&lifetimes, entry.cost);
-        let payload = entry.payload.as_ref().filter(|_| is_fresh && !purges.is_purged(&entry.tags))?;
-        Some(AtHand { fence, age, now: None, payload: Arc::clone(payload) })
-    }
-
     async fn begin(&self, key: &Key, begin: Begin) -> Result<Begun, BackendError> {
         let mut store = self.store();
         let now = store.now();
@@ -232,56 +205,6 @@ impl Backend for Memory {
         Ok(())
     }
 
-    async fn hand_over(&self, key: &Key, owner: Owner, handover: Handover) -> Result<bool, BackendError> {
-        let mut store = self.store();
-        let now = store.now();
-        let Some(entry) = store.entries.get_mut(key) else { return Ok(false) };
-        let (lease, found) = match handover {
-            Handover::Running(lease) => (Some(lease), None),
-            Handover::Landed(fence, Record { lifetimes, cost, trace, tags, payload }) => {
-                (None, Some(Found { fence, age: Duration::ZERO, lifetimes, cost, trace, tags, payload }))
-            }
-        };
-
-        let (is_awaited, notices) = entry.slot.hand_over(now, owner, lease, STATE_RETENTION);
-        if let Some(found) = found.as_ref().filter(|_| is_awaited) {
-            entry.handed_over.retain(|(until, _)| *until > now);
-            entry.handed_over.push((now.after(HANDED_OVER), found.clone()));
-        }
-        store.send(key, notices, found.as_ref());
-        Ok(is_awaited)
-    }
-
-    async fn follow_superseded(&self, key: &Key, fence: Fence) -> Result<Option<Superseded>, BackendError> {
-        let mut store = self.store();
-        let now = store.now();
-        let Some(entry) = store.entries.get_mut(key) else { return Ok(None) };
-        Ok(entry.slot.follow_superseded(now, self.inbox, fence).and_then(|flight| match flight {
-            lease::Superseded::Running(left, ()) => Some(Superseded::Running(left, self.watches.arm(key))),
-            lease::Superseded::Landed(()) => {
-                let (_, found) = entry.handed_over.iter().find(|(_, found)| found.fence == fence)?;
-                Some(Superseded::Landed(found.clone()))
-            }
-        }))
-    }
-
-    fn transport(&self) -> Option<Arc<dyn Transport>> {
-        Some(Arc::new(self.clone()))
-    }
-
-    #[cfg(feature = "idempotency")]
-    fn attempt_store(&self) -> Option<Arc<dyn super::attempts::AttemptStore>> {
-        Some(Arc::new(self.clone()))
-    }
-
-    fn permit_store(&self) -> Option<Arc<dyn PermitStore>> {
-        Some(Arc::new(self.clone()))
-    }
-
-    fn can_purge(&self) -> bool {
-        true
-    }
-
     async fn invalidate(&self, key: &Key) -> Result<(), BackendError> {
         let mut store = self.store();
         store.invalidate(key);
@@ -324,6 +247,91 @@ impl Backend for Memory {
 
         entry.remove_if_purged(purges);
         Ok(entry.slot.get(now).map(|info| entry.found(info)))
+    }
+
+    // Without type parameters, so that the futures are compiled once in this crate, and not in each crate that creates a layer.
+    fn into_any_backend(self) -> AnyBackend {
+        AnyBackend::new(self.clone(), self)
+    }
+}
+
+impl Extras for Memory {
+    #[cfg(feature = "admin")]
+    fn ask_replicas(&self) -> Pending<'_, ()> {
+        Box::pin(async move {
+            let others: Vec<_> = {
+                let store = self.store();
+                let others = store.replicas.iter().filter(|(inbox, _)| **inbox != self.inbox);
+                others.filter_map(|(_, replica)| replica.process.upgrade()).collect()
+            };
+            let fleet = &self.process_state.fleet;
+            others.iter().for_each(|process| fleet.receive(&process.report().encode(), 0));
+        })
+    }
+
+    fn at_hand(&self, key: &Key) -> Option<AtHand> {
+        let mut store = self.store();
+        let now = store.now();
+        let Store { entries, purges, .. } = &mut *store;
+        let entry = entries.get_mut(key)?;
+        let RecordInfo { fence, age, lifetimes } = entry.slot.get(now)?;
+        let is_fresh = age < lifetimes.fresh && age <= fresh_until_refresh(&lifetimes, entry.cost);
+        let payload = entry.payload.as_ref().filter(|_| is_fresh && !purges.is_purged(&entry.tags))?;
+        Some(AtHand { fence, age, now: None, payload: Arc::clone(payload) })
+    }
+
+    fn hand_over<'a>(&'a self, key: &'a Key, owner: Owner, handover: Handover) -> Option<extras::Reply<'a, bool>> {
+        Some(Box::pin(async move {
+            let mut store = self.store();
+            let now = store.now();
+            let Some(entry) = store.entries.get_mut(key) else { return Ok(false) };
+            let (lease, found) = match handover {
+                Handover::Running(lease) => (Some(lease), None),
+                Handover::Landed(fence, Record { lifetimes, cost, trace, tags, payload }) => {
+                    (None, Some(Found { fence, age: Duration::ZERO, lifetimes, cost, trace, tags, payload }))
+                }
+            };
+
+            let (is_awaited, notices) = entry.slot.hand_over(now, owner, lease, STATE_RETENTION);
+            if let Some(found) = found.as_ref().filter(|_| is_awaited) {
+                entry.handed_over.retain(|(until, _)| *until > now);
+                entry.handed_over.push((now.after(HANDED_OVER), found.clone()));
+            }
+            store.send(key, notices, found.as_ref());
+            Ok(is_awaited)
+        }))
+    }
+
+    fn follow_superseded<'a>(&'a self, key: &'a Key, fence: Fence) -> extras::Reply<'a, Option<Superseded>> {
+        Box::pin(async move {
+            let mut store = self.store();
+            let now = store.now();
+            let Some(entry) = store.entries.get_mut(key) else { return Ok(None) };
+            Ok(entry.slot.follow_superseded(now, self.inbox, fence).and_then(|flight| match flight {
+                lease::Superseded::Running(left, ()) => Some(Superseded::Running(left, self.watches.arm(key))),
+                lease::Superseded::Landed(()) => {
+                    let (_, found) = entry.handed_over.iter().find(|(_, found)| found.fence == fence)?;
+                    Some(Superseded::Landed(found.clone()))
+                }
+            }))
+        })
+    }
+
+    fn can_purge(&self) -> bool {
+        true
+    }
+
+    fn transport(&self) -> Option<Arc<dyn Transport>> {
+        Some(Arc::new(self.clone()))
+    }
+
+    fn permit_store(&self) -> Option<Arc<dyn PermitStore>> {
+        Some(Arc::new(self.clone()))
+    }
+
+    #[cfg(feature = "idempotency")]
+    fn attempt_store(&self) -> Option<Arc<dyn super::attempts::AttemptStore>> {
+        Some(Arc::new(self.clone()))
     }
 }
 

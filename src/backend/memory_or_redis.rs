@@ -1,13 +1,12 @@
 //! [`MemoryOrRedis`]: a backend that is chosen at runtime.
 
-use std::{future::Future, sync::Arc, time::Duration};
+use std::{future::Future, time::Duration};
 
 #[cfg(feature = "redis")]
 use super::Redis;
 use super::{
-    AtHand, Backend, BackendError, Begin, Begun, Completed, ErrorKind, Fence, Found, Handover, KeptLease, LeaderSign,
-    Memory, Owner, ProcessState, Purge, Reason, Record, Renewed, Superseded, Watch, outage::OutageCache,
-    permits::PermitStore, transport::Transport,
+    AnyBackend, Backend, BackendError, Begin, Begun, Completed, ErrorKind, Fence, Found, Memory, Owner, ProcessState,
+    Purge, Reason, Record, Renewed,
 };
 use crate::key::Key;
 
@@ -144,23 +143,6 @@ impl Backend for MemoryOrRedis {
         either!(self, backend => backend.is_slow(key))
     }
 
-    fn is_answering(&self, key: &Key, overtime: Duration) -> bool {
-        either!(self, backend => backend.is_answering(key, overtime))
-    }
-
-    #[cfg(feature = "admin")]
-    async fn ask_replicas(&self) {
-        either!(self, backend => backend.ask_replicas().await);
-    }
-
-    fn at_hand(&self, key: &Key) -> Option<AtHand> {
-        either!(self, backend => backend.at_hand(key))
-    }
-
-    fn is_known_fresh(&self, key: &Key) -> bool {
-        either!(self, backend => backend.is_known_fresh(key))
-    }
-
     fn get_if_known_fresh(
         &self,
         key: &Key,
@@ -184,54 +166,12 @@ impl Backend for MemoryOrRedis {
         either!(self, backend => backend.renew(key, owner, lease).await)
     }
 
-    async fn renew_soon(&self, key: &Key, owner: Owner, lease: Duration) -> Result<Renewed, BackendError> {
-        either!(self, backend => backend.renew_soon(key, owner, lease).await)
-    }
-
-    fn keep_lease(&self, key: &Key, owner: Owner, lease: Duration, limit: Duration) -> Option<KeptLease> {
-        either!(self, backend => backend.keep_lease(key, owner, lease, limit))
-    }
-
-    async fn check_leader(
-        &self,
-        key: &Key,
-        followed: Fence,
-        last: Option<LeaderSign>,
-    ) -> Option<(LeaderSign, Option<Watch>)> {
-        either!(self, backend => backend.check_leader(key, followed, last).await)
-    }
-
     async fn complete(&self, key: &Key, owner: Owner, fence: Fence, record: Record) -> Result<Completed, BackendError> {
         either!(self, backend => backend.complete(key, owner, fence, record).await)
     }
 
     async fn abort(&self, key: &Key, owner: Owner, reason: Reason) -> Result<(), BackendError> {
         either!(self, backend => backend.abort(key, owner, reason).await)
-    }
-
-    async fn hand_over(&self, key: &Key, owner: Owner, handover: Handover) -> Result<bool, BackendError> {
-        either!(self, backend => backend.hand_over(key, owner, handover).await)
-    }
-
-    async fn follow_superseded(&self, key: &Key, fence: Fence) -> Result<Option<Superseded>, BackendError> {
-        either!(self, backend => backend.follow_superseded(key, fence).await)
-    }
-
-    fn transport(&self) -> Option<Arc<dyn Transport>> {
-        either!(self, backend => backend.transport())
-    }
-
-    fn outage_cache(&self) -> Option<&dyn OutageCache> {
-        either!(self, backend => backend.outage_cache())
-    }
-
-    #[cfg(feature = "idempotency")]
-    fn attempt_store(&self) -> Option<Arc<dyn super::attempts::AttemptStore>> {
-        either!(self, backend => backend.attempt_store())
-    }
-
-    fn permit_store(&self) -> Option<Arc<dyn PermitStore>> {
-        either!(self, backend => backend.permit_store())
     }
 
     async fn invalidate(&self, key: &Key) -> Result<(), BackendError> {
@@ -246,15 +186,11 @@ impl Backend for MemoryOrRedis {
         either!(self, backend => backend.purge(purge).await)
     }
 
-    fn can_purge(&self) -> bool {
-        either!(self, backend => backend.can_purge())
-    }
-
-    async fn sync_purges(&self) {
-        either!(self, backend => backend.sync_purges().await);
-    }
-
     async fn get(&self, key: &Key) -> Result<Option<Found>, BackendError> {
         either!(self, backend => backend.get(key).await)
+    }
+
+    fn into_any_backend(self) -> AnyBackend {
+        either!(self, backend => backend.into_any_backend())
     }
 }

@@ -29,6 +29,7 @@ mod backoff;
 pub mod contract;
 mod erased;
 mod error;
+mod extras;
 mod interface;
 #[expect(clippy::disallowed_methods, reason = "measures the time since a renewal")]
 mod kept_lease;
@@ -53,11 +54,8 @@ pub mod redis;
 pub mod transport;
 mod watch;
 
-pub(crate) use self::erased::AnyBackend;
 #[cfg(feature = "redis")]
 use self::interface::BUDGET;
-#[doc(hidden)]
-pub use self::kept_lease::{KeptLease, LeaderSign};
 #[cfg(feature = "redis")]
 pub(crate) use self::memory_or_redis::is_memory;
 #[cfg(feature = "redis")]
@@ -65,7 +63,7 @@ pub use self::redis::Redis;
 pub use self::{
     at_hand::AtHand,
     error::{BackendError, ErrorKind},
-    interface::{Backend, Begun, Handover, Superseded},
+    interface::{Backend, Begun},
     memory::Memory,
     memory_or_redis::MemoryOrRedis,
     process_state::ProcessState,
@@ -76,6 +74,12 @@ pub(crate) use self::{
     backoff::Backoff,
     patient_timer::{PatientTimer, patient_timeout},
     purges::KnownPurges,
+};
+#[doc(hidden)]
+pub use self::{
+    erased::AnyBackend,
+    extras::{Extras, Handover, Superseded},
+    kept_lease::{KeptLease, LeaderSign},
 };
 pub use crate::{
     monitor::TraceId,

@@ -83,7 +83,7 @@ impl<T: Clone + Send + Sync + 'static> HitReader<T> {
 
     /// Also returns the time of the lookup, if the backend has read the clock for it.
     pub(super) fn local_with_time(&self, key: &Key) -> Option<(Hit<T>, Option<Instant>)> {
-        let found = self.backend.at_hand(key)?;
+        let found = self.backend.extras().at_hand(key)?;
         if self.needs_new_value(key) {
             return None;
         }
@@ -160,7 +160,7 @@ impl<T: Clone + Send + Sync + 'static> HitReader<T> {
         }
 
         let sent = Instant::now();
-        let mut read = Arc::clone(&self.backend).get_if_known_fresh(key.clone());
+        let mut read = self.backend.read_known(key.clone());
         let Some(reply) = within_budget(&self.backend, &key, &mut read).await else {
             // The late read continues, because the backend judges its server by how the read ends.
             let (running, late_read) = watch::channel(());

@@ -37,7 +37,7 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
         let label = String::from_utf8_lossy(name.as_ref());
         let monitor = Arc::clone(&backend.process_state().codec_monitor);
         let codec = MonitoredCodec { codec, group: label.as_ref().into(), monitor };
-        let engine = Engine::new(Arc::new(backend), Arc::new(codec), &label);
+        let engine = Engine::new(backend.into_any_backend(), Arc::new(codec), &label);
         Self { engine: engine.with_brief_work(), config: Arc::new(Config::new(name.as_ref())) }
     }
 

@@ -13,8 +13,8 @@ use proptest::prelude::*;
 use tower_singleflight::{
     Key,
     backend::{
-        Backend, Begin, Begun, Completed, Fence, Found, Handover, Lifetimes, Notice, Owner, Reason, Record, Renewed,
-        Tags, Uncacheable, Watch, transport::Offered,
+        Backend, Begin, Begun, Completed, Extras, Fence, Found, Handover, Lifetimes, Notice, Owner, Reason, Record,
+        Renewed, Tags, Uncacheable, Watch, transport::Offered,
     },
     protocol::{
         lease::{self, Inbox, RecordInfo},
@@ -310,7 +310,7 @@ pub const END: Duration = Duration::from_micros(424_242);
 ///
 /// `end` sends [`Notice::Uncacheable`] with [`END`] to every watch. It returns `false` if the notices of the backend arrive
 /// immediately. `pass` waits for a few microseconds on the clock of the store.
-pub async fn on_backend<B: Backend>(
+pub async fn on_backend<B: Backend + Extras>(
     replicas: &[B; REPLICAS],
     keys: &[Key; KEYS],
     history: &[On],
@@ -364,7 +364,7 @@ pub async fn on_backend<B: Backend>(
                 Reply::Done
             }
             Op::HandOver { owner: of } => {
-                Reply::Awaited(first.hand_over(key, owner(of), Handover::Running(LONG)).await.unwrap())
+                Reply::Awaited(first.hand_over(key, owner(of), Handover::Running(LONG)).unwrap().await.unwrap())
             }
             Op::Offer { fence, served } => {
                 let (transport, head) = (first.transport().unwrap(), record(Lifetimes::default(), false));

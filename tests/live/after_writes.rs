@@ -17,7 +17,7 @@ use tokio::{
 };
 use tower_singleflight::{
     Group,
-    backend::{Backend, Begun, Completed, Handover, Memory, Notice, Owner, Reason, Redis, Superseded},
+    backend::{Backend, Begun, Completed, Extras, Handover, Memory, Notice, Owner, Reason, Redis, Superseded},
     group::Source,
 };
 
@@ -203,7 +203,7 @@ async fn frequent_writes_starve_no_replica() {
 }
 
 /// Fails if the result of a superseded flight does not reach its follower by message and by asking, or if it is stored.
-async fn assert_handover<B: Backend>(leader: &B, follower: &B) {
+async fn assert_handover<B: Backend + Extras>(leader: &B, follower: &B) {
     let page = key("page");
     let cases =
         [(key("small"), 10), (key("large"), 20_000), (page.variant("small"), 10), (page.variant("large"), 20_000)];
@@ -212,7 +212,7 @@ async fn assert_handover<B: Backend>(leader: &B, follower: &B) {
             let Begun::Lead { fence, .. } = leader.begin(&key, begin(owner)).await.unwrap() else { panic!("no lease") };
             drop(follower.begin(&key, begin(0)).await.unwrap());
             leader.invalidate(key.primary()).await.unwrap();
-            assert!(leader.hand_over(&key, Owner(owner), Handover::Running(LONG)).await.unwrap());
+            assert!(leader.hand_over(&key, Owner(owner), Handover::Running(LONG)).unwrap().await.unwrap());
             match follower.follow_superseded(&key, fence).await.unwrap() {
                 Some(Superseded::Running(_, watch)) => (fence, watch),
                 other => panic!("expected a running flight, got {other:?}"),
@@ -223,7 +223,7 @@ async fn assert_handover<B: Backend>(leader: &B, follower: &B) {
 
         let result = record(noise(size), Duration::ZERO);
         assert_eq!(leader.complete(&key, Owner(1), first, result.clone()).await.unwrap(), Completed::Superseded);
-        assert!(leader.hand_over(&key, Owner(1), Handover::Landed(first, result.clone())).await.unwrap());
+        assert!(leader.hand_over(&key, Owner(1), Handover::Landed(first, result.clone())).unwrap().await.unwrap());
         let asked = follower.follow_superseded(&key, first).await.unwrap();
         assert!(matches!(&asked, Some(Superseded::Landed(found)) if found.payload == result.payload), "{asked:?}");
         while !matches!(next_notice(&mut watch).await, Notice::Landed(fence, _) if fence == first) {}

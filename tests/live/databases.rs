@@ -2,7 +2,7 @@
 
 use tower_singleflight::{
     Group,
-    backend::{Backend, Redis},
+    backend::{Backend, Extras, Redis},
 };
 
 use crate::support::{

@@ -6,7 +6,7 @@ use rand::{RngExt, SeedableRng, rngs::StdRng};
 use tower_singleflight::{
     Key,
     backend::{
-        Backend, Memory, Redis,
+        Backend, Extras, Memory, Redis,
         permits::{Leases, Report},
     },
 };

@@ -7,8 +7,11 @@ use tokio::time::Instant;
 use super::{client::Client, error::label, hit, leases::LINGER, local::Local, topology::on_server};
 use crate::{
     backend::{
-        AtHand, Backend, BackendError, Begin, Begun, Completed, Fence, Found, Handover, KeptLease, LeaderSign, Owner,
-        ProcessState, Purge, Reason, Record, Renewed, Superseded, Watch, outage::OutageCache, permits::PermitStore,
+        AnyBackend, AtHand, Backend, BackendError, Begin, Begun, Completed, Fence, Found, Handover, KeptLease,
+        LeaderSign, Owner, ProcessState, Purge, Reason, Record, Renewed, Superseded, Watch,
+        extras::{Extras, Pending, Reply},
+        outage::OutageCache,
+        permits::PermitStore,
         transport::Transport,
     },
     key::Key,
@@ -113,27 +116,6 @@ impl Backend for Redis {
         self.0.servers.owner(|| self.0.slot(key)).is_some_and(|server| server.health.is_slow())
     }
 
-    fn is_answering(&self, key: &Key, overtime: Duration) -> bool {
-        let server = self.0.servers.owner(|| self.0.slot(key));
-        // Round trips that are each in time must not add up without a limit.
-        self.0.local.awaited.is_on_time(overtime < self.0.local.settings.budget)
-            && server.is_some_and(|server| server.health.is_spotless() && server.subscription.current_inbox().is_some())
-    }
-
-    #[cfg(feature = "admin")]
-    async fn ask_replicas(&self) {
-        self.0.servers.ask_replicas().await;
-    }
-
-    fn at_hand(&self, key: &Key) -> Option<AtHand> {
-        let Local { near, purges, .. } = &self.0.local;
-        near.as_ref()?.get(key, &purges.known).filter(|_| !purges.is_outdated(purges.gaps()))
-    }
-
-    fn is_known_fresh(&self, key: &Key) -> bool {
-        hit::known_fresh(&self.0, key).is_some()
-    }
-
     fn get_if_known_fresh(
         &self,
         key: &Key,
@@ -157,36 +139,6 @@ impl Backend for Redis {
         time_round_trip("renew", self.0.renew(key, owner, lease, false), label).await
     }
 
-    async fn renew_soon(&self, key: &Key, owner: Owner, lease: Duration) -> Result<Renewed, BackendError> {
-        // The renewal is sent after a third of the lease.
-        let may_wait = self.0.has_many_flights() && lease > 5 * LINGER;
-        time_round_trip("renew", self.0.renew(key, owner, lease, may_wait), label).await
-    }
-
-    fn keep_lease(&self, key: &Key, owner: Owner, lease: Duration, limit: Duration) -> Option<KeptLease> {
-        let server = self.0.servers.owner(|| self.0.slot(key))?;
-        let lease = KeptLease::new(key, owner, lease, limit);
-        server.watchdog.keep(&lease);
-        Some(lease)
-    }
-
-    async fn check_leader(
-        &self,
-        key: &Key,
-        followed: Fence,
-        last: Option<LeaderSign>,
-    ) -> Option<(LeaderSign, Option<Watch>)> {
-        let server = self.0.servers.owner(|| self.0.slot(key)).filter(|_| self.0.has_many_flights())?;
-        if let Some(last) = last.filter(|last| server.leases.vouches_for(last)) {
-            return Some((last, None));
-        }
-
-        // Armed before the name of the inbox is read, as `Subscription` requires.
-        let watch = self.0.local.watches.arm(key);
-        server.subscription.current_inbox()?;
-        Some((server.leases.check(&server.commands, key, followed).await?, Some(watch)))
-    }
-
     async fn complete(
         &self,
         key: &Key,
@@ -208,42 +160,6 @@ impl Backend for Redis {
         let _change = matches!(reason, Reason::Uncacheable(result) if result.evicts)
             .then(|| self.0.local.invalidate_near_copies(key));
         time_round_trip("abort", self.0.abort(key, owner, reason), label).await
-    }
-
-    async fn hand_over(&self, key: &Key, owner: Owner, handover: Handover) -> Result<bool, BackendError> {
-        let send = async { Ok(on_server!(self.0.route(key), |server| server.hand_over(key, owner, &handover))?) };
-        time_round_trip(if matches!(handover, Handover::Running(_)) { "renew" } else { "complete" }, send, label).await
-    }
-
-    async fn follow_superseded(&self, key: &Key, fence: Fence) -> Result<Option<Superseded>, BackendError> {
-        let follow = async { Ok(on_server!(self.0.route(key), |server| server.follow_superseded(key, fence))?) };
-        time_round_trip("begin", follow, label).await
-    }
-
-    fn transport(&self) -> Option<Arc<dyn Transport>> {
-        Some(Arc::new(self.clone()))
-    }
-
-    fn outage_cache(&self) -> Option<&dyn OutageCache> {
-        self.0.local.near.as_ref()?.for_outages()
-    }
-
-    #[cfg(feature = "idempotency")]
-    fn attempt_store(&self) -> Option<Arc<dyn crate::backend::attempts::AttemptStore>> {
-        self.0.process_state.backend_monitor.holds_idempotency_keys();
-        Some(Arc::new(self.clone()))
-    }
-
-    fn permit_store(&self) -> Option<Arc<dyn PermitStore>> {
-        Some(Arc::new(self.clone()))
-    }
-
-    fn can_purge(&self) -> bool {
-        true
-    }
-
-    async fn sync_purges(&self) {
-        self.0.sync_purges().await;
     }
 
     async fn invalidate(&self, key: &Key) -> Result<(), BackendError> {
@@ -281,5 +197,106 @@ impl Backend for Redis {
 
     async fn purge(&self, purge: Purge) -> Result<(), BackendError> {
         time_round_trip("purge", async { Ok(self.0.purge(&purge).await?) }, label).await
+    }
+
+    // Without type parameters, so that the futures are compiled once in this crate, and not in each crate that creates a layer.
+    fn into_any_backend(self) -> AnyBackend {
+        AnyBackend::new(self.clone(), self)
+    }
+}
+
+impl Extras for Redis {
+    fn is_answering(&self, key: &Key, overtime: Duration) -> bool {
+        let server = self.0.servers.owner(|| self.0.slot(key));
+        // Round trips that are each in time must not add up without a limit.
+        self.0.local.awaited.is_on_time(overtime < self.0.local.settings.budget)
+            && server.is_some_and(|server| server.health.is_spotless() && server.subscription.current_inbox().is_some())
+    }
+
+    #[cfg(feature = "admin")]
+    fn ask_replicas(&self) -> Pending<'_, ()> {
+        Box::pin(self.0.servers.ask_replicas())
+    }
+
+    fn at_hand(&self, key: &Key) -> Option<AtHand> {
+        let Local { near, purges, .. } = &self.0.local;
+        near.as_ref()?.get(key, &purges.known).filter(|_| !purges.is_outdated(purges.gaps()))
+    }
+
+    fn renew_in_batch<'a>(&'a self, key: &'a Key, owner: Owner, lease: Duration) -> Option<Reply<'a, Renewed>> {
+        // The renewal is sent after a third of the lease.
+        let may_wait = self.0.has_many_flights() && lease > 5 * LINGER;
+        may_wait.then(|| Box::pin(time_round_trip("renew", self.0.renew(key, owner, lease, true), label)) as _)
+    }
+
+    fn keep_lease(&self, key: &Key, owner: Owner, lease: Duration, limit: Duration) -> Option<KeptLease> {
+        let server = self.0.servers.owner(|| self.0.slot(key))?;
+        let lease = KeptLease::new(key, owner, lease, limit);
+        server.watchdog.keep(&lease);
+        Some(lease)
+    }
+
+    fn check_leader<'a>(
+        &'a self,
+        key: &'a Key,
+        followed: Fence,
+        last: Option<LeaderSign>,
+    ) -> Pending<'a, Option<(LeaderSign, Option<Watch>)>> {
+        Box::pin(async move {
+            let server = self.0.servers.owner(|| self.0.slot(key)).filter(|_| self.0.has_many_flights())?;
+            if let Some(last) = last.filter(|last| server.leases.vouches_for(last)) {
+                return Some((last, None));
+            }
+
+            // Armed before the name of the inbox is read, as `Subscription` requires.
+            let watch = self.0.local.watches.arm(key);
+            server.subscription.current_inbox()?;
+            Some((server.leases.check(&server.commands, key, followed).await?, Some(watch)))
+        })
+    }
+
+    fn hand_over<'a>(&'a self, key: &'a Key, owner: Owner, handover: Handover) -> Option<Reply<'a, bool>> {
+        Some(Box::pin(async move {
+            let send = async { Ok(on_server!(self.0.route(key), |server| server.hand_over(key, owner, &handover))?) };
+            time_round_trip(if matches!(handover, Handover::Running(_)) { "renew" } else { "complete" }, send, label)
+                .await
+        }))
+    }
+
+    fn follow_superseded<'a>(&'a self, key: &'a Key, fence: Fence) -> Reply<'a, Option<Superseded>> {
+        Box::pin(async move {
+            let follow = async { Ok(on_server!(self.0.route(key), |server| server.follow_superseded(key, fence))?) };
+            time_round_trip("begin", follow, label).await
+        })
+    }
+
+    fn can_purge(&self) -> bool {
+        true
+    }
+
+    fn transport(&self) -> Option<Arc<dyn Transport>> {
+        Some(Arc::new(self.clone()))
+    }
+
+    fn outage_cache(&self) -> Option<&dyn OutageCache> {
+        self.0.local.near.as_ref()?.for_outages()
+    }
+
+    fn permit_store(&self) -> Option<Arc<dyn PermitStore>> {
+        Some(Arc::new(self.clone()))
+    }
+
+    fn sync_purges(&self) -> Pending<'_, ()> {
+        Box::pin(self.0.sync_purges())
+    }
+
+    fn is_known_fresh(&self, key: &Key) -> Option<bool> {
+        Some(hit::known_fresh(&self.0, key).is_some())
+    }
+
+    #[cfg(feature = "idempotency")]
+    fn attempt_store(&self) -> Option<Arc<dyn crate::backend::attempts::AttemptStore>> {
+        self.0.process_state.backend_monitor.holds_idempotency_keys();
+        Some(Arc::new(self.clone()))
     }
 }

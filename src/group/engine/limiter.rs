@@ -72,7 +72,7 @@ pub(crate) struct ExecutionPermit(Arc<Limiter>);
 
 impl Limiter {
     pub(super) fn new(backend: &AnyBackend, name: &str, executions: u64) -> Arc<Self> {
-        let store = backend.permit_store();
+        let store = backend.extras().permit_store();
         let mut share = Share::new(executions, Leases::USUAL);
         if store.is_none() {
             share.replied(time::Instant::ZERO, None);

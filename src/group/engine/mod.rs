@@ -122,7 +122,7 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         state.process.add(&monitor, &table);
 
         Self {
-            reader: Arc::new(HitReader::new(Arc::clone(&backend), Arc::clone(&codec))),
+            reader: Arc::new(HitReader::new(backend.clone(), Arc::clone(&codec))),
             table,
             unfinished: state.unfinished.clone(),
             retries: Arc::clone(&EngineState::of(&backend).retries),
@@ -153,8 +153,8 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
 
     /// Returns the cache for outages, if the backend has one.
     fn copies(&self) -> Option<Copies<T>> {
-        self.backend.outage_cache().filter(|_| self.has_copies)?;
-        let backend = Arc::clone(&self.backend);
+        self.backend.extras().outage_cache().filter(|_| self.has_copies)?;
+        let backend = self.backend.clone();
         let codec = Arc::clone(&self.codec);
         let table = Arc::clone(&self.table);
         Some(Copies { backend, codec, purges: self.flight_purges(), table })
@@ -394,13 +394,7 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
     }
 
     fn store_client(&self, key: &Key, timing: Timing) -> StoreClient<T> {
-        StoreClient::new(
-            Arc::clone(&self.backend),
-            Arc::clone(&self.codec),
-            key.clone(),
-            timing,
-            Arc::clone(&self.retries),
-        )
+        StoreClient::new(self.backend.clone(), Arc::clone(&self.codec), key.clone(), timing, Arc::clone(&self.retries))
     }
 
     fn driver(
@@ -450,7 +444,7 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
 
     /// Returns the way on which streams reach other replicas, if the backend has one.
     pub(crate) fn transport(&self) -> Option<Arc<dyn Transport>> {
-        self.backend.transport()
+        self.backend.extras().transport()
     }
 
     /// Returns whether this process knows a purge of a result with these tags.
@@ -521,7 +515,7 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
 
     /// A write ends them here and not in the backend, which also sends the retries of old writes.
     fn end_outage_copies(&self, key: &Key) {
-        self.backend.outage_cache().inspect(|cache| cache.end(key));
+        self.backend.extras().outage_cache().inspect(|cache| cache.end(key));
     }
 
     /// Returns the stored value, fresh or stale.

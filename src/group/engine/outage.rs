@@ -63,7 +63,7 @@ struct Refresh<T> {
 
 impl<T: Clone + Send + Sync + 'static> Copies<T> {
     fn cache(&self) -> &dyn OutageCache {
-        self.backend.outage_cache().expect("only a backend with a cache for outages has copies")
+        self.backend.extras().outage_cache().expect("only a backend with a cache for outages has copies")
     }
 
     fn mark(&self, key: &Key) -> Mark {

@@ -63,7 +63,7 @@ pub(crate) async fn purge(backend: &AnyBackend, purge: Purge) -> Result<(), Back
     });
     let (sender, received) = oneshot::channel();
     let unfinished = &backend.process_state().unfinished;
-    let backend = Arc::clone(backend);
+    let backend = backend.clone();
     unfinished.spawn(async move {
         let known = &backend.process_state().purges;
         let previous = known.last();

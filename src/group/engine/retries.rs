@@ -76,7 +76,7 @@ impl PendingTags {
 
 /// Returns whether a purge is retried after this error. A backend that cannot purge will never do it.
 pub(crate) fn is_retried(backend: &AnyBackend, error: &BackendError) -> bool {
-    error.kind() != ErrorKind::Config || backend.can_purge()
+    error.kind() != ErrorKind::Config || backend.extras().can_purge()
 }
 
 impl RetryQueue {
@@ -109,7 +109,7 @@ impl RetryQueue {
 
     async fn retry_all(self: &Arc<Self>, backend: &AnyBackend, targets: impl IntoIterator<Item = Target>) {
         // In tasks, so that no caller waits for its turn behind another one that is not polled.
-        let retry = |target| Arc::clone(self).retry(Arc::clone(backend), target);
+        let retry = |target| Arc::clone(self).retry(backend.clone(), target);
         let mut retries: JoinSet<_> = targets.into_iter().map(retry).collect();
         while retries.join_next().await.is_some() {}
     }
@@ -164,7 +164,7 @@ impl RetryQueue {
         // A runtime that shuts down drops the task immediately, which needs the lock.
         drop(queue);
         let task = RetryTask { retries: Arc::clone(self), is_done: false };
-        backend.process_state().unfinished.spawn(task.run(Arc::clone(backend)));
+        backend.process_state().unfinished.spawn(task.run(backend.clone()));
     }
 
     /// Sends a write again, unless it has succeeded meanwhile.

@@ -113,7 +113,7 @@ pub(crate) async fn within_budget<F: Future>(backend: &AnyBackend, key: &Key, re
     let mut overtime = Duration::ZERO;
     loop {
         let output = patient_timeout(limit, &mut request).await;
-        if output.is_some() || !backend.is_answering(key, overtime) {
+        if output.is_some() || !backend.extras().is_answering(key, overtime) {
             return output;
         }
         limit = EXTENSION;
@@ -159,7 +159,7 @@ impl<T: Send + 'static> StoreClient<T> {
         spares_stale: bool,
         asked_lease: Arc<AskedLease>,
     ) -> StoreFuture<T> {
-        let backend = Arc::clone(&self.backend);
+        let backend = self.backend.clone();
         let codec = Arc::clone(&self.codec);
         let key = self.key.clone();
         let owner = self.owner(attempt);
@@ -190,7 +190,7 @@ impl<T: Send + 'static> StoreClient<T> {
             if refreshes == Fence::NONE
                 && !has_read
                 && backend.is_known_fresh(&key)
-                && let Some(Ok(Some(found))) = Arc::clone(&backend).get_if_known_fresh(key.clone()).await
+                && let Some(Ok(Some(found))) = backend.read_known(key.clone()).await
                 && found.is_fresh()
                 && !pending.concern(&found.tags)
                 && let Some(value) = decode(&*codec, &found)
@@ -210,7 +210,8 @@ impl<T: Send + 'static> StoreClient<T> {
             }
 
             // Before the request, because a busy runtime may read the answer after the lease has ended.
-            *lock(&asked_lease) = backend.keep_lease(&key, owner, begin.lease, max_work).map(|lease| (attempt, lease));
+            *lock(&asked_lease) =
+                backend.extras().keep_lease(&key, owner, begin.lease, max_work).map(|lease| (attempt, lease));
             let mut has_invalidated = false;
             loop {
                 let mut value = None;
@@ -238,7 +239,7 @@ impl<T: Send + 'static> StoreClient<T> {
                     && let Some(purge) = pending.purge()
                 {
                     // The tags of that work are not known yet. It may be later than the purges that this process knew when its own failed.
-                    Box::pin(backend.sync_purges()).await;
+                    backend.extras().sync_purges().await;
                     let known = &backend.process_state().purges;
                     known.purge_here(&purge, known.last());
                 }
@@ -264,11 +265,11 @@ impl<T: Send + 'static> StoreClient<T> {
 
     /// Asks for the result of the superseded flight with this fence, and sends `begin` if there will be none.
     pub(super) fn follow_superseded(&self, attempt: Attempt, fence: Fence, begin: StoreFuture<T>) -> StoreFuture<T> {
-        let backend = Arc::clone(&self.backend);
+        let backend = self.backend.clone();
         let codec = Arc::clone(&self.codec);
         let key = self.key.clone();
         Box::pin(async move {
-            let (begun, value, watch) = match backend.follow_superseded(&key, fence).await {
+            let (begun, value, watch) = match backend.extras().follow_superseded(&key, fence).await {
                 Ok(Some(Superseded::Running(left, watch))) => {
                     (Ok(Begun::Follow { fence, left, watch: () }), None, Some(watch))
                 }
@@ -285,11 +286,11 @@ impl<T: Send + 'static> StoreClient<T> {
 
     /// Asks whether the flight with this fence still runs, and sends `begin` unless that is certain.
     pub(super) fn check_leader(&self, attempt: Attempt, fence: Fence, begin: StoreFuture<T>) -> StoreFuture<T> {
-        let backend = Arc::clone(&self.backend);
+        let backend = self.backend.clone();
         let key = self.key.clone();
         let last = self.leader.clone();
         Box::pin(async move {
-            match backend.check_leader(&key, fence, last).await {
+            match backend.extras().check_leader(&key, fence, last).await {
                 Some((leader, watch)) => StoreReply::Checked { attempt, fence, leader, watch },
                 None => begin.await,
             }
@@ -298,13 +299,13 @@ impl<T: Send + 'static> StoreClient<T> {
 
     /// Returns whether callers should wait for the store beyond their budget.
     pub(super) fn is_answering(&self, overtime: Duration) -> bool {
-        self.backend.is_answering(&self.key, overtime)
+        self.backend.extras().is_answering(&self.key, overtime)
     }
 
     /// Asks for the purges in the same round trip as `request`.
     pub(super) fn with_purges(&self, request: StoreFuture<T>) -> StoreFuture<T> {
-        let backend = Arc::clone(&self.backend);
-        Box::pin(async move { tokio::join!(request, backend.sync_purges()).0 })
+        let backend = self.backend.clone();
+        Box::pin(async move { tokio::join!(request, backend.extras().sync_purges()).0 })
     }
 
     /// Renews the lease. It `is_urgent` if callers may wait for the answer.
@@ -315,15 +316,14 @@ impl<T: Send + 'static> StoreClient<T> {
         is_urgent: bool,
         asked_lease: Arc<AskedLease>,
     ) -> StoreFuture<T> {
-        let backend = Arc::clone(&self.backend);
+        let backend = self.backend.clone();
         let key = self.key.clone();
         let owner = self.owner(attempt);
         let lease = self.timing.lease;
         Box::pin(async move {
             let start = Instant::now();
-            let renew =
-                if is_urgent { backend.renew(&key, owner, lease) } else { backend.renew_soon(&key, owner, lease) };
-            let renewed = renew.await.ok();
+            let batched = if is_urgent { None } else { backend.extras().renew_in_batch(&key, owner, lease) };
+            let renewed = batched.unwrap_or_else(|| backend.renew(&key, owner, lease)).await.ok();
             if let Some((_, kept)) =
                 lock(&asked_lease).as_ref().filter(|(kept, _)| *kept == attempt && renewed.is_some())
             {
@@ -335,7 +335,7 @@ impl<T: Send + 'static> StoreClient<T> {
 
     /// Tells the replicas that followed superseded work that it still runs.
     pub(super) fn keep_followers(&self, attempt: Attempt) -> StoreFuture<T> {
-        let backend = Arc::clone(&self.backend);
+        let backend = self.backend.clone();
         let key = self.key.clone();
         let owner = self.owner(attempt);
         let running = Handover::Running(self.timing.first_lease);
@@ -345,7 +345,7 @@ impl<T: Send + 'static> StoreClient<T> {
     /// Sends the result of superseded work to the replicas that followed it.
     pub(super) fn hand_over(&self, attempt: Attempt, fence: Fence, ended: &Ended<T>) -> StoreFuture<T> {
         let Some(record) = self.record(ended, Lifetimes::default()) else { return self.give_back(attempt) };
-        let backend = Arc::clone(&self.backend);
+        let backend = self.backend.clone();
         let key = self.key.clone();
         let owner = self.owner(attempt);
         let give_back = self.give_back(attempt);
@@ -359,7 +359,7 @@ impl<T: Send + 'static> StoreClient<T> {
 
     /// Ends the flight without a result.
     pub(super) fn abort(&self, attempt: Attempt, reason: Reason) -> StoreFuture<T> {
-        let backend = Arc::clone(&self.backend);
+        let backend = self.backend.clone();
         let key = self.key.clone();
         let owner = self.owner(attempt);
         Box::pin(async move { StoreReply::Aborted(attempt, backend.abort(&key, owner, reason).await.is_ok()) })
@@ -367,7 +367,7 @@ impl<T: Send + 'static> StoreClient<T> {
 
     /// Gives back a lease that no work uses. Repeats it as long as the lease may hold up other replicas.
     pub(super) fn give_back(&self, attempt: Attempt) -> StoreFuture<T> {
-        let backend = Arc::clone(&self.backend);
+        let backend = self.backend.clone();
         let key = self.key.clone();
         let owner = self.owner(attempt);
         let lease = self.timing.lease;
@@ -390,7 +390,7 @@ impl<T: Send + 'static> StoreClient<T> {
         ended: &Ended<T>,
         lifetimes: Lifetimes,
     ) -> StoreFuture<T> {
-        let backend = Arc::clone(&self.backend);
+        let backend = self.backend.clone();
         let key = self.key.clone();
         let owner = self.owner(attempt);
         let record = self.record(ended, lifetimes);

@@ -45,7 +45,7 @@ impl Shadow {
     /// Returns the shadow mode on the backend of `real`.
     pub(crate) fn new<T: Clone + Send + Sync + 'static>(real: &Engine<T>) -> Arc<Self> {
         let name = real.monitor.name();
-        let mut engine = Engine::new(Arc::clone(&real.backend), Arc::new(FingerprintCodec), name)
+        let mut engine = Engine::new(real.backend.clone(), Arc::new(FingerprintCodec), name)
             .with_brief_work()
             .with_tags(|fingerprint: &Arc<Fingerprint>| fingerprint.tags.clone());
         // No real request waits or is refreshed, so the usual metrics and warnings must not say so.

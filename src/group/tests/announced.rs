@@ -17,7 +17,7 @@ use crate::{
 /// Fails if a caller misses the announcement, or if the work is detached before the last of them has left.
 #[tokio::test(start_paused = true)]
 async fn announced_work_continues_until_last_caller_leaves() {
-    let engine: Engine<u64> = Engine::new(Arc::new(Memory::new()), Arc::new(Json), "test");
+    let engine: Engine<u64> = Engine::new(Memory::new().into_any_backend(), Arc::new(Json), "test");
     let key = Key::builder("test").finish();
     let announcement = Announcement::new("partial", &[]);
     let held = Arc::downgrade(&announcement.value);
@@ -64,7 +64,7 @@ async fn announcement_reaches_caller_that_joined_before_its_end() {
     // Without a store, a caller needs no confirmation, and its answer is pending as soon as it joins.
     let down = hook(|| async { Err(BackendError::new(ErrorKind::Unavailable, "expected")) });
     let backend = Hooked { begin: down, ..Hooked::new(Memory::new()) };
-    let engine: Engine<u64> = Engine::new(Arc::new(backend), Arc::new(Json), "test");
+    let engine: Engine<u64> = Engine::new(backend.into_any_backend(), Arc::new(Json), "test");
     let (sender, mut announces) = tokio::sync::mpsc::unbounded_channel();
     let call = || {
         let sender = sender.clone();
@@ -90,7 +90,7 @@ async fn announcement_reaches_caller_that_joined_before_its_end() {
 /// Fails if cancelled work can still announce something.
 #[test]
 fn announcement_of_cancelled_work_is_ignored() {
-    let engine: Engine<u64> = Engine::new(Arc::new(Memory::new()), Arc::new(Json), "test");
+    let engine: Engine<u64> = Engine::new(Memory::new().into_any_backend(), Arc::new(Json), "test");
     let table = Table::<u64>::default();
     let work: Work<u64> = Box::new(|_| Box::pin(pending()));
     let arrival = Arrival {

@@ -49,7 +49,7 @@ async fn work_receives_reason_for_missing_coordination() {
     let away = || async { Err(BackendError::new(ErrorKind::Unavailable, "gone")) };
     let without = Hooked { begin: hook(away), ..Hooked::new(Memory::new()) };
     for (backend, expected) in [(Hooked::new(Memory::new()), None), (without, Some(Uncoordinated::Unavailable))] {
-        let engine: Engine<u64> = Engine::new(Arc::new(backend), Arc::new(crate::codec::Json), "test");
+        let engine: Engine<u64> = Engine::new(backend.into_any_backend(), Arc::new(crate::codec::Json), "test");
         let (sender, reason) = oneshot::channel();
         let work: Work<u64> = Box::new(move |start| {
             let _ = sender.send(start.uncoordinated);

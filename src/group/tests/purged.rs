@@ -20,7 +20,7 @@ async fn value_that_is_purged_before_the_work_is_not_its_input() {
             let memory = purging.clone();
             async move { if is_purged { memory.purge(Purge::Tags(vec![Tag::new("a")])).await } else { Ok(()) } }
         });
-        let backend = Arc::new(Hooked { begun, ..Hooked::new(memory) });
+        let backend = Hooked { begun, ..Hooked::new(memory) }.into_any_backend();
         let engine = Engine::new(backend, Arc::new(Json), "test").with_tags(|_: &u64| vec![Tag::new("a")]);
         let run = async || {
             let (sender, previous) = oneshot::channel();

@@ -9,7 +9,7 @@ struct Fleet(Engine<u64>, Memory);
 impl Fleet {
     fn new() -> Self {
         let memory = Memory::new();
-        Self(Engine::new(Arc::new(memory.clone()), Arc::new(crate::codec::Json), "test"), memory)
+        Self(Engine::new(memory.clone().into_any_backend(), Arc::new(crate::codec::Json), "test"), memory)
     }
 
     /// Starts a flight without a lease, after three dead leaders in a row.

@@ -32,7 +32,7 @@ use super::{
     stream::Mirrors,
 };
 use crate::{
-    backend::Backend,
+    backend::AnyBackend,
     codec::Codec,
     group::{Budget, Engine, ExecutionLimit, Limiter, Recent},
     key::Key,
@@ -98,12 +98,12 @@ pub(crate) struct LayersState {
 }
 
 impl Context {
-    pub(crate) fn new(backend: impl Backend, config: Config) -> Self {
+    pub(crate) fn new(backend: AnyBackend, config: Config) -> Self {
         let shared = Arc::unwrap_or_clone(backend.process_state().get::<LayersState>());
 
         let codec: Arc<dyn Codec<StoredResponse>> =
             if config.semantics.has_age() { Arc::new(CodecWithAge) } else { Arc::new(ResponseCodec) };
-        let engine = Engine::new(Arc::new(backend), codec, &config.keys.layer);
+        let engine = Engine::new(backend, codec, &config.keys.layer);
         let engine = Arc::new(engine.with_tags(|response: &StoredResponse| response.tags().to_vec()));
 
         Self {
@@ -209,7 +209,7 @@ impl fmt::Debug for Context {
 mod tests {
     use super::*;
     use crate::{
-        backend::Memory,
+        backend::{Backend, Memory},
         middleware::{
             limits::Limits,
             response::{http_caching::HttpCaching, semantics::ResponseSemantics},
@@ -217,7 +217,7 @@ mod tests {
     };
 
     fn context(memory: Memory, limits: Limits) -> Context {
-        Context::new(memory, Config { limits, ..Config::new("test", ResponseSemantics::Http) })
+        Context::new(memory.into_any_backend(), Config { limits, ..Config::new("test", ResponseSemantics::Http) })
     }
 
     /// Fails if a response without a lifetime is kept, or if a short one is kept for an hour.

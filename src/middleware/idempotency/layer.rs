@@ -51,7 +51,7 @@ impl IdempotencyLayer {
         scope: impl Fn(&request::Parts) -> Option<T> + Send + Sync + 'static,
     ) -> Self {
         Self(Config {
-            keys: Keys::new(&backend, name),
+            keys: Keys::new(&backend.into_any_backend(), name),
             scope: Arc::new(move |head| scope(head).map(|scope| Bytes::copy_from_slice(scope.as_ref()))),
             is_exempt: Arc::new(|_| false),
             requires_key: false,

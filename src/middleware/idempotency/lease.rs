@@ -12,7 +12,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::{
     backend::{
-        Backend, BackendError, Backoff, Owner,
+        AnyBackend, BackendError, Backoff, Owner,
         attempts::{Attempt, AttemptStore, Ending, Operation, Reply},
     },
     key::Key,
@@ -34,9 +34,11 @@ pub(super) struct Keys {
 }
 
 impl Keys {
-    pub(super) fn new(backend: &impl Backend, name: &str) -> Self {
-        let store =
-            backend.attempt_store().expect("this backend cannot store idempotency keys: use `Redis` or `Memory`");
+    pub(super) fn new(backend: &AnyBackend, name: &str) -> Self {
+        let store = backend
+            .extras()
+            .attempt_store()
+            .expect("this backend cannot store idempotency keys: use `Redis` or `Memory`");
         Self {
             name: name.into(),
             store,

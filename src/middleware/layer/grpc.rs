@@ -68,7 +68,7 @@ impl GrpcSingleflightLayer {
     /// If `name` is empty, or is not visible ASCII.
     pub fn new(backend: impl Backend, name: &str) -> Self {
         let calls = CallKeys { methods: Vec::new(), metadata: Vec::new(), max_message: 64 << 10 };
-        let context = named(backend, name, ResponseSemantics::Grpc(ShareableCodes::default()));
+        let context = named(backend.into_any_backend(), name, ResponseSemantics::Grpc(ShareableCodes::default()));
         Self { context: Arc::new(context), calls: Arc::new(calls) }
     }
 

@@ -9,7 +9,7 @@ use super::handle::Handle;
 #[cfg(feature = "admin")]
 use super::inspect::add_layer;
 use crate::{
-    backend::Backend,
+    backend::{AnyBackend, Backend},
     group::{ExecutionLimit, Mode, ModeSwitch, Sample},
     middleware::{
         config::{
@@ -65,7 +65,10 @@ impl SingleflightLayer {
     ///
     /// If `name` is empty, or is not visible ASCII.
     pub fn new(backend: impl Backend, name: &str) -> Self {
-        Self { context: Arc::new(named(backend, name, ResponseSemantics::Http)), traffic: Http::default() }
+        Self {
+            context: Arc::new(named(backend.into_any_backend(), name, ResponseSemantics::Http)),
+            traffic: Http::default(),
+        }
     }
 
     /// Also coalesces read-only `POST` and `QUERY` requests, keyed by their request body.
@@ -91,7 +94,7 @@ impl SingleflightLayer {
 }
 
 /// Returns the state of a layer with default settings.
-pub(crate) fn named(backend: impl Backend, name: &str, semantics: ResponseSemantics) -> Context {
+pub(crate) fn named(backend: AnyBackend, name: &str, semantics: ResponseSemantics) -> Context {
     assert!(
         CacheStatus::new(name).is_some(),
         "the name of a layer is {name:?}: use visible ASCII, such as \"catalog\""

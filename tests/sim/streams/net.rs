@@ -13,8 +13,8 @@ use tokio::time::sleep;
 use tower_singleflight::{
     Key,
     backend::{
-        Backend, BackendError, Begin, Begun, Completed, ErrorKind, Fence, Found, Memory, Owner, ProcessState, Reason,
-        Record, Renewed,
+        AnyBackend, Backend, BackendError, Begin, Begun, Completed, ErrorKind, Extras, Fence, Found, Memory, Owner,
+        ProcessState, Reason, Record, Renewed,
         transport::{Address, Offered, Port, Sent, Transport},
     },
 };
@@ -72,8 +72,8 @@ impl Backend for Replica {
         self.store.process_state()
     }
 
-    fn transport(&self) -> Option<Arc<dyn Transport>> {
-        Some(Arc::new(self.clone()))
+    fn into_any_backend(self) -> AnyBackend {
+        AnyBackend::new(self.clone(), self)
     }
 
     async fn begin(&self, key: &Key, begin: Begin) -> Result<Begun, BackendError> {
@@ -102,6 +102,12 @@ impl Backend for Replica {
 
     async fn get(&self, key: &Key) -> Result<Option<Found>, BackendError> {
         self.reach().await?.get(key).await
+    }
+}
+
+impl Extras for Replica {
+    fn transport(&self) -> Option<Arc<dyn Transport>> {
+        Some(Arc::new(self.clone()))
     }
 }
 

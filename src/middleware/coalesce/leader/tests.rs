@@ -8,7 +8,7 @@ use tower::service_fn;
 
 use super::*;
 use crate::{
-    backend::Memory,
+    backend::{Backend, Memory},
     group::Source,
     key::Key,
     middleware::{
@@ -25,7 +25,7 @@ fn context() -> Context {
     let mut config = Config::new("test", ResponseSemantics::Http);
     (config.cache.ttl, config.cache.stale_while_revalidate) = (Duration::from_secs(20), Duration::from_secs(3));
     config.limits = Limits::new().max_body(8);
-    Context::new(Memory::new(), config)
+    Context::new(Memory::new().into_any_backend(), config)
 }
 
 async fn lead<S, R>(
