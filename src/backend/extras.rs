@@ -14,10 +14,10 @@ use super::{
 use crate::{key::Key, protocol::lease};
 
 /// The reply of a backend, boxed so that the traits that return it are object safe.
-pub type Reply<'a, T> = Pending<'a, Result<T, BackendError>>;
+pub(super) type Reply<'a, T> = Pending<'a, Result<T, BackendError>>;
 
 /// A boxed future.
-pub type Pending<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
+pub(super) type Pending<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// A superseded flight that other replicas were following.
 pub type Superseded = lease::Superseded<Found, Watch>;

@@ -8,7 +8,7 @@ use tokio_util::task::AbortOnDropHandle;
 #[cfg(feature = "__simulation")]
 use super::connection::dialer::SimulatedNetwork;
 use super::{
-    client::{Client, replay_writes, restart_check},
+    client::Client,
     connection::{
         address::{self, Address, Topology},
         dialer::{AddressMap, Dialer},
@@ -19,6 +19,8 @@ use super::{
     data::{names::Names, purge_copy::PurgeCopy, recent_writes::RecentWrites},
     handle::Redis,
     local::{Local, RedisSettings},
+    purges::{PurgeStore, restart_check},
+    replay::replay_writes,
     server::Server,
     topology::{Servers, cluster::Cluster},
 };
@@ -448,7 +450,8 @@ impl RedisBuilder {
 
         let changes = connections.subscribe();
         let recent_writes = RecentWrites::new(connections);
-        let client = Arc::new(Client { process_state, local, servers, recent_writes, _recoveries: recoveries });
+        let purges = Arc::new(PurgeStore { local: local.clone(), servers: Arc::clone(&servers) });
+        let client = Arc::new(Client { process_state, local, servers, purges, recent_writes, _recoveries: recoveries });
         tokio::spawn(replay_writes(Arc::downgrade(&client), changes));
         Ok(Redis(client))
     }

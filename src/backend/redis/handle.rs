@@ -175,7 +175,7 @@ impl Backend for Redis {
     async fn put(&self, key: &Key, mut record: Record) -> Result<(), BackendError> {
         let _change = self.0.local.invalidate_near_copies(key);
         let put = async {
-            self.0.copy_purges_for_any_key().await?;
+            self.0.purges.copy_purges_for_any_key().await?;
             self.0.set_last_purge(&mut record);
             let write = self.0.recent_writes.start();
             write.invalidated(key, on_server!(self.0.route(key), |server| server.put(key, &record))?);
@@ -196,7 +196,7 @@ impl Backend for Redis {
     }
 
     async fn purge(&self, purge: Purge) -> Result<(), BackendError> {
-        time_round_trip("purge", async { Ok(self.0.purge(&purge).await?) }, label).await
+        time_round_trip("purge", async { Ok(self.0.purges.purge(&purge, &self.0.recent_writes).await?) }, label).await
     }
 
     // Without type parameters, so that the futures are compiled once in this crate, and not in each crate that creates a layer.
@@ -287,7 +287,7 @@ impl Extras for Redis {
     }
 
     fn sync_purges(&self) -> Pending<'_, ()> {
-        Box::pin(self.0.sync_purges())
+        Box::pin(self.0.purges.sync_purges())
     }
 
     fn is_known_fresh(&self, key: &Key) -> Option<bool> {

@@ -34,6 +34,8 @@ mod locks;
 #[cfg(not(feature = "admin"))]
 mod no_reports;
 mod permits;
+mod purges;
+mod replay;
 #[cfg(feature = "admin")]
 #[expect(clippy::disallowed_methods, reason = "measures the age of a report")]
 mod reports;

@@ -1,0 +1,259 @@
+//! Sends purges to Redis, and keeps the copy in this process complete.
+
+use std::sync::{Arc, atomic::Ordering};
+
+use redis::{Cmd, Value};
+
+use super::{
+    connection::reply::body,
+    data::{
+        message::purge_of,
+        names::Names,
+        recent_writes::{RecentWrites, WINDOW},
+    },
+    error::Failure,
+    local::Local,
+    script::{self, ScriptCall},
+    topology::{Route, Servers, on_server, slot::slot_of},
+};
+use crate::{
+    backend::{ErrorKind, Found, Purge, PurgeNumber, Tag, Tags, patient_timeout},
+    protocol::purges::{PurgeList, PurgeUpdate},
+};
+
+/// The number of tags in one round trip.
+const PAGE: usize = 1000;
+
+/// Returns the command that purges everything if the server has restarted from a snapshot. It is the first one on a new connection.
+pub(super) fn restart_check(names: &Names) -> Cmd {
+    let settings = purge_settings(names);
+    let keys = names.purges().each_ref().map(String::as_str);
+    let args = settings.each_ref().map(String::as_bytes);
+    ScriptCall { script: &script::RESTART, keys: &keys, family: None, args: &args }.by_source()
+}
+
+/// Returns the arguments of each script that purges: the channel of all replicas, the greatest number of tags, and the database.
+fn purge_settings(names: &Names) -> [String; 3] {
+    [names.all_inboxes(), PurgeList::CAPACITY.to_string(), names.database().to_string()]
+}
+
+/// The purges of an application in Redis.
+pub(super) struct PurgeStore {
+    pub(super) local: Local,
+    pub(super) servers: Arc<Servers>,
+}
+
+impl PurgeStore {
+    fn route_to_purges(&self) -> Route<'_> {
+        self.servers.route(|| slot_of(&self.local.names.purges()[0]))
+    }
+
+    /// Returns whether a record was purged.
+    pub(super) async fn is_purged(self: &Arc<Self>, found: &Found) -> Result<bool, Failure> {
+        let purges = &self.local.purges;
+        if !found.tags.is_tagged() {
+            self.copy_purges_for_any_key().await?;
+            return Ok(purges.known.is_purged(&found.tags));
+        }
+
+        if purges.head.is_none() {
+            Box::pin(self.compare_purges()).await?;
+        } else {
+            self.copy_purges().await?;
+        }
+        if purges.known.read(|list| list.lacks(&found.tags)) {
+            let store = Arc::clone(self);
+            let tags = found.tags.clone();
+            in_task(async move { store.fetch_skipped_purges(&tags).await }).await?;
+        }
+        Ok(purges.known.is_purged(&found.tags))
+    }
+
+    /// Learns all purges that were acknowledged before this call, unless their server fails.
+    pub(super) async fn sync_purges(self: &Arc<Self>) {
+        if self.local.purges.head.is_some() {
+            let _ = self.compare_purges().await;
+        } else {
+            self.briefly(self.compare_purges()).await;
+        }
+    }
+
+    /// Like [`copy_purges`](Self::copy_purges). On a cluster it does not fail, because their server must not affect the keys of others.
+    pub(super) async fn copy_purges_for_any_key(self: &Arc<Self>) -> Result<(), Failure> {
+        let purges = &self.local.purges;
+        if purges.head.is_some() {
+            return self.copy_purges().await;
+        }
+        if purges.is_outdated(purges.gaps()) {
+            Box::pin(self.briefly(self.copy_purges())).await;
+        }
+        Ok(())
+    }
+
+    /// Waits for the server with the purges for a part of the budget. If it hangs, keys on other servers need the rest.
+    async fn briefly(&self, request: impl Future<Output = Result<(), Failure>>) {
+        let server = self.servers.owner(|| slot_of(&self.local.names.purges()[0]));
+        if server.is_some_and(|server| !server.health.is_slow()) {
+            let _ = patient_timeout(self.local.settings.budget / 2, request).await;
+        }
+    }
+
+    /// Compares the copy with the list, and completes it.
+    pub(super) async fn compare_purges(self: &Arc<Self>) -> Result<(), Failure> {
+        let gaps = self.local.purges.gaps();
+        let mut read = redis::cmd("GET");
+        read.arg(&self.local.names.purges()[0]);
+        let head = on_server!(self.route_to_purges(), |server| server.commands.command(&read))?;
+        self.local.purges.compare(body(head), gaps);
+        self.copy_purges().await
+    }
+
+    /// Copies the purges that this process has missed.
+    pub(super) async fn copy_purges(self: &Arc<Self>) -> Result<(), Failure> {
+        let gaps = self.local.purges.gaps();
+        if !self.local.purges.is_outdated(gaps) {
+            return Ok(());
+        }
+        let store = Arc::clone(self);
+        in_task(async move { store.copy_missing_purges(gaps).await }).await
+    }
+
+    /// Copies the purges that the first `needed` gaps may have hidden, or skips them if they are more than a page.
+    async fn copy_missing_purges(&self, needed: u64) -> Result<(), Failure> {
+        let purges = &self.local.purges;
+        let _turn = purges.sync_lock.lock().await;
+        while purges.is_outdated(needed) {
+            let gaps = purges.gaps();
+            let (page, last) = self.page_of_purges(purges.last()).await?;
+            purges.known.change(|list| {
+                list.apply(&page);
+                if page.tags.len() == PAGE {
+                    list.skip_to(last);
+                }
+            });
+            // Other callers wait until now.
+            purges.synced_gaps.fetch_max(gaps, Ordering::AcqRel);
+        }
+        Ok(())
+    }
+
+    /// Copies the skipped purges that are later than a result.
+    async fn fetch_skipped_purges(&self, tags: &Tags) -> Result<(), Failure> {
+        let purges = &self.local.purges;
+        let _turn = purges.skipped_lock.lock().await;
+        if let Some(until) = purges.known.read(|list| list.lacks(tags).then(|| list.skipped())) {
+            self.copy_purges_between(tags.last_purge, until).await?;
+            purges.known.change(|list| list.has_fetched(tags.last_purge, until));
+        }
+        Ok(())
+    }
+
+    /// Copies the purges after `previous`, at least up to `until`, a page at a time.
+    pub(super) async fn copy_purges_between(
+        &self,
+        mut previous: PurgeNumber,
+        until: PurgeNumber,
+    ) -> Result<(), Failure> {
+        loop {
+            let (page, _) = self.page_of_purges(previous).await?;
+            self.local.purges.known.apply(&page);
+            previous = page.last();
+            if page.tags.len() < PAGE || previous >= until {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Returns the next purges after this one, and the last purge of the list.
+    async fn page_of_purges(&self, previous: PurgeNumber) -> Result<(PurgeUpdate, PurgeNumber), Failure> {
+        let keys = self.local.names.purges().each_ref().map(String::as_str);
+        let numbers = [self.local.purges.last(), previous].map(|number| number.0.to_string());
+        let args = numbers.each_ref().map(String::as_bytes);
+        let call = ScriptCall { script: &script::PURGES_SINCE, keys: &keys, family: None, args: &args };
+        let (reply, _) = on_server!(self.route_to_purges(), |server| server.commands.call(None, &call, None))?;
+        page(previous, &reply).ok_or_else(|| Failure::unexpected_reply(&reply))
+    }
+
+    pub(super) async fn purge(self: &Arc<Self>, purge: &Purge, recent_writes: &RecentWrites) -> Result<(), Failure> {
+        for tags in purge.tags().chunks(PAGE) {
+            let entries: Vec<_> = tags.iter().map(|tag| tag.0.to_be_bytes()).collect();
+            let write = recent_writes.start();
+            if let Some(update) = self.send_purge(&entries).await? {
+                write.purged(&update.tags);
+            }
+        }
+        // Messages of earlier purges may be on their way.
+        self.copy_purges().await
+    }
+
+    /// Purges each of these tags again, unless the list still has its purge with this number, or a later one.
+    pub(super) async fn replay_purges(&self, purges: &[(Tag, PurgeNumber)]) -> Result<(), Failure> {
+        let entry = |(tag, number): &(Tag, PurgeNumber)| [tag.0.to_be_bytes(), number.0.to_be_bytes()].concat();
+        for page in purges.chunks(PAGE) {
+            self.send_purge(&page.iter().map(entry).collect::<Vec<_>>()).await?;
+        }
+        Ok(())
+    }
+
+    /// Runs `purge.lua` with these tags. Returns the purges that it has made.
+    async fn send_purge(&self, entries: &[impl AsRef<[u8]>]) -> Result<Option<PurgeUpdate>, Failure> {
+        let known = self.local.purges.last().0.to_string();
+        let settings = purge_settings(&self.local.names);
+        let mut args = vec![known.as_bytes()];
+        args.extend(settings.iter().map(String::as_bytes));
+        args.extend(entries.iter().map(AsRef::as_ref));
+        let keys = self.local.names.purges().each_ref().map(String::as_str);
+        let call = ScriptCall { script: &script::PURGE, keys: &keys, family: None, args: &args };
+        let (reply, _) = on_server!(self.route_to_purges(), |server| server.commands.call(None, &call, None))?;
+
+        // The message may arrive later.
+        let update = match &reply {
+            Value::Int(0) => return Ok(None),
+            Value::BulkString(message) => purge_of(message, self.local.names.database()),
+            _ => None,
+        };
+        let update = update.ok_or_else(|| Failure::unexpected_reply(&reply))?;
+        self.local.purges.receive(&update, &self.local.watches);
+        Ok(Some(update))
+    }
+
+    /// Copies the last purges again. While two primaries accepted writes, this process may have seen a later purge on the old one
+    /// than those that it has missed on the new one. Returns whether that is done.
+    pub(super) async fn copy_recent_purges(&self) -> bool {
+        let purges = &self.local.purges;
+        let window = u64::try_from(WINDOW.as_micros()).unwrap_or(u64::MAX);
+        let (watermark, skipped) = purges.known.read(|list| (list.watermark(), list.skipped()));
+        let since = PurgeNumber(purges.last().0.saturating_sub(window)).max(skipped);
+        purges.last() == watermark || self.copy_purges_between(since, PurgeNumber(u64::MAX)).await.is_ok()
+    }
+}
+
+/// Runs a copy in a task, so that no caller waits for its turn behind another one that is not polled.
+fn in_task(
+    copy: impl Future<Output = Result<(), Failure>> + Send + 'static,
+) -> impl Future<Output = Result<(), Failure>> {
+    // Spawned before the future is made, which would otherwise contain the copy, and enlarge the future of every hit.
+    let task = tokio::spawn(copy);
+    async {
+        task.await.unwrap_or_else(|_| Err(Failure::new(ErrorKind::Unavailable, "the tokio runtime is shutting down")))
+    }
+}
+
+/// Reads the reply of `purges_since.lua`.
+fn page(previous: PurgeNumber, reply: &Value) -> Option<(PurgeUpdate, PurgeNumber)> {
+    let Value::Array(values) = reply else { return None };
+    let bytes = |value: &Value| if let Value::BulkString(bytes) = value { Some(bytes.clone()) } else { None };
+    let number = |value: &Value| String::from_utf8(bytes(value)?).ok()?.parse::<f64>().ok().map(|number| number as u64);
+    let ([last, everything, watermark], tags) = values.split_first_chunk()?;
+    let tag = |pair: &[Value]| {
+        let tag = u64::from_be_bytes(bytes(&pair[0])?.try_into().ok()?);
+        Some((Tag(tag), PurgeNumber(number(pair.get(1)?)?)))
+    };
+    let update = PurgeUpdate {
+        previous,
+        everything: PurgeNumber(number(everything)?),
+        watermark: PurgeNumber(number(watermark)?),
+        tags: tags.chunks(2).map(tag).collect::<Option<_>>()?,
+    };
+    Some((update, PurgeNumber(number(last)?)))
+}
