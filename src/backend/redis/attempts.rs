@@ -5,10 +5,9 @@ use std::time::Duration;
 use super::{
     connection::reply::{body_at, number},
     data::{names::hex, record::millis},
-    error::Failure,
-    error::label,
+    error::{Failure, label},
     handle::Redis,
-    script::{self, ScriptCall},
+    script,
     server::{Server, micros},
     topology::on_server,
 };
@@ -70,10 +69,11 @@ impl Server {
         ];
         args.extend(response.map(|response| &response[..]));
         let entry = self.local.names.attempts(key);
-        let call = ScriptCall { script: &script::ATTEMPTS, keys: &[&entry], family: None, args: &args };
+        let keys = [&*entry];
+        let call = script::ATTEMPTS.call(&keys, &args);
         // Any reply may contain a large response.
         let connection = response.map_or(&self.results, |response| self.connection(response.len()));
-        let (reply, _) = connection.call(None, &call, None).await?;
+        let reply = connection.run(&call).await?;
 
         Ok(match number(&reply, 0)? {
             0 => Reply::Unused,

@@ -57,7 +57,7 @@ impl Client {
                 Some(found) => self.purges.is_purged(found).await.map(|is_purged| is_purged.then_some(found.fence)),
                 // On a cluster, the head is on another server. A follower needs it to know which purges came before its callers, and
                 // so does the successor of a dead leader.
-                None if self.local.purges.head.is_none() && begin.expects_record != has_led => {
+                None if self.local.is_cluster() && begin.expects_record != has_led => {
                     Box::pin(self.purges.sync_purges()).await;
                     Ok(None)
                 }

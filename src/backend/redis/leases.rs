@@ -23,7 +23,7 @@ use super::{
     },
     error::Failure,
     local::Local,
-    script::{self, Script, ScriptCall},
+    script::{self, Script},
 };
 use crate::{
     backend::{Fence, LeaderSign, Owner, Renewed},
@@ -89,7 +89,7 @@ impl Leases {
             names: Arc::clone(&local.names),
             retention: record::micros(local.settings.state_retention).to_string(),
             inbox: subscription.state.clone(),
-            max_batch: if local.purges.head.is_some() { MAX_BATCH } else { 1 },
+            max_batch: if local.is_cluster() { 1 } else { MAX_BATCH },
             renewals: Mutex::default(),
             checks: Mutex::default(),
             replicas: Mutex::default(),
@@ -116,7 +116,7 @@ impl Leases {
         let command = |(index, batch): (usize, &[Item])| {
             let (script, keys, args) = self.script(Kind::Renewal, batch);
             let args: Vec<_> = args.iter().map(String::as_bytes).collect();
-            let call = ScriptCall { script, keys: &keys, family: None, args: &args };
+            let call = script.call(&keys, &args);
             if index == 0 { call.by_source() } else { call.by_hash() }
         };
         renewals.chunks(self.max_batch).enumerate().map(command).collect()
@@ -191,7 +191,7 @@ impl Leases {
     async fn send(&self, connection: &Connection, kind: Kind, items: &[Item]) -> Result<Vec<Value>, Failure> {
         let (script, keys, args) = self.script(kind, items);
         let args: Vec<_> = args.iter().map(String::as_bytes).collect();
-        match connection.call(None, &ScriptCall { script, keys: &keys, family: None, args: &args }, None).await?.0 {
+        match connection.run(&script.call(&keys, &args)).await? {
             Value::Array(replies) if replies.len() == items.len() => Ok(replies),
             reply => Err(Failure::unexpected_reply(&reply)),
         }

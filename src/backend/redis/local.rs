@@ -52,6 +52,11 @@ pub(super) struct Local {
 }
 
 impl Local {
+    /// Returns whether the keys are spread over the slots of a cluster, so that one command cannot read any two of them.
+    pub(super) fn is_cluster(&self) -> bool {
+        self.purges.head.is_none()
+    }
+
     /// Call this before a record is read or written whose copy may be kept.
     pub(super) fn start_near_read(&self, key: &Key) -> Option<NearRead> {
         self.near.as_ref().map(|near| near.start(key))

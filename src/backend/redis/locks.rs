@@ -12,7 +12,7 @@ use super::{
     data::{names::hex, record},
     error::Failure,
     handle::Redis,
-    script::{self, Script, ScriptCall},
+    script::{self, Script},
     server::Server,
     topology::{Route, on_server, slot::slot_of},
 };
@@ -174,8 +174,9 @@ impl Server {
         after: Option<&Cmd>,
     ) -> Result<(Value, Value), Failure> {
         let [lock, floor] = self.local.names.lock(key);
-        let call = ScriptCall { script, keys: &[&lock, &floor], family: None, args };
-        self.lock_connection(key).call(None, &call, after).await
+        let keys = [&*lock, &*floor];
+        let call = script.call(&keys, args);
+        self.lock_connection(key).run_between(None, &call, after).await
     }
 
     /// Returns the connection for all operations of a lock, so that an undo never overtakes its acquisition.

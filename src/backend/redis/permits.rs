@@ -1,12 +1,7 @@
 //! [`Redis`] as a [`PermitStore`].
 
 use super::{
-    connection::reply::number,
-    data::names::hex,
-    error::Failure,
-    handle::Redis,
-    script::{self, ScriptCall},
-    server::Server,
+    connection::reply::number, data::names::hex, error::Failure, handle::Redis, script, server::Server,
     topology::on_server,
 };
 use crate::{
@@ -43,9 +38,11 @@ impl Server {
         let numbers = [report.seq, report.limit, report.seen, report.held].into_iter().chain(leases);
         let numbers: Vec<u8> = numbers.chain(report.ranks.iter().copied()).flat_map(u64::to_be_bytes).collect();
         let args = [member.as_bytes(), channel.as_bytes(), &numbers];
-        let call = ScriptCall { script: &script::PERMITS, keys: &[&names.permits(limit)], family: None, args: &args };
+        let pool = names.permits(limit);
+        let keys = [&*pool];
+        let call = script::PERMITS.call(&keys, &args);
 
-        let (reply, _) = self.commands.call(None, &call, None).await?;
+        let reply = self.commands.run(&call).await?;
         let grant = Grant { seq: number(&reply, 0)?, granted: number(&reply, 1)?, replicas: number(&reply, 2)? };
         Ok(Reply { grant, is_new: number(&reply, 3)? == 1, rival: number(&reply, 4).ok() })
     }

@@ -13,7 +13,7 @@ use super::{
     },
     error::Failure,
     local::Local,
-    script::{self, ScriptCall},
+    script,
     topology::{Route, Servers, on_server, slot::slot_of},
 };
 use crate::{
@@ -29,7 +29,7 @@ pub(super) fn restart_check(names: &Names) -> Cmd {
     let settings = purge_settings(names);
     let keys = names.purges().each_ref().map(String::as_str);
     let args = settings.each_ref().map(String::as_bytes);
-    ScriptCall { script: &script::RESTART, keys: &keys, family: None, args: &args }.by_source()
+    script::RESTART.call(&keys, &args).by_source()
 }
 
 /// Returns the arguments of each script that purges: the channel of all replicas, the greatest number of tags, and the database.
@@ -56,7 +56,7 @@ impl PurgeStore {
             return Ok(purges.known.is_purged(&found.tags));
         }
 
-        if purges.head.is_none() {
+        if self.local.is_cluster() {
             Box::pin(self.compare_purges()).await?;
         } else {
             self.copy_purges().await?;
@@ -71,17 +71,17 @@ impl PurgeStore {
 
     /// Learns all purges that were acknowledged before this call, unless their server fails.
     pub(super) async fn sync_purges(self: &Arc<Self>) {
-        if self.local.purges.head.is_some() {
-            let _ = self.compare_purges().await;
-        } else {
+        if self.local.is_cluster() {
             self.briefly(self.compare_purges()).await;
+        } else {
+            let _ = self.compare_purges().await;
         }
     }
 
     /// Like [`copy_purges`](Self::copy_purges). On a cluster it does not fail, because their server must not affect the keys of others.
     pub(super) async fn copy_purges_for_any_key(self: &Arc<Self>) -> Result<(), Failure> {
         let purges = &self.local.purges;
-        if purges.head.is_some() {
+        if !self.local.is_cluster() {
             return self.copy_purges().await;
         }
         if purges.is_outdated(purges.gaps()) {
@@ -169,8 +169,8 @@ impl PurgeStore {
         let keys = self.local.names.purges().each_ref().map(String::as_str);
         let numbers = [self.local.purges.last(), previous].map(|number| number.0.to_string());
         let args = numbers.each_ref().map(String::as_bytes);
-        let call = ScriptCall { script: &script::PURGES_SINCE, keys: &keys, family: None, args: &args };
-        let (reply, _) = on_server!(self.route_to_purges(), |server| server.commands.call(None, &call, None))?;
+        let call = script::PURGES_SINCE.call(&keys, &args);
+        let reply = on_server!(self.route_to_purges(), |server| server.commands.run(&call))?;
         page(previous, &reply).ok_or_else(|| Failure::unexpected_reply(&reply))
     }
 
@@ -203,8 +203,8 @@ impl PurgeStore {
         args.extend(settings.iter().map(String::as_bytes));
         args.extend(entries.iter().map(AsRef::as_ref));
         let keys = self.local.names.purges().each_ref().map(String::as_str);
-        let call = ScriptCall { script: &script::PURGE, keys: &keys, family: None, args: &args };
-        let (reply, _) = on_server!(self.route_to_purges(), |server| server.commands.call(None, &call, None))?;
+        let call = script::PURGE.call(&keys, &args);
+        let reply = on_server!(self.route_to_purges(), |server| server.commands.run(&call))?;
 
         // The message may arrive later.
         let update = match &reply {

@@ -60,14 +60,13 @@ script!(LOCK_RAISE, "scripts/lock.lua", "scripts/lock_raise.lua");
 
 /// A call of a script.
 ///
-/// It is sent as `EVALSHA`, and again as `EVAL` if the server does not know the script. This needs no right to
+/// It is sent as `EVALSHA`, and again as `EVAL` if the server does not know the script. This needs no permission for
 /// `SCRIPT LOAD`, and a second round trip only after the server has lost its scripts.
 pub(super) struct ScriptCall<'a> {
-    pub(super) script: &'static Script,
-    pub(super) keys: &'a [&'a str],
-    /// For a variant: the state of its primary key, which becomes the last key.
-    pub(super) family: Option<&'a str>,
-    pub(super) args: &'a [&'a [u8]],
+    script: &'static Script,
+    keys: &'a [&'a str],
+    family: Option<&'a str>,
+    args: &'a [&'a [u8]],
 }
 
 impl Script {
@@ -78,9 +77,19 @@ impl Script {
 
         Self { hash: redis::Script::new(&source).get_hash().to_owned(), source }
     }
+
+    /// Returns a call with these keys and arguments, for [`Connection::run`](super::connection::Connection::run).
+    pub(super) fn call<'a>(&'static self, keys: &'a [&'a str], args: &'a [&'a [u8]]) -> ScriptCall<'a> {
+        ScriptCall { script: self, keys, family: None, args }
+    }
 }
 
-impl ScriptCall<'_> {
+impl<'a> ScriptCall<'a> {
+    /// For a variant, adds the state of its primary key as the last key.
+    pub(super) fn in_family(self, family: Option<&'a str>) -> Self {
+        Self { family, ..self }
+    }
+
     pub(super) fn by_hash(&self) -> Cmd {
         self.command("EVALSHA", &self.script.hash)
     }

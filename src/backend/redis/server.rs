@@ -28,7 +28,7 @@ use super::{
     leases::Leases,
     local::Local,
     reports::Reports,
-    script::{self, Script, ScriptCall},
+    script::{self, Script},
     topology::slot::{SLOTS, Slot, slot_of},
     watchdog::Watchdog,
 };
@@ -118,7 +118,7 @@ impl Server {
         let purpose = Purpose { name: "locks", patience: settings.body_timeout / 2 + patience, ..purpose };
         let locks = connection(purpose, TimeLimits::for_waits(&settings));
 
-        let writes = Arc::new(WriteProbe::new(local.purges.head.is_some().then(|| local.names.probe(0..=SLOTS))));
+        let writes = Arc::new(WriteProbe::new((!local.is_cluster()).then(|| local.names.probe(0..=SLOTS))));
         let probe = {
             let writes = Arc::clone(&writes);
             let commands = Arc::clone(&commands);
@@ -129,7 +129,7 @@ impl Server {
             }))
         };
 
-        let reads = Arc::new(BatchedReads::new(&commands, &local.purges));
+        let reads = Arc::new(BatchedReads::new(&commands, &local));
         let reports = Reports::new(&local, Arc::clone(&commands));
         let subscription = Arc::new(Subscription::new(endpoint.clone(), &local, reports.clone()));
         let leases = Arc::new(Leases::new(&local, &subscription));
@@ -333,13 +333,12 @@ impl Server {
             ];
             let is_usual = args[6..].iter().all(|arg| *arg == b"0");
             let args = if is_usual { &args[..6] } else { &args[..] };
-            let keys = &[&*name, &*state];
-            let family = family.as_deref();
-            let call = ScriptCall { script: &script::BEGIN, keys, family, args };
+            let keys = [&*name, &*state];
+            let call = script::BEGIN.call(&keys, args).in_family(family.as_deref());
 
             let sent = Instant::now();
             let gaps = purges.gaps();
-            let (reply, body) = connection.call(None, &call, read.as_ref()).await?;
+            let (reply, body) = connection.run_between(None, &call, read.as_ref()).await?;
             let body = if read.is_some() { purges.record_in(body, gaps) } else { body };
 
             if let Value::Int(_) = reply {
@@ -414,10 +413,9 @@ impl Server {
             let digest = key.digest();
             let channel = self.local.names.channel().as_bytes();
             let args = [args[0], args[1], args[2], b"0", &digest.0[..], channel, b""];
-            let keys = &[&*name, &*state];
-            let family = family.as_deref();
-            let call = ScriptCall { script: &script::COMPLETE, keys, family, args: &args };
-            match number(&self.commands.call(None, &call, None).await?.0, 0)? {
+            let keys = [&*name, &*state];
+            let call = script::COMPLETE.call(&keys, &args).in_family(family.as_deref());
+            match number(&self.commands.run(&call).await?, 0)? {
                 AWAITED => {}
                 SUPERSEDED => return Ok(Completed::Superseded),
                 _ => return Ok(Completed::Stored),
@@ -474,10 +472,9 @@ impl Server {
             flag(evicts),
             database.as_bytes(),
         ];
-        let keys = &[&*name, &*state];
-        let family = family.as_deref();
-        let call = ScriptCall { script: &script::ABORT, keys, family, args: &args };
-        self.commands.call(None, &call, None).await.map(drop)
+        let keys = [&*name, &*state];
+        let call = script::ABORT.call(&keys, &args).in_family(family.as_deref());
+        self.commands.run(&call).await.map(drop)
     }
 
     /// Returns the fence of the invalidation. With the fence of an earlier write, it invalidates only what is older.
@@ -488,10 +485,9 @@ impl Server {
         let channel = self.local.names.channel();
         let database = self.local.names.database().to_string();
         let args: [&[u8]; 4] = [&key.digest().0, channel.as_bytes(), replayed.as_bytes(), database.as_bytes()];
-        let keys = &[&*name, &*state];
-        let family = family.as_deref();
-        let call = ScriptCall { script: &script::INVALIDATE, keys, family, args: &args };
-        number(&self.commands.call(None, &call, None).await?.0, 0).map(Fence)
+        let keys = [&*name, &*state];
+        let call = script::INVALIDATE.call(&keys, &args).in_family(family.as_deref());
+        number(&self.commands.run(&call).await?, 0).map(Fence)
     }
 
     /// Returns the fence of the record.
@@ -541,23 +537,24 @@ impl Server {
     ) -> Result<Value, Failure> {
         let (name, state, family) = self.names_of(key);
         let digest = key.digest();
-        let family = family.as_deref();
         let total = record::total_millis(&record.lifetimes).to_string();
         let bytes = record::encode(key, fence, record);
         let mut args = first_args.to_vec();
         args.extend([total.as_bytes(), &digest.0[..], self.local.names.channel().as_bytes()]);
         if bytes.len() <= self.local.settings.inline_limit {
             args.push(&bytes);
-            let call = ScriptCall { script, keys: &[&name, &state], family, args: &args };
-            return Ok(self.commands.call(None, &call, None).await?.0);
+            let keys = [&*name, &*state];
+            let call = script.call(&keys, &args).in_family(family.as_deref());
+            return self.commands.run(&call).await;
         }
 
         let upload = self.local.names.upload(key, owner);
         let mut set = Cmd::with_capacity(5, bytes.len() + upload.len() + 16);
         let ttl = u64::try_from(UPLOAD_TTL.as_millis()).unwrap_or(u64::MAX);
         set.arg("SET").arg(&upload).arg(&bytes[..]).arg("PX").arg(ttl);
-        let call = ScriptCall { script, keys: &[&name, &state, &upload], family, args: &args };
-        Ok(self.connection(bytes.len()).call(Some(set), &call, None).await?.0)
+        let keys = [&*name, &*state, &*upload];
+        let call = script.call(&keys, &args).in_family(family.as_deref());
+        Ok(self.connection(bytes.len()).run_between(Some(set), &call, None).await?.0)
     }
 
     /// Returns the names of a key's record and state, and for a variant that of the state of its primary key.
@@ -633,8 +630,8 @@ impl Server {
             inline_limit.as_bytes(),
         ];
         let keys = [&*state, &*upload];
-        let call = ScriptCall { script: &script::HAND_OVER, keys: &keys, family: family.as_deref(), args: &args };
-        let (reply, _) = self.connection(bytes.map_or(0, |bytes| bytes.len())).call(set, &call, None).await?;
+        let call = script::HAND_OVER.call(&keys, &args).in_family(family.as_deref());
+        let (reply, _) = self.connection(bytes.map_or(0, |bytes| bytes.len())).run_between(set, &call, None).await?;
         Ok(number(&reply, 0)? == 1)
     }
 
@@ -648,8 +645,9 @@ impl Server {
         let digits = fence.to_string();
         let args = [digits.as_bytes(), inbox.as_bytes()];
         let script = &script::FOLLOW_SUPERSEDED;
-        let call = ScriptCall { script, keys: &[&state], family: family.as_deref(), args: &args };
-        let (reply, _) = self.commands.call(None, &call, None).await?;
+        let keys = [&*state];
+        let call = script.call(&keys, &args).in_family(family.as_deref());
+        let reply = self.commands.run(&call).await?;
 
         match number(&reply, 0)? {
             0 => Ok(None),
@@ -686,8 +684,9 @@ impl Server {
         let state = self.local.names.state(&key);
 
         let args = [self.local.names.channel().as_bytes()];
-        let call = ScriptCall { script: &script::CHECK, keys: &[&record, &state], family: None, args: &args };
-        if let (reply @ Value::Array(_), _) = server.commands.call(None, &call, None).await? {
+        let keys = [&*record, &*state];
+        let call = script::CHECK.call(&keys, &args);
+        if let reply @ Value::Array(_) = server.commands.run(&call).await? {
             let (lacking, error): (String, String) =
                 redis::from_redis_value_ref(&reply).map_err(|_| Failure::unexpected_reply(&reply))?;
             return Err(explain(&lacking, &error));

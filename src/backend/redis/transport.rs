@@ -18,7 +18,7 @@ use super::{
     },
     error::Failure,
     handle::Redis,
-    script::{self, ScriptCall},
+    script,
     server::Server,
     topology::on_server,
 };
@@ -73,9 +73,10 @@ impl Server {
         let fence = fence.to_string();
         let served = served.to_string();
         let args = [fence.as_bytes(), head, served.as_bytes(), names.channel().as_bytes()];
-        let call = ScriptCall { script: &script::OFFER, keys: &[&state], family: family.as_deref(), args: &args };
+        let keys = [&*state];
+        let call = script::OFFER.call(&keys, &args).in_family(family.as_deref());
 
-        let (reply, _) = self.commands.call(None, &call, None).await?;
+        let reply = self.commands.run(&call).await?;
         let followers = usize::try_from(number(&reply, 1)?).unwrap_or(usize::MAX);
         Ok(Offered { is_current: number(&reply, 0)? == 1, followers })
     }

@@ -15,7 +15,7 @@ use tokio::{
 };
 
 use super::{Connection, reply::body};
-use crate::backend::redis::{data::purge_copy::PurgeCopy, error::Failure};
+use crate::backend::redis::{data::purge_copy::PurgeCopy, error::Failure, local::Local};
 
 /// The number of reads in flight that are sent alone. They save the detour through another task.
 const MAX_ALONE: usize = 4;
@@ -41,10 +41,10 @@ pub(crate) struct ReadGuard<'a>(&'a BatchedReads);
 
 impl BatchedReads {
     /// Starts a task, which ends when this value is dropped.
-    pub(crate) fn new(connection: &Arc<Connection>, purges: &Arc<PurgeCopy>) -> Self {
-        let queue = purges.head.is_some().then(|| {
+    pub(crate) fn new(connection: &Arc<Connection>, local: &Local) -> Self {
+        let queue = (!local.is_cluster()).then(|| {
             let (queue, reads) = mpsc::unbounded_channel();
-            tokio::spawn(collect(reads, Arc::clone(connection), Arc::clone(purges)));
+            tokio::spawn(collect(reads, Arc::clone(connection), Arc::clone(&local.purges)));
             queue
         });
         Self { in_flight: AtomicUsize::new(0), queue }

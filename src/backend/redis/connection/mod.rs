@@ -150,11 +150,16 @@ impl Connection {
         all_checked(self.commands(commands).await?)
     }
 
+    /// Calls a script in one round trip.
+    pub(super) async fn run(&self, call: &ScriptCall<'_>) -> Result<Value, Failure> {
+        Ok(self.run_between(None, call, None).await?.0)
+    }
+
     /// Calls a script in one round trip, together with a command before and one after it.
     ///
     /// Returns the replies to the script and to the command after it. The script must change nothing if the command
     /// before it failed: that failure is returned.
-    pub(super) async fn call(
+    pub(super) async fn run_between(
         &self,
         before: Option<Cmd>,
         call: &ScriptCall<'_>,
