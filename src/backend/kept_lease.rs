@@ -14,10 +14,10 @@ use crate::{key::Key, sync::lock};
 
 /// A lease that the backend renews if its flight is too late for that. Dropping it ends this.
 #[derive(Debug)]
-pub struct KeptLease(pub(super) Arc<Lease>);
+pub struct KeptLease(pub(super) Arc<WatchedLease>);
 
 #[derive(Debug)]
-pub(super) struct Lease {
+pub(super) struct WatchedLease {
     pub(super) key: Key,
     pub(super) owner: Owner,
     schedule: Mutex<Schedule>,
@@ -38,7 +38,7 @@ impl KeptLease {
     pub(super) fn new(key: &Key, owner: Owner, length: Duration, limit: Duration) -> Self {
         let now = Instant::now();
         let schedule = Mutex::new(Schedule { length, due: overdue_at(now, length), seen: now, limit });
-        Self(Arc::new(Lease { key: key.clone(), owner, schedule }))
+        Self(Arc::new(WatchedLease { key: key.clone(), owner, schedule }))
     }
 
     /// Sets the length of renewals, now that the flight leads.
@@ -53,7 +53,7 @@ impl KeptLease {
     }
 }
 
-impl Lease {
+impl WatchedLease {
     pub(super) fn length(&self) -> Duration {
         self.schedule().length
     }

@@ -228,7 +228,7 @@ pub(crate) enum Read<T> {
     Fresh(Hit<T>),
     /// The value is fresh, and the caller offers its work for an early refresh.
     ExpiresSoon(Hit<T>),
-    Missed(Miss),
+    Missed(MissedRead),
     /// Nothing is known about the record.
     Skipped,
 }
@@ -246,7 +246,7 @@ impl<T> Read<T> {
 
 /// A read without a usable value. The flight that follows does not send it again.
 #[derive(Clone, Default)]
-pub(crate) struct Miss {
+pub(crate) struct MissedRead {
     /// The part of the backend's budget that the read has used.
     pub(super) spent: Duration,
     /// If the backend has not answered in time, a channel that closes when the read ends.

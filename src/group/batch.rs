@@ -24,7 +24,7 @@ const WINDOW: usize = 512;
 
 /// The place of an id in the window while its value is stored. It is free when the last clone is dropped.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Place {
+pub(super) struct BatchPlace {
     window: Arc<OnceLock<OwnedSemaphorePermit>>,
     /// `None` if its query needs no permit.
     query: Option<QueryStart>,
@@ -34,7 +34,7 @@ pub(super) struct Place {
 #[derive(Clone, Debug, Default)]
 pub(super) struct QueryStart(Arc<OnceLock<Instant>>);
 
-impl Place {
+impl BatchPlace {
     /// Returns since when its query works, if that had to queue. It is now while the query still waits.
     pub(super) fn query_start(&self) -> Option<Instant> {
         Some(self.query.as_ref()?.0.get().copied().unwrap_or_else(Instant::now))
@@ -62,15 +62,15 @@ pub(super) enum NotLoaded {
 ///
 /// A query starts when no id is undecided, and then contains every id that this caller has to load.
 #[derive(Debug)]
-pub(crate) struct Ticket {
+pub(crate) struct BatchTicket {
     undecided: Arc<watch::Sender<usize>>,
     is_undecided: bool,
     /// Its place in the window, until the store has answered for the first time.
     reading: Option<OwnedSemaphorePermit>,
-    pub(super) place: Place,
+    pub(super) place: BatchPlace,
 }
 
-impl Ticket {
+impl BatchTicket {
     pub(super) fn set_undecided(&mut self, is_undecided: bool) {
         self.reading.take_if(|_| !is_undecided);
         if self.is_undecided != is_undecided {
@@ -80,7 +80,7 @@ impl Ticket {
     }
 }
 
-impl Drop for Ticket {
+impl Drop for BatchTicket {
     fn drop(&mut self) {
         self.set_undecided(false);
     }
@@ -91,7 +91,7 @@ struct Request<K, T> {
     id: K,
     reply: oneshot::Sender<Result<T, NotLoaded>>,
     led: LedKeys,
-    place: Place,
+    place: BatchPlace,
 }
 
 /// Sends ids to the task that loads them.
@@ -105,7 +105,7 @@ impl<K, T> Clone for Loader<K, T> {
 
 impl<K, T> Loader<K, T> {
     /// Requests `id` immediately. The returned future waits for the query.
-    pub(super) fn load(&self, id: K, place: Place) -> impl Future<Output = Result<T, NotLoaded>> + Send + use<K, T>
+    pub(super) fn load(&self, id: K, place: BatchPlace) -> impl Future<Output = Result<T, NotLoaded>> + Send + use<K, T>
     where
         T: Send,
     {
@@ -146,19 +146,19 @@ impl<E: Send + 'static> Query<E> {
     }
 
     /// Returns the ticket of an id that is undecided until its flight reports otherwise.
-    pub(super) fn ticket(&self) -> Ticket {
-        let mut ticket = Ticket {
+    pub(super) fn ticket(&self) -> BatchTicket {
+        let mut ticket = BatchTicket {
             undecided: Arc::clone(&self.undecided),
             is_undecided: false,
             reading: None,
-            place: Place { query: self.start.clone(), ..Place::default() },
+            place: BatchPlace { query: self.start.clone(), ..BatchPlace::default() },
         };
         ticket.set_undecided(true);
         ticket
     }
 
     /// Like [`ticket`](Self::ticket), as soon as the window has room for another id. Each id leaves it within the budget of the store.
-    pub(super) async fn next_ticket(&self) -> Ticket {
+    pub(super) async fn next_ticket(&self) -> BatchTicket {
         let reading = Arc::clone(&self.window).acquire_owned().await.ok();
         let mut ticket = self.ticket();
         ticket.reading = reading;

@@ -30,26 +30,26 @@ impl Budget {
         }
     }
 
-    /// Returns a permit for nothing, which can grow.
-    pub(crate) fn hold(self: &Arc<Self>) -> Permit {
-        Permit { budget: Arc::clone(self), amount: 0 }
+    /// Returns an empty reservation, which can grow.
+    pub(crate) fn reserve_nothing(self: &Arc<Self>) -> Reservation {
+        Reservation { budget: Arc::clone(self), amount: 0 }
     }
 
-    /// Returns a permit for one unit, or `None` if the total would exceed `limit`.
-    pub(crate) fn take(self: &Arc<Self>, limit: usize) -> Option<Permit> {
-        let mut permit = self.hold();
-        permit.grow(1, limit).then_some(permit)
+    /// Returns a reservation for one unit, or `None` if the total would exceed `limit`.
+    pub(crate) fn take(self: &Arc<Self>, limit: usize) -> Option<Reservation> {
+        let mut reservation = self.reserve_nothing();
+        reservation.grow(1, limit).then_some(reservation)
     }
 }
 
 /// The right to use a part of a [`Budget`]. Dropping it returns that part.
 #[derive(Debug)]
-pub(crate) struct Permit {
+pub(crate) struct Reservation {
     budget: Arc<Budget>,
     amount: usize,
 }
 
-impl Permit {
+impl Reservation {
     /// Adds `more` units. Returns `false` without a change if the total would exceed `limit`.
     pub(crate) fn grow(&mut self, more: usize, limit: usize) -> bool {
         let sum = |used: usize| used.checked_add(more).filter(|sum| *sum <= limit);
@@ -63,8 +63,8 @@ impl Permit {
     }
 }
 
-impl Permit {
-    /// Changes the permit to `amount` units. Returns `false` without a change if the total would exceed `limit`.
+impl Reservation {
+    /// Changes the reservation to `amount` units. Returns `false` without a change if the total would exceed `limit`.
     pub(crate) fn resize(&mut self, amount: usize, limit: usize) -> bool {
         self.shrink(amount);
         amount == self.amount || self.grow(amount - self.amount, limit)
@@ -80,7 +80,7 @@ impl Permit {
     }
 }
 
-impl Drop for Permit {
+impl Drop for Reservation {
     fn drop(&mut self) {
         self.shrink(0);
     }
@@ -92,11 +92,11 @@ mod tests {
 
     use super::*;
 
-    /// Fails if a dropped permit is not returned completely.
+    /// Fails if a dropped reservation is not returned completely.
     #[test]
-    fn permit_counts_until_it_is_dropped() {
+    fn reservation_counts_until_it_is_dropped() {
         let budget = Arc::new(Budget::default());
-        let mut grows = budget.hold();
+        let mut grows = budget.reserve_nothing();
         assert!(grows.grow(3, 10) && grows.grow(4, 10));
         let one = budget.take(10).unwrap();
         assert_eq!(budget.used(), 8);
@@ -110,7 +110,7 @@ mod tests {
     #[test]
     fn refused_request_does_not_count() {
         let budget = Arc::new(Budget::default());
-        let mut grows = budget.hold();
+        let mut grows = budget.reserve_nothing();
         assert!(grows.grow(3, 4));
         assert!(!grows.grow(2, 4) && !grows.grow(usize::MAX, usize::MAX));
         assert!(grows.grow(1, 4));

@@ -22,7 +22,7 @@ use tokio::{
 };
 
 use super::{
-    answer::{Hit, Miss, Read},
+    answer::{Hit, MissedRead, Read},
     engine::{
         nesting::is_led_here, retries::RetryQueue, state::EngineState, store_client::within_budget, table::Table,
     },
@@ -168,7 +168,7 @@ impl<T: Clone + Send + Sync + 'static> HitReader<T> {
                 read.await;
                 drop(running);
             });
-            return Read::Missed(Miss { spent: self.backend.budget(), late_read: Some(late_read) });
+            return Read::Missed(MissedRead { spent: self.backend.budget(), late_read: Some(late_read) });
         };
         // The backend has forgotten the record since `expects_hit`, and has sent nothing.
         let Some(reply) = reply else { return Read::Skipped };
@@ -183,7 +183,7 @@ impl<T: Clone + Send + Sync + 'static> HitReader<T> {
                 // A read that outlasted the budget and was not late has waited for a busy runtime, which is not the backend's fault.
                 let budget = self.backend.budget();
                 let spent = Some(sent.elapsed()).filter(|spent| *spent < budget).unwrap_or(budget / 2);
-                Read::Missed(Miss { spent, late_read: None })
+                Read::Missed(MissedRead { spent, late_read: None })
             }
         }
     }
@@ -200,7 +200,7 @@ impl<T: Clone + Send + Sync + 'static> HitReader<T> {
             Read::Missed(miss) => Some(Read::Missed(miss)),
             Read::Skipped => Some(Read::Skipped),
         };
-        decoded.unwrap_or_else(|| Read::Missed(Miss::default()))
+        decoded.unwrap_or_else(|| Read::Missed(MissedRead::default()))
     }
 
     /// Moves the read of the first caller into a task, which then reads for the waiting callers.

@@ -59,7 +59,7 @@ mod unshared;
 pub(crate) use self::engine::{purges::purge, retries::is_retried};
 pub(crate) use self::{
     answer::{Announce, Announcement, Answer, Hit, Read, Served, Start, StoredValue, Work, WorkResult},
-    budget::{Budget, Permit},
+    budget::{Budget, Reservation},
     engine::{
         Engine,
         limiter::Limiter,

@@ -40,7 +40,7 @@ pub(crate) struct Options {
     /// The waiting callers of this process receive the first error.
     pub(crate) shares_errors: bool,
     /// The work runs within its caller as long as that waits for it.
-    pub(crate) hosts_work: bool,
+    pub(crate) polls_own_work: bool,
     /// The caller can read the stream that another replica offers.
     pub(crate) takes_offers: bool,
     /// The flights on other replicas whose work makes this call.
@@ -65,7 +65,7 @@ impl Default for Options {
             strict: false,
             is_job: false,
             shares_errors: false,
-            hosts_work: false,
+            polls_own_work: false,
             takes_offers: false,
             ancestors: Ancestors::default(),
             limit: None,

@@ -17,7 +17,7 @@ use tokio::{sync::oneshot, task::JoinSet, time::Instant};
 
 use super::{
     answer::{Answer, Hit, Read, Shared, SharedError, Source, Start, Uncoordinated, Work, WorkResult},
-    batch::{NotLoaded, Query, QueryStart, Ticket, resume},
+    batch::{BatchTicket, NotLoaded, Query, QueryStart, resume},
     config::Config,
     engine::{Engine, nesting::LedKeys, permitted::with_permit},
     key::GroupKey,
@@ -65,7 +65,7 @@ enum CallKind<E> {
     Strict,
     /// `is_late` tells whether an error only means that the work did not run.
     Batch {
-        ticket: Ticket,
+        ticket: BatchTicket,
         is_late: fn(&E) -> bool,
     },
     SharingErrors {

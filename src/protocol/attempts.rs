@@ -214,7 +214,7 @@ impl Entry {
                 Ending::Withdrawn if !is_rerun => None,
                 Ending::Withdrawn | Ending::Unknown => Some(Phase::Unknown),
             };
-            self.settle(now, phase.map(|phase| Marker { request: attempt.request, is_rerun, phase }), retention);
+            self.conclude(now, phase.map(|phase| Marker { request: attempt.request, is_rerun, phase }), retention);
         }
         state
     }
@@ -224,12 +224,12 @@ impl Entry {
         if let Reply::Unknown(_) = state {
             let marker = self.marker.take().zip(response.cloned());
             let marker = marker.map(|(marker, response)| Marker { phase: Phase::Completed(response), ..marker });
-            self.settle(now, marker, retention);
+            self.conclude(now, marker, retention);
         }
         state
     }
 
-    fn settle(&mut self, now: Instant, marker: Option<Marker>, retention: Duration) {
+    fn conclude(&mut self, now: Instant, marker: Option<Marker>, retention: Duration) {
         self.expires = Some(now.after(if marker.is_some() { retention } else { WITHDRAWN_TTL }));
         self.marker = marker;
     }

@@ -22,7 +22,7 @@ use super::{
 use crate::{
     backend::{
         Backoff,
-        kept_lease::{KeptLease, Lease},
+        kept_lease::{KeptLease, WatchedLease},
     },
     sync::lock,
 };
@@ -52,7 +52,7 @@ pub(super) struct Watchdog {
     endpoint: Endpoint,
     leases: Arc<Leases>,
     /// `None` while no task runs.
-    kept: Mutex<Option<Vec<Weak<Lease>>>>,
+    kept: Mutex<Option<Vec<Weak<WatchedLease>>>>,
 }
 
 impl Watchdog {
@@ -77,7 +77,7 @@ impl Watchdog {
     }
 
     /// Returns the leases that are overdue, and whether there are any leases.
-    fn overdue(&self) -> (Vec<Arc<Lease>>, bool) {
+    fn overdue(&self) -> (Vec<Arc<WatchedLease>>, bool) {
         // Taken out, so that new flights do not wait for the search.
         let mut all = self.kept().as_mut().map(std::mem::take).unwrap_or_default();
         let has_any = !all.is_empty();
@@ -90,7 +90,7 @@ impl Watchdog {
     }
 
     /// Returns the connection if the leases were renewed on it. Their flights find out by themselves if one was lost.
-    async fn renew(&self, connection: Option<Commands>, overdue: Vec<Arc<Lease>>) -> Option<Commands> {
+    async fn renew(&self, connection: Option<Commands>, overdue: Vec<Arc<WatchedLease>>) -> Option<Commands> {
         let (mut connection, link) = match connection {
             Some(commands) => commands,
             None => self.endpoint.connect_again().await?,
@@ -98,7 +98,8 @@ impl Watchdog {
 
         let sent = Instant::now();
         let lengths: Vec<_> = overdue.iter().map(|lease| lease.length()).collect();
-        let renewal = |(lease, length): (&Arc<Lease>, &Duration)| self.leases.renewal(&lease.key, lease.owner, *length);
+        let renewal =
+            |(lease, length): (&Arc<WatchedLease>, &Duration)| self.leases.renewal(&lease.key, lease.owner, *length);
         let mut pipeline = redis::pipe();
         for command in self.leases.renew_commands(&overdue.iter().zip(&lengths).map(renewal).collect::<Vec<_>>()) {
             pipeline.add_command(command);
@@ -114,7 +115,7 @@ impl Watchdog {
         Some((connection, link))
     }
 
-    fn kept(&self) -> MutexGuard<'_, Option<Vec<Weak<Lease>>>> {
+    fn kept(&self) -> MutexGuard<'_, Option<Vec<Weak<WatchedLease>>>> {
         lock(&self.kept)
     }
 }

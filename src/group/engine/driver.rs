@@ -17,12 +17,12 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 use super::{
     admission::Admission,
     execution::{Ended, Execution, Running, WorkHistory},
-    holder::Holding,
-    hosted::Hosted,
+    in_caller::InCaller,
     limiter::ExecutionPermit,
-    local_flight::{HostReply, LocalFlight, State, Waiter},
+    local_flight::{FlightState, LocalFlight, PollerSender, Waiter},
     nesting::LedKeys,
     outage::{Copies, FlightCopies},
+    permit_slot::PermitGuard,
     purges::Purges,
     store_client::{EXTENSION, StoreClient, StoreFuture, StoreReply},
     table::Table,
@@ -33,8 +33,8 @@ use crate::{
         answer::{
             Announcement, Answer, EarlierPurges, Panic, Source, Start, StoredValue, Uncoordinated, Work, WorkResult,
         },
-        batch::Place,
-        budget::Permit,
+        batch::BatchPlace,
+        budget::Reservation,
     },
     monitor::{CallerSpan, LeaseEvent, RequestOutcome, lease},
     protocol::{
@@ -62,7 +62,7 @@ pub(super) struct Driver<T: Clone + Send + Sync + 'static> {
     /// Callers wait for the store until then in any case.
     extended_to: Option<Instant>,
     /// Held until the result of an id in a batch is stored.
-    place: Option<Place>,
+    place: Option<BatchPlace>,
     /// The work that runs.
     executions: Vec<Execution<T>>,
     results: Results<T>,
@@ -73,9 +73,9 @@ pub(super) struct Driver<T: Clone + Send + Sync + 'static> {
     /// The input of the work that runs after the last answer of the store.
     previous: Option<Previous<T>>,
     /// Held while the work runs without a waiting caller.
-    detached: Option<Permit>,
+    detached: Option<Reservation>,
     /// Held by an early refresh until its work starts.
-    reserved: Option<Permit>,
+    reserved: Option<Reservation>,
     /// The limit for `detached`, from the caller whose work runs.
     max_detached: usize,
     /// Exists while work waits for a permit, or for a look at the cache for outages.
@@ -177,7 +177,7 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
     }
 
     /// Runs an early refresh in a task. `permit` counts it among the refreshing flights.
-    pub(super) fn start_refresh(mut self, permit: Permit) {
+    pub(super) fn start_refresh(mut self, permit: Reservation) {
         self.reserved = Some(permit);
         tokio::spawn(self);
     }
@@ -221,7 +221,7 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
 
     /// Passes the result of an execution to the flight.
     fn work_ended(&mut self, mut execution: Execution<T>, result: Result<WorkResult<T>, Option<Panic>>) {
-        if let Some(start) = self.place.as_ref().and_then(Place::query_start) {
+        if let Some(start) = self.place.as_ref().and_then(BatchPlace::query_start) {
             execution.started = execution.started.max(start);
         }
         let refreshes = execution.refreshes;
@@ -267,7 +267,8 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
         let (is_overdue, others_wait) = {
             let mut state = self.flight.state();
             // The time that the query of a batch spends in the queue is not work.
-            let worked = self.place.as_ref().and_then(Place::query_start).map(|start| instant.duration_since(start));
+            let worked =
+                self.place.as_ref().and_then(BatchPlace::query_start).map(|start| instant.duration_since(start));
             if let Some(worked) = worked.filter(|worked| *worked < self.store.timing.max_work) {
                 state.flight.set_timing(now.before(worked), self.store.timing);
             }
@@ -280,9 +281,9 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
         self.hosted().for_each(|hosted| hosted.look(instant, others_wait));
     }
 
-    fn hosted(&mut self) -> impl Iterator<Item = &mut Hosted<T>> {
+    fn hosted(&mut self) -> impl Iterator<Item = &mut InCaller<T>> {
         self.executions.iter_mut().filter_map(|execution| match &mut execution.task {
-            Running::Hosted(hosted) => Some(hosted),
+            Running::InCaller(hosted) => Some(hosted),
             Running::Task(_) | Running::Ended(_) => None,
         })
     }
@@ -324,7 +325,7 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
 
         match (&mut self.outage, &reply) {
             (Some(outage), StoreReply::Completed(_, None)) => outage.not_stored(self.results.ended.as_ref()),
-            (Some(outage), StoreReply::Completed(..) | StoreReply::Unstorable(_)) => outage.settled(),
+            (Some(outage), StoreReply::Completed(..) | StoreReply::Unstorable(_)) => outage.store_answered(),
             _ => {}
         }
 
@@ -475,7 +476,7 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
     /// Adds the action for a command, with the callers that it concerns. There is none for work that has to wait.
     fn add_action(
         &mut self,
-        state: &mut State<T>,
+        state: &mut FlightState<T>,
         now: impl FnOnce() -> time::Instant<Local>,
         output: Output,
         actions: &mut Vec<Action<T>>,
@@ -511,7 +512,7 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
 
     fn start_or_queue(
         &mut self,
-        state: &mut State<T>,
+        state: &mut FlightState<T>,
         now: time::Instant<Local>,
         caller: CallerId,
     ) -> Option<Action<T>> {
@@ -546,7 +547,7 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
         self.place = waiter.ticket.as_ref().map(|ticket| ticket.place.clone());
         // The caller of a refresh has its answer already.
         let refreshes = self.previous.as_ref().is_some_and(|old| old.is_served);
-        let host = (waiter.hosts_work && !refreshes).then(|| waiter.answer.for_host());
+        let host = (waiter.polls_own_work && !refreshes).then(|| waiter.answer.for_poller());
         state.flight.set_timing(now, self.store.timing);
         Some(Action::Work(ChosenWork { caller, work, led, span, lease, is_job, host, permit }))
     }
@@ -555,7 +556,7 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
     fn poll_queue(
         &mut self,
         cx: &mut Context<'_>,
-        state: &mut State<T>,
+        state: &mut FlightState<T>,
         now: time::Instant<Local>,
         actions: &mut Vec<Action<T>>,
     ) -> bool {
@@ -674,18 +675,18 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
         let is_brief = self.history.as_ref().is_some_and(|history| history.is_brief());
         let is_brief = is_brief && !self.has_waited && led.is_empty() && !refreshes;
         let started = Instant::now();
-        let holding = permit.map(|permit| (Holding::new(permit, &mut led.holder), self.store.timing.max_work));
-        let work = || match holding {
-            Some((holding, max_work)) => Box::pin(holding.run(max_work, work(start))),
+        let guard = permit.map(|permit| (PermitGuard::new(permit, &mut led.slot), self.store.timing.max_work));
+        let work = || match guard {
+            Some((guard, max_work)) => Box::pin(guard.run(max_work, work(start))),
             None => work(start),
         };
         let work = trace.carry(led.start(&*self.table, &self.flight.key, self.flight.waits(), work));
 
         let task = match host {
             Some(caller) => {
-                let (hosted, host) = Hosted::new(work, started);
+                let (hosted, host) = InCaller::new(work, started);
                 caller.send(host);
-                Running::Hosted(hosted)
+                Running::InCaller(hosted)
             }
             None => Running::start(work, &self.flight, is_brief.then_some(waker)),
         };
@@ -763,7 +764,8 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
     }
 
     fn answer(&mut self, caller: CallerId, waiter: Waiter<T>, answer: CallerAnswer, announced: Option<&Announcement>) {
-        let Waiter { work, answer: sender, permit, ticket, span, mut earlier_purges, rejoins, .. } = waiter;
+        let Waiter { work, answer: sender, reservation: permit, ticket, span, mut earlier_purges, rejoins, .. } =
+            waiter;
         // A begin that was already sent when such a caller joined has confirmed it, without telling it about the purges.
         if let (true, EarlierPurges::AtLeast(known), Some(first)) = (rejoins, &mut earlier_purges, self.first_purges) {
             *known = first.max(*known);
@@ -844,7 +846,7 @@ struct ChosenWork<T> {
     span: CallerSpan,
     lease: Option<Result<Fence, Uncoordinated>>,
     is_job: bool,
-    host: Option<HostReply<T>>,
+    host: Option<PollerSender<T>>,
     permit: Option<ExecutionPermit>,
 }
 

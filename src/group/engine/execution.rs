@@ -20,7 +20,7 @@ use tokio::{
 };
 
 use super::{
-    hosted::Hosted,
+    in_caller::InCaller,
     local_flight::{LocalFlight, Waiter},
 };
 use crate::{
@@ -98,12 +98,12 @@ impl<T: Send + 'static> Execution<T> {
                     () = waiter.answer.closed() => {}
                 }
             }
-            let permit = detached.take(max_detached);
+            let reservation = detached.take(max_detached);
             tokio::select! {
                 biased;
                 () = self.announces.notified() => {}
                 _ = &mut self.task => {}
-                () = sleep(permit.as_ref().map_or(Duration::ZERO, |_| ABANDONED)) => self.task.abort(),
+                () = sleep(reservation.as_ref().map_or(Duration::ZERO, |_| ABANDONED)) => self.task.abort(),
             }
         });
     }
@@ -183,7 +183,7 @@ impl WorkHistory {
 /// Work that runs, or that has ended on the spot.
 pub(super) enum Running<T> {
     Task(JoinHandle<WorkResult<T>>),
-    Hosted(Hosted<T>),
+    InCaller(InCaller<T>),
     Ended(Option<Result<WorkResult<T>, Panic>>),
 }
 
@@ -221,7 +221,7 @@ impl<T> Running<T> {
     pub(super) fn abort(&self) {
         match self {
             Self::Task(task) => task.abort(),
-            Self::Hosted(hosted) => hosted.abort(),
+            Self::InCaller(work) => work.abort(),
             Self::Ended(_) => {}
         }
     }
@@ -236,7 +236,7 @@ impl<T> Future for Running<T> {
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         Poll::Ready(match self.get_mut() {
             Self::Task(task) => ready!(Pin::new(task).poll(cx)).map_err(|error| error.try_into_panic().ok()),
-            Self::Hosted(hosted) => ready!(hosted.poll(cx)),
+            Self::InCaller(work) => ready!(work.poll(cx)),
             Self::Ended(result) => result.take().expect("work is not polled after its end").map_err(Some),
         })
     }

@@ -33,12 +33,12 @@ use crate::{
 const START: Duration = Duration::from_secs(3600);
 
 /// One limit in this process. Its task ends when the last layer, waiter and permit are gone.
-pub(crate) struct Limiter(Arc<Shared>);
+pub(crate) struct Limiter(Arc<Core>);
 
 // The public `Limits` holds one, and must stay unwind safe. All that changes is behind a lock, under which no code of the user runs.
 impl RefUnwindSafe for Limiter {}
 
-struct Shared {
+struct Core {
     key: Key,
     /// `None` if the backend has no permits, and the limit applies to each process.
     store: Option<Arc<dyn PermitStore>>,
@@ -81,7 +81,7 @@ impl Limiter {
         let monitor = Arc::new(LimitMonitor::new(name));
         #[cfg(feature = "admin")]
         backend.process_state().process.add_limit(&monitor);
-        Arc::new(Self(Arc::new(Shared {
+        Arc::new(Self(Arc::new(Core {
             key: Key::builder("limit").part(name).finish(),
             store,
             origin: Instant::now(),
@@ -153,7 +153,7 @@ impl fmt::Debug for Limiter {
     }
 }
 
-impl Shared {
+impl Core {
     fn state(&self) -> MutexGuard<'_, State> {
         lock(&self.state)
     }
@@ -199,37 +199,37 @@ impl Shared {
 }
 
 /// The task of a limiter.
-struct Reporter(Arc<Shared>);
+struct Reporter(Arc<Core>);
 
 impl Reporter {
     async fn run(self, store: Arc<dyn PermitStore>) {
-        let shared = &*self.0;
+        let core = &*self.0;
         let store = &*store;
         let mut port = store.port();
         let number = port.address.port;
         let mut request: Option<Pin<Box<dyn Future<Output = Option<Reply>> + Send + '_>>> = None;
         loop {
             let (report, due, is_closed) =
-                shared.change(|state, now| (state.share.poll_report(now), state.share.poll_timeout(), state.is_closed));
+                core.change(|state, now| (state.share.poll_report(now), state.share.poll_timeout(), state.is_closed));
             if let Some(report) = report {
-                request = Some(Box::pin(async move { store.report(&shared.key, number, &report).await.ok() }));
+                request = Some(Box::pin(async move { store.report(&core.key, number, &report).await.ok() }));
             } else if is_closed && request.is_none() {
                 return;
             }
 
-            let due = due.map(|due| shared.origin + due.since(shared.local(shared.origin)));
+            let due = due.map(|due| core.origin + due.since(core.local(core.origin)));
             tokio::select! {
                 biased;
                 reply = or_pending(request.as_mut()) => {
                     request = None;
-                    shared.change(|state, now| state.share.replied(now, reply));
+                    core.change(|state, now| state.share.replied(now, reply));
                 }
                 arrival = port.next() => {
                     if let Arrival::Packet(message) = arrival && let Some(grant) = Grant::decode(&message) {
-                        shared.change(|state, now| state.share.granted(now, grant));
+                        core.change(|state, now| state.share.granted(now, grant));
                     }
                 }
-                () = shared.changed.notified() => {}
+                () = core.changed.notified() => {}
                 () = or_pending(due.map(sleep_until)) => {}
             }
         }

@@ -14,16 +14,16 @@ use tokio::sync::{Notify, oneshot};
 
 use super::{
     admission::Queueing,
-    holder::NestedCall,
-    hosted,
+    in_caller,
     nesting::{LedKeys, Wait, Waits},
+    permit_slot::NestedCall,
 };
 use crate::{
     backend::{KeptLease, PurgeNumber},
     group::{
         answer::{Announce, Announcement, Answer, EarlierPurges, Served, Work},
-        batch::Ticket,
-        budget::Permit,
+        batch::BatchTicket,
+        budget::Reservation,
     },
     key::Key,
     monitor::{CallerSpan, Monitor},
@@ -40,7 +40,7 @@ pub(crate) struct LocalFlight<T> {
     /// That of the layer or group whose caller started the flight.
     pub(crate) monitor: Monitor,
     origin: tokio::time::Instant,
-    state: Mutex<State<T>>,
+    state: Mutex<FlightState<T>>,
     pub(crate) asked_lease: Arc<AskedLease>,
     /// The last answer of the store was a hit. New callers then read by themselves, so that the flight of a hot key ends.
     pub(crate) serves_hits: AtomicBool,
@@ -51,15 +51,15 @@ pub(crate) struct LocalFlight<T> {
 pub(crate) type AskedLease = Mutex<Option<(Attempt, KeptLease)>>;
 
 /// The way to a caller that waits.
-pub(super) struct Reply<T>(oneshot::Sender<Message<T>>);
+pub(super) struct AnswerSender<T>(oneshot::Sender<Message<T>>);
 
 pub(crate) enum Message<T> {
     Answer(Answer<T>),
     /// The caller polls its own work, and waits for the next message.
-    Host(hosted::Host<T>, oneshot::Receiver<Self>),
+    Poller(in_caller::Poller<T>, oneshot::Receiver<Self>),
 }
 
-impl<T> Reply<T> {
+impl<T> AnswerSender<T> {
     pub(super) fn new() -> (Self, oneshot::Receiver<Message<T>>) {
         let (sender, receiver) = oneshot::channel();
         (Self(sender), receiver)
@@ -75,24 +75,24 @@ impl<T> Reply<T> {
         self.0.closed().await;
     }
 
-    /// Takes the way to the caller for [`host`](HostReply::send), and leaves a new one.
-    pub(super) fn for_host(&mut self) -> HostReply<T> {
+    /// Takes the way to the caller for [`poller`](PollerSender::send), and leaves a new one.
+    pub(super) fn for_poller(&mut self) -> PollerSender<T> {
         let (next, receiver) = Self::new();
-        HostReply(mem::replace(self, next), receiver)
+        PollerSender(mem::replace(self, next), receiver)
     }
 }
 
 /// The way to a caller that will poll its own work.
-pub(super) struct HostReply<T>(Reply<T>, oneshot::Receiver<Message<T>>);
+pub(super) struct PollerSender<T>(AnswerSender<T>, oneshot::Receiver<Message<T>>);
 
-impl<T> HostReply<T> {
+impl<T> PollerSender<T> {
     /// If the caller has left, the work moves into a task.
-    pub(super) fn send(self, host: hosted::Host<T>) {
-        drop(self.0.0.send(Message::Host(host, self.1)));
+    pub(super) fn send(self, poller: in_caller::Poller<T>) {
+        drop(self.0.0.send(Message::Poller(poller, self.1)));
     }
 }
 
-pub(crate) struct State<T> {
+pub(crate) struct FlightState<T> {
     pub(crate) flight: Flight,
     pub(crate) waiters: Callers<Waiter<T>>,
     last_caller: CallerId,
@@ -109,10 +109,10 @@ pub(crate) struct State<T> {
 pub(crate) struct Waiter<T> {
     /// The caller's own work, until it starts.
     pub(crate) work: Option<Work<T>>,
-    pub(super) answer: Reply<T>,
+    pub(super) answer: AnswerSender<T>,
     /// Counts the caller against `max_waiters`.
-    pub(crate) permit: Option<Permit>,
-    pub(crate) ticket: Option<Ticket>,
+    pub(crate) reservation: Option<Reservation>,
+    pub(crate) ticket: Option<BatchTicket>,
     /// Its work may refresh a value that expires soon.
     pub(crate) refreshes_early: bool,
     /// The keys for which the caller itself runs work.
@@ -127,7 +127,7 @@ pub(crate) struct Waiter<T> {
     pub(crate) rejoins: bool,
     /// Its work is that of [`run_strict`](crate::Group::run_strict).
     pub(crate) is_job: bool,
-    pub(crate) hosts_work: bool,
+    pub(crate) polls_own_work: bool,
     pub(crate) takes_offers: bool,
     /// Dropping the last clone tells the work that its announcement has reached everybody.
     pub(crate) unserved: Option<Arc<oneshot::Sender<()>>>,
@@ -141,8 +141,8 @@ impl<T> Waiter<T> {
     pub(crate) fn for_refresh(&mut self) -> Self {
         Self {
             work: self.work.take(),
-            answer: Reply::new().0,
-            permit: None,
+            answer: AnswerSender::new().0,
+            reservation: None,
             ticket: None,
             refreshes_early: false,
             led: mem::take(&mut self.led),
@@ -152,7 +152,7 @@ impl<T> Waiter<T> {
             earlier_purges: self.earlier_purges,
             rejoins: false,
             is_job: self.is_job,
-            hosts_work: false,
+            polls_own_work: false,
             takes_offers: false,
             unserved: None,
             queueing: self.queueing.take(),
@@ -164,7 +164,7 @@ impl<T> Waiter<T> {
 impl<T> LocalFlight<T> {
     /// Returns a flight whose first caller has already waited `spent` for the store.
     pub(crate) fn new(key: Key, monitor: Monitor, timing: Timing, spent: Duration) -> Self {
-        let state = State {
+        let state = FlightState {
             flight: Flight::new(timing),
             waiters: Callers::default(),
             last_caller: 0,
@@ -257,12 +257,12 @@ impl<T> LocalFlight<T> {
         })
     }
 
-    pub(crate) fn state(&self) -> MutexGuard<'_, State<T>> {
+    pub(crate) fn state(&self) -> MutexGuard<'_, FlightState<T>> {
         lock(&self.state)
     }
 
     /// Changes the state, passes the input to the flight, and wakes the driver if it has something to do.
-    pub(crate) fn update<R>(&self, change: impl FnOnce(&mut State<T>) -> (R, Option<Input>)) -> R {
+    pub(crate) fn update<R>(&self, change: impl FnOnce(&mut FlightState<T>) -> (R, Option<Input>)) -> R {
         self.update_at(self.now(), change)
     }
 
@@ -270,7 +270,7 @@ impl<T> LocalFlight<T> {
     pub(crate) fn update_at<R>(
         &self,
         now: Instant<Local>,
-        change: impl FnOnce(&mut State<T>) -> (R, Option<Input>),
+        change: impl FnOnce(&mut FlightState<T>) -> (R, Option<Input>),
     ) -> R {
         let mut state = self.state();
         let before = (state.flight.poll_timeout(), state.flight.is_detached());
@@ -289,7 +289,7 @@ impl<T> LocalFlight<T> {
     }
 }
 
-impl<T> State<T> {
+impl<T> FlightState<T> {
     /// Returns the number of callers that joined a running flight.
     pub(crate) fn joined(&self) -> usize {
         self.waiters.joined()
@@ -374,7 +374,7 @@ pub(crate) struct WaiterHandle<T> {
     pub(crate) caller: CallerId,
     messages: oneshot::Receiver<Message<T>>,
     /// The caller polls its own work.
-    work: Option<hosted::Host<T>>,
+    work: Option<in_caller::Poller<T>>,
     /// The caller is itself the work of another flight.
     pub(crate) wait: Option<Wait>,
 }
@@ -405,7 +405,7 @@ impl<T> WaiterHandle<T> {
         loop {
             self.work.take_if(|work| work.poll(cx).is_ready());
             let answer = match ready!(Pin::new(&mut self.messages).poll(cx)) {
-                Ok(Message::Host(work, messages)) => {
+                Ok(Message::Poller(work, messages)) => {
                     (self.work, self.messages) = (Some(work), messages);
                     continue;
                 }

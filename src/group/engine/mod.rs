@@ -3,12 +3,12 @@
 mod admission;
 mod driver;
 mod execution;
-mod holder;
-mod hosted;
+mod in_caller;
 pub(super) mod limiter;
 pub(super) mod local_flight;
 pub(super) mod nesting;
 mod outage;
+mod permit_slot;
 pub(super) mod permitted;
 pub(super) mod purges;
 mod refresh_pauses;
@@ -35,11 +35,11 @@ use self::{
     admission::Queueing,
     driver::Driver,
     execution::WorkHistory,
-    holder::NestedCall,
     limiter::Limiter,
-    local_flight::{LocalFlight, Message, Received, Reply, Waiter, WaiterHandle},
+    local_flight::{AnswerSender, LocalFlight, Message, Received, Waiter, WaiterHandle},
     nesting::{Cycle, LedKeys, is_led_here},
     outage::Copies,
+    permit_slot::NestedCall,
     purges::{Purges, TagsOf, purge},
     retries::RetryQueue,
     state::EngineState,
@@ -47,8 +47,8 @@ use self::{
     table::{Arrival, Table},
 };
 use super::{
-    answer::{Answer, EarlierPurges, Hit, Miss, Read, Shared, Source, StoredValue, Uncoordinated, Work},
-    batch::Ticket,
+    answer::{Answer, EarlierPurges, Hit, MissedRead, Read, Shared, Source, StoredValue, Uncoordinated, Work},
+    batch::BatchTicket,
     hit::HitReader,
     limit::ExecutionLimit,
     options::{DETACHED, Options},
@@ -186,7 +186,7 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         key: Key,
         work: Work<T>,
         options: &Options,
-        ticket: Option<Ticket>,
+        ticket: Option<BatchTicket>,
     ) -> (Answer<T>, Option<WaiterHandle<T>>) {
         let miss = match read {
             Read::Fresh(Hit { value, age, .. }) => return (Answer::Value(value, Source::Hit { age }), None),
@@ -199,7 +199,7 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         };
 
         if let Some(nested) =
-            options.limit.as_ref().and_then(|limiter| NestedCall::new(limiter, LedKeys::current().holder))
+            options.limit.as_ref().and_then(|limiter| NestedCall::new(limiter, LedKeys::current().slot))
         {
             return Box::pin(self.coalesce_nested(Arc::new(nested), miss, key, work, options, ticket)).await;
         }
@@ -218,11 +218,11 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
     async fn coalesce_nested(
         &self,
         nested: Arc<NestedCall>,
-        miss: Option<Miss>,
+        miss: Option<MissedRead>,
         key: Key,
         work: Work<T>,
         options: &Options,
-        ticket: Option<Ticket>,
+        ticket: Option<BatchTicket>,
     ) -> (Answer<T>, Option<WaiterHandle<T>>) {
         let joined = Instant::now();
         let answered = match self.join(key, work, options, ticket, self.arrival(Arc::downgrade(&nested)), miss).await {
@@ -240,8 +240,8 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
     /// Refreshes the value with this fence in the background, if it is in use and no other caller has done that.
     fn refresh_early(&self, key: &Key, fence: Fence, waiter: Waiter<T>) {
         let timing = waiter.timing;
-        if let Some((flight, permit)) = self.table.refresh_early(key, &self.monitor, fence, &mut [(0, waiter)]) {
-            self.driver(flight, self.store_client(key, timing).refreshing(fence), None).start_refresh(permit);
+        if let Some((flight, reservation)) = self.table.refresh_early(key, &self.monitor, fence, &mut [(0, waiter)]) {
+            self.driver(flight, self.store_client(key, timing).refreshing(fence), None).start_refresh(reservation);
         }
     }
 
@@ -287,9 +287,9 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         key: Key,
         work: Work<T>,
         options: &Options,
-        ticket: Option<Ticket>,
+        ticket: Option<BatchTicket>,
         arrival: Arrival,
-        miss: Option<Miss>,
+        miss: Option<MissedRead>,
     ) -> impl Future<Output = (Answer<T>, Option<WaiterHandle<T>>)> + Send + use<T> {
         let joined = self.enter(key, work, options, ticket, arrival, miss);
         let strict = options.strict;
@@ -316,9 +316,9 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         key: Key,
         work: Work<T>,
         options: &Options,
-        ticket: Option<Ticket>,
+        ticket: Option<BatchTicket>,
         arrival: Arrival,
-        miss: Option<Miss>,
+        miss: Option<MissedRead>,
     ) -> Result<WaiterHandle<T>, Answer<T>> {
         if is_led_here(&*self.table, &key) {
             return Err(Answer::Uncoordinated(work, Uncoordinated::Nested));
@@ -354,7 +354,7 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         &self,
         work: Work<T>,
         options: &Options,
-        ticket: Option<Ticket>,
+        ticket: Option<BatchTicket>,
         Arrival { earlier_purges, rejoins, nested }: Arrival,
     ) -> (Waiter<T>, oneshot::Receiver<Message<T>>) {
         let lease = options.lease_ttl;
@@ -369,11 +369,11 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
             shares_failures: options.shares_errors,
         };
 
-        let (answer, receiver) = Reply::new();
+        let (answer, receiver) = AnswerSender::new();
         let waiter = Waiter {
             work: Some(work),
             answer,
-            permit: None,
+            reservation: None,
             // A batch loads all its ids with one query, and the work of a strict caller runs only if it must.
             refreshes_early: ticket.is_none() && !options.strict && options.max_detached > 0,
             ticket,
@@ -384,7 +384,7 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
             earlier_purges,
             rejoins,
             is_job: options.is_job,
-            hosts_work: options.hosts_work,
+            polls_own_work: options.polls_own_work,
             takes_offers: options.takes_offers,
             unserved: None,
             queueing: Queueing::new(options, nested.strong_count() > 0),

@@ -6,7 +6,7 @@ use std::{
     sync::{Arc, Mutex, MutexGuard},
 };
 
-use super::holder::Holder;
+use super::permit_slot::PermitSlot;
 use crate::{key::Key, sync::lock};
 
 tokio::task_local! {
@@ -18,7 +18,7 @@ tokio::task_local! {
 pub(crate) struct LedKeys {
     level: Option<Arc<Level>>,
     /// The permit of the innermost work that has one.
-    pub(super) holder: Option<Arc<Holder>>,
+    pub(super) slot: Option<Arc<PermitSlot>>,
 }
 
 /// A key with the address of its table.
@@ -62,9 +62,9 @@ impl LedKeys {
 
     /// Returns the keys of several ids that one caller requested.
     pub(crate) fn merged(all: impl IntoIterator<Item = Self>) -> Self {
-        let mut holder = None;
+        let mut slot = None;
         let levels = all.into_iter().filter_map(|led| {
-            holder = led.holder;
+            slot = led.slot;
             led.level
         });
         let levels: Vec<_> = levels.collect();
@@ -75,7 +75,7 @@ impl LedKeys {
             Some(levels.iter().flat_map(|level| level.batch.iter().flatten().chain([&level.key])).cloned().collect());
         let waits = Arc::default();
         let _awaited_by = levels.iter().map(|level| Wait::new(&level.waits, &waits)).collect();
-        Self { level: Some(Arc::new(Level { key, batch, outer, waits, _awaited_by })), holder }
+        Self { level: Some(Arc::new(Level { key, batch, outer, waits, _awaited_by })), slot }
     }
 
     /// Notes that this work, if the task runs any, waits for the flight with these waits.
@@ -111,9 +111,9 @@ impl LedKeys {
         start: S,
     ) -> impl Future<Output = F::Output> + use<T, S, F> {
         let key = (address(table), key.clone());
-        let holder = self.holder.clone();
+        let slot = self.slot.clone();
         let level = Level { key, batch: None, outer: self, waits: Arc::clone(waits), _awaited_by: Vec::new() };
-        let led = Self { level: Some(Arc::new(level)), holder };
+        let led = Self { level: Some(Arc::new(level)), slot };
         let work = LED.sync_scope(led.clone(), start);
         led.carry(work)
     }

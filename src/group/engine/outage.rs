@@ -159,7 +159,7 @@ impl<T: Clone + Send + Sync + 'static> FlightCopies<T> {
     }
 
     /// The store has answered about the last result.
-    pub(super) fn settled(&mut self) {
+    pub(super) fn store_answered(&mut self) {
         self.unstored = None;
     }
 

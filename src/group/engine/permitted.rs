@@ -5,9 +5,9 @@ use std::{future::Future, sync::Arc};
 use tokio::time::timeout;
 
 use super::{
-    holder::{Holding, NestedCall},
     limiter::Limiter,
     nesting::LedKeys,
+    permit_slot::{NestedCall, PermitGuard},
 };
 use crate::{
     group::{answer::Uncoordinated, options::Options},
@@ -16,7 +16,7 @@ use crate::{
 
 /// Returns the permit of the work that this task runs, because the rest of it may never end.
 pub(crate) fn release_permit(limiter: &Arc<Limiter>) {
-    LedKeys::current().holder.inspect(|holder| holder.release(limiter));
+    LedKeys::current().slot.inspect(|slot| slot.release(limiter));
 }
 
 /// Runs work outside a flight, with a permit if there is a limit. Returns the reason if the caller is refused instead.
@@ -39,7 +39,7 @@ pub(crate) async fn queue_and_run<F: Future>(
     priority: Priority,
     work: impl FnOnce() -> F,
 ) -> Result<F::Output, Uncoordinated> {
-    let nested = NestedCall::new(limiter, LedKeys::current().holder);
+    let nested = NestedCall::new(limiter, LedKeys::current().slot);
     let priority = if nested.is_some() { Priority::Nested } else { priority };
     let turn = limiter.enqueue(priority, options.arrival(), options.max_waiters);
     nested.iter().for_each(NestedCall::wait);
@@ -54,8 +54,8 @@ pub(crate) async fn queue_and_run<F: Future>(
     let output = match permit {
         Ok(permit) => {
             let mut led = LedKeys::current();
-            let holding = Holding::new(permit, &mut led.holder);
-            Ok(holding.run(options.max_work, led.carry(async { work().await })).await)
+            let guard = PermitGuard::new(permit, &mut led.slot);
+            Ok(guard.run(options.max_work, led.carry(async { work().await })).await)
         }
         Err(reason) => Err(reason),
     };

@@ -16,7 +16,7 @@ use crate::{
         Record, Renewed, Superseded, Uncacheable, Watch, patient_timeout,
     },
     codec::Codec,
-    group::answer::{Miss, StoredValue},
+    group::answer::{MissedRead, StoredValue},
     key::Key,
     monitor::{LeaseEvent, lease},
     protocol::{
@@ -49,7 +49,7 @@ pub(super) struct StoreClient<T> {
     /// What the last check has found out about the followed flight.
     pub(super) leader: Option<LeaderSign>,
     /// The read that the first caller has sent before the flight. The first begin continues from there.
-    pub(super) miss: Option<Miss>,
+    pub(super) miss: Option<MissedRead>,
 }
 
 /// The answer of the store.

@@ -9,8 +9,8 @@ use std::{
 use tokio::sync::oneshot;
 
 use super::{
-    holder::NestedCall,
     local_flight::{LocalFlight, Message, Waiter, WaiterHandle},
+    permit_slot::NestedCall,
     refresh_pauses::RefreshPauses,
 };
 #[cfg(feature = "admin")]
@@ -19,7 +19,7 @@ use crate::{
     backend::Fence,
     group::{
         answer::{EarlierPurges, Work},
-        budget::{Budget, Permit},
+        budget::{Budget, Reservation},
         options::Options,
         recent::Recent,
     },
@@ -127,8 +127,8 @@ impl<T> Table<T> {
         let joined = flight.update_at(arrived, |state| {
             if !is_new {
                 let has_room = state.joined() < options.max_waiters_per_key;
-                waiter.permit = if has_room { self.waiters.take(options.max_waiters) } else { None };
-                if waiter.permit.is_none() {
+                waiter.reservation = if has_room { self.waiters.take(options.max_waiters) } else { None };
+                if waiter.reservation.is_none() {
                     return (Err(waiter), None);
                 }
             }
@@ -156,16 +156,16 @@ impl<T> Table<T> {
         monitor: &Monitor,
         fence: Fence,
         callers: &mut [(CallerId, Waiter<T>)],
-    ) -> Option<(Arc<LocalFlight<T>>, Permit)>
+    ) -> Option<(Arc<LocalFlight<T>>, Reservation)>
     where
         T: 'static,
     {
         let mut able = callers.iter_mut().map(|(_, caller)| caller).filter(|caller| caller.refreshes_early);
         let first = able.next()?;
-        // Requests without a permit do not count. Otherwise they would use up the only attempt.
-        let permit = self.refreshing.take(first.max_detached)?;
+        // Requests without a reservation do not count. Otherwise they would use up the only attempt.
+        let reservation = self.refreshing.take(first.max_detached)?;
         let is_due = self.is_refresh_due(key.digest(), fence, 1 + able.count());
-        is_due.then(|| (LocalFlight::refreshing(key, monitor, first), permit))
+        is_due.then(|| (LocalFlight::refreshing(key, monitor, first), reservation))
     }
 
     /// Counts requests that have received the value with this fence. Returns `true` once per value, when it should be refreshed.

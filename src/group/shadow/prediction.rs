@@ -69,11 +69,11 @@ impl Shadow {
     ) -> Option<Reporter<O>> {
         // A service may be called outside the runtime that polls its future.
         let runtime = Handle::try_current().ok()?;
-        let Some(permit) = self.trials.take(MAX_TRIALS) else {
+        let Some(reservation) = self.trials.take(MAX_TRIALS) else {
             self.monitor.skipped(MAX_TRIALS);
             return None;
         };
-        let (trial, reporter) = Trial::start(request, route, permit);
+        let (trial, reporter) = Trial::start(request, route, reservation);
         // The other limits protect the real work, so a fingerprint takes no permit of `max_executions`.
         let Options { lease_ttl, wait_timeout, max_work, max_detached, .. } = *options;
         let options = Options { lease_ttl, wait_timeout, max_work, max_detached, ..Options::default() };

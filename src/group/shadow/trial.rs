@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use tokio::{sync::SetOnce, time::Instant};
 
 use super::fingerprint::Fingerprint;
-use crate::{backend::Tag, group::budget::Permit, key::Key, monitor::ShadowRoute};
+use crate::{backend::Tag, group::budget::Reservation, key::Key, monitor::ShadowRoute};
 
 /// Returns the key of the fingerprints for `key`. No request has it. As a variant, it is invalidated together with `key`, also by
 /// replicas that know no shadow mode.
@@ -92,7 +92,7 @@ pub(super) struct Trial<O: Observed> {
     pub(super) started: Instant,
     /// `None` if the caller has left, or its work has panicked.
     end: SetOnce<Option<End<O::Output>>>,
-    _permit: Permit,
+    _reservation: Reservation,
 }
 
 pub(super) struct End<T> {
@@ -101,8 +101,9 @@ pub(super) struct End<T> {
 }
 
 impl<O: Observed> Trial<O> {
-    pub(super) fn start(request: O, route: ShadowRoute, permit: Permit) -> (Arc<Self>, Reporter<O>) {
-        let trial = Arc::new(Self { request, route, started: Instant::now(), end: SetOnce::new(), _permit: permit });
+    pub(super) fn start(request: O, route: ShadowRoute, reservation: Reservation) -> (Arc<Self>, Reporter<O>) {
+        let trial =
+            Arc::new(Self { request, route, started: Instant::now(), end: SetOnce::new(), _reservation: reservation });
         (Arc::clone(&trial), Reporter(trial))
     }
 

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use tokio::{runtime::Handle, sync::Semaphore, task::spawn_blocking, time::Instant};
 
 use crate::{
-    group::{Budget, Permit},
+    group::{Budget, Reservation},
     sync::lock,
 };
 
@@ -61,7 +61,7 @@ struct Offsets {
 pub(super) struct Block {
     file: Arc<BlockFile>,
     offset: u64,
-    _permit: Permit,
+    _reservation: Reservation,
 }
 
 impl Default for Disk {
@@ -83,22 +83,22 @@ impl Disk {
     }
 
     /// Returns the right to write one block, unless the disk is full or has just failed.
-    pub(super) fn reserve(&self, limit: usize) -> Option<Permit> {
+    pub(super) fn reserve(&self, limit: usize) -> Option<Reservation> {
         let is_paused = lock(&self.failed_at).is_some_and(|at| at.elapsed() < PAUSE);
-        let mut permit = self.used.hold();
-        (!is_paused && permit.grow(BLOCK, limit)).then_some(permit)
+        let mut reservation = self.used.reserve_nothing();
+        (!is_paused && reservation.grow(BLOCK, limit)).then_some(reservation)
     }
 
     /// Writes blocks, each from pieces that fill it exactly.
     pub(super) async fn write(
         &self,
         directory: Directory,
-        blocks: Vec<(Permit, Vec<Bytes>)>,
+        blocks: Vec<(Reservation, Vec<Bytes>)>,
     ) -> io::Result<Vec<Block>> {
         let files = Arc::clone(&self.files);
         let written = spawn_blocking(move || {
             let file = open(&files, directory)?;
-            blocks.into_iter().map(|(permit, pieces)| Block::write(&file, permit, &pieces)).collect()
+            blocks.into_iter().map(|(reservation, pieces)| Block::write(&file, reservation, &pieces)).collect()
         });
 
         let written = written.await.unwrap_or_else(|error| Err(error.into()));
@@ -123,7 +123,7 @@ fn open(files: &Mutex<HashMap<Directory, Weak<BlockFile>>>, directory: Directory
 }
 
 impl Block {
-    fn write(file: &Arc<BlockFile>, permit: Permit, pieces: &[Bytes]) -> io::Result<Self> {
+    fn write(file: &Arc<BlockFile>, reservation: Reservation, pieces: &[Bytes]) -> io::Result<Self> {
         let offset = {
             let mut offsets = lock(&file.offsets);
             offsets.free.pop().unwrap_or_else(|| {
@@ -131,7 +131,7 @@ impl Block {
                 offsets.end - BLOCK as u64
             })
         };
-        let block = Self { file: Arc::clone(file), offset, _permit: permit };
+        let block = Self { file: Arc::clone(file), offset, _reservation: reservation };
 
         let mut at = offset;
         for piece in pieces {

@@ -17,7 +17,7 @@ use super::{
     spool::{CompleteBody, Hold},
     storage::{Space, Storage},
 };
-use crate::{group::Permit, middleware::config::Config, semantics::grpc::message::MessagePrefix};
+use crate::{group::Reservation, middleware::config::Config, semantics::grpc::message::MessagePrefix};
 
 /// The body of a response from the inner service.
 pub(crate) trait InnerBody: Body<Data = Bytes, Error: Into<BoxError> + Send> + Send + 'static {}
@@ -34,7 +34,7 @@ pub(crate) struct Recording<'a, R: InnerBody> {
     open: Option<(Source<R>, Hold)>,
     /// Counts the recorded bytes until the recording ends. A client that does not read must not use up the budget: afterwards
     /// the body is memory of its response, like one that the inner service returns as a whole.
-    permit: Permit,
+    reservation: Reservation,
     prefix: MessagePrefix,
     /// The time of the first pause.
     paused_at: Option<Instant>,
@@ -60,8 +60,8 @@ pub(crate) fn least_length(body: &impl Body, declared_length: Option<u64>) -> u6
 impl<'a, R: InnerBody> Recording<'a, R> {
     pub(crate) fn new(config: &'a Config, storage: &'a Arc<Storage>, body: R, declared_length: Option<u64>) -> Self {
         let open = Some(Source::new(body, declared_length));
-        let permit = storage.recorded.hold();
-        Self { config, storage, open, permit, prefix: MessagePrefix::default(), paused_at: None }
+        let reservation = storage.recorded.reserve_nothing();
+        Self { config, storage, open, reservation, prefix: MessagePrefix::default(), paused_at: None }
     }
 
     fn open(&mut self) -> &mut (Source<R>, Hold) {
@@ -115,7 +115,7 @@ impl<'a, R: InnerBody> Recording<'a, R> {
 
             let chunk = frame.as_ref().and_then(|frame| frame.as_ref().ok()?.data_ref());
             chunk.iter().for_each(|chunk| self.prefix.push(chunk));
-            let fits = chunk.is_none_or(|chunk| self.permit.grow(chunk.len(), limits.max_buffered));
+            let fits = chunk.is_none_or(|chunk| self.reservation.grow(chunk.len(), limits.max_buffered));
             // Also if it does not fit, because it has left the body.
             source.accept(frame);
             if !fits {

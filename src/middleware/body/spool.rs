@@ -25,7 +25,7 @@ use super::{
     disk::{BLOCK, Block},
     frames::at_least,
 };
-use crate::{group::Permit, sync::lock};
+use crate::{group::Reservation, sync::lock};
 
 /// With this many parts, small chunks are merged. A part takes more memory than a token of a model, and may pin a larger buffer.
 const MANY_PARTS: usize = 256;
@@ -80,7 +80,7 @@ struct State {
     /// The readers that wait for more, by their numbers.
     waiting: BTreeMap<u64, Waker>,
     /// Pays for the parts in memory.
-    memory: Option<Permit>,
+    memory: Option<Reservation>,
 }
 
 #[derive(Debug)]
@@ -330,7 +330,7 @@ impl State {
         self.on_disk = self.on_disk.saturating_sub(read);
 
         let kept = self.kept();
-        self.memory.iter_mut().for_each(|permit| permit.shrink(kept));
+        self.memory.iter_mut().for_each(|reservation| reservation.shrink(kept));
     }
 }
 

@@ -6,7 +6,7 @@ use http_body::Frame;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_64};
 
-use crate::group::Permit;
+use crate::group::Reservation;
 
 /// What a [`Tap`] has seen of a body.
 pub(crate) enum Tapped {
@@ -27,8 +27,8 @@ pub(crate) enum Tapped {
 pub(crate) struct Content {
     pub(crate) data: BytesMut,
     pub(crate) max_length: u64,
-    pub(crate) permit: Permit,
-    /// The limit for the permits of all bodies.
+    pub(crate) reservation: Reservation,
+    /// The limit for the reservations of all bodies.
     pub(crate) max_buffered: usize,
 }
 
@@ -96,7 +96,7 @@ impl Tap {
         self.length += data.len() as u64;
 
         let length = self.length;
-        self.content.take_if(|copy| length > copy.max_length || !copy.permit.grow(data.len(), copy.max_buffered));
+        self.content.take_if(|copy| length > copy.max_length || !copy.reservation.grow(data.len(), copy.max_buffered));
         if let Some(copy) = &mut self.content {
             copy.data.extend_from_slice(data);
         }

@@ -77,7 +77,7 @@ where
     if let Some(scope) = &config.scope {
         work = scope.around(work);
     }
-    let mut options = Options { ancestors, hosts_work: true, takes_offers: true, ..config.options(start) };
+    let mut options = Options { ancestors, polls_own_work: true, takes_offers: true, ..config.options(start) };
     if warm_up.is_some() {
         (work, options) = WarmUpRequest::restrict(work, options);
     }

@@ -246,7 +246,7 @@ mod tests {
             [(4, 10, 0, false), (4, 10, 6, false), (4, 10, 7, true), (9, 4, 0, false), (9, 4, 1, true)]
         {
             let context = context(Memory::new(), Limits::new().max_body(max_body).max_buffered(max_buffered));
-            let mut held = context.storage.recorded.hold();
+            let mut held = context.storage.recorded.reserve_nothing();
             assert!(used == 0 || held.grow(used, max_buffered));
             assert_eq!(context.buffers_are_full(), buffers_are_full, "{max_body}, {max_buffered}, {used}");
         }
@@ -257,7 +257,7 @@ mod tests {
         let memory = Memory::new();
         let [one, other] = [&memory, &memory].map(|memory| context(memory.clone(), Limits::new()));
         let elsewhere = context(memory.replica(), Limits::new());
-        let mut held = one.storage.recorded.hold();
+        let mut held = one.storage.recorded.reserve_nothing();
         assert!(held.grow(7, 7));
         assert_eq!((other.storage.recorded.used(), elsewhere.storage.recorded.used()), (7, 0));
     }

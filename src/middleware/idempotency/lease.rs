@@ -85,7 +85,7 @@ impl fmt::Debug for Keys {
 }
 
 /// Reports an ending when it is dropped, so that no cancellation and no panic leaves a key marked as running.
-pub(super) struct Lease {
+pub(super) struct KeyLease {
     keys: Keys,
     key: Key,
     attempt: Attempt,
@@ -95,7 +95,7 @@ pub(super) struct Lease {
     ending: Option<Ending>,
 }
 
-impl Lease {
+impl KeyLease {
     pub(super) fn new(keys: &Keys, key: &Key, request: [u8; 32]) -> Self {
         let attempt = Attempt { owner: Owner(rand::random()), request };
         Self { keys: keys.clone(), key: key.clone(), attempt, requested: Instant::now(), ending: None }
@@ -161,7 +161,7 @@ impl Lease {
     }
 }
 
-impl Drop for Lease {
+impl Drop for KeyLease {
     fn drop(&mut self) {
         self.report();
     }

@@ -19,7 +19,7 @@ use tokio::{
 use tower::{Service, ServiceExt};
 
 use super::{
-    lease::{Keys, Lease},
+    lease::{KeyLease, Keys},
     problem::Problem,
     record::{decode, encode},
     request::{IDEMPOTENCY_KEY, IdempotencyKey, fingerprint, parse_key},
@@ -124,7 +124,7 @@ struct Admitted<B: Body> {
 
 /// What the store has decided about a request.
 enum Turn {
-    Run { lease: Lease, fence: Fence, is_rerun: bool },
+    Run { lease: KeyLease, fence: Fence, is_rerun: bool },
     Replay(Bytes, RequestOutcome),
     Unknown(Fence),
     Refuse(Problem),
@@ -218,7 +218,7 @@ async fn take_turn(config: &Config, key: &Key, fingerprint: [u8; 32]) -> Turn {
     // Armed before the store is asked, so that the end of the other attempt cannot slip in between.
     let mut watch = config.keys.store.watch(key);
     loop {
-        let mut lease = Lease::new(&config.keys, key, fingerprint);
+        let mut lease = KeyLease::new(&config.keys, key, fingerprint);
         match lease.begin(config.reruns).await {
             Ok(Reply::Owned { fence, is_rerun }) => return Turn::Run { lease, fence, is_rerun },
             Ok(Reply::Completed(record)) if has_waited => return Turn::Replay(record, RequestOutcome::Followed),
@@ -244,7 +244,7 @@ async fn take_turn(config: &Config, key: &Key, fingerprint: [u8; 32]) -> Turn {
 /// Runs the handler, and stores its response. If it fails or panics, dropping the lease reports that the outcome is unknown.
 async fn run<S, B, R>(
     config: Arc<Config>,
-    mut lease: Lease,
+    mut lease: KeyLease,
     mut inner: S,
     request: Request<B>,
 ) -> Result<Response<IdempotentBody<R>>, S::Error>

@@ -31,12 +31,12 @@ struct OuterLayer {
     is_grpc: bool,
     /// The primary key of the flight.
     key: Key,
-    handover: Arc<Handover>,
+    delegation: Arc<Delegation>,
 }
 
 /// The agreement between an outer layer and an inner one.
 #[derive(Debug, Default)]
-struct Handover {
+struct Delegation {
     /// An inner layer has received the request. Several copies of a request can arrive there concurrently.
     requested: SetOnce<()>,
     /// The outer layer has ended its flight.
@@ -45,15 +45,15 @@ struct Handover {
 
 /// The flight of an outer layer. An inner one continues when this is dropped.
 #[derive(Debug)]
-pub(crate) struct OuterFlight(Arc<Handover>);
+pub(crate) struct OuterFlight(Arc<Delegation>);
 
 impl OuterFlight {
     /// Marks a request that leads a flight for `key` and its variants.
     pub(crate) fn start<B>(request: &mut Request<B>, layer: usize, is_grpc: bool, key: &Key) -> Self {
-        let handover = Arc::<Handover>::default();
-        let layer = OuterLayer { layer, is_grpc, key: key.primary().clone(), handover: Arc::clone(&handover) };
+        let delegation = Arc::<Delegation>::default();
+        let layer = OuterLayer { layer, is_grpc, key: key.primary().clone(), delegation: Arc::clone(&delegation) };
         request.extensions_mut().get_or_insert_default::<OuterLayers>().0.push(layer);
-        Self(handover)
+        Self(delegation)
     }
 
     /// Returns the result of the request, or `None` if it has reached an inner layer.
@@ -93,8 +93,8 @@ pub(crate) fn end_outer_flights<B>(
     let others: Vec<OuterLayer> = others;
     (!others.is_empty()).then_some(async move {
         for outer in others {
-            let _ = outer.handover.requested.set(());
-            outer.handover.granted.wait().await;
+            let _ = outer.delegation.requested.set(());
+            outer.delegation.granted.wait().await;
         }
     })
 }

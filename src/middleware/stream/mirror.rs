@@ -21,7 +21,7 @@ use super::{
 };
 use crate::{
     backend::transport::{Address, Arrival, Port, Transport},
-    group::{Budget, Permit},
+    group::{Budget, Reservation},
     key::Key,
     middleware::body::{
         spool::{Hold, Spool, reader::Reader},
@@ -96,7 +96,7 @@ impl Mirrors {
             let mirror = joinable.entry(head.outlet).or_insert_with(|| {
                 let hold = Hold::new(head.length.map_or_else(SizeHint::new, SizeHint::with_exact));
                 let (answered, has_answer) = watch::channel(false);
-                let mut running = self.running.hold();
+                let mut running = self.running.reserve_nothing();
                 running.grow(1, usize::MAX);
                 let entry = Entry {
                     mirrors: Arc::clone(self),
@@ -126,7 +126,7 @@ struct Entry {
     mirrors: Arc<Mirrors>,
     outlet: Address,
     spool: Arc<Spool>,
-    _running: Permit,
+    _running: Reservation,
 }
 
 impl Entry {

@@ -17,7 +17,7 @@ use crate::{
         ErrorKind,
         transport::{Address, Arrival, MAX_INLINE, Port, Transport},
     },
-    group::{Budget, Engine, Permit},
+    group::{Budget, Engine, Reservation},
     key::Key,
     middleware::{
         body::spool::{
@@ -89,7 +89,7 @@ pub(super) struct Sender {
     /// The positions of the parcels that the mirror has not confirmed.
     parcels: VecDeque<u64>,
     /// Pays for the bytes between the two readers.
-    permit: Permit,
+    reservation: Reservation,
     /// The position from which the body was last repeated.
     repeated_from: Option<u64>,
     /// No parcels are sent before this position.
@@ -110,7 +110,7 @@ impl Sender {
                 trailers: Bytes::new(),
                 has_sent_end: false,
                 parcels: VecDeque::new(),
-                permit: shared.in_store.hold(),
+                reservation: shared.in_store.reserve_nothing(),
                 repeated_from: None,
                 inline_until: 0,
                 shared,
@@ -164,7 +164,7 @@ impl Sender {
         let room = payload.saturating_sub(taken).min(credit).min(WINDOW.saturating_sub(self.unconfirmed()));
 
         let available = self.ahead.unread().min(room as u64) as usize;
-        let is_paid = self.permit.resize(self.unconfirmed() + available, MAX_IN_STORE);
+        let is_paid = self.reservation.resize(self.unconfirmed() + available, MAX_IN_STORE);
         if is_paid {
             if taken == 0 { room } else { available }
         } else {

@@ -255,10 +255,10 @@ impl<F: Future<Output: Send> + Send + 'static> Drop for Change<F> {
             && let Ok(runtime) = Runtime::try_current()
         {
             let target = Arc::clone(&self.target);
-            let permit = target.context.abandoned_changes.take(target.context.config.limits.options.max_detached);
-            // Without a permit, the call is dropped here.
-            let call = permit.map(|permit| async move {
-                let _permit = permit;
+            let reservation = target.context.abandoned_changes.take(target.context.config.limits.options.max_detached);
+            // Without a reservation, the call is dropped here.
+            let call = reservation.map(|reservation| async move {
+                let _reservation = reservation;
                 timeout(MAX_ABANDONED, call).await.is_ok()
             });
             runtime.spawn(self.target.context.engine.unfinished.track_future(async move {

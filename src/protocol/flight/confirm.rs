@@ -7,7 +7,7 @@
 use super::{
     super::lease::Reason,
     Attempt, CallerAnswer, CallerId, Flight, Instant, Joins, Output, Uncoordinated,
-    phase::{Caller, Confirmation, Handover, Leading, Lease, Others, Phase, Renewal},
+    phase::{Caller, Confirmation, Leading, Lease, Others, Phase, Renewal, SupersededWork},
 };
 
 impl Flight {
@@ -89,7 +89,7 @@ impl Flight {
         let entitled = confirmed.max(leading.before_start);
 
         if let Ok(Lease { attempt, fence, .. }) = lease {
-            self.handover = Some(Handover { attempt, fence, due: None });
+            self.handover = Some(SupersededWork { attempt, fence, due: None });
             self.outputs.push_back(Output::KeepFollowers { attempt });
         }
         self.leave_table();
@@ -127,14 +127,14 @@ impl Flight {
 
     /// Tells the replicas that wait for superseded work that it has ended with an error that cannot be shared.
     pub(super) fn hand_over_error(&mut self) {
-        let Some(Handover { attempt, .. }) = self.handover.take() else { return };
+        let Some(SupersededWork { attempt, .. }) = self.handover.take() else { return };
         self.outputs.retain(|output| *output != Output::KeepFollowers { attempt });
         self.outputs.push_back(Output::Abort { attempt, reason: Reason::ERROR });
     }
 
     /// Tells the replicas that wait for superseded work that it has ended, with its result or without.
     pub(super) fn end_handover(&mut self, has_result: bool) {
-        let Some(Handover { attempt, fence, .. }) = self.handover.take() else { return };
+        let Some(SupersededWork { attempt, fence, .. }) = self.handover.take() else { return };
         self.outputs.retain(|output| *output != Output::KeepFollowers { attempt });
         self.outputs.push_back(if has_result {
             Output::HandOver { attempt, fence }

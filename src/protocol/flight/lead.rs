@@ -7,7 +7,7 @@ use super::{
     super::lease::{Completed, Fence, Reason, Renewed, Uncacheable},
     Attempt, CallerAnswer, CallerId, Flight, Instant, Joins, Origin, Output, Uncoordinated, WorkOutcome,
     failures::Failures,
-    phase::{Announced, Confirmation, Leading, Lease, Others, Phase, Renewal, Settle, Settling, Unconfirmed},
+    phase::{Announced, Confirmation, Finish, Finishing, Leading, Lease, Others, Phase, Renewal, Unconfirmed},
 };
 
 impl Flight {
@@ -41,7 +41,7 @@ impl Flight {
         if let (Ok(lease), Others::Stale(_)) = (lease, others)
             && runners.iter().any(|runner| self.callers[runner].position > self.confirmed)
         {
-            return self.settle(now, lease, Settle::Abort(Reason::Abandon));
+            return self.finish(now, lease, Finish::Abort(Reason::Abandon));
         }
 
         self.spent = Duration::ZERO;
@@ -171,7 +171,7 @@ impl Flight {
         self.has_failed = true;
         self.count_round(now, started);
         match lease {
-            Ok(lease) => self.settle(now, lease, Settle::Abort(reason)),
+            Ok(lease) => self.finish(now, lease, Finish::Abort(reason)),
             Err(_) => {
                 if self.failures.unshareable.is_some() {
                     self.hand_over_error();
@@ -204,16 +204,16 @@ impl Flight {
         self.answer(self.callers_where(|id, other| id == caller || other.position <= entitled), value);
         // No replica follows, because all callers receive the stale record. It must stay in place.
         if for_waiters && strict.is_empty() && matches!(others, Others::Stale(until) if until > now) {
-            return self.settle(now, lease, Settle::Abort(Reason::Abandon));
+            return self.finish(now, lease, Finish::Abort(Reason::Abandon));
         }
 
         let unconfirmed = (!self.callers.is_empty()).then(|| {
             let callers = core::mem::take(&mut self.callers).into_keys().collect();
             Unconfirmed { callers, runner: caller, until: now.after(self.timing.budget) }
         });
-        self.settle(now, lease, Settle::Complete { fence: lease.fence, for_waiters });
-        if let Phase::Settling(settling) = &mut self.phase {
-            (settling.landing, settling.unconfirmed) = (strict, unconfirmed);
+        self.finish(now, lease, Finish::Complete { fence: lease.fence, for_waiters });
+        if let Phase::Finishing(finishing) = &mut self.phase {
+            (finishing.landing, finishing.unconfirmed) = (strict, unconfirmed);
         }
     }
 
@@ -320,8 +320,8 @@ impl Flight {
                 self.lead_uncoordinated(now, Uncoordinated::WaitTimeout);
             }
             Phase::Following { .. } => self.lead_uncoordinated(now, Uncoordinated::WaitTimeout),
-            // Settling takes no longer than the budget.
-            Phase::Leading(_) | Phase::Settling(_) | Phase::Idle => {}
+            // Finishing takes no longer than the budget.
+            Phase::Leading(_) | Phase::Finishing(_) | Phase::Idle => {}
         }
     }
 
@@ -351,7 +351,7 @@ impl Flight {
         self.outputs.push_back(Output::Cancel);
         // This is no failure.
         match lease {
-            Ok(lease) => self.settle(now, lease, Settle::Abort(Reason::Abandon)),
+            Ok(lease) => self.finish(now, lease, Finish::Abort(Reason::Abandon)),
             Err(_) => self.next(now),
         }
     }
@@ -433,11 +433,11 @@ impl Flight {
 /// Reporting the end of the flight to the store.
 impl Flight {
     /// Ends the lease. The next begin waits for the answer, or the store would answer that this replica still leads.
-    pub(super) fn settle(&mut self, now: Instant, lease: Lease, with: Settle) {
+    pub(super) fn finish(&mut self, now: Instant, lease: Lease, with: Finish) {
         let waits = !self.callers.is_empty();
-        let releases = matches!(with, Settle::Abort(Reason::Uncacheable(_)))
+        let releases = matches!(with, Finish::Abort(Reason::Uncacheable(_)))
             && matches!(self.phase, Phase::Leading(Leading { others: Others::Released, .. }));
-        self.phase = Phase::Settling(Settling {
+        self.phase = Phase::Finishing(Finishing {
             attempt: lease.attempt,
             with,
             // The store may have extended the lease although the answer was lost.
@@ -449,39 +449,39 @@ impl Flight {
             patience: waits.then(|| now.after(self.timing.budget)),
             releases,
         });
-        self.send_settle();
+        self.send_finish();
     }
 
-    pub(super) fn send_settle(&mut self) {
-        let Phase::Settling(Settling { attempt, with, tries, .. }) = &mut self.phase else { return };
+    pub(super) fn send_finish(&mut self) {
+        let Phase::Finishing(Finishing { attempt, with, tries, .. }) = &mut self.phase else { return };
         *tries += 1;
         let attempt = *attempt;
         self.outputs.push_back(match *with {
-            Settle::Complete { fence, for_waiters } => Output::Complete { attempt, fence, for_waiters },
-            Settle::Abort(reason) => Output::Abort { attempt, reason },
+            Finish::Complete { fence, for_waiters } => Output::Complete { attempt, fence, for_waiters },
+            Finish::Abort(reason) => Output::Abort { attempt, reason },
         });
     }
 
     pub(super) fn completed(&mut self, now: Instant, attempt: Attempt, completed: Option<Completed>) {
-        let Phase::Settling(settling) = &mut self.phase else { return };
-        let Settle::Complete { fence, .. } = settling.with else { return };
-        if settling.attempt != attempt {
+        let Phase::Finishing(finishing) = &mut self.phase else { return };
+        let Finish::Complete { fence, .. } = finishing.with else { return };
+        if finishing.attempt != attempt {
             return;
         }
 
         let Some(completed) = completed else {
             self.serve_unconfirmed();
-            return self.settle_again(now);
+            return self.finish_again(now);
         };
 
-        let landing = core::mem::take(&mut settling.landing);
+        let landing = core::mem::take(&mut finishing.landing);
         match completed {
             Completed::Stored => {
                 self.serve_unconfirmed();
                 self.answer(landing, CallerAnswer::Value(Origin::Landed));
             }
             Completed::Superseded => {
-                if let Some(Unconfirmed { mut callers, .. }) = settling.unconfirmed.take() {
+                if let Some(Unconfirmed { mut callers, .. }) = finishing.unconfirmed.take() {
                     callers.extend(self.callers.keys());
                     self.leave_table();
                     self.answer(callers, CallerAnswer::Outdated);
@@ -495,12 +495,12 @@ impl Flight {
     }
 
     pub(super) fn unstorable(&mut self, now: Instant, attempt: Attempt) {
-        let Phase::Settling(settling) = &mut self.phase else { return };
-        if settling.attempt != attempt {
+        let Phase::Finishing(finishing) = &mut self.phase else { return };
+        if finishing.attempt != attempt {
             return;
         }
 
-        let landing = core::mem::take(&mut settling.landing);
+        let landing = core::mem::take(&mut finishing.landing);
         self.serve_unconfirmed();
         self.answer(landing, CallerAnswer::Refused(Uncoordinated::Superseded));
         self.next(now);
@@ -508,32 +508,32 @@ impl Flight {
 
     /// Gives the result to the callers that waited for its completion: it has confirmed them, or the store does not answer.
     pub(super) fn serve_unconfirmed(&mut self) {
-        if let Phase::Settling(settling) = &mut self.phase
-            && let Some(Unconfirmed { callers, runner, .. }) = settling.unconfirmed.take()
+        if let Phase::Finishing(finishing) = &mut self.phase
+            && let Some(Unconfirmed { callers, runner, .. }) = finishing.unconfirmed.take()
         {
             self.answer(callers, CallerAnswer::Value(Origin::Computed(runner)));
         }
     }
 
     pub(super) fn aborted(&mut self, now: Instant, attempt: Attempt, done: bool) {
-        let Phase::Settling(settling) = &self.phase else { return };
-        if settling.attempt != attempt || !matches!(settling.with, Settle::Abort(_)) {
+        let Phase::Finishing(finishing) = &self.phase else { return };
+        if finishing.attempt != attempt || !matches!(finishing.with, Finish::Abort(_)) {
             return;
         }
-        if done { self.next(now) } else { self.settle_again(now) }
+        if done { self.next(now) } else { self.finish_again(now) }
     }
 
     /// Retries with growing delays, as long as the request can succeed.
-    fn settle_again(&mut self, now: Instant) {
-        let Phase::Settling(settling) = &mut self.phase else { return };
+    fn finish_again(&mut self, now: Instant) {
+        let Phase::Finishing(finishing) = &mut self.phase else { return };
         // The budget may be longer than the lease.
         let delay =
-            self.timing.budget.min(self.timing.first_lease) / 4 * 2_u32.saturating_pow(settling.tries.min(8) - 1);
+            self.timing.budget.min(self.timing.first_lease) / 4 * 2_u32.saturating_pow(finishing.tries.min(8) - 1);
         let retry_at = now.after(delay);
-        if retry_at < settling.until {
-            settling.retry_at = Some(retry_at);
+        if retry_at < finishing.until {
+            finishing.retry_at = Some(retry_at);
         } else {
-            let landing = core::mem::take(&mut settling.landing);
+            let landing = core::mem::take(&mut finishing.landing);
             self.answer(landing, CallerAnswer::Refused(Uncoordinated::Unavailable));
             self.next(now);
         }

@@ -1,9 +1,9 @@
 //! One flight of one replica as a pure value: its callers, its requests to the store, and the next command to the driver.
 //!
 //! ```text
-//!              Join            Lead               Worked: value, failure      settled, no caller waits
-//!   Idle ─────────────▶ Beginning ──▶ Leading ──────────────▶ Settling ─────────────────────▶ Idle
-//!                        ▲  │  ▲                                 │ settled, a caller waits
+//!              Join            Lead               Worked: value, failure      finished, no caller waits
+//!   Idle ─────────────▶ Beginning ──▶ Leading ──────────────▶ Finishing ────────────────────▶ Idle
+//!                        ▲  │  ▲                                 │ finished, a caller waits
 //!     lease ended, Retry,│  │  └─────────────────────────────────┘
 //!     landed elsewhere   │  │ Follow               Hit, Stale, Uncacheable; or a notice with the record
 //!                     Following ─────────────────────────────────────────────────────────────▶ Idle
@@ -24,7 +24,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use self::{
     failures::Failures,
-    phase::{Caller, Confirmation, Handover, Leading, Offer, Others, Phase, Renewal, Settling},
+    phase::{Caller, Confirmation, Finishing, Leading, Offer, Others, Phase, Renewal, SupersededWork},
 };
 pub use super::events::{
     Ancestors, Attempt, CallerAnswer, CallerId, Input, Joins, Origin, Output, Timing, UNKNOWN_FLIGHT, Unanswered,
@@ -59,7 +59,7 @@ pub struct Flight {
     followed: Fence,
     /// The fence of a superseded flight for which all callers are confirmed, or [`Fence::NONE`].
     superseded: Fence,
-    handover: Option<Handover>,
+    handover: Option<SupersededWork>,
     offer: Option<Offer>,
     /// The last notice of a result. The record with this fence is for all callers that joined before.
     landed: Option<(Fence, Instant)>,
@@ -142,7 +142,7 @@ impl Flight {
                 };
                 store.into_iter().chain(*detached_until).chain([*overdue_at]).min()
             }
-            Phase::Settling(Settling { retry_at, patience, unconfirmed, .. }) => {
+            Phase::Finishing(Finishing { retry_at, patience, unconfirmed, .. }) => {
                 let waived_at = unconfirmed.as_ref().map(|unconfirmed| unconfirmed.until);
                 retry_at.iter().chain(patience).chain(&waived_at).min().copied()
             }
@@ -162,16 +162,16 @@ impl Flight {
     /// Returns whether the next timeout would give up on an answer of the store.
     pub fn awaits_store(&self) -> bool {
         match &self.phase {
-            Phase::Beginning { .. } | Phase::Settling(Settling { retry_at: None, .. }) => true,
+            Phase::Beginning { .. } | Phase::Finishing(Finishing { retry_at: None, .. }) => true,
             Phase::Leading(leading) => leading.confirmation == Confirmation::Urgent,
-            Phase::Idle | Phase::Following { .. } | Phase::Settling(_) => false,
+            Phase::Idle | Phase::Following { .. } | Phase::Finishing(_) => false,
         }
     }
 
     /// Returns whether the flight wants to keep the lease that the store has granted to this attempt, or may have.
     pub fn needs_lease(&self, attempt: Attempt) -> bool {
         match &self.phase {
-            Phase::Beginning { attempt: current, .. } | Phase::Settling(Settling { attempt: current, .. }) => {
+            Phase::Beginning { attempt: current, .. } | Phase::Finishing(Finishing { attempt: current, .. }) => {
                 *current == attempt
             }
             Phase::Leading(Leading { lease: Ok(lease), .. }) => {
@@ -284,20 +284,20 @@ impl Flight {
                     self.outputs.push_back(Output::KeepFollowers { attempt: handover.attempt });
                 }
             }
-            Phase::Settling(Settling { unconfirmed: Some(unconfirmed), .. }) if unconfirmed.until <= now => {
+            Phase::Finishing(Finishing { unconfirmed: Some(unconfirmed), .. }) if unconfirmed.until <= now => {
                 self.serve_unconfirmed();
             }
-            Phase::Settling(settling) => {
-                if settling.patience.is_some_and(|until| until <= now) {
-                    let landing = core::mem::take(&mut settling.landing);
+            Phase::Finishing(finishing) => {
+                if finishing.patience.is_some_and(|until| until <= now) {
+                    let landing = core::mem::take(&mut finishing.landing);
                     // Otherwise other replicas would wait for a lease that is not used.
-                    self.outputs.push_back(Output::GiveBack { attempt: settling.attempt });
+                    self.outputs.push_back(Output::GiveBack { attempt: finishing.attempt });
                     self.answer(landing, CallerAnswer::Refused(Uncoordinated::Unavailable));
                     self.serve_unconfirmed();
                     self.lead_uncoordinated(now, Uncoordinated::Unavailable);
                 } else {
-                    settling.retry_at = None;
-                    self.send_settle();
+                    finishing.retry_at = None;
+                    self.send_finish();
                 }
             }
         }
@@ -329,7 +329,7 @@ impl Flight {
                 is_urgent = true;
             }
             Phase::Leading(Leading { others: Others::Released, .. })
-            | Phase::Settling(Settling { releases: true, .. }) => {
+            | Phase::Finishing(Finishing { releases: true, .. }) => {
                 return self.release(vec![caller], strict);
             }
             Phase::Leading(Leading { lease: Err(reason), .. }) if strict => {
@@ -350,8 +350,8 @@ impl Flight {
                     leading.overdue_at = now;
                 }
             }
-            Phase::Settling(settling) => {
-                settling.patience.get_or_insert(now.after(self.timing.budget));
+            Phase::Finishing(finishing) => {
+                finishing.patience.get_or_insert(now.after(self.timing.budget));
             }
             Phase::Idle | Phase::Beginning { .. } | Phase::Following { .. } => {}
         }
@@ -371,7 +371,7 @@ impl Flight {
     fn leave(&mut self, now: Instant, caller: CallerId) {
         self.callers.remove(&caller);
         match &mut self.phase {
-            Phase::Settling(Settling { landing, unconfirmed, .. }) => {
+            Phase::Finishing(Finishing { landing, unconfirmed, .. }) => {
                 landing.retain(|other| *other != caller);
                 unconfirmed.iter_mut().for_each(|unconfirmed| unconfirmed.callers.retain(|other| *other != caller));
             }
@@ -405,7 +405,7 @@ impl Flight {
             Phase::Leading(leading) => {
                 leading.detached_until.get_or_insert(now.after(self.timing.detached));
             }
-            Phase::Settling(settling) => settling.patience = None,
+            Phase::Finishing(finishing) => finishing.patience = None,
             Phase::Idle => {}
         }
     }

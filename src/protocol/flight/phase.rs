@@ -39,7 +39,7 @@ pub(super) enum Phase {
         /// The time at which the store is asked if the leader still lives.
         until: Instant,
     },
-    Settling(Settling),
+    Finishing(Finishing),
 }
 
 /// A flight on another replica.
@@ -130,7 +130,7 @@ pub(super) struct Lease {
 
 /// Superseded work whose result other replicas may wait for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Handover {
+pub(super) struct SupersededWork {
     pub(super) attempt: Attempt,
     pub(super) fence: Fence,
     /// When the store is told again that the work runs, or `None` while its answer is pending.
@@ -145,10 +145,11 @@ pub(super) enum Renewal {
     Ended,
 }
 
+/// The work has ended, and the store has not confirmed the end of its lease yet.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Settling {
+pub(super) struct Finishing {
     pub(super) attempt: Attempt,
-    pub(super) with: Settle,
+    pub(super) with: Finish,
     /// The time limit for retries.
     pub(super) until: Instant,
     /// The next retry, or `None` while an answer is pending.
@@ -173,8 +174,9 @@ pub(super) struct Unconfirmed {
     pub(super) until: Instant,
 }
 
+/// The command that ends a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) enum Settle {
+pub(super) enum Finish {
     Complete { fence: Fence, for_waiters: bool },
     Abort(Reason),
 }

@@ -428,7 +428,7 @@ fn flight_follows_its_transition_table() {
         ("join 1 & join 2 strict, follow 1, wait 3000",         "wait 3000",         "[2] Refused(Unavailable); work 1"),
         ("join 1, follow 1, leave 1",                           "wait 4000",         ""),
         ("join 1, follow 1, leave 1",                           "join 2",            "begin 2"),
-        // Settling.
+        // Finishing.
         ("join 1, lead 1, value",                               "join 2",            ""),
         ("join 1, lead 1, value, join 2",                       "stored 1",          "begin 2"),
         ("join 1, lead 1, value, join 2",                       "wait 1000",         "give back 1; work 2"),

@@ -18,7 +18,7 @@ use super::{
     reader::Reader,
 };
 use crate::{
-    group::Permit,
+    group::Reservation,
     monitor::{StreamEvent, stream},
 };
 
@@ -80,8 +80,8 @@ impl Spool {
                 state.is_crowded = true;
                 self.closing.notify_one();
             }
-            let permits = (0..BATCH.min(state.kept() / BLOCK)).map_while(|_| disk.reserve(space.max_disk));
-            (state.start_of(state.on_disk), state.oldest_blocks(permits))
+            let reservations = (0..BATCH.min(state.kept() / BLOCK)).map_while(|_| disk.reserve(space.max_disk));
+            (state.start_of(state.on_disk), state.oldest_blocks(reservations))
         };
         if blocks.is_empty() {
             return false;
@@ -152,8 +152,8 @@ impl State {
     /// Pays for the bytes in memory. Returns `false` if they exceed `limit`, or the budget of all bodies.
     fn pay(&mut self, space: &Space, limit: usize) -> bool {
         let kept = self.kept();
-        let permit = self.memory.get_or_insert_with(|| space.storage.memory.hold());
-        let is_paid = kept <= limit && permit.resize(kept, space.max_memory);
+        let reservation = self.memory.get_or_insert_with(|| space.storage.memory.reserve_nothing());
+        let is_paid = kept <= limit && reservation.resize(kept, space.max_memory);
         is_paid || kept <= FREE
     }
 
@@ -170,8 +170,8 @@ impl State {
         self.leader.take_if(|position| *position < first_kept);
     }
 
-    /// Cuts the oldest bytes in memory into one block for each permit.
-    fn oldest_blocks(&self, permits: impl Iterator<Item = Permit>) -> Vec<(Permit, Vec<Bytes>)> {
+    /// Cuts the oldest bytes in memory into one block for each reservation.
+    fn oldest_blocks(&self, reservations: impl Iterator<Item = Reservation>) -> Vec<(Reservation, Vec<Bytes>)> {
         let mut chunks = self.chunks().cloned();
         let mut rest = Bytes::new();
         let mut block = || {
@@ -179,7 +179,7 @@ impl State {
             let mut missing = BLOCK;
             while missing > 0 {
                 if rest.is_empty() {
-                    rest = chunks.next().expect("there are no more permits than whole blocks");
+                    rest = chunks.next().expect("there are no more reservations than whole blocks");
                 }
                 let piece = rest.split_to(missing.min(rest.len()));
                 missing -= piece.len();
@@ -187,7 +187,7 @@ impl State {
             }
             pieces
         };
-        permits.map(|permit| (permit, block())).collect()
+        reservations.map(|reservation| (reservation, block())).collect()
     }
 
     /// Replaces the bytes from `start` on with their blocks. Some of them may have been trimmed while they were written.

@@ -13,7 +13,7 @@ use http_body_util::BodyExt;
 
 use super::part_index::Representation;
 use crate::{
-    group::{Permit, Source},
+    group::{Reservation, Source},
     key::Key,
     middleware::{
         body::response_body::ResponseBody,
@@ -47,13 +47,13 @@ pub(super) struct Combination {
     /// The headers of all parts, without their lifetimes. Those of newer parts replace those of older ones.
     pub(super) headers: HeaderMap,
     newest: (StoredResponse, Source),
-    permit: Permit,
+    reservation: Reservation,
 }
 
 /// A body that counts against a budget until its client has received it.
 struct CountedBytes {
     bytes: Vec<u8>,
-    _permit: Permit,
+    _reservation: Reservation,
 }
 
 impl AsRef<[u8]> for CountedBytes {
@@ -81,8 +81,8 @@ impl Combination {
             return None;
         }
         let is_combined = chosen.len() > 1 || !missing.bytes.is_empty();
-        let mut permit = context.combined.hold();
-        if is_combined && !permit.grow(usize::try_from(wanted.length()).ok()?, limits.max_buffered) {
+        let mut reservation = context.combined.reserve_nothing();
+        if is_combined && !reservation.grow(usize::try_from(wanted.length()).ok()?, limits.max_buffered) {
             return None;
         }
         let mut found = Vec::new();
@@ -111,7 +111,7 @@ impl Combination {
         for name in [CACHE_CONTROL, EXPIRES].iter().chain(context.config.cache.targeted_headers()) {
             headers.remove(name);
         }
-        Some(Self { wanted, missing, parts, headers, newest: (newest, Source::Hit { age }), permit })
+        Some(Self { wanted, missing, parts, headers, newest: (newest, Source::Hit { age }), reservation })
     }
 
     /// Returns the head of the newest part, as that of a hit.
@@ -158,7 +158,7 @@ impl Combination {
             for (position, data) in &self.parts {
                 bytes.extend_from_slice(&slice(*position, data, start + bytes.len() as u64..end));
             }
-            Bytes::from_owner(CountedBytes { bytes, _permit: self.permit })
+            Bytes::from_owner(CountedBytes { bytes, _reservation: self.reservation })
         };
         inherit(&mut head.headers, &self.headers);
         for name in DESCRIBE_CONTENT.iter().chain([&TRANSFER_ENCODING]) {

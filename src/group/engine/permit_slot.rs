@@ -22,14 +22,14 @@ use super::limiter::{ExecutionPermit, Limiter};
 use crate::{protocol::permits::Priority, sync::lock};
 
 /// The permit of running work, as its nested calls find it.
-pub(super) struct Holder {
+pub(super) struct PermitSlot {
     limiter: Arc<Limiter>,
-    state: Mutex<HolderState>,
+    state: Mutex<SlotState>,
     /// That of the work that has requested this one.
-    outer: Option<Arc<Holder>>,
+    outer: Option<Arc<PermitSlot>>,
 }
 
-struct HolderState {
+struct SlotState {
     permit: Option<ExecutionPermit>,
     /// The number of nested calls that the work waits for.
     waits: usize,
@@ -38,19 +38,19 @@ struct HolderState {
 }
 
 /// Ends the need for a permit when it is dropped.
-pub(super) struct Holding {
-    holder: Arc<Holder>,
+pub(super) struct PermitGuard {
+    slot: Arc<PermitSlot>,
     unfinished_since: Option<Instant>,
 }
 
 /// A nested call, for which the outer work returns its permit as soon as it has to wait.
 pub(crate) struct NestedCall {
-    outer: Arc<Holder>,
+    outer: Arc<PermitSlot>,
     is_waiting: AtomicBool,
 }
 
-impl Holder {
-    fn state(&self) -> MutexGuard<'_, HolderState> {
+impl PermitSlot {
+    fn state(&self) -> MutexGuard<'_, SlotState> {
         lock(&self.state)
     }
 
@@ -76,20 +76,20 @@ impl Holder {
     }
 }
 
-impl HolderState {
+impl SlotState {
     fn needs_permit(&self) -> bool {
         self.waits == 0 && !self.is_over && self.permit.is_none()
     }
 }
 
-impl Holding {
+impl PermitGuard {
     /// Adds a permit to what the work knows about itself.
-    pub(super) fn new(permit: ExecutionPermit, innermost: &mut Option<Arc<Holder>>) -> Self {
+    pub(super) fn new(permit: ExecutionPermit, innermost: &mut Option<Arc<PermitSlot>>) -> Self {
         let limiter = Arc::clone(permit.limiter());
-        let state = Mutex::new(HolderState { permit: Some(permit), waits: 0, is_over: false });
-        let holder = Arc::new(Holder { limiter, state, outer: innermost.take() });
-        *innermost = Some(Arc::clone(&holder));
-        Self { holder, unfinished_since: None }
+        let state = Mutex::new(SlotState { permit: Some(permit), waits: 0, is_over: false });
+        let slot = Arc::new(PermitSlot { limiter, state, outer: innermost.take() });
+        *innermost = Some(Arc::clone(&slot));
+        Self { slot, unfinished_since: None }
     }
 
     /// Runs the work. After `max_work` it counts as hanging, and others may use its permit.
@@ -100,7 +100,7 @@ impl Holding {
         let output = timeout(max_work, &mut work).await;
         self.unfinished_since = None;
         if let Ok(output) = output {
-            self.holder.limiter.note_work(started.elapsed());
+            self.slot.limiter.note_work(started.elapsed());
             return output;
         }
 
@@ -109,11 +109,11 @@ impl Holding {
     }
 }
 
-impl Drop for Holding {
+impl Drop for PermitGuard {
     fn drop(&mut self) {
-        let permit = self.holder.end();
+        let permit = self.slot.end();
         // The database does not notice that the work was cancelled. Clients that time out would otherwise multiply the limit.
-        let left = self.unfinished_since.map(|since| self.holder.limiter.usual_work().saturating_sub(since.elapsed()));
+        let left = self.unfinished_since.map(|since| self.slot.limiter.usual_work().saturating_sub(since.elapsed()));
         if let (Some(permit), Some(left), Ok(runtime)) = (permit, left, Handle::try_current()) {
             runtime.spawn(async move {
                 sleep(left).await;
@@ -125,9 +125,9 @@ impl Drop for Holding {
 
 impl NestedCall {
     /// Returns `None` unless the innermost work with a permit, or work around it, has one of this limit.
-    pub(super) fn new(limiter: &Arc<Limiter>, innermost: Option<Arc<Holder>>) -> Option<Self> {
-        let mut holders = std::iter::successors(innermost, |holder| holder.outer.clone());
-        let outer = holders.find(|holder| Arc::ptr_eq(&holder.limiter, limiter))?;
+    pub(super) fn new(limiter: &Arc<Limiter>, innermost: Option<Arc<PermitSlot>>) -> Option<Self> {
+        let mut slots = std::iter::successors(innermost, |slot| slot.outer.clone());
+        let outer = slots.find(|slot| Arc::ptr_eq(&slot.limiter, limiter))?;
         let is_over = outer.state().is_over;
         (!is_over).then(|| Self { outer, is_waiting: AtomicBool::new(false) })
     }

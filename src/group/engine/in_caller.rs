@@ -1,6 +1,6 @@
 //! Work that its own caller polls, so that it sees the caller's task-local values.
 //!
-//! The caller is its *host*. A task takes over when the caller leaves or has its answer, and when others wait for a caller that is no
+//! The caller is its *poller*. A task takes over when the caller leaves or has its answer, and when others wait for a caller that is no
 //! longer polled.
 
 use std::{
@@ -20,7 +20,7 @@ use crate::{
     sync::lock,
 };
 
-/// The time between two looks at the host.
+/// The time between two looks at the poller.
 const LOOK: Duration = Duration::from_millis(250);
 
 /// The number of looks in a row at work that is ready to continue, after which a task takes over. Each takes a turn of the runtime, so
@@ -33,13 +33,13 @@ const STALLED_ALONE: u32 = 20;
 type Output<T> = Result<WorkResult<T>, Option<Panic>>;
 
 /// The flight's side of the work. Dropping it lets the work continue.
-pub(super) struct Hosted<T> {
+pub(super) struct InCaller<T> {
     slot: Arc<Slot<T>>,
     pub(super) next_look: Instant,
 }
 
 /// The side that polls the work.
-pub(crate) struct Host<T> {
+pub(crate) struct Poller<T> {
     slot: Arc<Slot<T>>,
     is_task: bool,
 }
@@ -47,17 +47,17 @@ pub(crate) struct Host<T> {
 struct Slot<T> {
     state: Mutex<State<T>>,
     runtime: Handle,
-    /// A function, so that dropping a host needs no bounds on `T`.
-    spawn: fn(&Handle, Host<T>),
+    /// A function, so that dropping a poller needs no bounds on `T`.
+    spawn: fn(&Handle, Poller<T>),
 }
 
 struct State<T> {
     stage: Stage<T>,
-    /// A task is the host, and no longer the caller.
+    /// A task is the poller, and no longer the caller.
     has_task: bool,
     /// The number of looks since the work was woken, or `None` while it waits for something.
     ready_for: Option<u32>,
-    host: Option<Waker>,
+    poller: Option<Waker>,
     flight: Option<Waker>,
 }
 
@@ -69,16 +69,16 @@ enum Stage<T> {
     Over,
 }
 
-impl<T: Send + 'static> Hosted<T> {
-    pub(super) fn new(work: impl Future<Output = WorkResult<T>> + Send + 'static, now: Instant) -> (Self, Host<T>) {
+impl<T: Send + 'static> InCaller<T> {
+    pub(super) fn new(work: impl Future<Output = WorkResult<T>> + Send + 'static, now: Instant) -> (Self, Poller<T>) {
         let stage = Stage::Waiting(Box::pin(work));
-        let spawn = |runtime: &Handle, host: Host<T>| drop(runtime.spawn(poll_fn(move |cx| host.poll(cx))));
-        let state = Mutex::new(State { stage, has_task: false, ready_for: Some(0), host: None, flight: None });
+        let spawn = |runtime: &Handle, poller: Poller<T>| drop(runtime.spawn(poll_fn(move |cx| poller.poll(cx))));
+        let state = Mutex::new(State { stage, has_task: false, ready_for: Some(0), poller: None, flight: None });
         let slot = Arc::new(Slot { state, runtime: Handle::current(), spawn });
-        (Self { slot: Arc::clone(&slot), next_look: now + LOOK }, Host { slot, is_task: false })
+        (Self { slot: Arc::clone(&slot), next_look: now + LOOK }, Poller { slot, is_task: false })
     }
 
-    /// Lets a task take over if the host has stalled.
+    /// Lets a task take over if the poller has stalled.
     pub(super) fn look(&mut self, now: Instant, others_wait: bool) {
         if now < self.next_look {
             return;
@@ -94,7 +94,7 @@ impl<T: Send + 'static> Hosted<T> {
     }
 }
 
-impl<T> Hosted<T> {
+impl<T> InCaller<T> {
     pub(super) fn poll(&mut self, cx: &Context<'_>) -> Poll<Output<T>> {
         let mut state = self.slot.state();
         match mem::replace(&mut state.stage, Stage::Over) {
@@ -108,22 +108,22 @@ impl<T> Hosted<T> {
     pub(super) fn abort(&self) {
         let mut state = self.slot.state();
         let stage = mem::replace(&mut state.stage, Stage::Over);
-        let host = state.host.take();
+        let poller = state.poller.take();
         // The work is code of the caller, and must be dropped outside the lock.
         drop(state);
         drop(stage);
-        host.into_iter().for_each(Waker::wake);
+        poller.into_iter().for_each(Waker::wake);
     }
 }
 
-impl<T: Send + 'static> Host<T> {
-    /// Polls the work. Ready when there is nothing more to do for this host.
+impl<T: Send + 'static> Poller<T> {
+    /// Polls the work. Ready when there is nothing more to do for this poller.
     pub(super) fn poll(&self, cx: &Context<'_>) -> Poll<()> {
         let mut state = self.slot.state();
         if state.has_task != self.is_task || !matches!(state.stage, Stage::Waiting(_)) {
             return Poll::Ready(());
         }
-        register(&mut state.host, cx);
+        register(&mut state.poller, cx);
         if state.ready_for.take().is_none() {
             return Poll::Pending;
         }
@@ -140,7 +140,7 @@ impl<T: Send + 'static> Host<T> {
     }
 }
 
-impl<T> Drop for Host<T> {
+impl<T> Drop for Poller<T> {
     fn drop(&mut self) {
         let mut state = self.slot.state();
         if !self.is_task {
@@ -186,7 +186,7 @@ impl<T> Slot<T> {
         state.has_task = true;
         drop(state);
 
-        (self.spawn)(&self.runtime, Host { slot: Arc::clone(self), is_task: true });
+        (self.spawn)(&self.runtime, Poller { slot: Arc::clone(self), is_task: true });
     }
 }
 
@@ -198,9 +198,9 @@ impl<T> Wake for Slot<T> {
     fn wake_by_ref(self: &Arc<Self>) {
         let mut state = self.state();
         state.ready_for.get_or_insert(0);
-        let host = state.host.take();
+        let poller = state.poller.take();
         drop(state);
-        host.into_iter().for_each(Waker::wake);
+        poller.into_iter().for_each(Waker::wake);
     }
 }
 
