@@ -19,10 +19,7 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use super::{
-    in_caller::InCaller,
-    local_flight::{LocalFlight, Waiter},
-};
+use super::{in_caller::InCaller, local_flight::LocalFlight, waiter::Waiter};
 use crate::{
     backend::{Lifetimes, PurgeNumber, Tags, outage::Mark},
     group::{

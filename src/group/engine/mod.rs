@@ -16,6 +16,7 @@ pub(super) mod retries;
 pub(super) mod state;
 pub(super) mod store_client;
 pub(super) mod table;
+mod waiter;
 
 use std::{
     fmt,
@@ -36,7 +37,7 @@ use self::{
     driver::Driver,
     execution::WorkHistory,
     limiter::Limiter,
-    local_flight::{AnswerSender, LocalFlight, Message, Received, Waiter, WaiterHandle},
+    local_flight::{LocalFlight, Received, WaiterHandle},
     nesting::{Cycle, LedKeys, is_led_here},
     outage::Copies,
     permit_slot::NestedCall,
@@ -44,7 +45,8 @@ use self::{
     retries::RetryQueue,
     state::EngineState,
     store_client::{StoreClient, decode, within_budget},
-    table::{Arrival, Table},
+    table::Table,
+    waiter::{AnswerSender, Arrival, Message, Waiter},
 };
 use super::{
     answer::{Answer, EarlierPurges, Hit, MissedRead, Read, Shared, Source, StoredValue, Uncoordinated, Work},

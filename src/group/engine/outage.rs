@@ -6,11 +6,11 @@ use tokio::time::{Instant, timeout};
 
 use super::{
     execution::{Ended, Marks},
-    local_flight::Waiter,
     permitted::queue_and_run,
     purges::Purges,
     store_client::decode,
     table::Table,
+    waiter::Waiter,
 };
 use crate::{
     backend::{

@@ -2,23 +2,23 @@
 
 use std::{
     collections::{HashMap, HashSet, hash_map::Entry},
-    sync::{Arc, Mutex, MutexGuard, Weak, atomic::Ordering},
+    sync::{Arc, Mutex, MutexGuard, atomic::Ordering},
     time::Duration,
 };
 
 use tokio::sync::oneshot;
 
 use super::{
-    local_flight::{LocalFlight, Message, Waiter, WaiterHandle},
-    permit_slot::NestedCall,
+    local_flight::{LocalFlight, WaiterHandle},
     refresh_pauses::RefreshPauses,
+    waiter::{Message, Waiter},
 };
 #[cfg(feature = "admin")]
 use crate::monitor::WaitingRequests;
 use crate::{
     backend::Fence,
     group::{
-        answer::{EarlierPurges, Work},
+        answer::Work,
         budget::{Budget, Reservation},
         options::Options,
         recent::Recent,
@@ -40,16 +40,6 @@ const SHARDS: usize = 16;
 /// With a single one, a key that is requested once per TTL would run its work twice as often. With two, requests come faster than the
 /// work takes, so one of them would probably wait.
 const REQUESTS_FOR_REFRESH: usize = 2;
-
-/// What is known about the time at which a caller arrived.
-#[derive(Clone)]
-pub(crate) struct Arrival {
-    pub(crate) earlier_purges: EarlierPurges,
-    /// It has been in another flight of the key, which has left the table since.
-    pub(crate) rejoins: bool,
-    /// It is a part of work that holds a permit of the same limit. The caller keeps it alive.
-    pub(crate) nested: Weak<NestedCall>,
-}
 
 type Shard<T> = HashMap<Key, Arc<LocalFlight<T>>>;
 

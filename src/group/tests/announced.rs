@@ -9,7 +9,7 @@ use crate::{
     codec::Json,
     group::{
         answer::EarlierPurges,
-        engine::table::{Arrival, Table},
+        engine::{table::Table, waiter::Arrival},
     },
     monitor::Monitor,
 };

@@ -19,13 +19,14 @@ use super::{
     execution::{Ended, Execution, Running, WorkHistory},
     in_caller::InCaller,
     limiter::ExecutionPermit,
-    local_flight::{FlightState, LocalFlight, PollerSender, Waiter},
+    local_flight::{FlightState, LocalFlight},
     nesting::LedKeys,
     outage::{Copies, FlightCopies},
     permit_slot::PermitGuard,
     purges::Purges,
     store_client::{EXTENSION, StoreClient, StoreFuture, StoreReply},
     table::Table,
+    waiter::{PollerSender, Waiter},
 };
 use crate::{
     backend::{Fence, Found, Lifetimes, Notice, PatientTimer, PurgeNumber, Renewed, Tags, Watch},
