@@ -1,6 +1,14 @@
 use std::{fmt, sync::Arc, time::Duration};
 
-use super::{answer::WorkResult, options::Options, rollout::Rollout};
+use super::{
+    answer::WorkResult,
+    engine::{
+        call::{Call, CallKind},
+        limiter::Limiter,
+    },
+    options::Options,
+    rollout::Rollout,
+};
 
 /// Returns the TTL of a value, or `None` for the default.
 type TtlBy<T> = dyn Fn(&T) -> Option<Duration> + Send + Sync;
@@ -17,6 +25,8 @@ pub(super) struct Config<T> {
     /// Asked after `ttl_by`.
     pub(super) negative_ttl: Arc<TtlBy<T>>,
     pub(super) options: Options,
+    /// Enforces `max_executions`.
+    pub(super) limiter: Option<Arc<Limiter>>,
     pub(super) rollout: Rollout,
 }
 
@@ -27,7 +37,7 @@ impl<T> Clone for Config<T> {
             also_invalidates: Arc::clone(&self.also_invalidates),
             ttl_by: Arc::clone(&self.ttl_by),
             negative_ttl: Arc::clone(&self.negative_ttl),
-            options: self.options.clone(),
+            limiter: self.limiter.clone(),
             rollout: self.rollout.clone(),
             ..*self
         }
@@ -43,6 +53,7 @@ impl<T> fmt::Debug for Config<T> {
             .field("ttl", &self.ttl)
             .field("stale_while_revalidate", &self.stale_while_revalidate)
             .field("options", &self.options)
+            .field("limiter", &self.limiter)
             .field("rollout", &self.rollout)
             .finish_non_exhaustive()
     }
@@ -59,8 +70,14 @@ impl<T> Config<T> {
             ttl_by: Arc::new(|_| None),
             negative_ttl: Arc::new(|_| None),
             options: Options::default(),
+            limiter: None,
             rollout: Rollout::default(),
         }
+    }
+
+    /// Returns a call of this group that has waited for `waited`.
+    pub(super) fn call(&self, kind: CallKind, waited: Duration) -> Call {
+        Call { limiter: self.limiter.clone(), waited, ..Call::new(kind, self.options) }
     }
 
     /// Returns how long a value is fresh, and how long it is stale after that.

@@ -41,7 +41,6 @@ mod hit;
 mod key;
 mod limit;
 mod mode;
-#[expect(clippy::disallowed_methods, reason = "finds the arrival of a caller")]
 mod options;
 mod recent;
 mod rollout;
@@ -62,6 +61,7 @@ pub(crate) use self::{
     budget::{Budget, Reservation},
     engine::{
         Engine,
+        call::{Call, CallKind},
         limiter::Limiter,
         local_flight::WaiterHandle,
         permitted::{release_permit, with_permit},

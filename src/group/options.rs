@@ -1,11 +1,6 @@
-//! What the engine needs to know about one call.
+//! The settings that layers and groups pass to the engine.
 
-use std::{sync::Arc, time::Duration};
-
-use tokio::time::Instant;
-
-use super::engine::limiter::Limiter;
-use crate::protocol::flight::Ancestors;
+use std::time::Duration;
 
 /// The shortest lease. A third of it must leave time for a renewal.
 pub(crate) const MIN_LEASE_TTL: Duration = Duration::from_millis(10);
@@ -22,33 +17,15 @@ const MAX_DETACHED: usize = 256;
 /// The time limit of work without a waiting caller.
 pub(super) const DETACHED: Duration = Duration::from_secs(60);
 
-/// The settings of a layer or group, and the circumstances of one call. The former keep a template, which each call copies and completes.
-#[derive(Clone, Debug)]
+/// The settings of a layer or group, which are the same for all its calls.
+#[derive(Clone, Copy, Debug)]
 pub(crate) struct Options {
     pub(crate) lease_ttl: Duration,
     /// The time after which a caller no longer waits for the work of another one.
     pub(crate) wait_timeout: Option<Duration>,
-    /// The time for which the caller has waited before this call.
-    pub(crate) waited: Duration,
     /// A caller that no longer waits is refused, instead of running its own work.
     pub(crate) refuses_late: bool,
     pub(crate) max_work: Duration,
-    /// Refuse the call instead of running its work a second time.
-    pub(crate) strict: bool,
-    /// The result must survive a purge of everything, because the work must not run again.
-    pub(crate) is_job: bool,
-    /// The waiting callers of this process receive the first error.
-    pub(crate) shares_errors: bool,
-    /// The work runs within its caller as long as that waits for it.
-    pub(crate) polls_own_work: bool,
-    /// The caller can read the stream that another replica offers.
-    pub(crate) takes_offers: bool,
-    /// The flights on other replicas whose work makes this call.
-    pub(crate) ancestors: Ancestors,
-    /// The limit of concurrent executions.
-    pub(crate) limit: Option<Arc<Limiter>>,
-    /// The work is a part of a query, which takes one permit for all its ids.
-    pub(crate) is_in_batch: bool,
     pub(crate) max_waiters_per_key: usize,
     pub(crate) max_waiters: usize,
     pub(crate) max_detached: usize,
@@ -59,17 +36,8 @@ impl Default for Options {
         Self {
             lease_ttl: Duration::from_secs(5),
             wait_timeout: None,
-            waited: Duration::ZERO,
             refuses_late: false,
             max_work: Duration::from_secs(60),
-            strict: false,
-            is_job: false,
-            shares_errors: false,
-            polls_own_work: false,
-            takes_offers: false,
-            ancestors: Ancestors::default(),
-            limit: None,
-            is_in_batch: false,
             max_waiters_per_key: MAX_WAITERS_PER_KEY,
             max_waiters: MAX_WAITERS,
             max_detached: MAX_DETACHED,
@@ -78,22 +46,6 @@ impl Default for Options {
 }
 
 impl Options {
-    /// Returns whether a caller that cannot wait is refused, instead of running its own work.
-    pub(super) fn refuses(&self) -> bool {
-        self.strict || self.refuses_late
-    }
-
-    /// Returns the rest of the wait timeout.
-    pub(super) fn time_left(&self) -> Option<Duration> {
-        self.wait_timeout.map(|limit| limit.saturating_sub(self.waited))
-    }
-
-    /// Returns when the caller began to wait.
-    pub(super) fn arrival(&self) -> Instant {
-        let now = Instant::now();
-        now.checked_sub(self.waited).unwrap_or(now)
-    }
-
     pub(crate) fn set_lease_ttl(&mut self, lease_ttl: Duration) {
         assert!(
             lease_ttl >= MIN_LEASE_TTL,

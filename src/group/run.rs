@@ -4,6 +4,7 @@ use std::{
     fmt,
     future::Future,
     hash::Hash,
+    ops::ControlFlow,
     panic::resume_unwind,
     sync::{
         Arc, Mutex,
@@ -19,15 +20,14 @@ use super::{
     answer::{Answer, Hit, Read, Shared, SharedError, Source, Start, Uncoordinated, Work, WorkResult},
     batch::{BatchTicket, NotLoaded, Query, QueryStart, resume},
     config::Config,
-    engine::{Engine, nesting::LedKeys, permitted::with_permit},
+    engine::{Engine, WORK_IS_GONE, call::CallKind, nesting::LedKeys, permitted::with_permit},
     key::GroupKey,
-    options::Options,
     unshared::Unshared,
 };
 use crate::{
     backend::{BackendError, Lifetimes, Purge, Record, Tag},
     key::Key,
-    monitor::{ExecutionResult, RequestOutcome, in_current_span, invalidation},
+    monitor::{ExecutionResult, MonitoredRequest, RequestOutcome, in_current_span, invalidation},
     sync::lock,
 };
 
@@ -59,13 +59,12 @@ const MAX_BATCH: usize = 32_768;
 /// The number of queries of a batch that are coalesced. A further one is for its own caller, who has waited long enough.
 const COALESCED_QUERIES: usize = 2;
 
-/// The kind of a call.
-enum CallKind<E> {
+/// The method through which a call came, with what it does about errors.
+enum Run<E> {
     Plain,
     Strict,
     /// `is_late` tells whether an error only means that the work did not run.
     Batch {
-        ticket: BatchTicket,
         is_late: fn(&E) -> bool,
     },
     SharingErrors {
@@ -73,6 +72,42 @@ enum CallKind<E> {
         restore: fn(SharedError) -> Option<E>,
     },
 }
+
+impl<E> Clone for Run<E> {
+    fn clone(&self) -> Self {
+        *self
+    }
+}
+
+impl<E> Copy for Run<E> {}
+
+impl<E> Run<E> {
+    fn kind(self) -> CallKind {
+        match self {
+            Self::Plain => CallKind::Plain,
+            Self::Strict => CallKind::Job,
+            Self::Batch { .. } => CallKind::Batch,
+            Self::SharingErrors { .. } => CallKind::SharingErrors,
+        }
+    }
+
+    /// Returns what the flight learns about an error of the work.
+    fn failure<T>(self, error: &E) -> WorkResult<T> {
+        match self {
+            Self::SharingErrors { erase, .. } => WorkResult::Error(erase(error)),
+            Self::Batch { is_late } if is_late(error) => WorkResult::Declined,
+            _ => WorkResult::Failed(None),
+        }
+    }
+
+    /// Returns the error of another caller's work, if this caller takes it.
+    fn shared_error(self, error: SharedError) -> Option<E> {
+        if let Self::SharingErrors { restore, .. } = self { restore(error) } else { None }
+    }
+}
+
+/// Breaks with the result of a call, or with `None` if its own work has failed. Continues with work that has to run without a flight.
+type Conclusion<T, E> = ControlFlow<Option<Result<Shared<T>, StrictError<E>>>, (Work<T>, Uncoordinated)>;
 
 impl<T> Clone for Group<T> {
     fn clone(&self) -> Self {
@@ -138,7 +173,7 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
         Fut: Future<Output = Result<T, E>> + Send + 'static,
         E: Send + 'static,
     {
-        self.call(self.key(key), || async { work().await }, CallKind::Plain).await.map_err(error_of_work)
+        self.call(self.key(key), || async { work().await }, Run::Plain, None).await.map_err(error_of_work)
     }
 
     /// Like [`run`](Self::run), but callers waiting in this process also receive the work's error.
@@ -179,11 +214,11 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
         Fut: Future<Output = Result<T, E>> + Send + 'static,
         E: Send + Sync + 'static,
     {
-        let kind = CallKind::SharingErrors {
+        let kind = Run::SharingErrors {
             erase: |error: &Arc<E>| Arc::clone(error) as _,
             restore: |error| error.downcast().ok(),
         };
-        let shared = self.call(self.key(key), || async { work().await.map_err(Arc::new) }, kind).await;
+        let shared = self.call(self.key(key), || async { work().await.map_err(Arc::new) }, kind, None).await;
         shared.map(|shared| shared.value).map_err(error_of_work)
     }
 
@@ -220,7 +255,7 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
             has_started.store(true, Ordering::Relaxed);
             work().await
         };
-        match self.call(self.key(key), work, CallKind::Strict).await {
+        match self.call(self.key(key), work, Run::Strict, None).await {
             Ok(shared) => Ok(shared.value),
             Err(StrictError::Refused(reason)) if started.load(Ordering::Relaxed) => Err(StrictError::NotStored(reason)),
             Err(error) => Err(error),
@@ -295,7 +330,9 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
                     start.inspect(QueryStart::set);
                     lock(&load)(ids)
                 };
-                with_permit(&config.options, query).await.expect("only strict calls are refused")
+                with_permit(&config.call(CallKind::Plain, Duration::ZERO), query)
+                    .await
+                    .expect("only strict calls are refused")
             }
         };
 
@@ -311,7 +348,7 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
             }
             for _ in 0..COALESCED_QUERIES {
                 if !missing.is_empty() {
-                    let start = self.config.options.limit.as_ref().map(|_| QueryStart::default());
+                    let start = self.config.limiter.as_ref().map(|_| QueryStart::default());
                     missing = self.coalesce_batch(missing, next_query(start.clone()), start, &mut values).await?;
                 }
             }
@@ -349,8 +386,8 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
                 let key = group.key(&id);
                 let missing = id.clone();
                 let place = ticket.place.clone();
-                let kind = CallKind::Batch { ticket, is_late: |error| matches!(error, NotLoaded::Late) };
-                (id, group.call(key, move || loader.load(missing, place), kind).await)
+                let kind = Run::Batch { is_late: |error| matches!(error, NotLoaded::Late) };
+                (id, group.call(key, move || loader.load(missing, place), kind, Some(ticket)).await)
             })));
         }
         drop((loader, begins));
@@ -369,70 +406,94 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     }
 
     /// Joins or leads the flight of `key`. `work` is called within the driver of the flight, hence must not panic.
-    async fn call<F, Fut, E>(&self, key: Key, work: F, kind: CallKind<E>) -> Result<Shared<T>, StrictError<E>>
+    async fn call<F, Fut, E>(
+        &self,
+        key: Key,
+        work: F,
+        run: Run<E>,
+        ticket: Option<BatchTicket>,
+    ) -> Result<Shared<T>, StrictError<E>>
     where
         F: FnOnce() -> Fut + Send + 'static,
         Fut: Future<Output = Result<T, E>> + Send + 'static,
         E: Send + 'static,
     {
-        let strict = matches!(kind, CallKind::Strict);
-        let (batch, sharing) = match kind {
-            CallKind::Plain | CallKind::Strict => (None, None),
-            CallKind::Batch { ticket, is_late } => (Some((ticket, is_late)), None),
-            CallKind::SharingErrors { erase, restore } => (None, Some((erase, restore))),
-        };
-        let (ticket, is_late) = batch.unzip();
-        let (erase, restore) = sharing.unzip();
-
-        // A batch that has started stays in its mode.
-        if !strict
-            && ticket.is_none()
+        let kind = run.kind();
+        // A job runs once in any mode, and a batch that has started stays in its mode.
+        if let CallKind::Plain | CallKind::SharingErrors = kind
             && let Some(unshared) = self.unshared()
         {
             return Box::pin(async move { unshared.run(&key, work()).await }).await.map_err(StrictError::Work);
         }
-
-        let reader = &self.engine.reader;
-        if !strict && let Some((Hit { value, age, .. }, now)) = reader.local_with_time(&key) {
-            self.engine.monitor.local_hit(|| now.unwrap_or_else(Instant::now));
-            return Ok(Shared { value, source: Source::Hit { age } });
+        if let Some(hit) = self.local_hit(&key, kind) {
+            return Ok(hit);
         }
 
         let mut monitored = self.engine.monitor.request(|| "");
-        let mut waited = Duration::ZERO;
-        let read = if !strict && reader.expects_hit(&key) {
-            let arrived = Instant::now();
-            let read = reader.read(&key, self.config.options.wait_timeout).await;
-            waited = arrived.elapsed();
-            read
-        } else {
-            Read::Skipped
-        };
+        let (read, waited) = self.read(&key, kind).await;
         if let Read::Fresh(Hit { value, age, .. }) = read {
-            let source = Source::Hit { age };
-            monitored.set(|| source.into());
-            return Ok(Shared { value, source });
+            monitored.set(|| RequestOutcome::Hit);
+            return Ok(Shared { value, source: Source::Hit { age } });
         }
 
-        // An error goes past the flight to its own caller.
-        let (failed, mut failure) = oneshot::channel();
+        let (work, mut own_error) = self.flight_work(&key, work, run);
+        let call = self.config.call(kind, waited);
+        let answer = self.engine.coalesce_after(read, key, work, &call, ticket).await.0;
+        match Self::conclude(answer, run, &mut monitored) {
+            ControlFlow::Break(Some(result)) => return result,
+            ControlFlow::Break(None) => {}
+            ControlFlow::Continue((work, reason)) => {
+                monitored.set(|| Source::Uncoordinated(reason).into());
+                let result =
+                    with_permit(&call, || work(Start::without_flight())).await.map_err(StrictError::Refused)?;
+                if let WorkResult::Value { value, .. } | WorkResult::ForWaiters(value) = result {
+                    return Ok(Shared { value, source: Source::Uncoordinated(reason) });
+                }
+            }
+        }
+        Err(StrictError::Work(own_error.try_recv().unwrap_or_else(|_| panic!("{WORK_IS_GONE}"))))
+    }
+
+    /// Returns the value in the memory of this process. A job asks the store in any case.
+    fn local_hit(&self, key: &Key, kind: CallKind) -> Option<Shared<T>> {
+        if kind.is_strict() {
+            return None;
+        }
+        let (Hit { value, age, .. }, now) = self.engine.reader.local_with_time(key)?;
+        self.engine.monitor.local_hit(|| now.unwrap_or_else(Instant::now));
+        Some(Shared { value, source: Source::Hit { age } })
+    }
+
+    /// Reads the value without a flight if it should be fresh. Also returns the time that this took.
+    async fn read(&self, key: &Key, kind: CallKind) -> (Read<T>, Duration) {
+        if kind.is_strict() || !self.engine.reader.expects_hit(key) {
+            return (Read::Skipped, Duration::ZERO);
+        }
+        let arrived = Instant::now();
+        let read = self.engine.reader.read(key, self.config.options.wait_timeout).await;
+        (read, arrived.elapsed())
+    }
+
+    /// Returns the work for the flight, and the channel on which its error goes past the flight to its own caller.
+    fn flight_work<F, Fut, E>(&self, key: &Key, work: F, run: Run<E>) -> (Work<T>, oneshot::Receiver<E>)
+    where
+        F: FnOnce() -> Fut + Send + 'static,
+        Fut: Future<Output = Result<T, E>> + Send + 'static,
+        E: Send + 'static,
+    {
+        let (failed, own_error) = oneshot::channel();
         let config = Arc::clone(&self.config);
         let monitor = self.engine.monitor.clone();
-        let own_key = key.clone();
-        // The query of a batch is counted once, for all its ids.
-        let is_batch = ticket.is_some();
+        let key = key.clone();
         let work: Work<T> = Box::new(move |start| {
-            let mut execution = (!is_batch).then(|| monitor.execution(|| "", Some(&own_key)));
+            // The query of a batch is counted once, for all its ids.
+            let mut execution = (run.kind() != CallKind::Batch).then(|| monitor.execution(|| "", Some(&key)));
             let result = work();
             Box::pin(async move {
                 let result = match result.await {
                     Ok(value) => config.result(value),
                     Err(error) => {
-                        let result = match erase {
-                            Some(erase) => WorkResult::Error(erase(&error)),
-                            None if is_late.is_some_and(|is_late| is_late(&error)) => WorkResult::Declined,
-                            None => WorkResult::Failed(None),
-                        };
+                        let result = run.failure(&error);
                         let _ = failed.send(error);
                         result
                     }
@@ -446,50 +507,29 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
                 result
             })
         });
-        let options = Options {
-            strict,
-            is_job: strict,
-            shares_errors: erase.is_some(),
-            is_in_batch: is_batch,
-            waited,
-            ..self.config.options.clone()
-        };
-        let alone = match self.engine.coalesce_after(read, key, work, &options, ticket).await.0 {
-            Answer::Value(value, source) => {
-                monitored.set(|| source.into());
-                return Ok(Shared { value, source });
-            }
-            Answer::Panicked(panic) => resume_unwind(panic),
+        (work, own_error)
+    }
+
+    /// Turns the answer of the flight into the result of the call.
+    fn conclude<E>(answer: Answer<T>, run: Run<E>, monitored: &mut MonitoredRequest) -> Conclusion<T, E> {
+        let (outcome, result) = match answer {
+            Answer::Value(value, source) => (source.into(), Some(Ok(Shared { value, source }))),
             Answer::Refused(reason) => {
-                monitored.set(|| RequestOutcome::Refused(reason.label()));
-                return Err(StrictError::Refused(reason));
+                (RequestOutcome::Refused(reason.label()), Some(Err(StrictError::Refused(reason))))
             }
-            Answer::NotShared => {
-                monitored.set(|| RequestOutcome::Led);
-                None
-            }
+            Answer::NotShared => (RequestOutcome::Led, None),
+            Answer::Error(error, work) => match run.shared_error(error) {
+                Some(error) => (RequestOutcome::Joined, Some(Err(StrictError::Work(error)))),
+                None => return ControlFlow::Continue((work, Uncoordinated::Poisoned)),
+            },
+            Answer::Uncoordinated(work, reason) => return ControlFlow::Continue((work, reason)),
+            Answer::Panicked(panic) => resume_unwind(panic),
             Answer::Running(_) | Answer::Announced(..) | Answer::Outdated(..) => {
                 unreachable!("the work of a group announces nothing, and the engine joins again")
             }
-            Answer::Error(error, work) => match restore.and_then(|restore| restore(error)) {
-                Some(error) => {
-                    monitored.set(|| RequestOutcome::Joined);
-                    return Err(StrictError::Work(error));
-                }
-                None => Some((work, Uncoordinated::Poisoned)),
-            },
-            Answer::Uncoordinated(work, reason) => Some((work, reason)),
         };
-
-        if let Some((work, reason)) = alone {
-            monitored.set(|| Source::Uncoordinated(reason).into());
-            let options = Options { limit: options.limit.filter(|_| !is_batch), ..options };
-            let result = with_permit(&options, || work(Start::without_flight())).await.map_err(StrictError::Refused)?;
-            if let WorkResult::Value { value, .. } | WorkResult::ForWaiters(value) = result {
-                return Ok(Shared { value, source: Source::Uncoordinated(reason) });
-            }
-        }
-        Err(StrictError::Work(failure.try_recv().expect("work without a value leaves its error")))
+        monitored.set(|| outcome);
+        ControlFlow::Break(result)
     }
 
     /// Deletes the cached value for `key` on all replicas. The result of work already in flight is neither cached nor shared with

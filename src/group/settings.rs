@@ -143,7 +143,7 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     #[must_use]
     pub fn max_executions(self, limit: impl Into<ExecutionLimit>) -> Self {
         let limiter = self.engine.limiter(limit.into(), &String::from_utf8_lossy(&self.config.name));
-        self.set(|config| config.options.limit = Some(limiter))
+        self.set(|config| config.limiter = Some(limiter))
     }
 
     /// Sets the schema version of `T`. Values that were cached under another version are ignored. Default: 1.

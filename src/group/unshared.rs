@@ -76,10 +76,10 @@ impl<'a, T: Clone + Send + Sync + 'static> Unshared<'a, T> {
         loaded
     }
 
-    fn observe(&self, key: &Key) -> Option<Reporter<Call<T>>> {
+    fn observe(&self, key: &Key) -> Option<Reporter<ShadowedCall<T>>> {
         let rollout = &self.config.rollout;
         let shadow = rollout.shadow(self.mode, self.engine).filter(|_| rollout.sample.contains(|| key.canonical()))?;
-        let call = Call {
+        let call = ShadowedCall {
             key: shadow_key(key),
             config: Arc::clone(self.config),
             codec: Arc::clone(&self.engine.codec),
@@ -90,7 +90,7 @@ impl<'a, T: Clone + Send + Sync + 'static> Unshared<'a, T> {
 }
 
 /// A call in shadow mode.
-struct Call<T> {
+struct ShadowedCall<T> {
     key: Key,
     config: Arc<Config<T>>,
     codec: Arc<dyn Codec<T>>,
@@ -104,7 +104,7 @@ enum Output<T> {
     Failed,
 }
 
-impl<T: Send + Sync + 'static> Observed for Call<T> {
+impl<T: Send + Sync + 'static> Observed for ShadowedCall<T> {
     type Output = Output<T>;
 
     fn key(&self) -> Key {

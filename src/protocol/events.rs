@@ -218,6 +218,15 @@ pub enum Output {
     LeaveTable,
 }
 
+/// Why work runs without a waiting caller. Each reason has its own limit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Detachment {
+    /// All its callers have left.
+    Abandoned,
+    /// Its callers have received the record that it refreshes.
+    Refresh,
+}
+
 /// The answer to a caller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum CallerAnswer {

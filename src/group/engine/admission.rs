@@ -9,40 +9,40 @@ use std::{
 
 use tokio::time::Instant;
 
-use super::limiter::{ExecutionPermit, Limiter, Turn};
-use crate::{
-    group::{answer::Uncoordinated, options::Options},
-    protocol::permits::Priority,
+use super::{
+    call::Call,
+    limiter::{ExecutionPermit, Limiter, Turn},
 };
+use crate::{group::answer::Uncoordinated, protocol::permits::Priority};
 
 /// How the work of one caller waits for a permit.
 #[derive(Clone)]
 pub(super) struct Queueing {
     limiter: Arc<Limiter>,
     arrival: Instant,
-    /// The end of its `wait_timeout`, unless it is refused then.
+    /// The end of the `wait_timeout`, at which the work starts without a permit. `None` if the caller is refused instead.
     starts_by: Option<Instant>,
     max_queued: usize,
     refuses: bool,
     is_nested: bool,
 }
 
-/// The wait of one flight. It keeps its place if the work of another caller replaces the first one.
+/// The place of a flight in the queue. It is kept if the work of another caller replaces the first one.
 #[derive(Default)]
 pub(super) struct Admission {
     turn: Option<(Turn, Priority)>,
-    /// When to look again, even without a permit.
+    /// When to poll again even if no permit arrives.
     pub(super) due: Option<Instant>,
 }
 
 impl Queueing {
     /// Returns `None` if the work needs no permit.
-    pub(super) fn new(options: &Options, is_nested: bool) -> Option<Box<Self>> {
-        let limiter = Arc::clone(options.limit.as_ref().filter(|_| !options.is_in_batch)?);
-        let refuses = options.refuses();
-        let starts_by = options.time_left().filter(|_| !refuses).and_then(|left| Instant::now().checked_add(left));
-        let arrival = options.arrival();
-        let max_queued = options.max_waiters;
+    pub(super) fn new(call: &Call, is_nested: bool) -> Option<Box<Self>> {
+        let limiter = Arc::clone(call.own_limiter()?);
+        let refuses = call.refuses();
+        let starts_by = call.time_left().filter(|_| !refuses).and_then(|left| Instant::now().checked_add(left));
+        let arrival = call.arrival();
+        let max_queued = call.options.max_waiters;
         Some(Box::new(Self { limiter, arrival, starts_by, max_queued, refuses, is_nested }))
     }
 

@@ -19,9 +19,13 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use super::{in_caller::InCaller, local_flight::LocalFlight, waiter::Waiter};
+use super::{
+    in_caller::{InCaller, TaskResult},
+    local_flight::LocalFlight,
+    waiter::Waiter,
+};
 use crate::{
-    backend::{Lifetimes, PurgeNumber, Tags, outage::Mark},
+    backend::{Lifetimes, Tags, outage::Mark},
     group::{
         answer::{Answer, Panic, SharedError, Source, WorkResult},
         budget::Budget,
@@ -39,15 +43,13 @@ pub(super) struct Execution<T> {
     pub(super) task: Running<T>,
     pub(super) trace: WorkTrace,
     pub(super) started: Instant,
-    /// The last purge before it started.
-    pub(super) last_purge: PurgeNumber,
-    /// It is the work of [`run_strict`](crate::Group::run_strict).
-    pub(super) is_job: bool,
+    /// The tags that its result has whatever the value, and the last purge before it started.
+    pub(super) tags: Tags,
     /// Callers receive a stored value meanwhile.
     pub(super) refreshes: bool,
     /// The reason why it runs without coordination.
     pub(super) uncoordinated: Option<Uncoordinated>,
-    /// `None` without a cache for outages.
+    /// How current its result is for the cache for outages, if there is one.
     pub(super) marks: Option<Box<Marks>>,
     /// Notified when the work has answered its caller, which may still use it.
     pub(super) announces: Arc<Notify>,
@@ -56,7 +58,7 @@ pub(super) struct Execution<T> {
 /// How current the result of work is, for the cache for outages.
 pub(super) struct Marks {
     pub(super) start: Mark,
-    /// That of the copy from which the work starts, in case it fails and returns that copy.
+    /// The mark of the copy from which the work starts, in case it fails and returns that copy.
     pub(super) previous: Option<Mark>,
 }
 
@@ -70,7 +72,6 @@ pub(super) struct Ended<T> {
     pub(super) error: Option<SharedError>,
     pub(super) panic: Option<Panic>,
     pub(super) tags: Tags,
-    pub(super) is_job: bool,
     pub(super) trace: WorkTrace,
 }
 
@@ -106,10 +107,9 @@ impl<T: Send + 'static> Execution<T> {
     }
 
     /// Returns the result and the outcome of the task.
-    pub(super) fn end(self, result: Result<WorkResult<T>, Option<Panic>>) -> (Ended<T>, WorkOutcome) {
+    pub(super) fn end(self, result: TaskResult<T>) -> (Ended<T>, WorkOutcome) {
         let caller = self.caller;
         let at = Instant::now();
-        let tags = Tags { tags: Vec::new(), last_purge: self.last_purge };
         let mut ended = Ended {
             caller,
             at,
@@ -117,8 +117,7 @@ impl<T: Send + 'static> Execution<T> {
             value: None,
             error: None,
             panic: None,
-            tags,
-            is_job: self.is_job,
+            tags: self.tags,
             trace: self.trace,
         };
         let outcome = match result {
@@ -177,7 +176,7 @@ impl WorkHistory {
     }
 }
 
-/// Work that runs, or that has ended on the spot.
+/// Where work runs, unless it has ended in its first poll.
 pub(super) enum Running<T> {
     Task(JoinHandle<WorkResult<T>>),
     InCaller(InCaller<T>),
@@ -227,8 +226,7 @@ impl<T> Running<T> {
 impl<T> Unpin for Running<T> {}
 
 impl<T> Future for Running<T> {
-    /// Work that was cancelled has no panic.
-    type Output = Result<WorkResult<T>, Option<Panic>>;
+    type Output = TaskResult<T>;
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         Poll::Ready(match self.get_mut() {

@@ -20,17 +20,18 @@ use crate::{
     sync::lock,
 };
 
-/// The time between two looks at the poller.
+/// The time between two checks whether the caller still polls its work.
 const LOOK: Duration = Duration::from_millis(250);
 
 /// The number of looks in a row at work that is ready to continue, after which a task takes over. Each takes a turn of the runtime, so
 /// a busy one does not cause this.
 const STALLED: u32 = 3;
 
-/// The same if no other caller of this process waits. Those of other replicas may.
+/// Replaces [`STALLED`] if no other caller of this process waits. Callers on other replicas may still be waiting.
 const STALLED_ALONE: u32 = 20;
 
-type Output<T> = Result<WorkResult<T>, Option<Panic>>;
+/// The result of work, or its panic. Work that was cancelled has neither.
+pub(super) type TaskResult<T> = Result<WorkResult<T>, Option<Panic>>;
 
 /// The flight's side of the work. Dropping it lets the work continue.
 pub(super) struct InCaller<T> {
@@ -64,7 +65,7 @@ struct State<T> {
 enum Stage<T> {
     Waiting(Pin<Box<dyn Future<Output = WorkResult<T>> + Send>>),
     Polled,
-    Ended(Output<T>),
+    Ended(TaskResult<T>),
     /// The result was taken, or the work was cancelled.
     Over,
 }
@@ -95,7 +96,7 @@ impl<T: Send + 'static> InCaller<T> {
 }
 
 impl<T> InCaller<T> {
-    pub(super) fn poll(&mut self, cx: &Context<'_>) -> Poll<Output<T>> {
+    pub(super) fn poll(&mut self, cx: &Context<'_>) -> Poll<TaskResult<T>> {
         let mut state = self.slot.state();
         match mem::replace(&mut state.stage, Stage::Over) {
             Stage::Ended(output) => return Poll::Ready(output),

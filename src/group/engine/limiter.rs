@@ -4,7 +4,6 @@ use std::{
     collections::HashMap,
     fmt,
     future::{Future, pending},
-    panic::RefUnwindSafe,
     pin::Pin,
     sync::{Arc, Mutex, MutexGuard},
     task::{Context, Poll, ready},
@@ -34,9 +33,6 @@ const START: Duration = Duration::from_secs(3600);
 
 /// One limit in this process. Its task ends when the last layer, waiter and permit are gone.
 pub(crate) struct Limiter(Arc<Core>);
-
-// The public `Limits` holds one, and must stay unwind safe. All that changes is behind a lock, under which no code of the user runs.
-impl RefUnwindSafe for Limiter {}
 
 struct Core {
     key: Key,

@@ -31,10 +31,11 @@ use crate::{
 /// One flight of this process.
 pub(crate) struct LocalFlight<T> {
     pub(crate) key: Key,
-    /// That of the layer or group whose caller started the flight.
+    /// The monitor of the layer or group whose caller started the flight.
     pub(crate) monitor: Monitor,
     origin: tokio::time::Instant,
     state: Mutex<FlightState<T>>,
+    /// Shared with the requests to the store, which set it and note each renewal in it.
     pub(crate) asked_lease: Arc<AskedLease>,
     /// The last answer of the store was a hit. New callers then read by themselves, so that the flight of a hot key ends.
     pub(crate) serves_hits: AtomicBool,
@@ -44,11 +45,12 @@ pub(crate) struct LocalFlight<T> {
 /// The lease of the last attempt, which the store may have granted before its answer arrives.
 pub(crate) type AskedLease = Mutex<Option<(Attempt, KeptLease)>>;
 
+/// What the driver and the callers of a flight share.
 pub(crate) struct FlightState<T> {
     pub(crate) flight: Flight,
     pub(crate) waiters: Callers<Waiter<T>>,
     last_caller: CallerId,
-    /// The last state that was reported to the tickets.
+    /// Whether callers wait for the store, as last reported to the tickets of batches.
     is_undecided: bool,
     /// The intermediate result of the running work, if all callers may receive it.
     pub(crate) announced: Option<Announcement>,
@@ -88,7 +90,7 @@ impl<T> LocalFlight<T> {
     where
         T: 'static,
     {
-        let flight = Self::new(key.clone(), monitor.clone(), caller.timing, Duration::ZERO);
+        let flight = Self::new(key.clone(), monitor.clone(), caller.terms.timing, Duration::ZERO);
         let counted = |work: Work<T>| -> Work<T> {
             let monitor = monitor.clone();
             Box::new(move |start| {
@@ -221,8 +223,8 @@ impl<T> FlightState<T> {
             Vec::new()
         } else {
             let starts_to_wait = |waiter: &Waiter<T>| {
-                waiter.nested.upgrade().inspect(|nested| nested.wait());
-                waiter.span.to_start()
+                waiter.joining.nested.upgrade().inspect(|nested| nested.wait());
+                waiter.terms.span.to_start()
             };
             self.waiters.values().filter_map(starts_to_wait).collect()
         }
@@ -230,15 +232,15 @@ impl<T> FlightState<T> {
 
     /// Returns the last caller so far, unless the store was asked for the purges after each waiting one had arrived.
     pub(crate) fn unsure_of_purges(&self) -> Option<CallerId> {
-        let is_unsure = |waiter: &Waiter<T>| matches!(waiter.earlier_purges, EarlierPurges::AtLeast(_));
+        let is_unsure = |waiter: &Waiter<T>| matches!(waiter.joining.earlier_purges, EarlierPurges::AtLeast(_));
         self.waiters.values().any(is_unsure).then_some(self.last_caller)
     }
 
     /// Notes that no purge after `last_purge` was acknowledged before the callers up to `last_caller` arrived.
     pub(crate) fn learn_purges(&mut self, last_caller: CallerId, last_purge: PurgeNumber) {
         for waiter in self.waiters.values_up_to(last_caller) {
-            if matches!(waiter.earlier_purges, EarlierPurges::AtLeast(_)) {
-                waiter.earlier_purges = EarlierPurges::AtMost(last_purge);
+            if matches!(waiter.joining.earlier_purges, EarlierPurges::AtLeast(_)) {
+                waiter.joining.earlier_purges = EarlierPurges::AtMost(last_purge);
             }
         }
     }

@@ -1,6 +1,7 @@
 //! The engine: coalesces work by key, and reads and writes stored values.
 
 mod admission;
+pub(super) mod call;
 mod driver;
 mod execution;
 mod in_caller;
@@ -16,7 +17,7 @@ pub(super) mod retries;
 pub(super) mod state;
 pub(super) mod store_client;
 pub(super) mod table;
-mod waiter;
+pub(super) mod waiter;
 
 use std::{
     fmt,
@@ -33,8 +34,8 @@ use tokio::{
 use tokio_util::task::TaskTracker;
 
 use self::{
-    admission::Queueing,
-    driver::Driver,
+    call::Call,
+    driver::{Driver, Results, Runner},
     execution::WorkHistory,
     limiter::Limiter,
     local_flight::{LocalFlight, Received, WaiterHandle},
@@ -45,15 +46,14 @@ use self::{
     retries::RetryQueue,
     state::EngineState,
     store_client::{StoreClient, decode, within_budget},
-    table::Table,
-    waiter::{AnswerSender, Arrival, Message, Waiter},
+    table::{Table, TableFlight},
+    waiter::{Joining, Message, Waiter},
 };
 use super::{
     answer::{Answer, EarlierPurges, Hit, MissedRead, Read, Shared, Source, StoredValue, Uncoordinated, Work},
     batch::BatchTicket,
     hit::HitReader,
     limit::ExecutionLimit,
-    options::{DETACHED, Options},
 };
 use crate::{
     backend::{
@@ -62,15 +62,13 @@ use crate::{
     },
     codec::Codec,
     key::Key,
-    monitor::{CallerSpan, LeaseEvent, Monitor, lease},
+    monitor::{LeaseEvent, Monitor, lease},
     protocol::flight::{Input, Timing},
 };
 
-/// A leader that has not confirmed its lease by then may never have learned of it. Its first renewal is due after a third.
-const FIRST_LEASE: Duration = Duration::from_millis(750);
-
-/// If a leader or the store fails, followers wait for less than a second longer than for the work.
-const MAX_LEADER_SILENCE: Duration = Duration::from_millis(800);
+/// The panic of a caller that has neither a value nor an error.
+pub(super) const WORK_IS_GONE: &str =
+    "the task of this work is gone: its tokio runtime was shut down, or a `Clone` panicked";
 
 /// Coalesces work by key, within this process and across replicas. Clones share everything.
 pub(crate) struct Engine<T> {
@@ -138,7 +136,7 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         }
     }
 
-    /// Lets work that ends at once run without a task. It can then see the task-local values of its caller.
+    /// Lets work that ends in its first poll run without a task. It can then see the task-local values of its caller.
     pub(crate) fn with_brief_work(self) -> Self {
         Self { history: Some(Arc::default()), ..self }
     }
@@ -175,9 +173,9 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         &self,
         key: Key,
         work: Work<T>,
-        options: &Options,
+        call: &Call,
     ) -> impl Future<Output = (Answer<T>, Option<WaiterHandle<T>>)> + Send {
-        self.coalesce_after(Read::Skipped, key, work, options, None)
+        self.coalesce_after(Read::Skipped, key, work, call, None)
     }
 
     /// Like [`coalesce`](Self::coalesce), for a caller that has tried a [`HitReader::read`]. `ticket` reports when the store has answered
@@ -187,13 +185,13 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         read: Read<T>,
         key: Key,
         work: Work<T>,
-        options: &Options,
+        call: &Call,
         ticket: Option<BatchTicket>,
     ) -> (Answer<T>, Option<WaiterHandle<T>>) {
         let miss = match read {
             Read::Fresh(Hit { value, age, .. }) => return (Answer::Value(value, Source::Hit { age }), None),
             Read::ExpiresSoon(Hit { value, age, fence }) => {
-                self.refresh_early(&key, fence, self.waiter(work, options, ticket, self.arrival(Weak::new())).0);
+                self.refresh_early(&key, fence, self.waiter(work, call, ticket, self.joining(Weak::new())).0);
                 return (Answer::Value(value, Source::Hit { age }), None);
             }
             Read::Missed(miss) => Some(miss),
@@ -201,36 +199,36 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         };
 
         if let Some(nested) =
-            options.limit.as_ref().and_then(|limiter| NestedCall::new(limiter, LedKeys::current().slot))
+            call.limiter.as_ref().and_then(|limiter| NestedCall::new(limiter, LedKeys::current().slot))
         {
-            return Box::pin(self.coalesce_nested(Arc::new(nested), miss, key, work, options, ticket)).await;
+            return Box::pin(self.coalesce_nested(Arc::new(nested), miss, key, work, call, ticket)).await;
         }
 
         let joined = Instant::now();
-        match self.join(key, work, options, ticket, self.arrival(Weak::new()), miss).await {
+        match self.join(key, work, call, ticket, self.joining(Weak::new()), miss).await {
             (Answer::Outdated(work, earlier_purges), Some(waiter)) => {
-                let arrival = Arrival { earlier_purges, rejoins: true, nested: Weak::new() };
-                Box::pin(self.join_again(waiter, work, options, joined, arrival)).await
+                let joining = Joining { earlier_purges, rejoins: true, nested: Weak::new() };
+                Box::pin(self.join_again(waiter, work, call, joined, joining)).await
             }
             answered => answered,
         }
     }
 
-    /// The same for a call by work that holds a permit of the same limit. It is apart, so that other calls have a smaller future.
+    /// Coalesces a call by work that holds a permit of the same limit. It is a separate function, so that other calls have a smaller future.
     async fn coalesce_nested(
         &self,
         nested: Arc<NestedCall>,
         miss: Option<MissedRead>,
         key: Key,
         work: Work<T>,
-        options: &Options,
+        call: &Call,
         ticket: Option<BatchTicket>,
     ) -> (Answer<T>, Option<WaiterHandle<T>>) {
         let joined = Instant::now();
-        let answered = match self.join(key, work, options, ticket, self.arrival(Arc::downgrade(&nested)), miss).await {
+        let answered = match self.join(key, work, call, ticket, self.joining(Arc::downgrade(&nested)), miss).await {
             (Answer::Outdated(work, earlier_purges), Some(waiter)) => {
-                let arrival = Arrival { earlier_purges, rejoins: true, nested: Arc::downgrade(&nested) };
-                self.join_again(waiter, work, options, joined, arrival).await
+                let joining = Joining { earlier_purges, rejoins: true, nested: Arc::downgrade(&nested) };
+                self.join_again(waiter, work, call, joined, joining).await
             }
             answered => answered,
         };
@@ -241,14 +239,14 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
 
     /// Refreshes the value with this fence in the background, if it is in use and no other caller has done that.
     fn refresh_early(&self, key: &Key, fence: Fence, waiter: Waiter<T>) {
-        let timing = waiter.timing;
+        let timing = waiter.terms.timing;
         if let Some((flight, reservation)) = self.table.refresh_early(key, &self.monitor, fence, &mut [(0, waiter)]) {
             self.driver(flight, self.store_client(key, timing).refreshing(fence), None).start_refresh(reservation);
         }
     }
 
-    fn arrival(&self, nested: Weak<NestedCall>) -> Arrival {
-        Arrival { earlier_purges: EarlierPurges::AtLeast(self.purges.last()), rejoins: false, nested }
+    fn joining(&self, nested: Weak<NestedCall>) -> Joining {
+        Joining { earlier_purges: EarlierPurges::AtLeast(self.purges.last()), rejoins: false, nested }
     }
 
     /// Joins until the caller receives a result that was neither invalidated nor purged before its call.
@@ -256,25 +254,25 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         &self,
         mut waiter: WaiterHandle<T>,
         mut work: Work<T>,
-        options: &Options,
+        call: &Call,
         first_joined: Instant,
-        mut arrival: Arrival,
+        mut joining: Joining,
     ) -> (Answer<T>, Option<WaiterHandle<T>>) {
-        let mut options = Options { waited: options.waited + first_joined.elapsed(), ..options.clone() };
+        let mut call = call.after(first_joined.elapsed());
         loop {
             let key = waiter.flight.key.clone();
             let joined = Instant::now();
             drop(waiter);
-            // The next flight counts this caller as confirmed by what it has learned so far.
-            if let EarlierPurges::AtLeast(last) = &mut arrival.earlier_purges {
+            // The next flight takes this caller for confirmed, so it must bring along all purges that this process has learned of.
+            if let EarlierPurges::AtLeast(last) = &mut joining.earlier_purges {
                 *last = self.purges.last();
             }
 
-            let answered = self.join(key, work, &options, None, arrival.clone(), None).await;
-            options.waited += joined.elapsed();
+            let answered = self.join(key, work, &call, None, joining.clone(), None).await;
+            call.waited += joined.elapsed();
             match answered {
                 (Answer::Outdated(again, learned), Some(next)) => {
-                    (waiter, work, arrival.earlier_purges) = (next, again, learned);
+                    (waiter, work, joining.earlier_purges) = (next, again, learned);
                 }
                 answered => return answered,
             }
@@ -288,16 +286,16 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         &self,
         key: Key,
         work: Work<T>,
-        options: &Options,
+        call: &Call,
         ticket: Option<BatchTicket>,
-        arrival: Arrival,
+        joining: Joining,
         miss: Option<MissedRead>,
     ) -> impl Future<Output = (Answer<T>, Option<WaiterHandle<T>>)> + Send + use<T> {
-        let joined = self.enter(key, work, options, ticket, arrival, miss);
-        let strict = options.strict;
-        let refuses_late = options.refuses();
+        let joined = self.enter(key, work, call, ticket, joining, miss);
+        let strict = call.kind.is_strict();
+        let refuses_late = call.refuses();
         // A second execution is what a limit is there to prevent, so the timeout then only ends the time in its queue.
-        let limit = options.wait_timeout.zip(options.time_left()).filter(|_| refuses_late || options.limit.is_none());
+        let limit = call.options.wait_timeout.zip(call.time_left()).filter(|_| refuses_late || call.limiter.is_none());
         async move {
             let mut waiter = match joined {
                 Ok(waiter) => waiter,
@@ -317,21 +315,21 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         &self,
         key: Key,
         work: Work<T>,
-        options: &Options,
+        call: &Call,
         ticket: Option<BatchTicket>,
-        arrival: Arrival,
+        joining: Joining,
         miss: Option<MissedRead>,
     ) -> Result<WaiterHandle<T>, Answer<T>> {
         if is_led_here(&*self.table, &key) {
             return Err(Answer::Uncoordinated(work, Uncoordinated::Nested));
         }
 
-        let caller = self.waiter(work, options, ticket, arrival);
-        let timing = caller.0.timing;
+        let caller = self.waiter(work, call, ticket, joining);
+        let timing = caller.0.terms.timing;
         let spent = miss.as_ref().map_or(Duration::ZERO, |miss| miss.spent);
         let (mut waiter, is_new) = self
             .table
-            .join(key, &self.monitor, caller, options, spent)
+            .join(key, &self.monitor, caller, call, spent)
             .map_err(|work| Answer::Uncoordinated(work, Uncoordinated::Overloaded))?;
         match LedKeys::current().wait_for(|| waiter.flight.waits()) {
             Ok(wait) => waiter.wait = wait,
@@ -355,44 +353,11 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
     pub(super) fn waiter(
         &self,
         work: Work<T>,
-        options: &Options,
+        call: &Call,
         ticket: Option<BatchTicket>,
-        Arrival { earlier_purges, rejoins, nested }: Arrival,
+        joining: Joining,
     ) -> (Waiter<T>, oneshot::Receiver<Message<T>>) {
-        let lease = options.lease_ttl;
-        let timing = Timing {
-            lease,
-            // A job must not run twice, even if its process is paused for a moment.
-            first_lease: if options.strict { lease } else { lease.min(FIRST_LEASE) },
-            trust: MAX_LEADER_SILENCE,
-            budget: self.backend.budget(),
-            max_work: options.max_work,
-            detached: DETACHED,
-            shares_failures: options.shares_errors,
-        };
-
-        let (answer, receiver) = AnswerSender::new();
-        let waiter = Waiter {
-            work: Some(work),
-            answer,
-            reservation: None,
-            // A batch loads all its ids with one query, and the work of a strict caller runs only if it must.
-            refreshes_early: ticket.is_none() && !options.strict && options.max_detached > 0,
-            ticket,
-            led: LedKeys::current(),
-            span: CallerSpan::current(),
-            timing,
-            max_detached: options.max_detached,
-            earlier_purges,
-            rejoins,
-            is_job: options.is_job,
-            polls_own_work: options.polls_own_work,
-            takes_offers: options.takes_offers,
-            unserved: None,
-            queueing: Queueing::new(options, nested.strong_count() > 0),
-            nested,
-        };
-        (waiter, receiver)
+        Waiter::new(work, call, call.timing(self.backend.budget()), ticket, joining)
     }
 
     fn store_client(&self, key: &Key, timing: Timing) -> StoreClient<T> {
@@ -401,13 +366,13 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
 
     fn driver(
         &self,
-        flight: Arc<LocalFlight<T>>,
+        local: Arc<LocalFlight<T>>,
         store: StoreClient<T>,
         history: Option<Arc<WorkHistory>>,
     ) -> Driver<T> {
-        let table = Arc::clone(&self.table);
-        let copies = self.copies().map(Arc::new);
-        Driver::new(flight, table, store, self.flight_purges(), copies, history, self.unfinished.token())
+        let runner = Runner::new(&local.key, self.copies().map(Arc::new), history);
+        let flight = TableFlight { local, table: Arc::clone(&self.table) };
+        Driver::new(flight, store, runner, Results::new(self.flight_purges()), self.unfinished.token())
     }
 
     /// Waits for an answer. After the first limit the caller is refused, or its own work may run, and later ones repeat that.
@@ -444,7 +409,7 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         within_budget(&self.backend, key, request)
     }
 
-    /// Returns the way on which streams reach other replicas, if the backend has one.
+    /// Returns the transport on which streams reach other replicas, if the backend has one.
     pub(crate) fn transport(&self) -> Option<Arc<dyn Transport>> {
         self.backend.extras().transport()
     }
@@ -459,7 +424,7 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         self.backend.budget()
     }
 
-    /// Notes that the refresh of a stale value has failed, and names a pause before the next one. Without one, it backs off.
+    /// Notes that the refresh of a stale value has failed. The next one waits for the `asked` pause, or with backoff if that is zero.
     pub(crate) fn pause_refreshes(&self, key: &Key, asked: Duration) {
         self.table.refresh_pauses.failed(key.digest(), asked);
     }
@@ -486,9 +451,7 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
     fn answer_without_driver(waiter: &WaiterHandle<T>) -> Answer<T> {
         match waiter.withdraw() {
             Some(work) => Answer::Uncoordinated(work, Uncoordinated::Unavailable),
-            None => {
-                panic!("the task of this work is gone: its tokio runtime was shut down, or a `Clone` panicked")
-            }
+            None => panic!("{WORK_IS_GONE}"),
         }
     }
 
@@ -515,7 +478,7 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         Some(self.copies()?.recall(key)?.stored)
     }
 
-    /// A write ends them here and not in the backend, which also sends the retries of old writes.
+    /// Ends the copies for outages of a key. The backend cannot do that, because it cannot tell a new write from the retry of an old one.
     fn end_outage_copies(&self, key: &Key) {
         self.backend.extras().outage_cache().inspect(|cache| cache.end(key));
     }

@@ -17,7 +17,7 @@ tokio::task_local! {
 #[derive(Clone, Default)]
 pub(crate) struct LedKeys {
     level: Option<Arc<Level>>,
-    /// The permit of the innermost work that has one.
+    /// The permit slot of the innermost work that has one.
     pub(super) slot: Option<Arc<PermitSlot>>,
 }
 
@@ -50,7 +50,7 @@ pub(crate) struct Wait {
 pub(crate) struct Cycle;
 
 impl LedKeys {
-    /// Returns those of the current task.
+    /// Returns the keys of the current task.
     pub(crate) fn current() -> Self {
         LED.try_with(Clone::clone).unwrap_or_default()
     }

@@ -5,6 +5,7 @@ use std::{sync::Arc, time::Duration};
 use tokio::time::{Instant, timeout};
 
 use super::{
+    call::{Call, CallKind},
     execution::{Ended, Marks},
     permitted::queue_and_run,
     purges::Purges,
@@ -43,13 +44,13 @@ pub(super) struct Recalled<T> {
     mark: Mark,
 }
 
-/// What one flight has to do with the cache for outages.
+/// The part of one flight in the cache for outages: the copy that it has read, and the result that it may have to keep.
 pub(super) struct FlightCopies<T> {
     pub(super) copies: Arc<Copies<T>>,
     key: Key,
     /// The copy that callers receive, or from which the work starts.
     recalled: Option<Recalled<T>>,
-    /// The last result is kept with this mark, if the store does not receive it.
+    /// The mark with which the last result becomes a copy if the store does not receive it.
     unstored: Option<Mark>,
 }
 
@@ -57,7 +58,7 @@ pub(super) struct FlightCopies<T> {
 struct Refresh<T> {
     copies: Arc<Copies<T>>,
     key: Key,
-    /// Also while the work runs, so that a panic or a timeout pauses the refreshes too.
+    /// It is also set while the work runs, so that a panic or a timeout pauses the refreshes like a failure.
     has_failed: bool,
 }
 
@@ -93,17 +94,18 @@ impl<T: Clone + Send + Sync + 'static> Copies<T> {
         if self.table.refresh_pauses.contains(key.digest()) {
             return;
         }
-        let Some(room) = self.table.refreshing.take(caller.max_detached) else { return };
+        let Some(room) = self.table.refreshing.take(caller.terms.max_detached) else { return };
         let Some(refresh) = Refresh::start(self, key) else { return };
         let Some(work) = caller.work.take() else { return };
 
-        let limit = caller.queueing.as_ref().map(|queueing| Arc::clone(queueing.limiter()));
+        let limiter = caller.terms.queueing.as_ref().map(|queueing| Arc::clone(queueing.limiter()));
         // A refresh is dropped rather than run beyond the limit.
-        let options = Options { limit, refuses_late: true, wait_timeout: Some(DETACHED), ..Options::default() };
+        let options = Options { refuses_late: true, wait_timeout: Some(DETACHED), ..Options::default() };
+        let call = Call::new(CallKind::Plain, options);
         tokio::spawn(async move {
             let run = || timeout(DETACHED, refresh.run(old, work));
-            match &options.limit {
-                Some(limiter) => drop(queue_and_run(limiter, &options, Priority::Refresh, run).await),
+            match &limiter {
+                Some(limiter) => drop(queue_and_run(limiter, &call, Priority::Refresh, run).await),
                 None => drop(run().await),
             }
             drop(room);
@@ -118,7 +120,7 @@ impl<T: Clone + Send + Sync + 'static> FlightCopies<T> {
 
     /// Looks for a copy, because the store has not answered.
     pub(super) fn recall(&mut self, last: Option<&Ended<T>>) -> Option<&Recalled<T>> {
-        // A store that hangs has not even refused the last result yet.
+        // A store that hangs has not refused the last result yet, so keep that result first. It is the newest copy.
         self.not_stored(last);
         self.recalled = self.copies.recall(&self.key);
         self.recalled.as_ref()
@@ -139,7 +141,8 @@ impl<T: Clone + Send + Sync + 'static> FlightCopies<T> {
     /// Decides about the result of work that has just ended under this lease.
     pub(super) fn worked(
         &mut self,
-        (ended, outcome): (&Ended<T>, WorkOutcome),
+        ended: &Ended<T>,
+        outcome: WorkOutcome,
         marks: &Marks,
         lease: Option<Result<Fence, Uncoordinated>>,
     ) {
@@ -185,7 +188,8 @@ impl<T: Clone + Send + Sync + 'static> Refresh<T> {
         let started = Instant::now();
         let mark = copies.mark(key);
         let last_purge = copies.purges.last();
-        // After `last_purge`, and after the queue: the work must not return a value that has ended meanwhile.
+        // A write may have ended the copy while this waited for a permit, and the work must not return it then. Purges after
+        // `last_purge` are noticed through the tags of the result.
         if copies.recall(key).is_none() {
             return;
         }

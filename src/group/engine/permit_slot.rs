@@ -21,11 +21,11 @@ use tokio::{
 use super::limiter::{ExecutionPermit, Limiter};
 use crate::{protocol::permits::Priority, sync::lock};
 
-/// The permit of running work, as its nested calls find it.
+/// Where running work keeps its permit, so that its nested calls can return it and take another one.
 pub(super) struct PermitSlot {
     limiter: Arc<Limiter>,
     state: Mutex<SlotState>,
-    /// That of the work that has requested this one.
+    /// The slot of the outer work, if this work runs for a nested call.
     outer: Option<Arc<PermitSlot>>,
 }
 
@@ -37,7 +37,7 @@ struct SlotState {
     is_over: bool,
 }
 
-/// Ends the need for a permit when it is dropped.
+/// Returns the permit of a slot for good when it is dropped.
 pub(super) struct PermitGuard {
     slot: Arc<PermitSlot>,
     unfinished_since: Option<Instant>,
@@ -83,7 +83,7 @@ impl SlotState {
 }
 
 impl PermitGuard {
-    /// Adds a permit to what the work knows about itself.
+    /// Puts the permit into a new slot, which becomes the innermost one of the work.
     pub(super) fn new(permit: ExecutionPermit, innermost: &mut Option<Arc<PermitSlot>>) -> Self {
         let limiter = Arc::clone(permit.limiter());
         let state = Mutex::new(SlotState { permit: Some(permit), waits: 0, is_over: false });

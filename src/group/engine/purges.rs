@@ -1,6 +1,6 @@
 //! Purges by tag, and their effect on running flights.
 
-use std::sync::Arc;
+use std::{mem, sync::Arc};
 
 use tokio::sync::oneshot;
 
@@ -41,13 +41,11 @@ impl<T> Purges<T> {
         last > value.last_purge && self.is_purged(value)
     }
 
-    /// Sets the tags of a result. Returns whether it was purged while the work ran.
+    /// Adds the tags of the value to a result. Returns whether it was purged while the work ran.
     pub(super) fn tag(&self, ended: &mut Ended<T>) -> bool {
         if let Some((value, _)) = &ended.value {
-            ended.tags.tags = (self.tags)(value);
-        }
-        if ended.is_job {
-            ended.tags.tags.push(Tag::JOB);
+            let known = mem::replace(&mut ended.tags.tags, (self.tags)(value));
+            ended.tags.tags.extend(known);
         }
         self.is_purged(&ended.tags)
     }

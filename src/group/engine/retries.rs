@@ -68,7 +68,7 @@ impl PendingTags {
         self.0.as_ref().is_some_and(|pending| value.tags.iter().any(|tag| pending.contains(tag)))
     }
 
-    /// Returns their purge, if there are any.
+    /// Returns the purge of the pending tags, if there are any.
     pub(crate) fn purge(&self) -> Option<Purge> {
         self.0.as_ref().filter(|tags| !tags.is_empty()).map(|tags| Purge::Tags(tags.iter().copied().collect()))
     }

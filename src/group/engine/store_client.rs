@@ -2,6 +2,7 @@
 
 use std::{
     future::Future,
+    mem,
     pin::{Pin, pin},
     sync::Arc,
     time::Duration,
@@ -9,7 +10,11 @@ use std::{
 
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{execution::Ended, local_flight::AskedLease, retries::RetryQueue};
+use super::{
+    execution::Ended,
+    local_flight::AskedLease,
+    retries::{PendingTags, RetryQueue},
+};
 use crate::{
     backend::{
         AnyBackend, Backoff, Begin, Completed, ErrorKind, Fence, Found, Handover, LeaderSign, Lifetimes, Owner, Reason,
@@ -20,13 +25,13 @@ use crate::{
     key::Key,
     monitor::{LeaseEvent, lease},
     protocol::{
-        flight::{Attempt, Joins, Timing, Unanswered},
+        flight::{Attempt, Input, Joins, Timing, Unanswered},
         lease::Begun,
     },
     sync::lock,
 };
 
-/// The reason of a flight whose value could not be encoded.
+/// The reason for aborting a flight whose value could not be encoded.
 const UNENCODABLE: Uncacheable = Uncacheable { ttl: Duration::from_secs(1), waited: true, evicts: false };
 
 /// The time after which a caller that waits beyond its budget asks again whether the store is answering.
@@ -67,11 +72,8 @@ pub(super) enum StoreReply<T> {
         leader: LeaderSign,
         watch: Option<Watch>,
     },
-    Renewed(Attempt, Joins, Option<Renewed>),
-    Completed(Attempt, Option<Completed>),
-    Unstorable(Attempt),
-    Awaited(Attempt, Option<bool>),
-    Aborted(Attempt, bool),
+    /// A reply that only the protocol needs.
+    Other(Input),
 }
 
 impl<T> StoreReply<T> {
@@ -80,10 +82,24 @@ impl<T> StoreReply<T> {
         matches!(
             self,
             Self::Begun { begun: Ok(Begun::Lead { .. } | Begun::Follow { .. }), .. }
-                | Self::Renewed(_, _, Some(Renewed::Held))
-                | Self::Completed(_, Some(Completed::Stored))
-                | Self::Unstorable(_)
+                | Self::Other(
+                    Input::Renewed(_, _, Some(Renewed::Held))
+                        | Input::Completed(_, Some(Completed::Stored))
+                        | Input::Unstorable(_)
+                )
         )
+    }
+
+    /// Returns the event for the protocol.
+    pub(super) fn input(&self) -> Input {
+        match self {
+            Self::Begun { attempt, begun, .. } => Input::Begun(*attempt, *begun),
+            Self::Checked { attempt, fence, leader, .. } => {
+                let left = leader.until.saturating_duration_since(Instant::now());
+                Input::Begun(*attempt, Ok(Begun::Follow { fence: *fence, left, watch: () }))
+            }
+            Self::Other(input) => *input,
+        }
     }
 }
 
@@ -159,107 +175,33 @@ impl<T: Send + 'static> StoreClient<T> {
         spares_stale: bool,
         asked_lease: Arc<AskedLease>,
     ) -> StoreFuture<T> {
-        let backend = self.backend.clone();
-        let codec = Arc::clone(&self.codec);
-        let key = self.key.clone();
         let owner = self.owner(attempt);
-        let refreshes = self.refreshes;
-        let begin = Begin { owner, lease: self.timing.first_lease, followed, refreshes, expects_record };
-        let retries = Arc::clone(&self.retries);
+        let lease = self.timing.first_lease;
+        let request = BeginRequest {
+            backend: self.backend.clone(),
+            codec: Arc::clone(&self.codec),
+            retries: Arc::clone(&self.retries),
+            key: self.key.clone(),
+            attempt,
+            begin: Begin { owner, lease, followed, refreshes: self.refreshes, expects_record },
+        };
         let max_work = self.timing.max_work;
         let miss = self.miss.take();
+
         Box::pin(async move {
-            let failed = |may_have_run| StoreReply::Begun {
-                attempt,
-                begun: Err(Unanswered { may_have_run }),
-                value: None,
-                watch: None,
-            };
             let has_read = miss.is_some();
-            // Another command would only queue behind the late one. If that has ended, the backend may be back.
-            if let Some(mut late_read) = miss.and_then(|miss| miss.late_read).filter(|read| read.has_changed().is_ok())
-            {
-                let _ = late_read.changed().await;
-                return failed(false);
+            if !request.may_be_sent(miss).await {
+                return request.unanswered(false);
             }
-            if retries.concerns(&key) && !Box::pin(retries.flush(&backend, &key)).await {
-                return failed(false);
+            let pending = request.retries.pending_tags();
+            if let Some(reply) = request.read_instead(has_read, spares_stale, &pending).await {
+                return reply;
             }
 
-            let mut pending = retries.pending_tags();
-            if refreshes == Fence::NONE
-                && !has_read
-                && backend.is_known_fresh(&key)
-                && let Some(Ok(Some(found))) = backend.read_known(key.clone()).await
-                && found.is_fresh()
-                && !pending.concern(&found.tags)
-                && let Some(value) = decode(&*codec, &found)
-            {
-                let begun = Ok(Begun::Hit(found.info()));
-                return StoreReply::Begun { attempt, begun, value: Some(value), watch: None };
-            }
-            if spares_stale
-                && !backend.is_slow(&key)
-                && let Ok(Some(found)) = backend.get(&key).await
-                && found.is_usable()
-                && !pending.concern(&found.tags)
-                && let Some(value) = decode(&*codec, &found)
-            {
-                let begun = Ok(if found.is_fresh() { Begun::Hit(found.info()) } else { Begun::Stale(found.info()) });
-                return StoreReply::Begun { attempt, begun, value: Some(value), watch: None };
-            }
-
-            // Before the request, because a busy runtime may read the answer after the lease has ended.
-            *lock(&asked_lease) =
-                backend.extras().keep_lease(&key, owner, begin.lease, max_work).map(|lease| (attempt, lease));
-            let mut has_invalidated = false;
-            loop {
-                let mut value = None;
-                let mut watch = None;
-                let mut begun = match backend.begin(&key, begin).await {
-                    Ok(begun) => begun.map(
-                        |found| {
-                            value = decode(&*codec, &found);
-                            found.info()
-                        },
-                        |armed| watch = Some(armed),
-                    ),
-                    Err(error) => return failed(error.may_have_run()),
-                };
-
-                if value.take_if(|value| pending.concern(&value.tags)).is_some() && !matches!(begun, Begun::Lead { .. })
-                {
-                    if !Box::pin(retries.flush_purges(&backend)).await {
-                        return failed(false);
-                    }
-                    pending = retries.pending_tags();
-                    continue;
-                }
-                if let Begun::Follow { .. } = begun
-                    && let Some(purge) = pending.purge()
-                {
-                    // The tags of that work are not known yet. It may be later than the purges that this process knew when its own failed.
-                    backend.extras().sync_purges().await;
-                    let known = &backend.process_state().purges;
-                    known.purge_here(&purge, known.last());
-                }
-
-                if value.is_none() {
-                    match &mut begun {
-                        // The record cannot be decoded, and would be returned until it expires. Invalidate it once.
-                        Begun::Hit(_) | Begun::Stale(_) => {
-                            if has_invalidated || backend.invalidate(&key).await.is_err() {
-                                return failed(false);
-                            }
-                            has_invalidated = true;
-                            continue;
-                        }
-                        Begun::Lead { previous, .. } => *previous = None,
-                        _ => {}
-                    }
-                }
-                return StoreReply::Begun { attempt, begun: Ok(begun), value, watch };
-            }
+            // The lease is kept from before the request, because a busy runtime may read the answer after the lease has ended.
+            let kept = request.backend.extras().keep_lease(&request.key, owner, lease, max_work);
+            *lock(&asked_lease) = kept.map(|lease| (attempt, lease));
+            request.send(pending).await
         })
     }
 
@@ -329,7 +271,7 @@ impl<T: Send + 'static> StoreClient<T> {
             {
                 kept.renewed(start);
             }
-            StoreReply::Renewed(attempt, asked, renewed)
+            StoreReply::Other(Input::Renewed(attempt, asked, renewed))
         })
     }
 
@@ -339,7 +281,9 @@ impl<T: Send + 'static> StoreClient<T> {
         let key = self.key.clone();
         let owner = self.owner(attempt);
         let running = Handover::Running(self.timing.first_lease);
-        Box::pin(async move { StoreReply::Awaited(attempt, backend.hand_over(&key, owner, running).await.ok()) })
+        Box::pin(async move {
+            StoreReply::Other(Input::Awaited(attempt, backend.hand_over(&key, owner, running).await.ok()))
+        })
     }
 
     /// Sends the result of superseded work to the replicas that followed it.
@@ -351,7 +295,7 @@ impl<T: Send + 'static> StoreClient<T> {
         let give_back = self.give_back(attempt);
         Box::pin(async move {
             match backend.hand_over(&key, owner, Handover::Landed(fence, record)).await {
-                Ok(_) => StoreReply::Awaited(attempt, Some(false)),
+                Ok(_) => StoreReply::Other(Input::Awaited(attempt, Some(false))),
                 Err(_) => give_back.await,
             }
         })
@@ -362,7 +306,9 @@ impl<T: Send + 'static> StoreClient<T> {
         let backend = self.backend.clone();
         let key = self.key.clone();
         let owner = self.owner(attempt);
-        Box::pin(async move { StoreReply::Aborted(attempt, backend.abort(&key, owner, reason).await.is_ok()) })
+        Box::pin(
+            async move { StoreReply::Other(Input::Aborted(attempt, backend.abort(&key, owner, reason).await.is_ok())) },
+        )
     }
 
     /// Gives back a lease that no work uses. Repeats it as long as the lease may hold up other replicas.
@@ -378,7 +324,7 @@ impl<T: Send + 'static> StoreClient<T> {
                     sleep(backoff.pause()).await;
                 }
             };
-            StoreReply::Aborted(attempt, timeout(lease, again).await.is_ok())
+            StoreReply::Other(Input::Aborted(attempt, timeout(lease, again).await.is_ok()))
         })
     }
 
@@ -405,10 +351,10 @@ impl<T: Send + 'static> StoreClient<T> {
                         if let Ok(Completed::Superseded) = completed {
                             lease(LeaseEvent::Superseded);
                         }
-                        return StoreReply::Completed(attempt, completed.ok());
+                        return StoreReply::Other(Input::Completed(attempt, completed.ok()));
                     }
                 },
-                // The next replica finds out by itself, because the error cannot be sent.
+                // An error cannot be sent to other replicas, so the next one runs its own work.
                 None if is_error => Reason::Abandon,
                 None => Reason::Uncacheable(UNENCODABLE),
             };
@@ -416,9 +362,9 @@ impl<T: Send + 'static> StoreClient<T> {
             // An abort does not say whether the result was current, which the callers of this process need to know.
             let renewed = backend.renew(&key, owner, first_lease).await;
             match (renewed, backend.abort(&key, owner, reason).await) {
-                (_, Err(_)) => StoreReply::Completed(attempt, None),
-                (Ok(Renewed::Lost), _) => StoreReply::Completed(attempt, Some(Completed::Superseded)),
-                _ => StoreReply::Unstorable(attempt),
+                (_, Err(_)) => StoreReply::Other(Input::Completed(attempt, None)),
+                (Ok(Renewed::Lost), _) => StoreReply::Other(Input::Completed(attempt, Some(Completed::Superseded))),
+                _ => StoreReply::Other(Input::Unstorable(attempt)),
             }
         })
     }
@@ -428,5 +374,106 @@ impl<T: Send + 'static> StoreClient<T> {
         let (value, _) = ended.value.as_ref()?;
         let payload = self.codec.encode(value).ok()?;
         Some(Record { lifetimes, cost: ended.cost, trace: ended.trace.id(), tags: ended.tags.clone(), payload })
+    }
+}
+
+/// A begin on its way to the store.
+struct BeginRequest<T> {
+    backend: AnyBackend,
+    codec: Arc<dyn Codec<T>>,
+    retries: Arc<RetryQueue>,
+    key: Key,
+    attempt: Attempt,
+    begin: Begin,
+}
+
+impl<T: 'static> BeginRequest<T> {
+    fn unanswered(&self, may_have_run: bool) -> StoreReply<T> {
+        StoreReply::Begun { attempt: self.attempt, begun: Err(Unanswered { may_have_run }), value: None, watch: None }
+    }
+
+    /// Returns `false` if the caller's own read is still unanswered, or if a failed write of the key cannot be sent first.
+    async fn may_be_sent(&self, miss: Option<MissedRead>) -> bool {
+        // Another command would only queue behind the late read. If that has ended, the backend may be back.
+        if let Some(mut late_read) = miss.and_then(|miss| miss.late_read).filter(|read| read.has_changed().is_ok()) {
+            let _ = late_read.changed().await;
+            return false;
+        }
+        !self.retries.concerns(&self.key) || Box::pin(self.retries.flush(&self.backend, &self.key)).await
+    }
+
+    /// Answers with a plain read if the record should be fresh, or if a stale one must not be refreshed now.
+    async fn read_instead(&self, has_read: bool, spares_stale: bool, pending: &PendingTags) -> Option<StoreReply<T>> {
+        let Self { backend, key, .. } = self;
+        let reply = |found: Found| {
+            let value = (!pending.concern(&found.tags)).then(|| decode(&*self.codec, &found))??;
+            let begun = if found.is_fresh() { Begun::Hit(found.info()) } else { Begun::Stale(found.info()) };
+            Some(StoreReply::Begun { attempt: self.attempt, begun: Ok(begun), value: Some(value), watch: None })
+        };
+
+        if self.begin.refreshes == Fence::NONE
+            && !has_read
+            && backend.is_known_fresh(key)
+            && let Some(Ok(Some(found))) = backend.read_known(key.clone()).await
+            && found.is_fresh()
+            && let Some(reply) = reply(found)
+        {
+            return Some(reply);
+        }
+        if !spares_stale || backend.is_slow(key) {
+            return None;
+        }
+        backend.get(key).await.ok()?.filter(Found::is_usable).and_then(reply)
+    }
+
+    /// Sends the begin, and sends it again after a record that is unusable has been removed.
+    async fn send(&self, mut pending: PendingTags) -> StoreReply<T> {
+        let Self { backend, retries, key, .. } = self;
+        let mut has_invalidated = false;
+        loop {
+            let mut value = None;
+            let mut watch = None;
+            let mut begun = match backend.begin(key, self.begin).await {
+                Ok(begun) => begun.map(
+                    |found| {
+                        value = decode(&*self.codec, &found);
+                        found.info()
+                    },
+                    |armed| watch = Some(armed),
+                ),
+                Err(error) => return self.unanswered(error.may_have_run()),
+            };
+
+            // A purge of this record has failed. A leader only drops the record, and any other caller sends the purge first.
+            if value.take_if(|value| pending.concern(&value.tags)).is_some() && !matches!(begun, Begun::Lead { .. }) {
+                if !Box::pin(retries.flush_purges(backend)).await {
+                    return self.unanswered(false);
+                }
+                pending = retries.pending_tags();
+                continue;
+            }
+            if let Begun::Follow { .. } = begun
+                && let Some(purge) = pending.purge()
+            {
+                // The failed purge may concern the followed work, whose tags are not known yet. That work may also be later than all
+                // purges that this process knew when the purge failed, so it is applied again here.
+                backend.extras().sync_purges().await;
+                let known = &backend.process_state().purges;
+                known.purge_here(&purge, known.last());
+            }
+
+            match &mut begun {
+                // The record cannot be decoded, and would be returned until it expires. Invalidate it once.
+                Begun::Hit(_) | Begun::Stale(_) if value.is_none() => {
+                    if mem::replace(&mut has_invalidated, true) || backend.invalidate(key).await.is_err() {
+                        return self.unanswered(false);
+                    }
+                    continue;
+                }
+                Begun::Lead { previous, .. } if value.is_none() => *previous = None,
+                _ => {}
+            }
+            return StoreReply::Begun { attempt: self.attempt, begun: Ok(begun), value, watch };
+        }
     }
 }

@@ -2,6 +2,7 @@
 
 use std::{
     collections::{HashMap, HashSet, hash_map::Entry},
+    ops::Deref,
     sync::{Arc, Mutex, MutexGuard, atomic::Ordering},
     time::Duration,
 };
@@ -9,9 +10,10 @@ use std::{
 use tokio::sync::oneshot;
 
 use super::{
+    call::Call,
     local_flight::{LocalFlight, WaiterHandle},
     refresh_pauses::RefreshPauses,
-    waiter::{Message, Waiter},
+    waiter::{Joining, Message, Waiter},
 };
 #[cfg(feature = "admin")]
 use crate::monitor::WaitingRequests;
@@ -20,7 +22,6 @@ use crate::{
     group::{
         answer::Work,
         budget::{Budget, Reservation},
-        options::Options,
         recent::Recent,
     },
     key::{Digest, Key},
@@ -97,12 +98,12 @@ impl<T> Table<T> {
         key: Key,
         monitor: &Monitor,
         (mut waiter, answer): (Waiter<T>, oneshot::Receiver<Message<T>>),
-        options: &Options,
+        call: &Call,
         spent: Duration,
     ) -> Result<(WaiterHandle<T>, bool), Work<T>> {
-        let Waiter { timing, rejoins, .. } = waiter;
-        let span = waiter.span.clone();
-        let nested = waiter.nested.clone();
+        let timing = waiter.terms.timing;
+        let span = waiter.terms.span.clone();
+        let Joining { rejoins, nested, .. } = waiter.joining.clone();
         let mut is_undecided = true;
         let mut is_new = false;
 
@@ -116,17 +117,15 @@ impl<T> Table<T> {
         // The shard stays locked, so that the driver cannot remove the flight in between.
         let joined = flight.update_at(arrived, |state| {
             if !is_new {
-                let has_room = state.joined() < options.max_waiters_per_key;
-                waiter.reservation = if has_room { self.waiters.take(options.max_waiters) } else { None };
+                let has_room = state.joined() < call.options.max_waiters_per_key;
+                waiter.reservation = if has_room { self.waiters.take(call.options.max_waiters) } else { None };
                 if waiter.reservation.is_none() {
                     return (Err(waiter), None);
                 }
             }
             is_undecided = state.flight.is_undecided();
             let caller = state.add(waiter);
-            let strict = options.strict;
-            let within = options.ancestors;
-            (Ok(caller), Some(Input::Join { caller, strict, within, rejoins }))
+            (Ok(caller), Some(Input::Join { caller, strict: call.kind.is_strict(), within: call.ancestors, rejoins }))
         });
         drop(shard);
 
@@ -150,10 +149,10 @@ impl<T> Table<T> {
     where
         T: 'static,
     {
-        let mut able = callers.iter_mut().map(|(_, caller)| caller).filter(|caller| caller.refreshes_early);
+        let mut able = callers.iter_mut().map(|(_, caller)| caller).filter(|caller| caller.refreshes_early());
         let first = able.next()?;
         // Requests without a reservation do not count. Otherwise they would use up the only attempt.
-        let reservation = self.refreshing.take(first.max_detached)?;
+        let reservation = self.refreshing.take(first.terms.max_detached)?;
         let is_due = self.is_refresh_due(key.digest(), fence, 1 + able.count());
         is_due.then(|| (LocalFlight::refreshing(key, monitor, first), reservation))
     }
@@ -215,6 +214,39 @@ impl<T> Table<T> {
     #[cfg(all(test, feature = "json"))]
     pub(crate) fn len(&self) -> usize {
         self.shards.iter().map(|shard| lock(shard).len()).sum()
+    }
+}
+
+/// A flight together with the table in which callers find it.
+pub(super) struct TableFlight<T> {
+    pub(super) local: Arc<LocalFlight<T>>,
+    pub(super) table: Arc<Table<T>>,
+}
+
+impl<T> TableFlight<T> {
+    /// Passes an event to the protocol. Only the driver may call this, because it wakes nobody.
+    pub(super) fn handle(&self, input: Input) {
+        let now = self.now();
+        self.state().flight.handle(now, input);
+    }
+
+    /// Lets later callers start another flight.
+    pub(super) fn leave_table(&self) {
+        self.table.remove(&self.local);
+    }
+
+    /// Ends the flight for all but its confirmed callers, because its result is outdated.
+    pub(super) fn supersede(&self) {
+        self.leave_table();
+        self.handle(Input::Supersede);
+    }
+}
+
+impl<T> Deref for TableFlight<T> {
+    type Target = LocalFlight<T>;
+
+    fn deref(&self) -> &LocalFlight<T> {
+        &self.local
     }
 }
 

@@ -8,7 +8,13 @@ use std::{
 
 use tokio::sync::oneshot;
 
-use super::{admission::Queueing, in_caller, nesting::LedKeys, permit_slot::NestedCall};
+use super::{
+    admission::Queueing,
+    call::{Call, CallKind},
+    in_caller,
+    nesting::LedKeys,
+    permit_slot::NestedCall,
+};
 use crate::{
     group::{
         answer::{Answer, EarlierPurges, Work},
@@ -22,70 +28,85 @@ use crate::{
 /// A caller that waits for its answer.
 pub(crate) struct Waiter<T> {
     /// The caller's own work, until it starts.
-    pub(crate) work: Option<Work<T>>,
+    pub(super) work: Option<Work<T>>,
+    pub(super) terms: WorkTerms,
+    pub(super) joining: Joining,
     pub(super) answer: AnswerSender<T>,
     /// Counts the caller against `max_waiters`.
-    pub(crate) reservation: Option<Reservation>,
-    pub(crate) ticket: Option<BatchTicket>,
-    /// Its work may refresh a value that expires soon.
-    pub(crate) refreshes_early: bool,
-    /// The keys for which the caller itself runs work.
-    pub(crate) led: LedKeys,
-    pub(crate) span: CallerSpan,
-    /// The time limits for its work.
-    pub(crate) timing: Timing,
-    /// The limit for work that runs without a waiting caller.
-    pub(crate) max_detached: usize,
-    pub(crate) earlier_purges: EarlierPurges,
-    /// It arrived before this flight existed, so each request of the flight confirms it.
-    pub(crate) rejoins: bool,
-    /// Its work is that of [`run_strict`](crate::Group::run_strict).
-    pub(crate) is_job: bool,
-    pub(crate) polls_own_work: bool,
-    pub(crate) takes_offers: bool,
+    pub(super) reservation: Option<Reservation>,
+    pub(super) ticket: Option<BatchTicket>,
     /// Dropping the last clone tells the work that its announcement has reached everybody.
-    pub(crate) unserved: Option<Arc<oneshot::Sender<()>>>,
-    /// `None` if its work needs no permit.
+    pub(super) unserved: Option<Arc<oneshot::Sender<()>>>,
+}
+
+/// How the work of a caller runs, if the flight chooses it.
+pub(super) struct WorkTerms {
+    pub(super) kind: CallKind,
+    pub(super) timing: Timing,
+    /// The limit for work that runs without a waiting caller.
+    pub(super) max_detached: usize,
+    /// `None` if the work needs no permit.
     pub(super) queueing: Option<Box<Queueing>>,
-    pub(super) nested: Weak<NestedCall>,
+    /// The keys for which the caller itself runs work.
+    pub(super) led: LedKeys,
+    pub(super) span: CallerSpan,
 }
 
-impl<T> Waiter<T> {
-    /// Takes the work out of a caller that is answered, for a refresh.
-    pub(crate) fn for_refresh(&mut self) -> Self {
-        Self {
-            work: self.work.take(),
-            answer: AnswerSender::new().0,
-            reservation: None,
-            ticket: None,
-            refreshes_early: false,
-            led: mem::take(&mut self.led),
-            span: self.span.clone(),
-            timing: self.timing,
-            max_detached: self.max_detached,
-            earlier_purges: self.earlier_purges,
-            rejoins: false,
-            is_job: self.is_job,
-            polls_own_work: false,
-            takes_offers: false,
-            unserved: None,
-            queueing: self.queueing.take(),
-            nested: Weak::new(),
-        }
-    }
-}
-
-/// What is known about the time at which a caller arrived.
+/// The circumstances in which a caller joins a flight.
 #[derive(Clone)]
-pub(crate) struct Arrival {
+pub(crate) struct Joining {
     pub(crate) earlier_purges: EarlierPurges,
-    /// It has been in another flight of the key, which has left the table since.
+    /// The caller comes from a superseded flight of the key. It arrived before this flight existed, so each request to the store
+    /// confirms it.
     pub(crate) rejoins: bool,
-    /// It is a part of work that holds a permit of the same limit. The caller keeps it alive.
+    /// Set if the caller is a part of work that holds a permit of the same limit. The caller keeps it alive.
     pub(crate) nested: Weak<NestedCall>,
 }
 
-/// The way to a caller that waits.
+impl<T> Waiter<T> {
+    /// Returns the waiter for a call of the current task, and the receiver of its answer.
+    pub(super) fn new(
+        work: Work<T>,
+        call: &Call,
+        timing: Timing,
+        ticket: Option<BatchTicket>,
+        joining: Joining,
+    ) -> (Self, oneshot::Receiver<Message<T>>) {
+        let terms = WorkTerms {
+            kind: call.kind,
+            timing,
+            max_detached: call.options.max_detached,
+            queueing: Queueing::new(call, joining.nested.strong_count() > 0),
+            led: LedKeys::current(),
+            span: CallerSpan::current(),
+        };
+        let (answer, receiver) = AnswerSender::new();
+        (Self { work: Some(work), terms, joining, answer, reservation: None, ticket, unserved: None }, receiver)
+    }
+
+    /// Returns whether its work may refresh a value that expires soon. A batch loads all its ids with one query, and the work of a
+    /// strict caller runs only if it must.
+    pub(super) fn refreshes_early(&self) -> bool {
+        self.ticket.is_none() && !self.terms.kind.is_strict() && self.terms.max_detached > 0
+    }
+
+    /// Takes the work out of a caller that is answered, for a refresh that nobody waits for.
+    pub(super) fn for_refresh(&mut self) -> Self {
+        let own = &mut self.terms;
+        let terms = WorkTerms {
+            kind: if own.kind == CallKind::Job { CallKind::Job } else { CallKind::Plain },
+            queueing: own.queueing.take(),
+            led: mem::take(&mut own.led),
+            span: own.span.clone(),
+            ..*own
+        };
+        let joining = Joining { rejoins: false, nested: Weak::new(), ..self.joining };
+        let (answer, _) = AnswerSender::new();
+        Self { work: self.work.take(), terms, joining, answer, reservation: None, ticket: None, unserved: None }
+    }
+}
+
+/// The channel to a caller that waits.
 pub(super) struct AnswerSender<T>(oneshot::Sender<Message<T>>);
 
 pub(crate) enum Message<T> {
@@ -110,14 +131,14 @@ impl<T> AnswerSender<T> {
         self.0.closed().await;
     }
 
-    /// Takes the way to the caller for [`poller`](PollerSender::send), and leaves a new one.
+    /// Takes the channel to the caller, in order to [send it its work](PollerSender::send). Its answer will follow on a new one.
     pub(super) fn for_poller(&mut self) -> PollerSender<T> {
         let (next, receiver) = Self::new();
         PollerSender(mem::replace(self, next), receiver)
     }
 }
 
-/// The way to a caller that will poll its own work.
+/// The channel to a caller that will poll its own work.
 pub(super) struct PollerSender<T>(AnswerSender<T>, oneshot::Receiver<Message<T>>);
 
 impl<T> PollerSender<T> {

@@ -17,7 +17,11 @@ use crate::{
     group::{
         answer::{Answer, Source, Uncoordinated, Work, WorkResult},
         budget::Budget,
-        engine::{Engine, table::Table},
+        engine::{
+            Engine,
+            call::{Call, CallKind},
+            table::Table,
+        },
         options::Options,
     },
     key::Key,
@@ -77,15 +81,16 @@ impl Shadow {
         // The other limits protect the real work, so a fingerprint takes no permit of `max_executions`.
         let Options { lease_ttl, wait_timeout, max_work, max_detached, .. } = *options;
         let options = Options { lease_ttl, wait_timeout, max_work, max_detached, ..Options::default() };
+        let call = Call::new(CallKind::Plain, options);
 
         let shadow = Arc::clone(self);
-        runtime.spawn(async move { shadow.predict(&trial, &options).await });
+        runtime.spawn(async move { shadow.predict(&trial, &call).await });
         Some(reporter)
     }
 
     /// Counts a request, and compares its result with the one that it would have received.
-    async fn predict<O: Observed>(&self, trial: &Arc<Trial<O>>, options: &Options) {
-        let prediction = self.find(trial, options).await;
+    async fn predict<O: Observed>(&self, trial: &Arc<Trial<O>>, call: &Call) {
+        let prediction = self.find(trial, call).await;
         let end = trial.end().await;
         if end.is_some_and(|end| trial.request.is_delegated(&end.output)) {
             return;
@@ -110,7 +115,7 @@ impl Shadow {
     }
 
     /// Finds out how a request would be answered.
-    async fn find<O: Observed>(&self, trial: &Arc<Trial<O>>, options: &Options) -> Prediction {
+    async fn find<O: Observed>(&self, trial: &Arc<Trial<O>>, call: &Call) -> Prediction {
         let request = &trial.request;
         if let Some(key) = request.looks_first()
             && Box::pin(self.is_stored(request, &key)).await
@@ -125,7 +130,7 @@ impl Shadow {
             let key = request.key();
             let answer = match self.engine.reader.local(&key) {
                 Some(found) => Answer::Value(found.value, Source::Hit { age: found.age }),
-                None => Box::pin(self.engine.coalesce(key.clone(), lead(trial, &key), options)).await.0,
+                None => Box::pin(self.engine.coalesce(key.clone(), lead(trial, &key), call)).await.0,
             };
             match answer {
                 Answer::Value(shared, source) => match source {

@@ -9,7 +9,7 @@ use crate::{
     codec::Json,
     group::{
         answer::EarlierPurges,
-        engine::{table::Table, waiter::Arrival},
+        engine::{table::Table, waiter::Joining},
     },
     monitor::Monitor,
 };
@@ -32,7 +32,7 @@ async fn announced_work_continues_until_last_caller_leaves() {
             })
         });
         let (engine, key) = (engine.clone(), key.clone());
-        tokio::spawn(async move { engine.coalesce(key, work, &Options::default()).await })
+        tokio::spawn(async move { engine.coalesce(key, work, &Call::default()).await })
     };
     let (answer, own) = call().await.unwrap();
     assert!(matches!(answer, Answer::Running(None)));
@@ -76,7 +76,7 @@ async fn announcement_reaches_caller_that_joined_before_its_end() {
             })
         });
         let engine = engine.clone();
-        async move { engine.coalesce(Key::builder("test").finish(), work, &Options::default()).await }
+        async move { engine.coalesce(Key::builder("test").finish(), work, &Call::default()).await }
     };
     let (_, _own) = call().await;
     let announce = announces.recv().await.unwrap();
@@ -93,14 +93,14 @@ fn announcement_of_cancelled_work_is_ignored() {
     let engine: Engine<u64> = Engine::new(Memory::new().into_any_backend(), Arc::new(Json), "test");
     let table = Table::<u64>::default();
     let work: Work<u64> = Box::new(|_| Box::pin(pending()));
-    let arrival = Arrival {
+    let joining = Joining {
         earlier_purges: EarlierPurges::AtLeast(PurgeNumber::default()),
         rejoins: false,
         nested: std::sync::Weak::new(),
     };
-    let options = Options::default();
-    let caller = engine.waiter(work, &options, None, arrival);
-    let joined = table.join(Key::builder("test").finish(), &Monitor::new("test"), caller, &options, Duration::ZERO);
+    let call = Call::default();
+    let caller = engine.waiter(work, &call, None, joining);
+    let joined = table.join(Key::builder("test").finish(), &Monitor::new("test"), caller, &call, Duration::ZERO);
     let Ok((waiter, _)) = joined else { panic!() };
     let announce = waiter.flight.announce(7, Arc::default(), PurgeNumber::default());
     announce(Some(Announcement::new("cancelled", &[])));

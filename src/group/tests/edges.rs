@@ -55,7 +55,7 @@ async fn work_receives_reason_for_missing_coordination() {
             let _ = sender.send(start.uncoordinated);
             Box::pin(async { WorkResult::ForWaiters(7) })
         });
-        let _ = engine.coalesce(Key::builder("test").finish(), work, &Options::default()).await;
+        let _ = engine.coalesce(Key::builder("test").finish(), work, &Call::default()).await;
         assert_eq!(reason.await.unwrap(), expected);
     }
 }
@@ -91,7 +91,7 @@ async fn longest_durations_do_not_overflow() {
     for expected in ["not shared", "not shared"] {
         let work: Work<u64> =
             Box::new(|_| Box::pin(async { WorkResult::Uncacheable { ttl: Duration::MAX, evicts: true } }));
-        let answer = engine.coalesce(Key::builder("uncacheable").finish(), work, &Options::default()).await.0;
+        let answer = engine.coalesce(Key::builder("uncacheable").finish(), work, &Call::default()).await.0;
         let outcome = match answer {
             Answer::NotShared => "not shared",
             Answer::Uncoordinated(_, Uncoordinated::Uncacheable) => "uncoordinated",
@@ -142,7 +142,7 @@ async fn uncacheable_result_releases_all_callers() {
                 })
             });
             calls.spawn(async move {
-                match engine.coalesce(Key::builder("test").finish(), work, &Options::default()).await.0 {
+                match engine.coalesce(Key::builder("test").finish(), work, &Call::default()).await.0 {
                     Answer::NotShared => {}
                     Answer::Uncoordinated(work, Uncoordinated::Uncacheable) => {
                         work(Start::without_flight()).await;

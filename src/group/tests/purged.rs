@@ -29,7 +29,7 @@ async fn value_that_is_purged_before_the_work_is_not_its_input() {
                 let (fresh, stale, keep) = (MS, Duration::ZERO, Duration::from_secs(60));
                 Box::pin(async move { WorkResult::Value { value: 7, fresh, stale, keep, earlier_cost: MS } })
             });
-            engine.coalesce(Key::builder("test").finish(), work, &Options::default()).await;
+            engine.coalesce(Key::builder("test").finish(), work, &Call::default()).await;
             previous.await.unwrap()
         };
         assert_eq!(run().await, None);

@@ -33,7 +33,7 @@ impl Fleet {
                 WorkResult::Failed(None)
             })
         });
-        tokio::spawn(async move { engine.coalesce(key, work, &Options::default()).await.0 });
+        tokio::spawn(async move { engine.coalesce(key, work, &Call::default()).await.0 });
         settle().await;
     }
 

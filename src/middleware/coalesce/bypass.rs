@@ -58,9 +58,9 @@ where
         return Ok(refusal);
     }
 
-    let mut options = context.config.options(start);
+    let mut options = context.config.call(start);
     // The work that this request is a part of has the permit, perhaps in another process.
-    options.limit.take_if(|_| reason == BypassReason::Nested);
+    options.limiter.take_if(|_| reason == BypassReason::Nested);
     let call = || {
         conditions.restore(request.headers_mut(), Instant::now());
         insert_outcome(&mut request, Outcome::Bypassed(reason));
@@ -125,7 +125,7 @@ where
     insert_outcome(&mut call.request, outcome);
     let Call { inner, request, .. } = *call;
     let inner = |request| send_conditional(inner, request, stored.clone());
-    let sent = with_permit(&config.options(start), || send(context, inner, request, reason, monitored)).await;
+    let sent = with_permit(&config.call(start), || send(context, inner, request, reason, monitored)).await;
     let (head, body) = match sent {
         Ok(response) => response?.into_parts(),
         Err(reason) => return Ok(refuse_queued(context, reason, monitored)),

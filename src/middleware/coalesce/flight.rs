@@ -16,7 +16,7 @@ use super::{
     sharing::Leader,
 };
 use crate::{
-    group::{Answer, Options, Read, Source, StoredValue, Work, WorkResult},
+    group::{Answer, Read, Source, StoredValue, Work, WorkResult},
     key::Key,
     middleware::{
         body::{recorder::InnerBody, response_body::ResponseBody},
@@ -77,7 +77,7 @@ where
     if let Some(scope) = &config.scope {
         work = scope.around(work);
     }
-    let mut options = Options { ancestors, polls_own_work: true, takes_offers: true, ..config.options(start) };
+    let mut options = crate::group::Call { ancestors, ..config.call(start) };
     if warm_up.is_some() {
         (work, options) = WarmUpRequest::restrict(work, options);
     }

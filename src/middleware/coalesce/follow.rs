@@ -13,7 +13,7 @@ use super::{
     broadcast::PartialResponse, leader::LeaderAnswer, pending_request::PendingRequest, respond::stored_to_response,
 };
 use crate::{
-    group::{Announcement, Answer, Options, Source, Start, Uncoordinated, WaiterHandle, Work, with_permit},
+    group::{Announcement, Answer, Call, Source, Start, Uncoordinated, WaiterHandle, Work, with_permit},
     key::Key,
     middleware::{
         body::{
@@ -57,7 +57,7 @@ enum Unreadable {
 pub(super) async fn open_stream(
     context: &Context,
     key: &Key,
-    options: &Options,
+    options: &Call,
     mut answered: Answered,
 ) -> Result<Stream, Answered> {
     let since = Instant::now();
@@ -67,9 +67,8 @@ pub(super) async fn open_stream(
             Ok((head, reader, source)) => return Ok(Stream { head, reader, source, work, waiter }),
             Err(Unreadable::Refused) => Some(Uncoordinated::Uncacheable),
             // The lease of a leader that has vanished would have ended by now.
-            Err(Unreadable::Gone) => {
-                (since.elapsed() > options.lease_ttl + Duration::from_secs(1)).then_some(Uncoordinated::Unavailable)
-            }
+            Err(Unreadable::Gone) => (since.elapsed() > options.options.lease_ttl + Duration::from_secs(1))
+                .then_some(Uncoordinated::Unavailable),
         };
         if let Some(reason) = uncoordinated {
             return Err((Answer::Uncoordinated(work, reason), None));
@@ -77,7 +76,7 @@ pub(super) async fn open_stream(
 
         drop(waiter);
         sleep(PAUSE).await;
-        let options = Options { waited: options.waited + since.elapsed(), ..options.clone() };
+        let options = options.after(since.elapsed());
         answered = context.engine.coalesce(key.clone(), work, &options).await;
     }
 }
@@ -110,7 +109,7 @@ async fn open(
 pub(super) struct OwnRequest<S, B, R: InnerBody, E> {
     pub(super) context: Arc<Context>,
     pub(super) key: Key,
-    pub(super) options: Options,
+    pub(super) options: Call,
     pub(super) pending: Arc<PendingRequest<S, B>>,
     /// Receives its response if it leads.
     pub(super) receiver: oneshot::Receiver<LeaderAnswer<R, E>>,
@@ -137,7 +136,7 @@ impl<S: Send + 'static, B: Send + 'static, R: InnerBody, E: Send + 'static> OwnR
             let context = &Arc::clone(&self.context);
             let key = &self.key.clone();
             let pending = Arc::clone(&self.pending);
-            let options = Options { waited: Duration::ZERO, ..self.options.clone() };
+            let options = Call { waited: Duration::ZERO, ..self.options.clone() };
             let serves = |head: &StoredResponse| pending.headers(|headers| head.serves(headers)) == Some(true);
             let answered = context.engine.coalesce(key.clone(), work, &options).await;
             let (answer, waiter) = match open_stream(context, key, &options, answered).await {

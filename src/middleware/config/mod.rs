@@ -15,7 +15,7 @@ use super::{
     request::{grpc_key::MethodPattern, identity::Identity, key::Keys, target::head_of},
     response::{cache_status::CacheStatus, caching::CacheConfig, semantics::ResponseSemantics},
 };
-use crate::group::{Limiter, Options, Rollout};
+use crate::group::{Call, CallKind, Limiter, Rollout};
 
 /// The settings of a layer, by topic.
 #[derive(Clone, Debug)]
@@ -58,10 +58,14 @@ impl Config {
         }
     }
 
-    /// Returns the options for a call of the inner service, for a request that has waited since `start`.
+    /// Returns the call to the engine for a request that has waited since `start`.
     #[expect(clippy::disallowed_methods, reason = "measures how long the request has waited")]
-    pub(super) fn options(&self, start: Instant) -> Options {
-        Options { waited: start.elapsed(), limit: self.limiter.clone(), ..self.limits.options.clone() }
+    pub(super) fn call(&self, start: Instant) -> Call {
+        Call {
+            waited: start.elapsed(),
+            limiter: self.limiter.clone(),
+            ..Call::new(CallKind::Request, self.limits.options)
+        }
     }
 
     /// Copies the head of a request, if the tags of its response depend on it.

@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 use tower::BoxError;
 
 use crate::{
-    group::{Options, Work, WorkResult},
+    group::{Call, CallKind, Options, Work, WorkResult},
     middleware::{
         body::response_body::ResponseBody,
         config::Config,
@@ -62,12 +62,12 @@ impl WarmUpRequest {
 
     /// Lets the request wait until its response is stored. It does not run if that is not possible, or if it would only refresh a
     /// stale response: all of these would be refreshed at once.
-    pub(crate) fn restrict(work: Work<StoredResponse>, options: Options) -> (Work<StoredResponse>, Options) {
+    pub(crate) fn restrict(work: Work<StoredResponse>, call: Call) -> (Work<StoredResponse>, Call) {
         let work: Work<StoredResponse> = Box::new(|start| match start.refreshes {
             true => Box::pin(async { WorkResult::Declined }),
             false => work(start),
         });
-        (work, Options { strict: true, wait_timeout: None, ..options })
+        (work, Call { kind: CallKind::WarmUp, options: Options { wait_timeout: None, ..call.options }, ..call })
     }
 
     /// Waits if the store did not answer. Returns whether the request should try again.

@@ -5,7 +5,7 @@ use http::{Method, Response, request};
 use tokio::sync::oneshot;
 
 use crate::{
-    group::{Options, Work, WorkResult},
+    group::{Call, CallKind, Options, Work, WorkResult},
     key::Key,
     middleware::{
         body::{recorder::InnerBody, response_body::ResponseBody},
@@ -62,8 +62,8 @@ where
     // The flight begins before the body is read, so that an invalidation in this time prevents that it is stored.
     let (sender, result) = oneshot::channel();
     let work: Work<StoredResponse> = Box::new(|_| Box::pin(async { result.await.unwrap_or(WorkResult::Declined) }));
-    let options =
-        Options { strict: true, wait_timeout: Some(context.engine.budget()), ..config.limits.options.clone() };
+    let options = Options { wait_timeout: Some(context.engine.budget()), ..config.limits.options };
+    let call = Call::new(CallKind::Strict, options);
     let recording = async {
         let (body, recorded) = context.record_whole(body, length).await;
         let verdict = leader.verdict(&head, &recorded);
@@ -78,6 +78,6 @@ where
         let _ = sender.send(if matches!(result, WorkResult::Value { .. }) { result } else { WorkResult::Declined });
         body
     };
-    let (_, body) = tokio::join!(context.engine.coalesce(key.clone(), work, &options), recording);
+    let (_, body) = tokio::join!(context.engine.coalesce(key.clone(), work, &call), recording);
     Response::from_parts(head, body)
 }

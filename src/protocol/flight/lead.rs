@@ -413,7 +413,7 @@ impl Flight {
     }
 
     pub(super) fn recalled(&mut self) {
-        if self.is_all_queued() && self.led_under() == Some(Err(Uncoordinated::Unavailable)) {
+        if self.is_all_queued() && self.is_cut_off() {
             self.answer_all(CallerAnswer::Stale);
             self.become_idle();
         }

@@ -27,8 +27,8 @@ use self::{
     phase::{Caller, Confirmation, Finishing, Leading, Offer, Others, Phase, Renewal, SupersededWork},
 };
 pub use super::events::{
-    Ancestors, Attempt, CallerAnswer, CallerId, Input, Joins, Origin, Output, Timing, UNKNOWN_FLIGHT, Unanswered,
-    Uncoordinated, WorkOutcome, is_refreshed_by,
+    Ancestors, Attempt, CallerAnswer, CallerId, Detachment, Input, Joins, Origin, Output, Timing, UNKNOWN_FLIGHT,
+    Unanswered, Uncoordinated, WorkOutcome, is_refreshed_by,
 };
 use super::{lease::Fence, time};
 
@@ -189,6 +189,21 @@ impl Flight {
     /// Returns whether work runs without a waiting caller.
     pub fn is_detached(&self) -> bool {
         matches!(self.phase, Phase::Leading(Leading { detached_until: Some(_), .. }))
+    }
+
+    /// Returns why work runs without a waiting caller, if it does.
+    pub fn detachment(&self) -> Option<Detachment> {
+        self.is_detached().then(|| if self.is_refreshing() { Detachment::Refresh } else { Detachment::Abandoned })
+    }
+
+    /// Returns whether the flight leads without a lease because the store has not answered.
+    pub fn is_cut_off(&self) -> bool {
+        self.led_under() == Some(Err(Uncoordinated::Unavailable))
+    }
+
+    /// Returns whether callers that join wait for each renewal, because they could have a stale record or an announcement after it.
+    pub fn is_renewal_awaited(&self) -> bool {
+        self.is_refreshing() || self.opener().is_some()
     }
 
     /// Returns whether running work has exceeded its time limit.

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     backend::{Tag, patient_timeout},
-    group::{Answer, Options, Source, StoredValue, Work, WorkResult},
+    group::{Answer, Call, CallKind, Options, Source, StoredValue, Work, WorkResult},
     key::{Digest, Key},
     middleware::{
         context::Context,
@@ -202,13 +202,13 @@ where
     F: Fn(Option<&StoredValue<StoredResponse>>) -> WorkResult<StoredResponse> + Send + Sync + 'static,
 {
     let changed = Arc::new(changed);
-    let options = Options { strict: true, ..Options::default() };
+    let call = Call::new(CallKind::Strict, Options::default());
     let lead = async {
         loop {
             let changed = Arc::clone(&changed);
             let work: Work<StoredResponse> =
                 Box::new(move |start| Box::pin(async move { changed(start.previous.as_ref()) }));
-            let (answer, _) = context.engine.coalesce(index_key(base), work, &options).await;
+            let (answer, _) = context.engine.coalesce(index_key(base), work, &call).await;
             if !matches!(answer, Answer::Value(_, Source::JoinedHere | Source::JoinedElsewhere)) {
                 return;
             }

@@ -7,7 +7,7 @@ use super::{
     world::{Address, Fault, LOCAL_OFFSET, Message, Op, Person, Request, Response, S, Setup, Work, World, inbox},
 };
 use crate::protocol::{
-    flight::{Input, Unanswered, Uncoordinated, WorkOutcome},
+    flight::{Input, Unanswered, WorkOutcome},
     lease::Notice,
     models::explore::{Broken, Model},
 };
@@ -94,8 +94,7 @@ fn actions(world: &World, setup: &Setup) -> Vec<Action> {
     }
     for (at, holder) in flights().filter(|(_, holder)| holder.flight.next_queued().is_some()) {
         actions.push(Action::Permit(at));
-        let is_cut_off = holder.flight.led_under() == Some(Err(Uncoordinated::Unavailable));
-        actions.extend((is_cut_off && holder.flight.is_all_queued()).then_some(Action::Recall(at)));
+        actions.extend((holder.flight.is_cut_off() && holder.flight.is_all_queued()).then_some(Action::Recall(at)));
     }
     actions.extend((0..world.requests.0.len()).map(Action::Execute));
     actions.extend((0..world.responses.0.len()).map(Action::Answer));

@@ -1,0 +1,108 @@
+//! One call to the engine: its kind, its settings, and how long it has waited already.
+
+use std::{sync::Arc, time::Duration};
+
+use tokio::time::Instant;
+
+use super::limiter::Limiter;
+use crate::{
+    group::options::{DETACHED, Options},
+    protocol::flight::{Ancestors, Timing},
+};
+
+/// A leader that has not confirmed its lease by then may never have learned of it. Its first renewal is due after a third.
+const FIRST_LEASE: Duration = Duration::from_millis(750);
+
+/// If a leader or the store fails, followers wait for less than a second longer than for the work.
+const MAX_LEADER_SILENCE: Duration = Duration::from_millis(800);
+
+/// What a caller wants from its flight.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum CallKind {
+    /// A value. If its own work fails, only this caller receives the error.
+    #[default]
+    Plain,
+    /// A value, or the first error of any work in this process.
+    SharingErrors,
+    /// The value of one id of a batch. The query takes one permit for all its ids, so this call takes none.
+    Batch,
+    /// A value that is stored. The caller is refused if its work could be a second execution.
+    Strict,
+    /// Like `Strict`, and the result survives a purge of everything, because the work must not run again.
+    Job,
+    /// The response to a request. The work runs within its caller, who can also follow the stream of another replica.
+    Request,
+    /// Like `Request`, and strict.
+    WarmUp,
+}
+
+impl CallKind {
+    pub(crate) fn is_strict(self) -> bool {
+        matches!(self, Self::Strict | Self::Job | Self::WarmUp)
+    }
+
+    pub(super) fn is_request(self) -> bool {
+        matches!(self, Self::Request | Self::WarmUp)
+    }
+}
+
+/// Everything that the engine knows about a caller, except for its key and its work.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Call {
+    pub(crate) kind: CallKind,
+    pub(crate) options: Options,
+    /// Enforces `max_executions`.
+    pub(crate) limiter: Option<Arc<Limiter>>,
+    /// The time for which the caller has waited before this call.
+    pub(crate) waited: Duration,
+    /// The flights on other replicas whose work makes this call.
+    pub(crate) ancestors: Ancestors,
+}
+
+impl Call {
+    /// Returns a call without a limit that has not waited yet.
+    pub(crate) fn new(kind: CallKind, options: Options) -> Self {
+        Self { kind, options, ..Self::default() }
+    }
+
+    /// Returns the same call, after it has waited for this much longer.
+    pub(crate) fn after(&self, waited: Duration) -> Self {
+        Self { waited: self.waited + waited, ..self.clone() }
+    }
+
+    /// Returns whether a caller that cannot wait is refused, instead of running its own work.
+    pub(super) fn refuses(&self) -> bool {
+        self.kind.is_strict() || self.options.refuses_late
+    }
+
+    /// Returns the limiter from which the work needs a permit.
+    pub(super) fn own_limiter(&self) -> Option<&Arc<Limiter>> {
+        self.limiter.as_ref().filter(|_| self.kind != CallKind::Batch)
+    }
+
+    /// Returns the rest of the wait timeout.
+    pub(super) fn time_left(&self) -> Option<Duration> {
+        self.options.wait_timeout.map(|limit| limit.saturating_sub(self.waited))
+    }
+
+    /// Returns when the caller began to wait.
+    pub(super) fn arrival(&self) -> Instant {
+        let now = Instant::now();
+        now.checked_sub(self.waited).unwrap_or(now)
+    }
+
+    /// Returns the time limits of its flight. `budget` is that of the backend.
+    pub(super) fn timing(&self, budget: Duration) -> Timing {
+        let lease = self.options.lease_ttl;
+        Timing {
+            lease,
+            // A job must not run twice, even if its process is paused for a moment.
+            first_lease: if self.kind.is_strict() { lease } else { lease.min(FIRST_LEASE) },
+            trust: MAX_LEADER_SILENCE,
+            budget,
+            max_work: self.options.max_work,
+            detached: DETACHED,
+            shares_failures: self.kind == CallKind::SharingErrors,
+        }
+    }
+}

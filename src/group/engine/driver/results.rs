@@ -1,0 +1,248 @@
+//! The part of a driver that keeps the values of a flight, and gives them to its callers unless they were purged.
+//!
+//! The protocol decides who receives which kind of answer, but knows neither values nor tags. So the last check is here: a caller must not
+//! receive a value that was purged before it arrived.
+
+use std::sync::Arc;
+
+use super::action::Answered;
+use crate::{
+    backend::{Fence, Found, PurgeNumber, Tags},
+    group::{
+        answer::{Announcement, Answer, EarlierPurges, Source, StoredValue, Work},
+        engine::{
+            execution::Ended,
+            local_flight::LocalFlight,
+            purges::Purges,
+            store_client::StoreReply,
+            table::TableFlight,
+            waiter::{Joining, Waiter},
+        },
+    },
+    monitor::{CallerSpan, RequestOutcome, WorkTrace},
+    protocol::{
+        flight::{CallerAnswer, CallerId, Input, Origin},
+        lease::Begun,
+    },
+};
+
+/// The last results of one flight.
+pub(in crate::group::engine) struct Results<T> {
+    /// The work that ended last.
+    ended: Option<Ended<T>>,
+    /// The last value of another replica or from the store.
+    found: Option<StoredValue<T>>,
+    /// The value that callers receive while the work refreshes it, or instead of the work during an outage.
+    stale: Option<StoredValue<T>>,
+    /// The newest offer of another replica.
+    offer: Option<Box<Announcement>>,
+    purges: Purges<T>,
+    /// The last purge after the first answer to a begin. No later one was acknowledged before this flight existed.
+    first_purges: Option<PurgeNumber>,
+}
+
+impl<T: Clone + Send + 'static> Results<T> {
+    pub(in crate::group::engine) fn new(purges: Purges<T>) -> Self {
+        Self { ended: None, found: None, stale: None, offer: None, purges, first_purges: None }
+    }
+
+    /// Returns the results of another flight, which refreshes a value of this one.
+    pub(super) fn for_refresh(&self) -> Self {
+        Self::new(self.purges.clone())
+    }
+
+    pub(super) fn purges(&self) -> &Purges<T> {
+        &self.purges
+    }
+
+    pub(super) fn ended(&self) -> Option<&Ended<T>> {
+        self.ended.as_ref()
+    }
+
+    pub(super) fn set_ended(&mut self, ended: Ended<T>) {
+        self.ended = Some(ended);
+    }
+
+    pub(super) fn stale(&self) -> Option<&StoredValue<T>> {
+        self.stale.as_ref()
+    }
+
+    pub(super) fn set_stale(&mut self, stale: Option<StoredValue<T>>) {
+        self.stale = stale;
+    }
+
+    /// Returns the fence of the value from the store, if it should be refreshed before it expires.
+    pub(super) fn expiring_fence(&self) -> Option<Fence> {
+        let found = self.found.as_ref()?;
+        (found.expires_soon && !self.purges.is_purged(&found.tags)).then_some(found.fence)
+    }
+
+    /// Keeps the value in a reply. If its request has asked for the purges, the callers up to `asked_for` now know them.
+    pub(super) fn note_reply(&mut self, reply: StoreReply<T>, asked_for: Option<CallerId>, flight: &LocalFlight<T>) {
+        if let Some(last_caller) = asked_for.filter(|_| reply.confirms()) {
+            flight.state().learn_purges(last_caller, self.purges.last());
+        }
+
+        let StoreReply::Begun { begun, value, .. } = reply else { return };
+        if begun.is_ok() {
+            self.first_purges.get_or_insert_with(|| self.purges.last());
+        }
+        match begun {
+            Ok(Begun::Hit(_)) => self.found = value,
+            _ => self.stale = value,
+        }
+    }
+
+    /// Keeps the result that came with a notice. Returns `None` if it is of no use.
+    pub(super) fn note_landed(
+        &mut self,
+        found: Found,
+        decode: impl FnOnce(&Found) -> Option<StoredValue<T>>,
+    ) -> Option<()> {
+        // The result of an older flight can arrive after that of a later one, which callers may still need.
+        if self.found.as_ref().is_some_and(|last| last.fence > found.fence) {
+            return None;
+        }
+        self.found = Some(decode(&found)?);
+        Some(())
+    }
+
+    /// Passes an offer to the flight, if a caller can take it. Otherwise the callers wait, which makes the leader end its flight.
+    pub(super) fn note_offer(&mut self, head: Found, flight: &TableFlight<T>) {
+        let known = self.offer.as_ref().and_then(|known| known.offer());
+        let takes = |waiter: &Waiter<T>| {
+            waiter.terms.kind.is_request() && !self.purges.is_outdated(&head.tags, waiter.joining.earlier_purges)
+        };
+        if known.is_some_and(|known| known.fence > head.fence) || !flight.state().waiters.values().any(takes) {
+            return;
+        }
+
+        let fence = head.fence;
+        self.offer = Some(Box::new(Announcement::of_offer(head)));
+        flight.handle(Input::Offered(fence));
+    }
+
+    /// Sends each caller its answer, or sends it to another flight if the value is purged. `running` is the trace of the running work.
+    pub(super) fn answer(&mut self, answered: Answered<T>, flight: &TableFlight<T>, running: Option<&WorkTrace>) {
+        let Answered { waiters, answer, announced } = answered;
+        for (caller, Waiter { work, terms, joining, answer: sender, reservation, ticket, unserved: _unserved }) in
+            waiters
+        {
+            let earlier_purges = self.earlier_purges(&joining);
+            let tags = self.lasting_tags(answer, announced.as_ref());
+            let answer = match work {
+                Some(work) if answer == CallerAnswer::Outdated => Answer::Outdated(work, earlier_purges),
+                Some(work) if tags.is_some_and(|tags| self.purges.is_outdated(tags, earlier_purges)) => {
+                    flight.supersede();
+                    Answer::Outdated(work, earlier_purges)
+                }
+                work => self.value_for(caller, work, answer, announced.as_ref()),
+            };
+
+            self.end_span(terms.span, &answer, running);
+            // Released before the answer is sent, because the caller may call again immediately, and must find its place free.
+            drop((reservation, ticket));
+            sender.send(answer);
+        }
+    }
+
+    /// Returns what is known about the purges before a caller arrived.
+    fn earlier_purges(&self, joining: &Joining) -> EarlierPurges {
+        match (joining.earlier_purges, self.first_purges) {
+            // A begin that was sent before such a caller joined has confirmed it, without telling it about the purges.
+            (EarlierPurges::AtLeast(known), Some(first)) if joining.rejoins => EarlierPurges::AtLeast(first.max(known)),
+            (known, _) => known,
+        }
+    }
+
+    /// Returns the answer for a caller. `work` is its own, unless it has started.
+    fn value_for(
+        &mut self,
+        caller: CallerId,
+        work: Option<Work<T>>,
+        answer: CallerAnswer,
+        announced: Option<&Announcement>,
+    ) -> Answer<T> {
+        let stored = |stored: &Option<StoredValue<T>>| {
+            let stored = stored.as_ref().expect("the answer refers to a stored value");
+            (stored.value.clone(), stored.stored_at.elapsed())
+        };
+        match answer {
+            CallerAnswer::Value(origin @ (Origin::Computed(_) | Origin::Landed | Origin::Uncoordinated(_))) => {
+                let ended = self.ended.as_ref().expect("the answer refers to ended work");
+                if let Some(error) = &ended.error {
+                    // The caller whose work has started receives its error from there.
+                    return work.map_or(Answer::NotShared, |work| Answer::Error(Arc::clone(error), work));
+                }
+                let (value, _) = ended.value.as_ref().expect("the answer refers to work with a value");
+                let source = match origin {
+                    Origin::Uncoordinated(reason) => Source::Uncoordinated(reason),
+                    _ if ended.caller == caller => Source::Led,
+                    _ => Source::JoinedHere,
+                };
+                Answer::Value(value.clone(), source)
+            }
+            CallerAnswer::Value(Origin::Elsewhere) => Answer::Value(stored(&self.found).0, Source::JoinedElsewhere),
+            CallerAnswer::Value(Origin::Stored) => {
+                let (value, age) = stored(&self.found);
+                Answer::Value(value, Source::Hit { age })
+            }
+            CallerAnswer::Stale => {
+                let (value, age) = stored(&self.stale);
+                let copy = self.stale.as_ref().filter(|stale| stale.is_outage_copy);
+                Answer::Value(value, copy.map_or(Source::Stale { age }, StoredValue::source))
+            }
+            CallerAnswer::Running(reason) => Answer::Running(reason),
+            CallerAnswer::Announced | CallerAnswer::Offered => {
+                let announced = if answer == CallerAnswer::Offered { self.offer.as_deref() } else { announced };
+                let announced = announced.expect("an announcement stays until it is delivered").clone();
+                Answer::Announced(announced, work.expect("a caller whose work has started takes no announcement"))
+            }
+            CallerAnswer::NotShared => {
+                let panic = self.ended.as_mut().and_then(|ended| ended.panic.take());
+                panic.map_or(Answer::NotShared, Answer::Panicked)
+            }
+            CallerAnswer::Refused(reason) => Answer::Refused(reason),
+            CallerAnswer::Outdated => unreachable!("such a caller joins again"),
+            CallerAnswer::Uncoordinated(reason) => {
+                work.map_or(Answer::NotShared, |work| Answer::Uncoordinated(work, reason))
+            }
+        }
+    }
+
+    /// Returns the tags of a value that was read or announced some time ago. It can be purged meanwhile.
+    fn lasting_tags<'a>(&'a self, answer: CallerAnswer, announced: Option<&'a Announcement>) -> Option<&'a Tags> {
+        match answer {
+            CallerAnswer::Stale => self.stale.as_ref().map(|stale| &stale.tags),
+            CallerAnswer::Announced => announced.map(|announced| &announced.tags),
+            CallerAnswer::Offered => self.offer.as_ref().map(|offer| &offer.tags),
+            CallerAnswer::Value(Origin::Computed(_) | Origin::Landed) => self.ended.as_ref().map(|ended| &ended.tags),
+            CallerAnswer::Value(Origin::Stored | Origin::Elsewhere) => self.found.as_ref().map(|found| &found.tags),
+            _ => None,
+        }
+    }
+
+    /// Records the outcome of a caller, and links it to the work whose result it receives.
+    fn end_span(&self, span: CallerSpan, answer: &Answer<T>, running: Option<&WorkTrace>) {
+        let (outcome, leader, trace) = match answer {
+            Answer::Value(_, source @ Source::JoinedHere) => {
+                ((*source).into(), self.ended.as_ref().map(|ended| &ended.trace), None)
+            }
+            Answer::Value(_, source @ Source::JoinedElsewhere) => {
+                ((*source).into(), None, self.found.as_ref().and_then(|found| found.trace))
+            }
+            Answer::Error(..) => (RequestOutcome::Joined, self.ended.as_ref().map(|ended| &ended.trace), None),
+            Answer::Value(_, source) => ((*source).into(), None, None),
+            Answer::Announced(announced, _) => match announced.offer() {
+                Some(head) => (RequestOutcome::Followed, None, head.trace),
+                None => (RequestOutcome::Joined, running, None),
+            },
+            Answer::Running(Some(reason)) | Answer::Uncoordinated(_, reason) | Answer::Refused(reason) => {
+                (RequestOutcome::Bypassed(reason.label()), None, None)
+            }
+            Answer::Running(None) | Answer::NotShared | Answer::Panicked(_) => (RequestOutcome::Led, None, None),
+            Answer::Outdated(..) => return,
+        };
+        span.end(outcome, leader, trace);
+    }
+}

@@ -1,0 +1,453 @@
+//! The part of a driver that runs work: from the choice of a caller, through the [queue](super::queue), to its result.
+
+use std::{
+    mem,
+    pin::Pin,
+    sync::{Arc, atomic::Ordering},
+    task::{Context, Poll, Waker},
+    time::Duration,
+};
+
+use tokio::time::Instant;
+
+use super::{
+    action::{Action, Answered, ChosenWork, WorkStep},
+    queue::Queue,
+    results::Results,
+};
+use crate::{
+    backend::{Notice, Tag, Tags},
+    group::{
+        answer::{Start, StoredValue},
+        batch::BatchPlace,
+        budget::Reservation,
+        engine::{
+            call::CallKind,
+            execution::{Ended, Execution, Running, WorkHistory},
+            in_caller::{InCaller, TaskResult},
+            local_flight::{FlightState, LocalFlight},
+            outage::{Copies, FlightCopies},
+            permit_slot::PermitGuard,
+            purges::Purges,
+            store_client::StoreReply,
+            table::TableFlight,
+            waiter::Waiter,
+        },
+    },
+    key::Key,
+    monitor::{LeaseEvent, WorkTrace, lease},
+    protocol::{
+        flight::{CallerId, Detachment, Input, Output, Timing, WorkOutcome},
+        lease::{Begun, RecordInfo},
+        time::{self, Local},
+    },
+    sync::lock,
+};
+
+/// The work of one flight.
+pub(in crate::group::engine) struct Runner<T> {
+    /// Exists while chosen work cannot start yet.
+    queue: Option<Box<Queue<T>>>,
+    executions: Vec<Execution<T>>,
+    /// The input of the next work, from the last begin or from the cache for outages.
+    previous: Option<Previous<T>>,
+    /// `None` without a cache for outages.
+    outage: Option<Box<FlightCopies<T>>>,
+    /// Decides whether work is polled inline. `None` if it never is.
+    history: Option<Arc<WorkHistory>>,
+    /// The driver has waited for the store. Polling inline then saves little, and work that blocks could end the lease.
+    has_waited: bool,
+    /// For an id of a batch: its place in the window of that batch, until its result is stored.
+    batch_place: Option<BatchPlace>,
+    /// Counts the flight against `max_detached` while its work runs without a waiting caller.
+    detached: Option<Reservation>,
+    /// An early refresh has its reservation before its work starts, and keeps it here until then.
+    reserved: Option<Reservation>,
+    /// The setting of the caller whose work was chosen last.
+    max_detached: usize,
+}
+
+/// A stored value from which the work may start.
+struct Previous<T> {
+    value: StoredValue<T>,
+    /// Callers receive it while the work runs.
+    is_served: bool,
+}
+
+impl<T: Clone + Send + Sync + 'static> Runner<T> {
+    pub(in crate::group::engine) fn new(
+        key: &Key,
+        copies: Option<Arc<Copies<T>>>,
+        history: Option<Arc<WorkHistory>>,
+    ) -> Self {
+        Self {
+            queue: None,
+            executions: Vec::new(),
+            previous: None,
+            outage: copies.map(|copies| FlightCopies::new(copies, key.clone())),
+            history,
+            has_waited: false,
+            batch_place: None,
+            detached: None,
+            reserved: None,
+            max_detached: 0,
+        }
+    }
+
+    /// Returns the runner of another flight, which refreshes a value of this one.
+    pub(super) fn for_refresh(&self, key: &Key) -> Self {
+        Self::new(key, self.outage.as_ref().map(|outage| Arc::clone(&outage.copies)), None)
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.executions.is_empty()
+    }
+
+    pub(super) fn running_trace(&self) -> Option<&WorkTrace> {
+        self.executions.first().map(|execution| &execution.trace)
+    }
+
+    /// Returns whether the next work refreshes a value that its callers have received.
+    fn refreshes(&self) -> bool {
+        self.previous.as_ref().is_some_and(|previous| previous.is_served)
+    }
+}
+
+/// Choosing work, under the lock of the flight.
+impl<T: Clone + Send + Sync + 'static> Runner<T> {
+    /// Takes the work of a caller, whose time limits then apply to the flight. Returns `None` if it is queued instead.
+    pub(super) fn choose(
+        &mut self,
+        flight: &LocalFlight<T>,
+        state: &mut FlightState<T>,
+        now: time::Instant<Local>,
+        caller: CallerId,
+        timing: &mut Timing,
+    ) -> Option<Action<T>> {
+        let mut refresher = self.queue.as_mut().and_then(|queue| queue.take_refresher(caller));
+        let waiter = refresher.as_mut().or_else(|| state.waiters.get_mut(caller));
+        let Waiter { work, terms, answer, ticket, .. } = waiter.expect("the caller waits until its work starts");
+        *timing = terms.timing;
+        self.max_detached = terms.max_detached;
+        // Before the queue, or the watchdog would renew the short first lease of queued work again and again.
+        if let Some((_, kept)) = &*lock(&flight.asked_lease) {
+            kept.lengthen(timing.lease);
+        }
+
+        let recalls = self.outage.is_some() && state.flight.is_cut_off();
+        let permit = match self.queue.as_mut().map(|queue| queue.take_admitted()) {
+            Some(Poll::Ready(permit)) => permit,
+            _ if !recalls && terms.queueing.is_none() => None,
+            _ => {
+                self.queue.get_or_insert_with(Queue::new).enter(recalls);
+                state.flight.handle(now, Input::Queued { caller });
+                return None;
+            }
+        };
+
+        self.batch_place = ticket.as_ref().map(|ticket| ticket.place.clone());
+        state.flight.set_timing(now, *timing);
+        Some(Action::Start(WorkStep::Run(ChosenWork {
+            caller,
+            work: work.take().expect("a waiting caller has its work until it starts"),
+            kind: terms.kind,
+            led: mem::take(&mut terms.led),
+            span: terms.span.clone(),
+            lease: state.flight.led_under(),
+            // The caller of a refresh has its answer already, and polls nothing.
+            poller: (terms.kind.is_request() && !self.refreshes()).then(|| answer.for_poller()),
+            permit: permit.map(|permit| (permit, timing.max_work)),
+        })))
+    }
+
+    /// See [`Queue::keep_refresher`].
+    pub(super) fn keep_refresher(&mut self, state: &FlightState<T>, answered: &mut Answered<T>) {
+        if let (Some(queue), Some(queued)) = (&mut self.queue, state.flight.next_queued()) {
+            queue.keep_refresher(queued, answered);
+        }
+    }
+
+    /// See [`Queue::poll`].
+    pub(super) fn poll_queue(
+        &mut self,
+        cx: &mut Context<'_>,
+        flight: &LocalFlight<T>,
+        state: &mut FlightState<T>,
+        now: impl FnOnce() -> time::Instant<Local>,
+        actions: &mut Vec<Action<T>>,
+    ) -> bool {
+        self.queue.as_mut().is_some_and(|queue| queue.poll(cx, flight, state, now(), actions))
+    }
+
+    /// Returns the queue if no work is left in it, so that it can be dropped after the lock.
+    pub(super) fn take_empty_queue(&mut self, state: &FlightState<T>) -> Option<Box<Queue<T>>> {
+        self.queue.take_if(|_| state.flight.next_queued().is_none())
+    }
+}
+
+/// Running work.
+impl<T: Clone + Send + Sync + 'static> Runner<T> {
+    pub(super) fn start(
+        &mut self,
+        step: WorkStep<T>,
+        flight: &TableFlight<T>,
+        results: &mut Results<T>,
+        waker: &Waker,
+    ) {
+        match step {
+            WorkStep::Recall => self.recall(flight, results),
+            WorkStep::Run(chosen) => self.run(chosen, flight, results.purges(), waker),
+        }
+    }
+
+    /// Answers the callers from the cache for outages, or gives the queued work an expired copy to start from.
+    fn recall(&mut self, flight: &TableFlight<T>, results: &mut Results<T>) {
+        let copy = self.outage.as_mut().and_then(|outage| outage.recall(results.ended()));
+        let stored = copy.map(|copy| copy.stored.clone());
+        if copy.is_some_and(|copy| copy.is_usable) {
+            self.previous = None;
+            results.set_stale(stored);
+            flight.handle(Input::Recalled);
+        } else {
+            self.previous = stored.map(|value| Previous { value, is_served: false });
+        }
+    }
+
+    /// Starts work: within its caller, inline, or in a task.
+    fn run(&mut self, chosen: ChosenWork<T>, flight: &TableFlight<T>, purges: &Purges<T>, waker: &Waker) {
+        let ChosenWork { caller, work, kind, mut led, span, lease, poller, permit } = chosen;
+        let is_job = kind == CallKind::Job;
+        let refreshes = self.refreshes();
+        let uncoordinated = lease.and_then(Result::err);
+        let marks = self.outage.as_mut().filter(|_| !is_job).map(|outage| outage.start());
+
+        // The work may return the previous value. It is checked after `last_purge` is read, so that no purge falls between the two.
+        let last_purge = purges.last();
+        let previous = self.previous.as_ref().map(|old| old.value.clone()).filter(|old| !purges.is_purged(&old.tags));
+        let announces = Arc::default();
+        let trace = span.work(flight.monitor.name(), || flight.key.digest(), refreshes);
+        let start = Start {
+            previous,
+            refreshes,
+            uncoordinated,
+            fence: lease.and_then(Result::ok),
+            last_purge,
+            announce: flight.local.announce(caller, Arc::clone(&announces), last_purge),
+            trace: Some(trace.clone()),
+        };
+
+        // Nested work always has its own task, because a stack is limited.
+        let is_brief = self.history.as_ref().is_some_and(|history| history.is_brief());
+        let is_inline = is_brief && !self.has_waited && led.is_empty() && !refreshes;
+        let started = Instant::now();
+        let guard = permit.map(|(permit, max_work)| (PermitGuard::new(permit, &mut led.slot), max_work));
+        let work = || match guard {
+            Some((guard, max_work)) => Box::pin(guard.run(max_work, work(start))),
+            None => work(start),
+        };
+        let work = trace.carry(led.start(&*flight.table, &flight.key, flight.waits(), work));
+        let task = match poller {
+            Some(caller) => {
+                let (in_caller, poller) = InCaller::new(work, started);
+                caller.send(poller);
+                Running::InCaller(in_caller)
+            }
+            None => Running::start(work, &flight.local, is_inline.then_some(waker)),
+        };
+
+        let tags = Tags { tags: is_job.then_some(Tag::JOB).into_iter().collect(), last_purge };
+        self.executions.push(Execution {
+            caller,
+            task,
+            trace,
+            started,
+            tags,
+            refreshes,
+            uncoordinated,
+            marks,
+            announces,
+        });
+    }
+
+    /// Returns work that has ended, with its result.
+    pub(super) fn poll_result(&mut self, cx: &mut Context<'_>) -> Option<(Execution<T>, TaskResult<T>)> {
+        for (index, execution) in self.executions.iter_mut().enumerate() {
+            if let Poll::Ready(result) = Pin::new(&mut execution.task).poll(cx) {
+                return Some((self.executions.swap_remove(index), result));
+            }
+        }
+        None
+    }
+
+    /// Passes the result of an execution to the flight.
+    pub(super) fn finish(
+        &mut self,
+        mut execution: Execution<T>,
+        result: TaskResult<T>,
+        flight: &TableFlight<T>,
+        results: &mut Results<T>,
+    ) {
+        // The time that the query of a batch has spent in the queue is not work.
+        execution.started = execution.started.max(self.query_start().unwrap_or(execution.started));
+        let Execution { caller, started, refreshes, .. } = execution;
+        let marks = execution.marks.take();
+        let (mut ended, outcome) = execution.end(result);
+
+        let pauses = &flight.table.refresh_pauses;
+        if outcome == WorkOutcome::Value {
+            pauses.succeeded(flight.key.digest(), started);
+        } else if refreshes && (ended.error.is_some() || matches!(outcome, WorkOutcome::Failed { .. })) {
+            pauses.failed(flight.key.digest(), Duration::ZERO);
+        }
+
+        // Before the flight learns of the result, because it must not store one that was purged while the work ran.
+        if results.purges().tag(&mut ended) {
+            lease(LeaseEvent::Superseded);
+            flight.supersede();
+        }
+        if let Some(history) = &self.history {
+            history.record(ended.cost, ended.value.is_some() && !flight.state().work_waits);
+        }
+        if let (Some(outage), Some(marks)) = (&mut self.outage, marks) {
+            let lease = flight.state().flight.led_under();
+            outage.worked(&ended, outcome, &marks, lease);
+        }
+
+        results.set_ended(ended);
+        flight.handle(Input::Worked(caller, outcome));
+        self.release_outrun(flight);
+    }
+
+    /// Stops waiting for work that another result has outrun. Each caller whose work runs receives its own result.
+    pub(super) fn release_outrun(&mut self, flight: &TableFlight<T>) {
+        if self.is_idle() {
+            return;
+        }
+        let mut state = flight.state();
+        let outrun = self.executions.extract_if(.., |execution| !state.flight.is_running(execution.caller));
+        let outrun: Vec<_> = outrun.collect();
+        for execution in outrun {
+            let waiter = state.waiters.remove(execution.caller);
+            execution.continue_alone(waiter, Arc::clone(&flight.table.detached), self.max_detached);
+        }
+    }
+
+    pub(super) fn cancel(&mut self) {
+        self.executions.drain(..).for_each(|execution| execution.task.abort());
+    }
+
+    fn query_start(&self) -> Option<Instant> {
+        self.batch_place.as_ref()?.query_start()
+    }
+}
+
+/// Time, and the limit for work without a waiting caller.
+impl<T: Clone + Send + Sync + 'static> Runner<T> {
+    /// Returns when the queue, or work that runs within its caller, needs [`handle_timeout`](Self::handle_timeout).
+    pub(super) fn due(&mut self) -> Option<Instant> {
+        let queue = self.queue.as_ref().and_then(|queue| queue.due());
+        self.in_callers().map(|work| work.next_look).chain(queue).min()
+    }
+
+    /// Passes a timeout to the flight, and moves work into a task if its caller no longer polls it.
+    pub(super) fn handle_timeout(&mut self, instant: Instant, flight: &LocalFlight<T>, timing: Timing) {
+        flight.serves_hits.store(false, Ordering::Relaxed);
+        let now = flight.now();
+        let (is_overdue, others_wait) = {
+            let mut state = flight.state();
+            // The work of a batch is overdue `max_work` after its query has left the queue.
+            let worked = self.query_start().map(|start| instant.duration_since(start));
+            if let Some(worked) = worked.filter(|worked| *worked < timing.max_work) {
+                state.flight.set_timing(now.before(worked), timing);
+            }
+            state.flight.handle_timeout(now);
+            (state.flight.is_overdue(), state.waiters.values().any(|waiter| waiter.work.is_some()))
+        };
+
+        if is_overdue {
+            flight.monitor.overdue(timing.max_work);
+        }
+        self.in_callers().for_each(|work| work.look(instant, others_wait));
+    }
+
+    fn in_callers(&mut self) -> impl Iterator<Item = &mut InCaller<T>> {
+        self.executions.iter_mut().filter_map(|execution| match &mut execution.task {
+            Running::InCaller(work) => Some(work),
+            Running::Task(_) | Running::Ended(_) => None,
+        })
+    }
+
+    /// Keeps the reservation of an early refresh until its work starts.
+    pub(super) fn reserve(&mut self, reservation: Reservation) {
+        self.reserved = Some(reservation);
+    }
+
+    pub(super) fn is_counted_as(&self, detachment: Option<Detachment>) -> bool {
+        detachment.is_some() == self.detached.is_some()
+    }
+
+    /// Counts the flight against `max_detached`, or no longer does. Above the limit, its work is evicted.
+    pub(super) fn count_as(&mut self, detachment: Option<Detachment>, flight: &TableFlight<T>) {
+        let budget = match detachment {
+            None => return self.detached = None,
+            Some(_) if self.detached.is_some() => return,
+            Some(Detachment::Abandoned) => &flight.table.detached,
+            Some(Detachment::Refresh) => &flight.table.refreshing,
+        };
+        self.detached = self.reserved.take().or_else(|| budget.take(self.max_detached));
+        if self.detached.is_none() {
+            flight.handle(Input::Evict);
+        }
+    }
+}
+
+/// What the runner learns from the rest of the flight.
+impl<T: Clone + Send + Sync + 'static> Runner<T> {
+    /// The driver has to wait for an event.
+    pub(super) fn note_wait(&mut self) {
+        self.has_waited = true;
+    }
+
+    /// A new begin outdates the value of the last one, even if it is never answered.
+    pub(super) fn note_command(&mut self, output: &Output) {
+        if let Output::Begin { .. } = output {
+            self.previous = None;
+        }
+    }
+
+    /// `ended` is the last result of the flight, which becomes a copy for outages if the store has not received it.
+    pub(super) fn note_reply(&mut self, reply: &StoreReply<T>, ended: Option<&Ended<T>>) {
+        match reply {
+            StoreReply::Begun { begun: Ok(Begun::Lead { previous, .. }), value, .. } => {
+                let is_served = previous.as_ref().is_some_and(RecordInfo::is_usable);
+                self.previous = value.clone().map(|value| Previous { value, is_served });
+            }
+            StoreReply::Begun { .. } => self.previous = None,
+            StoreReply::Other(input @ (Input::Completed(..) | Input::Unstorable(_) | Input::Aborted(..))) => {
+                self.batch_place = None;
+                match (&mut self.outage, input) {
+                    (Some(outage), Input::Completed(_, None)) => outage.not_stored(ended),
+                    (Some(outage), Input::Completed(..) | Input::Unstorable(_)) => outage.store_answered(),
+                    _ => {}
+                }
+            }
+            StoreReply::Checked { .. } | StoreReply::Other(_) => {}
+        }
+    }
+
+    /// Counts running work that an invalidation supersedes.
+    pub(super) fn note_notice(&self, notice: &Notice) {
+        if !self.is_idle() && matches!(notice, Notice::Invalidated) {
+            lease(LeaseEvent::Superseded);
+        }
+    }
+
+    /// If the callers receive an expired copy from the cache for outages, the work of the first one refreshes it.
+    pub(super) fn note_stale_answer(&mut self, answered: &mut Answered<T>, results: &Results<T>) {
+        if let (Some(outage), Some((_, first))) = (&mut self.outage, answered.waiters.first_mut())
+            && results.stale().is_some_and(|stale| stale.is_outage_copy)
+        {
+            outage.served(first);
+        }
+    }
+}
