@@ -44,6 +44,7 @@ mod config;
 mod context;
 #[cfg(feature = "idempotency")]
 pub mod idempotency;
+mod inner;
 mod layer;
 mod limits;
 mod outcome;

@@ -2,7 +2,7 @@
 
 use std::{fmt, time::Duration};
 
-use http::Request;
+use http::Extensions;
 
 use crate::{
     group::{Mode, Source, Uncoordinated},
@@ -215,9 +215,9 @@ impl fmt::Display for BypassReason {
 }
 
 /// Adds the outcome to the extensions of a request, as far as it is known.
-pub(super) fn insert_outcome<B>(request: &mut Request<B>, outcome: Outcome) {
+pub(super) fn insert_outcome(extensions: &mut Extensions, outcome: Outcome) {
     if cfg!(feature = "axum") {
-        request.extensions_mut().insert(outcome);
+        extensions.insert(outcome);
     }
 }
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::{Method, Request, request::Parts};
+use http::{Method, request::Parts};
 use http_body::Body;
 use tokio::time::Instant;
 
@@ -23,7 +23,6 @@ use super::{
 };
 use crate::{
     key::Key,
-    monitor::Monitor,
     semantics::{
         grpc::{
             message::{is_grpc, is_single_message},
@@ -34,27 +33,26 @@ use crate::{
 };
 
 /// The way of a request through the layer.
-pub(crate) enum Route<B> {
+pub(crate) enum Route {
     /// To the inner service.
-    Bypass(Request<B>, BypassReason),
+    Bypass(BypassReason),
     /// To the inner service, and a successful response invalidates the URI, unless the check finds that it is a rejection.
-    Write(Request<B>, Option<ResponseCheck>),
+    Write(Option<ResponseCheck>),
     /// With others for the same key.
-    Coalesce(Request<B>, Key, RequestConditions),
+    Coalesce(Key, RequestConditions),
     /// The client accepts only a cached response, and there is none.
-    NotCached(Request<B>),
+    NotCached,
 }
 
-/// Decides where an HTTP request goes whose content is not part of its key.
-pub(crate) fn by_head<B: Body>(config: &Config, request: Request<B>) -> Route<B> {
-    if config.invalidation.is_enabled && is_unsafe(request.method()) {
-        return Route::Write(request, None);
+/// Decides where an HTTP request goes whose content is not part of its key. If it is coalesced, its head is then as a leader sends it.
+pub(crate) fn by_head(config: &Config, head: &mut Parts, is_body_empty: bool) -> Route {
+    if config.invalidation.is_enabled && is_unsafe(&head.method) {
+        return Route::Write(None);
     }
-    let (mut head, body) = request.into_parts();
     let cookies = config.identity.remove_ambiguous_cookies(&mut head.headers);
-    let partition = config.identity.partition(&head);
-    let key = scan(&head, &body, &config.identity, partition.is_some()).and_then(|scan| {
-        let key = config.keys.of(&head, &config.identity, scan)?;
+    let partition = config.identity.partition(head);
+    let key = scan(head, is_body_empty, &config.identity, partition.is_some()).and_then(|scan| {
+        let key = config.keys.of(head, &config.identity, scan)?;
         let key = match partition {
             Some(partition) => key.variant(partition),
             None => key,
@@ -67,33 +65,27 @@ pub(crate) fn by_head<B: Body>(config: &Config, request: Request<B>) -> Route<B>
     match key {
         Ok((key, has_conditions, has_cache_control)) => {
             let only_if_cached = has_cache_control && is_only_if_cached(&head.headers);
-            let mut conditions = RequestConditions::take(&mut head, has_conditions, only_if_cached);
+            let mut conditions = RequestConditions::take(head, has_conditions, only_if_cached);
             conditions.has_credentials = config.identity.has_credentials(&head.headers);
             if config.cache.http.as_ref().is_some_and(|http| http.normalizes) {
                 normalize(&mut head.headers, is_identity);
             }
-            Route::Coalesce(Request::from_parts(head, body), key, conditions)
+            Route::Coalesce(key, conditions)
         }
-        Err(_) if head.method.is_safe() && is_only_if_cached(&head.headers) => {
-            Route::NotCached(Request::from_parts(head, body))
-        }
-        Err(reason) => Route::Bypass(Request::from_parts(head, body), reason),
+        Err(_) if head.method.is_safe() && is_only_if_cached(&head.headers) => Route::NotCached,
+        Err(reason) => Route::Bypass(reason),
     }
 }
 
 /// Decides where a request goes whose content has no key.
-pub(crate) fn without_content<B: Body<Data = Bytes>>(
-    config: &Config,
-    body_key: &BodyKey,
-    request: Request<B>,
-) -> Route<RequestBody<B>> {
+pub(crate) fn without_content(config: &Config, body_key: &BodyKey, head: &mut Parts, is_body_empty: bool) -> Route {
     // A `QUERY` only reads, but has no key here.
-    if request.method().as_str() == "QUERY" && is_only_if_cached(request.headers()) {
-        return Route::NotCached(request.map(RequestBody::untouched));
+    if head.method.as_str() == "QUERY" && is_only_if_cached(&head.headers) {
+        return Route::NotCached;
     }
-    match by_head(config, request.map(RequestBody::untouched)) {
-        Route::Write(request, _) if request.method() == Method::POST && !is_grpc(request.headers()) => {
-            Route::Write(request, body_key.rejection_check())
+    match by_head(config, head, is_body_empty) {
+        Route::Write(_) if head.method == Method::POST && !is_grpc(&head.headers) => {
+            Route::Write(body_key.rejection_check())
         }
         route => route,
     }
@@ -101,25 +93,30 @@ pub(crate) fn without_content<B: Body<Data = Bytes>>(
 
 /// Reads the content of a request, and decides where it goes.
 pub(crate) async fn by_content<B: Body<Data = Bytes>>(
-    config: &Config,
-    monitor: &Monitor,
+    context: &Context,
     body_key: &BodyKey,
-    request: Request<B>,
-) -> Route<RequestBody<B>> {
-    let (mut parts, body) = request.into_parts();
+    head: &mut Parts,
+    body: B,
+) -> (Route, RequestBody<B>) {
     let limit = body_key.limit();
     let frame_timeout =
-        |progress: &BodyProgress| (progress.length() <= limit as u64).then_some(config.limits.body_timeout);
+        |progress: &BodyProgress| (progress.length() <= limit as u64).then_some(context.config.limits.body_timeout);
     let mut body = PartialBody::read(body, frame_timeout).await;
     let content = body.content().filter(|content| content.len() <= limit);
-    let cookies = config.identity.remove_ambiguous_cookies(&mut parts.headers);
-    let partition = config.identity.partition(&parts);
-    let scan = scan_headers(&parts.headers, &config.identity, partition.is_some(), Content::Read);
-    let only_if_cached = is_only_if_cached(&parts.headers);
+    (by_read_content(context, body_key, head, content), body.into())
+}
+
+/// `content` is `None` if it is too long, too slow, or has trailers.
+fn by_read_content(context: &Context, body_key: &BodyKey, head: &mut Parts, content: Option<&Bytes>) -> Route {
+    let config = &context.config;
+    let cookies = config.identity.remove_ambiguous_cookies(&mut head.headers);
+    let partition = config.identity.partition(head);
+    let scan = scan_headers(&head.headers, &config.identity, partition.is_some(), Content::Read);
+    let only_if_cached = is_only_if_cached(&head.headers);
     let key = match content {
         // With an overridden method the request may change something.
         _ if matches!(scan, Err(BypassReason::Override)) => Err(NoKey::Write),
-        Some(content) => body_key.of(&parts, content),
+        Some(content) => body_key.of(head, content),
         None => Err(NoKey::Unknown),
     };
     let key = match key {
@@ -130,42 +127,40 @@ pub(crate) async fn by_content<B: Body<Data = Bytes>>(
                 Err(reason) => reason,
             };
             let may_write = match no_key {
-                NoKey::Write | NoKey::Unknown => is_unsafe(&parts.method),
+                NoKey::Write | NoKey::Unknown => is_unsafe(&head.method),
                 NoKey::Subscription => false,
                 NoKey::NoMatch => {
-                    monitor.no_pointer_matches(body_key);
+                    context.monitor.no_pointer_matches(body_key);
                     false
                 }
             };
             let is_rejection = body_key.rejection_check().filter(|_| matches!(no_key, NoKey::Unknown));
-            cookies.restore(&mut parts.headers);
-            let request = Request::from_parts(parts, body.into());
+            cookies.restore(&mut head.headers);
             return match may_write {
-                true if config.invalidation.is_enabled => Route::Write(request, is_rejection),
-                false if only_if_cached => Route::NotCached(request),
-                _ => Route::Bypass(request, reason),
+                true if config.invalidation.is_enabled => Route::Write(is_rejection),
+                false if only_if_cached => Route::NotCached,
+                _ => Route::Bypass(reason),
             };
         }
     };
-    let method = std::mem::replace(&mut parts.method, Method::GET);
-    let target = scan.and_then(|scan| match content_reason(&parts.headers) {
-        None => config.keys.of(&parts, &config.identity, scan),
+    let method = std::mem::replace(&mut head.method, Method::GET);
+    let target = scan.and_then(|scan| match content_reason(&head.headers) {
+        None => config.keys.of(head, &config.identity, scan),
         Some(reason) => Err(reason),
     });
-    parts.method = method;
+    head.method = method;
     if target.is_err() {
-        cookies.restore(&mut parts.headers);
+        cookies.restore(&mut head.headers);
     }
-    let request = Request::from_parts(parts, body.into());
     match target {
         Ok(target) => {
             let mut conditions = RequestConditions::only_if_cached(only_if_cached);
-            conditions.has_credentials = config.identity.has_credentials(request.headers());
+            conditions.has_credentials = config.identity.has_credentials(&head.headers);
             let target = partition.map_or(target.clone(), |partition| target.variant(partition));
-            Route::Coalesce(request, target.variant(key.canonical()), conditions)
+            Route::Coalesce(target.variant(key.canonical()), conditions)
         }
-        Err(_) if only_if_cached => Route::NotCached(request),
-        Err(reason) => Route::Bypass(request, reason),
+        Err(_) if only_if_cached => Route::NotCached,
+        Err(reason) => Route::Bypass(reason),
     }
 }
 
@@ -194,9 +189,9 @@ pub(crate) async fn grpc_call<B: Body<Data = Bytes>>(
     config: &Config,
     calls: &CallKeys,
     deadline: Option<Instant>,
-    request: Request<B>,
-) -> Route<RequestBody<B>> {
-    let (mut head, body) = request.into_parts();
+    head: &mut Parts,
+    body: B,
+) -> (Route, RequestBody<B>) {
     let frame_timeout = |progress: &BodyProgress| match progress.message_length() {
         Some(message) if message > calls.max_message as u64 || progress.length() > message => None,
         Some(message) if progress.length() == message => Some(MAX_END_DELAY),
@@ -204,25 +199,35 @@ pub(crate) async fn grpc_call<B: Body<Data = Bytes>>(
         _ => Some(config.limits.body_timeout),
     };
     let mut body = PartialBody::read(body, frame_timeout).await;
-    let message =
-        body.content().filter(|message| is_single_message(message) && message.len() <= calls.max_message).cloned();
-    let partition = config.identity.partition(&head);
+    let message = body.content().filter(|message| is_single_message(message) && message.len() <= calls.max_message);
+    (by_message(config, calls, deadline, head, message), body.into())
+}
+
+/// `message` is `None` unless the body is a single message within the limit.
+fn by_message(
+    config: &Config,
+    calls: &CallKeys,
+    deadline: Option<Instant>,
+    head: &mut Parts,
+    message: Option<&Bytes>,
+) -> Route {
+    let partition = config.identity.partition(head);
     let codes = match config.semantics {
         ResponseSemantics::Grpc(codes) => codes,
         ResponseSemantics::Http => ShareableCodes::default(),
     };
     let key = match message {
-        Some(message) => calls.of(&config.keys, codes, &head, &message).ok_or(BypassReason::NoKey),
+        Some(message) => calls.of(&config.keys, codes, head, message).ok_or(BypassReason::NoKey),
         None => Err(BypassReason::Content),
     };
     match key {
         Ok(key) => {
             // The deadline of one client must not end the call of others.
-            let mut conditions = RequestConditions::take_timeout(&mut head, deadline);
+            let mut conditions = RequestConditions::take_timeout(head, deadline);
             conditions.has_credentials = config.identity.has_credentials(&head.headers);
             let key = partition.map_or(key.clone(), |partition| key.variant(partition));
-            Route::Coalesce(Request::from_parts(head, body.into()), key, conditions)
+            Route::Coalesce(key, conditions)
         }
-        Err(reason) => Route::Bypass(Request::from_parts(head, body.into()), reason),
+        Err(reason) => Route::Bypass(reason),
     }
 }

@@ -10,12 +10,15 @@ use std::{
 use bytes::Bytes;
 use http::Response;
 use http_body::{Body, Frame, SizeHint};
-use http_body_util::{BodyExt, combinators::UnsyncBoxBody};
+use http_body_util::BodyExt;
 use tokio::{task::coop::consume_budget, time::timeout};
 use tower::BoxError;
 use xxhash_rust::xxh3::Xxh3Default;
 
-use super::spool::reader::{MAX_FRAME, Next, Reader};
+use super::{
+    frames::AnyBody,
+    spool::reader::{MAX_FRAME, Next, Reader},
+};
 use crate::{
     group::WaiterHandle,
     middleware::response::stored::StoredResponse,
@@ -42,8 +45,6 @@ const DESCRIBE_BODY: [&str; 10] = [
     "last-modified",
     "repr-digest",
 ];
-
-pub(crate) type AnyBody = UnsyncBoxBody<Bytes, BoxError>;
 
 type Eventually<T> = Pin<Box<dyn Future<Output = Option<T>> + Send>>;
 

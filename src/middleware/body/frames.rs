@@ -1,19 +1,18 @@
 //! Reading the frames of a body.
 
-use std::{
-    future::poll_fn,
-    pin::{Pin, pin},
-    task::Poll,
-    time::Duration,
-};
+use std::{future::poll_fn, pin::pin, task::Poll, time::Duration};
 
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
-use http_body_util::BodyExt;
+use http_body_util::{BodyExt, combinators::UnsyncBoxBody};
 use tokio::{
     task::{coop::consume_budget, yield_now},
     time::timeout,
 };
+use tower::BoxError;
+
+/// A body without its type.
+pub(crate) type AnyBody = UnsyncBoxBody<Bytes, BoxError>;
 
 /// Returns a hint without an upper limit.
 pub(crate) fn at_least(length: u64) -> SizeHint {
@@ -25,9 +24,9 @@ pub(crate) fn at_least(length: u64) -> SizeHint {
 /// Returns the next frame or the end, or `None` if neither arrives in `time`.
 ///
 /// On a busy runtime the frame may have arrived although the time is over: then the frame wins.
-pub(crate) async fn within<B: Body<Data = Bytes>>(
+pub(crate) async fn within<B: Body<Data = Bytes> + Unpin>(
     time: Duration,
-    body: &mut Pin<Box<B>>,
+    body: &mut B,
 ) -> Option<Option<Result<Frame<Bytes>, B::Error>>> {
     if let Ok(frame) = timeout(time, content(body)).await {
         return Some(frame);
@@ -42,7 +41,7 @@ pub(crate) async fn within<B: Body<Data = Bytes>>(
 }
 
 /// Returns the next frame with data or trailers. Empty frames are skipped, because any number of them may arrive.
-pub(super) async fn content<B: Body<Data = Bytes>>(body: &mut Pin<Box<B>>) -> Option<Result<Frame<Bytes>, B::Error>> {
+pub(super) async fn content<B: Body<Data = Bytes> + Unpin>(body: &mut B) -> Option<Result<Frame<Bytes>, B::Error>> {
     loop {
         match body.frame().await? {
             Ok(frame) if frame.data_ref().is_some_and(Bytes::is_empty) => consume_budget().await,

@@ -1,11 +1,11 @@
 //! Bodies: limits, spools, and the body types that services see.
 
 mod disk;
-pub(super) mod empty;
 pub(super) mod follower;
-mod frames;
+pub(super) mod frames;
 #[expect(clippy::disallowed_methods, reason = "measures how long a body takes")]
 pub(super) mod recorder;
+pub(super) mod reply_body;
 pub(super) mod request_body;
 pub(super) mod response_body;
 mod source;

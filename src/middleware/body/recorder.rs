@@ -2,36 +2,29 @@
 
 use std::{future::poll_fn, pin::pin, sync::Arc, task::Poll, thread};
 
-use bytes::Bytes;
 use http_body::Body;
 use tokio::{
     runtime::Handle,
     time::{Instant, timeout},
 };
-use tower::BoxError;
 
 use super::{
-    frames::within,
-    response_body::ResponseBody,
+    frames::{AnyBody, within},
+    reply_body::ReplyBody,
     source::Source,
     spool::{CompleteBody, Hold},
     storage::{Space, Storage},
 };
 use crate::{group::Reservation, middleware::config::Config, semantics::grpc::message::MessagePrefix};
 
-/// The body of a response from the inner service.
-pub(crate) trait InnerBody: Body<Data = Bytes, Error: Into<BoxError> + Send> + Send + 'static {}
-
-impl<R: Body<Data = Bytes, Error: Into<BoxError> + Send> + Send + 'static> InnerBody for R {}
-
 /// A body that is read as fast as possible, up to the limits of the cache.
 ///
 /// When this is dropped, the body continues at the pace of its clients.
-pub(crate) struct Recording<'a, R: InnerBody> {
+pub(crate) struct Recording<'a> {
     config: &'a Config,
     storage: &'a Arc<Storage>,
     /// `None` while this is dropped.
-    open: Option<(Source<R>, Hold)>,
+    open: Option<(Source, Hold)>,
     /// Counts the recorded bytes until the recording ends. A client that does not read must not use up the budget: afterwards
     /// the body is memory of its response, like one that the inner service returns as a whole.
     reservation: Reservation,
@@ -53,18 +46,23 @@ pub(crate) enum Recorded {
 }
 
 /// Returns the length that a body has at least.
-pub(crate) fn least_length(body: &impl Body, declared_length: Option<u64>) -> u64 {
+pub(crate) fn least_length(body: &AnyBody, declared_length: Option<u64>) -> u64 {
     declared_length.unwrap_or_default().max(body.size_hint().lower())
 }
 
-impl<'a, R: InnerBody> Recording<'a, R> {
-    pub(crate) fn new(config: &'a Config, storage: &'a Arc<Storage>, body: R, declared_length: Option<u64>) -> Self {
+impl<'a> Recording<'a> {
+    pub(crate) fn new(
+        config: &'a Config,
+        storage: &'a Arc<Storage>,
+        body: AnyBody,
+        declared_length: Option<u64>,
+    ) -> Self {
         let open = Some(Source::new(body, declared_length));
         let reservation = storage.recorded.reserve_nothing();
         Self { config, storage, open, reservation, prefix: MessagePrefix::default(), paused_at: None }
     }
 
-    fn open(&mut self) -> &mut (Source<R>, Hold) {
+    fn open(&mut self) -> &mut (Source, Hold) {
         self.open.as_mut().expect("only `drop` takes it")
     }
 
@@ -83,9 +81,9 @@ impl<'a, R: InnerBody> Recording<'a, R> {
     }
 
     /// Returns the body for the leader's client.
-    pub(crate) fn client(&mut self, recorded: Option<&Recorded>) -> ResponseBody<R> {
+    pub(crate) fn client(&mut self, recorded: Option<&Recorded>) -> ReplyBody {
         if let Some(Recorded::Complete((data, trailers))) = recorded {
-            return ResponseBody::complete(data.clone(), trailers.clone());
+            return ReplyBody::complete(data.clone(), trailers.clone());
         }
         let (source, hold) = self.open();
         source.client(hold)
@@ -125,7 +123,7 @@ impl<'a, R: InnerBody> Recording<'a, R> {
     }
 }
 
-impl<R: InnerBody> Drop for Recording<'_, R> {
+impl Drop for Recording<'_> {
     fn drop(&mut self) {
         let Some((source, hold)) = self.open.take() else { return };
         drop(hold);

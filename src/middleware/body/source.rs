@@ -1,6 +1,6 @@
 //! A body of the inner service, as the source of a spool.
 
-use std::{pin::Pin, sync::Arc, thread};
+use std::{sync::Arc, thread};
 
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
@@ -8,8 +8,8 @@ use tokio::{sync::oneshot, task::coop::consume_budget};
 use tower::BoxError;
 
 use super::{
-    frames::content,
-    response_body::{ResponseBody, Rest},
+    frames::{AnyBody, content},
+    reply_body::{ReplyBody, Rest},
     spool::{Hold, Spool},
     storage::Space,
 };
@@ -17,43 +17,43 @@ use super::{
 /// A body that is read into a spool.
 ///
 /// If it is dropped before the body ends, the leader's client receives the rest directly.
-pub(super) struct Source<R: Body> {
+pub(super) struct Source {
     /// `None` after the end.
-    pub(super) body: Option<Pin<Box<R>>>,
+    pub(super) body: Option<AnyBody>,
     pub(super) spool: Arc<Spool>,
     /// The number of bytes so far.
     pub(super) length: u64,
     declared_length: Option<u64>,
-    client: Client<R>,
+    client: Client,
 }
 
 /// The leader's client.
-enum Client<R: Body> {
+enum Client {
     /// It has no body yet, and will receive this error.
     Expected(Option<BoxError>),
     /// The way for the part that the spool lacks.
-    Reading(oneshot::Sender<Rest<R>>),
+    Reading(oneshot::Sender<Rest>),
 }
 
-impl<R: Body<Data = Bytes, Error: Into<BoxError>>> Source<R> {
-    pub(super) fn new(body: R, declared_length: Option<u64>) -> (Self, Hold) {
+impl Source {
+    pub(super) fn new(body: AnyBody, declared_length: Option<u64>) -> (Self, Hold) {
         let hold = Hold::new(body.size_hint());
         let spool = Arc::clone(hold.spool());
-        (Self { body: Some(Box::pin(body)), spool, length: 0, declared_length, client: Client::Expected(None) }, hold)
+        (Self { body: Some(body), spool, length: 0, declared_length, client: Client::Expected(None) }, hold)
     }
 
     /// Returns the body for the leader's client.
-    pub(super) fn client(&mut self, hold: &Hold) -> ResponseBody<R> {
+    pub(super) fn client(&mut self, hold: &Hold) -> ReplyBody {
         let (sender, rest) = oneshot::channel();
         match std::mem::replace(&mut self.client, Client::Expected(None)) {
             Client::Expected(Some(error)) => drop(sender.send(Err(error))),
             _ => self.client = Client::Reading(sender),
         }
-        ResponseBody::led(hold.leader(), rest)
+        ReplyBody::led(hold.leader(), rest)
     }
 
     /// Passes what the body has returned to the spool.
-    pub(super) fn accept(&mut self, frame: Option<Result<Frame<Bytes>, R::Error>>) {
+    pub(super) fn accept(&mut self, frame: Option<Result<Frame<Bytes>, BoxError>>) {
         let Some(body) = &self.body else { return };
         match frame.map(|frame| frame.map(Frame::into_data)) {
             Some(Ok(Ok(chunk))) => {
@@ -71,7 +71,7 @@ impl<R: Body<Data = Bytes, Error: Into<BoxError>>> Source<R> {
             }
             Some(Err(error)) => {
                 self.body = None;
-                self.stop(Err(error.into()), SizeHint::new());
+                self.stop(Err(error), SizeHint::new());
             }
             None => self.end(),
         }
@@ -103,14 +103,12 @@ impl<R: Body<Data = Bytes, Error: Into<BoxError>>> Source<R> {
             () = fill => {}
         }
     }
-}
 
-impl<R: Body> Source<R> {
     /// Ends the spool. The leader's client can receive `rest` before any reader notices.
     ///
     /// After an error, `remaining` must be unknown: a server would declare a known size, and the client would take the received part
     /// for the whole.
-    fn stop(&mut self, rest: Rest<R>, remaining: SizeHint) {
+    fn stop(&mut self, rest: Rest, remaining: SizeHint) {
         match std::mem::replace(&mut self.client, Client::Expected(None)) {
             Client::Reading(client) if self.spool.has_leader() => drop(client.send(rest)),
             _ => self.client = Client::Expected(rest.err()),
@@ -119,7 +117,7 @@ impl<R: Body> Source<R> {
     }
 }
 
-impl<R: Body> Drop for Source<R> {
+impl Drop for Source {
     fn drop(&mut self) {
         let Some(body) = self.body.take() else { return };
         // A body that has panicked must not be polled again.

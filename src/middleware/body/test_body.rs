@@ -13,6 +13,9 @@ use std::{
 use bytes::Bytes;
 use http::HeaderMap;
 use http_body::{Body, Frame, SizeHint};
+use http_body_util::BodyExt;
+
+use super::frames::AnyBody;
 
 /// A body with these frames and this end. All frames are available at once.
 pub(crate) struct TestBody {
@@ -40,6 +43,10 @@ impl TestBody {
     pub(crate) fn of(chunks: impl IntoIterator<Item = &'static str>, end: End) -> Self {
         let frames = chunks.into_iter().map(|chunk| Frame::data(Bytes::from(chunk))).collect();
         Self { frames, end, has_length: false, polls: Arc::default() }
+    }
+
+    pub(crate) fn erased(self) -> AnyBody {
+        self.map_err(Into::into).boxed_unsync()
     }
 }
 

@@ -6,24 +6,27 @@
 
 use std::{convert::Infallible, future::pending, pin::pin, sync::Arc, time::Duration};
 
-use http::HeaderMap;
+use http::{HeaderMap, request::Parts};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::sharing::Leader;
+use super::storing::Storing;
 use crate::{
     backend::{Fence, PurgeNumber, Tags},
-    group::{Announce, Announcement, Served, Uncoordinated},
+    group::{Announce, Announcement, Served, Start, Uncoordinated},
+    key::Key,
     middleware::{
         body::{
-            recorder::{InnerBody, Recorded, Recording},
+            recorder::{Recorded, Recording},
             spool::{
                 Hold,
                 reader::{Next, Reader},
             },
         },
         config::Config,
+        context::Context,
         response::stored::StoredResponse,
         stream::Outlet,
+        warm_up::request::WarmUpRequest,
     },
     monitor::WorkTrace,
     semantics::grpc::{message::MessagePrefix, response::ResponseClass},
@@ -65,6 +68,25 @@ pub(super) struct Audience {
     pub(super) is_stream_call: bool,
 }
 
+impl Audience {
+    /// Returns the audience of a request that is sent now.
+    pub(super) fn new(config: &Config, start: Start<StoredResponse>, head: &Parts) -> Self {
+        let Start { announce, fence, uncoordinated, last_purge, trace, refreshes, .. } = start;
+        let is_for_cache = refreshes || WarmUpRequest::of(&head.extensions).is_some();
+        let is_stream_call = config.is_stream_call(head);
+        Self {
+            announce,
+            fence,
+            uncoordinated,
+            last_purge,
+            trace,
+            started: Instant::now(),
+            is_for_cache,
+            is_stream_call,
+        }
+    }
+}
+
 /// A response whose body is still being produced, for the requests of this replica.
 pub(super) struct PartialResponse {
     /// Has no body.
@@ -79,64 +101,61 @@ pub(super) struct SharedBody {
     pub(super) is_streamed: bool,
 }
 
-impl Leader<'_> {
-    /// Records the rest of a body unless that has `ended`, and lets others follow it. Returns when no further request may join.
-    pub(super) async fn share_body<R: InnerBody>(
-        &self,
-        mut recording: Recording<'_, R>,
-        ended: Option<Recorded>,
-        following: Following,
-        head: &StoredResponse,
-        audience: &Audience,
-    ) -> SharedBody {
-        let unshared = |recorded| SharedBody { recorded, is_streamed: false };
-        let is_over = |recorded: &Recorded| {
-            matches!(recorded, Recorded::Complete(_) | Recorded::Broken)
-                || following == Following::Never
-                || audience.is_for_cache
-        };
+/// Records the rest of a body unless that has `ended`, and lets others follow it. Returns when no further request may join.
+pub(super) async fn share_body(
+    flight: &Storing<'_>,
+    mut recording: Recording<'_>,
+    ended: Option<Recorded>,
+    following: Following,
+    head: &StoredResponse,
+    audience: &Audience,
+) -> SharedBody {
+    let unshared = |recorded| SharedBody { recorded, is_streamed: false };
+    let is_over = |recorded: &Recorded| {
+        matches!(recorded, Recorded::Complete(_) | Recorded::Broken)
+            || following == Following::Never
+            || audience.is_for_cache
+    };
 
-        let since = Instant::now();
-        let ended = match (ended, following) {
-            (None, Following::Never | Following::AfterStatus) => Some(recording.finish().await),
-            (None, Following::Soon) => timeout(FOLLOW_AFTER, recording.finish()).await.ok(),
-            (ended, _) => ended,
-        };
-        let ended = match ended {
-            Some(recorded) if is_over(&recorded) => return unshared(recorded),
-            ended => ended,
-        };
+    let since = Instant::now();
+    let ended = match (ended, following) {
+        (None, Following::Never | Following::AfterStatus) => Some(recording.finish().await),
+        (None, Following::Soon) => timeout(FOLLOW_AFTER, recording.finish()).await.ok(),
+        (ended, _) => ended,
+    };
+    let ended = match ended {
+        Some(recorded) if is_over(&recorded) => return unshared(recorded),
+        ended => ended,
+    };
 
-        let mut broadcast = Broadcast { leader: self, audience, head, hold: recording.hold(), outlet: None };
-        let recorded = match ended {
-            Some(recorded) => recorded,
-            None => tokio::select! {
-                biased;
-                recorded = recording.finish() => recorded,
-                never = broadcast.repeat() => match never {},
-            },
-        };
-        if is_over(&recorded) {
+    let mut broadcast =
+        Broadcast { context: flight.context, key: flight.key, audience, head, hold: recording.hold(), outlet: None };
+    let recorded = match ended {
+        Some(recorded) => recorded,
+        None => tokio::select! {
+            biased;
+            recorded = recording.finish() => recorded,
+            never = broadcast.repeat() => match never {},
+        },
+    };
+    if is_over(&recorded) {
+        return unshared(recorded);
+    }
+
+    drop(recording);
+    if following == Following::AfterStatus {
+        let time_left = flight.context.config.limits.body_timeout.saturating_sub(since.elapsed());
+        if timeout(time_left, broadcast.has_shareable_status()).await != Ok(true) {
             return unshared(recorded);
         }
-
-        drop(recording);
-        if following == Following::AfterStatus {
-            let time_left = self.context.config.limits.body_timeout.saturating_sub(since.elapsed());
-            if timeout(time_left, broadcast.has_shareable_status()).await != Ok(true) {
-                return unshared(recorded);
-            }
-        }
-        let is_streamed = broadcast.until_closed().await;
-        SharedBody {
-            recorded: if broadcast.hold.spool().is_stopped() { Recorded::Broken } else { recorded },
-            is_streamed,
-        }
     }
+    let is_streamed = broadcast.until_closed().await;
+    SharedBody { recorded: if broadcast.hold.spool().is_stopped() { Recorded::Broken } else { recorded }, is_streamed }
 }
 
 struct Broadcast<'a> {
-    leader: &'a Leader<'a>,
+    context: &'a Context,
+    key: &'a Key,
     audience: &'a Audience,
     head: &'a StoredResponse,
     hold: Hold,
@@ -169,19 +188,19 @@ impl Broadcast<'_> {
         let here = timeout(GATHER, self.announce().all());
         let (here, elsewhere) = tokio::join!(here, timeout(GATHER, self.gather_replicas()));
         match elsewhere.unwrap_or(Gathered::ReplicaWaits) {
-            Gathered::All if here.is_err() || self.leader.context.engine.is_purged(&self.tags()) => Gathered::Closed,
+            Gathered::All if here.is_err() || self.context.engine.is_purged(&self.tags()) => Gathered::Closed,
             gathered => gathered,
         }
     }
 
     async fn gather_replicas(&mut self) -> Gathered {
-        let engine = &self.leader.context.engine;
+        let engine = &self.context.engine;
         let Some(fence) = self.audience.fence else { return Gathered::All };
         if self.outlet.is_none() {
             let Some(transport) = engine.transport() else { return Gathered::ReplicaWaits };
             let trace = self.audience.trace.as_ref().and_then(WorkTrace::id);
-            let flight = (transport, self.leader.key, fence);
-            let in_store = Arc::clone(&self.leader.context.in_store);
+            let flight = (transport, self.key, fence);
+            let in_store = Arc::clone(&self.context.in_store);
             self.outlet =
                 Outlet::open(engine, flight, self.head, (self.tags(), trace), self.hold.clone(), in_store).await;
         }
@@ -221,7 +240,7 @@ impl Broadcast<'_> {
 
     /// Returns for how long further requests may join.
     fn join_window(&self) -> Duration {
-        let limits = &self.leader.context.config.limits;
+        let limits = &self.context.config.limits;
         let window = match self.audience.uncoordinated {
             None => limits.join_window,
             // An invalidation on another replica would go unnoticed, also after the store is back.
@@ -235,7 +254,7 @@ impl Broadcast<'_> {
 
     /// Reads the reply to a unary call that is too large for the cache, and returns whether it is one message with the status `OK`.
     async fn has_shareable_status(&self) -> bool {
-        let config = &self.leader.context.config;
+        let config = &self.context.config;
         let message = read_message(self.hold.reader(), config);
         let spool = self.hold.spool();
         let has_no_room = async {

@@ -1,16 +1,14 @@
 //! A request that receives a body while another request produces it, on this replica or on another one.
 
-use std::{pin::Pin, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
-use http::Response;
 use http_body_util::BodyExt;
-use tokio::{
-    sync::oneshot,
-    time::{Instant, sleep},
-};
+use tokio::time::{Instant, sleep};
 
 use super::{
-    broadcast::PartialResponse, leader::LeaderAnswer, pending_request::PendingRequest, respond::stored_to_response,
+    broadcast::PartialResponse,
+    offer::{LeaderAnswer, Offer},
+    respond::stored_to_response,
 };
 use crate::{
     group::{Announcement, Answer, Call, Source, Start, Uncoordinated, WaiterHandle, Work, with_permit},
@@ -18,8 +16,7 @@ use crate::{
     middleware::{
         body::{
             follower::{Follower, Rerun},
-            recorder::InnerBody,
-            response_body::ResponseBody,
+            reply_body::{Reply, ReplyBody},
             spool::reader::Reader,
         },
         context::Context,
@@ -57,7 +54,7 @@ enum Unreadable {
 pub(super) async fn open_stream(
     context: &Context,
     key: &Key,
-    options: &Call,
+    call: &Call,
     mut answered: Answered,
 ) -> Result<Stream, Answered> {
     let since = Instant::now();
@@ -67,7 +64,7 @@ pub(super) async fn open_stream(
             Ok((head, reader, source)) => return Ok(Stream { head, reader, source, work, waiter }),
             Err(Unreadable::Refused) => Some(Uncoordinated::Uncacheable),
             // The lease of a leader that has vanished would have ended by now.
-            Err(Unreadable::Gone) => (since.elapsed() > options.options.lease_ttl + Duration::from_secs(1))
+            Err(Unreadable::Gone) => (since.elapsed() > call.options.lease_ttl + Duration::from_secs(1))
                 .then_some(Uncoordinated::Unavailable),
         };
         if let Some(reason) = uncoordinated {
@@ -76,8 +73,7 @@ pub(super) async fn open_stream(
 
         drop(waiter);
         sleep(PAUSE).await;
-        let options = options.after(since.elapsed());
-        answered = context.engine.coalesce(key.clone(), work, &options).await;
+        answered = context.engine.coalesce(key.clone(), work, &call.after(since.elapsed())).await;
     }
 }
 
@@ -105,66 +101,48 @@ async fn open(
     if reader.is_stopped() { Err(Unreadable::Gone) } else { Ok((head, reader, source)) }
 }
 
-/// What a request needs to join a flight again while it reads a stream.
-pub(super) struct OwnRequest<S, B, R: InnerBody, E> {
-    pub(super) context: Arc<Context>,
-    pub(super) key: Key,
-    pub(super) options: Call,
-    pub(super) pending: Arc<PendingRequest<S, B>>,
-    /// Receives its response if it leads.
-    pub(super) receiver: oneshot::Receiver<LeaderAnswer<R, E>>,
-}
-
-type Rerunning<R> = Pin<Box<dyn Future<Output = Option<Response<ResponseBody<R>>>> + Send>>;
-
-impl<S: Send + 'static, B: Send + 'static, R: InnerBody, E: Send + 'static> OwnRequest<S, B, R, E> {
-    /// Returns the response with the body of a stream. `reruns` is the number of streams that have broken off for this request.
-    pub(super) fn follow(self, stream: Stream, reruns: u8) -> Response<ResponseBody<R>> {
-        let Stream { head, reader, source, work, waiter } = stream;
-        let response = stored_to_response::<R>(&self.context.config, head.clone(), source);
+impl Stream {
+    /// Returns the response with the body of this stream. `reruns` is the number of streams that have broken off for this request.
+    pub(super) fn follow(self, context: Arc<Context>, offer: Offer, reruns: u8) -> Reply {
+        let Self { head, reader, source, work, waiter } = self;
+        let response = stored_to_response(&context.config, head.clone(), source);
         let rerun: Rerun = Box::new(move || {
-            let response = self.rerun(work, reruns + 1);
-            Box::pin(async move { Some(response.await?.map(BodyExt::boxed_unsync)) })
+            Box::pin(async move { Some(rerun(context, offer, work, reruns + 1).await?.map(BodyExt::boxed_unsync)) })
         });
         let follower = Follower::new(head, reader, waiter, (reruns < MAX_RERUNS).then_some(rerun));
-        response.map(|_| ResponseBody::following(follower))
+        response.map(|_| ReplyBody::following(follower))
     }
+}
 
-    /// Joins the next flight, so that all clients of a broken stream share one execution.
-    fn rerun(mut self, work: Work<StoredResponse>, reruns: u8) -> Rerunning<R> {
-        Box::pin(async move {
-            let context = &Arc::clone(&self.context);
-            let key = &self.key.clone();
-            let pending = Arc::clone(&self.pending);
-            let options = Call { waited: Duration::ZERO, ..self.options.clone() };
-            let serves = |head: &StoredResponse| pending.headers(|headers| head.serves(headers)) == Some(true);
-            let answered = context.engine.coalesce(key.clone(), work, &options).await;
-            let (answer, waiter) = match open_stream(context, key, &options, answered).await {
-                Ok(stream) => return serves(&stream.head).then(|| self.follow(stream, reruns)),
-                Err(answered) => answered,
-            };
+/// Joins the next flight, so that all clients of a broken stream share one execution.
+async fn rerun(context: Arc<Context>, mut offer: Offer, work: Work<StoredResponse>, reruns: u8) -> Option<Reply> {
+    let call = Call { waited: Duration::ZERO, ..offer.call.clone() };
+    let answered = context.engine.coalesce(offer.key.clone(), work, &call).await;
+    let (answer, waiter) = match open_stream(&context, &offer.key, &call, answered).await {
+        Ok(stream) => return offer.request.selects(&stream.head)?.then(|| stream.follow(context, offer, reruns)),
+        Err(answered) => answered,
+    };
 
-            let own = match answer {
-                Answer::Value(stored, source) => match (source, self.receiver.try_recv()) {
-                    (Source::Led | Source::Uncoordinated(_), Ok(own)) => own,
-                    _ => return serves(&stored).then(|| stored_to_response(&context.config, stored, source)),
-                },
-                Answer::Running(_) | Answer::NotShared => self.receiver.await.ok()?,
-                Answer::Uncoordinated(work, _) => {
-                    tokio::spawn(async move { with_permit(&options, || work(Start::without_flight())).await.is_ok() });
-                    self.receiver.await.ok()?
-                }
-                _ => return None,
-            };
-            let response = match own {
-                LeaderAnswer::Response(response) => response.ok()?.response,
-                LeaderAnswer::Delegated(flight, response) => {
-                    // The inner layer continues as soon as this flight has ended.
-                    drop(flight);
-                    response.await.ok()?
-                }
-            };
-            Some(response.map(|body| body.with_waiter(waiter)))
-        })
-    }
+    let own = match answer {
+        Answer::Value(stored, source) => match (source, offer.own_answer.try_recv()) {
+            (Source::Led | Source::Uncoordinated(_), Ok(own)) => own,
+            _ => return offer.request.selects(&stored)?.then(|| stored_to_response(&context.config, stored, source)),
+        },
+        Answer::Running(_) | Answer::NotShared => offer.own_answer.await.ok()?,
+        Answer::Uncoordinated(work, _) => {
+            tokio::spawn(async move { with_permit(&call, || work(Start::without_flight())).await.is_ok() });
+            offer.own_answer.await.ok()?
+        }
+        _ => return None,
+    };
+    let mut response = match own {
+        LeaderAnswer::Response(response) => response.ok()?.response,
+        LeaderAnswer::Delegated(flight, response) => {
+            // The inner layer continues as soon as this flight has ended.
+            drop(flight);
+            response.await.ok()?
+        }
+    };
+    response.body_mut().set_waiter(waiter);
+    Some(response)
 }

@@ -1,13 +1,11 @@
 //! Answers a request with a fresh response, without a flight: from the memory of this process, or with one read.
 //!
 //! The service tries [`local_hit`], and then [`remote_hit`] if this replica has seen the record. Its first hit of a record goes through
-//! a flight like a miss. `coalesce` also calls `remote_hit`, for requests that learn their key late: from their body, or from `Vary`.
+//! a flight like a miss. A miss also calls `remote_hit`, for requests that learn their key late: from their body, or from `Vary`.
 
 use std::time::SystemTime;
 
-use bytes::Bytes;
-use http::{HeaderMap, Request, Response};
-use http_body::Body;
+use http::{HeaderMap, request::Parts};
 
 use super::{
     lookup::accepts_any_fresh_response,
@@ -17,7 +15,7 @@ use crate::{
     group::{Ancestors, Hit, Read, Source, is_refreshed_by},
     key::Key,
     middleware::{
-        body::response_body::ResponseBody,
+        body::reply_body::Reply,
         context::Context,
         request::{
             conditions::RequestConditions,
@@ -31,26 +29,21 @@ use crate::{
 /// Returns the key under which a hit for this request would be stored: `base`, or the variant of it that `Vary` selects.
 ///
 /// Returns `None` if a fresh response is not enough: the request has cache directives, warms the cache, or belongs to another layer.
-pub(crate) fn hit_key<B>(
-    context: &Context,
-    base: &Key,
-    conditions: &RequestConditions,
-    request: &Request<B>,
-) -> Option<Key> {
-    let is_plain = accepts_any_fresh_response(context, conditions, request.headers())
-        && !is_inside_own_flight(request.extensions(), base)
+pub(crate) fn hit_key(context: &Context, base: &Key, conditions: &RequestConditions, head: &Parts) -> Option<Key> {
+    let is_plain = accepts_any_fresh_response(context, conditions, &head.headers)
+        && !is_inside_own_flight(&head.extensions, base)
         && !context.is_delegated(base)
-        && WarmUpRequest::of(request).is_none();
-    is_plain.then(|| context.variant_of(base, request.headers()))
+        && WarmUpRequest::of(&head.extensions).is_none();
+    is_plain.then(|| context.variant_of(base, &head.headers))
 }
 
 /// Returns the response under `key`, if it is fresh and in the memory of this process. Such a hit needs no future.
-pub(crate) fn local_hit<R: Body<Data = Bytes>>(
+pub(crate) fn local_hit(
     context: &Context,
     key: &Key,
     conditions: &RequestConditions,
     headers: &HeaderMap,
-) -> Option<Response<ResponseBody<R>>> {
+) -> Option<Reply> {
     let Hit { value, age, fence } = context.engine.reader.local(key)?;
     // A request that a gateway sends to refresh this very response must not receive it.
     if !value.serves(headers) || is_refreshed_by(&ancestor_flights(headers, key), fence) {
@@ -71,13 +64,13 @@ pub(crate) fn expects_remote_hit(context: &Context, key: &Key, headers: &HeaderM
 }
 
 /// Reads the response under `key`, a variant of `base`. If it cannot answer the request, returns the read for the flight that follows.
-pub(crate) async fn remote_hit<R: Body<Data = Bytes>>(
+pub(crate) async fn remote_hit(
     context: &Context,
     base: &Key,
     key: &Key,
     conditions: &RequestConditions,
     headers: &HeaderMap,
-) -> Result<Response<ResponseBody<R>>, Read<StoredResponse>> {
+) -> Result<Reply, Read<StoredResponse>> {
     match context.engine.reader.read(key, context.config.limits.options.wait_timeout).await {
         Read::Fresh(Hit { value, age, .. }) if value.serves(headers) && !value.freshness().is_always_validated => {
             context.remember_variant(base, key, &value);

@@ -1,210 +1,212 @@
-//! The work of a flight: calls the inner service, passes the response to the leader's client, and decides what others
-//! receive.
+//! The work of a flight: calls the inner service, passes the response to the leader's client, and returns what others receive.
 
 use std::{
-    future::Future,
-    pin::Pin,
+    sync::Arc,
     time::{Duration, SystemTime},
 };
 
 use bytes::Bytes;
-use http::{Method, Request, Response, StatusCode, header::SET_COOKIE, response::Parts};
-use http_body::Body;
-use tokio::{sync::oneshot, time::Instant};
-use tower::{Service, ServiceExt};
+use http::{Response, StatusCode, request, response::Parts};
+use tokio::sync::oneshot;
 
 use super::{
-    broadcast::{Audience, Following, SharedBody},
-    pending_request::Call,
+    broadcast::{Audience, Following, SharedBody, share_body},
+    offer::{LeaderAnswer, LeaderResponse, OfferedRequest},
+    ranges::part_index::PartRequest,
     respond::replay,
     revalidate::{Revalidation, renewed_head, send_conditional, with_own_headers},
-    sharing::Leader,
+    sharing::{Decision, Occasion, SharedHead, Sharing, Unshared},
+    storing::{Draft, Storing},
 };
 use crate::{
-    group::{Start, StoredValue, UNKNOWN_FLIGHT, Uncoordinated, WorkResult, release_permit},
+    backend::Fence,
+    group::{Start, StoredValue, UNKNOWN_FLIGHT, Uncoordinated, Work, WorkResult, release_permit},
+    key::Key,
     middleware::{
         body::{
-            recorder::{InnerBody, Recorded, Recording, least_length},
-            response_body::ResponseBody,
+            frames::AnyBody,
+            recorder::{Recorded, Recording, least_length},
+            reply_body::{Reply, ReplyBody},
         },
+        context::{
+            Context,
+            refusals::{Client, Refusal},
+        },
+        inner::{AnyError, InnerRequest, InnerResponse, InnerResult},
         outcome::{Outcome, insert_outcome},
-        request::nesting::{OuterFlight, add_flight},
+        request::{
+            nesting::{OuterFlight, add_flight},
+            target::original,
+        },
         response::{
             body_check::{Verdict, accept_decodable},
             cache_status::Forwarded,
-            caching::{Cacheability, declared_length, refusal},
+            caching::{Cacheability, declared_length},
             semantics::ResponseSemantics,
             stored::StoredResponse,
         },
-        warm_up::request::WarmUpRequest,
     },
     monitor::{ExecutionResult, MonitoredExecution},
     semantics::{
         freshness::{Freshness, ResponseTime},
         grpc::response::is_server_failure,
-        partial::{continues, inherit},
         shareable::is_stream,
         status::{Denial, is_stale_if_error, retry_after},
     },
 };
 
-/// A call of the inner service.
-type InnerResponse<R, E> = Pin<Box<dyn Future<Output = Result<Response<R>, E>> + Send>>;
-
-/// The body of a new response.
-enum NewBody<R: Body> {
-    Unread(R),
-    /// It was recorded before its client received the head, because a failure in it would keep the cached response.
-    Checked(Box<(ResponseBody<R>, Recorded, Verdict)>),
+/// A request that becomes the leader if its flight chooses it.
+pub(super) struct Candidate {
+    pub(super) context: Arc<Context>,
+    pub(super) key: Key,
+    pub(super) request: Arc<OfferedRequest>,
+    pub(super) part: Option<Arc<PartRequest>>,
+    pub(super) has_credentials: bool,
 }
 
+/// A request that leads.
+struct Leader<'a> {
+    context: &'a Context,
+    key: &'a Key,
+    sharing: Sharing<'a>,
+    storing: Storing<'a>,
+}
+
+/// The client of the leader, who may have left.
+struct OwnClient(oneshot::Sender<LeaderAnswer>);
+
+/// A new response that the client of the leader has not received yet.
+struct NewResponse {
+    client: OwnClient,
+    head: Parts,
+    forwarded: Forwarded,
+}
+
+/// The body of a new response.
+enum NewBody {
+    Unread(AnyBody),
+    /// It was recorded before its client received the head, because a failure in it would keep the cached response.
+    Checked(Box<(ReplyBody, Recorded, Verdict)>),
+}
+
+impl Candidate {
+    /// Returns the work for the flight. If it runs, `client` receives the request's own response.
+    pub(super) fn into_work(self, client: oneshot::Sender<LeaderAnswer>) -> Work<StoredResponse> {
+        Box::new(move |start| {
+            Box::pin(async move {
+                let Self { context, key, request, part, has_credentials } = &self;
+                // The request selects another variant than the one to refresh. It continues with its own key.
+                let previous = start.previous.as_ref().filter(|_| start.refreshes);
+                if previous.is_some_and(|previous| request.selects(&previous.value) == Some(false)) {
+                    return WorkResult::Declined;
+                }
+                let Some((request, headers)) = request.take() else { return WorkResult::Declined };
+
+                let config = &context.config;
+                #[cfg(feature = "admin")]
+                let host = crate::middleware::request::target::host_of(&request.head.uri, &headers);
+                context.causes.inspect_key(config, &request.head);
+                let head = config.copy_head(&request.head);
+                let mut execution = context.monitor.execution(|| original(&request.head).path(), Some(key));
+                let sharing = Sharing {
+                    config,
+                    key,
+                    method: request.head.method.clone(),
+                    headers: &headers,
+                    head: head.as_deref(),
+                    part: part.as_deref(),
+                    has_credentials: *has_credentials,
+                };
+                let storing = Storing { context, key, refreshes: start.refreshes, target: execution.target() };
+
+                let leader = Leader { context, key, sharing, storing };
+                let result = leader.lead(start, request, OwnClient(client), &mut execution).await;
+                result.report(&mut execution);
+                #[cfg(feature = "admin")]
+                if let WorkResult::Value { value, .. } = &result {
+                    context.known_variants.remember(host, key, value.selection(), &headers);
+                }
+                result
+            })
+        })
+    }
+}
+
+/// Calling the inner service.
 impl Leader<'_> {
-    /// Sends the request to the inner service. Its own client receives the response through `sender`, and the flight receives the
-    /// returned result for everybody else.
-    pub(super) async fn lead<S, B, R>(
+    /// Sends the request. Its own client receives the response, and the flight receives the returned result for everybody else.
+    async fn lead(
         &self,
         mut start: Start<StoredResponse>,
-        mut call: Box<Call<S, B>>,
-        sender: ResponseSender<R, S::Error>,
+        mut request: Box<InnerRequest>,
+        client: OwnClient,
         execution: &mut MonitoredExecution,
-    ) -> WorkResult<StoredResponse>
-    where
-        S: Service<Request<B>, Response = Response<R>, Future: Send, Error: Send> + Send + 'static,
-        B: Send + 'static,
-        R: InnerBody,
-    {
-        let config = &self.context.config;
-        let is_grpc = matches!(config.semantics, ResponseSemantics::Grpc(_));
-        let is_stream_call = config.stream_methods.iter().any(|method| method.matches(call.request.uri().path()));
-        let is_for_cache = self.refreshes || WarmUpRequest::of(&call.request).is_some();
+    ) -> WorkResult<StoredResponse> {
         let mut cached = self.revalidation(start.previous.take());
-        self.prepare_request(&mut call.request, &start, cached.as_mut());
+        self.prepare_request(&mut request.head, &start, cached.as_mut());
+        let audience = Audience::new(&self.context.config, start, &request.head);
 
-        // Call the inner service. If it contains another layer, that one takes the request over.
-        let flight = OuterFlight::start(&mut call.request, self.context.address(), is_grpc, self.key);
-        let sent = Instant::now();
-        let mut response: InnerResponse<R, S::Error> = match cached.as_ref().and_then(Revalidation::asked_about) {
-            Some(stored) => Box::pin(send_conditional(call.inner, call.request, stored.clone())),
-            None => Box::pin(call.inner.oneshot(call.request)),
+        let flight = OuterFlight::start(&mut request.head.extensions, self.context.address(), self.is_grpc(), self.key);
+        let mut response: InnerResponse = match cached.as_ref().and_then(Revalidation::asked_about) {
+            Some(stored) => Box::pin(send_conditional(request, stored.clone())),
+            None => request.send(),
         };
         let Some(result) = flight.run(&mut response).await else {
-            return self.delegate(flight, response, cached, sender);
+            return self.delegate(flight, response, cached, client);
         };
-        // The body may still call inner layers.
+        // The body may still call inner layers, which must not end this flight any more.
         drop(flight);
-        let time = ResponseTime { received_at: SystemTime::now(), delay: sent.elapsed() };
 
-        // A cached response may stand in for a failure (`stale-if-error`).
-        let has_failed = result.as_ref().map_or(true, |response| {
-            is_stale_if_error(response.status()) || is_grpc && is_server_failure(response.headers())
-        });
-        if has_failed && start.uncoordinated == Some(Uncoordinated::Poisoned) {
-            // The stored response arrives with a lease. Work that keeps failing runs without one, and has to read it.
-            let engine = &self.context.engine;
-            let stored = Box::pin(engine.within_budget(self.key, engine.get_at_any_age(self.key))).await;
-            cached = self.revalidation(stored.and_then(Result::ok).flatten());
-        }
-        if cached.is_some() {
-            self.pause_refreshes(result.as_ref().ok(), time);
-        }
-        // While the service fails it cannot confirm a 404, and its last answer stands.
-        if has_failed && cached.take_if(|cached| self.context.refusals.was_gone(self.key, cached.fence())).is_some() {
-            Box::pin(self.context.engine.invalidate_within_budget(self.key)).await;
-        }
-        if has_failed
-            && let Some(cached) = &cached
-            && let Some((stored, age)) = cached.instead_of_error(self.context.config.limits.uncacheable_ttl)
-        {
-            execution.set(ExecutionResult::Failed);
-            return self.serve_stale(cached, stored, age, sender);
-        }
-
-        let response = match result {
-            Ok(response) => response,
-            // "The cache MUST generate an error response [..] SHOULD generate a 504 (Gateway Timeout)" (RFC 9111 §5.2.2.2).
-            Err(_) if self.follows_headers() && cached.as_ref().is_some_and(Revalidation::is_required) => {
-                return self.fail(StatusCode::GATEWAY_TIMEOUT, sender);
-            }
-            Err(error) => {
-                let _ = sender.send(LeaderAnswer::Response(Err(error)));
-                return WorkResult::Failed(None);
-            }
-        };
-
-        let (mut head, body) = response.into_parts();
-        if let Some(cached) = &cached
-            && cached.is_confirmed_by(&head)
-        {
-            return Box::pin(self.apply_not_modified(cached, &head, time, sender)).await;
-        }
-        self.repair(&mut head, time);
-
-        // If the failure can be in the body or the trailers, the client must not receive the head before that is ruled out.
-        let replaced = cached.as_ref().filter(|cached| cached.is_cached());
-        let body = if let Some(cached) = replaced
-            && (self.checks_body(&head)
-                || is_grpc && !is_stream_call && !cached.stored().freshness().stale_if_error.is_zero())
-            && !is_stream(&head.headers)
-            && let Ok(length) = declared_length(&head)
-        {
-            let (body, recorded) = Box::pin(self.context.record_whole(body, length)).await;
-            let verdict = self.verdict(&head, &recorded);
-            let has_failed_late =
-                is_grpc && matches!(&recorded, Recorded::Complete((_, Some(trailers))) if is_server_failure(trailers));
-            if (verdict == Verdict::Failure || has_failed_late)
-                && let Some((stored, age)) = cached.instead_of_error(self.context.config.limits.uncacheable_ttl)
-            {
-                self.context.engine.pause_refreshes(self.key, Duration::ZERO);
-                execution.set(ExecutionResult::Failed);
-                return self.serve_stale(cached, stored, age, sender);
-            }
-            NewBody::Checked(Box::new((body, recorded, verdict)))
-        } else {
-            NewBody::Unread(body)
-        };
-
-        let Start { announce, fence, uncoordinated, last_purge, trace, .. } = start;
-        let audience =
-            Audience { announce, fence, uncoordinated, last_purge, trace, started: sent, is_for_cache, is_stream_call };
         // Boxed, so that this future stays small while it waits for the inner service.
-        Box::pin(self.accept(head, body, time, replaced, sender, audience)).await
+        Box::pin(self.conclude(result, cached, client, audience, execution)).await
+    }
+
+    /// Returns the stored response, if this request can use it.
+    fn revalidation(&self, stored: Option<StoredValue<StoredResponse>>) -> Option<Revalidation> {
+        // Another layer with the same name may have stored it.
+        let stores_no_cache = self.context.config.cache.stores_no_cache();
+        let stored = stored.filter(|stored| stores_no_cache || !stored.value.freshness().is_always_validated)?;
+        Revalidation::new(stored, self.sharing.headers)
     }
 
     /// Adds what the inner service needs: the validators of the cached response, the outcome, and the fence of the flight.
-    fn prepare_request<B>(
+    fn prepare_request(
         &self,
-        request: &mut Request<B>,
+        head: &mut request::Parts,
         start: &Start<StoredResponse>,
         cached: Option<&mut Revalidation>,
     ) {
         let cache = &self.context.config.cache;
-        let can_revalidate = self.is_get_or_head() && !cache.revalidation_window().is_zero();
+        let can_revalidate = self.sharing.is_get_or_head() && !cache.revalidation_window().is_zero();
         if can_revalidate && let Some(cached) = cached {
-            cached.add_conditions(request.headers_mut());
+            cached.add_conditions(&mut head.headers);
         }
         if !cache.body_checks.is_empty() {
-            accept_decodable(request.headers_mut());
+            accept_decodable(&mut head.headers);
         }
 
-        insert_outcome(request, start.uncoordinated.map_or(Outcome::Led, |reason| Outcome::Bypassed(reason.into())));
+        insert_outcome(
+            &mut head.extensions,
+            start.uncoordinated.map_or(Outcome::Led, |reason| Outcome::Bypassed(reason.into())),
+        );
         match (start.fence, start.uncoordinated) {
-            (Some(fence), _) => add_flight(request.headers_mut(), self.key, fence),
+            (Some(fence), _) => add_flight(&mut head.headers, self.key, fence),
             // The store may still grant a lease to this flight.
-            (None, Some(_)) => add_flight(request.headers_mut(), self.key, UNKNOWN_FLIGHT),
+            (None, Some(_)) => add_flight(&mut head.headers, self.key, UNKNOWN_FLIGHT),
             (None, None) => {}
         }
         if let Some(trace) = &start.trace {
-            trace.set_header(|| Some(self.headers.get("traceparent")?.as_bytes()));
+            trace.set_header(|| Some(self.sharing.headers.get("traceparent")?.as_bytes()));
         }
     }
 
     /// Ends the flight without a result, because the request has reached an inner layer. Its client continues to wait for `response`.
-    fn delegate<R: InnerBody, E: 'static>(
+    fn delegate(
         &self,
         flight: OuterFlight,
-        response: InnerResponse<R, E>,
+        response: InnerResponse,
         cached: Option<Revalidation>,
-        sender: ResponseSender<R, E>,
+        client: OwnClient,
     ) -> WorkResult<StoredResponse> {
         self.context.delegate(self.key);
 
@@ -214,160 +216,355 @@ impl Leader<'_> {
             Ok(match cached {
                 // The condition is that of this layer, and not of the client.
                 Some(cached) if response.status() == StatusCode::NOT_MODIFIED => cached,
-                _ => response.map(ResponseBody::untouched),
+                _ => response.map(ReplyBody::untouched),
             })
         });
-        let _ = sender.send(LeaderAnswer::Delegated(flight, response));
+        client.send(LeaderAnswer::Delegated(flight, response));
         WorkResult::Delegated
     }
 
-    /// Returns the stored response, if this request can use it.
-    fn revalidation(&self, stored: Option<StoredValue<StoredResponse>>) -> Option<Revalidation> {
-        // Another layer with the same name may have stored it.
-        let stores_no_cache = self.context.config.cache.stores_no_cache();
-        let stored = stored.filter(|stored| stores_no_cache || !stored.value.freshness().is_always_validated)?;
-        Revalidation::new(stored, self.headers)
-    }
-
-    /// Spares the inner service further refreshes for a while, if it has failed or asks for that.
-    fn pause_refreshes<R>(&self, response: Option<&Response<R>>, time: ResponseTime) {
-        let status = response.map(Response::status);
-        if status.is_none_or(|status| is_stale_if_error(status) || status == StatusCode::TOO_MANY_REQUESTS) {
-            let asked = response.and_then(|response| retry_after(response.headers(), time.received_at));
-            self.context.engine.pause_refreshes(self.key, asked.unwrap_or_default());
-        }
-    }
-
-    /// Answers with a cached response instead of an error.
-    fn serve_stale<R: Body<Data = Bytes>, E>(
+    /// Handles what the inner service has returned: a failure, a 304, or a new response.
+    async fn conclude(
         &self,
-        cached: &Revalidation,
-        stored: StoredResponse,
-        age: Duration,
-        sender: ResponseSender<R, E>,
+        result: InnerResult,
+        cached: Option<Revalidation>,
+        client: OwnClient,
+        audience: Audience,
+        execution: &mut MonitoredExecution,
     ) -> WorkResult<StoredResponse> {
-        let response = replay(&self.context.config, stored.clone(), None);
-        let freshness = stored.freshness().clone();
-        let fresh = cached.stored().freshness().fresh_for();
-        let outcome = Some(Outcome::Stale { age });
-        let _ = sender.send(LeaderAnswer::Response(Ok(LeaderResponse {
-            response,
-            fresh,
-            outcome,
+        let time = ResponseTime { received_at: SystemTime::now(), delay: audience.started.elapsed() };
+        let result = result.map(Response::into_parts);
+        let answered = result.as_ref().ok().map(|(head, _)| head);
+        let has_failed = answered
+            .is_none_or(|head| is_stale_if_error(head.status) || self.is_grpc() && is_server_failure(&head.headers));
+
+        let cached = self.standby(cached, answered, has_failed, time, &audience).await;
+        if has_failed && let Some(stale) = cached.as_ref().and_then(|cached| self.instead_of_error(cached)) {
+            return self.serve_stale(stale, client, execution);
+        }
+        let (mut head, body) = match result {
+            Ok(response) => response,
+            Err(error) => return self.fail(error, cached.as_ref(), client),
+        };
+        if let Some(cached) = cached.as_ref().filter(|cached| cached.is_confirmed_by(&head)) {
+            return Box::pin(self.renew(cached, &head, time, client)).await;
+        }
+
+        self.sharing.repair(&mut head, time);
+        let replaced = cached.as_ref().filter(|cached| cached.is_cached());
+        let body = match replaced {
+            Some(replaced) => match Box::pin(self.check_first(&head, body, replaced, &audience)).await {
+                Ok(body) => body,
+                Err(stale) => return self.serve_stale(stale, client, execution),
+            },
+            None => NewBody::Unread(body),
+        };
+        let forwarded = match (self.sharing.part.and_then(|part| part.completes.as_ref()), replaced) {
+            (Some(_), _) => Forwarded::Partial,
+            (None, Some(_)) => Forwarded::Stale,
+            (None, None) => Forwarded::Missing,
+        };
+        self.accept(NewResponse { client, head, forwarded }, body, time, replaced, &audience).await
+    }
+
+    fn is_grpc(&self) -> bool {
+        matches!(self.context.config.semantics, ResponseSemantics::Grpc(_))
+    }
+}
+
+/// A cached response that stands in for a failure (`stale-if-error`).
+struct Stale<'a> {
+    cached: &'a Revalidation,
+    stored: StoredResponse,
+    age: Duration,
+}
+
+/// Failures, and the cached response.
+impl Leader<'_> {
+    /// Returns the cached response that the result may confirm, replace or fall back to. `answered` is `None` after an error.
+    async fn standby(
+        &self,
+        mut cached: Option<Revalidation>,
+        answered: Option<&Parts>,
+        has_failed: bool,
+        time: ResponseTime,
+        audience: &Audience,
+    ) -> Option<Revalidation> {
+        let engine = &self.context.engine;
+        if has_failed && audience.uncoordinated == Some(Uncoordinated::Poisoned) {
+            // The stored response arrives with a lease. Work that keeps failing runs without one, and has to read it.
+            let stored = Box::pin(engine.within_budget(self.key, engine.get_at_any_age(self.key))).await;
+            cached = self.revalidation(stored.and_then(Result::ok).flatten());
+        }
+        let cached = cached?;
+
+        // The inner service is spared further refreshes for a while, if it has failed or asks for that.
+        if answered.is_none_or(|head| is_stale_if_error(head.status) || head.status == StatusCode::TOO_MANY_REQUESTS) {
+            let asked = answered.and_then(|head| retry_after(&head.headers, time.received_at));
+            engine.pause_refreshes(self.key, asked.unwrap_or_default());
+        }
+        // While the service fails it cannot confirm a 404, and its last answer stands.
+        if has_failed && self.context.refusals.was_gone(self.key, cached.fence()) {
+            Box::pin(engine.invalidate_within_budget(self.key)).await;
+            return None;
+        }
+        Some(cached)
+    }
+
+    fn instead_of_error<'c>(&self, cached: &'c Revalidation) -> Option<Stale<'c>> {
+        let (stored, age) = cached.instead_of_error(self.context.config.limits.uncacheable_ttl)?;
+        Some(Stale { cached, stored, age })
+    }
+
+    fn serve_stale(
+        &self,
+        stale: Stale<'_>,
+        client: OwnClient,
+        execution: &mut MonitoredExecution,
+    ) -> WorkResult<StoredResponse> {
+        let Stale { cached, stored, age } = stale;
+        execution.set(ExecutionResult::Failed);
+        client.send(LeaderAnswer::Response(Ok(LeaderResponse {
+            response: replay(&self.context.config, stored.clone(), None),
+            fresh: cached.stored().freshness().fresh_for(),
+            outcome: Some(Outcome::Stale { age }),
             forwarded: Forwarded::Stale,
         })));
-        self.cache(stored, &freshness, cached.cost())
+        self.storing.cache(stored, cached.cost())
     }
 
-    /// Passes a new response on, and records it if others may receive it.
-    async fn accept<R: InnerBody, E>(
+    /// Handles an error of the inner service that no cached response replaces.
+    fn fail(&self, error: AnyError, cached: Option<&Revalidation>, client: OwnClient) -> WorkResult<StoredResponse> {
+        if !self.sharing.follows_headers() || !cached.is_some_and(Revalidation::is_required) {
+            client.send(LeaderAnswer::Response(Err(error)));
+            return WorkResult::Failed(None);
+        }
+
+        // "The cache MUST generate an error response [..] SHOULD generate a 504 (Gateway Timeout)" (RFC 9111 §5.2.2.2).
+        let (mut head, ()) = Response::new(()).into_parts();
+        head.status = StatusCode::GATEWAY_TIMEOUT;
+        let stored = StoredResponse::new(&head, Freshness::default(), &[], None, Bytes::new(), None);
+        client.respond(replay(&self.context.config, stored.clone(), None), Duration::ZERO, Forwarded::Stale);
+        WorkResult::Failed(Some(stored))
+    }
+
+    /// Records the body first if a failure can be in it or in the trailers, because the client must not have the head by then. Returns
+    /// the cached response if it stands in for such a failure.
+    async fn check_first<'c>(
         &self,
-        mut head: Parts,
-        body: NewBody<R>,
-        time: ResponseTime,
-        replaced: Option<&Revalidation>,
-        sender: ResponseSender<R, E>,
-        audience: Audience,
-    ) -> WorkResult<StoredResponse> {
-        let replaces_cached = replaced.is_some();
-        let range = self.range(&head);
-        let completes = self.part.as_ref().and_then(|part| part.completes.as_ref());
-        let forwarded = match completes {
-            Some(_) => Forwarded::Partial,
-            None if replaces_cached => Forwarded::Stale,
-            None => Forwarded::Missing,
-        };
+        head: &Parts,
+        body: AnyBody,
+        replaced: &'c Revalidation,
+        audience: &Audience,
+    ) -> Result<NewBody, Stale<'c>> {
+        let may_fail_late =
+            self.is_grpc() && !audience.is_stream_call && !replaced.stored().freshness().stale_if_error.is_zero();
+        let is_checked = (self.sharing.checks_body(head) || may_fail_late) && !is_stream(&head.headers);
+        let (true, Ok(length)) = (is_checked, declared_length(head)) else { return Ok(NewBody::Unread(body)) };
 
-        // The head decides who may receive the response, and for how long.
-        let mut cacheability = self.cacheability(&head, time);
-        let stream = self.as_stream(&head, &cacheability, audience.is_stream_call);
-        if let (Some(_), Some(limiter)) = (&stream, &self.context.config.limiter) {
-            release_permit(limiter);
-        }
-        // Even if it ends at once, it must not be stored: a client would reconnect, and receive the finished stream again and again.
-        let is_recorded =
-            stream.is_none() || !audience.is_stream_call && matches!(cacheability, Cacheability::Cacheable(_));
-        if let Some(freshness) = stream.clone().filter(|_| !is_recorded) {
-            cacheability = Cacheability::WaitingOnly(freshness);
-        }
-        if let Cacheability::Cacheable(freshness) = &cacheability {
-            self.admit(freshness);
-        } else if let (Some(cached), Some(denial)) = (replaced, Denial::of(head.status)) {
-            // Before the client has its answer, so that its next request cannot receive the copy.
-            Box::pin(self.evict_if_withdrawn(denial, cached.fence())).await;
-        }
-        // After that decision: the headers of another response must not permit to share this one.
-        if let Some(older) = completes
-            && range.is_some()
-            && continues(older, &head.headers)
+        let (body, recorded) = self.context.record_whole(body, length).await;
+        let verdict = self.sharing.verdict(head, &recorded);
+        let has_failed_late = self.is_grpc()
+            && matches!(&recorded, Recorded::Complete((_, Some(trailers))) if is_server_failure(trailers));
+        if (verdict == Verdict::Failure || has_failed_late)
+            && let Some(stale) = self.instead_of_error(replaced)
         {
-            inherit(&mut head.headers, older);
+            self.context.engine.pause_refreshes(self.key, Duration::ZERO);
+            return Err(stale);
         }
+        Ok(NewBody::Checked(Box::new((body, recorded, verdict))))
+    }
 
-        // A response that nobody else may receive passes through untouched.
-        let length = match range {
-            Some(range) => Ok(Some(range.length())),
-            // The length in a response to `HEAD` is that of a body which is not sent.
-            None if self.method == Method::HEAD => Ok(None),
-            None => declared_length(&head),
-        };
-        let freshness = cacheability.freshness_mut().cloned();
-        let tags = if freshness.is_some() { self.tags(&head, &[]) } else { Ok(Vec::new()) };
-        let has_tags = tags.is_ok();
-        let (Some(freshness), Ok(length), Ok(tags)) = (freshness, length, tags) else {
-            let reason = || if has_tags { refusal(&self.context.config.cache, &head) } else { ("tags", None) };
-            self.context.monitor.not_cached(&self.target, reason);
-            let (body, verdict) = match body {
-                NewBody::Unread(body) => (ResponseBody::untouched(body), Verdict::Passed),
-                NewBody::Checked(checked) => (checked.0, checked.2),
-            };
-            send(sender, head, body, Duration::ZERO, forwarded);
-            return match cacheability {
-                _ if verdict == Verdict::Failure => WorkResult::Failed(None),
-                Cacheability::Failed(_) => WorkResult::Failed(None),
-                Cacheability::Uncacheable { evicts } => self.uncacheable(evicts && replaces_cached),
-                _ => self.uncacheable(false),
-            };
-        };
-
-        // From here on, `stored` is the shared copy. It receives its body in `result_for_body`.
+    /// Renews the cached response after the 304 `head`.
+    async fn renew(
+        &self,
+        cached: &Revalidation,
+        head: &Parts,
+        time: ResponseTime,
+        client: OwnClient,
+    ) -> WorkResult<StoredResponse> {
         let config = &self.context.config;
-        let selection = self.selection(&head, None);
+        let respond = |stored: &StoredResponse, fresh| {
+            client.respond(with_own_headers(replay(config, stored.clone(), None), head), fresh, Forwarded::Confirmed);
+        };
+        let Some(mut renewed) = renewed_head(cached.stored(), head, time.received_at) else {
+            // The request could not be sent again, or received another such 304. The inner service has accepted the validators,
+            // so the client receives the cached response. Without that response, the next request is unconditional.
+            self.context.engine.invalidate_within_budget(self.key).await;
+            respond(cached.stored(), Duration::ZERO);
+            return WorkResult::Failed(None);
+        };
+
+        let occasion = Occasion::Renewed { cached: cached.stored(), not_modified: head };
+        let Decision { cacheability, shared, .. } = self.sharing.decide(&mut renewed, time, occasion);
         let targets = config.cache.targeted_headers();
-        let stored =
-            StoredResponse::new(&head, freshness.clone(), targets, selection, Bytes::new(), None).with_tags(tags);
+        let Ok(SharedHead { freshness, tags, selection, .. }) = shared else {
+            respond(&cached.stored().with_head(&renewed, Freshness::default(), targets, None), Duration::ZERO);
+            return self.storing.uncacheable(matches!(cacheability, Cacheability::Uncacheable { evicts: true }));
+        };
+
+        let stored = cached.stored().with_head(&renewed, freshness, targets, selection).with_tags(tags);
         self.list_part(&stored).await;
-        let fresh_if = |is_stored| if is_stored { freshness.fresh_for() } else { Duration::ZERO };
-        let is_stored =
-            |recorded: &Recorded, verdict| matches!((recorded, verdict), (Recorded::Complete(_), Verdict::Passed));
-        let body = match body {
-            NewBody::Unread(body) => body,
-            NewBody::Checked(checked) => {
-                let (body, recorded, verdict) = *checked;
-                send(sender, head, body, fresh_if(is_stored(&recorded, verdict)), forwarded);
-                return self.result_for_body(recorded, verdict, stored, cacheability, replaces_cached);
+        respond(&stored, stored.freshness().fresh_for());
+        if let Cacheability::WaitingOnly(_) = cacheability {
+            return WorkResult::ForWaiters(stored);
+        }
+        self.admit(stored.freshness());
+        self.storing.cache(stored, cached.cost())
+    }
+
+    /// Remembers that this client has received the page, if its copy can be served stale.
+    fn admit(&self, freshness: &Freshness) {
+        if !freshness.stale_while_revalidate.is_zero() || !freshness.stale_if_error.is_zero() {
+            self.context.refusals.admit(self.key, Client::of(self.sharing.headers));
+        }
+    }
+
+    /// Evicts the cached copy with this fence, if a denial shows that no client may receive it any longer.
+    async fn evict_if_withdrawn(&self, denial: Denial, fence: Fence) {
+        let is_withdrawn = match (denial, self.sharing.has_credentials) {
+            (Denial::Gone, false) if !self.storing.refreshes => true,
+            // A client can make up any number of credentials.
+            (Denial::Unauthenticated, true) => false,
+            // Some services answer a client without permission with a 404.
+            (_, has_credentials) => {
+                let refusal = Refusal {
+                    denial,
+                    client: Client::of(self.sharing.headers),
+                    fence,
+                    is_background: self.storing.refreshes,
+                    has_credentials,
+                };
+                self.context.refusals.is_for_everybody(self.key, refusal)
             }
         };
+        if is_withdrawn {
+            self.context.engine.invalidate_within_budget(self.key).await;
+        }
+    }
+}
 
-        let is_checked = self.checks_body(&head);
-        let following = match config.semantics {
-            _ if freshness.is_always_validated || matches!(cacheability, Cacheability::Failed(_)) => Following::Never,
+/// A new response.
+impl Leader<'_> {
+    /// Passes a new response on, and records it if others may receive it.
+    async fn accept(
+        &self,
+        mut response: NewResponse,
+        body: NewBody,
+        time: ResponseTime,
+        replaced: Option<&Revalidation>,
+        audience: &Audience,
+    ) -> WorkResult<StoredResponse> {
+        let config = &self.context.config;
+        let occasion = Occasion::New { is_stream_call: audience.is_stream_call };
+        let decision = self.sharing.decide(&mut response.head, time, occasion);
+        self.act_on(&decision, response.head.status, replaced).await;
+
+        let following = self.following(&decision, &response.head, audience);
+        let is_recorded = decision.is_recorded();
+        let Decision { cacheability, shared, .. } = decision;
+        let replaces_cached = replaced.is_some();
+        let shared = match shared {
+            Ok(shared) => shared,
+            Err(unshared) => return self.pass_on(response, body, unshared, &cacheability, replaces_cached),
+        };
+
+        let length = shared.length;
+        let draft = Draft { stored: shared.into_stored(config, &response.head), cacheability, replaces_cached };
+        self.list_part(&draft.stored).await;
+        match body {
+            NewBody::Checked(checked) => self.deliver(response, *checked, draft),
+            NewBody::Unread(body) => {
+                self.record(response, Unread { body, length, is_recorded, following }, draft, audience).await
+            }
+        }
+    }
+
+    /// Does what must happen before the client has its answer.
+    async fn act_on(&self, decision: &Decision, status: StatusCode, replaced: Option<&Revalidation>) {
+        // A stream may never end.
+        if let (true, Some(limiter)) = (decision.is_stream, &self.context.config.limiter) {
+            release_permit(limiter);
+        }
+        if let Cacheability::Cacheable(freshness) = &decision.cacheability {
+            self.admit(freshness);
+        } else if let (Some(cached), Some(denial)) = (replaced, Denial::of(status)) {
+            // Otherwise the next request of this client could still receive the copy.
+            Box::pin(self.evict_if_withdrawn(denial, cached.fence())).await;
+        }
+    }
+
+    /// Returns when waiting requests begin to receive a body that is not complete immediately.
+    fn following(&self, decision: &Decision, head: &Parts, audience: &Audience) -> Following {
+        let config = &self.context.config;
+        let is_validated = decision.shared.as_ref().is_ok_and(|shared| shared.freshness.is_always_validated);
+        match config.semantics {
+            _ if is_validated || matches!(decision.cacheability, Cacheability::Failed(_)) => Following::Never,
             _ if audience.fence.is_none() && audience.uncoordinated.is_none() => Following::Never,
-            _ if is_checked && (is_recorded || !is_stream(&head.headers)) => Following::Never,
-            _ if stream.is_some() => Following::Immediately,
+            _ if self.sharing.checks_body(head) && (decision.is_recorded() || !is_stream(&head.headers)) => {
+                Following::Never
+            }
+            _ if decision.is_stream => Following::Immediately,
             ResponseSemantics::Grpc(_) => Following::AfterStatus,
             ResponseSemantics::Http if config.stream_followers => Following::Soon,
             ResponseSemantics::Http => Following::Never,
+        }
+    }
+
+    /// Passes on a response that nobody else may receive.
+    fn pass_on(
+        &self,
+        response: NewResponse,
+        body: NewBody,
+        unshared: Unshared,
+        cacheability: &Cacheability,
+        replaces_cached: bool,
+    ) -> WorkResult<StoredResponse> {
+        self.context.monitor.not_cached(&self.storing.target, || unshared.reason(&self.context.config, &response.head));
+        let (body, verdict) = match body {
+            NewBody::Unread(body) => (ReplyBody::untouched(body), Verdict::Passed),
+            NewBody::Checked(checked) => (checked.0, checked.2),
         };
+        response.send(body, Duration::ZERO);
+
+        match cacheability {
+            _ if verdict == Verdict::Failure => WorkResult::Failed(None),
+            Cacheability::Failed(_) => WorkResult::Failed(None),
+            Cacheability::Uncacheable { evicts } => self.storing.uncacheable(*evicts && replaces_cached),
+            _ => self.storing.uncacheable(false),
+        }
+    }
+
+    /// Passes on a response whose recording has ended.
+    fn deliver(
+        &self,
+        response: NewResponse,
+        (body, recorded, verdict): (ReplyBody, Recorded, Verdict),
+        draft: Draft,
+    ) -> WorkResult<StoredResponse> {
+        let is_stored = matches!((&recorded, verdict), (Recorded::Complete(_), Verdict::Passed));
+        response.send(body, if is_stored { draft.stored.freshness().fresh_for() } else { Duration::ZERO });
+        self.storing.result(draft, recorded, verdict)
+    }
+
+    /// Records a body while its own client, and perhaps followers, receive it.
+    async fn record(
+        &self,
+        response: NewResponse,
+        unread: Unread,
+        draft: Draft,
+        audience: &Audience,
+    ) -> WorkResult<StoredResponse> {
+        let config = &self.context.config;
+        let Unread { body, length, is_recorded, following } = unread;
 
         // A large body is not recorded if nobody can follow it, or if there is no space for it.
         let least_length = least_length(&body, length);
         let is_large = least_length > config.limits.max_body;
         let is_unshared = following == Following::Never || audience.is_for_cache;
         if is_large && (is_unshared || !self.context.space().has_room_for(least_length)) {
-            send(sender, head, ResponseBody::untouched(body), Duration::ZERO, forwarded);
             let recorded = if is_unshared { Recorded::OverLimit } else { Recorded::NoRoom };
-            return self.result_for_body(recorded, Verdict::Passed, stored, cacheability, replaces_cached);
+            return self.deliver(response, (ReplyBody::untouched(body), recorded, Verdict::Passed), draft);
         }
 
         // The usual body is complete immediately.
@@ -375,134 +572,61 @@ impl Leader<'_> {
         let ended = if is_large || !is_recorded { Some(Recorded::OverLimit) } else { recording.start().await };
         let body = recording.client(ended.as_ref());
         if let Some(recorded @ (Recorded::Complete(_) | Recorded::Broken)) = ended {
-            let verdict = self.verdict(&head, &recorded);
-            send(sender, head, body, fresh_if(is_stored(&recorded, verdict)), forwarded);
-            return self.result_for_body(recorded, verdict, stored, cacheability, replaces_cached);
+            let verdict = self.sharing.verdict(&response.head, &recorded);
+            return self.deliver(response, (body, recorded, verdict), draft);
         }
 
-        // Any other body reaches its own client, and perhaps followers, while it is recorded.
-        let unchecked = is_checked.then(|| Box::new(head.clone()));
         // Without a declared length, or before the check, it is not known whether the response will be cached.
-        send(sender, head, body, fresh_if(ended.is_none() && length.is_some() && !is_checked), forwarded);
+        let unchecked = self.sharing.checks_body(&response.head).then(|| Box::new(response.head.clone()));
+        let is_stored = ended.is_none() && length.is_some() && unchecked.is_none();
+        response.send(body, if is_stored { draft.stored.freshness().fresh_for() } else { Duration::ZERO });
         (audience.announce)(None);
-        let SharedBody { recorded, is_streamed } =
-            Box::pin(self.share_body(recording, ended, following, &stored, &audience)).await;
-        let verdict = unchecked.map_or(Verdict::Passed, |head| self.verdict(&head, &recorded));
+
+        let shared = share_body(&self.storing, recording, ended, following, &draft.stored, audience);
+        let SharedBody { recorded, is_streamed } = Box::pin(shared).await;
+        let verdict = unchecked.map_or(Verdict::Passed, |head| self.sharing.verdict(&head, &recorded));
         match recorded {
             Recorded::OverLimit | Recorded::NoRoom if is_streamed => {
                 if is_recorded {
-                    self.not_cached(if matches!(recorded, Recorded::NoRoom) { "no_room" } else { "too_large" });
+                    self.storing.not_cached(if matches!(recorded, Recorded::NoRoom) { "no_room" } else { "too_large" });
                 }
                 WorkResult::Streamed
             }
-            recorded => self.result_for_body(recorded, verdict, stored, cacheability, replaces_cached),
+            recorded => self.storing.result(draft, recorded, verdict),
         }
     }
 
-    /// Renews the cached response after a 304.
-    async fn apply_not_modified<R: Body<Data = Bytes>, E>(
-        &self,
-        cached: &Revalidation,
-        head: &Parts,
-        time: ResponseTime,
-        sender: ResponseSender<R, E>,
-    ) -> WorkResult<StoredResponse> {
-        let config = &self.context.config;
-        let Some(renewed) = renewed_head(cached.stored(), head, time.received_at) else {
-            // The request could not be sent again, or received another such 304. The inner service has accepted the validators,
-            // so the client receives the cached response. Without that response, the next request is unconditional.
-            self.context.engine.invalidate_within_budget(self.key).await;
-            let (head, body) = with_own_headers(replay(config, cached.stored().clone(), None), head).into_parts();
-            send(sender, head, body, Duration::ZERO, Forwarded::Confirmed);
-            return WorkResult::Failed(None);
-        };
-
-        let mut cacheability = self.cacheability(&renewed, time);
-        let tags = self.tags(&renewed, cached.stored().tags());
-        // A `Set-Cookie` in a 304 is for the client of the leader.
-        let is_shared = !head.headers.contains_key(SET_COOKIE) && tags.is_ok();
-        let freshness = if is_shared { cacheability.freshness_mut().cloned() } else { None };
-        let select = |_| self.selection(&renewed, cached.stored().selection());
-        let selection = freshness.as_ref().and_then(select);
-        let targets = config.cache.targeted_headers();
-        let stored = cached.stored().with_head(&renewed, freshness.clone().unwrap_or_default(), targets, selection);
-        let stored = stored.with_tags(tags.unwrap_or_default());
-        self.list_part(&stored).await;
-
-        let response = with_own_headers(replay(config, stored.clone(), None), head);
-        let fresh = freshness.as_ref().map_or(Duration::ZERO, Freshness::fresh_for);
-        let _ = sender.send(LeaderAnswer::Response(Ok(LeaderResponse {
-            response,
-            fresh,
-            outcome: None,
-            forwarded: Forwarded::Confirmed,
-        })));
-
-        match (freshness, cacheability) {
-            (Some(_), Cacheability::WaitingOnly(_)) => WorkResult::ForWaiters(stored),
-            (Some(freshness), _) => {
-                self.admit(&freshness);
-                self.cache(stored, &freshness, cached.cost())
-            }
-            (None, cacheability) => {
-                self.uncacheable(matches!(cacheability, Cacheability::Uncacheable { evicts: true }))
-            }
+    /// Lets requests for other ranges find a part.
+    async fn list_part(&self, stored: &StoredResponse) {
+        if let Some(part) = self.sharing.part {
+            Box::pin(part.list(self.context, stored, self.sharing.headers)).await;
         }
     }
+}
 
-    /// Answers with an error of the layer, where the inner service gives no usable response.
-    fn fail<R: Body<Data = Bytes>, E>(
-        &self,
-        status: StatusCode,
-        sender: ResponseSender<R, E>,
-    ) -> WorkResult<StoredResponse> {
-        let (mut head, ()) = Response::new(()).into_parts();
-        head.status = status;
-        let stored = StoredResponse::new(&head, Freshness::default(), &[], None, Bytes::new(), None);
-        let response = replay(&self.context.config, stored.clone(), None);
-        let _ = sender.send(LeaderAnswer::Response(Ok(LeaderResponse {
-            response,
-            fresh: Duration::ZERO,
-            outcome: None,
-            forwarded: Forwarded::Stale,
-        })));
-        WorkResult::Failed(Some(stored))
+/// A shareable body that nobody has read yet.
+struct Unread {
+    body: AnyBody,
+    length: Option<u64>,
+    is_recorded: bool,
+    following: Following,
+}
+
+impl OwnClient {
+    fn send(self, answer: LeaderAnswer) {
+        drop(self.0.send(answer));
+    }
+
+    /// `fresh` is the time for which the response is fresh in the cache.
+    fn respond(self, response: Reply, fresh: Duration, forwarded: Forwarded) {
+        self.send(LeaderAnswer::Response(Ok(LeaderResponse { response, fresh, outcome: None, forwarded })));
     }
 }
 
-/// The response for the client of the leader.
-pub(super) struct LeaderResponse<R: Body> {
-    pub(super) response: Response<ResponseBody<R>>,
-    /// The time for which the response is fresh in the cache.
-    pub(super) fresh: Duration,
-    /// The outcome, if the request did not simply lead.
-    pub(super) outcome: Option<Outcome>,
-    pub(super) forwarded: Forwarded,
-}
-
-/// The answer to the client of the leader.
-#[expect(clippy::large_enum_variant, reason = "nearly all answers are responses")]
-pub(super) enum LeaderAnswer<R: Body, E> {
-    Response(Result<LeaderResponse<R>, E>),
-    /// An inner layer handles the request, which continues when the flight has ended.
-    Delegated(OuterFlight, PendingResponse<R, E>),
-}
-
-pub(super) type PendingResponse<R, E> = Pin<Box<dyn Future<Output = Result<Response<ResponseBody<R>>, E>> + Send>>;
-
-/// Sends the response to the client of the leader, before the flight ends and before the body is complete.
-pub(super) type ResponseSender<R, E> = oneshot::Sender<LeaderAnswer<R, E>>;
-
-/// Sends the response to the client of the leader, who may have left.
-pub(super) fn send<R: Body, E>(
-    sender: ResponseSender<R, E>,
-    head: Parts,
-    body: ResponseBody<R>,
-    fresh: Duration,
-    forwarded: Forwarded,
-) {
-    let response = Response::from_parts(head, body);
-    drop(sender.send(LeaderAnswer::Response(Ok(LeaderResponse { response, fresh, outcome: None, forwarded }))));
+impl NewResponse {
+    fn send(self, body: ReplyBody, fresh: Duration) {
+        self.client.respond(Response::from_parts(self.head, body), fresh, self.forwarded);
+    }
 }
 
 #[cfg(test)]

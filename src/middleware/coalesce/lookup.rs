@@ -2,17 +2,16 @@
 
 use std::time::SystemTime;
 
-use bytes::Bytes;
-use http::{HeaderMap, Response};
-use http_body::Body;
+use http::HeaderMap;
 
 use super::respond::{from_cached_get, not_cached, not_modified_if_matches, stored_to_response};
 use crate::{
     group::{Ancestors, Hit, Source, StoredValue, is_refreshed_by},
     key::Key,
     middleware::{
-        body::response_body::ResponseBody,
+        body::reply_body::Reply,
         context::Context,
+        inner::ReplyResult,
         outcome::BypassReason,
         request::{conditions::RequestConditions, nesting::ancestor_flights},
         response::stored::StoredResponse,
@@ -28,27 +27,23 @@ use crate::{
 pub(crate) const MAX_VARIANT_LOOKUPS: usize = 3;
 
 #[expect(clippy::large_enum_variant, reason = "one exists per request, for a short time")]
-pub(crate) enum Lookup<R: Body> {
-    Reply(Response<ResponseBody<R>>),
+pub(crate) enum Lookup {
+    Reply(Reply),
     Bypass(BypassReason),
     /// Under this key or a variant of it.
     Coalesce(Key),
 }
 
 /// The stale response to a `GET`, as the answer to a `HEAD` or a range if the inner service fails.
-pub(crate) struct Standby<R: Body>(Option<Box<(Key, Response<ResponseBody<R>>)>>);
+pub(crate) struct Standby(Option<Box<(Key, Reply)>>);
 
-impl<R: Body> Standby<R> {
+impl Standby {
     pub(crate) fn none() -> Self {
         Self(None)
     }
 
     /// Returns `result`, unless it is a failure that the stale response replaces. That counts as a failed refresh.
-    pub(crate) fn or<E>(
-        self,
-        context: &Context,
-        result: Result<Response<ResponseBody<R>>, E>,
-    ) -> Result<Response<ResponseBody<R>>, E> {
+    pub(crate) fn or(self, context: &Context, result: ReplyResult) -> ReplyResult {
         let has_failed = result.as_ref().map_or(true, |response| is_stale_if_error(response.status()));
         let Some((key, stale)) = self.0.filter(|_| has_failed).map(|standby| *standby) else { return result };
         let asked = result.ok().and_then(|response| retry_after(response.headers(), SystemTime::now()));
@@ -77,13 +72,13 @@ pub(crate) fn accepts_any_fresh_response(
 }
 
 /// Answers the request from the cache if possible, or decides how it continues. `base` is the key of its URI.
-pub(crate) async fn lookup<R: Body<Data = Bytes>>(
+pub(crate) async fn lookup(
     context: &Context,
     base: Key,
     conditions: &RequestConditions,
     headers: &HeaderMap,
-    standby: &mut Standby<R>,
-) -> Lookup<R> {
+    standby: &mut Standby,
+) -> Lookup {
     let directives = context.config.cache.request_directives(headers);
     if conditions.looks_first() {
         let found = find(context, &base, headers, &directives).await;
@@ -117,13 +112,13 @@ pub(crate) async fn lookup<R: Body<Data = Bytes>>(
 /// Answers a request that leads no flight for the whole response from the cached one, or keeps that for an error.
 ///
 /// Such a request cannot refresh a stale response, so it asks the inner service, unless that has just failed.
-pub(crate) fn from_get<R: Body<Data = Bytes>>(
+pub(crate) fn from_get(
     context: &Context,
     (base, headers): (&Key, &HeaderMap),
     conditions: &RequestConditions,
     found: CacheLookup,
-    standby: &mut Standby<R>,
-) -> Option<Response<ResponseBody<R>>> {
+    standby: &mut Standby,
+) -> Option<Reply> {
     let answer = |stored, source| {
         from_cached_get(conditions, stored_to_response(&context.config, stored, source), SystemTime::now)
     };
@@ -146,12 +141,12 @@ pub(crate) fn from_get<R: Body<Data = Bytes>>(
 }
 
 /// Returns the cached response for a request above a limit, if there is one.
-pub(crate) async fn find_response<R: Body<Data = Bytes>>(
+pub(crate) async fn find_response(
     context: &Context,
     base: &Key,
     conditions: &RequestConditions,
     headers: &HeaderMap,
-) -> Option<Response<ResponseBody<R>>> {
+) -> Option<Reply> {
     let directives = context.config.cache.request_directives(headers);
     let (stored, source) = match find(context, base, headers, &directives).await {
         CacheLookup::Usable(stored, source) => (stored, source),

@@ -1,18 +1,19 @@
-//! Coalesces a request with others for the same key.
+//! Answers a request from the cache, or together with others for the same key.
+//!
+//! [`hit`] needs no flight. Everything else is a [`miss`], whose request is offered to a flight. If it leads, [`leader`] sends it,
+//! [`sharing`] decides who may receive the response, and [`storing`] turns that into the result of the flight.
 
 mod broadcast;
 pub(super) mod bypass;
-mod flight;
 mod follow;
 pub(super) mod hit;
 mod leader;
 mod lookup;
-pub(super) mod pending_request;
+pub(super) mod miss;
+mod offer;
 pub(super) mod ranges;
 pub(super) mod respond;
 mod revalidate;
 pub(super) mod shadowed;
 pub(super) mod sharing;
-mod steps;
-
-pub(super) use self::steps::{coalesce, hit_or_flight};
+pub(super) mod storing;

@@ -2,17 +2,16 @@
 
 use std::time::{Duration, SystemTime};
 
-use bytes::Bytes;
 use http::{
     HeaderValue, Response, StatusCode,
     header::{AGE, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_RANGE, DATE, RETRY_AFTER, SET_COOKIE},
+    response::Parts,
 };
-use http_body::Body;
 
 use crate::{
     group::Source,
     middleware::{
-        body::response_body::ResponseBody,
+        body::reply_body::{Reply, ReplyBody},
         config::Config,
         limits::Overload,
         outcome::{BypassReason, Outcome},
@@ -31,29 +30,31 @@ use crate::{
 };
 
 /// Adds the outcome of the request to the response. `fresh` is how long the response is fresh in the cache.
-pub(crate) fn with_outcome<B>(
-    mut response: Response<B>,
+pub(crate) fn add_outcome(head: &mut Parts, outcome: Outcome, fresh: Duration, cache_status: Option<&CacheStatus>) {
+    let inner = head.extensions.get();
+    // An inner layer may have shared the response, such as one for gRPC.
+    if !matches!((outcome, inner), (Outcome::Bypassed(_), Some(inner)) if !matches!(inner, Outcome::Bypassed(_))) {
+        head.extensions.insert(outcome);
+    }
+    if let Some(cache_status) = cache_status {
+        cache_status.append(&mut head.headers, outcome, fresh, Forwarded::Missing);
+    }
+}
+
+/// Returns the response after [`add_outcome`].
+pub(crate) fn with_outcome(
+    response: Reply,
     outcome: Outcome,
     fresh: Duration,
     cache_status: Option<&CacheStatus>,
-) -> Response<B> {
-    let inner = response.extensions().get();
-    // An inner layer may have shared the response, such as one for gRPC.
-    if !matches!((outcome, inner), (Outcome::Bypassed(_), Some(inner)) if !matches!(inner, Outcome::Bypassed(_))) {
-        response.extensions_mut().insert(outcome);
-    }
-    if let Some(cache_status) = cache_status {
-        cache_status.append(response.headers_mut(), outcome, fresh, Forwarded::Missing);
-    }
-    response
+) -> Reply {
+    let (mut head, body) = response.into_parts();
+    add_outcome(&mut head, outcome, fresh, cache_status);
+    Response::from_parts(head, body)
 }
 
 /// Returns the response for a client whose request did not lead.
-pub(crate) fn stored_to_response<R: Body<Data = Bytes>>(
-    config: &Config,
-    stored: StoredResponse,
-    source: Source,
-) -> Response<ResponseBody<R>> {
+pub(crate) fn stored_to_response(config: &Config, stored: StoredResponse, source: Source) -> Reply {
     let fresh = stored.freshness().fresh_for();
     let time_in_cache = match source {
         Source::Hit { age } | Source::Stale { age } | Source::OutageHit { age, .. } => Some(age),
@@ -64,14 +65,10 @@ pub(crate) fn stored_to_response<R: Body<Data = Bytes>>(
 }
 
 /// Returns a stored response with its `Age`. `time_in_cache` is `None` if the response was made or validated just now.
-pub(crate) fn replay<R: Body<Data = Bytes>>(
-    config: &Config,
-    stored: StoredResponse,
-    time_in_cache: Option<Duration>,
-) -> Response<ResponseBody<R>> {
+pub(crate) fn replay(config: &Config, stored: StoredResponse, time_in_cache: Option<Duration>) -> Reply {
     let age = stored.freshness().age.saturating_add(time_in_cache.unwrap_or_default()).as_secs();
     let (status, headers, body, trailers) = stored.into_parts();
-    let mut response = Response::new(ResponseBody::complete(body, trailers));
+    let mut response = Response::new(ReplyBody::complete(body, trailers));
     *response.status_mut() = status;
     *response.headers_mut() = headers;
     if config.semantics.has_age() {
@@ -113,31 +110,28 @@ fn age_value(seconds: u64) -> HeaderValue {
 
 /// Returns 504 for a request that accepts only a cached response (RFC 9111 §5.2.1.7). A response that is made here has no
 /// `Cache-Status` (RFC 9211 §2).
-pub(crate) fn not_cached<R: Body<Data = Bytes>>() -> Response<ResponseBody<R>> {
+pub(crate) fn not_cached() -> Reply {
     refused(BypassReason::OnlyIfCached)
 }
 
 /// Returns 504 for a request that must not reach the inner service.
-pub(crate) fn refused<R: Body<Data = Bytes>>(reason: BypassReason) -> Response<ResponseBody<R>> {
-    let mut response = Response::new(ResponseBody::default());
+pub(crate) fn refused(reason: BypassReason) -> Reply {
+    let mut response = Response::new(ReplyBody::default());
     *response.status_mut() = StatusCode::GATEWAY_TIMEOUT;
     with_outcome(response, Outcome::Bypassed(reason), Duration::ZERO, None)
 }
 
 /// Returns 502 for a request that has been sent and has no usable response: one for another range, or none after a cancelled refresh.
-pub(crate) fn bad_gateway<R: Body>() -> Response<ResponseBody<R>> {
-    let mut response = Response::new(ResponseBody::default());
+pub(crate) fn bad_gateway() -> Reply {
+    let mut response = Response::new(ReplyBody::default());
     *response.status_mut() = StatusCode::BAD_GATEWAY;
     response
 }
 
 /// Returns the response for a request above a limit, or `None` if it bypasses.
-pub(crate) fn overloaded<R: Body<Data = Bytes>>(
-    config: &Config,
-    reason: BypassReason,
-) -> Option<Response<ResponseBody<R>>> {
+pub(crate) fn overloaded(config: &Config, reason: BypassReason) -> Option<Reply> {
     let Overload::Refuse { retry_after } = config.limits.overload else { return None };
-    let mut response = Response::new(ResponseBody::default());
+    let mut response = Response::new(ReplyBody::default());
     if let ResponseSemantics::Grpc(_) = config.semantics {
         *response.headers_mut() = grpc_status_headers("14", "too many calls wait, or for too long");
     } else {
@@ -149,18 +143,18 @@ pub(crate) fn overloaded<R: Body<Data = Bytes>>(
 }
 
 /// Returns the response for a gRPC client whose deadline has passed.
-pub(crate) fn deadline_exceeded<R: Body<Data = Bytes>>() -> Response<ResponseBody<R>> {
-    let mut response = Response::new(ResponseBody::default());
+pub(crate) fn deadline_exceeded() -> Reply {
+    let mut response = Response::new(ReplyBody::default());
     *response.headers_mut() = deadline_headers();
     with_outcome(response, Outcome::Bypassed(BypassReason::Deadline), Duration::ZERO, None)
 }
 
 /// Returns 304 instead of a response that the client has already. A response that is not shared remains as it is.
-pub(crate) fn not_modified_if_matches<R: Body<Data = Bytes>>(
+pub(crate) fn not_modified_if_matches(
     conditions: &RequestConditions,
-    mut response: Response<ResponseBody<R>>,
+    mut response: Reply,
     now: fn() -> SystemTime,
-) -> Response<ResponseBody<R>> {
+) -> Reply {
     let Some(removed) = conditions.removed() else { return response };
     let is_shared = response.body().is_shared();
     if !is_shared || !is_not_modified(removed, response.status(), response.headers(), now()) {
@@ -173,17 +167,17 @@ pub(crate) fn not_modified_if_matches<R: Body<Data = Bytes>>(
     }
     *response.status_mut() = StatusCode::NOT_MODIFIED;
     *response.headers_mut() = headers;
-    *response.body_mut() = ResponseBody::default();
+    *response.body_mut() = ReplyBody::default();
     response
 }
 
 /// Answers a `HEAD`, conditional or `Range` request from the cached response to a `GET`. `None` if only the inner service can
 /// answer it.
-pub(crate) fn from_cached_get<R: Body<Data = Bytes>>(
+pub(crate) fn from_cached_get(
     conditions: &RequestConditions,
-    response: Response<ResponseBody<R>>,
+    response: Reply,
     now: fn() -> SystemTime,
-) -> Option<Response<ResponseBody<R>>> {
+) -> Option<Reply> {
     let response = not_modified_if_matches(conditions, response, now);
     if response.status() == StatusCode::NOT_MODIFIED {
         Some(response)
@@ -196,22 +190,18 @@ pub(crate) fn from_cached_get<R: Body<Data = Bytes>>(
     }
 }
 
-fn without_body<R: Body<Data = Bytes>>(mut response: Response<ResponseBody<R>>) -> Response<ResponseBody<R>> {
+fn without_body(mut response: Reply) -> Reply {
     if response.status() != StatusCode::NO_CONTENT
         && let Some(length) = response.body().complete_length()
     {
         response.headers_mut().entry(CONTENT_LENGTH).or_insert(length.into());
     }
-    *response.body_mut() = ResponseBody::default();
+    *response.body_mut() = ReplyBody::default();
     response
 }
 
 /// Returns the requested range of a response. `None` if the request needs the inner service: it has several ranges.
-fn partial<R: Body<Data = Bytes>>(
-    conditions: &RequestConditions,
-    mut response: Response<ResponseBody<R>>,
-    now: fn() -> SystemTime,
-) -> Option<Response<ResponseBody<R>>> {
+fn partial(conditions: &RequestConditions, mut response: Reply, now: fn() -> SystemTime) -> Option<Reply> {
     let (Some(removed), Some(length)) = (conditions.removed(), response.body().complete_length()) else {
         return Some(response);
     };
@@ -244,8 +234,6 @@ fn partial<R: Body<Data = Bytes>>(
 
 #[cfg(test)]
 mod tests {
-    use http_body_util::Full;
-
     use super::*;
 
     #[test]
@@ -259,16 +247,13 @@ mod tests {
     #[test]
     fn retry_after_is_rounded_up() {
         let mut config = Config::new("test", ResponseSemantics::Http);
-        assert!(overloaded::<Full<Bytes>>(&config, BypassReason::Overloaded).is_none());
+        assert!(overloaded(&config, BypassReason::Overloaded).is_none());
         for (millis, seconds) in [(0, "1"), (1, "1"), (1000, "1"), (1001, "2"), (30_000, "30")] {
             config.limits.overload = Overload::Refuse { retry_after: Duration::from_millis(millis) };
-            let response = overloaded::<Full<Bytes>>(&config, BypassReason::Overloaded).unwrap();
+            let response = overloaded(&config, BypassReason::Overloaded).unwrap();
             assert_eq!((response.status().as_u16(), response.headers()[RETRY_AFTER].to_str().unwrap()), (503, seconds));
         }
         config.limits.overload = Overload::Refuse { retry_after: Duration::MAX };
-        assert_eq!(
-            overloaded::<Full<Bytes>>(&config, BypassReason::Overloaded).unwrap().headers()[RETRY_AFTER],
-            u64::MAX.to_string()
-        );
+        assert_eq!(overloaded(&config, BypassReason::Overloaded).unwrap().headers()[RETRY_AFTER], u64::MAX.to_string());
     }
 }

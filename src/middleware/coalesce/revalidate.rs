@@ -4,16 +4,21 @@
 use std::time::{Duration, SystemTime};
 
 use http::{
-    HeaderMap, Request, Response, StatusCode,
+    HeaderMap, Response, StatusCode,
     header::{DATE, ETAG, IF_MODIFIED_SINCE, IF_NONE_MATCH, LAST_MODIFIED, SET_COOKIE},
     response::Parts,
 };
-use tower::{Service, ServiceExt};
 
+use super::respond::replay;
 use crate::{
     backend::Fence,
     group::StoredValue,
-    middleware::{body::empty::empty_body, response::stored::StoredResponse},
+    middleware::{
+        body::reply_body::Reply,
+        config::Config,
+        inner::{InnerRequest, InnerResult},
+        response::stored::StoredResponse,
+    },
     semantics::{
         date,
         freshness::Freshness,
@@ -95,7 +100,7 @@ impl Revalidation {
 }
 
 /// Adds the headers of a 304 that are only for the client whose request it answers.
-pub(super) fn with_own_headers<B>(mut response: Response<B>, head: &Parts) -> Response<B> {
+pub(super) fn with_own_headers(mut response: Reply, head: &Parts) -> Reply {
     let own = head.headers.iter().filter(|(name, _)| *name == SET_COOKIE || describes_request(name.as_str()));
     response.headers_mut().extend(own.map(|(name, line)| (name.clone(), line.clone())));
     response
@@ -115,19 +120,9 @@ pub(super) fn add_validators(stored: &StoredResponse, request: &mut HeaderMap) -
 
 /// Sends a request that has the validators of `stored`. After a 304 about another response, sends it once more without them
 /// (RFC 9111 §4.3.4), if a second body of its type can be made.
-pub(super) async fn send_conditional<S, B, R>(
-    mut inner: S,
-    request: Request<B>,
-    stored: StoredResponse,
-) -> Result<Response<R>, S::Error>
-where
-    S: Service<Request<B>, Response = Response<R>>,
-    B: 'static,
-{
-    let (head, body) = request.into_parts();
-    let unconditional = empty_body().map(|body| Request::from_parts(head.clone(), body));
-    let ready = inner.ready().await?;
-    let response = ready.call(Request::from_parts(head, body)).await?;
+pub(super) async fn send_conditional(request: Box<InnerRequest>, stored: StoredResponse) -> InnerResult {
+    let unconditional = request.without_body();
+    let response = request.send().await?;
 
     let is_mismatch = response.status() == StatusCode::NOT_MODIFIED
         && !is_confirmed(stored.headers(), response.headers(), SystemTime::now());
@@ -135,9 +130,19 @@ where
 
     // It may hold the only connection or permit of the inner service.
     drop(response);
-    request.headers_mut().remove(IF_NONE_MATCH);
-    request.headers_mut().remove(IF_MODIFIED_SINCE);
-    inner.oneshot(request).await
+    request.head.headers.remove(IF_NONE_MATCH);
+    request.head.headers.remove(IF_MODIFIED_SINCE);
+    request.send().await
+}
+
+/// Returns the response for a client whose own request the inner service has answered with the 304 `head`.
+pub(super) fn confirmed(config: &Config, stored: StoredResponse, head: &Parts) -> Reply {
+    let response = match renewed_head(&stored, head, SystemTime::now()) {
+        Some(renewed) => Response::from_parts(renewed, replay(config, stored, None).into_body()),
+        // The request could not be sent again, and the inner service has accepted the validators.
+        None => replay(config, stored, None),
+    };
+    with_own_headers(response, head)
 }
 
 /// Returns the head of the cached response, updated by a 304. `None` if the 304 is about another response.

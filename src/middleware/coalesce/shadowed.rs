@@ -5,37 +5,32 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use bytes::{Bytes, BytesMut};
+use bytes::BytesMut;
 use http::{
-    HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode,
+    HeaderMap, HeaderName, HeaderValue, Method, StatusCode,
     header::{COOKIE, SET_COOKIE},
     request, response,
 };
-use http_body::Body;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::sharing::Leader;
+use super::sharing::{self, Occasion};
 use crate::{
     backend::Tag,
     group::{Fingerprint, Observed, Reporter, Sharing, shadow_key},
     key::Key,
     middleware::{
-        body::{
-            response_body::ResponseBody,
-            tap::{Content, Tap, Tapped},
-        },
+        body::tap::{Content, Tap, Tapped},
         context::Context,
         outcome::{BypassReason, Outcome},
         request::{conditions::RequestConditions, identity::cookies::name_for_log},
         response::{
             body_check::Verdict,
-            caching::{Cacheability, declared_length, refusal},
+            caching::{Cacheability, declared_length},
             selection::Selection,
             semantics::ResponseSemantics,
         },
     },
-    monitor::Target,
     semantics::{
         cache_control::ResponseDirectives,
         freshness::{Freshness, ResponseTime},
@@ -54,7 +49,6 @@ pub(crate) struct Shadowed {
     /// As a leader would send it.
     head: request::Parts,
     conditions: RequestConditions,
-    target: Target,
 }
 
 /// Its own response, or `None` after an error of the inner service.
@@ -69,35 +63,20 @@ pub(crate) struct OwnResponse {
 }
 
 impl Shadowed {
-    pub(crate) fn new(
-        context: Arc<Context>,
-        key: &Key,
-        head: request::Parts,
-        conditions: RequestConditions,
-        target: Target,
-    ) -> Self {
-        Self { context, base: shadow_key(key), head, conditions, target }
+    pub(crate) fn new(context: Arc<Context>, key: &Key, head: request::Parts, conditions: RequestConditions) -> Self {
+        Self { context, base: shadow_key(key), head, conditions }
     }
 
-    /// Returns the result of the inner service as it is, and reports it when its client has read it.
-    pub(crate) fn tap<R: Body<Data = Bytes>, E>(
-        reporter: Reporter<Self>,
-        result: Result<Response<R>, E>,
-    ) -> Result<Response<ResponseBody<R>>, E> {
-        let (head, body) = match result {
-            Ok(response) => response.into_parts(),
-            Err(error) => {
-                reporter.report(None);
-                return Err(error);
-            }
-        };
+    /// Observes a response with this head. Returns the tap that reports it when its client has read the body, or `None` if it is
+    /// reported already because it has no body.
+    pub(crate) fn tap(reporter: Reporter<Self>, head: &response::Parts, is_body_empty: bool) -> Option<Box<Tap>> {
         let request = reporter.request();
         let config = &request.context.config;
         let received = Instant::now();
         let time = ResponseTime { received_at: SystemTime::now(), delay: received - reporter.started() };
 
         let is_grpc = matches!(config.semantics, ResponseSemantics::Grpc(_));
-        let is_empty = request.head.method == Method::HEAD || body.is_end_stream();
+        let is_empty = request.head.method == Method::HEAD || is_body_empty;
         let is_unshared_stream = !config.keys.shares_streams && is_stream(&head.headers);
         let content = (is_grpc || !config.cache.body_checks.is_empty()).then(|| Content {
             data: BytesMut::new(),
@@ -116,12 +95,12 @@ impl Shadowed {
         let report = move |body| {
             reporter.report(Some(OwnResponse { head: copy, time, body, body_time: received.elapsed() }));
         };
-        let mut tap = Tap::new(declared_length(&head).ok().flatten(), content, deadline, report);
+        let mut tap = Tap::new(declared_length(head).ok().flatten(), content, deadline, report);
         if is_empty {
             tap.complete(None);
-            return Ok(Response::from_parts(head, ResponseBody::untouched(body)));
+            return None;
         }
-        Ok(Response::from_parts(head, ResponseBody::tapped(body, tap)))
+        Some(Box::new(tap))
     }
 
     /// Returns the key for the method of the request. The response to a `HEAD` never answers a `GET`.
@@ -129,17 +108,15 @@ impl Shadowed {
         if self.conditions.is_head { self.base.variant("HEAD") } else { self.base.clone() }
     }
 
-    fn leader(&self) -> Leader<'_> {
-        Leader {
-            context: &self.context,
+    fn sharing_rules(&self) -> sharing::Sharing<'_> {
+        sharing::Sharing {
+            config: &self.context.config,
             key: &self.base,
             method: self.head.method.clone(),
             headers: &self.head.headers,
-            head: Some(self.head.clone()),
+            head: Some(&self.head),
             part: None,
             has_credentials: self.conditions.has_credentials,
-            refreshes: false,
-            target: self.target.clone(),
         }
     }
 
@@ -171,7 +148,7 @@ impl Shadowed {
     fn sharing_by_body(&self, own: &OwnResponse, freshness: Freshness, tags: Vec<Tag>) -> Sharing {
         let config = &self.context.config;
         let limits = &config.limits;
-        let is_checked = self.leader().checks_body(&own.head);
+        let is_checked = self.sharing_rules().checks_body(&own.head);
         let is_in_time = own.body_time <= limits.body_timeout;
         let (content, trailers) = match &own.body {
             Tapped::Broken => return Sharing::Failed,
@@ -278,7 +255,7 @@ impl Observed for Shadowed {
         }
 
         if Vary::of(&own.head.headers) != Vary::OnEverything
-            && let Some(selection) = self.leader().selection(&own.head, None)
+            && let Some(selection) = self.sharing_rules().selection(&own.head, None)
         {
             fingerprint.selection = postcard::to_stdvec(&selection.encode()).expect("names and bytes can be encoded");
         }
@@ -288,26 +265,23 @@ impl Observed for Shadowed {
     fn sharing(&self, output: &Output) -> Sharing {
         let Some(own) = output else { return Sharing::Failed };
         let config = &self.context.config;
-        let leader = self.leader();
+        let rules = self.sharing_rules();
         let mut head = own.head.clone();
         if self.is_partial(&head) {
             head.status = StatusCode::OK;
         }
-        leader.repair(&mut head, own.time);
+        rules.repair(&mut head, own.time);
 
-        let cacheability = leader.cacheability(&head, own.time);
-        let is_stream_call = config.stream_methods.iter().any(|method| method.matches(self.head.uri.path()));
-        let is_shared_stream = leader.as_stream(&head, &cacheability, is_stream_call).is_some();
-        let freshness = match cacheability {
-            Cacheability::Cacheable(freshness) if !is_stream_call => Some(freshness),
-            _ if is_shared_stream => None,
-            Cacheability::Cacheable(freshness) => Some(freshness),
-            Cacheability::WaitingOnly(freshness) => Some(freshness.limited_to(Duration::ZERO)),
-            Cacheability::Failed(_) => return Sharing::Failed,
-            Cacheability::Uncacheable { .. } => return self.refused(refusal(&config.cache, &head).0),
+        let occasion = Occasion::New { is_stream_call: config.is_stream_call(&self.head) };
+        let decision = rules.decide(&mut head, own.time, occasion);
+        let is_recorded = decision.is_recorded();
+        let (freshness, tags) = match (decision.cacheability, decision.shared) {
+            (Cacheability::Failed(_), _) => return Sharing::Failed,
+            (_, Err(unshared)) => return self.refused(unshared.reason(config, &head).0),
+            (_, Ok(shared)) if !is_recorded => return Sharing::Waiting { reason: "stream", tags: shared.tags },
+            (Cacheability::WaitingOnly(_), Ok(shared)) => (shared.freshness.limited_to(Duration::ZERO), shared.tags),
+            (_, Ok(shared)) => (shared.freshness, shared.tags),
         };
-        let Ok(tags) = leader.tags(&head, &[]) else { return self.refused("tags") };
-        let Some(freshness) = freshness else { return Sharing::Waiting { reason: "stream", tags } };
         if freshness.is_always_validated {
             return self.refused(BypassReason::NoCache.text());
         }

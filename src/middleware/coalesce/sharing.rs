@@ -1,198 +1,149 @@
-//! The decision of a leader about its response: which other requests receive it, and for how long.
+//! Who may receive a response, and for how long. This depends on the settings, the request and the response only.
 
-use std::time::Duration;
-
+use bytes::Bytes;
 use http::{
     HeaderMap, Method, StatusCode,
-    header::{CONTENT_LENGTH, DATE, TRANSFER_ENCODING},
+    header::{CONTENT_LENGTH, DATE, SET_COOKIE, TRANSFER_ENCODING},
     request,
     response::Parts,
 };
 
 use super::ranges::part_index::PartRequest;
 use crate::{
-    backend::{Fence, Tag},
-    group::WorkResult,
+    backend::Tag,
     key::Key,
     middleware::{
         body::recorder::Recorded,
-        config::tags::{UnknownTags, parent_tags},
-        context::{
-            Context,
-            refusals::{Client, Refusal},
+        config::{
+            Config,
+            tags::{UnknownTags, parent_tags},
         },
         request::target::original,
         response::{
             body_check::Verdict,
-            caching::{Cacheability, Share, cacheability},
+            caching::{Cacheability, Share, cacheability, declared_length, refusal},
             selection::Selection,
             stored::StoredResponse,
         },
     },
-    monitor::Target,
     semantics::{
         cache_control::ResponseDirectives,
         date,
-        freshness::{Freshness, RequestInfo, ResponseTime},
-        grpc::{message::is_grpc, response::ResponseClass},
-        partial::ContentRange,
+        freshness::{Freshness, RequestInfo, ResponseTime, explicit_lifetime},
+        grpc::message::is_grpc,
+        partial::{ContentRange, continues, inherit},
         shareable::is_shareable_stream,
-        status::Denial,
     },
 };
 
-/// A request that leads. Its main path is `Leader::lead` in `leader.rs`.
-pub(crate) struct Leader<'a> {
-    pub(crate) context: &'a Context,
+/// A request whose response other clients may receive.
+pub(crate) struct Sharing<'a> {
+    pub(crate) config: &'a Config,
     pub(crate) key: &'a Key,
     pub(crate) method: Method,
     pub(crate) headers: &'a HeaderMap,
-    /// Only if tags depend on it.
-    pub(crate) head: Option<request::Parts>,
-    /// Only for a request whose range is part of its key.
-    pub(crate) part: Option<Box<PartRequest>>,
+    /// Only needed if tags depend on it.
+    pub(crate) head: Option<&'a request::Parts>,
+    /// Set if the range of the request is part of its key.
+    pub(crate) part: Option<&'a PartRequest>,
     pub(crate) has_credentials: bool,
-    /// Other clients receive a stale response, which this request refreshes.
-    pub(crate) refreshes: bool,
-    pub(crate) target: Target,
 }
 
-impl Leader<'_> {
-    /// Corrects the headers of a new response.
-    pub(crate) fn repair(&self, head: &mut Parts, time: ResponseTime) {
-        if self.follows_headers() && !head.headers.contains_key(DATE) {
-            // "A recipient with a clock that receives a response message without a Date header field MUST record the time
-            // it was received and append a corresponding Date header field" (RFC 9110 §6.6.1).
-            head.headers.extend(date::format(time.received_at).map(|date| (DATE, date)));
-        }
-        if head.headers.contains_key(TRANSFER_ENCODING) {
-            // "The Transfer-Encoding overrides the Content-Length" (RFC 9112 §6.3). A server would compare the overridden length
-            // with that of the recorded body.
-            head.headers.remove(CONTENT_LENGTH);
-        }
-    }
+/// How a response has come about.
+#[derive(Clone, Copy)]
+pub(crate) enum Occasion<'a> {
+    /// It is the response to a leader, or to a request in shadow mode. `is_stream_call` means a gRPC method whose stream is shared.
+    New { is_stream_call: bool },
+    /// It is the `cached` response, with the headers of a 304.
+    Renewed { cached: &'a StoredResponse, not_modified: &'a Parts },
+    /// It is the response to a `POST`, for later `GET` requests.
+    Posted,
+}
 
-    /// Returns whether the body of this response may reveal a failure.
-    pub(crate) fn checks_body(&self, head: &Parts) -> bool {
-        !self.context.config.cache.body_checks.is_empty()
-            && head.status.is_success()
-            && head.status != StatusCode::PARTIAL_CONTENT
-            && self.method != Method::HEAD
-    }
+/// The result of [`Sharing::decide`].
+pub(crate) struct Decision {
+    /// What the status and the caching headers permit.
+    pub(crate) cacheability: Cacheability,
+    /// The application shares this response from its first byte.
+    pub(crate) is_stream: bool,
+    pub(crate) shared: Result<SharedHead, Unshared>,
+}
 
-    pub(crate) fn verdict(&self, head: &Parts, recorded: &Recorded) -> Verdict {
-        let config = &self.context.config;
-        match recorded {
-            Recorded::Complete((body, _)) if self.checks_body(head) => {
-                config.cache.body_checks.verdict(head, body, config.limits.max_body)
-            }
-            _ => Verdict::Passed,
-        }
-    }
+/// What the copy for other clients needs besides the head of the response.
+pub(crate) struct SharedHead {
+    pub(crate) freshness: Freshness,
+    pub(crate) tags: Vec<Tag>,
+    pub(crate) selection: Option<Selection>,
+    /// The length that the body must have.
+    pub(crate) length: Option<u64>,
+}
 
-    /// Decides what others receive of a response, now that its body has ended.
-    pub(crate) fn result_for_body(
-        &self,
-        recorded: Recorded,
-        verdict: Verdict,
-        stored: StoredResponse,
-        cacheability: Cacheability,
-        replaces_cached: bool,
-    ) -> WorkResult<StoredResponse> {
-        let (data, trailers) = match recorded {
-            Recorded::Complete(whole) => whole,
-            Recorded::Broken => {
-                self.not_cached("truncated");
-                return WorkResult::Failed(None);
-            }
-            limited @ (Recorded::NoRoom | Recorded::OverLimit) => {
-                let is_large = matches!(limited, Recorded::OverLimit);
-                self.not_cached(if is_large { "too_large" } else { "no_room" });
-                return self.uncacheable(false);
-            }
-        };
-        self.context.monitor.response_bytes(data.len());
-        let config = &self.context.config;
-        let mut stored = stored;
-        match config.semantics.classify(&stored, &data, trailers.as_ref()) {
-            ResponseClass::Shareable => {}
-            ResponseClass::Negative => {
-                let freshness = stored.freshness().clone().limited_to(config.cache.negative_ttl());
-                stored = stored.with_freshness(freshness);
-            }
-            class => {
-                self.not_cached("grpc_status");
-                if self.refreshes && class == ResponseClass::Failed {
-                    self.context.engine.pause_refreshes(self.key, Duration::ZERO);
+/// Why no other client receives a response.
+#[derive(Clone, Copy)]
+pub(crate) enum Unshared {
+    /// Its status, its headers or a setting forbid that.
+    Head,
+    /// Its tags are unknown, so a purge could miss it.
+    Tags,
+}
+
+impl Sharing<'_> {
+    /// Decides who may receive a response. If it continues cached parts, its `head` receives their headers.
+    pub(crate) fn decide(&self, head: &mut Parts, time: ResponseTime, occasion: Occasion<'_>) -> Decision {
+        let mut cacheability = self.cacheability(head, time);
+        let mut is_stream = false;
+        if let Occasion::New { is_stream_call } = occasion {
+            if let Some(freshness) = self.as_stream(head, &cacheability, is_stream_call) {
+                is_stream = true;
+                // Even a stream that ends immediately must not be stored, unless it says so: a client would reconnect, and receive the
+                // finished stream again and again.
+                if is_stream_call || !matches!(cacheability, Cacheability::Cacheable(_)) {
+                    cacheability = Cacheability::WaitingOnly(freshness);
                 }
-                return self.uncacheable(replaces_cached && class != ResponseClass::Failed);
+            }
+            // Only now, because the headers of another response must not permit sharing this one.
+            if let Some(older) = self.part.and_then(|part| part.completes.as_ref())
+                && self.range(head).is_some()
+                && continues(older, &head.headers)
+            {
+                inherit(&mut head.headers, older);
             }
         }
-        let stored = stored.with_body(data, trailers);
-        match cacheability {
-            _ if verdict == Verdict::Unreadable => {
-                self.not_cached("content_encoding");
-                self.uncacheable(false)
-            }
-            _ if verdict == Verdict::Failure => {
-                WorkResult::Failed(Some(stored.with_freshness(stored.freshness().clone().limited_to(Duration::ZERO))))
-            }
-            // Clients must not receive the stale response any longer if its URI no longer exists.
-            Cacheability::Failed(_) if self.refreshes && stored.status().is_client_error() => self.uncacheable(true),
-            Cacheability::Failed(_) => WorkResult::Failed(Some(stored)),
-            Cacheability::WaitingOnly(_) => WorkResult::ForWaiters(stored),
-            _ => {
-                let freshness = stored.freshness().clone();
-                self.cache(stored, &freshness, Duration::ZERO)
-            }
-        }
-    }
 
-    /// Remembers that this client has received the page, if its copy can be served stale.
-    pub(crate) fn admit(&self, freshness: &Freshness) {
-        if !freshness.stale_while_revalidate.is_zero() || !freshness.stale_if_error.is_zero() {
-            self.context.refusals.admit(self.key, Client::of(self.headers));
-        }
-    }
-
-    /// Evicts the cached copy with this fence, if a denial shows that no client may receive it any longer.
-    pub(crate) async fn evict_if_withdrawn(&self, denial: Denial, fence: Fence) {
-        let is_withdrawn = match (denial, self.has_credentials) {
-            (Denial::Gone, false) if !self.refreshes => true,
-            // A client can make up any number of credentials.
-            (Denial::Unauthenticated, true) => false,
-            // Some services answer a client without permission with a 404.
-            (_, has_credentials) => {
-                let refusal = Refusal {
-                    denial,
-                    client: Client::of(self.headers),
-                    fence,
-                    is_background: self.refreshes,
-                    has_credentials,
-                };
-                self.context.refusals.is_for_everybody(self.key, refusal)
-            }
+        let is_permitted = match occasion {
+            Occasion::New { .. } => true,
+            // A cookie in a 304 is for the client of the leader, although it is not part of the renewed response.
+            Occasion::Renewed { not_modified, .. } => !not_modified.headers.contains_key(SET_COOKIE),
+            // "Responses to POST requests are only cacheable when they include explicit freshness information" (RFC 9110 §9.3.3).
+            Occasion::Posted => matches!(cacheability, Cacheability::Cacheable(_)) && self.has_lifetime(head, time),
         };
-        if is_withdrawn {
-            self.context.engine.invalidate_within_budget(self.key).await;
-        }
+        let shared = match cacheability.freshness_mut().filter(|_| is_permitted) {
+            Some(freshness) => self.shared_head(head, freshness.clone(), occasion),
+            None => Err(Unshared::Head),
+        };
+        Decision { cacheability, is_stream, shared }
     }
 
-    /// Counts a response whose body is the reason why others do not receive it.
-    pub(crate) fn not_cached(&self, reason: &'static str) {
-        self.context.monitor.not_cached(&self.target, || (reason, None));
+    fn shared_head(&self, head: &Parts, freshness: Freshness, occasion: Occasion<'_>) -> Result<SharedHead, Unshared> {
+        let cached = if let Occasion::Renewed { cached, .. } = occasion { Some(cached) } else { None };
+        let tags = self.tags(head, cached.map_or(&[], StoredResponse::tags)).map_err(|UnknownTags| Unshared::Tags)?;
+        let length = match self.range(head) {
+            // No body follows a 304, or the response to a `HEAD`.
+            _ if cached.is_some() => None,
+            Some(range) => Some(range.length()),
+            None if self.method == Method::HEAD => None,
+            None => declared_length(head).map_err(|_| Unshared::Head)?,
+        };
+        let selection = self.selection(head, cached.and_then(StoredResponse::selection));
+        Ok(SharedHead { freshness, tags, selection, length })
     }
 
-    pub(crate) fn follows_headers(&self) -> bool {
-        self.context.config.cache.http.is_some()
+    fn has_lifetime(&self, head: &Parts, time: ResponseTime) -> bool {
+        let directives = ResponseDirectives::of(&head.headers, self.config.cache.targeted_headers());
+        explicit_lifetime(head, &directives, time.received_at).is_some()
     }
 
-    /// Returns whether conditional headers apply: they have another meaning for other methods.
-    pub(crate) fn is_get_or_head(&self) -> bool {
-        matches!(self.method, Method::GET | Method::HEAD)
-    }
-
-    pub(crate) fn cacheability(&self, head: &Parts, time: ResponseTime) -> Cacheability {
+    fn cacheability(&self, head: &Parts, time: ResponseTime) -> Cacheability {
         // The application has declared other methods to be reads.
         let method = if self.method == Method::HEAD { &Method::HEAD } else { &Method::GET };
         let request = RequestInfo { method, headers: self.headers, has_credentials: self.has_credentials };
@@ -202,7 +153,7 @@ impl Leader<'_> {
             whole.status = StatusCode::OK;
             whole
         });
-        let mut cacheability = cacheability(&self.context.config.cache, request, whole.as_ref().unwrap_or(head), time);
+        let mut cacheability = cacheability(&self.config.cache, request, whole.as_ref().unwrap_or(head), time);
         if !self.is_get_or_head()
             && let Some(freshness) = cacheability.freshness_mut()
         {
@@ -212,19 +163,14 @@ impl Leader<'_> {
             freshness.has_validator = false;
         }
         if let Some(freshness) = cacheability.freshness_mut() {
-            freshness.excluded_headers.extend(self.context.config.tags.removed_headers().cloned());
+            freshness.excluded_headers.extend(self.config.tags.removed_headers().cloned());
         }
         cacheability
     }
 
     /// Returns how a response may be used, if it is a stream that the application shares from its first byte.
-    pub(crate) fn as_stream(
-        &self,
-        head: &Parts,
-        cacheability: &Cacheability,
-        is_stream_call: bool,
-    ) -> Option<Freshness> {
-        let config = &self.context.config;
+    fn as_stream(&self, head: &Parts, cacheability: &Cacheability, is_stream_call: bool) -> Option<Freshness> {
+        let config = self.config;
         if !is_stream_call && !config.keys.shares_streams {
             return None;
         }
@@ -245,22 +191,26 @@ impl Leader<'_> {
     }
 
     /// Returns the bytes in a 206 that can be cached.
-    pub(crate) fn range(&self, head: &Parts) -> Option<ContentRange> {
+    fn range(&self, head: &Parts) -> Option<ContentRange> {
         let is_part = self.part.is_some() && head.status == StatusCode::PARTIAL_CONTENT;
         if is_part { ContentRange::of(head.status, &head.headers) } else { None }
     }
 
-    /// Lets requests for other ranges find a part.
-    pub(crate) async fn list_part(&self, stored: &StoredResponse) {
-        if let Some(part) = &self.part {
-            Box::pin(part.list(self.context, stored, self.headers)).await;
+    /// Returns the tags of a response, and those of the response that it renews.
+    fn tags(&self, head: &Parts, renewed: &[Tag]) -> Result<Vec<Tag>, UnknownTags> {
+        let mut known = renewed.to_vec();
+        if self.config.invalidation.collections
+            && let Some(request) = self.head
+        {
+            known.extend(parent_tags(self.key, original(request).path()));
         }
+        self.config.tags.of(self.key, self.head, head, &known)
     }
 
     /// Returns the headers that select a response, and those that selected the response it renews.
     pub(crate) fn selection(&self, head: &Parts, renewed: Option<&Selection>) -> Option<Selection> {
         let selection = Selection::of_response(&head.headers, renewed, self.headers)?;
-        let by_meaning = self.context.config.cache.http.as_ref().is_some_and(|http| http.normalizes);
+        let by_meaning = self.config.cache.http.as_ref().is_some_and(|http| http.normalizes);
         Some(if by_meaning && head.status.is_success() {
             selection.with_language(&head.headers, self.headers)
         } else {
@@ -268,31 +218,69 @@ impl Leader<'_> {
         })
     }
 
-    /// Returns the tags of a response, and those of the response that it renews.
-    pub(crate) fn tags(&self, head: &Parts, renewed: &[Tag]) -> Result<Vec<Tag>, UnknownTags> {
-        let mut known = renewed.to_vec();
-        if self.context.config.invalidation.collections
-            && let Some(request) = &self.head
-        {
-            known.extend(parent_tags(self.key, original(request).path()));
+    /// Corrects the headers of a new response.
+    pub(crate) fn repair(&self, head: &mut Parts, time: ResponseTime) {
+        if self.follows_headers() && !head.headers.contains_key(DATE) {
+            // "A recipient with a clock that receives a response message without a Date header field MUST record the time
+            // it was received and append a corresponding Date header field" (RFC 9110 §6.6.1).
+            head.headers.extend(date::format(time.received_at).map(|date| (DATE, date)));
         }
-        self.context.config.tags.of(self.key, self.head.as_ref(), head, &known)
+        if head.headers.contains_key(TRANSFER_ENCODING) {
+            // "The Transfer-Encoding overrides the Content-Length" (RFC 9112 §6.3). A server would compare the overridden length
+            // with that of the recorded body.
+            head.headers.remove(CONTENT_LENGTH);
+        }
     }
 
-    pub(crate) fn cache(
-        &self,
-        value: StoredResponse,
-        freshness: &Freshness,
-        earlier_cost: Duration,
-    ) -> WorkResult<StoredResponse> {
-        let fresh = freshness.fresh_for();
-        let stale = freshness.stale_for();
-        let keep = self.context.kept_for(freshness).saturating_sub(fresh.saturating_add(stale));
-        WorkResult::Value { value, fresh, stale, keep, earlier_cost }
+    /// Returns whether the body of this response may reveal a failure.
+    pub(crate) fn checks_body(&self, head: &Parts) -> bool {
+        !self.config.cache.body_checks.is_empty()
+            && head.status.is_success()
+            && head.status != StatusCode::PARTIAL_CONTENT
+            && self.method != Method::HEAD
     }
 
-    /// Returns the result for a response that other clients must not receive.
-    pub(crate) fn uncacheable(&self, evicts: bool) -> WorkResult<StoredResponse> {
-        WorkResult::Uncacheable { ttl: self.context.config.limits.uncacheable_ttl, evicts }
+    pub(crate) fn verdict(&self, head: &Parts, recorded: &Recorded) -> Verdict {
+        let config = self.config;
+        match recorded {
+            Recorded::Complete((body, _)) if self.checks_body(head) => {
+                config.cache.body_checks.verdict(head, body, config.limits.max_body)
+            }
+            _ => Verdict::Passed,
+        }
+    }
+
+    pub(crate) fn follows_headers(&self) -> bool {
+        self.config.cache.http.is_some()
+    }
+
+    /// Returns whether conditional headers apply: they have another meaning for other methods.
+    pub(crate) fn is_get_or_head(&self) -> bool {
+        matches!(self.method, Method::GET | Method::HEAD)
+    }
+}
+
+impl Decision {
+    /// Returns whether the body may end up in the cache, or is at least recorded for waiting requests.
+    pub(crate) fn is_recorded(&self) -> bool {
+        !self.is_stream || matches!(self.cacheability, Cacheability::Cacheable(_))
+    }
+}
+
+impl SharedHead {
+    /// Returns the copy of a new response, still without its body.
+    pub(crate) fn into_stored(self, config: &Config, head: &Parts) -> StoredResponse {
+        let targets = config.cache.targeted_headers();
+        StoredResponse::new(head, self.freshness, targets, self.selection, Bytes::new(), None).with_tags(self.tags)
+    }
+}
+
+impl Unshared {
+    /// Returns the label for metrics, and the header to blame if there is one.
+    pub(crate) fn reason(self, config: &Config, head: &Parts) -> (&'static str, Option<String>) {
+        match self {
+            Self::Head => refusal(&config.cache, head),
+            Self::Tags => ("tags", None),
+        }
     }
 }

@@ -6,13 +6,13 @@ pub(super) mod tags;
 
 use std::sync::Arc;
 
-use http::{Request, request};
+use http::request;
 use tokio::time::Instant;
 
 use self::{invalidation::Invalidation, scope::Scope, tags::TagConfig};
 use super::{
     limits::Limits,
-    request::{grpc_key::MethodPattern, identity::Identity, key::Keys, target::head_of},
+    request::{grpc_key::MethodPattern, identity::Identity, key::Keys},
     response::{cache_status::CacheStatus, caching::CacheConfig, semantics::ResponseSemantics},
 };
 use crate::group::{Call, CallKind, Limiter, Rollout};
@@ -69,8 +69,13 @@ impl Config {
     }
 
     /// Copies the head of a request, if the tags of its response depend on it.
-    pub(super) fn copy_head<B>(&self, request: &Request<B>) -> Option<request::Parts> {
-        (self.tags.needs_request() || self.invalidation.collections).then(|| head_of(request))
+    pub(super) fn copy_head(&self, head: &request::Parts) -> Option<Box<request::Parts>> {
+        (self.tags.needs_request() || self.invalidation.collections).then(|| Box::new(head.clone()))
+    }
+
+    /// Returns whether a request calls a gRPC method whose stream is shared.
+    pub(super) fn is_stream_call(&self, head: &request::Parts) -> bool {
+        self.stream_methods.iter().any(|method| method.matches(head.uri.path()))
     }
 
     /// Returns whether a response that bypasses gets or loses headers.

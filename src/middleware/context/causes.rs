@@ -3,7 +3,7 @@
 use std::{collections::HashMap, sync::Mutex};
 
 use http::{
-    HeaderMap, HeaderName,
+    HeaderName,
     header::{AUTHORIZATION, COOKIE},
     request::Parts,
 };
@@ -45,9 +45,9 @@ pub(crate) struct Causes {
 
 impl Causes {
     /// Names the headers and cookies because of which an HTTP request bypasses, if a setting can change that.
-    pub(crate) fn inspect_bypass(&self, config: &Config, reason: BypassReason, head: impl FnOnce() -> Parts) {
+    pub(crate) fn inspect_bypass(&self, config: &Config, reason: BypassReason, head: &Parts) {
         if matches!(config.semantics, ResponseSemantics::Http) && self.is_due(reason) {
-            self.name_all(config, &head(), &[]);
+            self.name_all(config, head, &[]);
         }
     }
 
@@ -141,13 +141,12 @@ impl Causes {
     /// Names the headers that are in the key by default, and have given requests for one URI different keys.
     ///
     /// It is called for misses, so hits pay nothing. `head` returns the head of the request with these headers.
-    pub(crate) fn inspect_key(&self, config: &Config, headers: &HeaderMap, head: impl FnOnce() -> Parts) {
+    pub(crate) fn inspect_key(&self, config: &Config, head: &Parts) {
         let is_http = matches!(config.semantics, ResponseSemantics::Http);
-        if !is_http || !self.misses.is_due() || !headers.keys().any(is_forwarding) {
+        if !is_http || !self.misses.is_due() || !head.headers.keys().any(is_forwarding) {
             return;
         }
-        let head = head();
-        let Some((uri, forwarded)) = config.keys.forwarded(&head) else { return };
+        let Some((uri, forwarded)) = config.keys.forwarded(head) else { return };
 
         let layer = &config.keys.layer;
         for (name, hash) in forwarded {

@@ -20,8 +20,9 @@ use self::known_variants::KnownVariants;
 use self::{causes::Causes, refusals::Refusals, variants::Variants};
 use super::{
     body::{
-        recorder::{InnerBody, Recorded, Recording, least_length},
-        response_body::ResponseBody,
+        frames::AnyBody,
+        recorder::{Recorded, Recording, least_length},
+        reply_body::ReplyBody,
         storage::{Space, Storage},
     },
     config::Config,
@@ -177,9 +178,9 @@ impl Context {
     }
 
     /// Records a whole body before its client receives any of it.
-    pub(crate) async fn record_whole<R: InnerBody>(&self, body: R, length: Option<u64>) -> (ResponseBody<R>, Recorded) {
+    pub(crate) async fn record_whole(&self, body: AnyBody, length: Option<u64>) -> (ReplyBody, Recorded) {
         if least_length(&body, length) > self.config.limits.max_body {
-            return (ResponseBody::untouched(body), Recorded::OverLimit);
+            return (ReplyBody::untouched(body), Recorded::OverLimit);
         }
         let mut recording = Recording::new(&self.config, &self.storage, body, length);
         let recorded = recording.finish().await;

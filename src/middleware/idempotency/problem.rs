@@ -7,7 +7,7 @@ use http::{
 };
 use http_body::Body;
 
-use crate::middleware::body::response_body::ResponseBody;
+use crate::middleware::body::{reply_body::ReplyBody, response_body::ResponseBody};
 
 /// A reason for which a request receives neither a new nor a stored response. Its texts need no escaping in JSON.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -82,7 +82,7 @@ impl Problem {
             status.as_u16()
         );
 
-        let mut response = Response::new(ResponseBody::complete(json.into(), None));
+        let mut response = Response::new(ResponseBody::reply(ReplyBody::complete(json.into(), None)));
         *response.status_mut() = status;
         let headers = response.headers_mut();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/problem+json"));

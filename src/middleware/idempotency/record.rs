@@ -10,7 +10,10 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, response::Parts};
 use http_body::Body;
 
-use crate::{middleware::body::response_body::ResponseBody, semantics::headers::is_of_connection};
+use crate::{
+    middleware::body::{reply_body::ReplyBody, response_body::ResponseBody},
+    semantics::headers::is_of_connection,
+};
 
 const VERSION: u8 = 1;
 
@@ -35,7 +38,7 @@ pub(super) fn decode<B: Body<Data = Bytes>>(record: &Bytes) -> Option<Response<R
         None => None,
     };
 
-    let mut response = Response::new(ResponseBody::complete(record.slice_ref(body), trailers));
+    let mut response = Response::new(ResponseBody::reply(ReplyBody::complete(record.slice_ref(body), trailers)));
     *response.status_mut() = StatusCode::from_u16(status).ok()?;
     *response.headers_mut() = header_map(headers)?;
     Some(response)

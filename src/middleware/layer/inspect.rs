@@ -7,13 +7,11 @@ use std::{
     time::Duration,
 };
 
-use bytes::Bytes;
 use http::{
     HeaderMap, Request, Uri, Version,
     header::HOST,
     uri::{Authority, PathAndQuery, Scheme},
 };
-use http_body_util::Empty;
 use serde::Serialize;
 
 use super::handle::Handle;
@@ -135,8 +133,8 @@ impl PageAddress {
     }
 
     /// Returns a `GET` as a server receives it, or as a client sends it to an address with this scheme.
-    fn request(&self, host: &Authority, scheme: Option<&Scheme>) -> Request<Empty<Bytes>> {
-        let mut request = Request::new(Empty::new());
+    fn request(&self, host: &Authority, scheme: Option<&Scheme>) -> Request<()> {
+        let mut request = Request::new(());
         *request.version_mut() = Version::HTTP_11;
         let uri = Uri::builder().path_and_query(self.path.clone());
         if let Some(scheme) = scheme {
@@ -173,11 +171,11 @@ async fn inspect(context: &Context, page: &PageAddress, host: &Authority) -> Ins
     let mut bypasses = None;
     for scheme in [None, Some(Scheme::HTTPS), Some(Scheme::HTTP)] {
         // The functions of the application may expect extensions that a real request has.
-        let route =
-            catch_unwind(AssertUnwindSafe(|| route::by_head(&context.config, page.request(host, scheme.as_ref()))));
+        let (mut head, ()) = page.request(host, scheme.as_ref()).into_parts();
+        let route = catch_unwind(AssertUnwindSafe(|| route::by_head(&context.config, &mut head, true)));
         let key = match route {
-            Ok(Route::Coalesce(_, key, _)) => key,
-            Ok(Route::Bypass(_, reason)) if scheme.is_none() => {
+            Ok(Route::Coalesce(key, _)) => key,
+            Ok(Route::Bypass(reason)) if scheme.is_none() => {
                 bypasses = Some(reason);
                 continue;
             }

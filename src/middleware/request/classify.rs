@@ -1,7 +1,6 @@
 //! Requests that bypass the layer. Everything here looks at the request alone.
 
 use http::{HeaderMap, HeaderName, HeaderValue, Method, header, request::Parts};
-use http_body::Body;
 
 use super::{conditions::is_condition, header_kind::HeaderKind, identity::Identity};
 use crate::{
@@ -18,10 +17,11 @@ pub(crate) enum Content {
     Read,
 }
 
-/// Returns the headers of a request without a key for its content, or the reason why it bypasses.
-pub(crate) fn scan<'h, B: Body>(
+/// Returns the headers of a request without a key for its content, or the reason why it bypasses. `is_body_empty` means that its
+/// stream has ended.
+pub(crate) fn scan<'h>(
     head: &'h Parts,
-    body: &B,
+    is_body_empty: bool,
     identity: &Identity,
     has_partition: bool,
 ) -> Result<Scan<'h>, BypassReason> {
@@ -30,7 +30,7 @@ pub(crate) fn scan<'h, B: Body>(
     }
     let scan = scan_headers(&head.headers, identity, has_partition, Content::Forbidden)?;
     // A declared length proves nothing: the inner service may wait for the end of the stream.
-    if body.is_end_stream() { Ok(scan) } else { Err(BypassReason::Content) }
+    if is_body_empty { Ok(scan) } else { Err(BypassReason::Content) }
 }
 
 /// Returns the headers of a request, or the reason why it bypasses. One that identifies a user, or asks for an event stream, may
@@ -189,6 +189,7 @@ impl<'h> Scan<'h> {
 mod tests {
     use bytes::Bytes;
     use http::Request;
+    use http_body::Body;
     use http_body_util::{Empty, Full};
 
     use super::*;
@@ -205,7 +206,7 @@ mod tests {
 
     fn reason<B: Body>(request: Request<B>, identity: &Identity) -> Option<BypassReason> {
         let (head, body) = request.into_parts();
-        reason_of(scan(&head, &body, identity, false))
+        reason_of(scan(&head, body.is_end_stream(), identity, false))
     }
 
     fn bypass<B: Body>(request: Request<B>) -> Option<BypassReason> {
@@ -310,7 +311,7 @@ mod tests {
     fn partition_replaces_identifying_headers_only() {
         let reason = |name, line| {
             let (head, body) = get(&[(name, line)]).into_parts();
-            reason_of(scan(&head, &body, &Identity::new(), true))
+            reason_of(scan(&head, body.is_end_stream(), &Identity::new(), true))
         };
         assert_eq!(reason("authorization", "Bearer x"), None);
         assert_eq!(reason("x-original-url", "/admin"), Some(BypassReason::Override));

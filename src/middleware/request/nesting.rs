@@ -7,9 +7,9 @@
 //! gateway, which waits for the service. So the request of each leader has a header with the fence of its flight, and a part of the
 //! key's hash.
 
-use std::{future::Future, sync::Arc};
+use std::{future::Future, pin::Pin, sync::Arc};
 
-use http::{Extensions, HeaderMap, HeaderName, HeaderValue, Method, Request};
+use http::{Extensions, HeaderMap, HeaderName, HeaderValue, Method, request::Parts};
 use tokio::sync::SetOnce;
 
 use crate::{
@@ -49,10 +49,10 @@ pub(crate) struct OuterFlight(Arc<Delegation>);
 
 impl OuterFlight {
     /// Marks a request that leads a flight for `key` and its variants.
-    pub(crate) fn start<B>(request: &mut Request<B>, layer: usize, is_grpc: bool, key: &Key) -> Self {
+    pub(crate) fn start(extensions: &mut Extensions, layer: usize, is_grpc: bool, key: &Key) -> Self {
         let delegation = Arc::<Delegation>::default();
         let layer = OuterLayer { layer, is_grpc, key: key.primary().clone(), delegation: Arc::clone(&delegation) };
-        request.extensions_mut().get_or_insert_default::<OuterLayers>().0.push(layer);
+        extensions.get_or_insert_default::<OuterLayers>().0.push(layer);
         Self(delegation)
     }
 
@@ -73,44 +73,47 @@ impl Drop for OuterFlight {
 }
 
 /// Lets an inner layer count a request that this one has not coalesced.
-pub(crate) fn offer_count<B>(request: &mut Request<B>, execution: &MonitoredExecution) {
+pub(crate) fn offer_count(extensions: &mut Extensions, execution: &MonitoredExecution) {
     if IS_COUNTING {
-        request.extensions_mut().insert(execution.claim());
+        extensions.insert(execution.claim());
     }
 }
 
 /// Returns a future that ends the flights of all outer layers, or `None` if there are none.
-pub(crate) fn end_outer_flights<B>(
-    request: &mut Request<B>,
+pub(crate) fn end_outer_flights(
+    extensions: &mut Extensions,
     layer: usize,
-) -> Option<impl Future<Output = ()> + Send + use<B>> {
-    if IS_COUNTING && let Some(claim) = request.extensions_mut().remove::<Claim>() {
+) -> Option<Pin<Box<dyn Future<Output = ()> + Send>>> {
+    if IS_COUNTING && let Some(claim) = extensions.remove::<Claim>() {
         claim.take();
     }
-    let outer = request.extensions_mut().get_mut::<OuterLayers>()?;
+    let outer = extensions.get_mut::<OuterLayers>()?;
     let (own, others) = std::mem::take(&mut outer.0).into_iter().partition(|outer| outer.layer == layer);
     outer.0 = own;
     let others: Vec<OuterLayer> = others;
-    (!others.is_empty()).then_some(async move {
+    if others.is_empty() {
+        return None;
+    }
+    Some(Box::pin(async move {
         for outer in others {
             let _ = outer.delegation.requested.set(());
             outer.delegation.granted.wait().await;
         }
-    })
+    }))
 }
 
 /// Returns whether layers for gRPC lead with a request that has reached one for HTTP. It then shares nothing.
-pub(crate) fn is_inside_grpc_flight<B>(request: &Request<B>) -> bool {
-    let outer = request.extensions().get::<OuterLayers>();
+pub(crate) fn is_inside_grpc_flight(head: &Parts) -> bool {
+    let outer = head.extensions.get::<OuterLayers>();
     outer.is_some_and(|outer| !outer.0.is_empty() && outer.0.iter().all(|outer| outer.is_grpc))
 }
 
 /// Returns whether layers for HTTP lead with a request that has reached one for gRPC, and is no call.
 ///
 /// A client can claim that its request is a call. It is then not shared.
-pub(crate) fn is_inside_http_flight<B>(request: &Request<B>) -> bool {
-    let outer = request.extensions().get::<OuterLayers>();
-    let is_call = request.method() == Method::POST && is_grpc(request.headers());
+pub(crate) fn is_inside_http_flight(head: &Parts) -> bool {
+    let outer = head.extensions.get::<OuterLayers>();
+    let is_call = head.method == Method::POST && is_grpc(&head.headers);
     !is_call && outer.is_some_and(|outer| outer.0.iter().any(|outer| !outer.is_grpc))
 }
 

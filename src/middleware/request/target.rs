@@ -4,7 +4,7 @@
 
 use std::{borrow::Cow, net::IpAddr};
 
-use http::{Extensions, HeaderValue, Request, Uri, Version, header::HOST, request::Parts};
+use http::{Extensions, HeaderValue, Uri, Version, header::HOST, request::Parts};
 
 use super::pattern::captures;
 use crate::semantics::{authority::authority, headers::single_line};
@@ -98,19 +98,9 @@ pub(crate) fn host_of(uri: &Uri, headers: &http::HeaderMap) -> Option<http::uri:
     uri.authority().cloned().or_else(from_header)
 }
 
-/// Returns a copy of the head of a request.
-pub(crate) fn head_of<B>(request: &Request<B>) -> Parts {
-    let (mut head, ()) = Request::new(()).into_parts();
-    head.method.clone_from(request.method());
-    head.uri.clone_from(request.uri());
-    head.version = request.version();
-    head.headers.clone_from(request.headers());
-    head.extensions.clone_from(request.extensions());
-    head
-}
-
 /// Returns the path as the client sent it.
-pub(crate) fn original_path<B>(request: &Request<B>) -> &str {
+#[cfg(feature = "idempotency")]
+pub(crate) fn original_path<B>(request: &http::Request<B>) -> &str {
     sent_uri(request.uri(), request.extensions()).path()
 }
 
@@ -162,6 +152,8 @@ pub(crate) fn set_uri(head: &mut Parts, uri: Uri) {
 
 #[cfg(test)]
 mod tests {
+    use http::Request;
+
     use super::*;
 
     fn of(version: Version, uri: &str, hosts: &[&str]) -> Option<String> {

@@ -10,7 +10,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use http::{Request, Response};
+use http::{Request, Response, request, response};
 use http_body::Body;
 use pin_project::pin_project;
 use tower::{Service, util::Oneshot};
@@ -18,10 +18,16 @@ use tower::{Service, util::Oneshot};
 use crate::{
     group::Reporter,
     middleware::{
-        body::response_body::ResponseBody,
-        coalesce::{respond::with_outcome, shadowed::Shadowed},
+        body::{
+            reply_body::{Reply, ReplyBody},
+            response_body::ResponseBody,
+            tap::Tap,
+        },
+        coalesce::{bypass::count_alone, respond::add_outcome, shadowed::Shadowed},
         context::Context,
+        inner::{AnyError, InnerBody, InnerRequest, PendingReply},
         outcome::{BypassReason, Outcome},
+        request::target::original,
     },
     monitor::{ExecutionResult, MonitoredExecution, MonitoredRequest},
 };
@@ -41,18 +47,62 @@ where
     S: Service<Request<B>, Response = Response<R>>,
     R: Body,
 {
-    Bypassed {
-        #[pin]
-        response: Oneshot<S, Request<B>>,
-        reason: BypassReason,
-        /// `None` if the headers of the response stay as they are.
-        context: Option<Arc<Context>>,
-        monitored: Option<(MonitoredRequest, MonitoredExecution)>,
-        /// Receives the response in shadow mode.
-        reporter: Option<Reporter<Shadowed>>,
-    },
+    /// A local hit.
+    Answered(Option<(Reply, MonitoredRequest)>),
+    Bypassed(#[pin] Oneshot<S, Request<B>>, Bypass),
+    /// With the function that gives an error its type back. `poll` lacks the bounds for that.
+    Erased(PendingReply<'static>, fn(AnyError) -> S::Error),
     Boxed(Boxed<R, S::Error>),
-    Answered(Option<(Response<ResponseBody<R>>, MonitoredRequest)>),
+}
+
+/// What happens to the response of a request that bypasses.
+pub(super) struct Bypass {
+    pub(super) reason: BypassReason,
+    /// `None` if the headers of the response stay as they are.
+    pub(super) context: Option<Arc<Context>>,
+    /// `None` after the response has arrived.
+    pub(super) monitored: Option<(MonitoredRequest, MonitoredExecution)>,
+    /// Receives the response in shadow mode.
+    pub(super) reporter: Option<Reporter<Shadowed>>,
+}
+
+impl Bypass {
+    /// Counts a request that bypasses in the mode "on".
+    pub(super) fn new(context: &Arc<Context>, head: &mut request::Parts, reason: BypassReason) -> Self {
+        let mut monitored = context.monitor.request(|| original(head).path());
+        let execution = count_alone(context, head, reason, &mut monitored);
+        let context = context.config.changes_headers().then(|| Arc::clone(context));
+        Self { reason, context, monitored: Some((monitored, execution)), reporter: None }
+    }
+
+    fn count(&mut self, result: ExecutionResult) {
+        if let Some((monitored, mut execution)) = self.monitored.take() {
+            monitored.record();
+            execution.set(result);
+        }
+    }
+
+    /// Adds the reason to the head of the response. Returns the tap for its body, if shadow mode observes that.
+    fn finish(&mut self, head: &mut response::Parts, is_body_empty: bool) -> Option<Box<Tap>> {
+        let tap = self.reporter.take().and_then(|reporter| Shadowed::tap(reporter, head, is_body_empty));
+        let config = self.context.as_ref().map(|context| &context.config);
+        if let Some(config) = config {
+            config.tags.remove_headers(&mut head.headers);
+        }
+        add_outcome(
+            head,
+            Outcome::Bypassed(self.reason),
+            Duration::ZERO,
+            config.and_then(|config| config.cache_status.as_ref()),
+        );
+        tap
+    }
+
+    fn fail(&mut self) {
+        if let Some(reporter) = self.reporter.take() {
+            reporter.report(None);
+        }
+    }
 }
 
 impl<S, B, R> ResponseFuture<S, B, R>
@@ -60,38 +110,33 @@ where
     S: Service<Request<B>, Response = Response<R>>,
     R: Body,
 {
-    /// Sends the request to the inner service, and adds the reason to the response.
-    pub(crate) fn bypassed(
-        inner: S,
-        request: Request<B>,
-        reason: BypassReason,
-        context: Option<Arc<Context>>,
-        monitored: (MonitoredRequest, MonitoredExecution),
-    ) -> Self {
-        let response = Oneshot::new(inner, request);
-        Self(Kind::Bypassed { response, reason, context, monitored: Some(monitored), reporter: None })
+    pub(super) fn answered(response: Reply, monitored: MonitoredRequest) -> Self {
+        Self(Kind::Answered(Some((response, monitored))))
     }
 
-    /// Lets shadow mode see the response to a request that bypasses.
-    pub(crate) fn observed_by(mut self, observer: Option<Reporter<Shadowed>>) -> Self {
-        if let Kind::Bypassed { reporter, .. } = &mut self.0 {
-            *reporter = observer;
-        }
-        self
+    pub(super) fn bypassed(inner: S, head: request::Parts, body: B, bypass: Bypass) -> Self {
+        Self(Kind::Bypassed(Oneshot::new(inner, Request::from_parts(head, body)), bypass))
+    }
+
+    pub(super) fn erased(reply: PendingReply<'static>) -> Self
+    where
+        S::Error: 'static,
+    {
+        Self(Kind::Erased(reply, |error| *error.downcast().expect("an error goes to the request that has caused it")))
     }
 
     /// Returns the response of the inner service as it is.
-    pub(crate) fn passed(inner: S, request: Request<B>) -> Self
+    pub(super) fn passed(inner: S, head: request::Parts, body: B) -> Self
     where
-        S: Service<Request<B>, Future: Send, Error: Send> + Send + 'static,
+        S: Service<Request<B>, Future: Send, Error: Send> + Clone + Send + 'static,
         B: Send + 'static,
-        R: Body<Data = Bytes> + Send + 'static,
+        R: InnerBody,
     {
-        Self::boxed(async move { Ok(Oneshot::new(inner, request).await?.map(ResponseBody::untouched)) })
+        Self::erased(pass(InnerRequest::new(inner, head, body)))
     }
 
     /// Calls `layer` when the flights of all outer layers have ended.
-    pub(crate) fn after<C, L>(
+    pub(super) fn after<C, L>(
         ended: impl Future<Output = ()> + Send + 'static,
         mut layer: L,
         request: Request<C>,
@@ -106,16 +151,15 @@ where
         })
     }
 
-    /// Returns a response that is there already.
-    pub(crate) fn answered(response: Response<ResponseBody<R>>, monitored: MonitoredRequest) -> Self {
-        Self(Kind::Answered(Some((response, monitored))))
-    }
-
-    pub(crate) fn boxed(
+    pub(super) fn boxed(
         response: impl Future<Output = Result<Response<ResponseBody<R>>, S::Error>> + Send + 'static,
     ) -> Self {
         Self(Kind::Boxed(Box::pin(response)))
     }
+}
+
+fn pass(request: Box<InnerRequest>) -> PendingReply<'static> {
+    Box::pin(async move { Ok(request.send().await?.map(ReplyBody::untouched)) })
 }
 
 impl<S, B, R> Future for ResponseFuture<S, B, R>
@@ -126,30 +170,26 @@ where
     type Output = Result<Response<ResponseBody<R>>, S::Error>;
 
     fn poll(self: Pin<&mut Self>, cx: &mut TaskContext<'_>) -> Poll<Self::Output> {
-        match self.project().0.project() {
-            KindProjection::Bypassed { response, reason, context, monitored, reporter } => {
-                let response = ready!(response.poll(cx));
-                if let Some((monitored, mut execution)) = monitored.take() {
-                    monitored.record();
-                    execution.set(ExecutionResult::of_bypass(&response));
-                }
-                let mut response = match reporter.take() {
-                    Some(reporter) => Shadowed::tap(reporter, response)?,
-                    None => response?.map(ResponseBody::untouched),
-                };
-                if let Some(context) = context {
-                    context.config.tags.remove_headers(response.headers_mut());
-                }
-                let cache_status = context.as_ref().and_then(|context| context.config.cache_status.as_ref());
-                Poll::Ready(Ok(with_outcome(response, Outcome::Bypassed(*reason), Duration::ZERO, cache_status)))
-            }
-            KindProjection::Boxed(response) => response.as_mut().poll(cx),
+        let reply = match self.project().0.project() {
             KindProjection::Answered(answered) => {
-                let (response, monitored) = answered.take().expect("a future is not polled after its end");
+                let (reply, monitored) = answered.take().expect("a future is not polled after its end");
                 monitored.record();
-                Poll::Ready(Ok(response))
+                reply
             }
-        }
+            KindProjection::Bypassed(response, bypass) => {
+                let result = ready!(response.poll(cx));
+                bypass.count(ExecutionResult::of_bypass(&result));
+                let (mut head, body) = result.inspect_err(|_| bypass.fail())?.into_parts();
+                let body = match bypass.finish(&mut head, body.is_end_stream()) {
+                    Some(tap) => ResponseBody::tapped(body, tap),
+                    None => ResponseBody::untouched(body),
+                };
+                return Poll::Ready(Ok(Response::from_parts(head, body)));
+            }
+            KindProjection::Erased(reply, restore) => ready!(reply.as_mut().poll(cx)).map_err(*restore)?,
+            KindProjection::Boxed(response) => return response.as_mut().poll(cx),
+        };
+        Poll::Ready(Ok(reply.map(ResponseBody::reply)))
     }
 }
 

@@ -1,5 +1,6 @@
 //! The services that the layers make.
 
+mod dispatch;
 pub(super) mod future;
 mod unshared;
 
@@ -15,32 +16,24 @@ use http_body::Body;
 use tokio::time::{Instant, timeout_at};
 use tower::{BoxError, Service};
 
-use self::{future::ResponseFuture, unshared::OffOrShadow};
+use self::{
+    dispatch::{dispatch, dispatch_after_body, finish_request},
+    future::ResponseFuture,
+    unshared::OffOrShadow,
+};
 use super::{
-    body::{recorder::InnerBody, request_body::RequestBody, response_body::ResponseBody},
-    coalesce::{
-        bypass::call_alone,
-        coalesce,
-        hit::{expects_remote_hit, hit_key, local_hit, remote_hit},
-        hit_or_flight,
-        pending_request::Call,
-        ranges::{coalesce_with_parts, may_use_parts},
-        respond::{deadline_exceeded, not_cached},
-    },
+    body::{request_body::RequestBody, response_body::ResponseBody},
+    coalesce::respond::deadline_exceeded,
     context::Context,
-    outcome::{BypassReason, Outcome},
     request::{
         body_key::BodyKey,
-        classify::header_with_reason,
-        conditions::RequestConditions,
         grpc_key::CallKeys,
-        nesting::{end_outer_flights, is_inside_grpc_flight, is_inside_http_flight, offer_count},
-        target::{head_of, original, original_path},
+        nesting::{end_outer_flights, is_inside_grpc_flight, is_inside_http_flight},
+        target::original,
     },
     route::{self, Route},
-    writes::change::change,
 };
-use crate::{group::Mode, key::Key, monitor::MonitoredRequest, semantics::grpc::timeout::timeout};
+use crate::semantics::grpc::timeout::timeout;
 
 /// Marks a layer for HTTP requests whose body is not part of the key. The inner service receives request bodies unchanged.
 #[derive(Clone, Debug, Default)]
@@ -107,19 +100,24 @@ where
         Poll::Ready(Ok(()))
     }
 
-    fn call(&mut self, mut request: Request<B>) -> ResponseFuture<S, B, R> {
+    fn call(&mut self, request: Request<B>) -> ResponseFuture<S, B, R> {
+        let Self { inner, context, .. } = &*self;
+        let (mut head, body) = request.into_parts();
         // Rare cases first: an outer layer is already leading with this request, or this layer is not switched on.
-        if is_inside_grpc_flight(&request) {
-            return ResponseFuture::passed(self.inner.clone(), request);
+        if is_inside_grpc_flight(&head) {
+            return ResponseFuture::passed(inner.clone(), head, body);
         }
-        if let Some(ended) = end_outer_flights(&mut request, self.context.address()) {
-            return ResponseFuture::after(ended, self.clone(), request);
+        if let Some(ended) = end_outer_flights(&mut head.extensions, context.address()) {
+            return ResponseFuture::after(ended, self.clone(), Request::from_parts(head, body));
         }
-        if let Some(unshared) = OffOrShadow::of(&self.context) {
-            return unshared.call(self.inner.clone(), request, |request| route::by_head(&self.context.config, request));
+        let is_body_empty = body.is_end_stream();
+        let route = |head: &mut _| route::by_head(&context.config, head, is_body_empty);
+        if let Some(unshared) = OffOrShadow::of(context) {
+            return unshared.call(inner.clone(), head, body, &route);
         }
 
-        dispatch(&self.context, &self.inner, route::by_head(&self.context.config, request))
+        let route = route(&mut head);
+        dispatch(context, inner, head, body, route)
     }
 }
 
@@ -139,29 +137,30 @@ where
         Poll::Ready(Ok(()))
     }
 
-    fn call(&mut self, mut request: Request<B>) -> Self::Future {
-        if is_inside_grpc_flight(&request) {
-            return ResponseFuture::passed(self.inner.clone(), request.map(RequestBody::untouched));
+    fn call(&mut self, request: Request<B>) -> Self::Future {
+        let Self { inner, context, traffic: HttpWithBody(body_key) } = &*self;
+        let (mut head, body) = request.into_parts();
+        if is_inside_grpc_flight(&head) {
+            return ResponseFuture::passed(inner.clone(), head, RequestBody::untouched(body));
         }
-        if let Some(ended) = end_outer_flights(&mut request, self.context.address()) {
-            return ResponseFuture::after(ended, self.clone(), request);
+        if let Some(ended) = end_outer_flights(&mut head.extensions, context.address()) {
+            return ResponseFuture::after(ended, self.clone(), Request::from_parts(head, body));
         }
-        if let Some(unshared) = OffOrShadow::of(&self.context) {
-            return unshared.call_with_content(self.inner.clone(), request, &self.traffic.0);
+        if let Some(unshared) = OffOrShadow::of(context) {
+            return unshared.call_with_content(inner.clone(), head, body, body_key);
         }
-        if !self.traffic.0.is_candidate(&request) {
-            let route = route::without_content(&self.context.config, &self.traffic.0, request);
-            return dispatch(&self.context, &self.inner, route);
+        if !body_key.is_candidate(&head, &body.size_hint()) {
+            let route = route::without_content(&context.config, body_key, &mut head, body.is_end_stream());
+            return dispatch(context, inner, head, RequestBody::untouched(body), route);
         }
-        let inner = self.inner.clone();
-        let context = Arc::clone(&self.context);
-        let body_key = self.traffic.0.clone();
-        ResponseFuture::boxed(async move {
-            let mut monitored = context.monitor.request(|| original_path(&request));
-            let route = route::by_content(&context.config, &context.monitor, &body_key, request).await;
-            let response = dispatch_async(&context, inner, route, &mut monitored).await;
-            finish_request(&context, monitored, response)
-        })
+
+        let Self { inner, context, traffic: HttpWithBody(body_key) } = self.clone();
+        ResponseFuture::erased(Box::pin(async move {
+            let mut monitored = context.monitor.request(|| original(&head).path());
+            let (route, body) = route::by_content(&context, &body_key, &mut head, body).await;
+            let result = dispatch_after_body(&context, inner, head, body, route, &mut monitored).await;
+            finish_request(&context, monitored, result)
+        }))
     }
 }
 
@@ -181,197 +180,41 @@ where
         Poll::Ready(Ok(()))
     }
 
-    fn call(&mut self, mut request: Request<B>) -> Self::Future {
-        if is_inside_http_flight(&request) {
-            return ResponseFuture::passed(self.inner.clone(), request.map(RequestBody::untouched));
-        }
-        if let Some(ended) = end_outer_flights(&mut request, self.context.address()) {
-            return ResponseFuture::after(ended, self.clone(), request);
-        }
-        if let Some(unshared) = OffOrShadow::of(&self.context) {
-            return unshared.call_grpc(self.inner.clone(), request, &self.traffic.0);
-        }
+    fn call(&mut self, request: Request<B>) -> Self::Future {
+        let Self { inner, context, traffic: Grpc(calls) } = &*self;
         let (mut head, body) = request.into_parts();
-        if let Some(reason) = route::grpc_bypass_reason(&self.context, &self.traffic.0, &mut head) {
-            let request = Request::from_parts(head, RequestBody::untouched(body));
-            return dispatch(&self.context, &self.inner, Route::Bypass(request, reason));
+        if is_inside_http_flight(&head) {
+            return ResponseFuture::passed(inner.clone(), head, RequestBody::untouched(body));
         }
+        if let Some(ended) = end_outer_flights(&mut head.extensions, context.address()) {
+            return ResponseFuture::after(ended, self.clone(), Request::from_parts(head, body));
+        }
+        if let Some(unshared) = OffOrShadow::of(context) {
+            return unshared.call_grpc(inner.clone(), head, body, calls);
+        }
+        if let Some(reason) = route::grpc_bypass_reason(context, calls, &mut head) {
+            return dispatch(context, inner, head, RequestBody::untouched(body), Route::Bypass(reason));
+        }
+
         // Counted from now rather than from the first poll: a server outside the layer measures the same time.
         let deadline = timeout(&head.headers).and_then(|time| Instant::now().checked_add(time));
-        let context = Arc::clone(&self.context);
-        let inner = self.inner.clone();
-        let calls = Arc::clone(&self.traffic.0);
-        ResponseFuture::boxed(async move {
+        let Self { inner, context, traffic: Grpc(calls) } = self.clone();
+        ResponseFuture::erased(Box::pin(async move {
             let mut monitored = context.monitor.request(|| original(&head).path());
-            let response = async {
-                let route = route::grpc_call(&context.config, &calls, deadline, Request::from_parts(head, body)).await;
-                dispatch_async(&context, inner, route, &mut monitored).await
+            let result = async {
+                let (route, body) = route::grpc_call(&context.config, &calls, deadline, &mut head, body).await;
+                dispatch_after_body(&context, inner, head, body, route, &mut monitored).await
             };
-            let response = match deadline {
-                None => response.await,
-                Some(deadline) => match timeout_at(deadline, response).await {
-                    Ok(response) => response.map(|response| response.map(|body| body.with_deadline(deadline))),
-                    Err(_) => Ok(deadline_exceeded().map(|body| body.with_deadline(deadline))),
-                },
+            let result = match deadline {
+                None => result.await,
+                Some(deadline) => {
+                    let result = timeout_at(deadline, result).await.unwrap_or_else(|_| Ok(deadline_exceeded()));
+                    result.map(|response| response.map(|body| body.with_deadline(deadline)))
+                }
             };
-            finish_request(&context, monitored, response)
-        })
+            finish_request(&context, monitored, result)
+        }))
     }
-}
-
-/// Answers a request in the cheapest way: as a local hit, with one read, or in a flight. Other routes lead to the inner service.
-fn dispatch<S, B, R>(context: &Arc<Context>, inner: &S, route: Route<B>) -> ResponseFuture<S, B, R>
-where
-    S: Service<Request<B>, Response = Response<R>, Future: Send + 'static, Error: Send + 'static>
-        + Clone
-        + Send
-        + 'static,
-    B: Body + Send + 'static,
-    R: InnerBody,
-{
-    let mut remote_key = None;
-    if let Route::Coalesce(request, base, conditions) = &route
-        && let Some(key) = hit_key(context, base, conditions, request)
-    {
-        if let Some(mut response) = local_hit(context, &key, conditions, request.headers()) {
-            let mut monitored = context.monitor.request(|| original_path(request));
-            finish_response(context, &mut monitored, &mut response);
-            return ResponseFuture::answered(response, monitored);
-        }
-        // With full buffers, `coalesce` decides whether a miss may still start a flight.
-        remote_key =
-            (expects_remote_hit(context, &key, request.headers()) && !context.buffers_are_full()).then_some(key);
-    }
-
-    // A clone, because `poll_ready` was not called on this one.
-    let inner = inner.clone();
-    match (route, remote_key) {
-        (Route::Coalesce(request, base, conditions), Some(key)) => {
-            ResponseFuture::boxed(read_first(Arc::clone(context), inner, request, base, key, conditions))
-        }
-        (Route::Bypass(mut request, reason), _) => {
-            let mut monitored = context.monitor.request(|| original_path(&request));
-            monitored.set_header(|| header_with_reason(request.headers(), &context.config.identity, reason));
-            context.causes.inspect_bypass(&context.config, reason, || head_of(&request));
-            let execution = monitored.call_alone(reason.text());
-            offer_count(&mut request, &execution);
-            let context = context.config.changes_headers().then(|| Arc::clone(context));
-            ResponseFuture::bypassed(inner, request, reason, context, (monitored, execution))
-        }
-        (Route::Coalesce(request, key, conditions), None) if !may_use_parts(context, &key, &conditions, &request) => {
-            let context = Arc::clone(context);
-            let call = Call::new(inner, request);
-            ResponseFuture::boxed(async move {
-                let mut monitored = context.monitor.request(|| original_path(&call.request));
-                let start = monitored.started();
-                let response = coalesce(&context, key, conditions, call, start, &mut monitored).await;
-                finish_request(&context, monitored, response)
-            })
-        }
-        (route, _) => {
-            let context = Arc::clone(context);
-            ResponseFuture::boxed(async move {
-                let mut monitored = context.monitor.request(|| match &route {
-                    Route::Bypass(request, _) | Route::Write(request, _) | Route::Coalesce(request, ..) => {
-                        original_path(request)
-                    }
-                    Route::NotCached(_) => "",
-                });
-                let response = dispatch_async(&context, inner, route, &mut monitored).await;
-                finish_request(&context, monitored, response)
-            })
-        }
-    }
-}
-
-/// Answers a request with one read of `key`, a variant of `base`. If that misses after all, the request continues in a flight.
-#[expect(clippy::manual_async_fn, reason = "the future of an `async fn` would contain the request twice")]
-fn read_first<S, B, R>(
-    context: Arc<Context>,
-    inner: S,
-    request: Request<B>,
-    base: Key,
-    key: Key,
-    conditions: RequestConditions,
-) -> impl Future<Output = Result<Response<ResponseBody<R>>, S::Error>>
-where
-    S: Service<Request<B>, Response = Response<R>, Future: Send + 'static, Error: Send + 'static> + Send + 'static,
-    B: Send + 'static,
-    R: InnerBody,
-{
-    async move {
-        let mut monitored = context.monitor.request(|| original_path(&request));
-        let start = monitored.started();
-
-        let read = match remote_hit(&context, &base, &key, &conditions, request.headers()).await {
-            Ok(response) => return finish_request(&context, monitored, Ok(response)),
-            Err(read) => Box::new((key, read)),
-        };
-
-        // Boxed, because a flight would triple the size of the future of every hit.
-        let call = Call::new(inner, request);
-        let flight = Box::pin(hit_or_flight(&context, base, Some(read), conditions, call, start, &mut monitored));
-        let response = flight.await;
-        finish_request(&context, monitored, response)
-    }
-}
-
-/// Answers a request whose route is known only after its body was read, or that takes a rare route.
-///
-/// This handles every route. The other branches of [`dispatch`] exist to give the common ones a small future, or none.
-async fn dispatch_async<S, B, R>(
-    context: &Arc<Context>,
-    inner: S,
-    route: Route<B>,
-    monitored: &mut MonitoredRequest,
-) -> Result<Response<ResponseBody<R>>, S::Error>
-where
-    S: Service<Request<B>, Response = Response<R>, Future: Send + 'static, Error: Send + 'static> + Send + 'static,
-    B: Send + 'static,
-    R: InnerBody,
-{
-    match route {
-        Route::Bypass(request, reason) => call_alone(context, inner, request, reason, monitored).await,
-        Route::Write(request, is_rejection) => {
-            let execution = monitored.call_alone(BypassReason::Method.text());
-            change(Arc::clone(context), Mode::On, inner, request, is_rejection, execution).await
-        }
-        Route::Coalesce(request, base, conditions) => {
-            let key = hit_key(context, &base, &conditions, &request);
-            if let Some(response) = key.and_then(|key| local_hit(context, &key, &conditions, request.headers())) {
-                return Ok(response);
-            }
-
-            let uses_parts = may_use_parts(context, &base, &conditions, &request);
-            let call = Call::new(inner, request);
-            if uses_parts {
-                Box::pin(coalesce_with_parts(context, base, conditions, call, monitored)).await
-            } else {
-                coalesce(context, base, conditions, call, Instant::now(), monitored).await
-            }
-        }
-        Route::NotCached(_) => Ok(not_cached()),
-    }
-}
-
-/// Counts a request by the outcome of its response, and removes the headers that are not for its client.
-fn finish_request<R, E>(
-    context: &Context,
-    mut monitored: MonitoredRequest,
-    mut response: Result<Response<R>, E>,
-) -> Result<Response<R>, E> {
-    match &mut response {
-        Ok(response) => finish_response(context, &mut monitored, response),
-        Err(_) => monitored.set(|| Outcome::Led.into()),
-    }
-    monitored.record();
-    response
-}
-
-/// Removes the headers that are not for the client, and notes the outcome of the request.
-fn finish_response<R>(context: &Context, monitored: &mut MonitoredRequest, response: &mut Response<R>) {
-    context.config.tags.remove_headers(response.headers_mut());
-    monitored.set(|| response.extensions().get().copied().unwrap_or(Outcome::Led).into());
 }
 
 #[cfg(test)]
@@ -383,7 +226,10 @@ mod tests {
     use tower::{Layer, ServiceExt, service_fn};
 
     use super::*;
-    use crate::{backend::Memory, middleware::SingleflightLayer};
+    use crate::{
+        backend::Memory,
+        middleware::{Outcome, SingleflightLayer},
+    };
 
     /// Fails if a request waits for the flight that it leads itself, for example one for `HEAD` or for a variant.
     #[tokio::test(start_paused = true)]

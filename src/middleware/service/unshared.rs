@@ -3,25 +3,27 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use http::{Request, Response, request::Parts};
+use http::request::Parts;
 use http_body::Body;
-use tower::Service;
 
-use super::future::ResponseFuture;
+use super::future::{Bypass, ResponseFuture};
 use crate::{
-    group::{Mode, Shadow},
+    group::{Mode, Reporter, Shadow},
+    key::Key,
     middleware::{
-        body::{recorder::InnerBody, request_body::RequestBody},
+        body::request_body::RequestBody,
         coalesce::shadowed::Shadowed,
         context::Context,
+        inner::{InnerBody, InnerRequest, InnerService, PendingReply},
         outcome::BypassReason,
         request::{
-            body_key::BodyKey,
+            body_key::{BodyKey, ResponseCheck},
             classify::is_unsafe,
+            conditions::RequestConditions,
             grpc_key::CallKeys,
             nesting::offer_count,
             route_name::route_name,
-            target::{original, original_path},
+            target::original,
         },
         route::{self, Route},
         writes::change::change,
@@ -48,164 +50,141 @@ impl<'a> OffOrShadow<'a> {
     }
 
     /// Returns whether a request needs its route: for shadow mode, or because it may be a write.
-    fn needs_route<B>(self, request: &Request<B>) -> bool {
-        self.shadow().is_some() || self.context.config.invalidation.is_enabled && is_unsafe(request.method())
+    fn needs_route(self, head: &Parts) -> bool {
+        self.shadow().is_some() || self.context.config.invalidation.is_enabled && is_unsafe(&head.method)
     }
 
     /// Sends a request whose head decides its `route`.
-    pub(crate) fn call<S, B, R>(
+    pub(super) fn call<S: InnerService<B, R>, B: Send + 'static, R: InnerBody>(
         self,
         inner: S,
-        request: Request<B>,
-        route: impl FnOnce(Request<B>) -> Route<B>,
-    ) -> ResponseFuture<S, B, R>
-    where
-        S: Service<Request<B>, Response = Response<R>, Future: Send + 'static, Error: Send + 'static> + Send + 'static,
-        B: Send + 'static,
-        R: InnerBody,
-    {
-        if !self.needs_route(&request) {
-            return self.pass(inner, request);
-        }
-        let (sent, copy) = with_copied_head(request);
-        self.serve(inner, sent, route(copy))
+        head: Parts,
+        body: B,
+        route: &dyn Fn(&mut Parts) -> Route,
+    ) -> ResponseFuture<S, B, R> {
+        let routed = self.needs_route(&head).then(|| {
+            let mut copy = head.clone();
+            (route(&mut copy), copy)
+        });
+        self.serve(inner, head, body, routed)
     }
 
     /// Sends a request to a layer with a key for content. Only the content tells a write from a read, so it is read in every mode.
-    pub(crate) fn call_with_content<S, B, R>(
+    pub(super) fn call_with_content<S: InnerService<RequestBody<B>, R>, B, R: InnerBody>(
         self,
         inner: S,
-        request: Request<B>,
+        head: Parts,
+        body: B,
         body_key: &BodyKey,
     ) -> ResponseFuture<S, RequestBody<B>, R>
     where
-        S: Service<Request<RequestBody<B>>, Response = Response<R>, Future: Send + 'static, Error: Send + 'static>
-            + Send
-            + 'static,
         B: Body<Data = Bytes, Error: Send + 'static> + Send + 'static,
-        R: InnerBody,
     {
-        if !self.needs_route(&request) {
-            return self.pass(inner, request.map(RequestBody::untouched));
-        }
-        let (sent, copy) = with_copied_head(request);
-        if !body_key.is_candidate(&copy) {
-            return self.serve(inner, sent, route::without_content(&self.context.config, body_key, copy));
+        if !self.needs_route(&head) || !body_key.is_candidate(&head, &body.size_hint()) {
+            let is_body_empty = body.is_end_stream();
+            let route = |head: &mut _| route::without_content(&self.context.config, body_key, head, is_body_empty);
+            return self.call(inner, head, RequestBody::untouched(body), &route);
         }
 
         let context = Arc::clone(self.context);
         let mode = self.mode;
         let body_key = body_key.clone();
         ResponseFuture::boxed(async move {
-            let route = route::by_content(&context.config, &context.monitor, &body_key, copy).await;
-            OffOrShadow { context: &context, mode }.serve(inner, sent, route).await
+            let mut copy = head.clone();
+            let (route, body) = route::by_content(&context, &body_key, &mut copy, body).await;
+            OffOrShadow { context: &context, mode }.serve(inner, head, body, Some((route, copy))).await
         })
     }
 
     /// Sends a gRPC call, which keeps its `grpc-timeout`.
-    pub(crate) fn call_grpc<S, B, R>(
+    pub(super) fn call_grpc<S: InnerService<RequestBody<B>, R>, B, R: InnerBody>(
         self,
         inner: S,
-        request: Request<B>,
+        head: Parts,
+        body: B,
         calls: &Arc<CallKeys>,
     ) -> ResponseFuture<S, RequestBody<B>, R>
     where
-        S: Service<Request<RequestBody<B>>, Response = Response<R>, Future: Send + 'static, Error: Send + 'static>
-            + Send
-            + 'static,
         B: Body<Data = Bytes, Error: Send + 'static> + Send + 'static,
-        R: InnerBody,
     {
         if self.shadow().is_none() {
-            return self.pass(inner, request.map(RequestBody::untouched));
+            return self.serve(inner, head, RequestBody::untouched(body), None);
         }
-        let (sent, body) = request.into_parts();
-        let mut head = sent.clone();
-        if let Some(reason) = route::grpc_bypass_reason(self.context, calls, &mut head) {
-            return self.bypass(inner, sent, RequestBody::untouched(body), reason);
+        let mut copy = head.clone();
+        if let Some(reason) = route::grpc_bypass_reason(self.context, calls, &mut copy) {
+            return self.serve(inner, head, RequestBody::untouched(body), Some((Route::Bypass(reason), copy)));
         }
 
         let context = Arc::clone(self.context);
         let mode = self.mode;
         let calls = Arc::clone(calls);
         ResponseFuture::boxed(async move {
-            let route = route::grpc_call(&context.config, &calls, None, Request::from_parts(head, body)).await;
-            OffOrShadow { context: &context, mode }.serve(inner, sent, route).await
+            let (route, body) = route::grpc_call(&context.config, &calls, None, &mut copy, body).await;
+            OffOrShadow { context: &context, mode }.serve(inner, head, body, Some((route, copy))).await
         })
     }
 
-    /// Sends a request that needs no route.
-    fn pass<S, B, R>(self, inner: S, mut request: Request<B>) -> ResponseFuture<S, B, R>
-    where
-        S: Service<Request<B>, Response = Response<R>>,
-        R: Body,
-    {
-        let reason = BypassReason::of_mode(self.mode);
-        let mut monitored = self.context.monitor.request(|| original_path(&request));
-        let execution = monitored.call_alone(reason.text());
-        offer_count(&mut request, &execution);
-        ResponseFuture::bypassed(inner, request, reason, None, (monitored, execution))
+    /// Sends a request with its own `head`. `routed` has its route in the mode "on", and the copy of the head that the route has changed.
+    fn serve<S: InnerService<B, R>, B: Send + 'static, R: InnerBody>(
+        self,
+        inner: S,
+        mut head: Parts,
+        body: B,
+        routed: Option<(Route, Parts)>,
+    ) -> ResponseFuture<S, B, R> {
+        if let Some((Route::Write(is_rejection), _)) = routed {
+            return ResponseFuture::erased(self.write(InnerRequest::new(inner, head, body), is_rejection));
+        }
+        let bypass = self.observe(&mut head, routed);
+        ResponseFuture::bypassed(inner, head, body, bypass)
     }
 
-    /// Sends a request with the head `sent`. `route` was made from a copy of that head, which it may have changed.
-    fn serve<S, B, R>(self, inner: S, sent: Parts, route: Route<B>) -> ResponseFuture<S, B, R>
-    where
-        S: Service<Request<B>, Response = Response<R>, Future: Send + 'static, Error: Send + 'static> + Send + 'static,
-        B: Send + 'static,
-        R: InnerBody,
-    {
-        let context = self.context;
-        let (request, key, conditions) = match route {
-            Route::Coalesce(request, key, conditions) => (request, key, conditions),
-            Route::Bypass(request, reason) => return self.bypass(inner, sent, request.into_body(), reason),
-            Route::NotCached(request) => {
-                return self.bypass(inner, sent, request.into_body(), BypassReason::OnlyIfCached);
-            }
-            Route::Write(request, is_rejection) => {
-                self.count_bypass(&sent, BypassReason::Method);
-                let request = Request::from_parts(sent, request.into_body());
-                let context = Arc::clone(context);
-                let mode = self.mode;
-                return ResponseFuture::boxed(async move {
-                    let mut monitored = context.monitor.request(|| original_path(&request));
-                    let execution = monitored.call_alone(BypassReason::Method.text());
-                    let response = change(context, mode, inner, request, is_rejection, execution).await;
-                    monitored.record();
-                    response
-                });
-            }
-        };
+    /// A write invalidates in every mode, because other replicas may be on.
+    fn write(self, request: Box<InnerRequest>, is_rejection: Option<ResponseCheck>) -> PendingReply<'static> {
+        self.count_bypass(&request.head, BypassReason::Method);
+        let context = Arc::clone(self.context);
+        let mode = self.mode;
+        Box::pin(async move {
+            let mut monitored = context.monitor.request(|| original(&request.head).path());
+            let execution = monitored.call_alone(BypassReason::Method.text());
+            let result = change(context, mode, request, is_rejection, execution).await;
+            monitored.record();
+            result
+        })
+    }
 
-        let (head, body) = request.into_parts();
-        let mut request = Request::from_parts(sent, body);
-        let is_sampled = |_: &_| context.config.rollout.sample.contains(|| key.primary().canonical());
-        let Some(shadow) = self.shadow().filter(is_sampled) else { return self.pass(inner, request) };
-        context.causes.inspect_key(&context.config, &head.headers, || head.clone());
+    /// Counts a request that is no write, and lets shadow mode observe it if it would be coalesced.
+    fn observe(self, head: &mut Parts, routed: Option<(Route, Parts)>) -> Bypass {
+        let reporter = routed.and_then(|(route, copy)| {
+            match route {
+                Route::Coalesce(key, conditions) => return self.shadow_flight(&key, copy, conditions),
+                Route::Bypass(reason) => self.count_bypass(head, reason),
+                Route::NotCached => self.count_bypass(head, BypassReason::OnlyIfCached),
+                Route::Write(_) => {}
+            }
+            None
+        });
 
         let reason = BypassReason::of_mode(self.mode);
-        let mut monitored = context.monitor.request(|| original_path(&request));
+        let mut monitored = self.context.monitor.request(|| original(head).path());
         let execution = monitored.call_alone(reason.text());
-        offer_count(&mut request, &execution);
+        offer_count(&mut head.extensions, &execution);
+        Bypass { reason, context: None, monitored: Some((monitored, execution)), reporter }
+    }
+
+    fn shadow_flight(self, key: &Key, head: Parts, conditions: RequestConditions) -> Option<Reporter<Shadowed>> {
+        let config = &self.context.config;
+        let shadow = self.shadow().filter(|_| config.rollout.sample.contains(|| key.primary().canonical()))?;
+        self.context.causes.inspect_key(config, &head);
+
         let route = self.route(shadow, &head);
-        let shadowed = Shadowed::new(Arc::clone(context), &key, head, conditions, execution.target());
-        let reporter = shadow.observe(shadowed, route, &context.config.limits.options);
-        ResponseFuture::bypassed(inner, request, reason, None, (monitored, execution)).observed_by(reporter)
-    }
-
-    /// Sends a request that would bypass in the mode "on" as well.
-    fn bypass<S, B, R>(self, inner: S, head: Parts, body: B, reason: BypassReason) -> ResponseFuture<S, B, R>
-    where
-        S: Service<Request<B>, Response = Response<R>>,
-        R: Body,
-    {
-        self.count_bypass(&head, reason);
-        self.pass(inner, Request::from_parts(head, body))
+        shadow.observe(Shadowed::new(Arc::clone(self.context), key, head, conditions), route, &config.limits.options)
     }
 
     fn count_bypass(self, head: &Parts, reason: BypassReason) {
         let Some(shadow) = self.shadow() else { return };
         let Context { config, causes, .. } = &**self.context;
-        causes.inspect_bypass(config, reason, || head.clone());
+        causes.inspect_bypass(config, reason, head);
 
         // By the key of its URI, so that the sample has the same mix of requests as the whole.
         let key = || match config.keys.primary_of(head) {
@@ -221,11 +200,4 @@ impl<'a> OffOrShadow<'a> {
         let (name, is_declared) = route_name(head, self.context.config.semantics);
         shadow.monitor.route(&name, is_declared)
     }
-}
-
-/// Returns the head of a request, and the request with a copy of it.
-fn with_copied_head<B>(request: Request<B>) -> (Parts, Request<B>) {
-    let (head, body) = request.into_parts();
-    let copy = Request::from_parts(head.clone(), body);
-    (head, copy)
 }

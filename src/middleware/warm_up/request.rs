@@ -5,16 +5,14 @@ use std::{
     time::Duration,
 };
 
-use bytes::Bytes;
-use http::{Request, Response};
+use http::{Extensions, Response};
 use http_body::Body;
 use tokio::time::{Instant, sleep};
-use tower::BoxError;
 
 use crate::{
     group::{Call, CallKind, Options, Work, WorkResult},
     middleware::{
-        body::response_body::ResponseBody,
+        body::reply_body::Reply,
         config::Config,
         outcome::BypassReason,
         response::{caching::refusal, stored::StoredResponse},
@@ -41,8 +39,8 @@ pub(crate) type Cached = Result<(), String>;
 
 impl WarmUpRequest {
     /// Returns the mark of a request, if it has one.
-    pub(crate) fn of<B>(request: &Request<B>) -> Option<Self> {
-        request.extensions().get().cloned()
+    pub(crate) fn of(extensions: &Extensions) -> Option<Self> {
+        extensions.get().cloned()
     }
 
     /// Returns the mark of another request of this warm-up.
@@ -93,10 +91,7 @@ impl WarmUpRequest {
     }
 
     /// Sets the result for a response that only its own client may receive.
-    pub(crate) fn not_shared<R>(&self, config: &Config, response: &Response<ResponseBody<R>>)
-    where
-        R: Body<Data = Bytes, Error: Into<BoxError>>,
-    {
+    pub(crate) fn not_shared(&self, config: &Config, response: &Reply) {
         let (mut head, ()) = Response::new(()).into_parts();
         (head.status, head.headers) = (response.status(), response.headers().clone());
         self.set(Err(match refusal(&config.cache, &head) {

@@ -1,8 +1,6 @@
-//! Invalidation of cached responses by requests.
+//! Sends a request that may change something, and invalidates after its response, even if its client has left.
 
 use std::{
-    collections::HashSet,
-    panic::{AssertUnwindSafe, catch_unwind},
     pin::Pin,
     sync::{
         Arc,
@@ -12,233 +10,41 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use bytes::Bytes;
-use http::{
-    HeaderMap, HeaderName, Method, Request, Response, StatusCode, Uri, Version,
-    header::{CONTENT_LENGTH, CONTENT_LOCATION, EXPECT, HOST, LOCATION, TRAILER, TRANSFER_ENCODING},
-    request::Parts,
-    uri::Authority,
-};
-use http_body_util::Empty;
+use http::Method;
 use tokio::{
     runtime::Handle as Runtime,
-    time::{Instant, sleep, timeout},
+    time::{Instant, timeout},
 };
-use tower::{Service, ServiceExt};
 
-use super::posted::store_posted;
+use super::{posted::store_posted, target::Target};
 use crate::{
-    backend::Purge,
     group::Mode,
-    key::Key,
     middleware::{
-        body::{
-            recorder::{InnerBody, Recorded},
-            response_body::ResponseBody,
-        },
+        body::reply_body::ReplyBody,
         coalesce::respond::with_outcome,
-        config::tags::{collection_tag, invalidated_tags},
         context::Context,
+        inner::{InnerRequest, PendingReply, ReplyResult},
         outcome::{BypassReason, Outcome},
-        request::{
-            body_key::ResponseCheck,
-            nesting::offer_count,
-            target::{is_from_client, original, set_uri},
-        },
-        response::{
-            body_check::{accept_decodable, decode},
-            caching::declared_length,
-        },
-        route::{self, Route},
+        request::{body_key::ResponseCheck, nesting::offer_count},
+        response::body_check::accept_decodable,
     },
-    monitor::{ExecutionResult, MonitoredExecution, in_current_span, invalidation},
-    semantics::{
-        freshness::ResponseTime, grpc::message::is_grpc, shareable::is_stream, tags::CACHE_GROUP_INVALIDATION,
-    },
-    sync::lock,
+    monitor::{ExecutionResult, MonitoredExecution, in_current_span},
+    semantics::{freshness::ResponseTime, grpc::message::is_grpc, shareable::is_stream},
 };
-
-/// The URI of a request that may change it.
-struct Target {
-    context: Arc<Context>,
-    head: Parts,
-}
-
-impl Target {
-    /// Invalidates the cached responses after this response, also if the future is dropped after its first poll.
-    async fn invalidate(&self, status: StatusCode, response: &HeaderMap) {
-        let invalidate = |key| {
-            let engine = Arc::clone(&self.context.engine);
-            self.context.engine.unfinished.spawn(async move { engine.invalidate_within_budget(&key).await })
-        };
-        invalidation("request");
-        let tasks: Vec<_> = self.keys(status, response).into_iter().map(invalidate).collect();
-        self.purge(status, response).await;
-        for task in tasks {
-            // If the backend panics for one key, the others are still invalidated.
-            let _ = task.await;
-        }
-    }
-
-    /// Reads the body of a response, and invalidates the cached responses unless it is a rejection.
-    async fn invalidate_unless<R>(
-        &self,
-        is_rejection: ResponseCheck,
-        response: Response<R>,
-    ) -> Response<ResponseBody<R>>
-    where
-        R: InnerBody,
-    {
-        let (head, body) = response.into_parts();
-        let (body, recorded) = self.context.record_whole(body, declared_length(&head).ok().flatten()).await;
-        let max_body = self.context.config.limits.max_body;
-        let is_rejected = matches!(&recorded, Recorded::Complete((data, _))
-            if decode(&head.headers, data, max_body).is_some_and(|data| is_rejection(&head, &data)));
-
-        if !is_rejected {
-            self.invalidate(head.status, &head.headers).await;
-        }
-        Response::from_parts(head, body)
-    }
-
-    /// Purges the groups in `Cache-Group-Invalidation` and the members of collections, within the time limit for the backend. After that
-    /// it continues.
-    async fn purge(&self, status: StatusCode, response: &HeaderMap) {
-        let collections = self.removed_collections(status, response);
-        if (response.contains_key(CACHE_GROUP_INVALIDATION) || !collections.is_empty())
-            && let Some(key) = self.key_of(|_| {})
-        {
-            let mut tags = invalidated_tags(&key, response);
-            tags.extend(collections.iter().filter_map(|uri| collection_tag(&key, uri.path())));
-            self.context.engine.purge_within_budget(Purge::Tags(tags)).await;
-        }
-    }
-
-    /// Returns the URIs whose members were deleted or replaced (RFC 4918 §9.6.1, §9.8.4, §9.9.2).
-    fn removed_collections(&self, status: StatusCode, response: &HeaderMap) -> Vec<Uri> {
-        if !is_done(status, response) || !self.context.config.invalidation.collections {
-            return Vec::new();
-        }
-        let source = matches!(self.head.method.as_str(), "DELETE" | "MOVE").then(|| original(&self.head).clone());
-        source.into_iter().chain(self.destination(status, response)).collect()
-    }
-
-    /// Returns the URI that a `MOVE` or `COPY` has replaced (RFC 4918 §9.8.4, §9.9.3).
-    fn destination(&self, status: StatusCode, response: &HeaderMap) -> Option<Uri> {
-        if !matches!(self.head.method.as_str(), "MOVE" | "COPY") || !is_done(status, response) {
-            return None;
-        }
-        self.location(&self.head.headers, &HeaderName::from_static("destination"))
-    }
-
-    /// Invalidates the cached responses for the URI after a call was cancelled, because it may have changed something.
-    ///
-    /// Any client can cause this, so it happens once a second at most.
-    async fn invalidate_after_cancellation(&self) {
-        let Some(key) = self.key_of(|_| {}) else { return };
-        let cancelled = || lock(&self.context.cancelled_changes);
-        if cancelled().insert(key.clone()) {
-            sleep(Duration::from_secs(1)).await;
-            cancelled().remove(&key);
-            self.context.engine.invalidate_within_budget(&key).await;
-        }
-    }
-
-    /// Returns the key and the head of the `GET` that this response to a `POST` answers as well.
-    fn equivalent_get(&self, status: StatusCode, response: &HeaderMap) -> Option<(Key, Parts)> {
-        let config = &self.context.config;
-        if !config.cache.http.as_ref()?.caches_post || self.head.method != Method::POST || status != StatusCode::OK {
-            return None;
-        }
-        // "a Content-Location header field that has the same value as the POST's target URI" (RFC 9110 §9.3.3)
-        if self.location(response, &CONTENT_LOCATION)?.path_and_query() != original(&self.head).path_and_query() {
-            return None;
-        }
-        let mut head = self.head.clone();
-        head.method = Method::GET;
-        for name in [CONTENT_LENGTH, EXPECT, TRAILER, TRANSFER_ENCODING] {
-            head.headers.remove(name);
-        }
-        match route::by_head(config, Request::from_parts(head, Empty::<Bytes>::new())) {
-            Route::Coalesce(get, key, _) => Some((key, get.into_parts().0)),
-            _ => None,
-        }
-    }
-
-    /// Returns the keys to invalidate after this response. All cached responses for a URI are variants of one key.
-    fn keys(&self, status: StatusCode, response: &HeaderMap) -> HashSet<Key> {
-        let own = self.key_of(|_| {});
-        // RFC 9111 §4.4 permits more. But the client often chooses where it is redirected, for example after a login.
-        let headers = [(LOCATION, status == StatusCode::CREATED), (CONTENT_LOCATION, status.is_success())];
-        let headers = headers.into_iter().filter(|(_, counts)| *counts);
-        let locations = headers.filter_map(|(name, _)| self.location(response, &name));
-        let locations = locations.chain(self.destination(status, response));
-        // If the application panics here, the request has still succeeded. The panic hook has reported it.
-        let further = catch_unwind(AssertUnwindSafe(|| self.context.config.invalidation.further_uris(&self.head)));
-        let uris = locations.chain(further.unwrap_or_default());
-        own.into_iter().chain(uris.filter_map(|uri| self.key_of(|head| self.redirect(head, uri)))).collect()
-    }
-
-    /// Returns the key of a `GET` like this request, after a change.
-    fn key_of(&self, change: impl FnOnce(&mut Parts)) -> Option<Key> {
-        let mut head = self.head.clone();
-        head.method = Method::GET;
-        change(&mut head);
-        catch_unwind(AssertUnwindSafe(|| self.context.config.keys.primary_of(&head))).ok().flatten()
-    }
-
-    /// Changes the URI of a request. Without a host the new URI has the host of the request.
-    fn redirect(&self, head: &mut Parts, uri: Uri) {
-        let mut parts = uri.into_parts();
-        if parts.authority.is_some() {
-            head.headers.remove(HOST);
-            if !is_from_client(self.head.version, &self.head.uri) {
-                // A server sees an absolute URI only over HTTP/2.
-                head.version = Version::HTTP_2;
-            }
-        } else {
-            let own = head.uri.clone().into_parts();
-            (parts.scheme, parts.authority) = (own.scheme, own.authority);
-        }
-        if let Ok(uri) = Uri::from_parts(parts) {
-            set_uri(head, uri);
-        }
-    }
-
-    /// Returns the URI in a header of the request or the response, if it has the same origin: "A cache MUST NOT [invalidate] if the origin [..]
-    /// differs" (RFC 9111 §4.4). A server does not know the scheme.
-    fn location(&self, headers: &HeaderMap, name: &HeaderName) -> Option<Uri> {
-        let uri: Uri = headers.get(name)?.to_str().ok()?.parse().ok()?;
-        let Some(authority) = uri.authority() else { return Some(uri) };
-        let own = &self.head.uri;
-        let host = self.head.headers.get(HOST).and_then(|host| host.to_str().ok());
-        let has_same_host = own.authority().map(Authority::as_str).or(host).is_some_and(|own| *authority == own);
-        let has_same_scheme = !is_from_client(self.head.version, own) || uri.scheme() == own.scheme();
-        (has_same_host && has_same_scheme).then_some(uri)
-    }
-}
-
-/// Returns whether a response confirms a change of other URIs. A handler that ignores the method sends its page, or a redirect.
-fn is_done(status: StatusCode, response: &HeaderMap) -> bool {
-    match status.as_u16() {
-        200 => response.get(CONTENT_LENGTH).is_some_and(|length| length == "0"),
-        status => matches!(status, 201 | 202 | 204 | 207),
-    }
-}
 
 /// A call that continues in a task if its client leaves: its response decides whether it changed anything.
-struct Change<F: Future<Output: Send> + Send + 'static> {
+pub(crate) struct Change {
     target: Arc<Target>,
     /// `None` after the end, and while it is polled: a call that has panicked cannot continue.
-    call: Option<Pin<Box<F>>>,
+    call: Option<PendingReply<'static>>,
     /// The inner service has received the request.
     is_sent: Arc<AtomicBool>,
 }
 
-impl<F: Future<Output: Send> + Send + 'static> Future for Change<F> {
-    type Output = F::Output;
+impl Future for Change {
+    type Output = ReplyResult;
 
-    fn poll(mut self: Pin<&mut Self>, cx: &mut TaskContext<'_>) -> Poll<F::Output> {
+    fn poll(mut self: Pin<&mut Self>, cx: &mut TaskContext<'_>) -> Poll<ReplyResult> {
         let mut call = self.call.take().expect("a future is not polled after its end");
         let output = call.as_mut().poll(cx);
         if output.is_pending() {
@@ -248,7 +54,7 @@ impl<F: Future<Output: Send> + Send + 'static> Future for Change<F> {
     }
 }
 
-impl<F: Future<Output: Send> + Send + 'static> Drop for Change<F> {
+impl Drop for Change {
     fn drop(&mut self) {
         if let Some(call) = self.call.take()
             && self.is_sent.load(Ordering::Relaxed)
@@ -280,41 +86,27 @@ const MAX_ABANDONED: Duration = Duration::from_secs(60);
 /// Sends a request that may change its URI, and invalidates the cached responses before the client receives a 2xx or 3xx.
 /// With `is_rejection`, the body of the response can show that nothing has changed. Unless the `mode` is "on", the request and the
 /// response stay as they are, and nothing is stored.
-pub(crate) fn change<S, B, R>(
+pub(crate) fn change(
     context: Arc<Context>,
     mode: Mode,
-    mut inner: S,
-    mut request: Request<B>,
+    mut request: Box<InnerRequest>,
     is_rejection: Option<ResponseCheck>,
     mut execution: MonitoredExecution,
-) -> impl Future<Output = Result<Response<ResponseBody<R>>, S::Error>> + Send + 'static
-where
-    S: Service<Request<B>, Response = Response<R>> + Send + 'static,
-    S::Future: Send + 'static,
-    S::Error: Send + 'static,
-    B: Send + 'static,
-    R: InnerBody,
-{
-    offer_count(&mut request, &execution);
+) -> Change {
+    let head = &mut request.head;
+    offer_count(&mut head.extensions, &execution);
     let is_on = mode == Mode::On;
     if is_on && is_rejection.is_some() {
-        accept_decodable(request.headers_mut());
+        accept_decodable(&mut head.headers);
     }
-    let (head, body) = request.into_parts();
     let is_call = head.method == Method::POST && is_grpc(&head.headers);
     let target = Arc::new(Target { context, head: head.clone() });
-    let request = Request::from_parts(head, body);
     let is_sent = Arc::new(AtomicBool::new(false));
     let changed = Arc::clone(&target);
-    let sent = Arc::clone(&is_sent);
+    let response = request.send_noting(Arc::clone(&is_sent));
     // Its client may leave.
     let call = Box::pin(in_current_span(async move {
         let started = Instant::now();
-        let response = async {
-            let response = inner.ready().await?.call(request);
-            sent.store(true, Ordering::Relaxed);
-            response.await
-        };
         let response = response.await;
         execution.set(ExecutionResult::of_bypass(&response));
         let response = response?;
@@ -337,7 +129,7 @@ where
                     Some(get) if is_on && !is_decided => {
                         Box::pin(store_posted(&changed.context, get, response, time, execution.target())).await
                     }
-                    _ => response.map(ResponseBody::untouched),
+                    _ => response.map(ReplyBody::untouched),
                 }
             }
         };

@@ -2,3 +2,4 @@
 
 pub(super) mod change;
 mod posted;
+mod target;

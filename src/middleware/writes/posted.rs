@@ -1,6 +1,5 @@
 //! The response to a `POST`, for later `GET` requests (RFC 9110 §9.3.3).
 
-use bytes::Bytes;
 use http::{Method, Response, request};
 use tokio::sync::oneshot;
 
@@ -8,56 +7,47 @@ use crate::{
     group::{Call, CallKind, Options, Work, WorkResult},
     key::Key,
     middleware::{
-        body::{recorder::InnerBody, response_body::ResponseBody},
-        coalesce::sharing::Leader,
-        context::Context,
-        response::{
-            caching::{Cacheability, declared_length},
-            stored::StoredResponse,
+        body::{
+            frames::AnyBody,
+            reply_body::{Reply, ReplyBody},
         },
+        coalesce::{
+            sharing::{Decision, Occasion, Sharing},
+            storing::{Draft, Storing},
+        },
+        context::Context,
+        response::stored::StoredResponse,
     },
     monitor::Target,
-    semantics::{
-        cache_control::ResponseDirectives,
-        freshness::{ResponseTime, explicit_lifetime},
-    },
+    semantics::freshness::ResponseTime,
 };
 
 /// Stores a response as if it had answered the request `get`, and returns it when its body is recorded.
-pub(crate) async fn store_posted<R>(
+pub(super) async fn store_posted(
     context: &Context,
     (base, get): (Key, request::Parts),
-    response: Response<R>,
+    response: Response<AnyBody>,
     time: ResponseTime,
     target: Target,
-) -> Response<ResponseBody<R>>
-where
-    R: InnerBody,
-{
-    let ((mut head, body), config) = (response.into_parts(), &context.config);
+) -> Reply {
+    let (mut head, body) = response.into_parts();
+    let config = &context.config;
     let key = context.variant_of(&base, &get.headers);
-    let targets = config.cache.targeted_headers();
-    let leader = Leader {
-        context,
+    let sharing = Sharing {
+        config,
         key: &key,
         method: Method::GET,
         headers: &get.headers,
-        head: Some(get.clone()),
+        head: Some(&get),
         part: None,
         has_credentials: config.identity.has_credentials(&get.headers),
-        refreshes: false,
-        target,
     };
-    leader.repair(&mut head, time);
-    // "Responses to POST requests are only cacheable when they include explicit freshness information".
-    let lifetime = explicit_lifetime(&head, &ResponseDirectives::of(&head.headers, targets), time.received_at);
-    let (Some(_), Cacheability::Cacheable(freshness), Ok(length), Ok(tags)) =
-        (lifetime, leader.cacheability(&head, time), declared_length(&head), leader.tags(&head, &[]))
-    else {
-        return Response::from_parts(head, ResponseBody::untouched(body));
+    sharing.repair(&mut head, time);
+    let Decision { cacheability, shared: Ok(shared), .. } = sharing.decide(&mut head, time, Occasion::Posted) else {
+        return Response::from_parts(head, ReplyBody::untouched(body));
     };
-    let stored =
-        StoredResponse::new(&head, freshness.clone(), targets, leader.selection(&head, None), Bytes::new(), None);
+    let length = shared.length;
+    let draft = Draft { stored: shared.into_stored(config, &head), cacheability, replaces_cached: false };
 
     // The flight begins before the body is read, so that an invalidation in this time prevents that it is stored.
     let (sender, result) = oneshot::channel();
@@ -66,14 +56,8 @@ where
     let call = Call::new(CallKind::Strict, options);
     let recording = async {
         let (body, recorded) = context.record_whole(body, length).await;
-        let verdict = leader.verdict(&head, &recorded);
-        let result = leader.result_for_body(
-            recorded,
-            verdict,
-            stored.with_tags(tags),
-            Cacheability::Cacheable(freshness),
-            false,
-        );
+        let verdict = sharing.verdict(&head, &recorded);
+        let result = Storing { context, key: &key, refreshes: false, target }.result(draft, recorded, verdict);
         // A failure must not count against `GET` requests. An error means that one of them leads.
         let _ = sender.send(if matches!(result, WorkResult::Value { .. }) { result } else { WorkResult::Declined });
         body

@@ -78,8 +78,8 @@ async fn response_is_cached_by_the_same_rules_on_each_way() {
         // The response to a `POST` needs a lifetime of its own, and the status 200.
         (200, &[], "leader 304 shadow"),
         (404, &[LIFETIME], "leader 304 shadow"),
-        // The length in a 304 is not that of the cached body. Shadow mode does not check it.
-        (200, &[LIFETIME, ("content-length", "many")], "304 shadow"),
+        // The length in a 304 is not that of the cached body.
+        (200, &[LIFETIME, ("content-length", "many")], "304"),
     ];
     for (status, headers, expected) in rows {
         let ways = [

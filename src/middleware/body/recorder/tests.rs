@@ -1,3 +1,4 @@
+use bytes::Bytes;
 use http_body_util::BodyExt;
 
 use super::*;
@@ -13,8 +14,8 @@ use crate::{
 };
 
 /// Returns a body with these chunks, with trailers and a declared length.
-fn body<const N: usize>(chunks: [&'static str; N]) -> TestBody {
-    TestBody { has_length: true, ..TestBody::of(chunks, End::Trailers) }
+fn body<const N: usize>(chunks: [&'static str; N]) -> AnyBody {
+    TestBody { has_length: true, ..TestBody::of(chunks, End::Trailers) }.erased()
 }
 
 fn setup(max_body: u64) -> (Config, Arc<Storage>) {
@@ -35,7 +36,8 @@ async fn complete_body_is_one_chunk_with_its_trailers() {
 #[tokio::test(start_paused = true)]
 async fn recording_ends_with_the_last_chunk() {
     let (config, storage) = setup(3);
-    let recorded = Recording::new(&config, &storage, TestBody::of(["abc"], End::Announced), None).start().await;
+    let recorded =
+        Recording::new(&config, &storage, TestBody::of(["abc"], End::Announced).erased(), None).start().await;
     assert!(matches!(recorded, Some(Recorded::Complete(_))), "{recorded:?}");
 }
 
@@ -87,11 +89,11 @@ async fn recorder_stops_reading_above_a_limit() {
 #[tokio::test]
 async fn all_readers_fail_where_the_body_broke_off() {
     let (config, storage) = setup(9);
-    let body = TestBody { has_length: true, ..TestBody::of(["ab"], End::Error) };
+    let body = TestBody { has_length: true, ..TestBody::of(["ab"], End::Error) }.erased();
     let mut recording = Recording::new(&config, &storage, body, None);
     let (head, ()) = http::Response::new(()).into_parts();
     let head = StoredResponse::new(&head, Freshness::default(), &[], None, Bytes::new(), None);
-    let mut follower = ResponseBody::following(Follower::new(head, recording.hold().reader(), None, None));
+    let mut follower = ReplyBody::following(Follower::new(head, recording.hold().reader(), None, None));
     assert!(matches!(recording.finish().await, Recorded::Broken));
     let mut leader = recording.client(None);
 

@@ -1,7 +1,7 @@
-use std::convert::Infallible;
+use std::{convert::Infallible, sync::Mutex};
 
-use http::{HeaderMap, HeaderValue, header::AGE};
-use http_body::Frame;
+use http::{HeaderValue, Method, Request, header::AGE};
+use http_body::{Body, Frame};
 use http_body_util::{BodyExt, Full};
 use tokio::{sync::oneshot, time::Instant};
 use tower::service_fn;
@@ -16,9 +16,11 @@ use crate::{
         coalesce::respond::stored_to_response,
         config::Config,
         context::Context,
+        inner::{InnerBody, InnerService},
         limits::Limits,
         response::semantics::ResponseSemantics,
     },
+    sync::lock,
 };
 
 fn context() -> Context {
@@ -28,43 +30,24 @@ fn context() -> Context {
     Context::new(Memory::new().into_any_backend(), config)
 }
 
-async fn lead<S, R>(
+async fn lead<R: InnerBody>(
     start: Start<StoredResponse>,
-    inner: S,
+    inner: impl InnerService<(), R>,
     request: Request<()>,
-    sender: ResponseSender<R, S::Error>,
-) -> WorkResult<StoredResponse>
-where
-    S: Service<Request<()>, Response = Response<R>, Future: Send, Error: Send> + Send + 'static,
-    R: InnerBody,
-{
-    let (context, key, headers) = (context(), Key::builder("test").finish(), HeaderMap::new());
-    let (context, key, headers, method) = (&context, &key, &headers, request.method().clone());
-    let mut execution = context.monitor.execution(|| "/", None);
-    let target = execution.target();
-    let leader = Leader {
-        context,
-        key,
-        method,
-        headers,
-        head: None,
-        part: None,
-        has_credentials: false,
-        refreshes: false,
-        target,
-    };
-    leader.lead(start, Call::new(inner, request), sender, &mut execution).await
+    client: oneshot::Sender<LeaderAnswer>,
+) -> WorkResult<StoredResponse> {
+    let request = OfferedRequest::new(InnerRequest::new(inner, request.into_parts().0, ()));
+    let key = Key::builder("test").finish();
+    let candidate = Candidate { context: Arc::new(context()), key, request, part: None, has_credentials: false };
+    candidate.into_work(client)(start).await
 }
 
 /// Returns the response for the client of the leader, and the result for others.
-async fn lead_with<R>(method: Method, response: Response<R>) -> (Response<ResponseBody<R>>, WorkResult<StoredResponse>)
-where
-    R: InnerBody,
-{
+async fn lead_with<R: InnerBody>(method: Method, response: Response<R>) -> (Reply, WorkResult<StoredResponse>) {
     let request = Request::builder().method(method).body(()).unwrap();
-    let mut response = Some(response);
+    let response = Arc::new(Mutex::new(Some(response)));
     let inner = service_fn(move |_: Request<()>| {
-        let response = response.take().expect("one call");
+        let response = lock(&response).take().expect("one call");
         async { Ok::<_, Infallible>(response) }
     });
     let (sender, receiver) = oneshot::channel();
@@ -73,7 +56,7 @@ where
     (own.response, result)
 }
 
-async fn data(response: Response<ResponseBody<Full<Bytes>>>) -> Bytes {
+async fn data(response: Reply) -> Bytes {
     response.into_body().collect().await.unwrap().to_bytes()
 }
 
@@ -83,7 +66,7 @@ fn is_uncacheable(result: &WorkResult<StoredResponse>) -> bool {
 
 #[tokio::test]
 async fn shared_response_lacks_headers_about_the_request() {
-    let mut response = Response::new(Full::from("hello"));
+    let mut response = Response::new(Full::<Bytes>::from("hello"));
     response.headers_mut().insert("x-request-id", HeaderValue::from_static("7"));
     response.extensions_mut().insert("extension");
     let (own, result) = lead_with(Method::GET, response).await;
@@ -92,7 +75,7 @@ async fn shared_response_lacks_headers_about_the_request() {
     assert_eq!(data(own).await, "hello");
     let WorkResult::Value { value, fresh, stale, .. } = result else { panic!("{result:?}") };
     assert_eq!((fresh.as_secs(), stale.as_secs()), (20, 3));
-    let response = replay::<Full<Bytes>>(&context().config, value, None);
+    let response = replay(&context().config, value, None);
     assert!(response.headers().is_empty());
     assert_eq!(data(response).await, "hello");
 }
@@ -111,7 +94,7 @@ async fn trailers_are_shared() {
     let (own, result) = lead_with(Method::GET, Response::new(TestBody::of(["a"], End::Trailers))).await;
     let WorkResult::Value { value, .. } = result else { panic!("{result:?}") };
     assert_eq!(own.into_body().collect().await.unwrap().trailers(), Some(&trailers()));
-    let shared = replay::<Full<Bytes>>(&context().config, value, None);
+    let shared = replay(&context().config, value, None);
     assert_eq!(shared.into_body().collect().await.unwrap().trailers(), Some(&trailers()));
 }
 
@@ -133,7 +116,7 @@ async fn body_with_a_declared_length_above_the_limit_is_not_recorded() {
     assert!(is_uncacheable(&result), "{result:?}");
     assert_eq!(start.elapsed(), Duration::ZERO);
 
-    let (own, result) = lead_with(Method::GET, Response::new(Full::from("123456789"))).await;
+    let (own, result) = lead_with(Method::GET, Response::new(Full::<Bytes>::from("123456789"))).await;
     assert!(is_uncacheable(&result), "{result:?}");
     assert_eq!(own.body().size_hint().exact(), Some(9));
     assert_eq!(data(own).await, "123456789");
@@ -142,7 +125,7 @@ async fn body_with_a_declared_length_above_the_limit_is_not_recorded() {
 /// Fails if the client of the leader receives a length that is not that of the body.
 #[tokio::test]
 async fn transfer_encoding_overrides_content_length() {
-    let mut response = Response::new(Full::from("hello"));
+    let mut response = Response::new(Full::<Bytes>::from("hello"));
     response.headers_mut().insert("content-length", HeaderValue::from_static("0"));
     response.headers_mut().insert("transfer-encoding", HeaderValue::from_static("chunked"));
     let (own, result) = lead_with(Method::GET, response).await;
@@ -182,7 +165,7 @@ async fn body_that_breaks_off_is_a_failure() {
 #[tokio::test]
 async fn body_with_a_wrong_length_is_a_failure() {
     for length in ["4", "6"] {
-        let mut response = Response::new(Full::from("12345"));
+        let mut response = Response::new(Full::<Bytes>::from("12345"));
         response.headers_mut().insert("content-length", HeaderValue::from_static(length));
         let (own, result) = lead_with(Method::GET, response).await;
         assert!(matches!(result, WorkResult::Failed(None)), "{result:?}");
@@ -193,7 +176,7 @@ async fn body_with_a_wrong_length_is_a_failure() {
 
 #[tokio::test]
 async fn response_with_two_lengths_is_not_shared() {
-    let mut response = Response::new(Full::from("12345"));
+    let mut response = Response::new(Full::<Bytes>::from("12345"));
     response.headers_mut().append("content-length", HeaderValue::from_static("5"));
     response.headers_mut().append("content-length", HeaderValue::from_static("6"));
     assert!(is_uncacheable(&lead_with(Method::GET, response).await.1));
@@ -201,29 +184,29 @@ async fn response_with_two_lengths_is_not_shared() {
 
 #[tokio::test]
 async fn response_to_head_keeps_its_content_length() {
-    let mut response = Response::new(Full::from(""));
+    let mut response = Response::new(Full::<Bytes>::from(""));
     response.headers_mut().insert("content-length", HeaderValue::from_static("4096"));
     let (_, result) = lead_with(Method::HEAD, response).await;
     let WorkResult::Value { value, .. } = result else { panic!("{result:?}") };
-    assert_eq!(replay::<Full<Bytes>>(&context().config, value, None).headers()["content-length"], "4096");
+    assert_eq!(replay(&context().config, value, None).headers()["content-length"], "4096");
 }
 
 #[tokio::test]
 async fn server_error_is_a_failure_with_a_response_for_waiting_requests() {
-    let mut response = Response::new(Full::from("oops"));
+    let mut response = Response::new(Full::<Bytes>::from("oops"));
     *response.status_mut() = StatusCode::INTERNAL_SERVER_ERROR;
     response.headers_mut().insert("retry-after", HeaderValue::from_static("1"));
     let (own, result) = lead_with(Method::GET, response).await;
     assert_eq!(data(own).await, "oops");
     let WorkResult::Failed(Some(stored)) = result else { panic!("{result:?}") };
     assert_eq!(stored.freshness().fresh_for(), Duration::ZERO);
-    assert_eq!(replay::<Full<Bytes>>(&context().config, stored, None).status(), 500);
+    assert_eq!(replay(&context().config, stored, None).status(), 500);
 }
 
 #[tokio::test]
 async fn response_about_one_request_deletes_nothing() {
     for (status, line) in [(502, "no-store"), (400, "max-age=60"), (429, "max-age=60")] {
-        let mut response = Response::new(Full::from("oops"));
+        let mut response = Response::new(Full::<Bytes>::from("oops"));
         *response.status_mut() = StatusCode::from_u16(status).unwrap();
         response.headers_mut().insert("cache-control", HeaderValue::from_static(line));
         let (_, result) = lead_with(Method::GET, response).await;
@@ -237,7 +220,7 @@ async fn error_is_returned_only_to_the_client_of_the_leader() {
     let (sender, receiver) = oneshot::channel();
     let result = lead(Start::without_flight(), inner, Request::new(()), sender).await;
     assert!(matches!(result, WorkResult::Failed(None)), "{result:?}");
-    assert!(matches!(receiver.await, Ok(LeaderAnswer::Response(Err("no")))));
+    assert!(matches!(receiver.await, Ok(LeaderAnswer::Response(Err(error))) if error.downcast_ref() == Some(&"no")));
 }
 
 #[tokio::test]
@@ -256,7 +239,7 @@ fn cached_response_has_an_age() {
         let freshness =
             Freshness { age: Duration::from_millis(age), lifetime: Duration::from_secs(90), ..Freshness::default() };
         let stored = StoredResponse::new(&head, freshness, &[], None, Bytes::new(), None);
-        let response = stored_to_response::<Full<Bytes>>(&context().config, stored, source);
+        let response = stored_to_response(&context().config, stored, source);
         response.headers().get(AGE).map(|age| age.to_str().unwrap().to_owned())
     };
     let age = Duration::from_millis(2900);

@@ -1,6 +1,6 @@
 //! One response from cached parts, and at most one part from the inner service.
 
-use std::{ops::Range, pin::pin, time::SystemTime};
+use std::{ops::Range, time::SystemTime};
 
 use bytes::Bytes;
 use http::{
@@ -8,7 +8,6 @@ use http::{
     header::{CACHE_CONTROL, CONTENT_LENGTH, CONTENT_RANGE, EXPIRES, TRANSFER_ENCODING},
     response::Parts,
 };
-use http_body::Body;
 use http_body_util::BodyExt;
 
 use super::part_index::Representation;
@@ -16,7 +15,7 @@ use crate::{
     group::{Reservation, Source},
     key::Key,
     middleware::{
-        body::response_body::ResponseBody,
+        body::reply_body::{Reply, ReplyBody},
         coalesce::{
             lookup::{CacheLookup, find},
             respond::stored_to_response,
@@ -115,13 +114,13 @@ impl Combination {
     }
 
     /// Returns the head of the newest part, as that of a hit.
-    pub(super) fn cached_head<R: Body<Data = Bytes>>(&self, context: &Context) -> Parts {
+    pub(super) fn cached_head(&self, context: &Context) -> Parts {
         let (stored, source) = self.newest.clone();
-        stored_to_response::<R>(&context.config, stored, source).into_parts().0
+        stored_to_response(&context.config, stored, source).into_parts().0
     }
 
     /// Adds the missing bytes from a 206. Returns `None` if it belongs to another representation, or lacks some of them.
-    pub(super) async fn complete(mut self, head: &Parts, body: impl Body<Data = Bytes>) -> Option<Self> {
+    pub(super) async fn complete(mut self, head: &Parts, mut body: ReplyBody) -> Option<Self> {
         let ContentRange { bytes, total } = ContentRange::of(head.status, &head.headers)?;
         let Range { start, end } = self.missing.bytes;
         if total != self.missing.total
@@ -131,7 +130,6 @@ impl Combination {
         {
             return None;
         }
-        let mut body = pin!(body);
         let mut position = bytes.start;
         let mut received = Vec::new();
         while position < end {
@@ -144,11 +142,7 @@ impl Combination {
     }
 
     /// Returns the wanted bytes as a 200 or 206. `head` is that of the newest part.
-    pub(super) fn into_response<R: Body<Data = Bytes>>(
-        mut self,
-        mut head: Parts,
-        status: StatusCode,
-    ) -> Response<ResponseBody<R>> {
+    pub(super) fn into_response(mut self, mut head: Parts, status: StatusCode) -> Reply {
         let Range { start, end } = self.wanted.bytes;
         let body = if let [(position, data)] = &self.parts[..] {
             slice(*position, data, start..end)
@@ -169,7 +163,7 @@ impl Combination {
             head.headers.insert(CONTENT_RANGE, self.wanted.content_range());
         }
         head.status = status;
-        Response::from_parts(head, ResponseBody::complete(body, None))
+        Response::from_parts(head, ReplyBody::complete(body, None))
     }
 }
 

@@ -3,41 +3,33 @@
 mod combination;
 pub(crate) mod part_index;
 
-use std::{
-    sync::Arc,
-    time::{Duration, SystemTime},
-};
+use std::time::{Duration, SystemTime};
 
-use bytes::Bytes;
 use http::{
-    HeaderMap, Method, Request, Response, StatusCode,
+    HeaderMap, Method, StatusCode,
     header::{IF_MODIFIED_SINCE, IF_NONE_MATCH, IF_RANGE, RANGE},
+    request::Parts,
 };
-use http_body::Body;
-use tokio::time::Instant;
-use tower::Service;
 
 use self::{
     combination::Combination,
     part_index::{PartId, PartRequest, Representation, listed},
 };
 use super::{
-    bypass::bypass,
-    coalesce,
     lookup::{CacheLookup, Standby, find, find_stored, from_get},
-    pending_request::Call,
+    miss::Miss,
     respond::{bad_gateway, not_modified_if_matches, with_outcome},
 };
 use crate::{
     key::Key,
     middleware::{
-        body::{recorder::InnerBody, response_body::ResponseBody},
+        body::reply_body::Reply,
         context::Context,
+        inner::ReplyResult,
         outcome::{BypassReason, Outcome},
         request::{conditions::RequestConditions, nesting::is_inside_own_flight},
         warm_up::request::WarmUpRequest,
     },
-    monitor::MonitoredRequest,
     semantics::{
         cache_control::RequestDirectives,
         partial::strong_validator,
@@ -46,8 +38,8 @@ use crate::{
 };
 
 /// The way in which a request is answered.
-enum RangePlan<R: Body> {
-    Reply(Response<ResponseBody<R>>),
+enum RangePlan {
+    Reply(Reply),
     /// Like a request to a layer that caches no ranges.
     Usual,
     /// By a flight with these `Range` and `If-Range` headers, whose response may complete cached parts.
@@ -55,68 +47,53 @@ enum RangePlan<R: Body> {
 }
 
 /// Returns whether cached parts may answer a request.
-pub(crate) fn may_use_parts<B>(
-    context: &Context,
-    base: &Key,
-    conditions: &RequestConditions,
-    request: &Request<B>,
-) -> bool {
+pub(crate) fn may_use_parts(context: &Context, base: &Key, conditions: &RequestConditions, head: &Parts) -> bool {
     let has_use = || match conditions.removed() {
         Some(removed) if conditions.has_range() => single_range(&removed.headers, u64::MAX).is_some(),
-        _ => !context.engine.is_known_fresh(&context.variant_of(base, request.headers())),
+        _ => !context.engine.is_known_fresh(&context.variant_of(base, &head.headers)),
     };
     context.config.cache.http.as_ref().is_some_and(|http| http.caches_ranges)
-        && request.method() == Method::GET
+        && head.method == Method::GET
         && has_use()
         && !conditions.only_if_cached
-        && context.config.cache.request_directives(request.headers()) == RequestDirectives::default()
-        && !is_inside_own_flight(request.extensions(), base)
+        && context.config.cache.request_directives(&head.headers) == RequestDirectives::default()
+        && !is_inside_own_flight(&head.extensions, base)
         && !context.is_delegated(base)
-        && WarmUpRequest::of(request).is_none()
+        && WarmUpRequest::of(&head.extensions).is_none()
 }
 
-/// Like [`coalesce`], with cached parts.
-pub(crate) async fn coalesce_with_parts<S, B, R>(
-    context: &Arc<Context>,
-    base: Key,
-    conditions: RequestConditions,
-    mut call: Box<Call<S, B>>,
-    monitored: &mut MonitoredRequest,
-) -> Result<Response<ResponseBody<R>>, S::Error>
-where
-    S: Service<Request<B>, Response = Response<R>, Future: Send + 'static, Error: Send + 'static> + Send + 'static,
-    B: Send + 'static,
-    R: InnerBody,
-{
-    let start = Instant::now();
-    let headers = call.request.headers();
+/// Like [`Miss::answer`], with cached parts.
+pub(crate) async fn answer_with_parts(miss: &mut Miss<'_>) -> ReplyResult {
+    let context = miss.context;
+    let base = miss.key.clone();
     let mut standby = Standby::none();
+    let (conditions, headers) = miss.conditions_and_headers();
     if conditions.has_range() {
         let whole = find(context, &base, headers, &RequestDirectives::default()).await;
         let is_cached = matches!(whole, CacheLookup::Usable(_, source) if source.fresh_age().is_some());
-        if let Some(response) = from_get(context, (&base, headers), &conditions, whole, &mut standby) {
+        if let Some(response) = from_get(context, (&base, headers), conditions, whole, &mut standby) {
             return Ok(response);
         }
         if is_cached {
-            return bypass(context, conditions, *call, BypassReason::Range, start, monitored).await;
+            return miss.bypass(BypassReason::Range).await;
         }
     }
+
     let listed = listed(context, &base, headers).await.unwrap_or_default();
-    let status = status(&conditions);
-    let plan = Box::pin(plan(context, &base, &listed, &conditions, headers)).await;
-    let (key, conditions, cached) = match plan {
+    let status = status(conditions);
+    let cached = match Box::pin(plan(context, &base, &listed, conditions, headers)).await {
         RangePlan::Reply(response) => return Ok(response),
-        RangePlan::Usual => (base.clone(), conditions, None),
+        RangePlan::Usual => None,
         RangePlan::Fetch(range, cached) => {
-            let (id, completes) =
-                (PartId::new(&range, listed.generation), cached.as_ref().map(|cached| cached.headers.clone()));
-            call.request.headers_mut().extend(range);
-            call.part = Some(Box::new(PartRequest { base: base.clone(), id, completes }));
-            (id.key(&base), conditions.without_headers(), cached)
+            let id = PartId::new(&range, listed.generation);
+            let completes = cached.as_ref().map(|cached| cached.headers.clone());
+            miss.ask_for_part(range, PartRequest { base: base.clone(), id, completes });
+            cached
         }
     };
-    let headers = (!listed.parts.is_empty()).then(|| call.request.headers().clone());
-    let response = standby.or(context, coalesce(context, key, conditions, call, start, monitored).await)?;
+
+    let headers = (!listed.parts.is_empty()).then(|| miss.head().headers.clone());
+    let response = standby.or(context, miss.answer().await)?;
     let (is_outdated, response) = match (cached, response.status()) {
         (Some(cached), StatusCode::PARTIAL_CONTENT | StatusCode::RANGE_NOT_SATISFIABLE) => {
             let (head, body) = response.into_parts();
@@ -140,13 +117,13 @@ where
     Ok(response)
 }
 
-async fn plan<R: Body<Data = Bytes>>(
+async fn plan(
     context: &Context,
     base: &Key,
     listed: &Representation,
     conditions: &RequestConditions,
     request: &HeaderMap,
-) -> RangePlan<R> {
+) -> RangePlan {
     let has_range = conditions.has_range();
     // A whole response can be revalidated, or replace an error.
     if !has_range && (listed.parts.is_empty() || matches!(find_stored(context, base, request).await, Ok(Some(_)))) {
@@ -163,7 +140,7 @@ async fn plan<R: Body<Data = Bytes>>(
     let is_conditional = removed.contains_key(IF_NONE_MATCH) || removed.contains_key(IF_MODIFIED_SINCE);
     let cached = match cached.filter(|cached| if_range_matches(&removed, &cached.headers, now)) {
         Some(cached) if cached.missing.bytes.is_empty() => {
-            let head = cached.cached_head::<R>(context);
+            let head = cached.cached_head(context);
             return RangePlan::Reply(not_modified_if_matches(
                 conditions,
                 cached.into_response(head, status(conditions)),

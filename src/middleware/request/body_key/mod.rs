@@ -8,25 +8,26 @@ pub(crate) mod json;
 use std::{fmt, sync::Arc};
 
 use bytes::Bytes;
-#[cfg(feature = "graphql")]
-use http::header::ACCEPT;
 use http::{
-    HeaderName, Method, Request,
+    HeaderName, Method,
     header::{CONTENT_ENCODING, CONTENT_LANGUAGE, CONTENT_LENGTH, CONTENT_TYPE, EXPECT},
     request::Parts,
     response,
 };
-use http_body::Body;
+use http_body::SizeHint;
 use sha2::{Digest as _, Sha256};
+
+use crate::{
+    key::Key,
+    semantics::{grpc::message::is_grpc, headers::parse_digits},
+};
+#[cfg(feature = "graphql")]
+use http::header::ACCEPT;
 
 #[cfg(feature = "graphql")]
 use crate::key::KeyBuilder;
 #[cfg(feature = "json")]
 use crate::middleware::strings::Strings;
-use crate::{
-    key::Key,
-    semantics::{grpc::message::is_grpc, headers::parse_digits},
-};
 
 /// The version of the layout of these keys.
 const DOMAIN: &str = "http content 2";
@@ -177,13 +178,13 @@ impl BodyKey {
     }
 
     /// Returns whether this request may have a key, and its content may be read.
-    pub(crate) fn is_candidate<B: Body>(&self, request: &Request<B>) -> bool {
-        let may_read = *request.method() == Method::POST || request.method().as_str() == "QUERY";
-        let declared = request.headers().get(CONTENT_LENGTH).and_then(|line| parse_digits(line.as_bytes()));
-        let length = declared.unwrap_or_default().max(request.body().size_hint().lower());
-        let is_call = is_grpc(request.headers());
+    pub(crate) fn is_candidate(&self, head: &Parts, size: &SizeHint) -> bool {
+        let may_read = head.method == Method::POST || head.method.as_str() == "QUERY";
+        let declared = head.headers.get(CONTENT_LENGTH).and_then(|line| parse_digits(line.as_bytes()));
+        let length = declared.unwrap_or_default().max(size.lower());
+        let is_call = is_grpc(&head.headers);
         // With `Expect` the client sends the content only after the inner service has asked for it.
-        may_read && !is_call && !request.headers().contains_key(EXPECT) && length <= self.max_body as u64
+        may_read && !is_call && !head.headers.contains_key(EXPECT) && length <= self.max_body as u64
     }
 
     /// Returns what distinguishes a request with this content from others for the same URI.

@@ -1,8 +1,18 @@
-use std::{convert::Infallible, future::poll_fn, sync::atomic::AtomicUsize};
+use std::{
+    convert::Infallible,
+    future::poll_fn,
+    panic::{AssertUnwindSafe, catch_unwind},
+    sync::atomic::AtomicUsize,
+};
 
+use bytes::Bytes;
+use http::{
+    HeaderMap, Request, Response, StatusCode, Version,
+    header::{CONTENT_LOCATION, HOST, LOCATION},
+};
 use http_body_util::Full;
 use tokio::time::sleep;
-use tower::{Layer, ServiceBuilder, service_fn, util::BoxCloneService};
+use tower::{Layer, Service, ServiceBuilder, ServiceExt, service_fn, util::BoxCloneService};
 
 use super::*;
 use crate::{
@@ -10,7 +20,8 @@ use crate::{
         Backend, BackendError, Begin, Begun, Completed, ErrorKind, Fence, Found, Memory, Owner, ProcessState, Reason,
         Record, Renewed,
     },
-    middleware::{Handle, Invalidation, Limits, SingleflightLayer},
+    key::Key,
+    middleware::{Handle, Invalidation, Limits, ResponseBody, SingleflightLayer},
 };
 
 const URI: &str = "http://a.test/item/7";
@@ -81,7 +92,7 @@ async fn change_is_not_sent_if_its_client_leaves_before_the_inner_service_is_rea
 async fn change_is_not_polled_again_after_a_panic() {
     let polls = Arc::new(AtomicUsize::new(0));
     let counted = Arc::clone(&polls);
-    let call = poll_fn(move |_| -> Poll<()> {
+    let call = poll_fn(move |_| -> Poll<ReplyResult> {
         counted.fetch_add(1, Ordering::Relaxed);
         panic!("the handler panics")
     });

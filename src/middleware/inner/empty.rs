@@ -10,7 +10,7 @@ use http_body_util::{
 };
 use tower::BoxError;
 
-use super::request_body::RequestBody;
+use crate::middleware::body::request_body::RequestBody;
 
 /// Returns an empty body, if `B` is one of the common types.
 ///

@@ -1,0 +1,440 @@
+//! A request that no hit has answered, from top to bottom: a look at the cache if it needs one, the flights of its variants, and a
+//! call of its own if they have no response for it.
+//!
+//! Rare steps are boxed, because the future of every waiting request has room for the largest one.
+
+use std::{
+    mem,
+    ops::ControlFlow,
+    panic::resume_unwind,
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
+
+use http::{HeaderMap, StatusCode, request::Parts};
+use tokio::{sync::oneshot, time::Instant};
+
+use super::{
+    bypass::{call_alone, count_alone},
+    follow::{Stream, open_stream},
+    hit::{expects_remote_hit, remote_hit},
+    leader::Candidate,
+    lookup::{Lookup, MAX_VARIANT_LOOKUPS, Standby, accepts_any_fresh_response, find_response, lookup},
+    offer::{LeaderAnswer, LeaderResponse, Offer, OfferedRequest},
+    ranges::part_index::PartRequest,
+    respond::{bad_gateway, not_modified_if_matches, overloaded, refused, stored_to_response, with_outcome},
+    revalidate::{add_validators, confirmed, send_conditional},
+};
+use crate::{
+    group::{Answer, Call, Read, Source, Uncoordinated, WaiterHandle, Work, with_permit},
+    key::Key,
+    middleware::{
+        body::reply_body::{Reply, ReplyBody},
+        context::Context,
+        inner::{InnerRequest, PendingReply, ReplyResult},
+        outcome::{BypassReason, Outcome, insert_outcome},
+        request::{
+            conditions::RequestConditions,
+            nesting::{ancestor_flights, is_inside_own_flight},
+        },
+        response::{cache_status::Forwarded, stored::StoredResponse},
+        warm_up::request::WarmUpRequest,
+    },
+    monitor::{ExecutionResult, MonitoredRequest, RequestOutcome},
+};
+
+const HAS_REQUEST: &str = "a request is only used while no flight has it";
+
+/// A request on its way through the flights of its key.
+pub(crate) struct Miss<'a> {
+    pub(super) context: &'a Arc<Context>,
+    /// The key of its URI. It joins the flight of the variant that its headers select.
+    pub(super) key: Key,
+    conditions: RequestConditions,
+    /// `None` while it is offered to a flight, and after it was sent.
+    request: Option<Box<InnerRequest>>,
+    /// Set if its range is part of its key.
+    part: Option<Arc<PartRequest>>,
+    warm_up: Option<WarmUpRequest>,
+    /// Its `wait_timeout` counts from here.
+    started: Instant,
+    monitored: &'a mut MonitoredRequest,
+}
+
+/// How a request continues after a flight that has no response for it.
+enum Detour {
+    /// The shared response was selected by other headers. The key of the right variant is known now.
+    Retry,
+    /// An inner layer handles the request.
+    Delegated(PendingReply<'static>),
+    /// The inner service must confirm the shared response for this request.
+    Validate(StoredResponse),
+    Bypass(BypassReason),
+}
+
+/// The result of one flight.
+type Step = ControlFlow<ReplyResult, Detour>;
+
+impl<'a> Miss<'a> {
+    pub(crate) fn new(
+        context: &'a Arc<Context>,
+        key: Key,
+        conditions: RequestConditions,
+        request: Box<InnerRequest>,
+        started: Instant,
+        monitored: &'a mut MonitoredRequest,
+    ) -> Self {
+        let warm_up = WarmUpRequest::of(&request.head.extensions);
+        Self { context, key, conditions, request: Some(request), part: None, warm_up, started, monitored }
+    }
+
+    /// Returns a cached response, that of another request, or its own.
+    pub(crate) async fn answer(&mut self) -> ReplyResult {
+        if is_inside_own_flight(&self.head().extensions, &self.key) {
+            // The same layer has counted it.
+            self.monitored.delegate();
+            return Box::pin(self.bypass(BypassReason::Nested)).await;
+        }
+        if self.context.is_delegated(&self.key) {
+            return self.delegate().await;
+        }
+        if !accepts_any_fresh_response(self.context, &self.conditions, &self.head().headers)
+            || self.context.buffers_are_full()
+        {
+            return Box::pin(self.look_first()).await;
+        }
+        self.try_variants(None).await
+    }
+
+    /// Looks at the cache before the request may join a flight.
+    async fn look_first(&mut self) -> ReplyResult {
+        let context = self.context;
+        let mut standby = Standby::none();
+        let key = self.key.clone();
+        let (conditions, headers) = self.conditions_and_headers();
+        let result = match lookup(context, key, conditions, headers, &mut standby).await {
+            Lookup::Reply(response) => return Ok(response),
+            Lookup::Bypass(reason) if self.warm_up.is_some() => return Ok(self.refuse_warm_up(reason)),
+            Lookup::Bypass(reason) => self.bypass(reason).await,
+            Lookup::Coalesce(key) => {
+                self.key = key;
+                self.try_variants(None).await
+            }
+        };
+        standby.or(context, result)
+    }
+
+    /// Tries the variants of the key until one answers the request: each with a read, and after a miss with its flight.
+    ///
+    /// `first_read` is the variant that the caller has already read, with the result.
+    pub(crate) async fn try_variants(
+        &mut self,
+        mut first_read: Option<Box<(Key, Read<StoredResponse>)>>,
+    ) -> ReplyResult {
+        let mut lookups = 0..MAX_VARIANT_LOOKUPS;
+        while lookups.next().is_some() {
+            if self.context.is_delegated(&self.key) {
+                return self.delegate().await;
+            }
+            let (variant, read) = match first_read.take() {
+                Some(read) => *read,
+                None => match self.read().await {
+                    Ok(hit) => return Ok(hit),
+                    Err(missed) => missed,
+                },
+            };
+
+            let detour = match self.join_or_lead(variant, read).await {
+                Step::Break(result) => return result,
+                Step::Continue(Detour::Retry) => continue,
+                Step::Continue(detour) => detour,
+            };
+            match Box::pin(self.take_detour(detour)).await {
+                Some(result) => return result,
+                None => lookups = 0..MAX_VARIANT_LOOKUPS,
+            }
+        }
+        Box::pin(self.bypass(BypassReason::Variants)).await
+    }
+
+    /// Reads the variant that the request selects, if that should be a hit. Otherwise returns its key for the flight.
+    async fn read(&mut self) -> Result<Reply, (Key, Read<StoredResponse>)> {
+        let Self { context, key, conditions, request, warm_up, .. } = self;
+        let headers = &request.as_ref().expect(HAS_REQUEST).head.headers;
+        let variant = context.variant_of(key, headers);
+        if warm_up.is_some() || !expects_remote_hit(context, &variant, headers) {
+            return Err((variant, Read::Skipped));
+        }
+        remote_hit(context, key, &variant, conditions, headers).await.map_err(|read| (variant, read))
+    }
+
+    /// Joins or leads the flight of a variant.
+    async fn join_or_lead(&mut self, variant: Key, read: Read<StoredResponse>) -> Step {
+        let context = self.context;
+        let (mut offer, work) = self.offer(variant);
+        let (answer, waiter) =
+            match context.engine.coalesce_after(read, offer.key.clone(), work, &offer.call, None).await {
+                answered @ (Answer::Announced(..), _) => {
+                    match Box::pin(open_stream(context, &offer.key, &offer.call, answered)).await {
+                        Ok(stream) => return self.follow(offer, stream),
+                        Err(answered) => answered,
+                    }
+                }
+                answered => answered,
+            };
+
+        let (outcome, is_running) = match answer {
+            Answer::Value(stored, source) => match self.receive(&mut offer, stored, source) {
+                Some(step) => return step,
+                // A refresh in the background has sent the request first, so its own response is the only one that it can have.
+                None => {
+                    let answer = (&mut offer.own_answer).await;
+                    return answer
+                        .map_or_else(|_| Step::Break(Ok(bad_gateway())), |own| self.lead(own, Outcome::Led, None));
+                }
+            },
+            Answer::Running(reason) => (reason.map_or(Outcome::Led, |reason| Outcome::Bypassed(reason.into())), true),
+            Answer::NotShared => (Outcome::Led, false),
+            Answer::Uncoordinated(_, reason) | Answer::Refused(reason) => {
+                return match offer.own_answer.try_recv() {
+                    // The response to a warm-up could not be stored.
+                    Ok(own) => self.lead(own, Outcome::Bypassed(reason.into()), None),
+                    Err(_) => self.take_back(&offer, Detour::Bypass(reason.into())),
+                };
+            }
+            Answer::Panicked(panic) => resume_unwind(panic),
+            Answer::Announced(..) | Answer::Outdated(..) | Answer::Error(..) => {
+                unreachable!("a stream is handled above, the engine joins again, and only a group shares errors")
+            }
+        };
+
+        // The work of this request has run. Without a response, it has declined to refresh the variant of another request.
+        let Ok(own) = (&mut offer.own_answer).await else { return self.take_back(&offer, Detour::Retry) };
+        if let (Some(warm_up), LeaderAnswer::Response(Ok(own)), false) = (&self.warm_up, &own, is_running) {
+            warm_up.not_shared(&context.config, &own.response);
+        }
+        self.lead(own, outcome, waiter.filter(|_| is_running))
+    }
+
+    /// Makes the request the work of a flight.
+    fn offer(&mut self, variant: Key) -> (Offer, Work<StoredResponse>) {
+        let config = &self.context.config;
+        let ancestors = ancestor_flights(&self.head().headers, &self.key);
+        let request = OfferedRequest::new(self.take_request());
+        let (client, own_answer) = oneshot::channel();
+        let candidate = Candidate {
+            context: Arc::clone(self.context),
+            key: variant.clone(),
+            request: Arc::clone(&request),
+            part: self.part.clone(),
+            has_credentials: self.conditions.has_credentials,
+        };
+
+        let mut work = candidate.into_work(client);
+        if let Some(scope) = &config.scope {
+            work = scope.around(work);
+        }
+        let mut call = Call { ancestors, ..config.call(self.started) };
+        if self.warm_up.is_some() {
+            (work, call) = WarmUpRequest::restrict(work, call);
+        }
+        (Offer { key: variant, call, request, own_answer }, work)
+    }
+
+    /// Handles the response that a flight shares. Returns `None` if it is of no use, and the request can no longer be taken back.
+    fn receive(&mut self, offer: &mut Offer, stored: StoredResponse, source: Source) -> Option<Step> {
+        self.context.remember_variant(&self.key, &offer.key, &stored);
+        if let Some(warm_up) = &self.warm_up {
+            warm_up.shared(&stored);
+        }
+        if let (Source::Led | Source::Uncoordinated(_), Ok(own)) = (source, offer.own_answer.try_recv()) {
+            return Some(self.lead(own, source.into(), None));
+        }
+
+        // `Vary` may have selected the response by other headers than those of this request.
+        let is_own_variant = offer.request.selects(&stored) == Some(true);
+        if is_own_variant && !stored.freshness().is_always_validated {
+            return Some(self.reply(stored_to_response(&self.context.config, stored, source)));
+        }
+        self.request = Some(offer.request.reclaim()?);
+        Some(Step::Continue(if is_own_variant { Detour::Validate(stored) } else { Detour::Retry }))
+    }
+
+    /// Answers with a body that another request is still producing.
+    fn follow(&mut self, offer: Offer, stream: Stream) -> Step {
+        self.context.remember_variant(&self.key, &offer.key, &stream.head);
+        if offer.request.selects(&stream.head) != Some(true) {
+            return self.take_back(&offer, Detour::Retry);
+        }
+        self.reply(stream.follow(Arc::clone(self.context), offer, 0))
+    }
+
+    /// Answers with the result of the request's own work. `outcome` applies unless the leader has chosen another one. `waiter` keeps
+    /// the flight running while the client reads.
+    fn lead(&mut self, own: LeaderAnswer, outcome: Outcome, waiter: Option<WaiterHandle<StoredResponse>>) -> Step {
+        let LeaderResponse { response, fresh, outcome: chosen, forwarded } = match own {
+            LeaderAnswer::Response(Ok(response)) => response,
+            LeaderAnswer::Response(Err(error)) => return Step::Break(Err(error)),
+            LeaderAnswer::Delegated(flight, response) => {
+                // The inner layer continues as soon as this flight has ended.
+                self.monitored.delegate();
+                drop(flight);
+                return Step::Continue(Detour::Delegated(response));
+            }
+        };
+
+        let outcome = chosen.unwrap_or(outcome);
+        let mut response = with_outcome(response, outcome, fresh, None);
+        response.body_mut().set_waiter(waiter);
+        if let Some(cache_status) = &self.context.config.cache_status {
+            cache_status.append(response.headers_mut(), outcome, fresh, forwarded);
+        }
+        self.reply(response)
+    }
+
+    fn reply(&self, response: Reply) -> Step {
+        Step::Break(Ok(not_modified_if_matches(&self.conditions, response, SystemTime::now)))
+    }
+
+    /// Takes the request back, after an answer that shows that its work has not started.
+    fn take_back(&mut self, offer: &Offer, detour: Detour) -> Step {
+        self.request = Some(offer.request.reclaim().expect("a flight returns a request only if it has not sent it"));
+        Step::Continue(detour)
+    }
+
+    /// Answers a request without a flight. Returns `None` if a warm-up has waited for the store, and starts over.
+    async fn take_detour(&mut self, detour: Detour) -> Option<ReplyResult> {
+        let context = self.context;
+        let reason = match detour {
+            Detour::Retry => return None,
+            Detour::Delegated(response) => return Some(response.await),
+            Detour::Validate(stored) if context.config.cache.stores_no_cache() => {
+                return Some(self.validate(stored).await);
+            }
+            Detour::Validate(_) => BypassReason::Uncacheable,
+            Detour::Bypass(reason) => reason,
+        };
+
+        if let Some(warm_up) = &self.warm_up {
+            return (!warm_up.waits_after(reason).await).then(|| Ok(self.refuse_warm_up(reason)));
+        }
+        if reason == BypassReason::Overloaded || reason == BypassReason::WaitTimeout && context.config.limiter.is_some()
+        {
+            // A cached response needs neither a permit nor a buffer, so it is served even under overload.
+            let key = self.key.clone();
+            let (conditions, headers) = self.conditions_and_headers();
+            if let Some(response) = find_response(context, &key, conditions, headers).await {
+                return Some(Ok(response));
+            }
+        }
+        Some(self.bypass(reason).await)
+    }
+
+    /// Sends the request without coordination, or refuses it if the layer refuses requests above a limit.
+    pub(super) async fn bypass(&mut self, reason: BypassReason) -> ReplyResult {
+        let context = self.context;
+        if let BypassReason::Overloaded | BypassReason::WaitTimeout = reason
+            && let Some(refusal) = self.refuse_overload(reason)
+        {
+            return Ok(refusal);
+        }
+
+        let mut call = context.config.call(self.started);
+        // The work that this request is a part of has the permit, perhaps in another process.
+        call.limiter.take_if(|_| reason == BypassReason::Nested);
+        let send = async {
+            let mut request = self.take_as_sent();
+            insert_outcome(&mut request.head.extensions, Outcome::Bypassed(reason));
+            call_alone(context, request, reason, self.monitored).await
+        };
+        let result = with_permit(&call, || send).await;
+        result.unwrap_or_else(|reason| Ok(self.refuse_queued(reason)))
+    }
+
+    /// Asks the inner service whether the response to another request is valid for this one.
+    ///
+    /// "The response MUST NOT be used to satisfy any other request without forwarding it for validation" (RFC 9111 §5.2.2.4).
+    async fn validate(&mut self, stored: StoredResponse) -> ReplyResult {
+        let context = self.context;
+        let config = &context.config;
+        let reason = BypassReason::NoCache;
+        let outcome = Outcome::Bypassed(reason);
+        let mut request = self.take_request();
+        let is_conditional = add_validators(&stored, &mut request.head.headers);
+        insert_outcome(&mut request.head.extensions, outcome);
+
+        let send = async {
+            let mut execution = count_alone(context, &mut request.head, reason, self.monitored);
+            let response = send_conditional(request, stored.clone()).await;
+            execution.set(ExecutionResult::of_bypass(&response));
+            response
+        };
+        let response = match with_permit(&config.call(self.started), || send).await {
+            Ok(response) => response?,
+            Err(reason) => return Ok(self.refuse_queued(reason)),
+        };
+
+        let (mut response, forwarded) = if is_conditional && response.status() == StatusCode::NOT_MODIFIED {
+            (confirmed(config, stored, &response.into_parts().0), Forwarded::Confirmed)
+        } else {
+            (response.map(ReplyBody::untouched), Forwarded::Stale)
+        };
+        if let Some(cache_status) = &config.cache_status {
+            cache_status.append(response.headers_mut(), outcome, Duration::ZERO, forwarded);
+        }
+        let response = with_outcome(response, outcome, Duration::ZERO, None);
+        Ok(not_modified_if_matches(&self.conditions, response, SystemTime::now))
+    }
+
+    /// Sends the request to an inner layer, which decides about it and counts it.
+    fn delegate(&mut self) -> impl Future<Output = ReplyResult> + use<> {
+        self.monitored.delegate();
+        let response = self.take_as_sent().send();
+        async { Ok(response.await?.map(ReplyBody::untouched)) }
+    }
+
+    /// Returns the response for a request above a limit, or `None` if the layer lets it bypass.
+    fn refuse_overload(&mut self, reason: BypassReason) -> Option<Reply> {
+        let refusal = overloaded(&self.context.config, reason)?;
+        self.monitored.set(|| RequestOutcome::Refused(reason.text()));
+        Some(refusal)
+    }
+
+    /// Returns the response for a request that has not received a permit.
+    fn refuse_queued(&mut self, reason: Uncoordinated) -> Reply {
+        self.refuse_overload(reason.into()).expect("only `Overload::Refuse` refuses a request")
+    }
+
+    /// A warm-up never bypasses, because its response would not be stored.
+    fn refuse_warm_up(&mut self, reason: BypassReason) -> Reply {
+        self.monitored.set(|| RequestOutcome::Refused(reason.text()));
+        refused(reason)
+    }
+
+    /// Makes the request one for this part, with these `Range` and `If-Range` headers in place of those of its client.
+    pub(super) fn ask_for_part(&mut self, range: HeaderMap, part: PartRequest) {
+        self.request.as_mut().expect(HAS_REQUEST).head.headers.extend(range);
+        self.key = part.id.key(&part.base);
+        self.conditions = self.conditions.without_headers();
+        self.part = Some(Arc::new(part));
+    }
+
+    pub(super) fn head(&self) -> &Parts {
+        &self.request.as_ref().expect(HAS_REQUEST).head
+    }
+
+    pub(super) fn conditions_and_headers(&self) -> (&RequestConditions, &HeaderMap) {
+        (&self.conditions, &self.head().headers)
+    }
+
+    fn take_request(&mut self) -> Box<InnerRequest> {
+        self.request.take().expect(HAS_REQUEST)
+    }
+
+    /// Takes the request with the conditions of its client, which a leader would not send.
+    fn take_as_sent(&mut self) -> Box<InnerRequest> {
+        let mut request = self.take_request();
+        mem::take(&mut self.conditions).restore(&mut request.head.headers, Instant::now());
+        request
+    }
+}

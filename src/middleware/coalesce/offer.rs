@@ -1,0 +1,95 @@
+//! A request that is offered to a flight as its work. The flight takes it if it leads, and otherwise its caller takes it back.
+
+use std::{
+    mem,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use http::HeaderMap;
+use tokio::sync::oneshot;
+
+use crate::{
+    group::Call,
+    key::Key,
+    middleware::{
+        body::reply_body::Reply,
+        inner::{AnyError, InnerRequest, PendingReply},
+        outcome::Outcome,
+        request::nesting::OuterFlight,
+        response::{cache_status::Forwarded, stored::StoredResponse},
+    },
+    sync::lock,
+};
+
+/// What a caller keeps while its request is in a flight.
+pub(super) struct Offer {
+    /// The variant whose flight this is.
+    pub(super) key: Key,
+    pub(super) call: Call,
+    pub(super) request: Arc<OfferedRequest>,
+    /// The engine shares stored responses only. If the request leads, its own response arrives here, with its extensions and its stream.
+    pub(super) own_answer: oneshot::Receiver<LeaderAnswer>,
+}
+
+/// The answer to the client of the leader. It is sent before the flight ends, and before the body is complete.
+#[expect(clippy::large_enum_variant, reason = "nearly all answers are responses")]
+pub(super) enum LeaderAnswer {
+    Response(Result<LeaderResponse, AnyError>),
+    /// An inner layer handles the request, which continues when the flight has ended.
+    Delegated(OuterFlight, PendingReply<'static>),
+}
+
+/// The response for the client of the leader.
+pub(super) struct LeaderResponse {
+    pub(super) response: Reply,
+    /// The time for which the response is fresh in the cache.
+    pub(super) fresh: Duration,
+    /// The outcome, if the request did not simply lead.
+    pub(super) outcome: Option<Outcome>,
+    pub(super) forwarded: Forwarded,
+}
+
+/// A request, until the flight or its caller takes it.
+pub(super) struct OfferedRequest(Mutex<State>);
+
+enum State {
+    Waiting(Box<InnerRequest>),
+    /// The flight has sent the request, which had these headers.
+    Sent(Arc<HeaderMap>),
+    Reclaimed,
+}
+
+impl OfferedRequest {
+    pub(super) fn new(request: Box<InnerRequest>) -> Arc<Self> {
+        Arc::new(Self(Mutex::new(State::Waiting(request))))
+    }
+
+    /// Returns whether `Vary` lets this response answer the request, or `None` if the request was reclaimed.
+    pub(super) fn selects(&self, response: &StoredResponse) -> Option<bool> {
+        match &*lock(&self.0) {
+            State::Waiting(request) => Some(response.serves(&request.head.headers)),
+            State::Sent(headers) => Some(response.serves(headers)),
+            State::Reclaimed => None,
+        }
+    }
+
+    /// Takes the request for the flight, with a copy of its headers, unless the caller has reclaimed it.
+    pub(super) fn take(&self) -> Option<(Box<InnerRequest>, Arc<HeaderMap>)> {
+        let mut state = lock(&self.0);
+        let State::Waiting(request) = &*state else { return None };
+        let headers = Arc::new(request.head.headers.clone());
+        match mem::replace(&mut *state, State::Sent(Arc::clone(&headers))) {
+            State::Waiting(request) => Some((request, headers)),
+            State::Sent(_) | State::Reclaimed => unreachable!("the lock is held since the request was found waiting"),
+        }
+    }
+
+    /// Takes the request back for the caller, unless the flight has sent it.
+    pub(super) fn reclaim(&self) -> Option<Box<InnerRequest>> {
+        match mem::replace(&mut *lock(&self.0), State::Reclaimed) {
+            State::Waiting(request) => Some(request),
+            State::Sent(_) | State::Reclaimed => None,
+        }
+    }
+}

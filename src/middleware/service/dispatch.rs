@@ -1,0 +1,168 @@
+//! Sends a request along its route. The functions with type parameters only choose the cheapest future for it.
+
+use std::sync::Arc;
+
+use http::request::Parts;
+use tokio::time::Instant;
+
+use super::future::{Bypass, ResponseFuture};
+use crate::{
+    group::{Mode, Read},
+    key::Key,
+    middleware::{
+        body::reply_body::Reply,
+        coalesce::{
+            bypass::call_alone,
+            hit::{expects_remote_hit, hit_key, local_hit, remote_hit},
+            miss::Miss,
+            ranges::{answer_with_parts, may_use_parts},
+            respond::not_cached,
+        },
+        context::Context,
+        inner::{InnerBody, InnerRequest, InnerService, PendingReply, ReplyResult},
+        outcome::{BypassReason, Outcome},
+        request::target::original,
+        response::stored::StoredResponse,
+        route::Route,
+        writes::change::change,
+    },
+    monitor::MonitoredRequest,
+};
+
+/// Answers a request as a local hit, with one read, or as a bypass. Anything else continues without the types of the application.
+pub(super) fn dispatch<S: InnerService<B, R>, B: Send + 'static, R: InnerBody>(
+    context: &Arc<Context>,
+    inner: &S,
+    mut head: Parts,
+    body: B,
+    route: Route,
+) -> ResponseFuture<S, B, R> {
+    let mut remote_key = None;
+    if let Route::Coalesce(base, conditions) = &route
+        && let Some(key) = hit_key(context, base, conditions, &head)
+    {
+        if let Some(mut response) = local_hit(context, &key, conditions, &head.headers) {
+            let monitored = finish_hit(context, &head, &mut response);
+            return ResponseFuture::answered(response, monitored);
+        }
+        // With full buffers, the miss decides whether it may still start a flight.
+        remote_key = (expects_remote_hit(context, &key, &head.headers) && !context.buffers_are_full()).then_some(key);
+    }
+
+    // A clone, because `poll_ready` was not called on this one.
+    let inner = inner.clone();
+    match (route, remote_key) {
+        (Route::Bypass(reason), _) => {
+            let bypass = Bypass::new(context, &mut head, reason);
+            ResponseFuture::bypassed(inner, head, body, bypass)
+        }
+        (Route::Coalesce(base, conditions), Some(key)) => {
+            let context = Arc::clone(context);
+            ResponseFuture::erased(Box::pin(async move {
+                let mut monitored = context.monitor.request(|| original(&head).path());
+                let started = monitored.started();
+                let read = match remote_hit(&context, &base, &key, &conditions, &head.headers).await {
+                    Ok(response) => return finish_request(&context, monitored, Ok(response)),
+                    Err(read) => Box::new((key, read)),
+                };
+
+                let request = InnerRequest::new(inner, head, body);
+                let result =
+                    after_read(Miss::new(&context, base, conditions, request, started, &mut monitored), read).await;
+                finish_request(&context, monitored, result)
+            }))
+        }
+        (route, _) => ResponseFuture::erased(answer(Arc::clone(context), route, InnerRequest::new(inner, head, body))),
+    }
+}
+
+/// Answers a request whose route is known only after its body was read.
+pub(super) async fn dispatch_after_body<S: InnerService<B, R>, B: Send + 'static, R: InnerBody>(
+    context: &Arc<Context>,
+    inner: S,
+    head: Parts,
+    body: B,
+    route: Route,
+    monitored: &mut MonitoredRequest,
+) -> ReplyResult {
+    if let Route::Coalesce(base, conditions) = &route
+        && let Some(key) = hit_key(context, base, conditions, &head)
+        && let Some(response) = local_hit(context, &key, conditions, &head.headers)
+    {
+        return Ok(response);
+    }
+    answer_late(context, route, InnerRequest::new(inner, head, body), monitored).await
+}
+
+// The next three functions box their futures. A future is compiled in the crate that polls it, unless it is behind such a pointer.
+
+fn answer(context: Arc<Context>, route: Route, request: Box<InnerRequest>) -> PendingReply<'static> {
+    Box::pin(async move {
+        let path = || if let Route::NotCached = route { "" } else { original(&request.head).path() };
+        let mut monitored = context.monitor.request(path);
+        let result = follow_route(&context, route, request, monitored.started(), &mut monitored).await;
+        finish_request(&context, monitored, result)
+    })
+}
+
+/// The time that the body of the request has taken does not count as waiting.
+fn answer_late<'a>(
+    context: &'a Arc<Context>,
+    route: Route,
+    request: Box<InnerRequest>,
+    monitored: &'a mut MonitoredRequest,
+) -> PendingReply<'a> {
+    Box::pin(follow_route(context, route, request, Instant::now(), monitored))
+}
+
+/// Continues a request whose read of this variant has missed after all.
+fn after_read(mut miss: Miss<'_>, read: Box<(Key, Read<StoredResponse>)>) -> PendingReply<'_> {
+    Box::pin(async move { miss.try_variants(Some(read)).await })
+}
+
+async fn follow_route(
+    context: &Arc<Context>,
+    route: Route,
+    request: Box<InnerRequest>,
+    started: Instant,
+    monitored: &mut MonitoredRequest,
+) -> ReplyResult {
+    match route {
+        Route::Coalesce(key, conditions) => {
+            let uses_parts = may_use_parts(context, &key, &conditions, &request.head);
+            let mut miss = Miss::new(context, key, conditions, request, started, monitored);
+            if uses_parts { Box::pin(answer_with_parts(&mut miss)).await } else { miss.answer().await }
+        }
+        Route::Write(is_rejection) => {
+            let execution = monitored.call_alone(BypassReason::Method.text());
+            change(Arc::clone(context), Mode::On, request, is_rejection, execution).await
+        }
+        Route::Bypass(reason) => call_alone(context, request, reason, monitored).await,
+        Route::NotCached => Ok(not_cached()),
+    }
+}
+
+/// Counts a request by the outcome of its response, and removes the headers that are not for its client.
+pub(super) fn finish_request(
+    context: &Context,
+    mut monitored: MonitoredRequest,
+    mut result: ReplyResult,
+) -> ReplyResult {
+    match &mut result {
+        Ok(response) => finish_response(context, &mut monitored, response),
+        Err(_) => monitored.set(|| Outcome::Led.into()),
+    }
+    monitored.record();
+    result
+}
+
+fn finish_hit(context: &Context, head: &Parts, response: &mut Reply) -> MonitoredRequest {
+    let mut monitored = context.monitor.request(|| original(head).path());
+    finish_response(context, &mut monitored, response);
+    monitored
+}
+
+fn finish_response(context: &Context, monitored: &mut MonitoredRequest, response: &mut Reply) {
+    context.config.tags.remove_headers(response.headers_mut());
+    monitored.set(|| response.extensions().get().copied().unwrap_or(Outcome::Led).into());
+}
