@@ -6,7 +6,7 @@ use rand::{RngExt, SeedableRng, rngs::StdRng};
 use tower_singleflight::{
     Key,
     backend::{
-        Backend, Extras, Fence, Memory, Owner,
+        Extras, Fence, Memory, Owner,
         attempts::{Attempt, Ending, Operation, Reply},
     },
 };

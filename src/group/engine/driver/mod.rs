@@ -193,7 +193,7 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
             Action::Start(step) => runner.start(step, flight, results, waker),
             Action::Answer(answered) => self.answer(answered),
             Action::Wait(spans) => {
-                spans.iter().for_each(|span| span.start(flight.monitor.name(), || flight.key.digest()))
+                spans.iter().for_each(|span| span.start(flight.monitor.name(), || flight.key.digest()));
             }
             Action::Cancel => runner.cancel(),
             Action::Release => runner.release_outrun(flight),
