@@ -8,7 +8,7 @@ use std::{
 use redis::aio::MultiplexedConnection;
 use tower_singleflight::Mutex;
 
-use super::redis::{PAUSE, connect, group, one_flight, percentile, ping};
+use crate::measure::{PAUSE, connect, group, one_flight, percentile, ping};
 use crate::support::{Server, cluster::Cluster};
 
 const ROUNDS: usize = 300;

@@ -10,7 +10,7 @@ use tower_singleflight::{Group, backend::Backend, codec::Raw, group::Source};
 
 use crate::{
     json::products,
-    redis::{connect, percentile},
+    measure::{connect, percentile},
     support::{Server, fleet::group_key, forge},
 };
 

@@ -16,7 +16,7 @@ use tokio::{
 use tower_singleflight::{Group, group::Source};
 
 use crate::{
-    redis::{connect, group, percentile},
+    measure::{connect, group, percentile},
     support::Server,
 };
 

@@ -8,6 +8,7 @@ mod compression;
 mod hot_key;
 mod json;
 mod local;
+mod measure;
 mod misses;
 mod modes;
 mod near;

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use redis::{AsyncCommands, Script, aio::MultiplexedConnection};
 
 use crate::{
-    redis::{connect, group, per_second, plain},
+    measure::{connect, group, per_second, plain},
     support::Server,
 };
 
@@ -42,7 +42,7 @@ const COMPLETE: [&str; 2] = [
 
 /// Compares misses with empty work, each for a new key, with the scripts of such a miss.
 pub async fn run(server: &Server) {
-    println!("misses with empty work, {} at a time", crate::redis::CONCURRENCY);
+    println!("misses with empty work, {} at a time", crate::measure::CONCURRENCY);
     let (group, connection) = (group(&connect(&server.url()).await, TTL), plain(server).await);
     let keys = Arc::new(AtomicU64::new(0));
     let (mut bare, mut misses, mut cost) = (0.0, 0.0, 0.0);

@@ -9,7 +9,7 @@ use tokio::time::sleep;
 use tower_singleflight::{Group, backend::Redis};
 
 use crate::{
-    redis::percentile,
+    measure::percentile,
     support::{Proxy, Server},
 };
 

@@ -10,7 +10,7 @@ use tokio::task::JoinSet;
 use tower_singleflight::{Group, backend::Redis, codec::Raw, group::Source};
 
 use crate::{
-    redis::{connect, percentile},
+    measure::{connect, percentile},
     support::Server,
 };
 
