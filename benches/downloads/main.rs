@@ -56,12 +56,12 @@ async fn main() {
     }
 }
 
-struct Fleet {
+struct ProxyFleet {
     proxies: [Server; 2],
     redis: redis::Server,
 }
 
-impl Fleet {
+impl ProxyFleet {
     async fn start(origin: &Origin) -> Self {
         let redis = redis::Server::start();
         let url = redis.url();
@@ -128,7 +128,7 @@ async fn pair<F: Future>([first, second]: [String; 2], client: impl Fn(String) -
 }
 
 async fn latency(origin: &Origin) {
-    let (fleet, varnish) = (Fleet::start(origin).await, start_varnish(origin).await);
+    let (fleet, varnish) = (ProxyFleet::start(origin).await, start_varnish(origin).await);
     let mut connection = fleet.redis.connection().await;
     let mut pings = Vec::new();
     for _ in 0..EVENTS {
@@ -156,7 +156,7 @@ async fn latency(origin: &Origin) {
 
 async fn throughput(origin: &Origin) {
     const ROUNDS: usize = 5;
-    let (fleet, varnish) = (Fleet::start(origin).await, start_varnish(origin).await);
+    let (fleet, varnish) = (ProxyFleet::start(origin).await, start_varnish(origin).await);
     println!(
         "\n| 256 MB, median of {ROUNDS} | leader's client, MB/s | follower, MB/s | ratio | executions |\n|---|--:|--:|--:|--:|"
     );
@@ -197,7 +197,7 @@ async fn memory(origin: &Origin) {
         "\n| Peak memory, MB | leader | other replica | Redis | whole | executions | Varnish |\n|---|--:|--:|--:|--:|--:|--:|"
     );
     for (megabytes, clients) in [(25, 20), (250, 20), (25, 200), (250, 200)] {
-        let fleet = Fleet::start(origin).await;
+        let fleet = ProxyFleet::start(origin).await;
         let whole = burst(fleet.addresses(), megabytes * MB, clients).await;
         let [leader, other] = fleet.proxies.each_ref().map(|proxy| peak_memory(proxy.id()));
         print!(
@@ -215,7 +215,7 @@ async fn memory(origin: &Origin) {
 
 /// Each download has a fast client on one replica, and one that reads 400 kB/s on the other.
 async fn many(origin: &Origin, bypasses: bool) {
-    let fleet = Fleet::start(origin).await;
+    let fleet = ProxyFleet::start(origin).await;
     let mut downloads = JoinSet::new();
     for name in 0..1000 {
         for (replica, address) in fleet.addresses().into_iter().enumerate() {

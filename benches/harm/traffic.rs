@@ -38,7 +38,7 @@ pub struct Figures {
     pub peak: u32,
 }
 
-struct Fleet {
+struct ServiceFleet {
     replicas: [Replica; 2],
     /// For each replica, the version below which its responses are old.
     acknowledged: [AtomicU32; 2],
@@ -75,7 +75,7 @@ pub async fn run(scenario: Scenario, has_layer: bool) -> Figures {
 
     let database = Arc::<Database>::default();
     let replica = |url| Replica::start(&database, work, protection, has_layer.then_some(url));
-    let fleet = Arc::new(Fleet {
+    let fleet = Arc::new(ServiceFleet {
         replicas: [replica(server.url()).await, replica(second).await],
         acknowledged: [0, 0].map(AtomicU32::new),
     });
@@ -122,7 +122,7 @@ pub async fn run(scenario: Scenario, has_layer: bool) -> Figures {
     Figures { executions: database.executions.load(SeqCst), peak: database.peak.load(SeqCst), ..figures }
 }
 
-impl Fleet {
+impl ServiceFleet {
     async fn read(self: Arc<Self>, replica: usize, page: u32, end: End, is_slow: bool) -> Figures {
         let (start, acknowledged) = (Instant::now(), self.acknowledged[replica].load(SeqCst));
         let expected = if end == End::Unavailable { StatusCode::SERVICE_UNAVAILABLE } else { StatusCode::OK };

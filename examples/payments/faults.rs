@@ -43,7 +43,7 @@ enum Answer {
     Disconnected,
 }
 
-struct Fleet {
+struct PaymentsApi {
     addresses: Mutex<[String; 2]>,
     sent: watch::Sender<usize>,
     unavailable: watch::Sender<usize>,
@@ -60,7 +60,7 @@ async fn start_replica(redis: &Server, postgres: &Postgres) -> (Child, String) {
     (process, line.expect("the replica starts").replace("listening on http://", ""))
 }
 
-impl Fleet {
+impl PaymentsApi {
     /// Sends a request, and returns the response. With `leaves_after`, the client disconnects after that time.
     async fn post(&self, replica: usize, path: &str, payment: usize, leaves_after: Option<Duration>) -> Option<String> {
         let address = self.addresses.lock().unwrap()[replica].clone();
@@ -102,37 +102,37 @@ impl Fleet {
 }
 
 /// Sends each payment of one client twice concurrently, and then once more. One in five requests is given up.
-async fn client(fleet: Arc<Fleet>, number: usize) -> Vec<(usize, Vec<Answer>)> {
+async fn client(api: Arc<PaymentsApi>, number: usize) -> Vec<(usize, Vec<Answer>)> {
     let mut random = StdRng::seed_from_u64(number as u64);
     let mut answers = Vec::new();
     for payment in (number..PAYMENTS).step_by(CLIENTS) {
         let mut pay = || {
             let leaves_after = random.random_bool(0.2).then(|| Duration::from_millis(random.random_range(0..40)));
-            fleet.pay(random.random_range(0..2), payment, leaves_after)
+            api.pay(random.random_range(0..2), payment, leaves_after)
         };
         let (first, duplicate) = tokio::join!(pay(), pay());
         answers.push((payment, vec![first, duplicate, pay().await]));
-        fleet.sent.send_modify(|count| *count += 1);
+        api.sent.send_modify(|count| *count += 1);
     }
     answers
 }
 
 /// Alternately kills a replica and pauses Redis, until a client has noticed.
-async fn disturb(fleet: &Fleet, replicas: &mut [Child; 2], redis: &Server, postgres: &Postgres) {
+async fn disturb(api: &PaymentsApi, replicas: &mut [Child; 2], redis: &Server, postgres: &Postgres) {
     for fault in 0..FAULTS {
         let due = (fault + 1) * PAYMENTS / (FAULTS + 2);
-        fleet.sent.subscribe().wait_for(|sent| *sent >= due).await.unwrap();
+        api.sent.subscribe().wait_for(|sent| *sent >= due).await.unwrap();
 
         if fault % 2 == 0 {
             let replica = fault / 2 % 2;
             replicas[replica].kill().await.unwrap();
             let (process, address) = start_replica(redis, postgres).await;
             replicas[replica] = process;
-            fleet.addresses.lock().unwrap()[replica] = address;
+            api.addresses.lock().unwrap()[replica] = address;
         } else {
             redis.pause();
-            let mut unavailable = fleet.unavailable.subscribe();
-            let mut sent = fleet.sent.subscribe();
+            let mut unavailable = api.unavailable.subscribe();
+            let mut sent = api.sent.subscribe();
             tokio::select! {
                 _ = unavailable.changed() => {}
                 _ = sent.wait_for(|sent| *sent == PAYMENTS) => {}
@@ -143,11 +143,11 @@ async fn disturb(fleet: &Fleet, replicas: &mut [Child; 2], redis: &Server, postg
 }
 
 /// Retries a payment until it is paid, and has an operator settle an unknown outcome.
-async fn settle(fleet: Arc<Fleet>, payment: usize, mut answers: Vec<Answer>) -> (usize, Vec<Answer>) {
+async fn settle(api: Arc<PaymentsApi>, payment: usize, mut answers: Vec<Answer>) -> (usize, Vec<Answer>) {
     while !answers.iter().any(|answer| matches!(answer, Answer::Paid(..))) {
-        let answer = fleet.pay(payment % 2, payment, None).await;
+        let answer = api.pay(payment % 2, payment, None).await;
         if answer == Answer::Unknown {
-            fleet.post(0, &format!("/reconcile/ada/{payment}"), payment, None).await;
+            api.post(0, &format!("/reconcile/ada/{payment}"), payment, None).await;
         }
         answers.push(answer);
     }
@@ -163,14 +163,14 @@ async fn no_payment_is_booked_twice() {
     let (second, second_address) = start_replica(&redis, &postgres).await;
     let mut replicas = [first, second];
     let addresses = Mutex::new([first_address, second_address]);
-    let fleet = Arc::new(Fleet { addresses, sent: watch::Sender::new(0), unavailable: watch::Sender::new(0) });
+    let api = Arc::new(PaymentsApi { addresses, sent: watch::Sender::new(0), unavailable: watch::Sender::new(0) });
 
     let run = async {
-        let clients: JoinSet<_> = (0..CLIENTS).map(|number| client(Arc::clone(&fleet), number)).collect();
-        let (sent, ()) = tokio::join!(clients.join_all(), disturb(&fleet, &mut replicas, &redis, &postgres));
+        let clients: JoinSet<_> = (0..CLIENTS).map(|number| client(Arc::clone(&api), number)).collect();
+        let (sent, ()) = tokio::join!(clients.join_all(), disturb(&api, &mut replicas, &redis, &postgres));
         let mut settled = Vec::new();
         for payments in sent {
-            let payments = payments.into_iter().map(|(payment, answers)| settle(Arc::clone(&fleet), payment, answers));
+            let payments = payments.into_iter().map(|(payment, answers)| settle(Arc::clone(&api), payment, answers));
             settled.extend(payments.collect::<JoinSet<_>>().join_all().await);
         }
         settled

@@ -17,7 +17,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use crate::fleet::Fleet;
+use crate::fleet::ProxiedFleet;
 
 /// The number of clients of each replica.
 const CLIENTS: usize = 12;
@@ -74,7 +74,7 @@ pub struct Clients {
 }
 
 impl Clients {
-    pub fn start(fleet: &Fleet, seed: u64) -> Self {
+    pub fn start(fleet: &ProxiedFleet, seed: u64) -> Self {
         let (answers, mut tasks) = (Arc::<Mutex<Vec<Answer>>>::default(), JoinSet::new());
         for (number, replica) in fleet.replicas.iter().enumerate() {
             for client in 0..CLIENTS {

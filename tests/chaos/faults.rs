@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 
-use crate::fleet::{Fleet, REPLICAS};
+use crate::fleet::{ProxiedFleet, REPLICAS};
 
 /// The replica that is disturbed, if one is.
 const DISTURBED: usize = REPLICAS - 1;
@@ -77,7 +77,7 @@ impl Fault {
         }
     }
 
-    pub async fn begin(self, fleet: &mut Fleet) {
+    pub async fn begin(self, fleet: &mut ProxiedFleet) {
         let redis_replies = async |command: &[&str]| fleet.server.run::<redis::Value>(command).await;
         match self {
             Self::RedisHangs => fleet.server.pause(),
@@ -94,7 +94,7 @@ impl Fault {
         }
     }
 
-    pub async fn end(self, fleet: &mut Fleet) {
+    pub async fn end(self, fleet: &mut ProxiedFleet) {
         let redis_replies = async |command: &[&str]| fleet.server.run::<redis::Value>(command).await;
         match self {
             Self::RedisHangs => fleet.server.resume(),

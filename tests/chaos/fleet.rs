@@ -28,12 +28,12 @@ pub struct Replica {
     pub place: Arc<RwLock<String>>,
 }
 
-pub struct Fleet {
+pub struct ProxiedFleet {
     pub server: Server,
     pub replicas: Vec<Replica>,
 }
 
-impl Fleet {
+impl ProxiedFleet {
     pub async fn start() -> Self {
         let server = Server::start();
         let mut replicas = Vec::new();

@@ -25,7 +25,7 @@ use tokio::time::sleep;
 use self::{
     clients::Clients,
     faults::{FAULTS, Fault},
-    fleet::Fleet,
+    fleet::ProxiedFleet,
     summary::{Round, Summary},
 };
 
@@ -72,7 +72,7 @@ fn main() {
 /// Returns the number of failures.
 async fn run(duration: Option<Duration>, seed: u64, random: &mut StdRng) -> u64 {
     support::example::build();
-    let mut fleet = Fleet::start().await;
+    let mut fleet = ProxiedFleet::start().await;
     let clients = Clients::start(&fleet, random.random());
     // The first connections are made.
     sleep(QUIET).await;
@@ -116,7 +116,7 @@ fn two(random: &mut StdRng) -> Vec<Fault> {
     }
 }
 
-async fn round(fleet: &mut Fleet, clients: &Clients, faults: &[Fault]) -> Summary {
+async fn round(fleet: &mut ProxiedFleet, clients: &Clients, faults: &[Fault]) -> Summary {
     sleep(QUIET).await;
     let quiet = clients.take();
     let began = Instant::now();

@@ -1,7 +1,7 @@
 //! Redis users with the ACL permissions that the releases documented.
 
 use crate::{
-    fleet::Fleet,
+    fleet::MixedFleet,
     process::Version::{self, Checkout},
     release::Release,
     support::{Server, cluster::Cluster},
@@ -43,7 +43,7 @@ async fn assert_everything_works(release: Release, servers: &[Server], url: &str
     let alone = (first == Some(release)).then_some([Checkout, Checkout]);
 
     for versions in Version::pairs(release).into_iter().chain(alone) {
-        let fleet = Fleet::start(versions, servers, &with_user(url), &[]).await;
+        let fleet = MixedFleet::start(versions, servers, &with_user(url), &[]).await;
         fleet.burst_runs_once().await;
         fleet.lock_has_one_holder().await;
         if fleet.release.includes("0440891") {
@@ -127,6 +127,9 @@ async fn released_permissions_suffice_in_another_database() {
         create_user(&servers[0], &[&Permissions::of(release).on_a_server, "+select"]).await;
         let url = with_user(&format!("{}3", servers[0].url()));
 
-        Fleet::start([Version::Release(release), Checkout], &servers, &url, &[]).await.stored_results_are_hits().await;
+        MixedFleet::start([Version::Release(release), Checkout], &servers, &url, &[])
+            .await
+            .stored_results_are_hits()
+            .await;
     }
 }

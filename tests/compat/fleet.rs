@@ -14,7 +14,7 @@ use crate::{
 };
 
 /// Two replicas, and the servers that have their data.
-pub struct Fleet<'a> {
+pub struct MixedFleet<'a> {
     pub servers: &'a [Server],
     pub a: Replica,
     pub b: Replica,
@@ -35,11 +35,11 @@ macro_rules! in_both_roles {
     (@ $scenario:ident $flags:tt $releases:expr; $test:ident $order:literal) => {
         #[tokio::test]
         async fn $test() {
-            use super::{Fleet, Release, Server, Version};
+            use super::{MixedFleet, Release, Server, Version};
 
             for release in $releases {
                 let servers = [Server::start_with(&[])];
-                let fleet = Fleet::start(Version::pairs(release)[$order], &servers, &servers[0].url(), &$flags).await;
+                let fleet = MixedFleet::start(Version::pairs(release)[$order], &servers, &servers[0].url(), &$flags).await;
                 fleet.$scenario().await;
             }
         }
@@ -72,10 +72,10 @@ async fn fleet_works_in_another_database() {
     for versions in Release::all().flat_map(Version::pairs) {
         let servers = [Server::start_with(&[])];
         let url = format!("{}1", servers[0].url());
-        Fleet::start(versions, &servers, &url, &["--near-cache"]).await.writes_reach_the_near_cache().await;
+        MixedFleet::start(versions, &servers, &url, &["--near-cache"]).await.writes_reach_the_near_cache().await;
 
         let servers = [Server::start_with(&[])];
-        let fleet = Fleet::start(versions, &servers, &format!("{}1", servers[0].url()), &[]).await;
+        let fleet = MixedFleet::start(versions, &servers, &format!("{}1", servers[0].url()), &[]).await;
         fleet.writes_reach_the_other().await;
         fleet.write_during_a_flight_prevents_its_storing().await;
     }
@@ -86,7 +86,7 @@ async fn fleet_works_in_another_database() {
 async fn purges_stay_in_their_database() {
     for [production, staging] in Release::all().flat_map(Version::pairs) {
         let servers = [Server::start_with(&[])];
-        let fleet = Fleet::start([production; 2], &servers, &servers[0].url(), &["--near-cache"]).await;
+        let fleet = MixedFleet::start([production; 2], &servers, &servers[0].url(), &["--near-cache"]).await;
         let staging = Replica::start(staging, &format!("{}1", servers[0].url()), &[]).await;
         let (kept, last) = (Cached::Value(1, &["values"]), Cached::Value(2, &[]));
         fleet.cache(&kept).await;
@@ -101,7 +101,7 @@ async fn purges_stay_in_their_database() {
     }
 }
 
-impl<'a> Fleet<'a> {
+impl<'a> MixedFleet<'a> {
     pub async fn start([a, b]: [Version; 2], servers: &'a [Server], url: &str, flags: &[&str]) -> Self {
         let release = match (a, b) {
             (Version::Release(release), _) | (_, Version::Release(release)) => release,

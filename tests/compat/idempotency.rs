@@ -2,7 +2,7 @@
 
 use crate::{
     commands::{Command, Layer, Page, Request, Served},
-    fleet::Fleet,
+    fleet::MixedFleet,
     observe::{Messages, until},
     process::Replica,
     samples::{assert_whole, lines, noise, page, request},
@@ -84,7 +84,7 @@ pub async fn assert_open(replica: &Replica) {
     assert_replayed(send(payment("unknown")).await, &page(&[], "settled"));
 }
 
-impl Fleet<'_> {
+impl MixedFleet<'_> {
     /// Fails if `b` does not wait for a running attempt of `a`, or if `a` does not tell it about the end.
     pub async fn duplicate_waits_for_the_first_attempt(&self) {
         let Self { a, b, .. } = self;

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, time::Instant};
 
 use crate::{
     commands::{Command, Key, Layer, Page, Served, Value},
-    fleet::Fleet,
+    fleet::MixedFleet,
     observe::{Messages, until},
     process::Replica,
     samples::{page, request, value},
@@ -34,7 +34,7 @@ pub async fn use_each_limit(replica: &Replica, number: u64) {
     assert_eq!(replica.request(&request, &page(&[], "limited")).await.outcome, "led");
 }
 
-impl Fleet<'_> {
+impl MixedFleet<'_> {
     /// Fails if `b` runs work while `a` holds all permits, if it does not receive a permit that `a` returns, or if the name of the pool,
     /// its fields, the ranks or the message of a grant change.
     pub async fn permits_are_shared(&self) {

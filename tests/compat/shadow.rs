@@ -7,7 +7,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::{
     commands::{Command, Key, Layer, Page},
-    fleet::Fleet,
+    fleet::MixedFleet,
     observe::until,
     process::{Replica, Version},
     release::Release,
@@ -128,7 +128,7 @@ async fn stored_by(version: Version) -> BTreeMap<String, Vec<u8>> {
     fingerprints
 }
 
-impl Fleet<'_> {
+impl MixedFleet<'_> {
     /// Fails if a write on `a`, which is on, leaves the fingerprints of `b`, so that the new result counts as a mismatch.
     pub async fn invalidation_removes_the_fingerprint(&self) {
         let Self { a, b, .. } = self;

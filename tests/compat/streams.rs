@@ -6,7 +6,7 @@ use redis::Value;
 
 use crate::{
     commands::{Command, Download, Served, Stream},
-    fleet::Fleet,
+    fleet::MixedFleet,
     observe::{Messages, until},
     samples::{get, lines},
 };
@@ -34,7 +34,7 @@ fn stream(path: &str) -> Stream {
     }
 }
 
-impl Fleet<'_> {
+impl MixedFleet<'_> {
     /// Fails if `b` cannot read the offer, the packets, the parcels or the trailers of `a`, or if `a` cannot read its reports.
     pub async fn stream_reaches_the_other(&self) {
         let Self { a, b, .. } = self;

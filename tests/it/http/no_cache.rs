@@ -3,13 +3,13 @@
 use tower_singleflight::HttpCaching;
 
 use crate::http::{
-    origin::{Fleet, get, header, respond, text},
+    origin::{OriginFleet, get, header, respond, text},
     support::join_all,
 };
 
 /// Returns replicas whose origin has one page for even clients, and one for odd clients. A 304 sets a cookie.
-fn fleet() -> Fleet {
-    Fleet::new(
+fn fleet() -> OriginFleet {
+    OriginFleet::new(
         |layer| layer.http_caching(HttpCaching::new().store_no_cache(true)),
         |request, _| {
             let client = request.headers()["x-number"].to_str().unwrap();
@@ -23,7 +23,7 @@ fn fleet() -> Fleet {
 }
 
 /// Sends requests for eight clients at once, checks their responses, and returns the number of 304s.
-async fn confirmed_in_burst(fleet: &Fleet) -> usize {
+async fn confirmed_in_burst(fleet: &OriginFleet) -> usize {
     let send = |client: usize| tokio::spawn(fleet.send(client / 4, get(&[("x-number", &client.to_string())])));
     let mut confirmed = 0;
     for (client, received) in join_all((0..8).map(send).collect()).await.into_iter().enumerate() {

@@ -24,13 +24,13 @@ pub(crate) type Received = Result<Response<ResponseBody<Full<Bytes>>>, &'static 
 pub(crate) type Body = http_body_util::Empty<Bytes>;
 
 /// Two replicas in front of one origin. The origin evaluates a request at once, and responds to a read after a second.
-pub(crate) struct Fleet {
+pub(crate) struct OriginFleet {
     pub(crate) layers: [SingleflightLayer; 2],
     pub(crate) calls: Calls,
     pub(crate) origin: Arc<Origin>,
 }
 
-impl Fleet {
+impl OriginFleet {
     pub(crate) fn new(
         configure: impl Fn(SingleflightLayer) -> SingleflightLayer,
         origin: impl Fn(&Request<()>, usize) -> OriginResult + Send + Sync + 'static,

@@ -5,16 +5,16 @@ use std::ops::Range;
 use tower_singleflight::{HttpCaching, Limits};
 
 use crate::http::{
-    origin::{Fleet, Received, get, is_hit, respond, text},
+    origin::{OriginFleet, Received, get, is_hit, respond, text},
     support::join_all,
 };
 
 const FILE: &str = "abcdefghijklmnopqrstuvwxyzabcdefghijklmn";
 
 /// Returns replicas whose origin sends the file in upper case if `X-Case` asks for it. Both forms have one `ETag`.
-fn fleet(cache_control: &'static str) -> Fleet {
+fn fleet(cache_control: &'static str) -> OriginFleet {
     let limits = Limits::new().max_body(10).max_buffered(100);
-    Fleet::new(
+    OriginFleet::new(
         |layer| layer.http_caching(HttpCaching::new().cache_ranges(true)).limits(limits.clone()),
         move |request, _| {
             let file = if request.headers().contains_key("x-case") { FILE.to_uppercase() } else { FILE.to_owned() };
@@ -34,12 +34,12 @@ fn fleet(cache_control: &'static str) -> Fleet {
     )
 }
 
-fn part(fleet: &Fleet, replica: usize, bytes: Range<usize>) -> impl Future<Output = Received> + Send + 'static {
+fn part(fleet: &OriginFleet, replica: usize, bytes: Range<usize>) -> impl Future<Output = Received> + Send + 'static {
     fleet.send(replica, get(&[("range", &format!("bytes={}-{}", bytes.start, bytes.end - 1))]))
 }
 
 /// Requests each of eight parts three times, all at once.
-async fn download(fleet: &Fleet) {
+async fn download(fleet: &OriginFleet) {
     let bytes = |number: usize| number / 3 * 5..number / 3 * 5 + 5;
     let parts = (0..24).map(|number| tokio::spawn(part(fleet, number % 2, bytes(number))));
     for (number, received) in join_all(parts.collect()).await.into_iter().enumerate() {

@@ -20,14 +20,14 @@ use crate::{
 const URI: &str = "http://a.test/7";
 
 /// Two replicas, with the handles of their layers.
-struct Fleet {
+struct TaggedFleet {
     apps: [Router; 2],
     caches: [Handle; 2],
     calls: Calls,
     memory: Memory,
 }
 
-impl Fleet {
+impl TaggedFleet {
     fn new<R: IntoResponse>(
         configure: impl Fn(SingleflightLayer) -> SingleflightLayer,
         respond: impl Fn(&Request, usize) -> R + Clone + Send + Sync + 'static,
@@ -76,7 +76,7 @@ async fn purge_removes_responses_with_the_tag_on_all_replicas() {
     ];
     for (name, value, configure) in sources {
         let respond = move |request: &Request, call| with(name, &value.replace("PRODUCT", &product(request)), call);
-        let fleet = Fleet::new(configure, respond);
+        let fleet = TaggedFleet::new(configure, respond);
         let read = || fleet.read(&["http://a.test/7", "http://a.test/8"]);
         let [here, there] = &fleet.caches;
         assert_eq!(read().await, 2, "{name}");
@@ -99,7 +99,7 @@ async fn tag_header_is_removed_unless_it_is_kept() {
             let header = TagHeader::surrogate_key();
             layer.tag_header(if is_kept { header.keep() } else { header })
         };
-        let fleet = Fleet::new(configure, |_, call| with("surrogate-key", "a", call));
+        let fleet = TaggedFleet::new(configure, |_, call| with("surrogate-key", "a", call));
         let ([here, there], memory) = (&fleet.apps, &fleet.memory);
         let without_setting = SingleflightLayer::new(memory.replica(), "test").ttl(secs(60));
         let without_setting = &app(&without_setting, &fleet.calls, |_, _| ());
@@ -134,12 +134,12 @@ async fn change_purges_its_groups_on_the_same_host() {
         ("PUT", "http://a.test/fails", 0),
         ("GET", "http://a.test/9", 0),
     ] {
-        let fleet = Fleet::new(|layer| layer, respond);
+        let fleet = TaggedFleet::new(|layer| layer, respond);
         assert_eq!(fleet.read(&lists).await, 3);
         send(&fleet.apps[0], request(method, uri, &[], "")).await;
         assert_eq!(fleet.read(&lists).await, 4 + purged, "{method} {uri}");
     }
-    let fleet = Fleet::new(|layer| layer.invalidation(Invalidation::none()), respond);
+    let fleet = TaggedFleet::new(|layer| layer.invalidation(Invalidation::none()), respond);
     fleet.read(&lists).await;
     send(&fleet.apps[0], request("PUT", "http://a.test/8", &[], "")).await;
     assert_eq!(fleet.read(&lists).await, 4);
@@ -172,7 +172,7 @@ async fn change_is_answered_after_its_purge() {
 /// Fails if the header of a client purges anything.
 #[tokio::test(start_paused = true)]
 async fn client_cannot_purge_groups() {
-    let fleet = Fleet::new(|layer| layer, |_, call| with("cache-groups", "\"list\"", call));
+    let fleet = TaggedFleet::new(|layer| layer, |_, call| with("cache-groups", "\"list\"", call));
     assert_eq!(fleet.read(&[URI]).await, 1);
     let headers = [("cache-group-invalidation", "\"list\""), ("cache-groups", "\"list\"")];
     send(&fleet.apps[0], request("PUT", "http://a.test/8", &headers, "")).await;
@@ -182,7 +182,7 @@ async fn client_cannot_purge_groups() {
 /// Fails if a response that was requested before a purge is cached, or if a later request receives it.
 #[tokio::test(start_paused = true)]
 async fn response_in_flight_is_not_shared_with_requests_after_the_purge() {
-    let fleet = Fleet::new(|layer| layer, |_, call| with("cache-groups", "\"a\"", call));
+    let fleet = TaggedFleet::new(|layer| layer, |_, call| with("cache-groups", "\"a\"", call));
     let [here, there] = &fleet.apps;
     let mut before = vec![spawn(here, get(URI)), spawn(here, get(URI))];
     sleep(millis(500)).await;
@@ -200,7 +200,7 @@ async fn response_in_flight_is_not_shared_with_requests_after_the_purge() {
 /// Fails if a request after a purge receives a body that was requested before it, or waits for the end of that body.
 #[tokio::test(start_paused = true)]
 async fn streamed_response_is_not_shared_with_requests_after_the_purge() {
-    let fleet = Fleet::new(
+    let fleet = TaggedFleet::new(
         |layer| layer,
         |_, call| {
             let body = slow_body(if call == 1 { &["old", "old", "old", "old"] } else { &["new"] }, BodyEnd::Complete);
@@ -226,7 +226,7 @@ async fn streamed_response_is_not_shared_with_requests_after_the_purge() {
 #[tokio::test(start_paused = true)]
 async fn stale_response_is_not_served_after_the_purge() {
     let configure = |layer: SingleflightLayer| layer.stale_while_revalidate(secs(600));
-    let fleet = Fleet::new(configure, |_, call| with("cache-groups", "\"a\"", call));
+    let fleet = TaggedFleet::new(configure, |_, call| with("cache-groups", "\"a\"", call));
     assert_eq!(fleet.read(&[URI]).await, 1);
     sleep(secs(70)).await;
     let [here, there] = &fleet.apps;
@@ -242,7 +242,7 @@ async fn stale_response_is_not_served_after_the_purge() {
 /// Fails if a response that is being refreshed before it expires is returned after its purge, or if the refresh is then cached.
 #[tokio::test(start_paused = true)]
 async fn early_refresh_does_not_return_a_purged_response() {
-    let fleet = Fleet::new(|layer| layer, |_, call| with("cache-groups", "\"a\"", call));
+    let fleet = TaggedFleet::new(|layer| layer, |_, call| with("cache-groups", "\"a\"", call));
     assert_eq!(fleet.read(&[URI]).await, 1);
     let [here, there] = &fleet.apps;
     sleep(secs(57)).await;
@@ -261,7 +261,7 @@ async fn early_refresh_does_not_return_a_purged_response() {
 #[tokio::test(start_paused = true)]
 async fn purged_response_does_not_replace_errors() {
     for purged_during_request in [false, true] {
-        let fleet = Fleet::new(
+        let fleet = TaggedFleet::new(
             |layer| layer.stale_if_error(secs(600)),
             |_, call| (StatusCode::from_u16(if call == 1 { 200 } else { 503 }).unwrap(), [("cache-groups", "\"a\"")]),
         );
@@ -288,7 +288,7 @@ async fn renewed_response_keeps_its_tags() {
                 .tag_header(TagHeader::surrogate_key())
                 .tags(|request, _| [format!("method {}", request.method)])
         };
-        let fleet = Fleet::new(configure, |request, call| {
+        let fleet = TaggedFleet::new(configure, |request, call| {
             let headers = |tag| [("cache-control", "max-age=60"), ("etag", "\"1\""), ("surrogate-key", tag)];
             if request.headers().contains_key("if-none-match") {
                 return (StatusCode::NOT_MODIFIED, headers("new")).into_response();
@@ -310,7 +310,7 @@ async fn renewed_response_keeps_its_tags() {
 /// Fails if the purge of one variant removes others.
 #[tokio::test(start_paused = true)]
 async fn variants_have_their_own_tags() {
-    let fleet = Fleet::new(
+    let fleet = TaggedFleet::new(
         |layer| layer,
         |request, _| {
             let language = request.headers()["accept-language"].to_str().unwrap();
@@ -337,7 +337,7 @@ async fn variants_have_their_own_tags() {
 async fn response_with_unknown_tags_is_not_cached() {
     let tags = |count: usize| (0..count).map(|tag| format!("\"{tag}\"")).collect::<Vec<_>>().join(", ");
     for (groups, is_cached) in [(tags(500), true), (tags(501), false), ("\"a".to_owned(), false)] {
-        let fleet = Fleet::new(|layer| layer, move |_, call| with("cache-groups", &groups, call));
+        let fleet = TaggedFleet::new(|layer| layer, move |_, call| with("cache-groups", &groups, call));
         assert_eq!(fleet.read(&[URI]).await, if is_cached { 1 } else { 2 });
     }
 }

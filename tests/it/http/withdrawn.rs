@@ -9,7 +9,7 @@ use tokio::time::sleep;
 use tower_singleflight::{HttpCaching, Identity, SingleflightLayer};
 
 use crate::http::{
-    origin::{Fleet, get, respond},
+    origin::{OriginFleet, get, respond},
     support::secs,
 };
 
@@ -20,7 +20,7 @@ type Headers<'a> = &'a [(&'a str, &'a str)];
 
 /// Two replicas with an expired copy of a page.
 struct Site {
-    fleet: Fleet,
+    fleet: OriginFleet,
     /// The status for all requests but those with `x-status`.
     status: Arc<AtomicU16>,
 }
@@ -36,7 +36,7 @@ async fn sites(stale_while_revalidate: u64, identity: &Identity, first: Headers<
         };
         let status = Arc::new(AtomicU16::new(200));
         let for_all = Arc::clone(&status);
-        let fleet = Fleet::new(configure, move |request, _| {
+        let fleet = OriginFleet::new(configure, move |request, _| {
             let own = request.headers().get("x-status").map(|status| status.to_str().unwrap().parse().unwrap());
             match own.unwrap_or(for_all.load(Ordering::Relaxed)) {
                 200 => respond(200, &[("cache-control", "public, max-age=5")], "page"),

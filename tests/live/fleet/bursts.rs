@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{Fleet, count, replies, send_all, within};
+use super::{ProcessFleet, count, replies, send_all, within};
 use crate::support::replica::{Client, Reply, Report};
 
 const ROUNDS: usize = 50;
@@ -30,7 +30,7 @@ async fn burst(clients: &mut [Vec<Client>], target: &str) -> Vec<Vec<Reply>> {
 
 /// Asserts that each request led, joined or was a hit, and that its outcome names the process whose report it received. Returns the
 /// reports of the requests that led.
-fn flights(fleet: &Fleet, by_process: &[Vec<Reply>], round: usize) -> Vec<Report> {
+fn flights(fleet: &ProcessFleet, by_process: &[Vec<Reply>], round: usize) -> Vec<Report> {
     let all = by_process.concat();
     let led: Vec<_> = all.iter().filter(|reply| reply.outcome == "led").map(Reply::report).collect();
 
@@ -65,11 +65,11 @@ fn summary(replies: &[Reply]) -> String {
     format!("{counts:?}")
 }
 
-async fn fleet(processes: usize, ttl: &str) -> (Fleet, Vec<Vec<Client>>) {
+async fn fleet(processes: usize, ttl: &str) -> (ProcessFleet, Vec<Vec<Client>>) {
     // A long budget, so that a busy machine does not cause uncoordinated work.
     let work = WORK.as_millis().to_string();
     let flags = ["--work-ms", &work, "--result-ttl-ms", ttl, "--redis-budget-ms", "10000"];
-    let fleet = Fleet::start(processes, &flags).await;
+    let fleet = ProcessFleet::start(processes, &flags).await;
     let mut clients = Vec::new();
     for replica in &fleet.replicas {
         clients.push(replica.clients(REQUESTS / processes).await);

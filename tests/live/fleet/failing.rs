@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use http::StatusCode;
 
-use super::{Fleet, count, replies, send_all, within};
+use super::{ProcessFleet, count, replies, send_all, within};
 
 /// A failure can be due to one request or one replica, so several others try. The rest receives their failure.
 ///
@@ -12,7 +12,7 @@ use super::{Fleet, count, replies, send_all, within};
 #[tokio::test]
 async fn server_error_is_shared_after_several_failures() {
     within(30, async {
-        let fleet = Fleet::start(4, &["--work-ms", "700"]).await;
+        let fleet = ProcessFleet::start(4, &["--work-ms", "700"]).await;
         let target = "/report/1?mode=fail";
         let before = fleet.executions().await;
         let mut first = fleet.replicas[0].client().await;
@@ -50,7 +50,7 @@ async fn server_error_is_shared_after_several_failures() {
 #[tokio::test]
 async fn panic_closes_only_the_connection_of_its_client() {
     within(30, async {
-        let fleet = Fleet::start(3, &["--work-ms", "150"]).await;
+        let fleet = ProcessFleet::start(3, &["--work-ms", "150"]).await;
         let target = "/report/1?mode=panic";
         let before = fleet.executions().await;
         let mut first = fleet.replicas[0].client().await;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{Fleet, count, replies, send_all, within};
+use super::{ProcessFleet, count, replies, send_all, within};
 use crate::support::{Server, Stopwatch};
 
 /// The number of other keys that expire during the test. They delay the expiry of keys in Redis.
@@ -35,7 +35,7 @@ async fn fill(server: &Server) {
 async fn killed_leader_is_replaced_within_a_second() {
     within(60, async {
         let work = Duration::from_millis(800);
-        let fleet = Fleet::start(4, &["--work-ms", "800", "--lock-ttl-ms", "20000"]).await;
+        let fleet = ProcessFleet::start(4, &["--work-ms", "800", "--lock-ttl-ms", "20000"]).await;
         let [leader, survivors @ ..] = &fleet.replicas[..] else { unreachable!() };
         fill(&fleet.server).await;
         let mut before = 0;

@@ -4,14 +4,14 @@ use std::time::{Duration, Instant};
 
 use tokio::time::sleep_until;
 
-use super::{Fleet, count, replies, send_all, within};
+use super::{ProcessFleet, count, replies, send_all, within};
 
 /// The work runs in a separate task, and does not end with the request that started it.
 #[tokio::test]
 async fn disconnect_of_the_leading_client_does_not_cancel_the_work() {
     within(30, async {
         let work = Duration::from_millis(1200);
-        let fleet = Fleet::start(2, &["--work-ms", "1200"]).await;
+        let fleet = ProcessFleet::start(2, &["--work-ms", "1200"]).await;
         let [leader, other] = &fleet.replicas[..] else { unreachable!() };
         let before = fleet.executions().await;
         let led = leader.stats().await.led;
@@ -46,7 +46,7 @@ async fn disconnect_of_the_leading_client_does_not_cancel_the_work() {
 async fn replica_answers_all_replicas_before_it_exits() {
     within(60, async {
         let work = Duration::from_millis(600);
-        let mut fleet = Fleet::start(6, &["--work-ms", "600", "--lock-ttl-ms", "20000"]).await;
+        let mut fleet = ProcessFleet::start(6, &["--work-ms", "600", "--lock-ttl-ms", "20000"]).await;
         for number in 0..5 {
             let target = format!("/report/{number}");
             let mut own = fleet.replicas[number].clients(3).await;

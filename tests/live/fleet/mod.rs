@@ -29,12 +29,12 @@ use crate::support::{
 const APPLICATION: &str = "shop";
 
 /// Replicas `r1`, `r2`, ... with a private Redis server.
-struct Fleet {
+struct ProcessFleet {
     replicas: Vec<Replica>,
     server: Server,
 }
 
-impl Fleet {
+impl ProcessFleet {
     /// Starts a server and replicas, and waits until each replica is connected.
     async fn start(replicas: usize, args: &[&str]) -> Self {
         let server = Server::start();

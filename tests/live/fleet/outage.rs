@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use super::{Fleet, count, replies, send_all, until, within};
+use super::{ProcessFleet, count, replies, send_all, until, within};
 use crate::support::Server;
 
 const UNCOORDINATED: &str = "bypassed: backend unavailable";
@@ -12,7 +12,7 @@ async fn replicas_coalesce_separately_until_redis_starts() {
     within(60, async {
         let mut server = Server::start();
         server.kill();
-        let mut fleet = Fleet::on(server, 3, &["--work-ms", "400"]).await;
+        let mut fleet = ProcessFleet::on(server, 3, &["--work-ms", "400"]).await;
         let mut clients = Vec::new();
         for replica in &fleet.replicas {
             clients.extend(replica.clients(5).await);
@@ -56,7 +56,7 @@ async fn production_example_counts_the_hits_of_its_cache_for_outages() {
     within(60, async {
         let mut server = Server::start();
         server.kill();
-        let fleet = Fleet::on(server, 1, &["--metrics", "--result-ttl-ms", "600000"]).await;
+        let fleet = ProcessFleet::on(server, 1, &["--metrics", "--result-ttl-ms", "600000"]).await;
         let mut client = fleet.replicas[0].client().await;
         for expected in [UNCOORDINATED, "outage hit", "outage hit"] {
             assert_eq!(client.get("/report/1").await.unwrap().outcome, expected);

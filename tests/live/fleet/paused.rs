@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until};
 
-use super::{Fleet, count, replies, send_all, within};
+use super::{ProcessFleet, count, replies, send_all, within};
 use crate::support::replica::Reply;
 
 /// Asserts that one request has this outcome, and that the others joined it on the same replica.
@@ -21,7 +21,7 @@ async fn paused_leader_cannot_store_after_its_successor() {
     within(60, async {
         let lease = Duration::from_millis(700);
         let args = ["--work-ms", "1000", "--lock-ttl-ms", "700", "--result-ttl-ms", "600000"];
-        let fleet = Fleet::start(2, &args).await;
+        let fleet = ProcessFleet::start(2, &args).await;
         let [paused, other] = &fleet.replicas[..] else { unreachable!() };
         let before = fleet.executions().await;
         let mut own = paused.clients(1).await;
@@ -62,7 +62,7 @@ async fn paused_leader_cannot_store_before_its_successor() {
         // The work takes longer than the pause of three leases. The successor starts one lease after the leader.
         let lease = Duration::from_millis(900);
         let args = ["--work-ms", "3300", "--lock-ttl-ms", "900", "--result-ttl-ms", "600000"];
-        let fleet = Fleet::start(2, &args).await;
+        let fleet = ProcessFleet::start(2, &args).await;
         let [paused, other] = &fleet.replicas[..] else { unreachable!() };
         let before = fleet.executions().await;
         let mut own = paused.clients(1).await;

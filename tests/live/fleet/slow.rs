@@ -2,13 +2,13 @@
 
 use std::time::Instant;
 
-use super::{Fleet, count, replies, send_all, within};
+use super::{ProcessFleet, count, replies, send_all, within};
 
 /// Fails if the lease is not renewed during the work.
 #[tokio::test]
 async fn work_of_three_leases_runs_once() {
     within(30, async {
-        let fleet = Fleet::start(2, &["--work-ms", "2400", "--lock-ttl-ms", "800"]).await;
+        let fleet = ProcessFleet::start(2, &["--work-ms", "2400", "--lock-ttl-ms", "800"]).await;
         let before = fleet.executions().await;
         let mut clients = fleet.replicas[0].clients(3).await;
         clients.extend(fleet.replicas[1].clients(3).await);

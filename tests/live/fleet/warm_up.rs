@@ -1,6 +1,6 @@
 //! Replicas fill the cache together before they accept requests.
 
-use super::{Fleet, within};
+use super::{ProcessFleet, within};
 use crate::support::{Server, replica::Replica};
 
 /// Fails if a report runs on two replicas, if a replica gives up while it connects to Redis, or if clients have another key.
@@ -11,7 +11,7 @@ async fn replicas_that_start_together_run_each_report_once() {
         let (url, args) = (server.url(), ["--warm-up", "40", "--result-ttl-ms", "60000", "--work-ms", "20"]);
         let start = |name| Replica::start(name, &url, &args);
         let (one, two, three) = tokio::join!(start("r1"), start("r2"), start("r3"));
-        let mut fleet = Fleet { replicas: vec![one, two, three], server };
+        let mut fleet = ProcessFleet { replicas: vec![one, two, three], server };
         assert_eq!(fleet.executions().await, 40);
 
         fleet.replicas.push(Replica::start("r4", &url, &args).await);

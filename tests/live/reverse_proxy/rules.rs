@@ -35,7 +35,7 @@ const RULES: &str = concat!(
     include_str!("rules/conditions.txt")
 );
 
-struct Fleet {
+struct ReverseProxyFleet {
     redis: Server,
     origin: Origin,
     answer: Arc<Mutex<VecDeque<Answer>>>,
@@ -62,7 +62,7 @@ fn has(head: &str, expected: &str) -> bool {
     }
 }
 
-impl Fleet {
+impl ReverseProxyFleet {
     async fn start(size: usize, flag: &str) -> Self {
         let (redis, answer) = (Server::start(), Arc::<Mutex<VecDeque<Answer>>>::default());
         let next = Arc::clone(&answer);
@@ -108,7 +108,7 @@ impl Fleet {
 
 async fn check(text: &str, size: usize, flag: &str) {
     within(120, async {
-        let (fleet, mut waiting) = (Fleet::start(size, flag).await, Vec::new());
+        let (fleet, mut waiting) = (ReverseProxyFleet::start(size, flag).await, Vec::new());
         for (rule, exchanges) in rules(text) {
             match exchanges.split_once("wait\n") {
                 Some((before, after)) => waiting.push((rule, before, after)),

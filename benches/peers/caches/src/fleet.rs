@@ -23,13 +23,13 @@ use crate::{
 /// The time that the application needs for a response.
 pub const QUERY: Duration = Duration::from_millis(100);
 
-pub struct Fleet {
+pub struct LibraryFleet {
     pub query: Query,
     pub replicas: Vec<Router>,
     pub redis: Server,
 }
 
-impl Fleet {
+impl LibraryFleet {
     pub async fn start(library: Library, replicas: usize) -> Self {
         let (redis, query) = (Server::start(), Query::new(QUERY));
         let store = if library.supports_redis() { Store::Redis(redis.url()) } else { Store::Process };

@@ -14,7 +14,7 @@ use tower::ServiceExt;
 use crate::{
     app::{COOKIE, METHOD, PRIVATE, Query},
     caches::{Library, Store},
-    fleet::{Fleet, QUERY, answered, get},
+    fleet::{LibraryFleet, QUERY, answered, get},
     process::{self, Process},
 };
 
@@ -60,12 +60,12 @@ pub async fn run(library: Library) -> [String; 9] {
 }
 
 async fn concurrent(library: Library, replicas: usize) -> String {
-    let fleet = Fleet::start(library, replicas).await;
+    let fleet = LibraryFleet::start(library, replicas).await;
     fleet.executions(fleet.send(100)).await
 }
 
 async fn in_turn(library: Library) -> String {
-    let fleet = Fleet::start(library, 2).await;
+    let fleet = LibraryFleet::start(library, 2).await;
     for replica in &fleet.replicas {
         get(replica.clone(), "/page", HeaderMap::new()).await.expect("the application responds");
     }
@@ -74,7 +74,7 @@ async fn in_turn(library: Library) -> String {
 
 /// A server drops the future of a request when its client disconnects.
 async fn disconnect(library: Library) -> String {
-    let fleet = Fleet::start(library, 1).await;
+    let fleet = LibraryFleet::start(library, 1).await;
     let first = fleet.send(1);
     fleet.query.started().await;
     let others = fleet.send(9);
@@ -88,7 +88,7 @@ fn yes_or_no(answer: bool) -> &'static str {
 }
 
 async fn users(library: Library) -> String {
-    let fleet = Fleet::start(library, 1).await;
+    let fleet = LibraryFleet::start(library, 1).await;
     let get = async |user| {
         let headers = HeaderMap::from_iter([(header::AUTHORIZATION, HeaderValue::from_static(user))]);
         get(fleet.replicas[0].clone(), "/page", headers).await.expect("the application responds")
@@ -97,14 +97,14 @@ async fn users(library: Library) -> String {
 }
 
 async fn private(library: Library, path: &'static str) -> &'static str {
-    let fleet = Fleet::start(library, 1).await;
+    let fleet = LibraryFleet::start(library, 1).await;
     let get = async || get(fleet.replicas[0].clone(), path, HeaderMap::new()).await.expect("the application responds");
     yes_or_no(get().await == get().await)
 }
 
 /// Makes two equal calls, and a different one.
 async fn grpc(library: Library) -> String {
-    let fleet = Fleet::start(library, 1).await;
+    let fleet = LibraryFleet::start(library, 1).await;
     let call = async |message| call(fleet.replicas[0].clone(), message).await;
     let replies = [call(b"\0\0\0\0\x01a").await, call(b"\0\0\0\0\x01a").await];
     let executions = fleet.query.executions();
@@ -135,7 +135,7 @@ async fn call(replica: Router, message: &'static [u8]) -> (Vec<u8>, bool) {
 
 /// The first replica is another process, whose handler never returns.
 async fn kill(library: Library) -> String {
-    let fleet = Fleet::start(library, 1).await;
+    let fleet = LibraryFleet::start(library, 1).await;
     let first = Process::start(&["replica", library.name(), fleet.redis.url()]).await;
     let mut second = fleet.send(1);
     if timeout(Duration::from_secs(2), second.join_next()).await.is_ok() {
@@ -162,7 +162,7 @@ pub async fn replica(library: &str, redis: &str) {
 }
 
 async fn outage(library: Library) -> String {
-    let Fleet { query, replicas, redis } = Fleet::start(library, 1).await;
+    let LibraryFleet { query, replicas, redis } = LibraryFleet::start(library, 1).await;
     // The connections have been used.
     get(replicas[0].clone(), "/other", HeaderMap::new()).await.expect("the application responds");
     drop(redis);
