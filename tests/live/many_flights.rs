@@ -7,7 +7,7 @@ use tower_singleflight::{Group, backend::Redis, group::Source};
 use crate::support::{
     Proxy, Server,
     calls::LONG,
-    fleet::{APP, Job, MS, answers, assert_all, call, group, group_key, until, until_followed, until_renewed},
+    fleet::{APP, Job, MS, answers, assert_all, call, group, group_key, strict, until, until_followed, until_renewed},
 };
 
 const FLIGHTS: usize = 400;
@@ -30,8 +30,12 @@ async fn waiting_flights_share_scripts() {
     let keys = || (0..FLIGHTS).map(|key| key.to_string());
     let last = (FLIGHTS - 1).to_string();
 
+    // Redis learns the scripts, which each flight would otherwise send in full.
+    leader.run_strict("first", || Job::quick().run()).await.unwrap();
+
+    // Strict calls have their whole lease from the start, so a stall of this thread loses none.
     let (first, second) = (Job::held(), Job::quick());
-    let _leading: Vec<_> = keys().map(|key| call(&leader, key, &first)).collect();
+    let _leading: Vec<_> = keys().map(|key| strict(&leader, key, &first)).collect();
     first.started(FLIGHTS).await;
     until_renewed(&server, &last).await;
     until_renewed(&server, &last).await;
@@ -88,22 +92,28 @@ async fn batch_sends_a_window_of_commands_at_a_time() {
     assert_eq!((answers([batch]).await[0].len(), query.runs()), (2 * WINDOW, 1));
 }
 
-/// Fails if a follower gives up a result that exists, because the other replicas read it first.
+/// Fails if a follower gives up a result that exists, because the other replicas read it first. Without the notice, its regular check
+/// of the leader finds the result.
 #[tokio::test]
 async fn follower_waits_beyond_budget_for_large_result() {
-    const BUDGET: Duration = Duration::from_secs(1);
+    const BUDGET: Duration = Duration::from_secs(2);
 
     let server = Server::start();
-    let proxy = Proxy::start(server.port()).await;
-    let leader = patient(&server.url()).await.ttl(LONG);
-    let follower = group(Redis::builder(APP).budget(BUDGET).command_timeout(LONG).connect(&proxy.url()).await.unwrap());
+    let leader = patient(&server.url()).await.ttl(LONG).lease_ttl(LONG);
+    for (key, loses_notice) in [("notified", false), ("found", true)] {
+        let proxy = Proxy::start(server.port()).await;
+        let follower = Redis::builder(APP).budget(BUDGET).command_timeout(LONG).connect(&proxy.url()).await;
+        let follower = group(follower.unwrap());
 
-    let job = Job::sized(100_000);
-    let leading = call(&leader, "key", &job);
-    job.started(1).await;
-    let following = call(&follower, "key", &job);
-    until_followed(&server, &group_key("key"), 1).await;
-    proxy.delay_large(BUDGET + 300 * MS);
-    job.release();
-    assert_all(&answers([leading, following]).await, &job.value(1));
+        let job = Job::sized(100_000);
+        let leading = strict(&leader, key, &job);
+        job.started(1).await;
+        let following = call(&follower, key, &job);
+        until_followed(&server, &group_key(key), 1).await;
+        proxy.drop_messages(loses_notice);
+        proxy.delay_large(BUDGET + 300 * MS);
+        job.release();
+        assert_all(&answers([following]).await, &job.value(1));
+        answers([leading]).await.remove(0).unwrap();
+    }
 }

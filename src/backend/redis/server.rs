@@ -294,9 +294,6 @@ impl Server {
     pub(super) async fn begin(&self, key: &Key, begin: Begin, purged: Fence) -> Result<Begun, Failure> {
         // Armed before the name of the inbox is read, as `Subscription` requires.
         let watch = self.local.watches.arm(key);
-        // A follower reads the result itself only if that is too large for a notice.
-        let reads_result = begin.followed > Fence::NONE && begin.expects_record;
-        let connection = if reads_result { self.connection_for_result(key) } else { self.connection_for(key) };
 
         let (name, state, family) = self.names_of(key);
         let owner = hex(&begin.owner.0.to_be_bytes());
@@ -335,6 +332,11 @@ impl Server {
             let args = if is_usual { &args[..6] } else { &args[..] };
             let keys = [&*name, &*state];
             let call = script::BEGIN.call(&keys, args).in_family(family.as_deref());
+
+            // A follower reads the result itself mostly because that is too large for a notice. Its regular check of the leader can
+            // find the result before the notice arrives.
+            let reads_result = begin.followed > Fence::NONE && read.is_some();
+            let connection = if reads_result { self.connection_for_result(key) } else { self.connection_for(key) };
 
             let sent = Instant::now();
             let gaps = purges.gaps();
