@@ -15,6 +15,7 @@ use crate::support::{
     Proxy, Server,
     calls::{LONG, PATIENCE},
     fleet::{APP, Job, answers, assert_all, at_once, callers, group, group_key, proxied, until_followed, until_stored},
+    forge,
 };
 
 /// Runs a flight before anything is counted, so that Redis knows the scripts and the connection for large bodies exists.
@@ -221,6 +222,14 @@ fn send(app: &Router, path: &str) -> JoinHandle<(Outcome, String)> {
     })
 }
 
+/// Lets the first lease of a flight outlast a stall of this thread. Its renewal would have to pass a proxy on the same thread.
+async fn lengthen_lease(server: &Server, key: &Key) {
+    let (state, micros) = (forge::name(APP, key, "s"), LONG.as_micros().to_string());
+    for field in ["d", "l"] {
+        server.run::<u64>(&["HINCRBY", &state, field, &micros]).await;
+    }
+}
+
 /// Fails if the middleware needs more round trips than a group.
 #[tokio::test]
 async fn request_takes_as_many_round_trips_as_a_call() {
@@ -247,6 +256,7 @@ async fn request_takes_as_many_round_trips_as_a_call() {
             let start = Instant::now();
             let mut sent = all(&apps[..1]);
             job.started(1).await;
+            lengthen_lease(&server, &request_key(&path)).await;
             sent.extend(all(&apps[1..]));
             until_followed(&server, &request_key(&path), n - 1).await;
             job.release();
