@@ -9,10 +9,7 @@ use std::sync::{Arc, Mutex as Shared};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use tokio::{task::JoinSet, time::timeout};
 
-use super::{
-    faulty::{Faulty, Mode},
-    *,
-};
+use super::*;
 
 const PROCESSES: usize = 3;
 const TASKS: usize = 2;

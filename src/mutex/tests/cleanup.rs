@@ -2,11 +2,7 @@
 
 use tokio::time::{sleep, timeout};
 
-use super::{
-    super::Retry,
-    faulty::{Faulty, Mode},
-    *,
-};
+use super::*;
 
 /// Returns the number of entries on each node.
 fn left<const N: usize>(nodes: &[Faulty; N]) -> [usize; N] {
@@ -18,8 +14,7 @@ fn left<const N: usize>(nodes: &[Faulty; N]) -> [usize; N] {
 async fn cancelled_attempt_leaves_no_state() {
     for mode in [Mode::Up, Mode::Mute, Mode::AsksBack(100 * MS), Mode::Late(100 * MS), Mode::Late(400 * MS)] {
         for nodes in [1, 3] {
-            let faulty: Vec<_> = (0..nodes).map(|_| Faulty::new()).collect();
-            faulty.iter().for_each(|node| node.set(mode));
+            let faulty: Vec<_> = (0..nodes).map(|_| Faulty::with(mode)).collect();
             let mutex = Mutex::new(faulty.clone(), "job");
             let cancelled = timeout(50 * MS, mutex.lock()).await;
             assert_eq!(cancelled.is_err(), mode != Mode::Up);
@@ -92,19 +87,15 @@ async fn failed_attempt_is_undone_before_the_next() {
 /// Fails if a request that timed out counts as refused.
 #[tokio::test(start_paused = true)]
 async fn grant_with_lost_reply_is_found_by_next_attempt() {
-    let node = Faulty::new();
-    node.set(Mode::Mute);
+    let node = Faulty::with(Mode::Mute);
     let mutex = Mutex::new(node.clone(), "job");
-    let waiter = tokio::spawn({
-        let mutex = mutex.clone();
-        async move { mutex.lock().await }
-    });
+    let waiter = wait_for(mutex.clone());
     // The attempt times out after a tenth of the TTL.
     sleep(Duration::from_millis(1001)).await;
     node.set(Mode::Up);
     let (guard, took) = timed(waiter).await;
     assert!(took <= 60 * MS, "waited for its own lease: {took:?}");
-    guard.unwrap().unwrap().unlock().await.unwrap();
+    guard.unwrap().0.unlock().await.unwrap();
     assert!(!mutex.is_locked().await.unwrap());
 }
 
@@ -160,17 +151,13 @@ async fn node_that_is_down_is_not_cleaned_up() {
 /// Fails if the undo of an earlier attempt affects the next one.
 #[tokio::test(start_paused = true)]
 async fn late_undo_keeps_next_attempt() {
-    let node = Faulty::new();
-    node.set(Mode::Late(Duration::from_millis(1200)));
+    let node = Faulty::with(Mode::Late(Duration::from_millis(1200)));
     let mutex = Mutex::new(node.clone(), "job").max_attempts(2);
-    let waiter = tokio::spawn({
-        let mutex = mutex.clone();
-        async move { mutex.lock().await }
-    });
+    let waiter = wait_for(mutex.clone());
     // The attempt has timed out. Its undo is as late as its request.
     sleep(Duration::from_millis(1010)).await;
     node.set(Mode::Up);
-    let guard = waiter.await.unwrap().unwrap();
+    let (guard, _) = waiter.await.unwrap();
     sleep(Duration::from_secs(3)).await;
     assert!(mutex.is_locked().await.unwrap());
     guard.extend().await.unwrap();

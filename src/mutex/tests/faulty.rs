@@ -62,6 +62,12 @@ impl Faulty {
         Self::on(Memory::new())
     }
 
+    pub fn with(mode: Mode) -> Self {
+        let node = Self::new();
+        node.set(mode);
+        node
+    }
+
     pub fn on(memory: Memory) -> Self {
         Self { memory, state: Arc::default() }
     }
@@ -97,11 +103,8 @@ impl Faulty {
         count: impl FnOnce(&mut Asked),
         operate: impl FnOnce(&Memory) -> LockFuture<'_, T> + Send + 'static,
     ) -> LockFuture<'a, T> {
-        let mode = {
-            let mut state = self.state();
-            count(&mut state.asked);
-            state.mode
-        };
+        count(&mut self.state().asked);
+        let mode = self.state().mode;
         let memory = self.memory.clone();
         match mode {
             // A request is sent when it is first polled, not when it is created.

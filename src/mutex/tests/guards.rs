@@ -1,13 +1,6 @@
 //! Acquiring, extending and releasing.
 
-use std::time::Duration;
-
-use super::{
-    super::Token,
-    faulty::{Faulty, Mode},
-    *,
-};
-use crate::backend::Memory;
+use super::*;
 
 #[tokio::test(start_paused = true)]
 async fn taken_lock_reports_its_holder() {
@@ -74,9 +67,8 @@ async fn expired_guard_cannot_release_next_holder() {
     assert!(mutex.is_locked().await.unwrap());
     second.extend().await.unwrap();
 
-    let again = mutex.clone();
     drop(mutex.from_token(Token::random()).await.unwrap_err());
-    assert!(is_taken(again.try_lock().await));
+    assert!(is_taken(mutex.try_lock().await));
     second.unlock().await.unwrap();
 }
 

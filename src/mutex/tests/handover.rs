@@ -1,11 +1,7 @@
 //! Locks that another process takes over.
 
-use super::{
-    super::Token,
-    faulty::{Faulty, Mode, elsewhere},
-    *,
-};
-use crate::backend::{Memory, lock::LockBackend};
+use super::*;
+use crate::backend::lock::LockBackend;
 
 #[tokio::test(start_paused = true)]
 async fn token_transfers_lock_to_another_process() {

@@ -12,9 +12,11 @@ mod waiting;
 
 use std::{sync::Arc, time::Duration};
 
-use tokio::time::Instant;
+use tokio::{task::JoinHandle, time::Instant};
 
-use super::{LockError, Mutex, MutexGuard};
+use self::faulty::{Faulty, Mode, elsewhere};
+use super::{LockError, Mutex, MutexGuard, Retry, Token};
+use crate::backend::Memory;
 
 const TTL: Duration = Duration::from_secs(10);
 const MS: Duration = Duration::from_millis(1);
@@ -44,4 +46,18 @@ async fn timed<T>(work: impl Future<Output = T>) -> (T, Duration) {
 
 fn is_taken<T>(outcome: Result<T, LockError>) -> bool {
     matches!(outcome, Err(LockError::Taken(_)))
+}
+
+/// A caller that waits for the lock in a task. It returns its guard, and the time at which it received it.
+type Waiter = JoinHandle<(MutexGuard, Instant)>;
+
+fn wait_for(mutex: Mutex) -> Waiter {
+    tokio::spawn(async move { (mutex.lock().await.unwrap(), Instant::now()) })
+}
+
+/// Releases the lock, and returns the time until the waiter holds it.
+async fn handover_time(guard: MutexGuard, waiter: Waiter) -> Duration {
+    let released = Instant::now();
+    guard.unlock().await.unwrap();
+    waiter.await.unwrap().1 - released
 }

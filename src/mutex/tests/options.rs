@@ -2,12 +2,7 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use super::{
-    super::Retry,
-    faulty::{Faulty, Mode},
-    *,
-};
-use crate::backend::Memory;
+use super::*;
 
 #[tokio::test(start_paused = true)]
 async fn token_is_fixed_or_random() {
@@ -41,8 +36,7 @@ async fn retry_policy_determines_delays() {
         (Retry::custom(|failures| Some(failures * failures * 10 * MS)), 140),
     ];
     for (retry, whole) in policies {
-        let node = Faulty::new();
-        node.set(Mode::Failing);
+        let node = Faulty::with(Mode::Failing);
         let mutex = Mutex::new(node.clone(), "job").max_attempts(4);
         let (outcome, took) = timed(mutex.clone().retry(retry.clone()).lock()).await;
         assert!(matches!(outcome, Err(LockError::Quorum(_))));
@@ -50,8 +44,7 @@ async fn retry_policy_determines_delays() {
         let (_, took) = timed(mutex.retry(retry.clone().jittered(0.5)).lock()).await;
         assert!(took >= whole * MS / 2 && took <= (whole + 3) * MS, "{retry:?}: {took:?}");
     }
-    let node = Faulty::new();
-    node.set(Mode::Failing);
+    let node = Faulty::with(Mode::Failing);
     let mutex = Mutex::new(node.clone(), "job").retry(Retry::custom(|failures| (failures < 3).then_some(MS)));
     assert!(matches!(mutex.lock().await, Err(LockError::Cancelled)));
     assert_eq!(node.asked().acquire, 3);
@@ -59,9 +52,7 @@ async fn retry_policy_determines_delays() {
 
 #[tokio::test(start_paused = true)]
 async fn retry_accepts_endless_delay() {
-    let node = Faulty::new();
-    node.set(Mode::Failing);
-    let mutex = Mutex::new(node, "job").retry(Retry::fixed(Duration::MAX));
+    let mutex = Mutex::new(Faulty::with(Mode::Failing), "job").retry(Retry::fixed(Duration::MAX));
     let outcome = mutex.lock_timeout(Duration::from_secs(1)).await;
     assert!(matches!(outcome, Err(LockError::TimedOut { .. })));
 }
@@ -69,8 +60,7 @@ async fn retry_accepts_endless_delay() {
 /// Fails if a time limit is ignored while attempts fail at once without a delay.
 #[tokio::test]
 async fn lock_timeout_applies_without_retry_delay() {
-    let node = Faulty::new();
-    node.set(Mode::Failing);
+    let node = Faulty::with(Mode::Failing);
     let mutex = Mutex::new(node.clone(), "job").retry(Retry::fixed(Duration::ZERO)).max_attempts(100_000);
     let outcome = mutex.lock_timeout(5 * MS).await;
     assert!(matches!(outcome, Err(LockError::TimedOut { .. })), "after {} attempts", node.asked().acquire);

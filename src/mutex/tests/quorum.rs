@@ -2,18 +2,12 @@
 
 use tokio::task::JoinSet;
 
-use super::{
-    super::NodeOutcome,
-    faulty::{Faulty, Mode, elsewhere},
-    *,
-};
-use crate::backend::Memory;
+use super::{super::NodeOutcome, *};
 
 #[tokio::test(start_paused = true)]
 async fn operations_succeed_while_minority_fails() {
     for broken in [Mode::Hung, Mode::Failing, Mode::Mute, Mode::Late(Duration::from_secs(20))] {
-        let nodes = Faulty::three();
-        nodes[1].set(broken);
+        let nodes = [Mode::Up, broken, Mode::Up].map(Faulty::with);
         let (mutex, other) = (Mutex::new(nodes.clone(), "job"), Mutex::new(elsewhere(&nodes), "job"));
         let (guard, took) = timed(mutex.lock()).await;
         let guard = guard.unwrap();
@@ -31,9 +25,7 @@ async fn operations_succeed_while_minority_fails() {
 
 #[tokio::test(start_paused = true)]
 async fn quorum_error_lists_outcome_of_each_node() {
-    let nodes = Faulty::three();
-    nodes[0].set(Mode::Hung);
-    nodes[2].set(Mode::Failing);
+    let nodes = [Mode::Hung, Mode::Up, Mode::Failing].map(Faulty::with);
     let mutex = Mutex::new(nodes.clone(), "job");
     let (outcome, took) = timed(mutex.try_lock()).await;
     let Err(LockError::Quorum(failed)) = outcome else { panic!("{outcome:?}") };
@@ -75,19 +67,18 @@ async fn lock_retries_unless_fail_fast_is_set() {
     assert_eq!(nodes[0].asked().acquire - before, 8);
     assert!(took > Duration::from_secs(1) && took < Duration::from_secs(4), "{took:?}");
     // Succeeds as soon as a quorum is back.
-    let waiter = tokio::spawn(async move { mutex.lock().await.map(|guard| (guard, Instant::now())) });
+    let waiter = wait_for(mutex);
     tokio::time::sleep(500 * MS).await;
     nodes[1].set(Mode::Up);
     let back = Instant::now();
-    let (_guard, held) = waiter.await.unwrap().unwrap();
+    let (_guard, held) = waiter.await.unwrap();
     assert!(held - back <= Duration::from_secs(1));
 }
 
 /// Fails if an attempt whose answer arrives after the lease is repeated without a limit.
 #[tokio::test(start_paused = true)]
 async fn lease_granted_too_late_is_a_failure() {
-    let node = Faulty::new();
-    node.set(Mode::Late(48 * MS));
+    let node = Faulty::with(Mode::Late(48 * MS));
     let mutex = with_node_timeout(Mutex::new(node.clone(), "job").ttl(50 * MS), 50 * MS);
     for (limited, attempts) in
         [(mutex.clone().fail_fast(true), 1), (mutex.clone().max_attempts(3), 3), (mutex.clone(), 8)]
@@ -109,12 +100,9 @@ async fn waiting_caller_collects_grants_of_all_nodes() {
     let nodes = Faulty::three();
     let (mutex, other) = (Mutex::new(nodes.clone(), "job"), Mutex::new(elsewhere(&nodes), "job"));
     let guard = mutex.lock().await.unwrap();
-    let waiter = tokio::spawn(async move { other.lock().await.map(|guard| (guard, Instant::now())) });
+    let waiter = wait_for(other);
     settle().await;
-    let released = Instant::now();
-    guard.unlock().await.unwrap();
-    let (_guard, held) = waiter.await.unwrap().unwrap();
-    assert_eq!(held - released, Duration::ZERO);
+    assert_eq!(handover_time(guard, waiter).await, Duration::ZERO);
     let asked = nodes.each_ref().map(|node| node.asked().acquire);
     assert_eq!(asked, [2; 3], "one attempt per caller");
 }
@@ -129,13 +117,10 @@ async fn waiting_caller_is_queued_on_slow_nodes() {
         let guard = mutex.lock().await.unwrap();
         settle().await;
         (1..).zip(&nodes).for_each(|(late, node)| node.set(Mode::Late(late * 2 * MS)));
-        let waiter = tokio::spawn(async move { other.lock().await.map(|guard| (guard, Instant::now())) });
+        let waiter = wait_for(other);
         tokio::time::sleep(15 * MS).await;
         nodes.iter().for_each(|node| node.set(Mode::Up));
-        let released = Instant::now();
-        guard.unlock().await.unwrap();
-        let (_guard, held) = waiter.await.unwrap().unwrap();
-        assert_eq!(held - released, Duration::ZERO, "{count} nodes");
+        assert_eq!(handover_time(guard, waiter).await, Duration::ZERO, "{count} nodes");
         assert!(nodes.iter().all(|node| node.asked().acquire == 2), "{count} nodes");
     }
 }
@@ -196,13 +181,10 @@ async fn contenders_with_a_node_each_make_progress() {
 
 #[tokio::test(start_paused = true)]
 async fn fence_grows_on_several_nodes() {
-    let nodes = Faulty::three();
     // The clock of this node is a second ahead, so its fences are the greatest.
-    let ahead = {
-        tokio::time::advance(Duration::from_secs(1)).await;
-        Faulty::new()
-    };
-    let nodes = [nodes[0].clone(), ahead.clone(), Faulty::new()];
+    let ahead = Faulty::new();
+    tokio::time::advance(Duration::from_secs(1)).await;
+    let nodes = [ahead, Faulty::new(), Faulty::new()];
     let mutex = Mutex::new(nodes.clone(), "job");
     nodes[2].set(Mode::Failing);
     let guard = mutex.lock().await.unwrap();

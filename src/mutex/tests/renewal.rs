@@ -1,11 +1,6 @@
 //! Renewal, and detection of a lost lock.
 
-use super::{
-    super::Token,
-    faulty::{Faulty, Mode},
-    *,
-};
-use crate::backend::Memory;
+use super::*;
 
 /// Returns the time after which a guard detects that its lock was released by another process.
 async fn stolen_after(renew: bool, held: Duration) -> Duration {

@@ -1,44 +1,32 @@
 //! Waiting callers receive the lock in FIFO order, without polling.
 
-use std::{future::poll_fn, mem::forget, pin::Pin, sync::Arc, task::Poll};
+use std::{future::poll_fn, mem::forget, task::Poll};
 
 use tokio::{sync::mpsc, task::JoinSet, time::timeout};
 
-use super::{
-    faulty::{Faulty, Mode, elsewhere},
-    *,
-};
-use crate::{
-    backend::{
-        Memory,
-        lock::{AcquireReply, AcquireRequest, LockBackend},
-    },
-    mutex::Retry,
-};
+use super::*;
+use crate::backend::lock::{AcquireReply, AcquireRequest, LockBackend};
 
 #[tokio::test(start_paused = true)]
 async fn release_passes_lock_without_polling() {
     let node = Faulty::new();
     let (here, there) = (Mutex::new(node.clone(), "job"), Mutex::new(node.replica(), "job"));
     let guard = here.lock().await.unwrap();
-    let waiter = tokio::spawn(async move { there.lock().await.map(|guard| (guard, Instant::now())) });
+    let waiter = wait_for(there);
     // The lease is renewed, so it outlives the time that the waiting caller received.
     tokio::time::sleep(TTL / 2).await;
     let released = Instant::now();
     guard.unlock().await.unwrap();
-    let (guard, held) = waiter.await.unwrap().unwrap();
+    let (guard, held) = waiter.await.unwrap();
     assert_eq!(held - released, Duration::ZERO);
     // More than an eighth of the validity time had passed, so it made another attempt.
     assert_eq!((node.asked().acquire, guard.valid_until() - held), (3, SURE));
     // After a short wait, the grant is enough. The lease counts from the request.
     let asked = Instant::now();
-    let waiter = tokio::spawn({
-        let here = here.clone();
-        async move { here.lock().await.map(|guard| (guard, Instant::now())) }
-    });
+    let waiter = wait_for(here.clone());
     tokio::time::sleep(100 * MS).await;
     guard.unlock().await.unwrap();
-    let (guard, held) = waiter.await.unwrap().unwrap();
+    let (guard, held) = waiter.await.unwrap();
     assert_eq!((held - asked, guard.valid_until() - asked, node.asked().acquire), (100 * MS, SURE, 4));
     assert!(guard.fence().await.is_ok());
     guard.unlock().await.unwrap();
@@ -61,12 +49,10 @@ async fn lost_message_delays_until_lease_ends() {
     let (here, there) = (Mutex::new(node.clone(), "job"), Mutex::new(node.replica(), "job"));
     let guard = here.lock().await.unwrap();
     node.drop_messages();
-    let waiter = tokio::spawn(async move { there.lock().await.map(|guard| (guard, Instant::now())) });
+    let waiter = wait_for(there);
     settle().await;
-    let released = Instant::now();
-    guard.unlock().await.unwrap();
-    let (_guard, held) = waiter.await.unwrap().unwrap();
-    assert!(held - released >= TTL && held - released <= TTL + 52 * MS, "{:?}", held - released);
+    let took = handover_time(guard, waiter).await;
+    assert!(took >= TTL && took <= TTL + 52 * MS, "{took:?}");
 }
 
 /// Fails if a process that releases the lock can acquire it again before the waiting ones.
@@ -137,14 +123,14 @@ async fn cancelled_waiter_passes_lock_on() {
     let guard = first.lock().await.unwrap();
     let leaver = tokio::spawn(async move { second.lock().await });
     settle().await;
-    let stayer = tokio::spawn(async move { third.lock().await.map(|guard| (guard, Instant::now())) });
+    let stayer = wait_for(third);
     settle().await;
     // The lock may be granted to the caller that is cancelled at this moment.
     let released = Instant::now();
     let unlock = guard.unlock();
     leaver.abort();
     unlock.await.unwrap();
-    let (_guard, held) = stayer.await.unwrap().unwrap();
+    let (_guard, held) = stayer.await.unwrap();
     assert_eq!(held - released, Duration::ZERO);
 }
 
@@ -159,13 +145,9 @@ async fn release_skips_dead_waiter() {
         AcquireRequest { token: "dead".into(), seq: 1, ttl: TTL, ticket: Some(1), single_node: true, metadata: None };
     let answer = node.memory.replica().acquire(&holder.config.key, ask).await.unwrap();
     assert!(matches!(answer, AcquireReply::Taken { .. }));
-    let third = Mutex::new(node.replica(), "job");
-    let waiter = tokio::spawn(async move { third.lock().await.map(|guard| (guard, Instant::now())) });
+    let waiter = wait_for(Mutex::new(node.replica(), "job"));
     settle().await;
-    let released = Instant::now();
-    guard.unlock().await.unwrap();
-    let (_guard, held) = waiter.await.unwrap().unwrap();
-    assert_eq!(held - released, Duration::ZERO);
+    assert_eq!(handover_time(guard, waiter).await, Duration::ZERO);
 }
 
 #[tokio::test(start_paused = true)]
@@ -187,9 +169,7 @@ async fn time_limits_apply_and_report_holder() {
 /// Fails if a caller that reached no node reports a holder.
 #[tokio::test(start_paused = true)]
 async fn timeout_without_answers_reports_no_holder() {
-    let node = Faulty::new();
-    node.set(Mode::Hung);
-    let outcome = Mutex::new(node, "job").lock_timeout(500 * MS).await;
+    let outcome = Mutex::new(Faulty::with(Mode::Hung), "job").lock_timeout(500 * MS).await;
     let Err(LockError::TimedOut { last, .. }) = outcome else { panic!("{outcome:?}") };
     assert!(!matches!(last.as_deref(), Some(LockError::Taken(_))), "{last:?}");
 }
@@ -230,7 +210,7 @@ async fn late_grant_is_given_back_if_next_attempt_is_not_sent() {
         let mut waiting = Box::pin(waiting.lock());
         // Polls it until it waits for a grant. Then the process is paused.
         for _ in 0..50 {
-            assert!(poll_once(&mut waiting).await.is_none());
+            assert!(poll_fn(|cx| Poll::Ready(waiting.as_mut().poll(cx).is_pending())).await);
             tokio::task::yield_now().await;
         }
         guard.unlock().await.unwrap();
@@ -242,12 +222,4 @@ async fn late_grant_is_given_back_if_next_attempt_is_not_sent() {
         let guard = waiting.await.unwrap();
         assert!(guard.fence().await.is_ok(), "the nodes hold the lock: {down:?}");
     }
-}
-
-async fn poll_once<F: Future + Unpin>(future: &mut F) -> Option<F::Output> {
-    poll_fn(|cx| match Pin::new(&mut *future).poll(cx) {
-        Poll::Ready(output) => Poll::Ready(Some(output)),
-        Poll::Pending => Poll::Ready(None),
-    })
-    .await
 }
