@@ -1,14 +1,18 @@
 //! A backend on `Memory` that can delay, fail or block its operations.
 
-use super::*;
-use crate::backend::{
-    BackendError, Begin, Begun, Completed, Fence, Found, Owner, ProcessState, Reason, Record, Renewed,
-};
+use std::{pin::Pin, sync::Arc, time::Duration};
 
-pub(super) type Hook = Arc<dyn Fn() -> Pin<Box<dyn Future<Output = Result<(), BackendError>> + Send>> + Send + Sync>;
+use tokio::time::sleep;
+
+use super::{
+    Backend, BackendError, Begin, Begun, Completed, Fence, Found, Memory, Owner, ProcessState, Reason, Record, Renewed,
+};
+use crate::key::Key;
+
+pub(crate) type Hook = Arc<dyn Fn() -> Pin<Box<dyn Future<Output = Result<(), BackendError>> + Send>> + Send + Sync>;
 
 /// Returns a hook that runs `before` and then the operation.
-pub(super) fn hook<F>(before: impl Fn() -> F + Send + Sync + 'static) -> Hook
+pub(crate) fn hook<F>(before: impl Fn() -> F + Send + Sync + 'static) -> Hook
 where
     F: Future<Output = Result<(), BackendError>> + Send + 'static,
 {
@@ -16,7 +20,7 @@ where
 }
 
 /// Returns a hook that delays the operation.
-pub(super) fn takes(time: Duration) -> Hook {
+pub(crate) fn takes(time: Duration) -> Hook {
     hook(move || async move {
         sleep(time).await;
         Ok(())
@@ -24,30 +28,31 @@ pub(super) fn takes(time: Duration) -> Hook {
 }
 
 #[derive(Clone)]
-pub(super) struct Hooked {
-    pub(super) memory: Memory,
-    pub(super) begin: Hook,
+pub(crate) struct Hooked {
+    pub(crate) memory: Memory,
+    pub(crate) begin: Hook,
     /// Runs after `begin`.
-    pub(super) begun: Hook,
-    pub(super) abort: Hook,
-    pub(super) renew: Hook,
+    pub(crate) begun: Hook,
+    pub(crate) abort: Hook,
+    pub(crate) renew: Hook,
     /// If it is set, the handle reports every record as known.
-    pub(super) get_if_known_fresh: Option<Hook>,
+    pub(crate) get_if_known_fresh: Option<Hook>,
     /// Runs after `get_if_known_fresh` has read its record.
-    pub(super) read: Hook,
+    pub(crate) read: Hook,
+    pub(crate) invalidate: Hook,
 }
 
 impl Hooked {
-    pub(super) fn new(memory: Memory) -> Self {
-        Self {
-            memory,
-            begin: takes(Duration::ZERO),
-            begun: takes(Duration::ZERO),
-            abort: takes(Duration::ZERO),
-            renew: takes(Duration::ZERO),
-            get_if_known_fresh: None,
-            read: hook(|| async { Ok(()) }),
-        }
+    /// Returns a backend whose flights go through a timer, like those of a remote store.
+    #[cfg(feature = "json")]
+    pub(crate) fn new(memory: Memory) -> Self {
+        let [begin, begun, abort, renew] = [Duration::ZERO; 4].map(takes);
+        Self { begin, begun, abort, renew, ..Self::immediate(memory) }
+    }
+
+    pub(crate) fn immediate(memory: Memory) -> Self {
+        let [begin, begun, abort, renew, read, invalidate] = [(); 6].map(|()| hook(|| async { Ok(()) }));
+        Self { memory, begin, begun, abort, renew, get_if_known_fresh: None, read, invalidate }
     }
 }
 
@@ -91,6 +96,7 @@ impl Backend for Hooked {
     }
 
     async fn invalidate(&self, key: &Key) -> Result<(), BackendError> {
+        (self.invalidate)().await?;
         self.memory.invalidate(key).await
     }
 

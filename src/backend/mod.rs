@@ -30,6 +30,8 @@ pub mod contract;
 mod erased;
 mod error;
 mod extras;
+#[cfg(test)]
+pub(crate) mod hooked;
 mod interface;
 #[expect(clippy::disallowed_methods, reason = "measures the time since a renewal")]
 mod kept_lease;

@@ -72,3 +72,18 @@ impl Found {
         self.info().is_usable()
     }
 }
+
+#[cfg(test)]
+impl Record {
+    /// Returns a record without a lifetime, a cost, a trace or tags.
+    pub(crate) fn of(payload: impl Into<Bytes>) -> Self {
+        let (lifetimes, cost, trace, tags) = Default::default();
+        Self { lifetimes, cost, trace, tags, payload: payload.into() }
+    }
+
+    /// Returns the record as it is read immediately after it was stored.
+    pub(crate) fn found(self, fence: Fence) -> Found {
+        let Self { lifetimes, cost, trace, tags, payload } = self;
+        Found { fence, age: Duration::ZERO, lifetimes, cost, trace, tags, payload }
+    }
+}

@@ -247,29 +247,15 @@ impl<N> Drop for Watch<N> {
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
-
-    use std::time::Duration;
-
-    use super::{
-        super::{Fence, Lifetimes, Tags},
-        *,
-    };
+    use super::*;
+    use crate::backend::{Fence, Record};
 
     /// Fails if equal digests are taken for equal keys.
     #[tokio::test]
     async fn record_reaches_only_flights_of_its_key() {
         let watches = Watches::default();
         let [mine, other] = ["mine", "other"].map(|part| Key::builder("test").part(part).finish());
-        let found = Found {
-            fence: Fence(7),
-            age: Duration::ZERO,
-            lifetimes: Lifetimes::default(),
-            cost: Duration::ZERO,
-            trace: None,
-            tags: Tags::default(),
-            payload: Bytes::from_static(b"body"),
-        };
+        let found = Record::of("body").found(Fence(7));
         let (mut own, mut foreign) = (watches.arm(&mine), watches.arm(&other));
         // Both keys now have one digest. A real collision cannot be found.
         let moved = watches.table().armed.remove(&other.digest()).expect("it is armed");

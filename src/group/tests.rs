@@ -5,7 +5,6 @@ mod batch;
 mod brief;
 mod edges;
 mod hits;
-mod hooked;
 mod leaving;
 mod limits;
 mod overdue;
@@ -26,11 +25,19 @@ use std::{
     time::Duration,
 };
 
-use tokio::{sync::oneshot, task::JoinSet, time::sleep};
+use tokio::{
+    sync::oneshot,
+    task::{JoinHandle, JoinSet},
+    time::{Instant, sleep, timeout},
+};
 
 use super::*;
 use crate::{
-    backend::{Backend, Memory},
+    backend::{
+        Backend, BackendError, ErrorKind, Memory, Purge, Tag,
+        hooked::{Hook, Hooked, hook, takes},
+    },
+    codec::Json,
     key::Key,
 };
 
@@ -38,6 +45,31 @@ const MS: Duration = Duration::from_millis(1);
 
 fn group(memory: &Memory) -> Group<u64> {
     Group::new(memory.clone(), "test")
+}
+
+fn engine(backend: impl Backend) -> Engine<u64> {
+    Engine::new(backend.into_any_backend(), Arc::new(Json), "test")
+}
+
+/// Returns a backend that fails every begin.
+fn unavailable() -> Hooked {
+    let begin = hook(|| async { Err(BackendError::new(ErrorKind::Unavailable, "gone")) });
+    Hooked { begin, ..Hooked::new(Memory::new()) }
+}
+
+/// Calls `run` in a task, with work that returns `result` after `time`.
+fn spawn_run(
+    group: &Group<u64>,
+    key: &'static str,
+    result: u64,
+    time: Duration,
+) -> JoinHandle<Result<u64, Infallible>> {
+    let group = group.clone();
+    tokio::spawn(async move { group.run(key, move || value(result, time)).await })
+}
+
+fn runtime() -> tokio::runtime::Runtime {
+    tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_time().build().unwrap()
 }
 
 /// Runs all tasks until each of them waits for something.
@@ -108,10 +140,7 @@ async fn start<F: Future + Unpin>(future: &mut F) {
 async fn waiting_caller_is_polled_twice() {
     let memory = Memory::new();
     let groups = [group(&memory), group(&memory.replica())];
-    let leader = tokio::spawn({
-        let group = groups[0].clone();
-        async move { group.run("key", || seven(Duration::from_secs(4))).await }
-    });
+    let leader = spawn_run(&groups[0], "key", 7, Duration::from_secs(4));
     settle().await;
     let mut waiting = JoinSet::new();
     for caller in 0..100 {
@@ -136,7 +165,6 @@ async fn groups_share_flights_on_clones_of_one_handle() {
 #[test]
 fn callers_run_their_own_work_after_runtime_of_leader_is_shut_down() {
     let group = group(&Memory::new());
-    let runtime = || tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_time().build().unwrap();
     let (first, second) = (runtime(), runtime());
     let (started, start) = std::sync::mpsc::channel();
     first.spawn({

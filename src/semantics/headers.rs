@@ -135,7 +135,7 @@ pub(crate) fn describes_request(name: &str) -> bool {
 
 /// Builds the headers of a test.
 #[cfg(test)]
-pub(super) fn headers_of(lines: &[(&str, &str)]) -> HeaderMap {
+pub(crate) fn headers_of(lines: &[(&str, &str)]) -> HeaderMap {
     let line = |(name, line): &(&str, &str)| -> (HeaderName, HeaderValue) {
         (name.parse().unwrap(), HeaderValue::from_bytes(line.as_bytes()).unwrap())
     };

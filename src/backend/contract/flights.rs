@@ -6,7 +6,7 @@ use bytes::Bytes;
 use tokio::time::sleep;
 
 use super::{
-    super::{Backend, Begin, Begun, Completed, Fence, Lifetimes, Notice, Reason, Record, Renewed, Tags},
+    super::{Backend, Begin, Begun, Completed, Fence, Notice, Reason, Record, Renewed},
     support::{LONG, ask, complete, follow, hit, key, lead, notice, owner, record},
 };
 
@@ -58,19 +58,14 @@ pub async fn record_without_ttl_is_a_hit_for_followers_only<B: Backend>([a, b]: 
 pub async fn result_without_lifetime_is_stored_for_waiting_replicas<B: Backend>([a, b]: [B; 2]) {
     for (name, payload) in [("small", "body".into()), ("large", Bytes::from(vec![1; 100_000]))] {
         let key = key(name);
-        let unkept = || Record {
-            lifetimes: Lifetimes::default(),
-            cost: Duration::ZERO,
-            trace: None,
-            tags: Tags::default(),
-            payload: payload.clone(),
-        };
+        let (lifetimes, cost, trace, tags) = Default::default();
+        let unkept = Record { lifetimes, cost, trace, tags, payload: payload.clone() };
         let (fence, ..) = lead(&a, &key, ask(1)).await;
-        assert_eq!(complete(&a, &key, owner(1), fence, unkept()).await, Completed::Stored);
+        assert_eq!(complete(&a, &key, owner(1), fence, unkept.clone()).await, Completed::Stored);
         assert!(b.get(&key).await.unwrap().is_none());
         let (fence, ..) = lead(&a, &key, ask(2)).await;
         let (followed, ..) = follow(&b, &key, ask(3)).await;
-        assert_eq!(complete(&a, &key, owner(2), fence, unkept()).await, Completed::Stored);
+        assert_eq!(complete(&a, &key, owner(2), fence, unkept).await, Completed::Stored);
         assert_eq!(hit(&b, &key, Begin { followed, ..ask(4) }).await.payload, payload);
     }
 }

@@ -2,7 +2,6 @@
 
 use std::{cell::RefCell, collections::VecDeque, rc::Rc, time::Duration};
 
-use bytes::Bytes;
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use tokio::{
     task::{LocalSet, spawn_local},
@@ -63,9 +62,7 @@ async fn read(world: Shared, cache: Arc<NearCache>, key: Key) {
         let version = world.borrow().replaced.len();
         pause(&world, 100).await;
         let lifetimes = Lifetimes { fresh: TIME, ..Lifetimes::default() };
-        let (fence, payload) = (Fence(1), Bytes::from(version.to_string()));
-        let (age, cost, trace, tags) = (Duration::ZERO, Duration::ZERO, None, Tags::default());
-        cache.keep(&key, near_read, &Found { fence, age, lifetimes, cost, trace, tags, payload });
+        cache.keep(&key, near_read, &Record { lifetimes, ..Record::of(version.to_string()) }.found(Fence(1)));
     }
 }
 
@@ -157,8 +154,7 @@ fn copy_for_outages() -> (Arc<NearCache>, NearInbox, Key) {
 
     let key = Key::builder("test").finish();
     let lifetimes = Lifetimes { fresh: Duration::from_secs(3600), ..Lifetimes::default() };
-    let (age, cost, trace, tags) = (Duration::ZERO, Duration::ZERO, None, Tags::default());
-    let found = Found { fence: Fence(1), age, lifetimes, cost, trace, tags, payload: Bytes::new() };
+    let found = Record { lifetimes, ..Record::of("") }.found(Fence(1));
     NearCache::keep(&cache, &key, cache.start(&key), &found);
     (cache, inbox, key)
 }
@@ -200,9 +196,7 @@ async fn result_is_no_copy_if_its_key_was_written_during_its_work() {
         drop(Change::start(&cache, &key));
 
         let lifetimes = Lifetimes { fresh: TIME, ..Lifetimes::default() };
-        let record =
-            Record { lifetimes, cost: Duration::ZERO, trace: None, tags: Tags::default(), payload: Bytes::new() };
-        OutageCache::keep(&*cache, &key, mark, record);
+        OutageCache::keep(&*cache, &key, mark, Record { lifetimes, ..Record::of("") });
         assert_eq!(cache.recall(&key).is_some(), is_kept);
     }
 }

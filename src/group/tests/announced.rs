@@ -1,12 +1,8 @@
 //! Work that answers its caller before its end.
 
-use super::{
-    hooked::{Hooked, hook},
-    *,
-};
+use super::*;
 use crate::{
-    backend::{BackendError, ErrorKind, PurgeNumber},
-    codec::Json,
+    backend::PurgeNumber,
     group::{
         answer::EarlierPurges,
         engine::{table::Table, waiter::Joining},
@@ -17,7 +13,7 @@ use crate::{
 /// Fails if a caller misses the announcement, or if the work is detached before the last of them has left.
 #[tokio::test(start_paused = true)]
 async fn announced_work_continues_until_last_caller_leaves() {
-    let engine: Engine<u64> = Engine::new(Memory::new().into_any_backend(), Arc::new(Json), "test");
+    let engine = engine(Memory::new());
     let key = Key::builder("test").finish();
     let announcement = Announcement::new("partial", &[]);
     let held = Arc::downgrade(&announcement.value);
@@ -62,9 +58,7 @@ async fn announced_work_continues_until_last_caller_leaves() {
 #[tokio::test(start_paused = true)]
 async fn announcement_reaches_caller_that_joined_before_its_end() {
     // Without a store, a caller needs no confirmation, and its answer is pending as soon as it joins.
-    let down = hook(|| async { Err(BackendError::new(ErrorKind::Unavailable, "expected")) });
-    let backend = Hooked { begin: down, ..Hooked::new(Memory::new()) };
-    let engine: Engine<u64> = Engine::new(backend.into_any_backend(), Arc::new(Json), "test");
+    let engine = engine(unavailable());
     let (sender, mut announces) = tokio::sync::mpsc::unbounded_channel();
     let call = || {
         let sender = sender.clone();
@@ -81,8 +75,8 @@ async fn announcement_reaches_caller_that_joined_before_its_end() {
     let (_, _own) = call().await;
     let announce = announces.recv().await.unwrap();
     let mut follower = pin!(call());
-    let joined = poll_fn(|cx| Poll::Ready(follower.as_mut().poll(cx).is_pending())).await;
-    assert!(joined, "the driver has not run yet");
+    // The driver has not run yet.
+    start(&mut follower).await;
     announce(None);
     assert!(matches!(follower.await.0, Answer::Announced(..)));
 }
@@ -90,7 +84,7 @@ async fn announcement_reaches_caller_that_joined_before_its_end() {
 /// Fails if cancelled work can still announce something.
 #[test]
 fn announcement_of_cancelled_work_is_ignored() {
-    let engine: Engine<u64> = Engine::new(Memory::new().into_any_backend(), Arc::new(Json), "test");
+    let engine = engine(Memory::new());
     let table = Table::<u64>::default();
     let work: Work<u64> = Box::new(|_| Box::pin(pending()));
     let joining = Joining {

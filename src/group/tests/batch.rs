@@ -5,16 +5,7 @@ use std::{
     sync::{Mutex, MutexGuard},
 };
 
-use tokio::{
-    task::JoinHandle,
-    time::{Instant, timeout},
-};
-
-use super::{
-    hooked::{Hooked, hook, takes},
-    *,
-};
-use crate::backend::{BackendError, ErrorKind};
+use super::*;
 
 type Query = Pin<Box<dyn Future<Output = Result<Vec<(u64, u64)>, &'static str>> + Send>>;
 
@@ -179,8 +170,7 @@ async fn dropped_batch_leaves_values_to_others() {
 /// Fails if a batch needs the store, or if callers of one process do not share its values without the store.
 #[tokio::test(start_paused = true)]
 async fn batch_without_store_is_loaded_once_per_process() {
-    let away = || async { Err(BackendError::new(ErrorKind::Unavailable, "gone")) };
-    for (begin, delay) in [(hook(away), 0), (hook(pending), 250)] {
+    for (begin, delay) in [(unavailable().begin, 0), (hook(pending), 250)] {
         let group: Group<u64> = Group::new(Hooked { begin, ..Hooked::new(Memory::new()) }, "test");
         let log = Log::new();
         let calls = [log.start(&group, 1..=50, 10 * MS, found), log.start(&group, 1..=50, 10 * MS, found)];

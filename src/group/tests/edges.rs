@@ -1,15 +1,10 @@
 //! Edge cases: calls right after an invalidation, long waits, and the longest durations.
 
-use super::{
-    hooked::{Hooked, hook, takes},
-    *,
-};
-use crate::backend::{BackendError, ErrorKind};
+use super::*;
 
 /// Starts a flight whose work returns 1.
-async fn running(group: &Group<u64>) -> tokio::task::JoinHandle<Result<u64, Infallible>> {
-    let old = group.clone();
-    let old = tokio::spawn(async move { old.run("key", || value(1, 100 * MS)).await });
+async fn running(group: &Group<u64>) -> JoinHandle<Result<u64, Infallible>> {
+    let old = spawn_run(group, "key", 1, 100 * MS);
     settle().await;
     old
 }
@@ -35,8 +30,7 @@ async fn call_after_put_gets_that_value() {
 
 #[tokio::test(start_paused = true)]
 async fn call_after_invalidate_gets_newer_value_without_store() {
-    let away = || async { Err(BackendError::new(ErrorKind::Unavailable, "gone")) };
-    let group: Group<u64> = Group::new(Hooked { begin: hook(away), ..Hooked::new(Memory::new()) }, "test");
+    let group: Group<u64> = Group::new(unavailable(), "test");
     let old = running(&group).await;
     group.invalidate("key").await.unwrap();
     assert_eq!(group.run("key", || value(2, MS)).await, Ok(2));
@@ -46,16 +40,13 @@ async fn call_after_invalidate_gets_newer_value_without_store() {
 /// Fails if the input of the work has the wrong reason for missing coordination.
 #[tokio::test(start_paused = true)]
 async fn work_receives_reason_for_missing_coordination() {
-    let away = || async { Err(BackendError::new(ErrorKind::Unavailable, "gone")) };
-    let without = Hooked { begin: hook(away), ..Hooked::new(Memory::new()) };
-    for (backend, expected) in [(Hooked::new(Memory::new()), None), (without, Some(Uncoordinated::Unavailable))] {
-        let engine: Engine<u64> = Engine::new(backend.into_any_backend(), Arc::new(crate::codec::Json), "test");
+    for (backend, expected) in [(Hooked::new(Memory::new()), None), (unavailable(), Some(Uncoordinated::Unavailable))] {
         let (sender, reason) = oneshot::channel();
         let work: Work<u64> = Box::new(move |start| {
             let _ = sender.send(start.uncoordinated);
             Box::pin(async { WorkResult::ForWaiters(7) })
         });
-        let _ = engine.coalesce(Key::builder("test").finish(), work, &Call::default()).await;
+        let _ = engine(backend).coalesce(Key::builder("test").finish(), work, &Call::default()).await;
         assert_eq!(reason.await.unwrap(), expected);
     }
 }
@@ -130,7 +121,7 @@ async fn uncacheable_result_releases_all_callers() {
     let engines = [group(&memory).engine, group(&memory.replica()).engine];
     let runs = Arc::new(AtomicUsize::new(0));
     for (total, time) in [(20, 300 * MS), (40, 100 * MS)] {
-        let start = tokio::time::Instant::now();
+        let start = Instant::now();
         let mut calls = JoinSet::new();
         for caller in 0..20 {
             let (engine, runs) = (engines[caller % 2].clone(), Arc::clone(&runs));

@@ -5,20 +5,19 @@ use std::{
     task::{Context, Wake, Waker},
 };
 
-use tokio::{
-    runtime::{Builder, Handle, Id, Runtime},
-    time::timeout,
-};
+use tokio::runtime::{Handle, Id, Runtime};
 
-use super::{
-    hooked::{Hook, Hooked, hook, takes},
-    *,
-};
+use super::*;
 use crate::codec::{Codec, CodecError};
+
+/// Returns a backend that knows every record, and runs this hook before it reads one.
+fn reading(hook: Hook) -> Hooked {
+    Hooked { get_if_known_fresh: Some(hook), ..Hooked::new(Memory::new()) }
+}
 
 /// Returns a backend that knows every record, and reads it in 10 ms.
 fn backend() -> Hooked {
-    Hooked { get_if_known_fresh: Some(takes(10 * MS)), ..Hooked::new(Memory::new()) }
+    reading(takes(10 * MS))
 }
 
 async fn group_with_known_record() -> Group<u64> {
@@ -44,8 +43,7 @@ fn counted(calls: &Arc<AtomicUsize>, time: Duration) -> Hook {
 #[tokio::test(start_paused = true)]
 async fn concurrent_hits_share_two_reads_without_a_flight() {
     let reads = Arc::default();
-    let backend = Hooked { get_if_known_fresh: Some(counted(&reads, 10 * MS)), ..Hooked::new(Memory::new()) };
-    let group: Group<u64> = Group::new(backend, "test").ttl(Duration::from_secs(60));
+    let group: Group<u64> = Group::new(reading(counted(&reads, 10 * MS)), "test").ttl(Duration::from_secs(60));
     group.put("key", &1).await.unwrap();
 
     let mut calls: Vec<_> = (0..10).map(|_| Box::pin(group.run("key", || seven(MS)))).collect();
@@ -73,8 +71,7 @@ async fn caller_skips_reply_to_read_sent_before_it_arrived() {
     // The reads are sent after 0, 10 and 20 ms, and each finds the value of that moment.
     for version in 1..=3 {
         writer.put("key", &version).await.unwrap();
-        let group = group.clone();
-        calls.push(tokio::spawn(async move { group.run("key", || seven(MS)).await }));
+        calls.push(spawn_run(&group, "key", 7, MS));
         sleep(7 * MS).await;
     }
 
@@ -87,8 +84,7 @@ async fn caller_skips_reply_to_read_sent_before_it_arrived() {
 #[tokio::test(start_paused = true)]
 async fn miss_is_read_once() {
     let reads = Arc::default();
-    let backend = Hooked { get_if_known_fresh: Some(counted(&reads, 10 * MS)), ..Hooked::new(Memory::new()) };
-    let group: Group<u64> = Group::new(backend, "test").ttl(Duration::from_secs(60));
+    let group: Group<u64> = Group::new(reading(counted(&reads, 10 * MS)), "test").ttl(Duration::from_secs(60));
 
     let (first, second) =
         tokio::join!(group.run_with_source("key", || seven(MS)), group.run_with_source("key", || seven(MS)));
@@ -107,12 +103,10 @@ async fn read_and_flight_share_one_budget() {
         let group: Group<u64> = Group::new(backend, "test");
 
         for expected in [251 * MS, MS] {
-            let before = tokio::time::Instant::now();
+            let before = Instant::now();
             let shared = group.run_with_source("key", || seven(MS)).await.unwrap();
-            assert_eq!(
-                (shared.source, before.elapsed()),
-                (Source::Uncoordinated(Uncoordinated::Unavailable), expected)
-            );
+            assert_eq!(shared.source, Source::Uncoordinated(Uncoordinated::Unavailable));
+            assert_eq!(before.elapsed(), expected);
         }
         assert_eq!(sent.load(Relaxed), begins);
     }
@@ -122,27 +116,20 @@ async fn read_and_flight_share_one_budget() {
 #[tokio::test(start_paused = true)]
 async fn flight_ends_under_sustained_hits() {
     let group = group_with_known_record().await;
-    let run = |is_strict| {
-        let group = group.clone();
-        tokio::spawn(async move {
-            if is_strict {
-                group.run_strict("key", || seven(MS)).await.ok()
-            } else {
-                group.run("key", || seven(MS)).await.ok()
-            }
-        })
-    };
+    let strict = group.clone();
 
     // A strict call always starts a flight.
-    let mut calls = vec![run(true)];
+    let strict = tokio::spawn(async move { strict.run_strict("key", || seven(MS)).await.ok() });
+    let mut calls = Vec::new();
     for _ in 0..20 {
         sleep(3 * MS).await;
-        calls.push(run(false));
+        calls.push(spawn_run(&group, "key", 7, MS));
     }
 
     assert_eq!(flights_and_reads(&group), (0, 1));
+    assert_eq!(strict.await.unwrap(), Some(1));
     for call in calls {
-        assert_eq!(call.await.unwrap(), Some(1));
+        assert_eq!(call.await.unwrap(), Ok(1));
     }
 }
 
@@ -217,9 +204,8 @@ async fn driver_moves_into_task_when_it_asks_the_store() {
 
 #[tokio::test(start_paused = true)]
 async fn wait_timeout_ends_read() {
-    let backend = Hooked { get_if_known_fresh: Some(hook(pending)), ..Hooked::new(Memory::new()) };
-    let group: Group<u64> = Group::new(backend, "test").wait_timeout(50 * MS);
-    let before = tokio::time::Instant::now();
+    let group: Group<u64> = Group::new(reading(hook(pending)), "test").wait_timeout(50 * MS);
+    let before = Instant::now();
     let shared = group.run_with_source("key", || seven(MS)).await.unwrap();
     assert_eq!(shared, Shared { value: 7, source: Source::Uncoordinated(Uncoordinated::WaitTimeout) });
     assert_eq!(before.elapsed(), 51 * MS, "the wait timeout and the work");
@@ -227,8 +213,7 @@ async fn wait_timeout_ends_read() {
 
 #[tokio::test(start_paused = true)]
 async fn driver_moves_into_task_when_read_takes_too_long() {
-    let backend = Hooked { get_if_known_fresh: Some(hook(pending)), ..Hooked::new(Memory::new()) };
-    let group: Group<u64> = Group::new(backend, "test");
+    let group: Group<u64> = Group::new(reading(hook(pending)), "test");
     let mut host = Box::pin(group.run_with_source("key", || seven(MS)));
     start(&mut host).await;
     sleep(250 * MS).await;
@@ -269,10 +254,6 @@ fn host(runtime: &Runtime, group: &Group<u64>) -> impl Future + Unpin + use<> {
     host
 }
 
-fn runtime() -> Runtime {
-    Builder::new_multi_thread().worker_threads(1).enable_time().build().expect("a runtime can be started")
-}
-
 #[test]
 fn caller_leads_after_runtime_of_first_read_is_shut_down() {
     let (gone, here) = (runtime(), runtime());
@@ -300,7 +281,7 @@ fn recording_runtimes(places: &Arc<Mutex<Vec<Id>>>) -> Hooked {
             timer.as_mut().poll(cx).map(Ok)
         })
     });
-    Hooked { get_if_known_fresh: Some(note), ..Hooked::new(Memory::new()) }
+    reading(note)
 }
 
 #[test]

@@ -1,13 +1,10 @@
 //! Callers that leave, and what remains of their flights.
 
-use super::{
-    hooked::{Hooked, hook, takes},
-    *,
-};
+use super::*;
 
 /// Checks that another replica can lead immediately, because no lease is left.
 async fn assert_no_lease(memory: &Memory) {
-    let before = tokio::time::Instant::now();
+    let before = Instant::now();
     let shared = group(&memory.replica()).run_with_source("key", || value(9, MS)).await.unwrap();
     assert_eq!(shared, Shared { value: 9, source: Source::Led });
     assert_eq!(before.elapsed(), MS);
@@ -116,13 +113,7 @@ async fn overtaken_work_without_callers_is_limited() {
 #[tokio::test(start_paused = true)]
 async fn late_lease_is_given_back() {
     let begins = AtomicUsize::new(0);
-    let late_once = hook(move || {
-        let first = begins.fetch_add(1, Relaxed) == 0;
-        async move {
-            sleep(if first { 300 * MS } else { Duration::ZERO }).await;
-            Ok(())
-        }
-    });
+    let late_once = hook(move || takes(if begins.fetch_add(1, Relaxed) == 0 { 300 * MS } else { Duration::ZERO })());
     let memory = Memory::new();
     let backend = Hooked { begin: late_once, ..Hooked::new(memory.clone()) };
     let group: Group<u64> = Group::new(backend, "test").ttl(Duration::from_secs(60));

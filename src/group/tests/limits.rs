@@ -1,11 +1,8 @@
 //! The limits of waiting callers and of detached work. Both counts return to zero after every kind of end.
 
-use super::{
-    hooked::{Hooked, hook},
-    *,
-};
+use super::*;
 
-type Call = tokio::task::JoinHandle<Result<Shared<u64>, Infallible>>;
+type Call = JoinHandle<Result<Shared<u64>, Infallible>>;
 
 const OVERLOADED: Source = Source::Uncoordinated(Uncoordinated::Overloaded);
 
@@ -42,7 +39,7 @@ async fn caller_above_limit_of_its_key_runs_its_own_work() {
     let calls_of_key = calls(&group, "key", 4);
     settle().await;
     assert_eq!(waiting(&group), 3);
-    let before = tokio::time::Instant::now();
+    let before = Instant::now();
     assert_eq!(group.run_with_source("key", || value(8, MS)).await, Ok(Shared { value: 8, source: OVERLOADED }));
     assert_eq!(before.elapsed(), MS, "at once");
     let other = calls(&group, "other", 4);
@@ -109,11 +106,8 @@ async fn strict_caller_above_limit_is_refused() {
     let group = per_key(group(&Memory::new()), 1);
     let calls_of_key = calls(&group, "key", 2);
     settle().await;
-    let refused = group
-        .run_strict("key", || async {
-            unreachable!("a refused caller does not run its work") as Result<u64, Infallible>
-        })
-        .await;
+    let work = || async { unreachable!("a refused caller does not run its work") as Result<u64, Infallible> };
+    let refused = group.run_strict("key", work).await;
     assert!(matches!(refused, Err(StrictError::Refused(Uncoordinated::Overloaded))), "{refused:?}");
     assert_eq!(sources(calls_of_key).await, [Source::Led, Source::JoinedHere]);
 }

@@ -1,12 +1,6 @@
 //! A time limit that expires while a caller that has joined a refresh waits one renewal for the stale value.
 
-use tokio::time::Instant;
-
-use super::{
-    hooked::{Hooked, takes},
-    *,
-};
-use crate::backend::{Purge, Tag};
+use super::*;
 
 const MAX_WORK: Duration = Duration::from_millis(100);
 const RENEWAL: Duration = Duration::from_millis(50);

@@ -1,13 +1,6 @@
 //! Stored values that are purged before other work starts.
 
-use super::{
-    hooked::{Hooked, hook},
-    *,
-};
-use crate::{
-    backend::{Purge, Tag},
-    codec::Json,
-};
+use super::*;
 
 /// Fails if work can return a value that was purged after the store had answered, for example in place of an error. The purge is older
 /// than the work, so that nothing else would remove the value.
@@ -20,8 +13,7 @@ async fn value_that_is_purged_before_the_work_is_not_its_input() {
             let memory = purging.clone();
             async move { if is_purged { memory.purge(Purge::Tags(vec![Tag::new("a")])).await } else { Ok(()) } }
         });
-        let backend = Hooked { begun, ..Hooked::new(memory) }.into_any_backend();
-        let engine = Engine::new(backend, Arc::new(Json), "test").with_tags(|_: &u64| vec![Tag::new("a")]);
+        let engine = engine(Hooked { begun, ..Hooked::new(memory) }).with_tags(|_: &u64| vec![Tag::new("a")]);
         let run = async || {
             let (sender, previous) = oneshot::channel();
             let work: Work<u64> = Box::new(|start| {
@@ -43,13 +35,7 @@ async fn value_that_is_purged_before_the_work_is_not_its_input() {
 async fn stale_value_is_not_returned_after_its_purge() {
     let second = Duration::from_secs(1);
     let group = group(&Memory::new()).ttl(MS).stale_while_revalidate(60 * second).tags(|_| ["a"]);
-    let run = async |value| {
-        let work = move || async move {
-            sleep(second).await;
-            Ok::<_, Infallible>(value)
-        };
-        group.run("key", work).await.unwrap()
-    };
+    let run = async |result| group.run("key", move || value(result, second)).await.unwrap();
     assert_eq!(run(1).await, 1);
     sleep(10 * MS).await;
     assert_eq!((run(2).await, run(3).await), (1, 1));

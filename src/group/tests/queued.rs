@@ -1,9 +1,6 @@
 //! The queue for a permit while a stale value is served, and while the store hangs.
 
-use super::{
-    hooked::{Hooked, takes},
-    *,
-};
+use super::*;
 
 const MAX_WORK: Duration = Duration::from_millis(100);
 const RENEWAL: Duration = Duration::from_millis(50);
@@ -28,8 +25,7 @@ async fn hang_refresh(group: &Group<u64>, key: &'static str) {
 /// Starts a miss for each key, whose work takes `time`.
 async fn start_misses(group: &Group<u64>, keys: &[&'static str], time: Duration) {
     for &key in keys {
-        let group = group.clone();
-        tokio::spawn(async move { group.run(key, move || seven(time)).await });
+        spawn_run(group, key, 7, time);
     }
     settle().await;
 }
@@ -74,6 +70,6 @@ async fn queued_work_runs_while_store_hangs() {
     start_misses(&group, &["a"], Duration::from_secs(3)).await;
     sleep(MS).await;
 
-    let queued = tokio::time::timeout(Duration::from_secs(4), group.run("b", || seven(MS)));
+    let queued = timeout(Duration::from_secs(4), group.run("b", || seven(MS)));
     assert_eq!(queued.await, Ok(Ok(7)));
 }

@@ -5,12 +5,7 @@ use std::{
     task::{Context, Waker},
 };
 
-use tokio::sync::oneshot;
-
-use super::{
-    hooked::{Hooked, hook},
-    *,
-};
+use super::*;
 
 type Call = Pin<Box<dyn Future<Output = Result<Shared<u64>, Infallible>> + Send>>;
 

@@ -1,7 +1,7 @@
 //! Flights without a lease, which the store cannot notify of an invalidation.
 
 use super::*;
-use crate::backend::{Begin, Begun, Fence, Lifetimes, Owner, Record, Tags};
+use crate::backend::{Begin, Begun, Fence, Owner, Record};
 
 /// An engine with work that takes an hour.
 struct Fleet(Engine<u64>, Memory);
@@ -9,7 +9,7 @@ struct Fleet(Engine<u64>, Memory);
 impl Fleet {
     fn new() -> Self {
         let memory = Memory::new();
-        Self(Engine::new(memory.clone().into_any_backend(), Arc::new(crate::codec::Json), "test"), memory)
+        Self(engine(memory.clone()), memory)
     }
 
     /// Starts a flight without a lease, after three dead leaders in a row.
@@ -54,16 +54,7 @@ async fn invalidated_primary_ends_flights_of_its_variants() {
             fleet.start(key).await;
         }
         let invalidate = async |key: &Key| match put {
-            true => {
-                let record = Record {
-                    lifetimes: Lifetimes::default(),
-                    cost: MS,
-                    trace: None,
-                    tags: Tags::default(),
-                    payload: "1".into(),
-                };
-                fleet.0.put(key, record).await.unwrap();
-            }
+            true => fleet.0.put(key, Record { cost: MS, ..Record::of("1") }).await.unwrap(),
             false => fleet.0.invalidate(key).await.unwrap(),
         };
         assert_eq!(fleet.are_running(&keys).await, [true; 5]);

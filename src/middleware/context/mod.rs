@@ -3,8 +3,8 @@
 mod causes;
 #[cfg(feature = "admin")]
 mod known_variants;
-pub(super) #[expect(clippy::disallowed_methods, reason = "measures for how long a page has refused")]
-mod refusals;
+#[expect(clippy::disallowed_methods, reason = "measures for how long a page has refused")]
+pub(super) mod refusals;
 mod variants;
 
 use std::{

@@ -127,26 +127,15 @@ mod tests {
         assert_eq!(header_with("shop", Outcome::Joined { elsewhere: true }, 5), "shop; fwd=uri-miss; collapsed");
         assert_eq!(header_with("shop", Outcome::Hit { age }, 5), "shop; hit; ttl=3");
         assert_eq!(header_with("shop", Outcome::Stale { age }, 1), "shop; hit; ttl=-1");
-        assert_eq!(
-            header_with("shop", Outcome::Bypassed(BypassReason::Method), 0),
-            "shop; fwd=method; detail=\"method\""
-        );
-        assert_eq!(
-            header_with("shop", Outcome::Bypassed(BypassReason::NoStore), 0),
-            "shop; fwd=request; detail=\"no-store\""
-        );
-        assert_eq!(
-            header_with("shop", Outcome::Bypassed(BypassReason::Identity), 0),
-            "shop; fwd=bypass; detail=\"identity\""
-        );
-        assert_eq!(
-            header_with("shop", Outcome::Bypassed(BypassReason::WaitTimeout), 0),
-            "shop; fwd=uri-miss; detail=\"wait timeout\""
-        );
-        assert_eq!(
-            header_with("shop", Outcome::Bypassed(BypassReason::Overloaded), 0),
-            "shop; fwd=uri-miss; detail=\"overloaded\""
-        );
+        for (reason, expected) in [
+            (BypassReason::Method, "shop; fwd=method; detail=\"method\""),
+            (BypassReason::NoStore, "shop; fwd=request; detail=\"no-store\""),
+            (BypassReason::Identity, "shop; fwd=bypass; detail=\"identity\""),
+            (BypassReason::WaitTimeout, "shop; fwd=uri-miss; detail=\"wait timeout\""),
+            (BypassReason::Overloaded, "shop; fwd=uri-miss; detail=\"overloaded\""),
+        ] {
+            assert_eq!(header_with("shop", Outcome::Bypassed(reason), 0), expected);
+        }
     }
 
     #[test]

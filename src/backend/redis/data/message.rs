@@ -173,10 +173,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::{
-        backend::{Record, Tags},
-        key::Key,
-    };
+    use crate::{backend::Record, key::Key};
 
     fn parse(message: Bytes) -> Option<Message> {
         super::parse(message, 1)
@@ -191,14 +188,7 @@ mod tests {
     }
 
     fn record(of: &Key, fence: Fence) -> Vec<u8> {
-        let record = Record {
-            lifetimes: Default::default(),
-            cost: Duration::ZERO,
-            trace: None,
-            tags: Tags::default(),
-            payload: Bytes::from_static(b"body"),
-        };
-        record::encode(of, fence, &record)
+        record::encode(of, fence, &Record::of("body"))
     }
 
     fn notice(message: Bytes) -> Option<(Digest, Notice)> {

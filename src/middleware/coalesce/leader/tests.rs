@@ -1,6 +1,6 @@
 use std::{convert::Infallible, sync::Mutex};
 
-use http::{HeaderValue, Method, Request, header::AGE};
+use http::{Method, Request, header::AGE};
 use http_body::{Body, Frame};
 use http_body_util::{BodyExt, Full};
 use tokio::{sync::oneshot, time::Instant};
@@ -20,6 +20,7 @@ use crate::{
         limits::Limits,
         response::semantics::ResponseSemantics,
     },
+    semantics::headers::headers_of,
     sync::lock,
 };
 
@@ -56,6 +57,17 @@ async fn lead_with<R: InnerBody>(method: Method, response: Response<R>) -> (Repl
     (own.response, result)
 }
 
+/// Returns a response with this body and these headers.
+fn with_headers<R>(body: R, lines: &[(&str, &str)]) -> Response<R> {
+    let mut response = Response::new(body);
+    *response.headers_mut() = headers_of(lines);
+    response
+}
+
+fn text(body: &'static str, lines: &[(&str, &str)]) -> Response<Full<Bytes>> {
+    with_headers(Full::from(body), lines)
+}
+
 async fn data(response: Reply) -> Bytes {
     response.into_body().collect().await.unwrap().to_bytes()
 }
@@ -66,8 +78,7 @@ fn is_uncacheable(result: &WorkResult<StoredResponse>) -> bool {
 
 #[tokio::test]
 async fn shared_response_lacks_headers_about_the_request() {
-    let mut response = Response::new(Full::<Bytes>::from("hello"));
-    response.headers_mut().insert("x-request-id", HeaderValue::from_static("7"));
+    let mut response = text("hello", &[("x-request-id", "7")]);
     response.extensions_mut().insert("extension");
     let (own, result) = lead_with(Method::GET, response).await;
     assert_eq!(own.headers()["x-request-id"], "7");
@@ -100,8 +111,7 @@ async fn trailers_are_shared() {
 
 #[tokio::test]
 async fn uncacheable_response_is_forwarded_before_its_body() {
-    let mut response = Response::new(TestBody::of([], End::Pause));
-    response.headers_mut().insert("set-cookie", HeaderValue::from_static("a=b"));
+    let response = with_headers(TestBody::of([], End::Pause), &[("set-cookie", "a=b")]);
     let (own, result) = lead_with(Method::GET, response).await;
     assert_eq!(own.headers()["set-cookie"], "a=b");
     assert!(is_uncacheable(&result), "{result:?}");
@@ -110,8 +120,7 @@ async fn uncacheable_response_is_forwarded_before_its_body() {
 #[tokio::test(start_paused = true)]
 async fn body_with_a_declared_length_above_the_limit_is_not_recorded() {
     let start = Instant::now();
-    let mut declared = Response::new(TestBody::of([], End::Pause));
-    declared.headers_mut().insert("content-length", HeaderValue::from_static("9"));
+    let declared = with_headers(TestBody::of([], End::Pause), &[("content-length", "9")]);
     let (_, result) = lead_with(Method::GET, declared).await;
     assert!(is_uncacheable(&result), "{result:?}");
     assert_eq!(start.elapsed(), Duration::ZERO);
@@ -125,9 +134,7 @@ async fn body_with_a_declared_length_above_the_limit_is_not_recorded() {
 /// Fails if the client of the leader receives a length that is not that of the body.
 #[tokio::test]
 async fn transfer_encoding_overrides_content_length() {
-    let mut response = Response::new(Full::<Bytes>::from("hello"));
-    response.headers_mut().insert("content-length", HeaderValue::from_static("0"));
-    response.headers_mut().insert("transfer-encoding", HeaderValue::from_static("chunked"));
+    let response = text("hello", &[("content-length", "0"), ("transfer-encoding", "chunked")]);
     let (own, result) = lead_with(Method::GET, response).await;
     assert!(matches!(result, WorkResult::Value { .. }), "{result:?}");
     assert!(!own.headers().contains_key("content-length"));
@@ -165,9 +172,7 @@ async fn body_that_breaks_off_is_a_failure() {
 #[tokio::test]
 async fn body_with_a_wrong_length_is_a_failure() {
     for length in ["4", "6"] {
-        let mut response = Response::new(Full::<Bytes>::from("12345"));
-        response.headers_mut().insert("content-length", HeaderValue::from_static(length));
-        let (own, result) = lead_with(Method::GET, response).await;
+        let (own, result) = lead_with(Method::GET, text("12345", &[("content-length", length)])).await;
         assert!(matches!(result, WorkResult::Failed(None)), "{result:?}");
         assert_eq!(own.body().size_hint().exact(), None, "a server would declare it");
         assert_eq!(data(own).await, "12345");
@@ -176,26 +181,21 @@ async fn body_with_a_wrong_length_is_a_failure() {
 
 #[tokio::test]
 async fn response_with_two_lengths_is_not_shared() {
-    let mut response = Response::new(Full::<Bytes>::from("12345"));
-    response.headers_mut().append("content-length", HeaderValue::from_static("5"));
-    response.headers_mut().append("content-length", HeaderValue::from_static("6"));
+    let response = text("12345", &[("content-length", "5"), ("content-length", "6")]);
     assert!(is_uncacheable(&lead_with(Method::GET, response).await.1));
 }
 
 #[tokio::test]
 async fn response_to_head_keeps_its_content_length() {
-    let mut response = Response::new(Full::<Bytes>::from(""));
-    response.headers_mut().insert("content-length", HeaderValue::from_static("4096"));
-    let (_, result) = lead_with(Method::HEAD, response).await;
+    let (_, result) = lead_with(Method::HEAD, text("", &[("content-length", "4096")])).await;
     let WorkResult::Value { value, .. } = result else { panic!("{result:?}") };
     assert_eq!(replay(&context().config, value, None).headers()["content-length"], "4096");
 }
 
 #[tokio::test]
 async fn server_error_is_a_failure_with_a_response_for_waiting_requests() {
-    let mut response = Response::new(Full::<Bytes>::from("oops"));
+    let mut response = text("oops", &[("retry-after", "1")]);
     *response.status_mut() = StatusCode::INTERNAL_SERVER_ERROR;
-    response.headers_mut().insert("retry-after", HeaderValue::from_static("1"));
     let (own, result) = lead_with(Method::GET, response).await;
     assert_eq!(data(own).await, "oops");
     let WorkResult::Failed(Some(stored)) = result else { panic!("{result:?}") };
@@ -206,9 +206,8 @@ async fn server_error_is_a_failure_with_a_response_for_waiting_requests() {
 #[tokio::test]
 async fn response_about_one_request_deletes_nothing() {
     for (status, line) in [(502, "no-store"), (400, "max-age=60"), (429, "max-age=60")] {
-        let mut response = Response::new(Full::<Bytes>::from("oops"));
+        let mut response = text("oops", &[("cache-control", line)]);
         *response.status_mut() = StatusCode::from_u16(status).unwrap();
-        response.headers_mut().insert("cache-control", HeaderValue::from_static(line));
         let (_, result) = lead_with(Method::GET, response).await;
         assert!(is_uncacheable(&result), "{status}: {result:?}");
     }

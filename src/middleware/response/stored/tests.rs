@@ -68,8 +68,7 @@ proptest! {
     #[test]
     fn arbitrary_bytes_do_not_panic(bytes in vec(any::<u8>(), 0..64), head in vec(any::<u8>(), 0..64)) {
         let _ = ResponseCodec.decode(bytes.into());
-        let framed: Vec<u8> = [VERSION].into_iter().chain((head.len() as u32).to_be_bytes()).chain(head).collect();
-        let _ = ResponseCodec.decode(framed.into());
+        let _ = ResponseCodec.decode(framed(&head));
     }
 
     #[test]

@@ -17,10 +17,9 @@ use tower::{Layer, Service, ServiceBuilder, ServiceExt, service_fn, util::BoxClo
 use super::*;
 use crate::{
     backend::{
-        Backend, BackendError, Begin, Begun, Completed, ErrorKind, Fence, Found, Memory, Owner, ProcessState, Reason,
-        Record, Renewed,
+        Backend, BackendError, ErrorKind, Memory,
+        hooked::{Hooked, hook, takes},
     },
-    key::Key,
     middleware::{Handle, Invalidation, Limits, ResponseBody, SingleflightLayer},
 };
 
@@ -126,66 +125,24 @@ async fn change_continues_for_a_minute_after_its_client_has_left() {
     }
 }
 
-/// A backend that needs `delay` to invalidate a key, and panics instead for the first one if `panics` is set.
-struct SlowBackend {
-    memory: Memory,
-    delay: Duration,
-    panics: AtomicBool,
-    invalidations: Arc<AtomicUsize>,
-    /// The number of invalidations that fail.
-    failures: usize,
-}
-
-impl SlowBackend {
-    fn new(delay: Duration, panics: bool) -> Self {
-        Self { memory: Memory::new(), delay, panics: panics.into(), invalidations: Arc::default(), failures: 0 }
-    }
-}
-
-impl Backend for SlowBackend {
-    fn process_state(&self) -> &ProcessState {
-        self.memory.process_state()
-    }
-
-    async fn begin(&self, key: &Key, begin: Begin) -> Result<Begun, BackendError> {
-        self.memory.begin(key, begin).await
-    }
-
-    async fn renew(&self, key: &Key, owner: Owner, lease: Duration) -> Result<Renewed, BackendError> {
-        self.memory.renew(key, owner, lease).await
-    }
-
-    async fn complete(&self, key: &Key, owner: Owner, fence: Fence, record: Record) -> Result<Completed, BackendError> {
-        self.memory.complete(key, owner, fence, record).await
-    }
-
-    async fn abort(&self, key: &Key, owner: Owner, reason: Reason) -> Result<(), BackendError> {
-        self.memory.abort(key, owner, reason).await
-    }
-
-    async fn invalidate(&self, key: &Key) -> Result<(), BackendError> {
-        let number = self.invalidations.fetch_add(1, Ordering::Relaxed);
-        assert!(!self.panics.swap(false, Ordering::Relaxed), "the backend panics");
-        sleep(self.delay).await;
-        if number < self.failures {
-            return Err(BackendError::new(ErrorKind::Unavailable, "gone"));
+/// Returns a backend that needs `delay` to invalidate a key and fails the first `failures` times, and its number of invalidations.
+fn slow_backend(delay: Duration, failures: usize) -> (Hooked, Arc<AtomicUsize>) {
+    let invalidations = Arc::new(AtomicUsize::new(0));
+    let counted = Arc::clone(&invalidations);
+    let invalidate = hook(move || {
+        let fails = counted.fetch_add(1, Ordering::Relaxed) < failures;
+        async move {
+            sleep(delay).await;
+            if fails { Err(BackendError::new(ErrorKind::Unavailable, "gone")) } else { Ok(()) }
         }
-        self.memory.invalidate(key).await
-    }
-
-    async fn put(&self, key: &Key, record: Record) -> Result<(), BackendError> {
-        self.memory.put(key, record).await
-    }
-
-    async fn get(&self, key: &Key) -> Result<Option<Found>, BackendError> {
-        self.memory.get(key).await
-    }
+    });
+    (Hooked { invalidate, ..Hooked::immediate(Memory::new()) }, invalidations)
 }
 
 /// Fails if the invalidation ends with the call, which does not continue here.
 #[tokio::test(start_paused = true)]
 async fn change_invalidates_if_its_client_leaves_during_the_invalidation() {
-    let app = app(&layer(SlowBackend::new(SECOND / 10, false)).limits(Limits::new().max_detached(0)), SECOND);
+    let app = app(&layer(slow_backend(SECOND / 10, 0).0).limits(Limits::new().max_detached(0)), SECOND);
     is_cached(&app, URI).await;
     assert!(!put(&app, SECOND + SECOND / 20).await);
     sleep(SECOND / 5).await;
@@ -195,8 +152,7 @@ async fn change_invalidates_if_its_client_leaves_during_the_invalidation() {
 /// Fails if clients that leave can invalidate more often, or if no invalidation follows the last change.
 #[tokio::test(start_paused = true)]
 async fn cancelled_changes_invalidate_once_a_second() {
-    let backend = SlowBackend::new(Duration::ZERO, false);
-    let invalidations = Arc::clone(&backend.invalidations);
+    let (backend, invalidations) = slow_backend(Duration::ZERO, 0);
     let app = app(&layer(backend).limits(Limits::new().max_detached(0)), SECOND);
     for _ in 0..100 {
         is_cached(&app, URI).await;
@@ -211,7 +167,7 @@ async fn cancelled_changes_invalidate_once_a_second() {
 /// Fails if the invalidation is cancelled when its client stops waiting for it.
 #[tokio::test(start_paused = true)]
 async fn slow_backend_delays_the_response_by_its_budget_and_invalidates_later() {
-    let backend = SlowBackend::new(SECOND, false);
+    let backend = slow_backend(SECOND, 0).0;
     let budget = backend.budget();
     let app = app(&layer(backend), SECOND);
     is_cached(&app, URI).await;
@@ -223,8 +179,8 @@ async fn slow_backend_delays_the_response_by_its_budget_and_invalidates_later() 
 /// Fails if an old response returns with a store that was unavailable during the change, or if each change repeats its invalidation.
 #[tokio::test(start_paused = true)]
 async fn failed_invalidation_is_repeated_until_the_store_receives_it() {
-    let backend = SlowBackend { failures: 7, ..SlowBackend::new(Duration::ZERO, false) };
-    let (memory, invalidations) = (backend.memory.replica(), Arc::clone(&backend.invalidations));
+    let (backend, invalidations) = slow_backend(Duration::ZERO, 7);
+    let memory = backend.memory.replica();
     let (app, elsewhere) = (app(&layer(backend), Duration::ZERO), app(&layer(memory), Duration::ZERO));
     is_cached(&app, URI).await;
     assert!(put(&app, SECOND).await && put(&app, SECOND).await && put(&app, SECOND).await);
@@ -240,8 +196,7 @@ async fn failed_invalidation_is_repeated_until_the_store_receives_it() {
 /// Fails if the process that made a change returns the old response when the store is back, or if each request repeats the invalidation.
 #[tokio::test(start_paused = true)]
 async fn request_after_a_failed_invalidation_receives_the_new_response() {
-    let backend = SlowBackend { failures: 1, ..SlowBackend::new(SECOND / 1000, false) };
-    let invalidations = Arc::clone(&backend.invalidations);
+    let (backend, invalidations) = slow_backend(SECOND / 1000, 1);
     let app = app(&layer(backend), Duration::ZERO);
     is_cached(&app, URI).await;
     assert!(put(&app, SECOND).await);
@@ -255,7 +210,7 @@ async fn request_after_a_failed_invalidation_receives_the_new_response() {
 #[tokio::test(start_paused = true)]
 async fn failed_invalidation_by_the_application_is_an_error_and_is_repeated() {
     // Each call invalidates two keys.
-    let layer = layer(SlowBackend { failures: 2, ..SlowBackend::new(Duration::ZERO, false) });
+    let layer = layer(slow_backend(Duration::ZERO, 2).0);
     let app = app(&layer, Duration::ZERO);
     is_cached(&app, URI).await;
     layer.handle().invalidate(URI).await.unwrap_err();
@@ -266,8 +221,8 @@ async fn failed_invalidation_by_the_application_is_an_error_and_is_repeated() {
 /// Fails if a process exits while an invalidation waits for its retry, or if the retries end before the store is back.
 #[tokio::test(start_paused = true)]
 async fn drain_waits_for_a_failed_invalidation() {
-    let backend = SlowBackend { failures: 10_000, ..SlowBackend::new(Duration::ZERO, false) };
-    let (memory, invalidations) = (backend.memory.clone(), Arc::clone(&backend.invalidations));
+    let (backend, invalidations) = slow_backend(Duration::ZERO, 10_000);
+    let memory = backend.memory.clone();
     assert!(put(&app(&layer(backend), Duration::ZERO), SECOND).await);
     memory.drain(Duration::MAX).await;
     assert_eq!(invalidations.load(Ordering::Relaxed), 10_001);
@@ -278,7 +233,13 @@ async fn drain_waits_for_a_failed_invalidation() {
 async fn change_invalidates_other_keys_if_the_backend_panics_for_one() {
     let uris = [URI, "http://a.test/item/8", "http://a.test/item/9"];
     let invalidation = Invalidation::new().also(move |_| uris);
-    let app = app(&layer(SlowBackend::new(SECOND / 10, true)).invalidation(invalidation), SECOND);
+    let is_first = AtomicBool::new(true);
+    let invalidate = hook(move || {
+        assert!(!is_first.swap(false, Ordering::Relaxed), "the backend panics");
+        takes(SECOND / 10)()
+    });
+    let backend = Hooked { invalidate, ..Hooked::immediate(Memory::new()) };
+    let app = app(&layer(backend).invalidation(invalidation), SECOND);
     for uri in uris {
         is_cached(&app, uri).await;
     }

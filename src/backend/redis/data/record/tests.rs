@@ -1,7 +1,6 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::backend::Tags;
 
 fn key(part: &[u8]) -> Key {
     Key::builder("test").part(part).finish()
@@ -9,13 +8,7 @@ fn key(part: &[u8]) -> Key {
 
 fn record(payload: &'static [u8]) -> Record {
     let lifetimes = Lifetimes { fresh: Duration::from_secs(2), stale: Duration::from_secs(1), ..Lifetimes::default() };
-    Record {
-        lifetimes,
-        cost: Duration::from_micros(1500),
-        trace: None,
-        tags: Tags::default(),
-        payload: Bytes::from_static(payload),
-    }
+    Record { lifetimes, cost: Duration::from_micros(1500), ..Record::of(payload) }
 }
 
 fn encoded() -> Vec<u8> {
@@ -271,7 +264,7 @@ proptest! {
     ) {
         let [fresh, stale, keep] = times.map(|ms| Duration::from_millis(ms.into()));
         let lifetimes = Lifetimes { fresh, stale, keep };
-        let record = Record { lifetimes, cost: fresh, trace: None, tags: Tags::default(), payload: payload.into() };
+        let record = Record { lifetimes, cost: fresh, ..Record::of(payload) };
         let mut bytes = encode(&key(&part), Fence(fence), &record);
         let fields: Vec<u8> = optional.iter().flat_map(|(number, value)| field(*number, value)).collect();
         let end = bytes.len() - record.payload.len();
