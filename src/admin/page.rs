@@ -3,7 +3,6 @@
 use std::{
     convert::Infallible,
     fmt,
-    future::Future,
     pin::Pin,
     sync::LazyLock,
     task::{Context, Poll},

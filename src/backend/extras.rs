@@ -1,11 +1,6 @@
 //! The operations that only the backends of this crate have. They are not part of the stable API.
 
-use std::{
-    future::{Future, ready},
-    pin::Pin,
-    sync::Arc,
-    time::Duration,
-};
+use std::{future::ready, pin::Pin, sync::Arc, time::Duration};
 
 use super::{
     AtHand, BackendError, Fence, Found, KeptLease, LeaderSign, Owner, Record, Renewed, Watch, outage::OutageCache,

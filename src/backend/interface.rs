@@ -1,5 +1,5 @@
 use std::{
-    future::{Future, Ready, ready},
+    future::{Ready, ready},
     pin::pin,
     sync::Arc,
     time::Duration,

@@ -1,7 +1,7 @@
 //! The lock operations of a backend, which [`Mutex`](crate::Mutex) is built on. [`protocol::lock`](crate::protocol::lock)
 //! defines their effects.
 
-use std::{future::Future, pin::Pin, sync::Arc, time::Duration};
+use std::{pin::Pin, sync::Arc, time::Duration};
 
 use super::{BackendError, Fence, ProcessState, Watch};
 use crate::{

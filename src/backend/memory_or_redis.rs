@@ -1,6 +1,6 @@
 //! [`MemoryOrRedis`]: a backend that is chosen at runtime.
 
-use std::{future::Future, time::Duration};
+use std::time::Duration;
 
 #[cfg(feature = "redis")]
 use super::Redis;

@@ -4,7 +4,7 @@
 //! the threads busy for ever.
 
 use std::{
-    future::{Future, poll_fn},
+    future::poll_fn,
     pin::{Pin, pin},
     task::{Context, Poll, ready},
     time::Duration,

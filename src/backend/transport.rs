@@ -5,7 +5,6 @@
 use std::{
     collections::HashMap,
     fmt,
-    future::Future,
     pin::Pin,
     sync::{Arc, Mutex, MutexGuard},
 };

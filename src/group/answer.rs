@@ -1,6 +1,6 @@
 //! The input and the result of the work, and the answers to its callers.
 
-use std::{any::Any, future::Future, pin::Pin, sync::Arc, time::Duration};
+use std::{any::Any, pin::Pin, sync::Arc, time::Duration};
 
 use tokio::{
     sync::{oneshot, watch},

@@ -2,7 +2,6 @@
 
 use std::{
     collections::HashMap,
-    future::Future,
     hash::Hash,
     mem,
     panic::resume_unwind,

@@ -5,7 +5,7 @@
 
 use std::{
     collections::{HashMap, hash_map::Entry},
-    future::{Future, poll_fn},
+    future::poll_fn,
     mem,
     panic::{AssertUnwindSafe, catch_unwind},
     pin::Pin,

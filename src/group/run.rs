@@ -2,7 +2,6 @@ use std::{
     collections::{HashMap, HashSet},
     convert::Infallible,
     fmt,
-    future::Future,
     hash::Hash,
     ops::ControlFlow,
     panic::resume_unwind,

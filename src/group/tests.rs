@@ -15,7 +15,7 @@ mod variants;
 
 use std::{
     convert::Infallible,
-    future::{Future, pending, poll_fn},
+    future::{pending, poll_fn},
     pin::{Pin, pin},
     sync::{
         Arc,

@@ -1,6 +1,6 @@
 //! The calls of a group in the modes "off" and "shadow".
 
-use std::{collections::HashMap, future::Future, hash::Hash, sync::Arc};
+use std::{collections::HashMap, hash::Hash, sync::Arc};
 
 use xxhash_rust::xxh3::xxh3_64;
 

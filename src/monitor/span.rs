@@ -13,7 +13,6 @@ pub(crate) use self::silent::{CallerSpan, WorkTrace, in_current_span};
 mod enabled {
     use std::{
         fmt,
-        future::Future,
         sync::{Arc, OnceLock},
     };
 

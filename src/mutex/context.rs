@@ -1,6 +1,6 @@
 //! The shared state of one lock operation.
 
-use std::{future::Future, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use tokio::{
     runtime::Handle,

@@ -1,7 +1,7 @@
 //! A lock that is held: its validity, and the requests that extend and release it.
 
 use std::{
-    future::{Future, poll_fn},
+    future::poll_fn,
     pin::pin,
     sync::{Arc, Mutex, MutexGuard, OnceLock},
     task::Poll,

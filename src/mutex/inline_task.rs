@@ -1,7 +1,6 @@
 //! Work that runs inside its caller's future, and continues as a task when that future is dropped.
 
 use std::{
-    future::Future,
     pin::Pin,
     task::{Context, Poll, Waker},
 };

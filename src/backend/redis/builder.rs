@@ -1,6 +1,6 @@
 //! Creating a [`Redis`] handle.
 
-use std::{fmt, future::Future, sync::Arc, time::Duration};
+use std::{fmt, sync::Arc, time::Duration};
 
 use tokio::runtime::Handle;
 use tokio_util::task::AbortOnDropHandle;

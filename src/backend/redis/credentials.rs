@@ -1,6 +1,6 @@
 //! Passwords that expire.
 
-use std::{fmt, future::Future, pin::Pin, sync::Arc, time::Duration};
+use std::{fmt, pin::Pin, sync::Arc, time::Duration};
 
 use redis::RedisConnectionInfo;
 

@@ -1,6 +1,6 @@
 //! [`Redis`] as a [`Backend`].
 
-use std::{fmt, future::Future, sync::Arc, time::Duration};
+use std::{fmt, sync::Arc, time::Duration};
 
 use tokio::time::Instant;
 

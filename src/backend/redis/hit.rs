@@ -3,7 +3,7 @@
 //! Only a script can tell the age of a record. So a replica's first read of each record runs `begin.lua`, and the replica
 //! [remembers](super::data::known_records) the fence and the age. Later reads only have to find the same fence.
 
-use std::{future::Future, pin::pin, sync::Arc};
+use std::{pin::pin, sync::Arc};
 
 use redis::Value;
 

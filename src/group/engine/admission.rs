@@ -1,7 +1,6 @@
 //! The place of a flight's work in the queue for a permit.
 
 use std::{
-    future::Future,
     pin::Pin,
     sync::Arc,
     task::{Context, Poll},

@@ -1,7 +1,6 @@
 //! One execution of the work within a flight.
 
 use std::{
-    future::Future,
     panic::{AssertUnwindSafe, catch_unwind},
     pin::Pin,
     sync::{

@@ -4,7 +4,7 @@
 //! longer polled.
 
 use std::{
-    future::{Future, poll_fn},
+    future::poll_fn,
     mem,
     panic::{AssertUnwindSafe, catch_unwind},
     pin::Pin,

@@ -3,7 +3,7 @@
 use std::{
     collections::HashMap,
     fmt,
-    future::{Future, pending},
+    future::pending,
     pin::Pin,
     sync::{Arc, Mutex, MutexGuard},
     task::{Context, Poll, ready},

@@ -1,7 +1,6 @@
 //! A flight of this process, and the callers that wait for it.
 
 use std::{
-    future::Future,
     mem,
     pin::Pin,
     sync::{Arc, Mutex, MutexGuard, OnceLock, atomic::AtomicBool},

@@ -21,7 +21,7 @@ pub(super) mod waiter;
 
 use std::{
     fmt,
-    future::{Future, poll_fn},
+    future::poll_fn,
     sync::{Arc, Weak},
     time::Duration,
 };

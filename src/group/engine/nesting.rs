@@ -2,7 +2,6 @@
 
 use std::{
     collections::{BTreeMap, HashSet},
-    future::Future,
     sync::{Arc, Mutex, MutexGuard},
 };
 

@@ -4,7 +4,6 @@
 //! So nested work cannot deadlock, wherever the work that it waits for is queued.
 
 use std::{
-    future::Future,
     pin::pin,
     sync::{
         Arc, Mutex, MutexGuard,

@@ -1,6 +1,6 @@
 //! Permits for work that runs outside a flight.
 
-use std::{future::Future, sync::Arc};
+use std::sync::Arc;
 
 use tokio::time::timeout;
 

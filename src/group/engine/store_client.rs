@@ -1,7 +1,6 @@
 //! The requests of one flight to the store, with values instead of bytes.
 
 use std::{
-    future::Future,
     mem,
     pin::{Pin, pin},
     sync::Arc,

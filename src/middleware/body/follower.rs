@@ -1,7 +1,6 @@
 //! The body of a request that follows a stream, and continues with another execution if that breaks off.
 
 use std::{
-    future::Future,
     pin::Pin,
     task::{Context, Poll, ready},
     time::Duration,

@@ -7,7 +7,7 @@
 //! gateway, which waits for the service. So the request of each leader has a header with the fence of its flight, and a part of the
 //! key's hash.
 
-use std::{future::Future, pin::Pin, sync::Arc};
+use std::{pin::Pin, sync::Arc};
 
 use http::{Extensions, HeaderMap, HeaderName, HeaderValue, Method, request::Parts};
 use tokio::sync::SetOnce;

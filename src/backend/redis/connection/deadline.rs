@@ -3,7 +3,6 @@
 //! Only delays of Redis and the network count. Those of this process do not, and neither does a transfer that makes progress.
 
 use std::{
-    future::Future,
     pin::Pin,
     task::{Context, Poll, ready},
     time::Duration,

@@ -1,10 +1,6 @@
 //! Reconnecting, with pauses that protect the server.
 
-use std::{
-    future::{Future, pending},
-    sync::Arc,
-    time::Duration,
-};
+use std::{future::pending, sync::Arc, time::Duration};
 
 use tokio::{
     sync::{Notify, watch},

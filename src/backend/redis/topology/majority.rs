@@ -1,6 +1,6 @@
 //! One answer from several servers that may not agree yet.
 
-use std::{collections::HashMap, future::Future, hash::Hash};
+use std::{collections::HashMap, hash::Hash};
 
 use tokio::task::JoinSet;
 

@@ -1,7 +1,7 @@
 //! Finding the primary that Sentinels watch.
 
 use std::{
-    future::{Future, poll_fn},
+    future::poll_fn,
     pin::Pin,
     sync::{Arc, Mutex},
     time::Duration,
