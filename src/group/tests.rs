@@ -26,6 +26,7 @@ use std::{
 };
 
 use tokio::{
+    runtime::{Builder, Runtime},
     sync::oneshot,
     task::{JoinHandle, JoinSet},
     time::{Instant, sleep, timeout},
@@ -68,8 +69,8 @@ fn spawn_run(
     tokio::spawn(async move { group.run(key, move || value(result, time)).await })
 }
 
-fn runtime() -> tokio::runtime::Runtime {
-    tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_time().build().unwrap()
+fn runtime() -> Runtime {
+    Builder::new_multi_thread().worker_threads(1).enable_time().build().expect("a runtime can be started")
 }
 
 /// Runs all tasks until each of them waits for something.

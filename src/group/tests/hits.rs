@@ -5,7 +5,7 @@ use std::{
     task::{Context, Wake, Waker},
 };
 
-use tokio::runtime::{Handle, Id, Runtime};
+use tokio::runtime::{Handle, Id};
 
 use super::*;
 use crate::codec::{Codec, CodecError};
