@@ -3,8 +3,6 @@
 //! The service tries [`local_hit`], and then [`remote_hit`] if this replica has seen the record. Its first hit of a record goes through
 //! a flight like a miss. A miss also calls `remote_hit`, for requests that learn their key late: from their body, or from `Vary`.
 
-use std::time::SystemTime;
-
 use http::{HeaderMap, request::Parts};
 
 use super::{
@@ -50,11 +48,7 @@ pub(crate) fn local_hit(
         return None;
     }
 
-    Some(not_modified_if_matches(
-        conditions,
-        stored_to_response(&context.config, value, Source::Hit { age }),
-        SystemTime::now,
-    ))
+    Some(not_modified_if_matches(conditions, stored_to_response(&context.config, value, Source::Hit { age })))
 }
 
 /// Returns whether [`remote_hit`] is worth a round trip: this replica has seen the response, and it should still be fresh.
@@ -74,11 +68,7 @@ pub(crate) async fn remote_hit(
     match context.engine.reader.read(key, context.config.limits.options.wait_timeout).await {
         Read::Fresh(Hit { value, age, .. }) if value.serves(headers) && !value.freshness().is_always_validated => {
             context.remember_variant(base, key, &value);
-            Ok(not_modified_if_matches(
-                conditions,
-                stored_to_response(&context.config, value, Source::Hit { age }),
-                SystemTime::now,
-            ))
+            Ok(not_modified_if_matches(conditions, stored_to_response(&context.config, value, Source::Hit { age })))
         }
         read => Err(read),
     }

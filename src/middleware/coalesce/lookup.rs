@@ -99,7 +99,7 @@ pub(crate) async fn lookup(
         match find(context, &base, headers, &directives).await {
             CacheLookup::Usable(stored, source) => {
                 let response = stored_to_response(&context.config, stored, source);
-                return Lookup::Reply(not_modified_if_matches(conditions, response, SystemTime::now));
+                return Lookup::Reply(not_modified_if_matches(conditions, response));
             }
             CacheLookup::Refused => return Lookup::Bypass(BypassReason::Directive),
             _ if buffers_are_full => return Lookup::Bypass(BypassReason::Overloaded),
@@ -119,9 +119,7 @@ pub(crate) fn from_get(
     found: CacheLookup,
     standby: &mut Standby,
 ) -> Option<Reply> {
-    let answer = |stored, source| {
-        from_cached_get(conditions, stored_to_response(&context.config, stored, source), SystemTime::now)
-    };
+    let answer = |stored, source| from_cached_get(conditions, stored_to_response(&context.config, stored, source));
     let (stored, source, is_usable) = match found {
         CacheLookup::Usable(stored, source) => (stored, source, true),
         CacheLookup::OnError(stored, source) => (stored, source, false),
@@ -154,7 +152,7 @@ pub(crate) async fn find_response(
         CacheLookup::OnError(stored, source) if context.config.limits.options.refuses_late => (stored, source),
         _ => return None,
     };
-    Some(not_modified_if_matches(conditions, stored_to_response(&context.config, stored, source), SystemTime::now))
+    Some(not_modified_if_matches(conditions, stored_to_response(&context.config, stored, source)))
 }
 
 /// Finds the cached response for a request with these headers.

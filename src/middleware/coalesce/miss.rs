@@ -3,13 +3,7 @@
 //!
 //! Rare steps are boxed, because the future of every waiting request has room for the largest one.
 
-use std::{
-    mem,
-    ops::ControlFlow,
-    panic::resume_unwind,
-    sync::Arc,
-    time::{Duration, SystemTime},
-};
+use std::{mem, ops::ControlFlow, panic::resume_unwind, sync::Arc, time::Duration};
 
 use http::{HeaderMap, StatusCode, request::Parts};
 use tokio::{sync::oneshot, time::Instant};
@@ -293,7 +287,7 @@ impl<'a> Miss<'a> {
     }
 
     fn reply(&self, response: Reply) -> Step {
-        Step::Break(Ok(not_modified_if_matches(&self.conditions, response, SystemTime::now)))
+        Step::Break(Ok(not_modified_if_matches(&self.conditions, response)))
     }
 
     /// Takes the request back, after an answer that shows that its work has not started.
@@ -383,7 +377,7 @@ impl<'a> Miss<'a> {
             cache_status.append(response.headers_mut(), outcome, Duration::ZERO, forwarded);
         }
         let response = with_outcome(response, outcome, Duration::ZERO, None);
-        Ok(not_modified_if_matches(&self.conditions, response, SystemTime::now))
+        Ok(not_modified_if_matches(&self.conditions, response))
     }
 
     /// Sends the request to an inner layer, which decides about it and counts it.

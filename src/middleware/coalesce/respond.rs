@@ -150,14 +150,10 @@ pub(crate) fn deadline_exceeded() -> Reply {
 }
 
 /// Returns 304 instead of a response that the client has already. A response that is not shared remains as it is.
-pub(crate) fn not_modified_if_matches(
-    conditions: &RequestConditions,
-    mut response: Reply,
-    now: fn() -> SystemTime,
-) -> Reply {
+pub(crate) fn not_modified_if_matches(conditions: &RequestConditions, mut response: Reply) -> Reply {
     let Some(removed) = conditions.removed() else { return response };
     let is_shared = response.body().is_shared();
-    if !is_shared || !is_not_modified(removed, response.status(), response.headers(), now()) {
+    if !is_shared || !is_not_modified(removed, response.status(), response.headers(), SystemTime::now()) {
         return response;
     }
     let mut headers = not_modified_headers(response.headers());
@@ -173,18 +169,14 @@ pub(crate) fn not_modified_if_matches(
 
 /// Answers a `HEAD`, conditional or `Range` request from the cached response to a `GET`. `None` if only the inner service can
 /// answer it.
-pub(crate) fn from_cached_get(
-    conditions: &RequestConditions,
-    response: Reply,
-    now: fn() -> SystemTime,
-) -> Option<Reply> {
-    let response = not_modified_if_matches(conditions, response, now);
+pub(crate) fn from_cached_get(conditions: &RequestConditions, response: Reply) -> Option<Reply> {
+    let response = not_modified_if_matches(conditions, response);
     if response.status() == StatusCode::NOT_MODIFIED {
         Some(response)
     } else if conditions.is_head {
         Some(without_body(response))
     } else if response.status() == StatusCode::OK {
-        partial(conditions, response, now)
+        partial(conditions, response)
     } else {
         Some(response)
     }
@@ -201,12 +193,12 @@ fn without_body(mut response: Reply) -> Reply {
 }
 
 /// Returns the requested range of a response. `None` if the request needs the inner service: it has several ranges.
-fn partial(conditions: &RequestConditions, mut response: Reply, now: fn() -> SystemTime) -> Option<Reply> {
+fn partial(conditions: &RequestConditions, mut response: Reply) -> Option<Reply> {
     let (Some(removed), Some(length)) = (conditions.removed(), response.body().complete_length()) else {
         return Some(response);
     };
     let headers = response.headers();
-    let (status, range, content_range) = match select_range(removed, headers, length, now()) {
+    let (status, range, content_range) = match select_range(removed, headers, length, SystemTime::now()) {
         RangeResponse::Full => return Some(response),
         // Many clients decode the part as if it were a whole body.
         _ if headers.contains_key(CONTENT_ENCODING) => return conditions.only_if_cached.then_some(response),

@@ -144,7 +144,6 @@ async fn plan(
             return RangePlan::Reply(not_modified_if_matches(
                 conditions,
                 cached.into_response(head, status(conditions)),
-                SystemTime::now,
             ));
         }
         _ if is_conditional => return RangePlan::Usual,
