@@ -8,10 +8,7 @@ use std::{
     time::Duration,
 };
 
-use tokio::{
-    task::yield_now,
-    time::{sleep_until, timeout},
-};
+use tokio::{task::yield_now, time::sleep_until};
 
 use super::{
     config::Config,
@@ -190,14 +187,7 @@ impl Acquisition {
         let result = request.decide(&mut vote).await;
         // Only a node that is known to have queued the caller can grant the lock without another attempt.
         if ticket.is_some() && matches!(result, QuorumResult::Refused | QuorumResult::Mixed) {
-            let stragglers = async {
-                while let Some((node, answer)) = request.next_answer().await {
-                    if let Some(answer) = answer {
-                        vote(node, answer);
-                    }
-                }
-            };
-            let _ = timeout(STRAGGLER_TIMEOUT, stragglers).await;
+            request.wait_for_stragglers(vote).await;
         }
         *fence = answers.fence;
         // A node that has been down for long need not be cleaned up after each attempt.

@@ -10,7 +10,7 @@ use std::{
 
 use tokio::{
     sync::{self, oneshot, watch},
-    time::{Instant, sleep_until, timeout},
+    time::{Instant, sleep_until},
 };
 
 use super::{
@@ -23,7 +23,7 @@ use crate::{
     protocol::{
         lease::Fence,
         lock::{Extended, TAKEOVER_SEQ_JUMP},
-        quorum::{QuorumResult, STRAGGLER_TIMEOUT, Validity, Vote},
+        quorum::{QuorumResult, Validity, Vote},
     },
     sync::lock,
 };
@@ -123,14 +123,7 @@ impl HeldLock {
         };
         let result = request.decide(&mut vote).await;
         // The numbers of all nodes must be known before the next request.
-        let stragglers = async {
-            while let Some((node, answer)) = request.next_answer().await {
-                if let Some(answer) = answer {
-                    vote(node, answer);
-                }
-            }
-        };
-        let _ = timeout(STRAGGLER_TIMEOUT, stragglers).await;
+        request.wait_for_stragglers(vote).await;
         context.finish(request.take_pending());
         match (result, Validity::of_attempt(context.process.now(), sent, config.lease(config.ttl))) {
             (QuorumResult::Reached, Some(validity)) => {

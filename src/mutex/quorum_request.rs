@@ -71,6 +71,18 @@ impl<T> QuorumRequest<T> {
         self.decide(vote).await
     }
 
+    /// Waits a moment for the nodes that have not answered yet, and passes their answers to `vote` without counting them.
+    pub(super) async fn wait_for_stragglers(&mut self, mut vote: impl FnMut(usize, T) -> Vote) {
+        let stragglers = async {
+            while let Some((node, answer)) = self.next_answer().await {
+                if let Some(answer) = answer {
+                    vote(node, answer);
+                }
+            }
+        };
+        let _ = timeout(STRAGGLER_TIMEOUT, stragglers).await;
+    }
+
     /// Counts the next vote. Returns `false` if all nodes have voted.
     async fn count_next(&mut self, vote: &mut impl FnMut(usize, T) -> Vote) -> bool {
         let Some((node, answer)) = self.next_answer().await else { return false };
