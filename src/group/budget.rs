@@ -61,9 +61,7 @@ impl Reservation {
         }
         has_grown
     }
-}
 
-impl Reservation {
     /// Changes the reservation to `amount` units. Returns `false` without a change if the total would exceed `limit`.
     pub(crate) fn resize(&mut self, amount: usize, limit: usize) -> bool {
         self.shrink(amount);

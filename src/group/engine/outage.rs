@@ -67,10 +67,6 @@ impl<T: Clone + Send + Sync + 'static> Copies<T> {
         self.backend.extras().outage_cache().expect("only a backend with a cache for outages has copies")
     }
 
-    fn mark(&self, key: &Key) -> Mark {
-        self.cache().mark(key)
-    }
-
     pub(super) fn recall(&self, key: &Key) -> Option<Recalled<T>> {
         let (found, mark) = self.cache().recall(key).filter(|(found, _)| !self.purges.is_purged(&found.tags))?;
         let stored = StoredValue { is_outage_copy: true, ..decode(&*self.codec, &found)? };
@@ -81,10 +77,6 @@ impl<T: Clone + Send + Sync + 'static> Copies<T> {
         if let Ok(payload) = self.codec.encode(value) {
             self.cache().keep(key, mark, Record { lifetimes, cost, trace: None, tags, payload });
         }
-    }
-
-    fn end(&self, key: &Key) {
-        self.cache().end(key);
     }
 
     /// Refreshes a stale copy with the work of a caller that receives it, unless that is under way or has just failed.
@@ -135,7 +127,10 @@ impl<T: Clone + Send + Sync + 'static> FlightCopies<T> {
 
     /// Returns the marks for work that starts now.
     pub(super) fn start(&mut self) -> Box<Marks> {
-        Box::new(Marks { start: self.copies.mark(&self.key), previous: self.recalled.take().map(|copy| copy.mark) })
+        Box::new(Marks {
+            start: self.copies.cache().mark(&self.key),
+            previous: self.recalled.take().map(|copy| copy.mark),
+        })
     }
 
     /// Decides about the result of work that has just ended under this lease.
@@ -148,7 +143,7 @@ impl<T: Clone + Send + Sync + 'static> FlightCopies<T> {
     ) {
         let is_cut_off = lease == Some(Err(Uncoordinated::Unavailable));
         if is_cut_off && matches!(outcome, WorkOutcome::Uncacheable { evicts: true, .. }) {
-            self.copies.end(&self.key);
+            self.copies.cache().end(&self.key);
         }
 
         // Work that has failed may return the previous value instead of its error.
@@ -186,7 +181,7 @@ impl<T: Clone + Send + Sync + 'static> Refresh<T> {
         let Self { copies, key, has_failed } = &mut self;
         let pauses = &copies.table.refresh_pauses;
         let started = Instant::now();
-        let mark = copies.mark(key);
+        let mark = copies.cache().mark(key);
         let last_purge = copies.purges.last();
         // A write may have ended the copy while this waited for a permit, and the work must not return it then. Purges after
         // `last_purge` are noticed through the tags of the result.
@@ -213,7 +208,7 @@ impl<T: Clone + Send + Sync + 'static> Refresh<T> {
                 let tags = Tags { tags: (copies.purges.tags)(&value), last_purge };
                 copies.keep(key, mark, &value, lifetimes, started.elapsed().max(earlier_cost), tags);
             }
-            WorkResult::Uncacheable { evicts: true, .. } => copies.end(key),
+            WorkResult::Uncacheable { evicts: true, .. } => copies.cache().end(key),
             WorkResult::Declined => {}
             _ => *has_failed = true,
         }

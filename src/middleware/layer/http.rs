@@ -273,10 +273,7 @@ impl<M> SingleflightLayer<M> {
 
     /// Adds a `Cache-Status` header (RFC 9211) to responses, with the layer's name and the reason for any bypass. Default: off.
     pub fn cache_status(self, cache_status: bool) -> Self {
-        self.set(|config| {
-            let name = CacheStatus::new(&config.keys.layer);
-            config.cache_status = if cache_status { name } else { None };
-        })
+        self.set(|config| config.cache_status = CacheStatus::new(&config.keys.layer).filter(|_| cache_status))
     }
 
     /// Propagates context, such as a `task_local!` set by outer middleware, into inner service calls that outlive their request.
