@@ -2,9 +2,6 @@
 //!
 //! All processes share the processor, so only the ratios of one run have a meaning.
 
-#[path = "../../tests/live/support/server.rs"]
-#[allow(dead_code, reason = "the live tests use the other helpers")]
-mod redis;
 #[path = "../proxies/servers.rs"]
 #[allow(dead_code, reason = "the comparison of hits uses the other servers")]
 mod servers;
@@ -58,12 +55,12 @@ async fn main() {
 
 struct ProxyFleet {
     proxies: [Server; 2],
-    redis: redis::Server,
+    redis: support::Server,
 }
 
 impl ProxyFleet {
     async fn start(origin: &Origin) -> Self {
-        let redis = redis::Server::start();
+        let redis = support::Server::start();
         let url = redis.url();
         let flags = ["--redis", &url, "--share-streams"];
         let proxy = || Server::start("reverse-proxy", |address, _| reverse_proxy(address, &origin.address, &flags));
@@ -134,7 +131,7 @@ async fn latency(origin: &Origin) {
     for _ in 0..EVENTS {
         sleep(GAP).await;
         let sent = Instant::now();
-        let () = ::redis::cmd("PING").query_async(&mut connection).await.expect("Redis answers");
+        let () = redis::cmd("PING").query_async(&mut connection).await.expect("Redis answers");
         pings.push(sent.elapsed().as_secs_f64());
     }
     let ping = median(pings);

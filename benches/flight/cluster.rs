@@ -6,10 +6,10 @@ use std::{
 };
 
 use redis::aio::MultiplexedConnection;
+use support::{Server, cluster::Cluster};
 use tower_singleflight::Mutex;
 
 use crate::measure::{PAUSE, connect, group, one_flight, percentile, ping};
-use crate::support::{Server, cluster::Cluster};
 
 const ROUNDS: usize = 300;
 

@@ -6,12 +6,13 @@ use std::{
 };
 
 use bytes::Bytes;
+use support::Server;
 use tower_singleflight::{Group, backend::Backend, codec::Raw, group::Source};
 
 use crate::{
+    forge::{self, group_key},
     json::products,
     measure::{connect, percentile},
-    support::{Server, fleet::group_key, forge},
 };
 
 /// The number of values.

@@ -9,16 +9,14 @@ use std::{
 };
 
 use bytes::Bytes;
+use support::Server;
 use tokio::{
     task::JoinSet,
     time::{Instant, interval, sleep},
 };
 use tower_singleflight::{Group, group::Source};
 
-use crate::{
-    measure::{connect, group, percentile},
-    support::Server,
-};
+use crate::measure::{connect, group, percentile};
 
 const TTL: Duration = Duration::from_secs(1);
 const WORK: Duration = Duration::from_millis(300);

@@ -5,6 +5,9 @@
 
 mod cluster;
 mod compression;
+#[path = "../../tests/live/support/forge.rs"]
+#[allow(dead_code, reason = "the live tests forge other data")]
+mod forge;
 mod hot_key;
 mod json;
 mod local;
@@ -13,9 +16,6 @@ mod misses;
 mod modes;
 mod near;
 mod redis;
-#[path = "../../tests/live/support/mod.rs"]
-#[allow(dead_code, reason = "the live tests use the other helpers")]
-mod support;
 mod tags;
 
 fn main() {

@@ -7,6 +7,7 @@ use std::{
 
 use bytes::Bytes;
 use redis::IntoConnectionInfo;
+use support::{Server, noise};
 use tokio::{sync::oneshot, task::JoinSet};
 use tower_singleflight::{
     Group,
@@ -14,8 +15,6 @@ use tower_singleflight::{
     codec::Raw,
     group::{Shared, Source},
 };
-
-use crate::support::{Server, calls::noise};
 
 /// The number of concurrent operations when throughput is measured.
 pub const CONCURRENCY: usize = 64;

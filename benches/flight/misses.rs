@@ -11,11 +11,9 @@ use std::{
 
 use bytes::Bytes;
 use redis::{AsyncCommands, Script, aio::MultiplexedConnection};
+use support::Server;
 
-use crate::{
-    measure::{connect, group, per_second, plain},
-    support::Server,
-};
+use crate::measure::{connect, group, per_second, plain};
 
 const TURNS: u32 = 6;
 

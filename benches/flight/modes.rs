@@ -9,14 +9,13 @@ use bytes::Bytes;
 use http::{Request, Response};
 use http_body::Body;
 use http_body_util::{BodyExt, Full};
+use support::Server;
 use tokio::task::yield_now;
 use tower::{Layer, Service, ServiceExt, service_fn};
 use tower_singleflight::{
     Mode, SingleflightLayer,
     backend::{Memory, Redis},
 };
-
-use crate::support::Server;
 
 const ROUNDS: usize = 200;
 

@@ -5,13 +5,11 @@ use std::{
     time::{Duration, Instant},
 };
 
+use support::{Proxy, Server};
 use tokio::time::sleep;
 use tower_singleflight::{Group, backend::Redis};
 
-use crate::{
-    measure::percentile,
-    support::{Proxy, Server},
-};
+use crate::measure::percentile;
 
 /// The number of invalidations while messages arrive.
 const CONNECTED: usize = 2000;

@@ -7,12 +7,12 @@ use std::{
 
 use bytes::Bytes;
 use redis::AsyncCommands;
+use support::{Proxy, Server, noise};
 use tower_singleflight::{Group, group::Source};
 
 use crate::{
     measure::{CONCURRENCY, PAUSE, connect, group, one_flight, per_second, percentile, ping, plain},
     misses,
-    support::{Proxy, Server, calls::noise},
 };
 
 pub async fn run(wanted: impl Fn(&str) -> bool) {

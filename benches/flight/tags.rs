@@ -6,13 +6,11 @@ use std::{
 };
 
 use bytes::Bytes;
+use support::Server;
 use tokio::task::JoinSet;
 use tower_singleflight::{Group, backend::Redis, codec::Raw, group::Source};
 
-use crate::{
-    measure::{connect, percentile},
-    support::Server,
-};
+use crate::measure::{connect, percentile};
 
 /// The number of values.
 const VALUES: u32 = 1_000_000;

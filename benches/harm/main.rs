@@ -6,9 +6,6 @@
 
 mod scenario;
 mod service;
-#[path = "../../tests/live/support/mod.rs"]
-#[allow(dead_code, reason = "the live tests use the other helpers")]
-mod support;
 mod traffic;
 
 use std::process::ExitCode;

@@ -10,6 +10,7 @@ use std::{
 };
 
 use axum::http::{Method, StatusCode};
+use support::{Proxy, Server};
 use tokio::{
     task::JoinSet,
     time::{Instant, sleep, sleep_until},
@@ -18,7 +19,6 @@ use tokio::{
 use crate::{
     scenario::{End, Protection, Redis, Scenario},
     service::{Database, Replica},
-    support::{Proxy, Server},
 };
 
 /// The time that a replica needs to notice that Redis is back.

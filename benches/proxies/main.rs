@@ -4,9 +4,6 @@
 
 #[path = "../flight/json.rs"]
 mod json;
-#[path = "../../tests/live/support/server.rs"]
-#[allow(dead_code, reason = "the live tests use the other helpers")]
-mod redis;
 
 mod origin;
 mod servers;
@@ -58,7 +55,7 @@ async fn compare() {
     let origin = &*listener.local_addr().expect("a bound socket has an address").to_string();
     let requests = Arc::new(AtomicUsize::new(0));
     tokio::spawn(origin::serve(listener, Arc::clone(&requests)));
-    let redis = redis::Server::start();
+    let redis = support::Server::start();
     let redis = &*redis.url();
 
     let caches = [

@@ -8,9 +8,8 @@ use std::{
 };
 
 use rustix::process::{Pid, Signal, kill_process};
+use support::server::free_port;
 use tokio::{net::TcpStream, time::sleep};
-
-use crate::redis::free_port;
 
 /// A running server. Dropping it stops its processes.
 pub struct Server {

@@ -3,9 +3,6 @@
 #[path = "../../tests/postgres/database.rs"]
 #[allow(dead_code, reason = "the test of a cold start uses the rest")]
 mod database;
-#[path = "../../tests/live/support/server.rs"]
-#[allow(dead_code, reason = "the live tests use the rest")]
-mod server;
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -16,6 +13,7 @@ use std::{
 
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use sqlx::{Connection, PgConnection};
+use support::Server;
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
     net::TcpStream,
@@ -25,7 +23,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use self::{database::Postgres, server::Server};
+use self::database::Postgres;
 
 const PAYMENTS: usize = 10_000;
 const CLIENTS: usize = 50;

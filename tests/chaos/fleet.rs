@@ -8,11 +8,9 @@ use std::{
 };
 
 use rustix::process::Signal;
+use support::{Proxy, Server, example::Example};
 
-use crate::{
-    TTL, WORK,
-    support::{Proxy, Server, example::Example},
-};
+use crate::{TTL, WORK};
 
 /// The number of replicas.
 pub const REPLICAS: usize = 4;

@@ -14,6 +14,7 @@ use rustix::{
     process::{Pid, Signal, kill_process},
     time::{ClockId, clock_gettime},
 };
+use support::{Proxy, Server};
 use tokio::{
     io::{AsyncBufReadExt, BufReader},
     process::{Child, Command},
@@ -21,8 +22,6 @@ use tokio::{
     time::sleep,
 };
 use tower_singleflight::{Mutex, MutexGuard, backend::Redis};
-
-use crate::support::{Proxy, Server};
 
 /// Contains the address of Redis when this binary is started as a contender.
 const CONTENDER: &str = "SINGLEFLIGHT_CHAOS_CONTENDER";

@@ -1,10 +1,11 @@
 //! Redis users with the ACL permissions that the releases documented.
 
+use support::{Server, cluster::Cluster};
+
 use crate::{
     fleet::MixedFleet,
     process::Version::{self, Checkout},
     release::Release,
-    support::{Server, cluster::Cluster},
 };
 
 /// The permissions in a guide on Redis.

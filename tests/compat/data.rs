@@ -8,13 +8,14 @@ use std::{
     process::Command as Program,
 };
 
+use support::Server;
+
 use crate::{
     commands::{Command, Held},
     observe::until,
     process::{Replica, Version},
     release::Release,
     samples,
-    support::Server,
 };
 
 /// Stands for the id of the server's process, which the list of purges contains. Replicas take another id for a restart from a snapshot,

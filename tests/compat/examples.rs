@@ -5,20 +5,18 @@ use std::{collections::BTreeSet, fs, path::Path, process::Stdio};
 use axum::Router;
 use http::{Method, Request};
 use http_body_util::BodyExt;
+use support::{
+    Server,
+    example::{self, Example},
+    http2,
+};
 use tokio::{
     io::{AsyncBufReadExt, BufReader},
     net::TcpListener,
     process::Command,
 };
 
-use crate::{
-    release::{ROOT, Release},
-    support::{
-        Server,
-        example::{self, Example},
-        http2,
-    },
-};
+use crate::release::{ROOT, Release};
 
 /// A method, a path, a request body, and the status of the response.
 type Route<'a> = (&'a str, &'a str, &'a str, u16);

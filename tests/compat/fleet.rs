@@ -3,6 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
 use serde::de::DeserializeOwned;
+use support::Server;
 
 use crate::{
     commands::{Command, Held, Key, Layer, Page, Served, Value},
@@ -10,7 +11,6 @@ use crate::{
     process::{Replica, Version},
     release::Release,
     samples::{self, assert_whole, get, noise, page, request, value},
-    support::Server,
 };
 
 /// Two replicas, and the servers that have their data.

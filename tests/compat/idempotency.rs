@@ -1,12 +1,13 @@
 //! Idempotency keys: a retry that reaches the other version must not run the handler again.
 
+use support::Server;
+
 use crate::{
     commands::{Command, Layer, Page, Request, Served},
     fleet::MixedFleet,
     observe::{Messages, until},
     process::Replica,
     samples::{assert_whole, lines, noise, page, request},
-    support::Server,
 };
 
 const PAYMENT: &str = r#"{"cents": 250}"#;

@@ -19,6 +19,3 @@ mod samples;
 mod settings;
 mod shadow;
 mod streams;
-#[path = "../live/support/mod.rs"]
-#[allow(dead_code, reason = "the live tests use the other helpers")]
-mod support;

@@ -11,6 +11,7 @@ use axum::{
 };
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
 use serde_json::json;
+use support::{LONG, Server};
 use tokio::{sync::Notify, task::JoinSet, time::sleep};
 use tower::ServiceExt;
 use tower_singleflight::{
@@ -21,7 +22,6 @@ use tower_singleflight::{
 use crate::{
     observe::{PATIENCE, until},
     release::Release,
-    support::{Server, calls::LONG},
 };
 
 const SECOND: Duration = Duration::from_secs(1);

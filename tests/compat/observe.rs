@@ -4,28 +4,19 @@ use std::{
     fmt::Debug,
     sync::{Arc, Mutex},
     thread,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
-use tokio::{sync::oneshot, time::sleep};
-
-use crate::support::Server;
+use support::{Server, wait::Polling};
+use tokio::sync::oneshot;
 
 /// The time after which a test that still waits counts as hung. No passing test comes near it, however busy the machine is.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Repeats `look` until it returns `expected`.
-pub async fn until<T: PartialEq + Debug>(expected: T, mut look: impl AsyncFnMut() -> T) {
-    let start = Instant::now();
-    loop {
-        let seen = look().await;
-        if seen == expected {
-            return;
-        }
-        assert!(start.elapsed() < PATIENCE, "expected {expected:?}, got {seen:?}");
-        // Many events take a timer of the crate, and frequent looks would only use the processor meanwhile.
-        sleep((start.elapsed() / 4).clamp(Duration::from_millis(2), Duration::from_millis(50))).await;
-    }
+pub async fn until<T: PartialEq + Debug>(expected: T, look: impl AsyncFnMut() -> T) {
+    // Many events take a timer of the crate, and frequent looks would only use the processor meanwhile.
+    Polling { timeout: PATIENCE, max_interval: Duration::from_millis(50) }.until(expected, look).await;
 }
 
 /// The messages that replicas have published. Replicas recover from a message that they cannot read as from a lost one, only later. So

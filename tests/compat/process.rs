@@ -4,12 +4,12 @@ use std::process::Stdio;
 
 use rustix::process::Signal;
 use serde::de::DeserializeOwned;
+use support::example::{self, Example};
 
 use crate::{
     commands::{Command, Key, Page, Request, Served, Value},
     observe::PATIENCE,
     release::Release,
-    support::example::{self, Example},
 };
 
 #[derive(Clone, Copy, Debug)]

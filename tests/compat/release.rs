@@ -1,11 +1,13 @@
 //! The releases in the file `releases`, with their sources and their builds.
 
 use std::{
-    env, fmt, fs,
+    fmt, fs,
     path::{Path, PathBuf},
-    process::{Command, Stdio},
+    process::Stdio,
     sync::OnceLock,
 };
+
+use support::example::without_package;
 
 /// The root of the checkout.
 pub const ROOT: &str = env!("CARGO_MANIFEST_DIR");
@@ -74,13 +76,8 @@ pub fn artifacts() -> &'static str {
 
 /// Runs a build of `tests/compat/run`, and returns Cargo's messages as lines of JSON if it succeeds.
 pub fn build(subcommand: &str) -> Option<String> {
-    let mut build = Command::new(Path::new(ROOT).join("tests/compat/run"));
+    let mut build = without_package(Path::new(ROOT).join("tests/compat/run"));
     build.args([subcommand, "--quiet", "--message-format=json-render-diagnostics"]).env("CARGO_TARGET_DIR", target());
-    // Cargo describes this package to its tests in variables. Build scripts would take that for a change, and run again.
-    for (name, _) in env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("CARGO_PKG_")) {
-        build.env_remove(name);
-    }
-    build.env_remove("CARGO_MANIFEST_DIR");
 
     let output = build.stderr(Stdio::inherit()).output().expect("bash is installed");
     output.status.success().then(|| String::from_utf8_lossy(&output.stdout).into_owned())

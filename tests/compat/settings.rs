@@ -4,6 +4,7 @@ use std::{fmt::Debug, time::Duration};
 
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
+use support::Server;
 use tower_singleflight::{
     ExecutionLimit, Group, GrpcSingleflightLayer, HttpCaching, Identity, Limits, Mode, Overload, SingleflightLayer,
     backend::{Memory, MemoryOrRedis, Redis},
@@ -15,7 +16,6 @@ use crate::{
     process::{Replica, Version},
     release::Release,
     samples::{GRPC, lines, page, request},
-    support::Server,
 };
 
 /// A settings file, and what the checkout makes of it and of the builder methods for which it stood in 0440891.

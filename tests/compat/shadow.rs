@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use support::Server;
 use tower_singleflight::group::GroupKey;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -12,7 +13,6 @@ use crate::{
     process::{Replica, Version},
     release::Release,
     samples::{get, lines, page, request, value},
-    support::Server,
 };
 
 /// The first bytes of a fingerprint.

@@ -9,7 +9,7 @@ use tower_singleflight::{
     backend::{Backend, Memory, Purge},
 };
 
-use crate::tag_histories::{Replicas, expected, histories, on_backend};
+use crate::histories::tags::{Replicas, expected, histories, on_backend};
 
 const MS: Duration = Duration::from_millis(1);
 

@@ -6,7 +6,7 @@ use tower_singleflight::backend::{
     contract::{LockName, LockReplica},
 };
 
-use crate::lock_histories::{Event, LINGERED, histories, on_model, on_store};
+use crate::histories::locks::{Event, LINGERED, histories, on_model, on_store};
 
 proptest! {
     /// Fails if `Memory` differs from the model. For example, the metadata of a holder outlives it, or a grant is sent

@@ -12,18 +12,13 @@ mod group_tags;
 mod group_writes;
 mod grpc;
 mod harm;
-#[path = "../common/histories.rs"]
+#[path = "../histories/mod.rs"]
 mod histories;
 mod http;
 mod identity_headers;
 mod live_page;
 #[cfg(feature = "contract")]
-#[path = "../common/lock_histories.rs"]
-mod lock_histories;
-#[cfg(feature = "contract")]
 mod locks;
-#[path = "../common/log.rs"]
-mod log;
 #[cfg(feature = "contract")]
 #[cfg(feature = "json")]
 mod max_executions;
@@ -35,5 +30,3 @@ mod shadow;
 mod slow_backend;
 mod spans;
 mod stacks;
-#[path = "../common/tag_histories.rs"]
-mod tag_histories;

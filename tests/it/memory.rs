@@ -11,7 +11,7 @@ use tower_singleflight::{
     codec::Raw,
 };
 
-use crate::histories::{family, histories, on_backend, on_model};
+use crate::histories::flights::{family, histories, on_backend, on_model};
 
 tower_singleflight::backend_contract_tests!(async || {
     let memory = Memory::new();

@@ -1,6 +1,7 @@
 //! Each cause that keeps a layer from saving work has one line in the log, whose remedy works.
 
 use axum::{Router, extract::Request};
+use support::log::Log;
 use tokio::time::sleep;
 use tower_singleflight::{
     BodyKey, BypassReason, GrpcSingleflightLayer, Identity, Mode, Outcome, SingleflightLayer, backend::Memory,
@@ -9,7 +10,6 @@ use tower_singleflight::{
 use crate::{
     grpc::support as grpc,
     http::support::{URI, get_with, is_hit, layer, outcome, request, secs, send, text},
-    log::Log,
 };
 
 /// Returns a router that answers with the cookies that it has received.

@@ -16,7 +16,7 @@ use tower_singleflight::{
 };
 
 use crate::{
-    lock_histories::{END, Event, LINGERED, REPLICAS, histories, on_model, on_store},
+    histories::locks::{END, Event, LINGERED, REPLICAS, histories, on_model, on_store},
     support::{
         Server,
         calls::{LONG, PATIENCE},

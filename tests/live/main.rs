@@ -20,7 +20,7 @@ mod fleet;
 mod foreign_data;
 mod gather_stats;
 mod greeter;
-#[path = "../common/histories.rs"]
+#[path = "../histories/mod.rs"]
 mod histories;
 mod hung;
 mod hyper_server;
@@ -31,8 +31,6 @@ mod leftovers;
 mod live_page;
 mod lock_exchanges;
 mod lock_grants;
-#[path = "../common/lock_histories.rs"]
-mod lock_histories;
 mod lock_travels;
 mod locks;
 mod log;
@@ -59,8 +57,6 @@ mod storage;
 mod stream_page;
 mod strict;
 mod support;
-#[path = "../common/tag_histories.rs"]
-mod tag_histories;
 mod tags;
 mod tls;
 mod variants;

@@ -20,7 +20,7 @@ use tower_singleflight::{
 };
 
 use crate::{
-    histories::{END, family, histories, on_backend, on_model},
+    histories::flights::{END, family, histories, on_backend, on_model},
     support::{
         Proxy, Server,
         calls::{LONG, PATIENCE, begin, follow, hit, key, lead, noise, record, until_ok},

@@ -9,6 +9,7 @@ use tower_singleflight::{
 };
 
 use crate::{
+    histories::tags::{Replicas, expected, histories, on_backend},
     support::{
         Proxy, Server,
         calls::{LONG, PATIENCE, key, lead, next_notice},
@@ -16,7 +17,6 @@ use crate::{
         fleet::{APP, Job, answers, assert_all, call, group, until, until_recovered},
         forge,
     },
-    tag_histories::{Replicas, expected, histories, on_backend},
 };
 
 /// Returns a replica. Each value is its own tag, and also has the tag `all`.

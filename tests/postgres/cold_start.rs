@@ -2,26 +2,7 @@
 //!
 //! `./test postgres` prints the figures of each run. The share of busy permits depends on the machine, so no test asserts it.
 
-#[path = "../live/support/cluster.rs"]
-#[allow(dead_code, reason = "the live tests use the rest")]
-mod cluster;
 mod database;
-#[path = "../live/support/server.rs"]
-#[allow(dead_code, reason = "the live tests use the rest")]
-mod server;
-
-/// What `cluster` needs of the helpers of the live tests.
-mod fleet {
-    use std::time::{Duration, Instant};
-
-    pub async fn until<T: PartialEq + std::fmt::Debug>(expected: T, mut look: impl AsyncFnMut() -> T) {
-        let start = Instant::now();
-        while look().await != expected {
-            assert!(start.elapsed() < super::PATIENCE, "expected {expected:?}");
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    }
-}
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -29,6 +10,7 @@ use std::{
     time::Duration,
 };
 
+use support::{Server, cluster::Cluster};
 use tokio::{
     io::{AsyncBufReadExt, AsyncWriteExt, BufReader},
     process::Command,
@@ -37,11 +19,7 @@ use tokio::{
     time::timeout,
 };
 
-use self::{
-    cluster::Cluster,
-    database::{Postgres, Query},
-    server::Server,
-};
+use self::database::{Postgres, Query};
 
 const REPLICAS: i32 = 4;
 const KEYS: i32 = 2000;

@@ -11,9 +11,8 @@ use std::{
 
 use rustix::process::{Pid, Signal, geteuid, kill_process};
 use sqlx::{Connection, PgConnection};
+use support::server::free_port;
 use tempfile::TempDir;
-
-use crate::server::free_port;
 
 /// PostgreSQL refuses to run as root.
 const NOBODY: u32 = 65_534;

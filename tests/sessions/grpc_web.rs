@@ -71,7 +71,7 @@ async fn browsers_share_replies_with_tonic_web_outside() {
 /// Fails if the wrong order breaks calls, or is silent.
 #[tokio::test]
 async fn tonic_web_inside_is_named_in_the_log() {
-    let log = crate::log::Log::install();
+    let log = support::log::Log::install();
     let (address, incoming) = listen().await;
     let mut server = Server::builder().accept_http1(true).layer(layer()).layer(GrpcWebLayer::new());
     tokio::spawn(server.add_routes(routes()).serve_with_incoming(incoming));

@@ -17,12 +17,11 @@ use axum::{
     middleware::map_request,
     routing::get,
 };
+use support::log::Log;
 use tokio::{task::JoinSet, time::sleep};
 use tower::ServiceExt;
 use tower_sessions::{MemoryStore, Session, SessionManagerLayer};
 use tower_singleflight::{Identity, Mode, Outcome, SingleflightLayer, backend::Memory};
-
-use crate::log::Log;
 
 const VISITORS: usize = 20;
 

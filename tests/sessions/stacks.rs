@@ -3,8 +3,6 @@
 mod clients;
 mod errors;
 mod grpc_web;
-#[path = "../common/log.rs"]
-mod log;
 mod prometheus;
 mod routers;
 mod sessions;

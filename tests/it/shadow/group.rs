@@ -3,14 +3,12 @@
 use std::{collections::HashMap, convert::Infallible};
 
 use serde_json::json;
+use support::log::Log;
 use tokio::time::sleep;
 use tower_singleflight::{Group, Mode, backend::Memory, group::Source};
 
 use super::finding;
-use crate::{
-    http::support::{Calls, secs},
-    log::Log,
-};
+use crate::http::support::{Calls, secs};
 
 fn group(memory: &Memory, mode: Mode) -> Group<u64> {
     Group::new(memory.clone(), "users").ttl(secs(60)).mode(mode)

@@ -8,14 +8,12 @@ use std::sync::{
 use axum::{Router, extract::Request, http::StatusCode, response::IntoResponse};
 use metrics_exporter_prometheus::PrometheusBuilder;
 use serde_json::json;
+use support::log::Log;
 use tokio::time::sleep;
 use tower_singleflight::{Identity, backend::Memory};
 
 use super::{finding, findings, read, shadow};
-use crate::{
-    http::support::{Calls, URI, app, call_number, get, get_with, head, request, secs, send_all, texts},
-    log::Log,
-};
+use crate::http::support::{Calls, URI, app, call_number, get, get_with, head, request, secs, send_all, texts};
 
 fn line<'r>(request: &'r Request, name: &str) -> &'r str {
     request.headers().get(name).map_or("", |line| line.to_str().unwrap())

@@ -3,7 +3,6 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use rand::distr::{Alphanumeric, SampleString};
 use tokio::time::{sleep, timeout};
 use tower_singleflight::{
     Key,
@@ -12,11 +11,7 @@ use tower_singleflight::{
     },
 };
 
-/// Longer than any test runs.
-pub const LONG: Duration = Duration::from_secs(3600);
-
-/// The time after which a test fails if it still waits.
-pub const PATIENCE: Duration = Duration::from_secs(10);
+pub use super::{LONG, PATIENCE, noise};
 
 pub fn key(name: &str) -> Key {
     Key::builder("live").part(name).finish()
@@ -36,11 +31,6 @@ pub fn record(payload: impl Into<Bytes>, fresh: Duration) -> Record {
         tags: Tags::default(),
         payload: payload.into(),
     }
-}
-
-/// Returns text that compression does not shorten.
-pub fn noise(size: usize) -> String {
-    Alphanumeric.sample_string(&mut rand::rng(), size)
 }
 
 pub async fn lead(redis: &Redis, key: &Key, owner: u128) -> (Fence, Watch) {

@@ -2,7 +2,6 @@
 
 use std::{
     convert::Infallible,
-    fmt::Debug,
     future::{Future, ready},
     sync::{
         Arc,
@@ -20,9 +19,10 @@ use tokio::{
 use tower_singleflight::{
     Group, Key,
     backend::{Backend, Begin, Begun, Redis},
-    group::{GroupKey, Shared, StrictError},
+    group::{Shared, StrictError},
 };
 
+pub use super::{MS, forge::group_key, until};
 use super::{
     Proxy, Server,
     calls::{PATIENCE, begin, noise},
@@ -31,8 +31,6 @@ use super::{
 
 /// The application name.
 pub const APP: &str = "live";
-
-pub const MS: Duration = Duration::from_millis(1);
 
 /// Work that counts its executions, and ends when the test releases it.
 #[derive(Clone)]
@@ -179,24 +177,6 @@ pub fn assert_all(shared: &[Shared<String>], value: &str) {
         !shared.is_empty() && shared.iter().all(|shared| shared.value == value),
         "expected {value:?} for all, got {shared:?}"
     );
-}
-
-/// Repeats `look` until it returns `expected`.
-pub async fn until<T: PartialEq + Debug>(expected: T, mut look: impl AsyncFnMut() -> T) {
-    let start = Instant::now();
-    loop {
-        let seen = look().await;
-        if seen == expected {
-            return;
-        }
-        assert!(start.elapsed() < PATIENCE, "expected {expected:?}, got {seen:?}");
-        sleep(2 * MS).await;
-    }
-}
-
-/// Returns the complete key of a [`group`] for the key of a call.
-pub fn group_key(key: impl AsRef<[u8]>) -> Key {
-    key.as_ref().add_to(Key::builder("group").part("test").part(1_u32.to_be_bytes())).finish()
 }
 
 /// Returns a replica: a group with its own handle.

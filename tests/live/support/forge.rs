@@ -1,10 +1,7 @@
 //! Records and messages that are made by hand, as an attacker or another version could send them.
 
-use bytes::Bytes;
-use tower_singleflight::{Digest, Key};
+use tower_singleflight::{Digest, Key, group::GroupKey};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
-
-use super::Server;
 
 /// Returns a message in the format of the scripts.
 pub fn message(kind: u8, key: Digest, number: u64, record: &[u8]) -> Vec<u8> {
@@ -42,6 +39,11 @@ pub fn payload<'a>(bytes: &'a [u8], of: &Key) -> &'a [u8] {
     &bytes[record(of, 0, [0; 3], b"").len()..]
 }
 
+/// Returns the complete key for the key of a call, in a group with the name `test`.
+pub fn group_key(key: impl AsRef<[u8]>) -> Key {
+    key.as_ref().add_to(Key::builder("group").part("test").part(1_u32.to_be_bytes())).finish()
+}
+
 /// Returns the name of a key's data in Redis: its record (kind `r`) or its state (kind `s`).
 pub fn name(application: &str, key: &Key, kind: &str) -> String {
     let variant = if key.is_variant() { key.digest().to_string() } else { String::new() };
@@ -50,26 +52,3 @@ pub fn name(application: &str, key: &Key, kind: &str) -> String {
 
 /// The number of keys that stay in Redis for each application: the head of its purges, and their list.
 pub const PERMANENT_KEYS: usize = 2;
-
-impl Server {
-    /// Publishes a message to all replicas of an application.
-    pub async fn publish_to_all(&self, application: &str, message: &[u8]) {
-        let mut channels = self.inboxes().await;
-        channels.retain(|channel| channel.starts_with(&format!("sf2:{application}:")));
-        assert!(!channels.is_empty(), "no replica is subscribed");
-        let mut connection = self.short_connection().await;
-        for channel in channels {
-            let () = redis::cmd("PUBLISH").arg(channel).arg(message).query_async(&mut connection).await.unwrap();
-        }
-    }
-
-    /// Stores a string that expires after `px` milliseconds, or never.
-    pub async fn set(&self, name: &str, value: impl Into<Bytes>, px: Option<u64>) {
-        let mut set = redis::cmd("SET");
-        set.arg(name).arg(&value.into()[..]);
-        if let Some(px) = px {
-            set.arg("PX").arg(px);
-        }
-        let () = set.query_async(&mut self.short_connection().await).await.unwrap();
-    }
-}

@@ -11,7 +11,7 @@ use rustix::process::Signal;
 use serde::Deserialize;
 use tokio::{net::TcpStream, task::JoinHandle};
 
-use super::example::Example;
+use crate::example::Example;
 
 /// A process that serves `GET /report/{id}`. Dropping it kills the process.
 pub struct Replica {

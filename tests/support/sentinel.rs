@@ -1,6 +1,6 @@
 //! A primary with a replica, and the Sentinels that replace it.
 
-use super::{Proxy, Server, fleet::until};
+use crate::{Proxy, Server, until};
 
 /// The name of the primary in the configuration of the Sentinels.
 const PRIMARY: &str = "shop";

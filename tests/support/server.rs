@@ -12,6 +12,7 @@ use std::{
     time::Duration,
 };
 
+use bytes::Bytes;
 use redis::{AsyncConnectionConfig, aio::MultiplexedConnection};
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -41,7 +42,7 @@ enum Topology {
 /// Returns the words of the `ACL SETUSER` command for this user in the guide on Redis.
 pub fn documented_acl(user: &str) -> Vec<String> {
     let command = format!("ACL SETUSER {user} ");
-    let line = include_str!("../../../docs/redis.md").lines().find(|line| line.starts_with(&command));
+    let line = include_str!("../../docs/redis.md").lines().find(|line| line.starts_with(&command));
     line.expect("docs/redis.md has this user").split_whitespace().map(str::to_owned).collect()
 }
 
@@ -170,7 +171,7 @@ impl Server {
     }
 
     /// Opens a connection that ends when it is dropped, and must not stay idle.
-    pub(super) async fn short_connection(&self) -> MultiplexedConnection {
+    async fn short_connection(&self) -> MultiplexedConnection {
         let client = redis::Client::open(self.direct_url()).expect("the address is well-formed");
         // A busy machine exceeds the defaults, which are a second and less.
         let patience = Some(Duration::from_secs(30));
@@ -190,6 +191,27 @@ impl Server {
     /// They also have a common one for the live page, whose name is shorter.
     pub async fn inboxes(&self) -> Vec<String> {
         self.run(&["PUBSUB", "CHANNELS", INBOXES]).await
+    }
+
+    /// Publishes a message to all replicas of an application.
+    pub async fn publish_to_all(&self, application: &str, message: &[u8]) {
+        let mut channels = self.inboxes().await;
+        channels.retain(|channel| channel.starts_with(&format!("sf2:{application}:")));
+        assert!(!channels.is_empty(), "no replica is subscribed");
+        let mut connection = self.short_connection().await;
+        for channel in channels {
+            let () = redis::cmd("PUBLISH").arg(channel).arg(message).query_async(&mut connection).await.unwrap();
+        }
+    }
+
+    /// Stores a string that expires after `px` milliseconds, or never.
+    pub async fn set(&self, name: &str, value: impl Into<Bytes>, px: Option<u64>) {
+        let mut set = redis::cmd("SET");
+        set.arg(name).arg(&value.into()[..]);
+        if let Some(px) = px {
+            set.arg("PX").arg(px);
+        }
+        let () = set.query_async(&mut self.short_connection().await).await.unwrap();
     }
 
     /// Assigns these slots to this node of a cluster.

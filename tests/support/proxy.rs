@@ -17,7 +17,7 @@ use tokio::{
     time::sleep,
 };
 
-use super::server::url_of_port;
+use crate::server::url_of_port;
 
 /// The number of bytes that are read at a time.
 const READ: usize = 64 * 1024;

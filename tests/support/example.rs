@@ -107,11 +107,13 @@ pub fn build() -> &'static PathBuf {
         // Cargo puts tests into `<target>/<profile>/deps`.
         let test = env::current_exe().expect("the path of the test is known");
         let profile = test.ancestors().nth(2).expect("the test is in the directory of its profile");
+        let workspace = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("this is `tests/support`");
+
         let mut build = without_package(env!("CARGO"));
         build.args(["build", "--quiet", "--all-features", "--workspace", "--examples"]);
         // These packages enable further features of the dependencies, so Cargo would build the crate and most of those again.
         build.args(["models", "payments", "postgres", "sessions", "sim"].map(|package| format!("--exclude={package}")));
-        build.args(["--manifest-path", concat!(env!("CARGO_MANIFEST_DIR"), "/Cargo.toml")]);
+        build.arg("--manifest-path").arg(workspace.join("Cargo.toml"));
         build.arg("--target-dir").arg(profile.with_file_name(""));
         if profile.file_name() == Some(OsStr::new("release")) {
             build.arg("--release");
@@ -123,9 +125,9 @@ pub fn build() -> &'static PathBuf {
     })
 }
 
-/// Returns a command for a program that builds with Cargo. Cargo describes this package to its tests in variables. Build scripts would
+/// Returns a command for a program that builds with Cargo. Cargo describes a package to its tests in variables. Build scripts would
 /// take that for a change, and run again.
-pub fn without_package(program: &str) -> Command {
+pub fn without_package(program: impl AsRef<OsStr>) -> Command {
     let mut command = Command::new(program);
     for (name, _) in env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("CARGO_PKG_")) {
         command.env_remove(name);

@@ -4,9 +4,6 @@
 //! has its own clock, so fences are compared by the order in which they first appear, and by whether they are the
 //! greatest so far.
 
-#[path = "lock_ops.rs"]
-mod ops;
-
 use std::{cell::Cell, time::Duration};
 
 use tokio::time::timeout;
@@ -22,8 +19,8 @@ use tower_singleflight::{
     },
 };
 
-pub use self::ops::{Op, REPLICAS, histories};
-use self::ops::{Pick, Seq, TICKETS, TOKENS};
+pub use super::lock_ops::{Op, REPLICAS, histories};
+use super::lock_ops::{Pick, Seq, TICKETS, TOKENS};
 
 /// Far longer and far shorter than a history.
 pub const LONG: Duration = Duration::from_secs(1_000_000);

@@ -2,7 +2,7 @@
 
 use redis::Value;
 
-use super::{Server, fleet::until};
+use crate::{Server, until};
 
 /// The number of slots.
 const SLOTS: u16 = 16_384;

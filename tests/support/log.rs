@@ -8,7 +8,7 @@ use std::{
 use tracing::{Dispatch, Level, subscriber::DefaultGuard};
 
 /// The messages of this thread from the level `INFO`, until it is dropped.
-pub(crate) struct Log {
+pub struct Log {
     text: Text,
     _guard: DefaultGuard,
 }
@@ -17,7 +17,7 @@ pub(crate) struct Log {
 struct Text(Arc<Mutex<Vec<u8>>>);
 
 impl Log {
-    pub(crate) fn install() -> Self {
+    pub fn install() -> Self {
         // With a single subscriber, `tracing` lets the thread of another test switch a message off for all threads.
         static SECOND: LazyLock<Dispatch> = LazyLock::new(|| Dispatch::new(tracing_subscriber::registry()));
         LazyLock::force(&SECOND);
@@ -29,7 +29,7 @@ impl Log {
     }
 
     /// Returns the lines since the last call, and prints them.
-    pub(crate) fn take(&self) -> Vec<String> {
+    pub fn take(&self) -> Vec<String> {
         let text = String::from_utf8(std::mem::take(&mut *self.text.0.lock().unwrap())).unwrap();
         print!("{text}");
         text.lines().map(str::to_owned).collect()
@@ -37,7 +37,7 @@ impl Log {
 
     /// Fails unless there is one new line for each of `expected`, which contains all of its parts.
     #[track_caller]
-    pub(crate) fn assert(&self, expected: &[&[&str]]) {
+    pub fn assert(&self, expected: &[&[&str]]) {
         let lines = self.take();
         assert_eq!(lines.len(), expected.len(), "{lines:#?}");
         for parts in expected {

@@ -6,7 +6,7 @@ use hyper::client::conn::http2::{SendRequest, handshake};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::net::TcpStream;
 
-use super::example::Example;
+use crate::example::Example;
 
 pub type Body = UnsyncBoxBody<Bytes, std::io::Error>;
 

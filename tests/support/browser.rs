@@ -10,7 +10,7 @@ use reqwest::Client;
 use rustix::process::geteuid;
 use serde_json::{Value, json};
 
-use super::calls::PATIENCE;
+use crate::PATIENCE;
 
 /// The name under which the WebDriver protocol returns the id of an element.
 const ELEMENT: &str = "element-6066-11e4-a52e-4f735466cecf";

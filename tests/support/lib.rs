@@ -1,0 +1,36 @@
+//! What the tests and benchmarks share: private Redis servers, a proxy that counts and disturbs their traffic, the examples as processes,
+//! and clients for them.
+//!
+//! This package must not depend on `tower-singleflight`. It is a dev-dependency of that crate, so it would enable its features in the tiers
+//! that test without them, and `cargo test --lib` would compile the crate twice. Helpers that need the crate are in `tests/live/support`
+//! and `tests/histories`.
+
+#[cfg(feature = "examples")]
+pub mod browser;
+#[cfg(feature = "redis")]
+pub mod cluster;
+#[cfg(feature = "examples")]
+pub mod example;
+#[cfg(feature = "examples")]
+pub mod http2;
+#[cfg(feature = "log")]
+pub mod log;
+mod noise;
+#[cfg(feature = "redis")]
+pub mod proxy;
+#[cfg(feature = "examples")]
+pub mod replica;
+#[cfg(feature = "redis")]
+pub mod sentinel;
+#[cfg(feature = "redis")]
+pub mod server;
+mod stopwatch;
+pub mod wait;
+
+pub use self::{
+    noise::noise,
+    stopwatch::Stopwatch,
+    wait::{LONG, MS, PATIENCE, until},
+};
+#[cfg(feature = "redis")]
+pub use self::{proxy::Proxy, server::Server};
