@@ -16,7 +16,7 @@ use self::store::{Replica, STATE_RETENTION, Store, TokenAndMetadata, with_total}
 use super::{
     AnyBackend, AtHand, Backend, BackendError, Begin, Begun, Completed, ErrorKind, Fence, Found, Handover, Notice,
     Owner, ProcessState, Purge, Reason, Record, Renewed, Superseded, Watch, Watches,
-    extras::{self, Extras, Pending},
+    extras::{self, Extras},
     lock::{AcquireReply, AcquireRequest, LockBackend, LockFuture, LockKey, LockMessage, StoredLock, TokenText},
     permits::{PermitStore, Reply, Report},
     record::fresh_until_refresh,
@@ -257,7 +257,7 @@ impl Backend for Memory {
 
 impl Extras for Memory {
     #[cfg(feature = "admin")]
-    fn ask_replicas(&self) -> Pending<'_, ()> {
+    fn ask_replicas(&self) -> extras::Pending<'_, ()> {
         Box::pin(async move {
             let others: Vec<_> = {
                 let store = self.store();

@@ -19,7 +19,7 @@ use super::{
     answer::{Answer, Hit, Read, Shared, SharedError, Source, Start, Uncoordinated, Work, WorkResult},
     batch::{BatchTicket, NotLoaded, Query, QueryStart, resume},
     config::Config,
-    engine::{Engine, WORK_IS_GONE, call::CallKind, nesting::LedKeys, permitted::with_permit},
+    engine::{Engine, call::CallKind, nesting::LedKeys, permitted::with_permit, work_is_gone},
     key::GroupKey,
     unshared::Unshared,
 };
@@ -450,7 +450,7 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
                 }
             }
         }
-        Err(StrictError::Work(own_error.try_recv().unwrap_or_else(|_| panic!("{WORK_IS_GONE}"))))
+        Err(StrictError::Work(own_error.try_recv().unwrap_or_else(|_| work_is_gone())))
     }
 
     /// Returns the value in the memory of this process. A job asks the store in any case.

@@ -35,7 +35,7 @@ use tokio_util::task::TaskTracker;
 
 use self::{
     call::Call,
-    driver::{Driver, Results, Runner},
+    driver::{Driver, Results, Worker},
     execution::WorkHistory,
     limiter::Limiter,
     local_flight::{LocalFlight, Received, WaiterHandle},
@@ -66,9 +66,10 @@ use crate::{
     protocol::flight::{Input, Timing},
 };
 
-/// The panic of a caller that has neither a value nor an error.
-pub(super) const WORK_IS_GONE: &str =
-    "the task of this work is gone: its tokio runtime was shut down, or a `Clone` panicked";
+/// Panics in a caller that has neither a value nor an error.
+pub(super) fn work_is_gone() -> ! {
+    panic!("the task of this work is gone: its tokio runtime was shut down, or a `Clone` panicked")
+}
 
 /// Coalesces work by key, within this process and across replicas. Clones share everything.
 pub(crate) struct Engine<T> {
@@ -294,16 +295,17 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         let joined = self.enter(key, work, call, ticket, joining, miss);
         let strict = call.kind.is_strict();
         let refuses_late = call.refuses();
-        // A second execution is what a limit is there to prevent, so the timeout then only ends the time in its queue.
-        let limit = call.options.wait_timeout.zip(call.time_left()).filter(|_| refuses_late || call.limiter.is_none());
+        // With `max_executions`, the timeout starts no second execution. It only ends the wait for a permit, or refuses the caller.
+        let patience =
+            call.options.wait_timeout.zip(call.time_left()).filter(|_| refuses_late || call.limiter.is_none());
         async move {
             let mut waiter = match joined {
                 Ok(waiter) => waiter,
                 Err(answer) => return (Self::refuse_if(strict, answer), None),
             };
-            let answer = match limit {
+            let answer = match patience {
                 None => poll_fn(|cx| waiter.poll_answer(cx)).await,
-                Some((limit, time_left)) => Self::wait_within(time_left, limit, refuses_late, &mut waiter).await,
+                Some((timeout, time_left)) => Self::wait_within(time_left, timeout, refuses_late, &mut waiter).await,
             };
             let answer = answer.unwrap_or_else(|_| Self::answer_without_driver(&waiter));
             (Self::refuse_if(strict, answer), Some(waiter))
@@ -370,15 +372,15 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         store: StoreClient<T>,
         history: Option<Arc<WorkHistory>>,
     ) -> Driver<T> {
-        let runner = Runner::new(&local.key, self.copies().map(Arc::new), history);
+        let worker = Worker::new(&local.key, self.copies().map(Arc::new), history);
         let flight = TableFlight { local, table: Arc::clone(&self.table) };
-        Driver::new(flight, store, runner, Results::new(self.flight_purges()), self.unfinished.token())
+        Driver::new(flight, store, worker, Results::new(self.flight_purges()), self.unfinished.token())
     }
 
-    /// Waits for an answer. After the first limit the caller is refused, or its own work may run, and later ones repeat that.
+    /// Waits for an answer. After `time_left` the caller is refused, or its own work may run. That repeats after each `wait_timeout`.
     async fn wait_within(
         mut time_left: Duration,
-        limit: Duration,
+        wait_timeout: Duration,
         refuses: bool,
         waiter: &mut WaiterHandle<T>,
     ) -> Received<T> {
@@ -395,7 +397,7 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
             }
             let caller = waiter.caller;
             waiter.flight.update(|_| ((), Some(Input::Impatient { caller })));
-            time_left = limit;
+            time_left = wait_timeout;
         }
     }
 
@@ -451,7 +453,7 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
     fn answer_without_driver(waiter: &WaiterHandle<T>) -> Answer<T> {
         match waiter.withdraw() {
             Some(work) => Answer::Uncoordinated(work, Uncoordinated::Unavailable),
-            None => panic!("{WORK_IS_GONE}"),
+            None => work_is_gone(),
         }
     }
 

@@ -133,7 +133,7 @@ impl<T: Clone + Send + Sync + 'static> FlightCopies<T> {
         })
     }
 
-    /// Decides about the result of work that has just ended under this lease.
+    /// Keeps the result of work as a copy: now if the flight is cut off, and otherwise only if the store then fails to receive it.
     pub(super) fn worked(
         &mut self,
         ended: &Ended<T>,

@@ -54,8 +54,8 @@ pub(super) enum Following {
     AfterStatus,
 }
 
-/// The flight of a leader, as far as its body needs it.
-pub(super) struct Audience {
+/// The circumstances in which a leader has sent its request.
+pub(super) struct LeaderStart {
     pub(super) announce: Announce,
     pub(super) fence: Option<Fence>,
     pub(super) uncoordinated: Option<Uncoordinated>,
@@ -68,8 +68,8 @@ pub(super) struct Audience {
     pub(super) is_stream_call: bool,
 }
 
-impl Audience {
-    /// Returns the audience of a request that is sent now.
+impl LeaderStart {
+    /// Returns the start of a request that is sent now.
     pub(super) fn new(config: &Config, start: Start<StoredResponse>, head: &Parts) -> Self {
         let Start { announce, fence, uncoordinated, last_purge, trace, refreshes, .. } = start;
         let is_for_cache = refreshes || WarmUpRequest::of(&head.extensions).is_some();
@@ -103,18 +103,18 @@ pub(super) struct SharedBody {
 
 /// Records the rest of a body unless that has `ended`, and lets others follow it. Returns when no further request may join.
 pub(super) async fn share_body(
-    flight: &Storing<'_>,
+    storing: &Storing<'_>,
     mut recording: Recording<'_>,
     ended: Option<Recorded>,
     following: Following,
     head: &StoredResponse,
-    audience: &Audience,
+    start: &LeaderStart,
 ) -> SharedBody {
     let unshared = |recorded| SharedBody { recorded, is_streamed: false };
     let is_over = |recorded: &Recorded| {
         matches!(recorded, Recorded::Complete(_) | Recorded::Broken)
             || following == Following::Never
-            || audience.is_for_cache
+            || start.is_for_cache
     };
 
     let since = Instant::now();
@@ -129,7 +129,7 @@ pub(super) async fn share_body(
     };
 
     let mut broadcast =
-        Broadcast { context: flight.context, key: flight.key, audience, head, hold: recording.hold(), outlet: None };
+        Broadcast { context: storing.context, key: storing.key, start, head, hold: recording.hold(), outlet: None };
     let recorded = match ended {
         Some(recorded) => recorded,
         None => tokio::select! {
@@ -144,7 +144,7 @@ pub(super) async fn share_body(
 
     drop(recording);
     if following == Following::AfterStatus {
-        let time_left = flight.context.config.limits.body_timeout.saturating_sub(since.elapsed());
+        let time_left = storing.context.config.limits.body_timeout.saturating_sub(since.elapsed());
         if timeout(time_left, broadcast.has_shareable_status()).await != Ok(true) {
             return unshared(recorded);
         }
@@ -156,7 +156,7 @@ pub(super) async fn share_body(
 struct Broadcast<'a> {
     context: &'a Context,
     key: &'a Key,
-    audience: &'a Audience,
+    start: &'a LeaderStart,
     head: &'a StoredResponse,
     hold: Hold,
     outlet: Option<Outlet>,
@@ -175,12 +175,12 @@ enum Gathered {
 
 impl Broadcast<'_> {
     fn tags(&self) -> Tags {
-        Tags { tags: self.head.tags().to_vec(), last_purge: self.audience.last_purge }
+        Tags { tags: self.head.tags().to_vec(), last_purge: self.start.last_purge }
     }
 
     fn announce(&self) -> Served {
         let partial = PartialResponse { head: self.head.clone(), hold: self.hold.clone() };
-        (self.audience.announce)(Some(Announcement::new(partial, self.head.tags())))
+        (self.start.announce)(Some(Announcement::new(partial, self.head.tags())))
     }
 
     /// Offers the body, and waits until everybody has taken it.
@@ -195,10 +195,10 @@ impl Broadcast<'_> {
 
     async fn gather_replicas(&mut self) -> Gathered {
         let engine = &self.context.engine;
-        let Some(fence) = self.audience.fence else { return Gathered::All };
+        let Some(fence) = self.start.fence else { return Gathered::All };
         if self.outlet.is_none() {
             let Some(transport) = engine.transport() else { return Gathered::ReplicaWaits };
-            let trace = self.audience.trace.as_ref().and_then(WorkTrace::id);
+            let trace = self.start.trace.as_ref().and_then(WorkTrace::id);
             let flight = (transport, self.key, fence);
             let in_store = Arc::clone(&self.context.in_store);
             self.outlet =
@@ -241,7 +241,7 @@ impl Broadcast<'_> {
     /// Returns for how long further requests may join.
     fn join_window(&self) -> Duration {
         let limits = &self.context.config.limits;
-        let window = match self.audience.uncoordinated {
+        let window = match self.start.uncoordinated {
             None => limits.join_window,
             // An invalidation on another replica would go unnoticed, also after the store is back.
             Some(Uncoordinated::Unavailable) => limits.join_window.min(limits.body_timeout),
@@ -249,7 +249,7 @@ impl Broadcast<'_> {
             Some(_) => Duration::ZERO,
         };
         // The flight would take the stream for work that hangs.
-        window.min(limits.options.max_work.saturating_sub(self.audience.started.elapsed() + 2 * GATHER))
+        window.min(limits.options.max_work.saturating_sub(self.start.started.elapsed() + 2 * GATHER))
     }
 
     /// Reads the reply to a unary call that is too large for the cache, and returns whether it is one message with the status `OK`.

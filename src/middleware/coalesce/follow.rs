@@ -7,8 +7,8 @@ use tokio::time::{Instant, sleep};
 
 use super::{
     broadcast::PartialResponse,
-    offer::{LeaderAnswer, Offer},
     respond::stored_to_response,
+    submission::{LeaderAnswer, Submission},
 };
 use crate::{
     group::{Announcement, Answer, Call, Source, Start, Uncoordinated, WaiterHandle, Work, with_permit},
@@ -103,11 +103,13 @@ async fn open(
 
 impl Stream {
     /// Returns the response with the body of this stream. `reruns` is the number of streams that have broken off for this request.
-    pub(super) fn follow(self, context: Arc<Context>, offer: Offer, reruns: u8) -> Reply {
+    pub(super) fn follow(self, context: Arc<Context>, submission: Submission, reruns: u8) -> Reply {
         let Self { head, reader, source, work, waiter } = self;
         let response = stored_to_response(&context.config, head.clone(), source);
         let rerun: Rerun = Box::new(move || {
-            Box::pin(async move { Some(rerun(context, offer, work, reruns + 1).await?.map(BodyExt::boxed_unsync)) })
+            Box::pin(
+                async move { Some(rerun(context, submission, work, reruns + 1).await?.map(BodyExt::boxed_unsync)) },
+            )
         });
         let follower = Follower::new(head, reader, waiter, (reruns < MAX_RERUNS).then_some(rerun));
         response.map(|_| ReplyBody::following(follower))
@@ -115,23 +117,35 @@ impl Stream {
 }
 
 /// Joins the next flight, so that all clients of a broken stream share one execution.
-async fn rerun(context: Arc<Context>, mut offer: Offer, work: Work<StoredResponse>, reruns: u8) -> Option<Reply> {
-    let call = Call { waited: Duration::ZERO, ..offer.call.clone() };
-    let answered = context.engine.coalesce(offer.key.clone(), work, &call).await;
-    let (answer, waiter) = match open_stream(&context, &offer.key, &call, answered).await {
-        Ok(stream) => return offer.request.selects(&stream.head)?.then(|| stream.follow(context, offer, reruns)),
+async fn rerun(
+    context: Arc<Context>,
+    mut submission: Submission,
+    work: Work<StoredResponse>,
+    reruns: u8,
+) -> Option<Reply> {
+    let call = Call { waited: Duration::ZERO, ..submission.call.clone() };
+    let answered = context.engine.coalesce(submission.key.clone(), work, &call).await;
+    let (answer, waiter) = match open_stream(&context, &submission.key, &call, answered).await {
+        Ok(stream) => {
+            return submission.request.selects(&stream.head)?.then(|| stream.follow(context, submission, reruns));
+        }
         Err(answered) => answered,
     };
 
     let own = match answer {
-        Answer::Value(stored, source) => match (source, offer.own_answer.try_recv()) {
+        Answer::Value(stored, source) => match (source, submission.own_answer.try_recv()) {
             (Source::Led | Source::Uncoordinated(_), Ok(own)) => own,
-            _ => return offer.request.selects(&stored)?.then(|| stored_to_response(&context.config, stored, source)),
+            _ => {
+                return submission
+                    .request
+                    .selects(&stored)?
+                    .then(|| stored_to_response(&context.config, stored, source));
+            }
         },
-        Answer::Running(_) | Answer::NotShared => offer.own_answer.await.ok()?,
+        Answer::Running(_) | Answer::NotShared => submission.own_answer.await.ok()?,
         Answer::Uncoordinated(work, _) => {
             tokio::spawn(async move { with_permit(&call, || work(Start::without_flight())).await.is_ok() });
-            offer.own_answer.await.ok()?
+            submission.own_answer.await.ok()?
         }
         _ => return None,
     };

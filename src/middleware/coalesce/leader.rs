@@ -10,13 +10,13 @@ use http::{Response, StatusCode, request, response::Parts};
 use tokio::sync::oneshot;
 
 use super::{
-    broadcast::{Audience, Following, SharedBody, share_body},
-    offer::{LeaderAnswer, LeaderResponse, OfferedRequest},
+    broadcast::{Following, LeaderStart, SharedBody, share_body},
     ranges::part_index::PartRequest,
     respond::replay,
     revalidate::{Revalidation, renewed_head, send_conditional, with_own_headers},
     sharing::{Decision, Occasion, SharedHead, Sharing, Unshared},
     storing::{Draft, Storing},
+    submission::{LeaderAnswer, LeaderResponse, SubmittedRequest},
 };
 use crate::{
     backend::Fence,
@@ -59,7 +59,7 @@ use crate::{
 pub(super) struct Candidate {
     pub(super) context: Arc<Context>,
     pub(super) key: Key,
-    pub(super) request: Arc<OfferedRequest>,
+    pub(super) request: Arc<SubmittedRequest>,
     pub(super) part: Option<Arc<PartRequest>>,
     pub(super) has_credentials: bool,
 }
@@ -144,7 +144,7 @@ impl Leader<'_> {
     ) -> WorkResult<StoredResponse> {
         let mut cached = self.revalidation(start.previous.take());
         self.prepare_request(&mut request.head, &start, cached.as_mut());
-        let audience = Audience::new(&self.context.config, start, &request.head);
+        let start = LeaderStart::new(&self.context.config, start, &request.head);
 
         let flight = OuterFlight::start(&mut request.head.extensions, self.context.address(), self.is_grpc(), self.key);
         let mut response: InnerResponse = match cached.as_ref().and_then(Revalidation::asked_about) {
@@ -158,7 +158,7 @@ impl Leader<'_> {
         drop(flight);
 
         // Boxed, so that this future stays small while it waits for the inner service.
-        Box::pin(self.conclude(result, cached, client, audience, execution)).await
+        Box::pin(self.conclude(result, cached, client, start, execution)).await
     }
 
     /// Returns the stored response, if this request can use it.
@@ -229,16 +229,16 @@ impl Leader<'_> {
         result: InnerResult,
         cached: Option<Revalidation>,
         client: OwnClient,
-        audience: Audience,
+        start: LeaderStart,
         execution: &mut MonitoredExecution,
     ) -> WorkResult<StoredResponse> {
-        let time = ResponseTime { received_at: SystemTime::now(), delay: audience.started.elapsed() };
+        let time = ResponseTime { received_at: SystemTime::now(), delay: start.started.elapsed() };
         let result = result.map(Response::into_parts);
         let answered = result.as_ref().ok().map(|(head, _)| head);
         let has_failed = answered
             .is_none_or(|head| is_stale_if_error(head.status) || self.is_grpc() && is_server_failure(&head.headers));
 
-        let cached = self.standby(cached, answered, has_failed, time, &audience).await;
+        let cached = self.cached_after(cached, answered, has_failed, time, &start).await;
         if has_failed && let Some(stale) = cached.as_ref().and_then(|cached| self.instead_of_error(cached)) {
             return self.serve_stale(stale, client, execution);
         }
@@ -253,7 +253,7 @@ impl Leader<'_> {
         self.sharing.repair(&mut head, time);
         let replaced = cached.as_ref().filter(|cached| cached.is_cached());
         let body = match replaced {
-            Some(replaced) => match Box::pin(self.check_first(&head, body, replaced, &audience)).await {
+            Some(replaced) => match Box::pin(self.check_first(&head, body, replaced, &start)).await {
                 Ok(body) => body,
                 Err(stale) => return self.serve_stale(stale, client, execution),
             },
@@ -264,7 +264,7 @@ impl Leader<'_> {
             (None, Some(_)) => Forwarded::Stale,
             (None, None) => Forwarded::Missing,
         };
-        self.accept(NewResponse { client, head, forwarded }, body, time, replaced, &audience).await
+        self.accept(NewResponse { client, head, forwarded }, body, time, replaced, &start).await
     }
 
     fn is_grpc(&self) -> bool {
@@ -282,16 +282,16 @@ struct Stale<'a> {
 /// Failures, and the cached response.
 impl Leader<'_> {
     /// Returns the cached response that the result may confirm, replace or fall back to. `answered` is `None` after an error.
-    async fn standby(
+    async fn cached_after(
         &self,
         mut cached: Option<Revalidation>,
         answered: Option<&Parts>,
         has_failed: bool,
         time: ResponseTime,
-        audience: &Audience,
+        start: &LeaderStart,
     ) -> Option<Revalidation> {
         let engine = &self.context.engine;
-        if has_failed && audience.uncoordinated == Some(Uncoordinated::Poisoned) {
+        if has_failed && start.uncoordinated == Some(Uncoordinated::Poisoned) {
             // The stored response arrives with a lease. Work that keeps failing runs without one, and has to read it.
             let stored = Box::pin(engine.within_budget(self.key, engine.get_at_any_age(self.key))).await;
             cached = self.revalidation(stored.and_then(Result::ok).flatten());
@@ -355,10 +355,10 @@ impl Leader<'_> {
         head: &Parts,
         body: AnyBody,
         replaced: &'c Revalidation,
-        audience: &Audience,
+        start: &LeaderStart,
     ) -> Result<NewBody, Stale<'c>> {
         let may_fail_late =
-            self.is_grpc() && !audience.is_stream_call && !replaced.stored().freshness().stale_if_error.is_zero();
+            self.is_grpc() && !start.is_stream_call && !replaced.stored().freshness().stale_if_error.is_zero();
         let is_checked = (self.sharing.checks_body(head) || may_fail_late) && !is_stream(&head.headers);
         let (true, Ok(length)) = (is_checked, declared_length(head)) else { return Ok(NewBody::Unread(body)) };
 
@@ -453,14 +453,14 @@ impl Leader<'_> {
         body: NewBody,
         time: ResponseTime,
         replaced: Option<&Revalidation>,
-        audience: &Audience,
+        start: &LeaderStart,
     ) -> WorkResult<StoredResponse> {
         let config = &self.context.config;
-        let occasion = Occasion::New { is_stream_call: audience.is_stream_call };
+        let occasion = Occasion::New { is_stream_call: start.is_stream_call };
         let decision = self.sharing.decide(&mut response.head, time, occasion);
         self.act_on(&decision, response.head.status, replaced).await;
 
-        let following = self.following(&decision, &response.head, audience);
+        let following = self.following(&decision, &response.head, start);
         let is_recorded = decision.is_recorded();
         let Decision { cacheability, shared, .. } = decision;
         let replaces_cached = replaced.is_some();
@@ -475,7 +475,7 @@ impl Leader<'_> {
         match body {
             NewBody::Checked(checked) => self.deliver(response, *checked, draft),
             NewBody::Unread(body) => {
-                self.record(response, Unread { body, length, is_recorded, following }, draft, audience).await
+                self.record(response, Unread { body, length, is_recorded, following }, draft, start).await
             }
         }
     }
@@ -495,12 +495,12 @@ impl Leader<'_> {
     }
 
     /// Returns when waiting requests begin to receive a body that is not complete immediately.
-    fn following(&self, decision: &Decision, head: &Parts, audience: &Audience) -> Following {
+    fn following(&self, decision: &Decision, head: &Parts, start: &LeaderStart) -> Following {
         let config = &self.context.config;
         let is_validated = decision.shared.as_ref().is_ok_and(|shared| shared.freshness.is_always_validated);
         match config.semantics {
             _ if is_validated || matches!(decision.cacheability, Cacheability::Failed(_)) => Following::Never,
-            _ if audience.fence.is_none() && audience.uncoordinated.is_none() => Following::Never,
+            _ if start.fence.is_none() && start.uncoordinated.is_none() => Following::Never,
             _ if self.sharing.checks_body(head) && (decision.is_recorded() || !is_stream(&head.headers)) => {
                 Following::Never
             }
@@ -553,7 +553,7 @@ impl Leader<'_> {
         response: NewResponse,
         unread: Unread,
         draft: Draft,
-        audience: &Audience,
+        start: &LeaderStart,
     ) -> WorkResult<StoredResponse> {
         let config = &self.context.config;
         let Unread { body, length, is_recorded, following } = unread;
@@ -561,7 +561,7 @@ impl Leader<'_> {
         // A large body is not recorded if nobody can follow it, or if there is no space for it.
         let least_length = least_length(&body, length);
         let is_large = least_length > config.limits.max_body;
-        let is_unshared = following == Following::Never || audience.is_for_cache;
+        let is_unshared = following == Following::Never || start.is_for_cache;
         if is_large && (is_unshared || !self.context.space().has_room_for(least_length)) {
             let recorded = if is_unshared { Recorded::OverLimit } else { Recorded::NoRoom };
             return self.deliver(response, (ReplyBody::untouched(body), recorded, Verdict::Passed), draft);
@@ -580,9 +580,9 @@ impl Leader<'_> {
         let unchecked = self.sharing.checks_body(&response.head).then(|| Box::new(response.head.clone()));
         let is_stored = ended.is_none() && length.is_some() && unchecked.is_none();
         response.send(body, if is_stored { draft.stored.freshness().fresh_for() } else { Duration::ZERO });
-        (audience.announce)(None);
+        (start.announce)(None);
 
-        let shared = share_body(&self.storing, recording, ended, following, &draft.stored, audience);
+        let shared = share_body(&self.storing, recording, ended, following, &draft.stored, start);
         let SharedBody { recorded, is_streamed } = Box::pin(shared).await;
         let verdict = unchecked.map_or(Verdict::Passed, |head| self.sharing.verdict(&head, &recorded));
         match recorded {

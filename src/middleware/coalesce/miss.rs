@@ -14,10 +14,10 @@ use super::{
     hit::{expects_remote_hit, remote_hit},
     leader::Candidate,
     lookup::{Lookup, MAX_VARIANT_LOOKUPS, Standby, accepts_any_fresh_response, find_response, lookup},
-    offer::{LeaderAnswer, LeaderResponse, Offer, OfferedRequest},
     ranges::part_index::PartRequest,
     respond::{bad_gateway, not_modified_if_matches, overloaded, refused, stored_to_response, with_outcome},
     revalidate::{add_validators, confirmed, send_conditional},
+    submission::{LeaderAnswer, LeaderResponse, Submission, SubmittedRequest},
 };
 use crate::{
     group::{Answer, Call, Read, Source, Uncoordinated, WaiterHandle, Work, with_permit},
@@ -45,7 +45,7 @@ pub(crate) struct Miss<'a> {
     /// The key of its URI. It joins the flight of the variant that its headers select.
     pub(super) key: Key,
     conditions: RequestConditions,
-    /// `None` while it is offered to a flight, and after it was sent.
+    /// `None` while it is submitted to a flight, and after it was sent.
     request: Option<Box<InnerRequest>>,
     /// Set if its range is part of its key.
     part: Option<Arc<PartRequest>>,
@@ -85,7 +85,7 @@ impl<'a> Miss<'a> {
     /// Returns a cached response, that of another request, or its own.
     pub(crate) async fn answer(&mut self) -> ReplyResult {
         if is_inside_own_flight(&self.head().extensions, &self.key) {
-            // The same layer has counted it.
+            // The outer service of this layer has counted the request already.
             self.monitored.delegate();
             return Box::pin(self.bypass(BypassReason::Nested)).await;
         }
@@ -165,12 +165,12 @@ impl<'a> Miss<'a> {
     /// Joins or leads the flight of a variant.
     async fn join_or_lead(&mut self, variant: Key, read: Read<StoredResponse>) -> Step {
         let context = self.context;
-        let (mut offer, work) = self.offer(variant);
+        let (mut submission, work) = self.submit(variant);
         let (answer, waiter) =
-            match context.engine.coalesce_after(read, offer.key.clone(), work, &offer.call, None).await {
+            match context.engine.coalesce_after(read, submission.key.clone(), work, &submission.call, None).await {
                 answered @ (Answer::Announced(..), _) => {
-                    match Box::pin(open_stream(context, &offer.key, &offer.call, answered)).await {
-                        Ok(stream) => return self.follow(offer, stream),
+                    match Box::pin(open_stream(context, &submission.key, &submission.call, answered)).await {
+                        Ok(stream) => return self.follow(submission, stream),
                         Err(answered) => answered,
                     }
                 }
@@ -178,22 +178,24 @@ impl<'a> Miss<'a> {
             };
 
         let (outcome, is_running) = match answer {
-            Answer::Value(stored, source) => match self.receive(&mut offer, stored, source) {
+            Answer::Value(stored, source) => match self.receive(&mut submission, stored, source) {
                 Some(step) => return step,
                 // A refresh in the background has sent the request first, so its own response is the only one that it can have.
                 None => {
-                    let answer = (&mut offer.own_answer).await;
-                    return answer
-                        .map_or_else(|_| Step::Break(Ok(bad_gateway())), |own| self.lead(own, Outcome::Led, None));
+                    let answer = (&mut submission.own_answer).await;
+                    return answer.map_or_else(
+                        |_| Step::Break(Ok(bad_gateway())),
+                        |own| self.reply_with_own(own, Outcome::Led, None),
+                    );
                 }
             },
             Answer::Running(reason) => (reason.map_or(Outcome::Led, |reason| Outcome::Bypassed(reason.into())), true),
             Answer::NotShared => (Outcome::Led, false),
             Answer::Uncoordinated(_, reason) | Answer::Refused(reason) => {
-                return match offer.own_answer.try_recv() {
+                return match submission.own_answer.try_recv() {
                     // The response to a warm-up could not be stored.
-                    Ok(own) => self.lead(own, Outcome::Bypassed(reason.into()), None),
-                    Err(_) => self.take_back(&offer, Detour::Bypass(reason.into())),
+                    Ok(own) => self.reply_with_own(own, Outcome::Bypassed(reason.into()), None),
+                    Err(_) => self.take_back(&submission, Detour::Bypass(reason.into())),
                 };
             }
             Answer::Panicked(panic) => resume_unwind(panic),
@@ -203,18 +205,18 @@ impl<'a> Miss<'a> {
         };
 
         // The work of this request has run. Without a response, it has declined to refresh the variant of another request.
-        let Ok(own) = (&mut offer.own_answer).await else { return self.take_back(&offer, Detour::Retry) };
+        let Ok(own) = (&mut submission.own_answer).await else { return self.take_back(&submission, Detour::Retry) };
         if let (Some(warm_up), LeaderAnswer::Response(Ok(own)), false) = (&self.warm_up, &own, is_running) {
             warm_up.not_shared(&context.config, &own.response);
         }
-        self.lead(own, outcome, waiter.filter(|_| is_running))
+        self.reply_with_own(own, outcome, waiter.filter(|_| is_running))
     }
 
     /// Makes the request the work of a flight.
-    fn offer(&mut self, variant: Key) -> (Offer, Work<StoredResponse>) {
+    fn submit(&mut self, variant: Key) -> (Submission, Work<StoredResponse>) {
         let config = &self.context.config;
         let ancestors = ancestor_flights(&self.head().headers, &self.key);
-        let request = OfferedRequest::new(self.take_request());
+        let request = SubmittedRequest::new(self.take_request());
         let (client, own_answer) = oneshot::channel();
         let candidate = Candidate {
             context: Arc::clone(self.context),
@@ -232,40 +234,45 @@ impl<'a> Miss<'a> {
         if self.warm_up.is_some() {
             (work, call) = WarmUpRequest::restrict(work, call);
         }
-        (Offer { key: variant, call, request, own_answer }, work)
+        (Submission { key: variant, call, request, own_answer }, work)
     }
 
     /// Handles the response that a flight shares. Returns `None` if it is of no use, and the request can no longer be taken back.
-    fn receive(&mut self, offer: &mut Offer, stored: StoredResponse, source: Source) -> Option<Step> {
-        self.context.remember_variant(&self.key, &offer.key, &stored);
+    fn receive(&mut self, submission: &mut Submission, stored: StoredResponse, source: Source) -> Option<Step> {
+        self.context.remember_variant(&self.key, &submission.key, &stored);
         if let Some(warm_up) = &self.warm_up {
             warm_up.shared(&stored);
         }
-        if let (Source::Led | Source::Uncoordinated(_), Ok(own)) = (source, offer.own_answer.try_recv()) {
-            return Some(self.lead(own, source.into(), None));
+        if let (Source::Led | Source::Uncoordinated(_), Ok(own)) = (source, submission.own_answer.try_recv()) {
+            return Some(self.reply_with_own(own, source.into(), None));
         }
 
         // `Vary` may have selected the response by other headers than those of this request.
-        let is_own_variant = offer.request.selects(&stored) == Some(true);
+        let is_own_variant = submission.request.selects(&stored) == Some(true);
         if is_own_variant && !stored.freshness().is_always_validated {
             return Some(self.reply(stored_to_response(&self.context.config, stored, source)));
         }
-        self.request = Some(offer.request.reclaim()?);
+        self.request = Some(submission.request.reclaim()?);
         Some(Step::Continue(if is_own_variant { Detour::Validate(stored) } else { Detour::Retry }))
     }
 
     /// Answers with a body that another request is still producing.
-    fn follow(&mut self, offer: Offer, stream: Stream) -> Step {
-        self.context.remember_variant(&self.key, &offer.key, &stream.head);
-        if offer.request.selects(&stream.head) != Some(true) {
-            return self.take_back(&offer, Detour::Retry);
+    fn follow(&mut self, submission: Submission, stream: Stream) -> Step {
+        self.context.remember_variant(&self.key, &submission.key, &stream.head);
+        if submission.request.selects(&stream.head) != Some(true) {
+            return self.take_back(&submission, Detour::Retry);
         }
-        self.reply(stream.follow(Arc::clone(self.context), offer, 0))
+        self.reply(stream.follow(Arc::clone(self.context), submission, 0))
     }
 
     /// Answers with the result of the request's own work. `outcome` applies unless the leader has chosen another one. `waiter` keeps
     /// the flight running while the client reads.
-    fn lead(&mut self, own: LeaderAnswer, outcome: Outcome, waiter: Option<WaiterHandle<StoredResponse>>) -> Step {
+    fn reply_with_own(
+        &mut self,
+        own: LeaderAnswer,
+        outcome: Outcome,
+        waiter: Option<WaiterHandle<StoredResponse>>,
+    ) -> Step {
         let LeaderResponse { response, fresh, outcome: chosen, forwarded } = match own {
             LeaderAnswer::Response(Ok(response)) => response,
             LeaderAnswer::Response(Err(error)) => return Step::Break(Err(error)),
@@ -291,8 +298,9 @@ impl<'a> Miss<'a> {
     }
 
     /// Takes the request back, after an answer that shows that its work has not started.
-    fn take_back(&mut self, offer: &Offer, detour: Detour) -> Step {
-        self.request = Some(offer.request.reclaim().expect("a flight returns a request only if it has not sent it"));
+    fn take_back(&mut self, submission: &Submission, detour: Detour) -> Step {
+        self.request =
+            Some(submission.request.reclaim().expect("a flight returns a request only if it has not sent it"));
         Step::Continue(detour)
     }
 

@@ -22,7 +22,7 @@ pub(crate) struct Draft {
     pub(crate) replaces_cached: bool,
 }
 
-/// The flight that stores a response.
+/// Makes the result of a flight from the response of its leader.
 pub(crate) struct Storing<'a> {
     pub(crate) context: &'a Context,
     pub(crate) key: &'a Key,

@@ -26,7 +26,8 @@ pub(super) enum Action<T> {
     /// The store has answered, and the callers with these spans wait for work from now on.
     Wait(Vec<CallerSpan>),
     Cancel,
-    Release,
+    /// Stop waiting for work that another result has outrun.
+    DetachOutrun,
     LeaveTable,
 }
 

@@ -1,14 +1,14 @@
 //! Runs one flight: passes events to the protocol, and executes the commands that it returns.
 //!
-//! The driver only keeps the loop. [`StoreLink`] talks to the store, [`Runner`] starts work, and [`Results`] answers callers.
+//! This file has the loop, and starts early refreshes. [`StoreLink`] talks to the store, [`Worker`] starts work, and [`Results`] answers callers.
 
 mod action;
 mod queue;
 mod results;
-mod runner;
 mod store_link;
+mod worker;
 
-pub(super) use self::{results::Results, runner::Runner};
+pub(super) use self::{results::Results, worker::Worker};
 use std::{
     cell::LazyCell,
     mem,
@@ -44,7 +44,7 @@ use crate::{
 pub(super) struct Driver<T: Clone + Send + Sync + 'static> {
     flight: TableFlight<T>,
     store: StoreLink<T>,
-    runner: Runner<T>,
+    worker: Worker<T>,
     results: Results<T>,
     timer: PatientTimer,
     is_over: bool,
@@ -81,7 +81,7 @@ impl<T: Clone + Send + Sync + 'static> Future for Driver<T> {
                 return Poll::Ready(());
             }
             let Some(event) = this.poll_event(cx, &next) else {
-                this.runner.note_wait();
+                this.worker.note_wait();
                 return Poll::Pending;
             };
             this.handle_event(event, &next);
@@ -93,12 +93,12 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
     pub(super) fn new(
         flight: TableFlight<T>,
         store: StoreClient<T>,
-        runner: Runner<T>,
+        worker: Worker<T>,
         results: Results<T>,
         unfinished: TaskTrackerToken,
     ) -> Self {
         let store = StoreLink::new(store);
-        Self { flight, store, runner, results, timer: PatientTimer::default(), is_over: false, unfinished }
+        Self { flight, store, worker, results, timer: PatientTimer::default(), is_over: false, unfinished }
     }
 
     /// Runs the flight until it waits, and then moves it into a task, so that it depends on none of its callers.
@@ -116,7 +116,7 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
 
     /// Runs an early refresh in a task. `reservation` counts it among the refreshing flights.
     pub(super) fn start_refresh(mut self, reservation: Reservation) {
-        self.runner.reserve(reservation);
+        self.worker.reserve(reservation);
         tokio::spawn(Box::new(self));
     }
 
@@ -124,19 +124,19 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
     fn execute_commands(&mut self, cx: &mut Context<'_>) -> Next {
         loop {
             let (actions, next) = self.take_actions(cx);
-            if actions.is_empty() && self.runner.is_counted_as(next.detachment) {
+            if actions.is_empty() && self.worker.is_counted_as(next.detachment) {
                 return next;
             }
             for action in actions {
                 self.execute(action, cx.waker());
             }
-            self.runner.count_as(next.detachment, &self.flight);
+            self.worker.count_as(next.detachment, &self.flight);
         }
     }
 
     /// Takes the commands out of the flight, each with the callers that it concerns. Nothing is executed under the lock.
     fn take_actions(&mut self, cx: &mut Context<'_>) -> (Vec<Action<T>>, Next) {
-        let Self { flight, store, runner, .. } = self;
+        let Self { flight, store, worker, .. } = self;
         // Declared before the guard, so that they are dropped after it: their `Drop` may be code of the application.
         let (_announced, _queue);
         let mut state = flight.state();
@@ -151,21 +151,23 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
                 actions.extend(match output {
                     Output::Answer { callers, answer } => {
                         let mut answered = Answered::take(&mut state, callers, answer);
-                        runner.keep_refresher(&state, &mut answered);
+                        worker.keep_refresher(&state, &mut answered);
                         Some(Action::Answer(answered))
                     }
-                    Output::Work { caller } => runner.choose(flight, &mut state, *now, caller, store.timing_mut()),
+                    Output::Work { caller } => {
+                        worker.take_or_queue(flight, &mut state, *now, caller, store.timing_mut())
+                    }
                     Output::Cancel => Some(Action::Cancel),
-                    Output::Release => Some(Action::Release),
+                    Output::Release => Some(Action::DetachOutrun),
                     Output::LeaveTable => Some(Action::LeaveTable),
                     output => Some(Action::Send(store.prepare(&mut state, || *now, output))),
                 });
             }
-            if !runner.poll_queue(cx, flight, &mut state, || *now, &mut actions) {
+            if !worker.poll_queue(cx, flight, &mut state, || *now, &mut actions) {
                 break;
             }
         }
-        _queue = runner.take_empty_queue(&state);
+        _queue = worker.take_empty_queue(&state);
 
         if actions.is_empty() {
             let waiting = state.update_waiters();
@@ -184,31 +186,32 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
     }
 
     fn execute(&mut self, action: Action<T>, waker: &Waker) {
-        let Self { flight, store, runner, results, .. } = self;
+        let Self { flight, store, worker, results, .. } = self;
         match action {
             Action::Send(command) => {
-                runner.note_command(&command.output);
+                worker.note_command(&command.output);
                 store.send(command, flight, results.ended());
             }
-            Action::Start(step) => runner.start(step, flight, results, waker),
+            Action::Start(step) => worker.start(step, flight, results, waker),
             Action::Answer(answered) => self.answer(answered),
             Action::Wait(spans) => {
                 spans.iter().for_each(|span| span.start(flight.monitor.name(), || flight.key.digest()));
             }
-            Action::Cancel => runner.cancel(),
-            Action::Release => runner.release_outrun(flight),
+            Action::Cancel => worker.cancel(),
+            Action::DetachOutrun => worker.detach_outrun(flight),
             Action::LeaveTable => flight.leave_table(),
         }
     }
 
     fn answer(&mut self, mut answered: Answered<T>) {
+        // A refresh takes the work of one of these callers, so it comes before the answers, which drop their work.
         match answered.answer {
             CallerAnswer::Value(Origin::Stored) => self.refresh_early(&mut answered.waiters),
-            CallerAnswer::Stale => self.runner.note_stale_answer(&mut answered, &self.results),
+            CallerAnswer::Stale => self.worker.note_stale_answer(&mut answered, &self.results),
             CallerAnswer::Uncoordinated(Uncoordinated::Poisoned) => self.flight.monitor.released(),
             _ => {}
         }
-        self.results.answer(answered, &self.flight, self.runner.running_trace());
+        self.results.answer(answered, &self.flight, self.worker.running_trace());
     }
 
     /// Starts another flight that refreshes the stored value of these callers, if it is in use and expires soon.
@@ -221,14 +224,14 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
         };
 
         let flight = TableFlight { local, table: Arc::clone(table) };
-        let runner = self.runner.for_refresh(&flight.key);
-        Self::new(flight, self.store.for_refresh(fence), runner, self.results.for_refresh(), self.unfinished.clone())
+        let worker = self.worker.for_refresh(&flight.key);
+        Self::new(flight, self.store.for_refresh(fence), worker, self.results.for_refresh(), self.unfinished.clone())
             .start_refresh(reservation);
     }
 
     /// Returns whether nothing is left to do. The table decides under its lock, because a caller may be joining at this moment.
     fn end_if_over(&mut self, next: &Next) -> bool {
-        let is_idle = next.is_over && self.store.is_idle() && self.runner.is_idle();
+        let is_idle = next.is_over && self.store.is_idle() && self.worker.is_idle();
         self.is_over = is_idle && self.flight.table.remove_if_over(&self.flight.local);
         self.is_over
     }
@@ -240,7 +243,7 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
         if let Some(reply) = self.store.poll_reply(cx) {
             return Some(Event::Store(reply));
         }
-        if let Some((execution, result)) = self.runner.poll_result(cx) {
+        if let Some((execution, result)) = self.worker.poll_result(cx) {
             return Some(Event::Worked(execution, result));
         }
         if let Some(message) = self.store.poll_message(cx) {
@@ -249,18 +252,18 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
 
         let expiry = match next.due {
             Some(due) if next.awaits_store => self.timer.poll(cx, self.store.extended(due)),
-            due => self.timer.poll_exact(cx, due.into_iter().chain(self.runner.due()).min()?),
+            due => self.timer.poll_exact(cx, due.into_iter().chain(self.worker.due()).min()?),
         };
         expiry.is_ready().then_some(Event::TimedOut)
     }
 
     fn handle_event(&mut self, event: Event<T>, next: &Next) {
-        let Self { flight, store, runner, results, .. } = self;
+        let Self { flight, store, worker, results, .. } = self;
         match event {
             Event::Store(StoreEvent::Replied(mut reply, asked_for)) => {
                 let input = reply.input();
                 let offer = store.note_reply(&mut reply, flight);
-                runner.note_reply(&reply, results.ended());
+                worker.note_reply(&reply, results.ended());
                 results.note_reply(reply, asked_for, flight);
                 // An offer that came with the reply goes first, so that the callers take it as soon as they follow its flight.
                 if let Some(head) = offer {
@@ -269,16 +272,16 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
                 flight.handle(input);
             }
             Event::Store(StoreEvent::Notified(notice)) => {
-                runner.note_notice(&notice);
+                worker.note_notice(&notice);
                 let notice = notice.map(|found| results.note_landed(found?, |found| store.decode(found)));
                 flight.handle(Input::Notified(notice));
             }
             Event::Store(StoreEvent::Offered(head)) => results.note_offer(*head, flight),
-            Event::Worked(execution, result) => runner.finish(execution, result, flight, results),
+            Event::Worked(execution, result) => worker.finish(execution, result, flight, results),
             Event::TimedOut => {
                 let now = Instant::now();
                 if !(next.awaits_store && store.extend_wait(now, next.due)) {
-                    runner.handle_timeout(now, flight, store.timing());
+                    worker.handle_timeout(now, flight, store.timing());
                 }
             }
         }

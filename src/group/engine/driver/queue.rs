@@ -40,7 +40,7 @@ enum Step {
     Recall,
     /// A permit, if it needs one.
     Permit,
-    /// Nothing. It starts when the flight asks for it again.
+    /// The next [`Output::Work`](crate::protocol::flight::Output::Work), at which it starts with this permit if it needs one.
     Admitted(Option<ExecutionPermit>),
 }
 

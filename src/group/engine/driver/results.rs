@@ -37,7 +37,7 @@ pub(in crate::group::engine) struct Results<T> {
     /// The newest offer of another replica.
     offer: Option<Box<Announcement>>,
     purges: Purges<T>,
-    /// The last purge after the first answer to a begin. No later one was acknowledged before this flight existed.
+    /// The newest purge that was known when the store first answered a begin. No newer one was acknowledged before this flight existed.
     first_purges: Option<PurgeNumber>,
 }
 

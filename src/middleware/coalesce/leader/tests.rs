@@ -37,7 +37,7 @@ async fn lead<R: InnerBody>(
     request: Request<()>,
     client: oneshot::Sender<LeaderAnswer>,
 ) -> WorkResult<StoredResponse> {
-    let request = OfferedRequest::new(InnerRequest::new(inner, request.into_parts().0, ()));
+    let request = SubmittedRequest::new(InnerRequest::new(inner, request.into_parts().0, ()));
     let key = Key::builder("test").finish();
     let candidate = Candidate { context: Arc::new(context()), key, request, part: None, has_credentials: false };
     candidate.into_work(client)(start).await

@@ -1,4 +1,4 @@
-//! A request that is offered to a flight as its work. The flight takes it if it leads, and otherwise its caller takes it back.
+//! A request that is submitted to a flight as its work. The flight takes it if it leads, and otherwise its caller takes it back.
 
 use std::{
     mem,
@@ -23,11 +23,11 @@ use crate::{
 };
 
 /// What a caller keeps while its request is in a flight.
-pub(super) struct Offer {
+pub(super) struct Submission {
     /// The variant whose flight this is.
     pub(super) key: Key,
     pub(super) call: Call,
-    pub(super) request: Arc<OfferedRequest>,
+    pub(super) request: Arc<SubmittedRequest>,
     /// The engine shares stored responses only. If the request leads, its own response arrives here, with its extensions and its stream.
     pub(super) own_answer: oneshot::Receiver<LeaderAnswer>,
 }
@@ -51,7 +51,7 @@ pub(super) struct LeaderResponse {
 }
 
 /// A request, until the flight or its caller takes it.
-pub(super) struct OfferedRequest(Mutex<State>);
+pub(super) struct SubmittedRequest(Mutex<State>);
 
 enum State {
     Waiting(Box<InnerRequest>),
@@ -60,7 +60,7 @@ enum State {
     Reclaimed,
 }
 
-impl OfferedRequest {
+impl SubmittedRequest {
     pub(super) fn new(request: Box<InnerRequest>) -> Arc<Self> {
         Arc::new(Self(Mutex::new(State::Waiting(request))))
     }

@@ -45,7 +45,7 @@ use crate::{
 };
 
 /// The work of one flight.
-pub(in crate::group::engine) struct Runner<T> {
+pub(in crate::group::engine) struct Worker<T> {
     /// Exists while chosen work cannot start yet.
     queue: Option<Box<Queue<T>>>,
     executions: Vec<Execution<T>>,
@@ -63,7 +63,7 @@ pub(in crate::group::engine) struct Runner<T> {
     detached: Option<Reservation>,
     /// An early refresh has its reservation before its work starts, and keeps it here until then.
     reserved: Option<Reservation>,
-    /// The setting of the caller whose work was chosen last.
+    /// The `max_detached` of the caller whose work was chosen last.
     max_detached: usize,
 }
 
@@ -74,7 +74,7 @@ struct Previous<T> {
     is_served: bool,
 }
 
-impl<T: Clone + Send + Sync + 'static> Runner<T> {
+impl<T: Clone + Send + Sync + 'static> Worker<T> {
     pub(in crate::group::engine) fn new(
         key: &Key,
         copies: Option<Arc<Copies<T>>>,
@@ -94,7 +94,7 @@ impl<T: Clone + Send + Sync + 'static> Runner<T> {
         }
     }
 
-    /// Returns the runner of another flight, which refreshes a value of this one.
+    /// Returns the worker of another flight, which refreshes a value of this one.
     pub(super) fn for_refresh(&self, key: &Key) -> Self {
         Self::new(key, self.outage.as_ref().map(|outage| Arc::clone(&outage.copies)), None)
     }
@@ -113,10 +113,10 @@ impl<T: Clone + Send + Sync + 'static> Runner<T> {
     }
 }
 
-/// Choosing work, under the lock of the flight.
-impl<T: Clone + Send + Sync + 'static> Runner<T> {
+/// Taking the work that the protocol has chosen, under the lock of the flight.
+impl<T: Clone + Send + Sync + 'static> Worker<T> {
     /// Takes the work of a caller, whose time limits then apply to the flight. Returns `None` if it is queued instead.
-    pub(super) fn choose(
+    pub(super) fn take_or_queue(
         &mut self,
         flight: &LocalFlight<T>,
         state: &mut FlightState<T>,
@@ -186,7 +186,7 @@ impl<T: Clone + Send + Sync + 'static> Runner<T> {
 }
 
 /// Running work.
-impl<T: Clone + Send + Sync + 'static> Runner<T> {
+impl<T: Clone + Send + Sync + 'static> Worker<T> {
     pub(super) fn start(
         &mut self,
         step: WorkStep<T>,
@@ -315,11 +315,11 @@ impl<T: Clone + Send + Sync + 'static> Runner<T> {
 
         results.set_ended(ended);
         flight.handle(Input::Worked(caller, outcome));
-        self.release_outrun(flight);
+        self.detach_outrun(flight);
     }
 
     /// Stops waiting for work that another result has outrun. Each caller whose work runs receives its own result.
-    pub(super) fn release_outrun(&mut self, flight: &TableFlight<T>) {
+    pub(super) fn detach_outrun(&mut self, flight: &TableFlight<T>) {
         if self.is_idle() {
             return;
         }
@@ -342,7 +342,7 @@ impl<T: Clone + Send + Sync + 'static> Runner<T> {
 }
 
 /// Time, and the limit for work without a waiting caller.
-impl<T: Clone + Send + Sync + 'static> Runner<T> {
+impl<T: Clone + Send + Sync + 'static> Worker<T> {
     /// Returns when the queue, or work that runs within its caller, needs [`handle_timeout`](Self::handle_timeout).
     pub(super) fn due(&mut self) -> Option<Instant> {
         let queue = self.queue.as_ref().and_then(|queue| queue.due());
@@ -401,8 +401,8 @@ impl<T: Clone + Send + Sync + 'static> Runner<T> {
     }
 }
 
-/// What the runner learns from the rest of the flight.
-impl<T: Clone + Send + Sync + 'static> Runner<T> {
+/// What the worker learns from the rest of the flight.
+impl<T: Clone + Send + Sync + 'static> Worker<T> {
     /// The driver has to wait for an event.
     pub(super) fn note_wait(&mut self) {
         self.has_waited = true;
