@@ -13,9 +13,6 @@ mod fleet;
 mod history;
 mod locks;
 mod summary;
-#[path = "../live/support/mod.rs"]
-#[allow(dead_code, reason = "the live tests use the other helpers")]
-mod support;
 
 use std::time::{Duration, Instant};
 
@@ -56,10 +53,14 @@ fn main() {
         locks::contend_if_asked().await;
         if only_history {
             // It counts reads instead of seconds, so its only number is the seed.
-            return history::run(seconds.unwrap_or(seed)).await;
+            return history::run(seconds.unwrap_or(seed), history::MANY_READS).await;
         }
         let mut random = StdRng::seed_from_u64(seed);
-        let requests = if only_locks { 0 } else { history::run(seed).await + run(duration, seed, &mut random).await };
+        let mut requests = 0;
+        if !only_locks {
+            requests += history::run(seed, history::READS).await;
+            requests += run(duration, seed, &mut random).await;
+        }
         let duration = if only_locks { duration } else { None };
         requests + locks::run(duration.unwrap_or(LOCKS), &mut random).await
     });

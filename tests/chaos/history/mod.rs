@@ -9,6 +9,7 @@ mod replicas;
 use std::{sync::Arc, time::Duration};
 
 use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IndexedRandom};
+use support::{LONG, Proxy, Server};
 use tokio::{task::JoinSet, time::timeout};
 use tower_singleflight::backend::{Backend, Memory, Redis};
 
@@ -16,11 +17,12 @@ use self::{
     database::{Database, ROWS, Write, is_tagged},
     replicas::{Api, Replica, Served},
 };
-use crate::support::{Proxy, Server, calls::LONG};
 
 /// The reads of each of the four scenarios on a backend.
-const READS_ON_REDIS: usize = 25_000;
-const READS_ON_MEMORY: usize = 5_000;
+pub const READS: usize = 5_000;
+
+/// The same on Redis, if the checker runs alone.
+pub const MANY_READS: usize = 25_000;
 
 const CLIENTS: usize = 100;
 
@@ -48,7 +50,7 @@ struct Read {
 }
 
 /// Returns the number of failures.
-pub async fn run(seed: u64) -> u64 {
+pub async fn run(seed: u64, reads_on_redis: usize) -> u64 {
     let server = Server::start_with(&[]);
     let proxy = Proxy::start(server.port()).await;
     proxy.delay(DISTANCE);
@@ -69,11 +71,11 @@ pub async fn run(seed: u64) -> u64 {
             let builder = builder.connect_timeout(PATIENCE).budget(PATIENCE).command_timeout(PATIENCE);
             redis.push(builder.connect(&url).await.expect("redis accepts connections"));
         }
-        let on_redis = record(redis, api, ttl, READS_ON_REDIS, &mut random).await;
+        let on_redis = record(redis, api, ttl, reads_on_redis, &mut random).await;
 
         let memory = Memory::new();
         let memory = vec![memory.replica(), memory.clone(), memory];
-        let on_memory = record(memory, api, ttl, READS_ON_MEMORY, &mut random).await;
+        let on_memory = record(memory, api, ttl, READS, &mut random).await;
 
         for (backend, history) in [("Redis", on_redis), ("Memory", on_memory)] {
             failures += history.report(&format!("{backend}, {name}"), ttl);
