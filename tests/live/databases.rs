@@ -2,7 +2,7 @@
 
 use tower_singleflight::{
     Group,
-    backend::{Backend, Extras, Redis},
+    backend::{Extras, Redis},
 };
 
 use crate::support::{

@@ -6,7 +6,7 @@ use rand::{RngExt, SeedableRng, rngs::StdRng};
 use tower_singleflight::{
     Key,
     backend::{
-        Backend, Extras, Memory, Redis,
+        Extras, Memory, Redis,
         permits::{Leases, Report},
     },
 };
