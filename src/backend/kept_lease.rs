@@ -3,7 +3,7 @@
 #![cfg_attr(not(feature = "redis"), allow(dead_code, reason = "only a remote store keeps leases"))]
 
 use std::{
-    sync::{Arc, Mutex, MutexGuard},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -43,33 +43,29 @@ impl KeptLease {
 
     /// Sets the length of renewals, now that the flight leads.
     pub(crate) fn lengthen(&self, length: Duration) {
-        self.0.schedule().length = length;
+        lock(&self.0.schedule).length = length;
     }
 
     /// Notes a renewal of the flight itself.
     pub(crate) fn renewed(&self, sent: Instant) {
-        self.0.schedule().seen = sent;
+        lock(&self.0.schedule).seen = sent;
         self.0.renewed(sent, self.0.length());
     }
 }
 
 impl WatchedLease {
     pub(super) fn length(&self) -> Duration {
-        self.schedule().length
+        lock(&self.schedule).length
     }
 
     /// Returns whether the flight should have renewed the lease by now, and may still come back to it.
     pub(super) fn is_overdue(&self, now: Instant) -> bool {
-        let schedule = self.schedule();
+        let schedule = lock(&self.schedule);
         now >= schedule.due && now.saturating_duration_since(schedule.seen) < schedule.limit
     }
 
     pub(super) fn renewed(&self, sent: Instant, length: Duration) {
-        self.schedule().due = overdue_at(sent, length);
-    }
-
-    fn schedule(&self) -> MutexGuard<'_, Schedule> {
-        lock(&self.schedule)
+        lock(&self.schedule).due = overdue_at(sent, length);
     }
 }
 

@@ -7,7 +7,7 @@
 use std::{
     fmt,
     sync::{
-        Arc, Mutex, MutexGuard,
+        Arc, Mutex,
         atomic::{AtomicU32, AtomicU64, Ordering},
     },
     time::Duration,
@@ -128,12 +128,6 @@ impl Counters {
 
     fn count(&self, primary: Digest) {
         self.0[usize::from(counter_of(primary))].fetch_add(1, Ordering::Release);
-    }
-}
-
-impl Outage {
-    fn proved(&self) -> MutexGuard<'_, Proved> {
-        lock(&self.proved)
     }
 }
 
@@ -258,7 +252,7 @@ impl OutageCache for NearCache {
         let copy = self.copies.get(key)?;
         // Read first: a write that comes after the following checks then also ends a result that stands in for this copy.
         let writes = outage.writes.get(copy.counter);
-        let proved = *outage.proved();
+        let proved = *lock(&outage.proved);
         let Mark { mut at, known } = copy.mark;
 
         let is_stored = copy.fence != Fence::NONE;
@@ -349,7 +343,7 @@ impl NearInbox {
 
             let until = inboxes.usable_until();
             if let Some(outage) = cache.outage.as_ref().filter(|_| until > time::Instant::ZERO) {
-                let mut proved = outage.proved();
+                let mut proved = lock(&outage.proved);
                 let before = proved.at.filter(|_| proved.connections == inboxes.connections());
                 let oldest = cache.origin + until.before(BOUND).since(time::Instant::ZERO);
                 let at = if knows_purges { Some(oldest) } else { before };

@@ -139,10 +139,6 @@ impl Watches {
 }
 
 impl<N> Mailbox<N> {
-    fn content(&self) -> MutexGuard<'_, Content<N>> {
-        lock(&self.content)
-    }
-
     fn send(&self, notice: N) {
         self.change(|content| content.notices.extend((content.notices.len() < BACKLOG).then_some(notice)));
     }
@@ -156,7 +152,7 @@ impl<N> Mailbox<N> {
     }
 
     fn change(&self, change: impl FnOnce(&mut Content<N>)) {
-        let mut content = self.content();
+        let mut content = lock(&self.content);
         change(&mut content);
         let waker = content.waker.take();
         drop(content);
@@ -215,7 +211,7 @@ impl<N> Watch<N> {
 
     /// Polls for the next notice.
     pub fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<N> {
-        let mut content = self.mailbox.content();
+        let mut content = lock(&self.mailbox.content);
         if let Some(notice) = content.notices.pop_front() {
             return Poll::Ready(notice);
         }
@@ -235,7 +231,7 @@ impl Watch {
 
     /// Returns the head of a stream, once. Its arrival wakes the task that has polled for a notice.
     pub(crate) fn take_offer(&self) -> Option<Box<Found>> {
-        self.mailbox.content().offer.take()
+        lock(&self.mailbox.content).offer.take()
     }
 }
 
@@ -275,7 +271,7 @@ mod tests {
         watches.notify_variants(page.digest(), &Notice::Invalidated);
         watches.notify(page.variant("b").digest(), &Notice::Retry);
         for (watch, notices) in armed.iter_mut().zip([1, 1, 2, 0, 0]) {
-            assert_eq!(watch.mailbox.content().notices.len(), notices);
+            assert_eq!(lock(&watch.mailbox.content).notices.len(), notices);
         }
         assert_eq!(armed[2].next().await, Notice::Invalidated);
         assert_eq!(armed[2].next().await, Notice::Retry);

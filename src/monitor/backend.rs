@@ -4,7 +4,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
     pin::Pin,
-    sync::{Arc, Mutex, MutexGuard},
+    sync::{Arc, Mutex},
     task::{Context, Poll, ready},
     time::Duration,
 };
@@ -52,18 +52,6 @@ struct Eviction {
 type Connections = BTreeMap<(Arc<str>, &'static str), Option<String>>;
 
 impl BackendMonitor {
-    fn outages(&self) -> MutexGuard<'_, Outages> {
-        lock(&self.outages)
-    }
-
-    fn connections(&self) -> MutexGuard<'_, Connections> {
-        lock(&self.connections)
-    }
-
-    fn broken(&self) -> MutexGuard<'_, BTreeSet<String>> {
-        lock(&self.broken)
-    }
-
     /// Counts a failure because of which a request did not use Redis.
     pub(crate) fn count_failure(&self, kind: &'static str) {
         Series::new("singleflight_backend_failures_total", &[("kind", kind)]).counter().increment(1);
@@ -73,7 +61,7 @@ impl BackendMonitor {
     pub(crate) fn failed<D: fmt::Debug>(&self, message: &str, details: impl FnOnce() -> D) {
         // Addresses come first. An application may add a different text each time.
         let cause = message.split(": ").next().unwrap_or(message);
-        if self.outages().failed(Instant::now(), cause) {
+        if lock(&self.outages).failed(Instant::now(), cause) {
             log!(WARN, "replicas do not share responses: {:?}", details());
             self.outage_began.notify_one();
         }
@@ -86,10 +74,10 @@ impl BackendMonitor {
         // Without a log, the checks would be useless.
         while cfg!(feature = "tracing") {
             self.outage_began.notified().await;
-            while self.outages().is_current() {
+            while lock(&self.outages).is_current() {
                 sleep(INTERVAL).await;
                 let is_ok = check().await;
-                let outage = self.outages().checked(Instant::now(), is_ok);
+                let outage = lock(&self.outages).checked(Instant::now(), is_ok);
                 if let Some(duration) = outage {
                     log!(INFO, "replicas share responses again after {duration:.1?}");
                 }
@@ -150,10 +138,10 @@ impl BackendMonitor {
             .gauge()
             .set(f64::from(u8::from(is_open)));
         if is_open {
-            self.broken().insert(server.to_owned());
+            lock(&self.broken).insert(server.to_owned());
             log!(DEBUG, "requests bypass redis at {server}: it fails, is slow, or refuses writes");
         } else {
-            self.broken().remove(server);
+            lock(&self.broken).remove(server);
             log!(DEBUG, "requests use redis at {server} again");
         }
     }
@@ -161,7 +149,7 @@ impl BackendMonitor {
     /// Returns the states of all connections and breakers, for the live page.
     #[cfg(feature = "admin")]
     pub(super) fn status(&self) -> (Vec<Connection>, Vec<Breaker>) {
-        let (connections, broken) = (self.connections(), self.broken());
+        let (connections, broken) = (lock(&self.connections), lock(&self.broken));
         let servers: BTreeSet<&str> = connections.keys().map(|(server, _)| &**server).collect();
         let breakers =
             servers.into_iter().map(|server| Breaker { server: server.into(), open: broken.contains(server) });
@@ -195,7 +183,7 @@ impl ConnectionMonitor {
         describe();
         let _starts_at_zero = Series::new("singleflight_backend_breaker_open", &[("server", &self.server)]).gauge();
         self.set_gauge(true);
-        let known = self.backend.connections().insert((Arc::clone(&self.server), self.purpose), None);
+        let known = lock(&self.backend.connections).insert((Arc::clone(&self.server), self.purpose), None);
         if let Some(Some(_lost)) = known {
             let labels = [("server", &*self.server), ("connection", self.purpose)];
             Series::new("singleflight_backend_reconnects_total", &labels).counter().increment(1);
@@ -205,7 +193,7 @@ impl ConnectionMonitor {
     /// Reports that the connection was lost, or cannot be made.
     pub(crate) fn lost(&self, reason: &str) {
         self.set_gauge(false);
-        self.backend.connections().insert((Arc::clone(&self.server), self.purpose), Some(reason.to_owned()));
+        lock(&self.backend.connections).insert((Arc::clone(&self.server), self.purpose), Some(reason.to_owned()));
     }
 
     fn set_gauge(&self, is_connected: bool) {
@@ -218,7 +206,7 @@ impl Drop for ConnectionMonitor {
     /// A connection that is not needed any more is not lost.
     fn drop(&mut self) {
         self.set_gauge(true);
-        self.backend.connections().remove(&(Arc::clone(&self.server), self.purpose));
+        lock(&self.backend.connections).remove(&(Arc::clone(&self.server), self.purpose));
     }
 }
 

@@ -3,7 +3,7 @@
 use std::{
     collections::{HashMap, VecDeque},
     hash::{BuildHasher, RandomState},
-    sync::{Mutex, MutexGuard},
+    sync::Mutex,
     time::Duration,
 };
 
@@ -47,20 +47,16 @@ struct State {
 }
 
 impl Fleet {
-    fn state(&self) -> MutexGuard<'_, State> {
-        lock(&self.state)
-    }
-
     /// Returns the reports of the other replicas with their ages. `ask` sends them a question, unless the last one is recent.
     ///
     /// Cancel safe.
     pub(crate) async fn reports(&self, ask: impl Future<Output = ()>) -> Vec<(Duration, Report)> {
         let _turn = self.turn.lock().await;
         let now = Instant::now();
-        let asked = self.state().asked.replace(now);
+        let asked = lock(&self.state).asked.replace(now);
         let age = asked.map_or(Duration::MAX, |asked| now - asked);
         if age < INTERVAL {
-            self.state().asked = asked;
+            lock(&self.state).asked = asked;
         } else {
             let answers = async {
                 ask.await;
@@ -69,7 +65,7 @@ impl Fleet {
             let _ = timeout(MAX_WAIT, answers).await;
         }
         let now = Instant::now();
-        let mut state = self.state();
+        let mut state = lock(&self.state);
         state.reports.retain(|_, (received, _)| now - *received < KEPT);
         state.reports.values().map(|(received, report)| (now - *received, report.clone())).collect()
     }
@@ -78,7 +74,7 @@ impl Fleet {
     async fn answered(&self, asked: Instant, are_known: bool) {
         loop {
             let received = self.received.notified();
-            if are_known && self.state().reports.values().all(|(received, _)| *received >= asked) {
+            if are_known && lock(&self.state).reports.values().all(|(received, _)| *received >= asked) {
                 return;
             }
             received.await;
@@ -94,7 +90,7 @@ impl Fleet {
 
     /// Returns whether a question arrives for the first time. On a cluster, it arrives on each connection.
     pub(crate) fn is_new(&self, question: u64) -> bool {
-        let questions = &mut self.state().questions;
+        let questions = &mut lock(&self.state).questions;
         let is_new = !questions.contains(&question);
         if is_new {
             questions.truncate(MAX_QUESTIONS - 1);
@@ -107,14 +103,14 @@ impl Fleet {
     pub(crate) fn receive(&self, report: &[u8], database: i64) {
         let now = Instant::now();
         let is_expected = |state: &State| state.asked.is_some_and(|asked| now - asked < KEPT);
-        if !is_expected(&self.state()) {
+        if !is_expected(&lock(&self.state)) {
             return;
         }
         let Some(report) = Report::decode(report).filter(|report| report.database.is_none_or(|of| of == database))
         else {
             return;
         };
-        let mut state = self.state();
+        let mut state = lock(&self.state);
         if state.reports.len() < MAX_REPLICAS || state.reports.contains_key(&report.id) {
             state.reports.insert(report.id.clone(), (now, report));
             drop(state);
@@ -175,6 +171,6 @@ mod tests {
         assert!(!fleet.is_new(own));
         assert!(fleet.is_new(own ^ 1) && !fleet.is_new(own ^ 1));
         assert!((0..1000).all(|question| fleet.is_new(question)));
-        assert_eq!(fleet.state().questions.len(), MAX_QUESTIONS);
+        assert_eq!(lock(&fleet.state).questions.len(), MAX_QUESTIONS);
     }
 }

@@ -3,7 +3,7 @@
 use std::{
     future::poll_fn,
     pin::pin,
-    sync::{Arc, Mutex, MutexGuard, OnceLock},
+    sync::{Arc, Mutex, OnceLock},
     task::Poll,
     time::Duration,
 };
@@ -157,7 +157,7 @@ impl HeldLock {
         let now = process.now();
         let in_time = self.validity.borrow().is_valid(now);
         // Set before `lost` ends, because its callers ask for the cause.
-        self.state().was_refused |= in_time && result == QuorumResult::Refused;
+        lock(&self.state).was_refused |= in_time && result == QuorumResult::Refused;
         self.validity.send_modify(|validity| validity.finish_extension(now, sent, lease, result));
         match result {
             _ if !in_time => Err(self.end_error()),
@@ -170,7 +170,7 @@ impl HeldLock {
     /// Returns the number of a new extension, or `None` if the lock has ended or is being released. No request has a greater
     /// number than the release.
     fn start_extension(&self, ttl: Duration) -> Option<u64> {
-        let mut state = self.state();
+        let mut state = lock(&self.state);
         if state.is_released || !self.is_valid() {
             return None;
         }
@@ -183,7 +183,7 @@ impl HeldLock {
     pub(super) async fn fence(&self) -> Result<Fence, LockError> {
         let _one = self.request.lock().await;
         let fence = {
-            let state = self.state();
+            let state = lock(&self.state);
             if state.is_fence_final {
                 return Ok(state.fence);
             }
@@ -202,7 +202,7 @@ impl HeldLock {
             // If the lock ended in between, a later holder may have a smaller fence.
             QuorumResult::Reached if !self.is_valid() => Err(self.end_error()),
             QuorumResult::Reached => {
-                self.state().is_fence_final = true;
+                lock(&self.state).is_fence_final = true;
                 Ok(fence)
             }
             QuorumResult::Refused => Err(LockError::NotHeld),
@@ -254,7 +254,7 @@ impl HeldLock {
 
     /// Returns the cause for which the lock ended.
     pub(super) fn end_error(&self) -> LockError {
-        if self.state().was_refused { LockError::NotHeld } else { LockError::Expired }
+        if lock(&self.state).was_refused { LockError::NotHeld } else { LockError::Expired }
     }
 
     /// Sends the release, and returns a future with its result.
@@ -281,7 +281,7 @@ impl HeldLock {
 
     fn start_release(&self) -> (impl Future<Output = ()> + Send + 'static, oneshot::Receiver<Result<(), LockError>>) {
         let (nodes, seq, ticket, max_ttl) = {
-            let mut state = self.state();
+            let mut state = lock(&self.state);
             state.is_released = true;
             (state.nodes.clone(), state.seq, state.ticket, state.max_ttl)
         };
@@ -291,7 +291,7 @@ impl HeldLock {
 
     /// Prepares the lock for another process: leaves the queues that only this process knows of.
     pub(super) fn hand_over(&self) {
-        let mut state = self.state();
+        let mut state = lock(&self.state);
         state.is_released = true;
         self.context.leave_queues(&state.nodes, state.ticket);
         drop(state);
@@ -303,10 +303,6 @@ impl HeldLock {
         if let Some(queue) = self.queue.get() {
             queue.remove_holder(&self.validity.subscribe());
         }
-    }
-
-    fn state(&self) -> MutexGuard<'_, HeldState> {
-        lock(&self.state)
     }
 }
 

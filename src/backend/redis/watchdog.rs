@@ -5,7 +5,7 @@
 
 use std::{
     future::pending,
-    sync::{Arc, LazyLock, Mutex, MutexGuard, Weak},
+    sync::{Arc, LazyLock, Mutex, Weak},
     thread,
     time::Duration,
 };
@@ -69,7 +69,7 @@ impl Watchdog {
         }
 
         let Some(runtime) = &*RUNTIME else { return };
-        let mut kept = self.kept();
+        let mut kept = lock(&self.kept);
         if kept.is_none() {
             runtime.spawn(watch(Arc::downgrade(self)));
         }
@@ -79,13 +79,13 @@ impl Watchdog {
     /// Returns the leases that are overdue, and whether there are any leases.
     fn overdue(&self) -> (Vec<Arc<WatchedLease>>, bool) {
         // Taken out, so that new flights do not wait for the search.
-        let mut all = self.kept().as_mut().map(std::mem::take).unwrap_or_default();
+        let mut all = lock(&self.kept).as_mut().map(std::mem::take).unwrap_or_default();
         let has_any = !all.is_empty();
         all.retain(|lease| lease.strong_count() > 0);
 
         let now = Instant::now();
         let overdue = all.iter().filter_map(Weak::upgrade).filter(|lease| lease.is_overdue(now)).collect();
-        self.kept().get_or_insert_default().append(&mut all);
+        lock(&self.kept).get_or_insert_default().append(&mut all);
         (overdue, has_any)
     }
 
@@ -114,10 +114,6 @@ impl Watchdog {
         overdue.iter().zip(lengths).for_each(|(lease, length)| lease.renewed(sent, length));
         Some((connection, link))
     }
-
-    fn kept(&self) -> MutexGuard<'_, Option<Vec<Weak<WatchedLease>>>> {
-        lock(&self.kept)
-    }
 }
 
 async fn watch(watchdog: Weak<Watchdog>) {
@@ -131,7 +127,7 @@ async fn watch(watchdog: Weak<Watchdog>) {
         let (overdue, has_any) = watchdog.overdue();
         if has_any {
             last_lease = Instant::now();
-        } else if last_lease.elapsed() > IDLE && watchdog.kept().take_if(|kept| kept.is_empty()).is_some() {
+        } else if last_lease.elapsed() > IDLE && lock(&watchdog.kept).take_if(|kept| kept.is_empty()).is_some() {
             return;
         }
 

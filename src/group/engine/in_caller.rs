@@ -86,7 +86,7 @@ impl<T: Send + 'static> InCaller<T> {
         }
         self.next_look = now + LOOK;
 
-        let mut state = self.slot.state();
+        let mut state = lock(&self.slot.state);
         let Some(looks) = &mut state.ready_for else { return };
         *looks += 1;
         if *looks >= if others_wait { STALLED } else { STALLED_ALONE } {
@@ -97,7 +97,7 @@ impl<T: Send + 'static> InCaller<T> {
 
 impl<T> InCaller<T> {
     pub(super) fn poll(&mut self, cx: &Context<'_>) -> Poll<TaskResult<T>> {
-        let mut state = self.slot.state();
+        let mut state = lock(&self.slot.state);
         match mem::replace(&mut state.stage, Stage::Over) {
             Stage::Ended(output) => return Poll::Ready(output),
             stage => state.stage = stage,
@@ -107,7 +107,7 @@ impl<T> InCaller<T> {
     }
 
     pub(super) fn abort(&self) {
-        let mut state = self.slot.state();
+        let mut state = lock(&self.slot.state);
         let stage = mem::replace(&mut state.stage, Stage::Over);
         let poller = state.poller.take();
         // The work is code of the caller, and must be dropped outside the lock.
@@ -120,7 +120,7 @@ impl<T> InCaller<T> {
 impl<T: Send + 'static> Poller<T> {
     /// Polls the work. Ready when there is nothing more to do for this poller.
     pub(super) fn poll(&self, cx: &Context<'_>) -> Poll<()> {
-        let mut state = self.slot.state();
+        let mut state = lock(&self.slot.state);
         if state.has_task != self.is_task || !matches!(state.stage, Stage::Waiting(_)) {
             return Poll::Ready(());
         }
@@ -143,7 +143,7 @@ impl<T: Send + 'static> Poller<T> {
 
 impl<T> Drop for Poller<T> {
     fn drop(&mut self) {
-        let mut state = self.slot.state();
+        let mut state = lock(&self.slot.state);
         if !self.is_task {
             return self.slot.move_to_task(state);
         }
@@ -158,13 +158,9 @@ impl<T> Drop for Poller<T> {
 }
 
 impl<T> Slot<T> {
-    fn state(&self) -> MutexGuard<'_, State<T>> {
-        lock(&self.state)
-    }
-
     /// Sets the stage after a poll, unless the work was cancelled meanwhile. Ready if there will be no further poll.
     fn advance(&self, stage: Stage<T>) -> Poll<()> {
-        let mut state = self.state();
+        let mut state = lock(&self.state);
         if !matches!(state.stage, Stage::Polled) {
             drop(state);
             return Poll::Ready(());
@@ -197,7 +193,7 @@ impl<T> Wake for Slot<T> {
     }
 
     fn wake_by_ref(self: &Arc<Self>) {
-        let mut state = self.state();
+        let mut state = lock(&self.state);
         state.ready_for.get_or_insert(0);
         let poller = state.poller.take();
         drop(state);

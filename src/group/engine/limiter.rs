@@ -5,7 +5,7 @@ use std::{
     fmt,
     future::pending,
     pin::Pin,
-    sync::{Arc, Mutex, MutexGuard},
+    sync::{Arc, Mutex},
     task::{Context, Poll, ready},
     time::Duration,
 };
@@ -114,13 +114,13 @@ impl Limiter {
 
     /// Notes the duration of work that has ended.
     pub(crate) fn note_work(&self, time: Duration) {
-        let usual = &mut self.0.state().usual_work;
+        let usual = &mut lock(&self.0.state).usual_work;
         *usual = Some(usual.map_or(time, |usual| usual - usual / 8 + time / 8));
     }
 
     /// Returns how long work usually takes. Before any has ended, that is a guess.
     pub(crate) fn usual_work(&self) -> Duration {
-        self.0.state().usual_work.unwrap_or(Duration::from_secs(1))
+        lock(&self.0.state).usual_work.unwrap_or(Duration::from_secs(1))
     }
 
     /// Returns a permit beyond the limit, for work that runs in any case.
@@ -138,22 +138,18 @@ impl Limiter {
 
 impl Drop for Limiter {
     fn drop(&mut self) {
-        self.0.state().is_closed = true;
+        lock(&self.0.state).is_closed = true;
         self.0.changed.notify_one();
     }
 }
 
 impl fmt::Debug for Limiter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Limiter").field(&self.0.state().share.limit()).finish()
+        f.debug_tuple("Limiter").field(&lock(&self.0.state).share.limit()).finish()
     }
 }
 
 impl Core {
-    fn state(&self) -> MutexGuard<'_, State> {
-        lock(&self.state)
-    }
-
     fn local(&self, at: Instant) -> time::Instant<Local> {
         let start = time::Instant::ZERO.after(START);
         start.after(at.saturating_duration_since(self.origin)).before(self.origin.saturating_duration_since(at))
@@ -161,7 +157,7 @@ impl Core {
 
     /// Changes the state, and wakes the admitted waiters and the task.
     fn change<R>(&self, change: impl FnOnce(&mut State, time::Instant<Local>) -> R) -> R {
-        let mut state = self.state();
+        let mut state = lock(&self.state);
         let before = state.share.poll_timeout();
         let result = change(&mut state, self.local(Instant::now()));
 
@@ -188,7 +184,7 @@ impl Core {
     fn start_task(self: &Arc<Self>) {
         let Some(store) = &self.store else { return };
         let Ok(runtime) = Handle::try_current() else { return };
-        if !std::mem::replace(&mut self.state().has_task, true) {
+        if !std::mem::replace(&mut lock(&self.state).has_task, true) {
             runtime.spawn(Reporter(Arc::clone(self)).run(Arc::clone(store)));
         }
     }

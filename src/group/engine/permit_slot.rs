@@ -6,7 +6,7 @@
 use std::{
     pin::pin,
     sync::{
-        Arc, Mutex, MutexGuard,
+        Arc, Mutex,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -49,10 +49,6 @@ pub(crate) struct NestedCall {
 }
 
 impl PermitSlot {
-    fn state(&self) -> MutexGuard<'_, SlotState> {
-        lock(&self.state)
-    }
-
     /// Returns the permit for good, if it is one of this limit.
     pub(super) fn release(&self, limiter: &Arc<Limiter>) {
         if Arc::ptr_eq(&self.limiter, limiter) {
@@ -61,14 +57,14 @@ impl PermitSlot {
     }
 
     fn end(&self) -> Option<ExecutionPermit> {
-        let mut state = self.state();
+        let mut state = lock(&self.state);
         state.is_over = true;
         state.permit.take()
     }
 
     /// Keeps a permit, if the work continues and has none.
     fn resume(&self, permit: ExecutionPermit) {
-        let mut state = self.state();
+        let mut state = lock(&self.state);
         if state.needs_permit() {
             state.permit = Some(permit);
         }
@@ -127,13 +123,13 @@ impl NestedCall {
     pub(super) fn new(limiter: &Arc<Limiter>, innermost: Option<Arc<PermitSlot>>) -> Option<Self> {
         let mut slots = std::iter::successors(innermost, |slot| slot.outer.clone());
         let outer = slots.find(|slot| Arc::ptr_eq(&slot.limiter, limiter))?;
-        let is_over = outer.state().is_over;
+        let is_over = lock(&outer.state).is_over;
         (!is_over).then(|| Self { outer, is_waiting: AtomicBool::new(false) })
     }
 
     /// The call waits for other work, or for a permit.
     pub(super) fn wait(&self) {
-        let mut state = self.outer.state();
+        let mut state = lock(&self.outer.state);
         if !self.is_waiting.swap(true, Ordering::Relaxed) {
             state.waits += 1;
             state.permit = None;
@@ -151,7 +147,7 @@ impl NestedCall {
 
     /// Returns whether the outer work needs a permit now.
     fn stop_waiting(&self) -> bool {
-        let mut state = self.outer.state();
+        let mut state = lock(&self.outer.state);
         state.waits -= usize::from(self.is_waiting.swap(false, Ordering::Relaxed));
         state.needs_permit()
     }

@@ -87,16 +87,16 @@ impl RetryQueue {
 
     /// Returns whether a write is pending that concerns `key`, whatever its tags are.
     pub(crate) fn concerns(&self, key: &Key) -> bool {
-        self.len.load(Ordering::Relaxed) > 0 && !self.queue().concerning(key).is_empty()
+        self.len.load(Ordering::Relaxed) > 0 && !lock(&self.queue).concerning(key).is_empty()
     }
 
     pub(crate) fn pending_tags(&self) -> PendingTags {
-        PendingTags((self.len.load(Ordering::Relaxed) > 0).then(|| Arc::clone(&self.queue().tags)))
+        PendingTags((self.len.load(Ordering::Relaxed) > 0).then(|| Arc::clone(&lock(&self.queue).tags)))
     }
 
     /// Sends the pending writes that concern `key`. Returns whether the store has received them.
     pub(crate) async fn flush(self: &Arc<Self>, backend: &AnyBackend, key: &Key) -> bool {
-        let targets = self.queue().concerning(key);
+        let targets = lock(&self.queue).concerning(key);
         self.retry_all(backend, targets).await;
         !self.concerns(key)
     }
@@ -133,7 +133,7 @@ impl RetryQueue {
     }
 
     pub(crate) fn add_key(self: &Arc<Self>, backend: &AnyBackend, key: &Key) {
-        let mut queue = self.queue();
+        let mut queue = lock(&self.queue);
         let target = Target::Key(key.clone());
         if queue.has_room_for(1) || queue.entries.contains_key(&target) {
             queue.add(target);
@@ -144,7 +144,7 @@ impl RetryQueue {
     }
 
     pub(crate) fn add_purge(self: &Arc<Self>, backend: &AnyBackend, purge: &Purge) {
-        let mut queue = self.queue();
+        let mut queue = lock(&self.queue);
         if *purge == Purge::All || queue.has_room_for(purge.tags().len()) {
             Arc::make_mut(&mut queue.tags).extend(purge.tags());
             queue.add(Target::Purges);
@@ -176,7 +176,7 @@ impl RetryQueue {
         let is_done = match &target {
             Target::Key(key) => backend.invalidate(key).await.is_ok(),
             Target::Purges => {
-                let purges = self.queue().purges();
+                let purges = lock(&self.queue).purges();
                 let mut is_done = true;
                 for purge in purges {
                     is_done &= !backend.purge(purge).await.is_err_and(|error| is_retried(&backend, &error));
@@ -191,7 +191,7 @@ impl RetryQueue {
 
     /// Removes an entry, unless another write has failed since the failure with this number.
     fn remove(&self, target: &Target, number: u64) {
-        let mut queue = self.queue();
+        let mut queue = lock(&self.queue);
         if queue.entries.get(target).is_some_and(|entry| entry.number == number) {
             queue.entries.remove(target);
             if *target == Target::Purges {
@@ -202,11 +202,7 @@ impl RetryQueue {
     }
 
     fn entry(&self, target: &Target) -> Option<Entry> {
-        self.queue().entries.get(target).cloned()
-    }
-
-    fn queue(&self) -> MutexGuard<'_, Queue> {
-        lock(&self.queue)
+        lock(&self.queue).entries.get(target).cloned()
     }
 }
 
@@ -253,7 +249,7 @@ impl RetryTask {
         while !self.is_done {
             sleep(backoff.pause()).await;
 
-            let mut entries: Vec<_> = self.retries.queue().entries.clone().into_iter().collect();
+            let mut entries: Vec<_> = lock(&self.retries.queue).entries.clone().into_iter().collect();
             // Purges first, because they concern many values. A map has no order, and a seeded simulation must always do the same.
             entries.sort_unstable_by_key(|(target, entry)| (*target != Target::Purges, entry.number));
             for batch in entries.chunks(CONCURRENT) {
@@ -262,7 +258,7 @@ impl RetryTask {
                     .await;
             }
 
-            let mut queue = self.retries.queue();
+            let mut queue = lock(&self.retries.queue);
             self.is_done = queue.entries.is_empty();
             queue.has_task = !self.is_done;
         }
@@ -273,7 +269,7 @@ impl RetryTask {
 impl Drop for RetryTask {
     fn drop(&mut self) {
         if !self.is_done {
-            self.retries.queue().has_task = false;
+            lock(&self.retries.queue).has_task = false;
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::{
     collections::HashMap,
     pin::pin,
-    sync::{Arc, Mutex, MutexGuard},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -91,7 +91,7 @@ impl Mirrors {
         join_window: Duration,
     ) -> Option<Reader> {
         let (reader, mut has_answer, task) = {
-            let mut joinable = self.joinable();
+            let mut joinable = lock(&self.joinable);
             let mut task = None;
             let mirror = joinable.entry(head.outlet).or_insert_with(|| {
                 let hold = Hold::new(head.length.map_or_else(SizeHint::new, SizeHint::with_exact));
@@ -115,10 +115,6 @@ impl Mirrors {
         let is_answered = has_answer.wait_for(|has_answer| *has_answer).await.is_ok();
         is_answered.then_some(reader)
     }
-
-    fn joinable(&self) -> MutexGuard<'_, HashMap<Address, Joinable>> {
-        lock(&self.joinable)
-    }
 }
 
 /// The place of a mirror among the others. Dropping it stops the spool, unless that is complete.
@@ -132,7 +128,7 @@ struct Entry {
 impl Entry {
     /// Lets later requests start another mirror.
     fn close(&self) {
-        let mut joinable = self.mirrors.joinable();
+        let mut joinable = lock(&self.mirrors.joinable);
         if joinable.get(&self.outlet).is_some_and(|mirror| Arc::ptr_eq(mirror.hold.spool(), &self.spool)) {
             joinable.remove(&self.outlet);
         }

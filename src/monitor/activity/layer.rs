@@ -1,7 +1,7 @@
 use std::{
     collections::{BTreeMap, VecDeque},
     sync::{
-        Mutex, MutexGuard,
+        Mutex,
         atomic::{AtomicU64, AtomicUsize, Ordering},
     },
     time::Duration,
@@ -80,14 +80,10 @@ impl LayerActivity {
         Self { name: name.into(), clock: Clock::new(), hits: Hits::default(), state: Mutex::new(state) }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        lock(&self.state)
-    }
-
     /// Returns the counts of a path, or `None` if it is empty.
     pub(in crate::monitor) fn target<'a>(&self, path: impl FnOnce() -> &'a str, now: Instant) -> Target {
         let path = path();
-        if path.is_empty() { Target::default() } else { self.state().paths.get(path, now) }
+        if path.is_empty() { Target::default() } else { lock(&self.state).paths.get(path, now) }
     }
 
     /// Counts a request. `header` is the reason why it bypassed.
@@ -105,7 +101,7 @@ impl LayerActivity {
         if outcome == RequestOutcome::Hit && self.hits.count(step) {
             return;
         }
-        let mut state = self.state();
+        let mut state = lock(&self.state);
         // Collecting the hits takes their counters away from all other threads, so it happens once per step.
         if self.hits.step.load(Ordering::Relaxed) != step {
             state.add_hits(self.hits.take(step));
@@ -118,22 +114,22 @@ impl LayerActivity {
     }
 
     pub(in crate::monitor) fn early_refresh(&self) {
-        self.state().early_refreshes += 1;
+        lock(&self.state).early_refreshes += 1;
     }
 
     pub(in crate::monitor) fn not_cached(&self, reason: &'static str, header: Option<String>, target: &Target) {
         if let Some(path) = &target.0 {
             *lock(&path.not_cached) = Some((reason, header.clone()));
         }
-        self.state().not_cached.count(reason, header, target, Instant::now());
+        lock(&self.state).not_cached.count(reason, header, target, Instant::now());
     }
 
     pub(in crate::monitor) fn why_not_cached(&self, path: &str) -> Option<(&'static str, Option<String>)> {
-        self.state().paths.why_not_cached(path)
+        lock(&self.state).paths.why_not_cached(path)
     }
 
     pub(in crate::monitor) fn start(&self, since: Instant, target: Target, key: Option<&Key>) -> RunningExecution {
-        let mut state = self.state();
+        let mut state = lock(&self.state);
         state.started += 1;
         let number = state.started;
         state.running.insert(number, Running { since, target, key: key.cloned() });
@@ -144,7 +140,7 @@ impl LayerActivity {
     pub(in crate::monitor) fn end(&self, execution: RunningExecution, is_counted: bool) {
         let now = Instant::now();
         let step = self.clock.step_at(now);
-        let mut state = self.state();
+        let mut state = lock(&self.state);
         let Some(ended) = state.running.remove(&execution.0) else { return };
         if !is_counted {
             return;
@@ -178,7 +174,7 @@ impl LayerActivity {
     /// Adds the activity of this layer to the report of its replica.
     pub(in crate::monitor) fn add_to(&self, report: &mut Report) {
         let now = Instant::now();
-        let mut state = self.state();
+        let mut state = lock(&self.state);
         state.add_hits(self.hits.take(self.clock.step_at(now)));
         if state.total == Counts::default() && state.running.is_empty() {
             return;

@@ -82,20 +82,16 @@ impl Faulty {
     }
 
     pub fn set(&self, mode: Mode) {
-        self.state().mode = mode;
+        lock(&self.state).mode = mode;
     }
 
     /// Drops all messages to waiting callers.
     pub fn drop_messages(&self) {
-        self.state().drops_messages = true;
+        lock(&self.state).drops_messages = true;
     }
 
     pub fn asked(&self) -> Asked {
-        self.state().asked
-    }
-
-    fn state(&self) -> std::sync::MutexGuard<'_, State> {
-        lock(&self.state)
+        lock(&self.state).asked
     }
 
     fn treat<'a, T: Send + 'static>(
@@ -103,8 +99,8 @@ impl Faulty {
         count: impl FnOnce(&mut Asked),
         operate: impl FnOnce(&Memory) -> LockFuture<'_, T> + Send + 'static,
     ) -> LockFuture<'a, T> {
-        count(&mut self.state().asked);
-        let mode = self.state().mode;
+        count(&mut lock(&self.state).asked);
+        let mode = lock(&self.state).mode;
         let memory = self.memory.clone();
         match mode {
             // A request is sent when it is first polled, not when it is created.
@@ -140,7 +136,7 @@ impl LockBackend for Faulty {
     }
 
     fn messages(&self, key: &LockKey) -> Watch<LockMessage> {
-        match self.state().drops_messages {
+        match lock(&self.state).drops_messages {
             false => self.memory.messages(key),
             true => Memory::new().messages(key),
         }

@@ -11,7 +11,7 @@
 
 use std::{
     sync::{
-        Arc, Mutex, MutexGuard,
+        Arc, Mutex,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -108,7 +108,7 @@ impl Health {
 
     /// Returns whether the last replies were late, and no ping has been answered in time since.
     pub(crate) fn needs_pings(&self) -> bool {
-        !self.is_spotless() && self.state().is_slow()
+        !self.is_spotless() && lock(&self.state).is_slow()
     }
 
     /// Returns whether requests should not wait for the server.
@@ -123,18 +123,18 @@ impl Health {
 
     /// Fails if the records on the server must not be read, because no invalidation can reach them.
     pub(crate) fn check_reads(&self) -> Result<(), Failure> {
-        if self.is_spotless() { Ok(()) } else { self.state().refusal.clone().map_or(Ok(()), Err) }
+        if self.is_spotless() { Ok(()) } else { lock(&self.state).refusal.clone().map_or(Ok(()), Err) }
     }
 
     /// Fails if a command would be refused now, so that the caller can skip its preparations.
     pub(crate) fn check(&self) -> Result<(), Failure> {
-        if self.is_spotless() { Ok(()) } else { self.check_state(&self.state()) }
+        if self.is_spotless() { Ok(()) } else { self.check_state(&lock(&self.state)) }
     }
 
     /// Admits one command.
     pub(crate) fn admit(&self, mut role: Role) -> Result<CommandGuard<'_>, Failure> {
         if role != Role::Ping && !self.is_spotless() {
-            let mut state = self.state();
+            let mut state = lock(&self.state);
             self.check_state(&state)?;
             if role == Role::Routine && state.starts_probe(Instant::now()) {
                 role = Role::Probe;
@@ -176,7 +176,7 @@ impl Health {
 
     /// Changes the state, and reports if requests begin or cease to bypass the server.
     fn update(&self, change: impl FnOnce(&mut State)) {
-        let mut state = self.state();
+        let mut state = lock(&self.state);
         let was_bypassed = state.is_bypassed();
         change(&mut state);
         self.is_spotless.store(state.is_spotless(), Ordering::Relaxed);
@@ -184,10 +184,6 @@ impl Health {
         if state.is_bypassed() != was_bypassed {
             self.monitor.breaker(&self.server, !was_bypassed);
         }
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        lock(&self.state)
     }
 }
 
@@ -261,7 +257,7 @@ impl CommandGuard<'_> {
             failure.report(&self.health.monitor);
         }
         if failure.outcome != CommandOutcome::Answered {
-            self.health.state().last_failure.clone_from(&failure.message);
+            lock(&self.health.state).last_failure.clone_from(&failure.message);
         }
     }
 }

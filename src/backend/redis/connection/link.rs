@@ -4,7 +4,7 @@ use std::{
     io,
     pin::Pin,
     sync::{
-        Arc, Mutex, MutexGuard,
+        Arc, Mutex,
         atomic::{AtomicU64, Ordering},
     },
     task::{Context, Poll, ready},
@@ -115,13 +115,13 @@ impl Link {
     }
 
     pub(crate) fn is_silent_since(&self, since: Instant) -> bool {
-        self.activity.silence().is_some_and(|silence| silence.since <= since)
+        lock(&self.activity.silence).is_some_and(|silence| silence.since <= since)
     }
 
     /// Waits until no byte has arrived for `patience` after a command, or for `upload_patience` after a large one. Returns when that was sent.
     pub(crate) async fn silent_for(&self, patience: Duration, upload_patience: Duration) -> Instant {
         loop {
-            let silence = *self.activity.silence();
+            let silence = *lock(&self.activity.silence);
             let Some(silence) = silence else {
                 self.activity.silence_began.notified().await;
                 // Otherwise each command would wake this task.
@@ -151,12 +151,6 @@ impl Drop for Command<'_> {
     }
 }
 
-impl Activity {
-    fn silence(&self) -> MutexGuard<'_, Option<Silence>> {
-        lock(&self.silence)
-    }
-}
-
 impl<S: AsyncRead + Unpin> AsyncRead for Observed<S> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         // A server with too many clients says so unasked. The client library would drop that, unless it is the reply to a command.
@@ -166,7 +160,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Observed<S> {
         let before = buffer.filled().len();
         ready!(Pin::new(&mut self.stream).poll_read(cx, buffer))?;
         self.activity.bytes.fetch_add((buffer.filled().len() - before) as u64, Ordering::Relaxed);
-        *self.activity.silence() = None;
+        *lock(&self.activity.silence) = None;
         Poll::Ready(Ok(()))
     }
 }
@@ -178,7 +172,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Observed<S> {
             cx.waker().wake_by_ref();
         }
 
-        let mut silence = self.activity.silence();
+        let mut silence = lock(&self.activity.silence);
         if silence.is_none() {
             self.activity.silence_began.notify_one();
         }

@@ -1,10 +1,6 @@
 //! The last writes that Redis has acknowledged to this process, for their replay after a reconnect.
 
-use std::{
-    collections::VecDeque,
-    sync::{Mutex, MutexGuard},
-    time::Duration,
-};
+use std::{collections::VecDeque, sync::Mutex, time::Duration};
 
 use tokio::{sync::watch, time::Instant};
 
@@ -60,16 +56,12 @@ impl RecentWrites {
 
     /// Returns all writes, the oldest first.
     pub(crate) fn all(&self) -> Vec<Write> {
-        self.log().writes.iter().map(|(_, write)| write.clone()).collect()
+        lock(&self.log).writes.iter().map(|(_, write)| write.clone()).collect()
     }
 
     /// Notes that all writes were replayed after this count of connections.
     pub(crate) fn set_replayed(&self, connections: u64) {
-        self.log().replayed = connections;
-    }
-
-    fn log(&self) -> MutexGuard<'_, Log> {
-        lock(&self.log)
+        lock(&self.log).replayed = connections;
     }
 }
 
@@ -84,7 +76,7 @@ impl PendingWrite<'_> {
 
     fn add(self, writes: impl IntoIterator<Item = Write>) {
         let now = Instant::now();
-        let mut log = self.recent.log();
+        let mut log = lock(&self.recent.log);
         let connections = *self.recent.connections.borrow();
         log.writes.extend(writes.into_iter().map(|write| (now, write)));
 

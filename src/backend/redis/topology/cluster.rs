@@ -7,7 +7,7 @@
 use std::{
     collections::BTreeMap,
     fmt,
-    sync::{Arc, Mutex, MutexGuard},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -411,7 +411,7 @@ impl Guests {
     /// Returns a node, and connects to it if it is new.
     pub(crate) fn get(&self, host: &Host) -> Arc<Server> {
         let new = || Arc::new(Server::new(self.local.clone(), self.endpoint.at_announced(host, None)));
-        let mut nodes = self.nodes();
+        let mut nodes = lock(&self.nodes);
         let (server, used) = nodes.entry(host.clone()).or_insert_with(|| (new(), Instant::now()));
         *used = Instant::now();
         Arc::clone(server)
@@ -419,22 +419,18 @@ impl Guests {
 
     /// Removes a node that has slots now.
     pub(crate) fn take(&self, host: &Host) -> Option<Arc<Server>> {
-        self.nodes().remove(host).map(|(server, _)| server)
+        lock(&self.nodes).remove(host).map(|(server, _)| server)
     }
 
     /// Disconnects from the nodes that never received a slot. They may have left the cluster.
     pub(crate) fn remove_unused(&self) {
-        self.nodes().retain(|_, (_, used)| used.elapsed() < KEPT);
-    }
-
-    fn nodes(&self) -> MutexGuard<'_, Nodes> {
-        lock(&self.nodes)
+        lock(&self.nodes).retain(|_, (_, used)| used.elapsed() < KEPT);
     }
 }
 
 impl fmt::Debug for Guests {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_set().entries(self.nodes().keys()).finish()
+        f.debug_set().entries(lock(&self.nodes).keys()).finish()
     }
 }
 
