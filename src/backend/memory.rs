@@ -287,9 +287,7 @@ impl Extras for Memory {
             let Some(entry) = store.entries.get_mut(key) else { return Ok(false) };
             let (lease, found) = match handover {
                 Handover::Running(lease) => (Some(lease), None),
-                Handover::Landed(fence, Record { lifetimes, cost, trace, tags, payload }) => {
-                    (None, Some(Found { fence, age: Duration::ZERO, lifetimes, cost, trace, tags, payload }))
-                }
+                Handover::Landed(fence, record) => (None, Some(record.found(fence))),
             };
 
             let (is_awaited, notices) = entry.slot.hand_over(now, owner, lease, STATE_RETENTION);
@@ -448,8 +446,7 @@ impl Transport for Memory {
     }
 
     fn offer<'a>(&'a self, key: &'a Key, fence: Fence, head: Record, served: usize) -> Sent<'a, Offered> {
-        let Record { lifetimes, cost, trace, tags, payload } = head;
-        let head = Found { fence, age: Duration::ZERO, lifetimes, cost, trace, tags, payload };
+        let head = head.found(fence);
 
         let mut store = self.store();
         let now = store.now();

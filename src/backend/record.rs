@@ -52,6 +52,14 @@ pub(super) fn fresh_until_refresh(lifetimes: &Lifetimes, cost: Duration) -> Dura
     if stale.is_zero() && cost < TOO_LONG { fresh - cost.saturating_add(cost / 2).min(fresh / 2) } else { fresh }
 }
 
+impl Record {
+    /// Returns the record as it is read immediately after it was stored.
+    pub(crate) fn found(self, fence: Fence) -> Found {
+        let Self { lifetimes, cost, trace, tags, payload } = self;
+        Found { fence, age: Duration::ZERO, lifetimes, cost, trace, tags, payload }
+    }
+}
+
 impl Found {
     pub(crate) fn info(&self) -> RecordInfo {
         RecordInfo { fence: self.fence, age: self.age, lifetimes: self.lifetimes }
@@ -79,11 +87,5 @@ impl Record {
     pub(crate) fn of(payload: impl Into<Bytes>) -> Self {
         let (lifetimes, cost, trace, tags) = Default::default();
         Self { lifetimes, cost, trace, tags, payload: payload.into() }
-    }
-
-    /// Returns the record as it is read immediately after it was stored.
-    pub(crate) fn found(self, fence: Fence) -> Found {
-        let Self { lifetimes, cost, trace, tags, payload } = self;
-        Found { fence, age: Duration::ZERO, lifetimes, cost, trace, tags, payload }
     }
 }

@@ -403,8 +403,6 @@ impl RedisBuilder {
             return Err(BackendError::new(ErrorKind::Config, message));
         }
 
-        let watches = Watches::default();
-        let lock_watches = Watches::default();
         let process_state = ProcessState::default();
         let monitor = Arc::clone(&process_state.backend_monitor);
         #[cfg(feature = "admin")]
@@ -415,8 +413,8 @@ impl RedisBuilder {
             purges,
             near: NearCache::new(near_cache).map(Arc::new),
             settings,
-            watches,
-            lock_watches,
+            watches: Watches::default(),
+            lock_watches: Watches::default(),
             ports: Ports::default(),
             known: Arc::default(),
             awaited: Arc::default(),

@@ -203,8 +203,7 @@ impl Leases {
             Kind::Renewal => (&script::RENEW, self.retention.clone()),
             Kind::Check => (&script::LEADERS, self.names.channel().to_owned()),
         };
-        let inbox =
-            if let ConnectionState::Connected(inbox) = *self.inbox.borrow() { hex(&inbox.0) } else { String::new() };
+        let inbox = self.inbox.borrow().connection().map_or_else(String::new, |inbox| hex(&inbox.0));
 
         let mut keys = Vec::new();
         let mut args = vec![first, inbox];

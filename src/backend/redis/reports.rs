@@ -43,11 +43,6 @@ impl Reports {
         Self { names, fleet, questions, _task: Arc::new(task) }
     }
 
-    /// Returns the channels of a replica.
-    pub(super) fn channels(&self, inbox: Inbox) -> Vec<String> {
-        vec![self.names.inbox(inbox), self.names.all_inboxes()]
-    }
-
     /// Handles a question or a report. Returns `false` for any other message.
     pub(super) fn receive(&self, message: &[u8]) -> bool {
         match message {

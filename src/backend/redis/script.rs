@@ -105,13 +105,7 @@ impl<'a> ScriptCall<'a> {
         let arg_bytes: usize = self.args.iter().map(|arg| arg.len()).sum();
         let bytes = name.len() + script.len() + 2 + key_bytes + arg_bytes;
         let mut command = Cmd::with_capacity(3 + count + self.args.len(), bytes);
-        command.arg(name).arg(script).arg(count);
-        for key in keys() {
-            command.arg(key);
-        }
-        for arg in self.args {
-            command.arg(*arg);
-        }
+        command.arg(name).arg(script).arg(count).arg(self.keys).arg(self.family).arg(self.args);
         command
     }
 }

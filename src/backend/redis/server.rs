@@ -136,14 +136,8 @@ impl Server {
         let watchdog = Arc::new(Watchdog::new(endpoint, Arc::clone(&leases)));
         let proofs = local.near.clone().map(|near| {
             let inbox = subscription.state.clone();
-            let commands = Arc::clone(&commands);
-            Arc::new(AbortOnDropHandle::new(tokio::spawn(prove(
-                near,
-                local.clone(),
-                inbox,
-                commands,
-                Arc::clone(&writes),
-            ))))
+            let prove = prove(near, local.clone(), inbox, Arc::clone(&commands), Arc::clone(&writes));
+            Arc::new(AbortOnDropHandle::new(tokio::spawn(prove)))
         });
 
         let clock = Arc::default();
@@ -179,9 +173,8 @@ impl Server {
     /// Returns this server for keys that are on their way to it, and that it does not own yet.
     pub(super) fn asking(&self) -> Self {
         let asking = |connection: &Connection| Connection { asks: true, ..connection.clone() };
-        let commands = Arc::new(asking(&self.commands));
         Self {
-            commands,
+            commands: Arc::new(asking(&self.commands)),
             results: asking(&self.results),
             bodies: asking(&self.bodies),
             locks: asking(&self.locks),
@@ -299,7 +292,7 @@ impl Server {
         let owner = hex(&begin.owner.0.to_be_bytes());
         let lease = micros(begin.lease);
         let followed = digits(begin.followed);
-        let retention = self.state_retention();
+        let retention = &self.leases.retention;
         let refreshes = digits(begin.refreshes);
         let purged = digits(purged);
 
@@ -434,9 +427,7 @@ impl Server {
             // The record may have been invalidated since the lost reply, so it is neither known nor kept.
             STORED_BEFORE => Ok(Completed::Stored),
             STORED => {
-                let Record { lifetimes, cost, trace, tags, payload } = record.clone();
-                let found = Found { fence, age: Duration::ZERO, lifetimes, cost, trace, tags, payload };
-                self.local.keep_near_copy(key, near_read, Some(&found));
+                self.local.keep_near_copy(key, near_read, Some(&record.clone().found(fence)));
 
                 let fresh_until = sent + Duration::from_millis(record::millis(record.lifetimes.fresh));
                 let size = record::encoded_len(record);
@@ -460,7 +451,7 @@ impl Server {
 
         let owner = hex(&owner.0.to_be_bytes());
         let ttl = micros(ttl);
-        let retention = self.state_retention();
+        let retention = &self.leases.retention;
         let flag = |is_set: bool| if is_set { &b"1"[..] } else { b"0" };
         let database = self.local.names.database().to_string();
         let args: [&[u8]; 9] = [
@@ -496,7 +487,7 @@ impl Server {
     pub(super) async fn put(&self, key: &Key, record: &Record) -> Result<Fence, Failure> {
         self.local.known.remove(key.digest());
         let owner = Owner(rand::random());
-        let retention = self.state_retention();
+        let retention = &self.leases.retention;
         // Redis refuses a lifetime of zero.
         let keep = record.lifetimes.keep.max(Duration::from_millis(1));
         let record = Record { lifetimes: Lifetimes { keep, ..record.lifetimes }, ..record.clone() };
@@ -564,10 +555,6 @@ impl Server {
         let (record, state) = self.local.names.record_and_state(key);
         (record, state, self.local.names.family(key))
     }
-
-    fn state_retention(&self) -> &str {
-        &self.leases.retention
-    }
 }
 
 fn seen(reply: &Value, index: usize) -> Result<SeenRecord, Failure> {
@@ -596,24 +583,14 @@ pub(super) fn micros(duration: Duration) -> String {
 impl Server {
     /// Returns whether a replica waits.
     pub(super) async fn hand_over(&self, key: &Key, owner: Owner, handover: &Handover) -> Result<bool, Failure> {
-        match handover {
-            Handover::Running(lease) => self.report(key, owner, &micros(*lease), None).await,
-            Handover::Landed(fence, record) => self.report(key, owner, "", Some((*fence, record))).await,
-        }
-    }
-
-    async fn report(
-        &self,
-        key: &Key,
-        owner: Owner,
-        lease: &str,
-        result: Option<(Fence, &Record)>,
-    ) -> Result<bool, Failure> {
+        let (lease, bytes) = match handover {
+            Handover::Running(lease) => (micros(*lease), None),
+            Handover::Landed(fence, record) => (String::new(), Some(record::encode(key, *fence, record))),
+        };
         let names = &self.local.names;
         let state = names.state(key);
         let upload = names.upload(key, owner);
         let family = names.family(key);
-        let bytes = result.map(|(fence, record)| record::encode(key, fence, record));
         let set = bytes.as_ref().map(|bytes| {
             let mut set = redis::cmd("SET");
             set.arg(&upload).arg(bytes).arg("PX").arg(record::millis(HANDED_OVER));
@@ -621,7 +598,7 @@ impl Server {
         });
 
         let owner = hex(&owner.0.to_be_bytes());
-        let retention = self.state_retention();
+        let retention = &self.leases.retention;
         let inline_limit = self.local.settings.inline_limit.min(i32::MAX as usize).to_string();
         let args: [&[u8]; 6] = [
             owner.as_bytes(),
@@ -646,9 +623,8 @@ impl Server {
         let family = names.family(key);
         let digits = fence.to_string();
         let args = [digits.as_bytes(), inbox.as_bytes()];
-        let script = &script::FOLLOW_SUPERSEDED;
         let keys = [&*state];
-        let call = script.call(&keys, &args).in_family(family.as_deref());
+        let call = script::FOLLOW_SUPERSEDED.call(&keys, &args).in_family(family.as_deref());
         let reply = self.commands.run(&call).await?;
 
         match number(&reply, 0)? {
@@ -682,8 +658,7 @@ impl Server {
         };
 
         let server = self.tested();
-        let record = self.local.names.record(&key);
-        let state = self.local.names.state(&key);
+        let (record, state) = self.local.names.record_and_state(&key);
 
         let args = [self.local.names.channel().as_bytes()];
         let keys = [&*record, &*state];
@@ -745,7 +720,7 @@ impl ServerClock {
     fn at(&self, now: Instant) -> u64 {
         let known = *lock(&self.0);
         let Some((sent, Fence(fence))) = known else { return 1 << 52 };
-        let since = now.checked_duration_since(sent).unwrap_or(Duration::ZERO);
+        let since = now.saturating_duration_since(sent);
         fence.saturating_add(u64::try_from(since.as_micros()).unwrap_or(u64::MAX))
     }
 }

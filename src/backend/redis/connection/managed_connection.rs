@@ -102,10 +102,7 @@ impl ManagedConnection {
 
     /// Returns the connection if it is open.
     pub(crate) fn current(&self) -> Option<OpenConnection> {
-        match &*self.state.borrow() {
-            ConnectionState::Connected(open) if !self.is_broken(open) => Some(open.clone()),
-            _ => None,
-        }
+        self.state.borrow().connection().filter(|open| !self.is_broken(open)).cloned()
     }
 
     /// Returns the open connection. Waits for it while it is being made.

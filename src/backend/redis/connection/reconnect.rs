@@ -39,6 +39,12 @@ pub(crate) enum ConnectionState<T> {
     Failed(Failure),
 }
 
+impl<T> ConnectionState<T> {
+    pub(crate) fn connection(&self) -> Option<&T> {
+        if let Self::Connected(connection) = self { Some(connection) } else { None }
+    }
+}
+
 /// Returns the connection. Waits up to `max_wait` while it is being made.
 pub(crate) async fn connected<T: Clone>(
     state: &watch::Receiver<ConnectionState<T>>,

@@ -84,7 +84,7 @@ impl Subscription {
 
     /// Returns the current inbox, or `None` while there is no subscription.
     pub(crate) fn current_inbox(&self) -> Option<Inbox> {
-        if let ConnectionState::Connected(inbox) = *self.state.borrow() { Some(inbox) } else { None }
+        self.state.borrow().connection().copied()
     }
 
     /// Returns the current inbox. Waits up to `max_wait` while the subscription is being made.
@@ -110,8 +110,7 @@ async fn supervise(
     let subscribe = async || {
         // A new name each time, because messages to the previous one may be lost.
         let inbox = Inbox(rand::random());
-        let mut channels = reports.channels(inbox);
-        channels.push(local.names.packets(replica));
+        let mut channels = vec![local.names.inbox(inbox), local.names.all_inboxes(), local.names.packets(replica)];
         channels.extend(near.as_ref().map(|_| local.names.near()));
         let (subscription, ends) = endpoint.subscribe(channels).await?;
         Ok((inbox, subscription, ends))
@@ -244,8 +243,7 @@ pub(crate) async fn prove(
     writes: Arc<WriteProbe>,
 ) {
     loop {
-        let connected =
-            if let ConnectionState::Connected(inbox) = *inbox.borrow_and_update() { Some(inbox) } else { None };
+        let connected = inbox.borrow_and_update().connection().copied();
         if let (Some(inbox), Ok(())) = (connected, commands.health.check_reads()) {
             // Without an answer there is no proof either.
             let _ = send(&near, &local, inbox, &commands, &writes).await;

@@ -50,10 +50,7 @@ impl PurgeCopy {
     pub(crate) fn read_with(&self, record: &str) -> Cmd {
         let head = self.head.as_deref();
         let mut command = Cmd::with_capacity(3, record.len() + head.map_or(0, str::len) + 4);
-        command.arg(if head.is_some() { "MGET" } else { "GET" }).arg(record);
-        if let Some(head) = head {
-            command.arg(head);
-        }
+        command.arg(if head.is_some() { "MGET" } else { "GET" }).arg(record).arg(head);
         command
     }
 

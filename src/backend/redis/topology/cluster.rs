@@ -34,7 +34,7 @@ use crate::{
                 subscription::retry_all,
             },
             error::{Failure, Redirect},
-            local::Local,
+            local::{Local, RedisSettings},
             server::Server,
         },
     },
@@ -115,28 +115,12 @@ impl Cluster {
         let (publish, state) = watch::channel(ConnectionState::Connecting);
         let moved = Arc::new(Notify::new());
         let failed = Arc::clone(&endpoint.events.failed);
-        let settings = local.settings;
+        let RedisSettings { connect_timeout, budget, .. } = local.settings;
         let seeds = address.hosts.clone();
         let pulse = endpoint.events.pulse.clone();
-        let guests = Arc::new(Guests::new(endpoint.clone(), local.clone()));
-        let task = AbortOnDropHandle::new(tokio::spawn(supervise(
-            seeds,
-            endpoint,
-            local,
-            publish,
-            Arc::clone(&moved),
-            Arc::clone(&guests),
-        )));
-        Self {
-            state,
-            moved,
-            failed,
-            guests,
-            connect_timeout: settings.connect_timeout,
-            budget: settings.budget,
-            pulse,
-            _task: task,
-        }
+        let guests = Arc::new(Guests { endpoint: endpoint.clone(), local: local.clone(), nodes: Mutex::default() });
+        let task = tokio::spawn(supervise(seeds, endpoint, local, publish, Arc::clone(&moved), Arc::clone(&guests)));
+        Self { state, moved, failed, guests, connect_timeout, budget, pulse, _task: AbortOnDropHandle::new(task) }
     }
 
     /// Waits until most servers have their connections. The others may be away.
@@ -159,14 +143,13 @@ impl Cluster {
 
     /// Returns the server with this slot, if it is known.
     pub(crate) fn owner(&self, slot: Slot) -> Option<Arc<Server>> {
-        if let ConnectionState::Connected(map) = &*self.state.borrow() { map.owner(slot) } else { None }
+        self.state.borrow().connection()?.owner(slot)
     }
 
     /// Returns all servers that are known.
     #[cfg(feature = "admin")]
     pub(crate) fn servers(&self) -> Vec<Arc<Server>> {
-        let state = self.state.borrow();
-        if let ConnectionState::Connected(map) = &*state { map.servers.values().cloned().collect() } else { Vec::new() }
+        self.state.borrow().connection().map_or_else(Vec::new, |map| map.servers.values().cloned().collect())
     }
 
     /// Returns the way to the server with this slot.
@@ -397,17 +380,13 @@ type Nodes = BTreeMap<Host, (Arc<Server>, Instant)>;
 
 /// The nodes that a redirect has named, and that are not in the map of slots: new ones that receive their first keys.
 struct Guests {
+    /// Has the settings for all nodes.
     endpoint: Endpoint,
     local: Local,
     nodes: Mutex<Nodes>,
 }
 
 impl Guests {
-    /// `endpoint` has the settings for all nodes.
-    pub(crate) fn new(endpoint: Endpoint, local: Local) -> Self {
-        Self { endpoint, local, nodes: Mutex::default() }
-    }
-
     /// Returns a node, and connects to it if it is new.
     pub(crate) fn get(&self, host: &Host) -> Arc<Server> {
         let new = || Arc::new(Server::new(self.local.clone(), self.endpoint.at_announced(host, None)));
