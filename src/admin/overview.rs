@@ -3,6 +3,7 @@
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, HashMap},
+    iter::repeat,
     time::Duration,
 };
 
@@ -127,12 +128,9 @@ fn flights(reports: &[Report]) -> Vec<Value> {
         let sum = waiting.entry(key.as_str()).or_default();
         *sum = sum.saturating_add(*count);
     }
-    let of_replica = |report: &'_ Report| -> Vec<_> {
-        report.flights.iter().map(|flight| (report.id.clone(), flight.clone())).collect()
-    };
-    let mut flights: Vec<_> = reports.iter().flat_map(of_replica).collect();
+    let mut flights: Vec<_> = reports.iter().flat_map(|report| repeat(&report.id).zip(&report.flights)).collect();
     flights.sort_by_key(|(_, flight)| Reverse(flight.age_ms));
-    let flight = |(replica, flight): (String, Flight)| {
+    let flight = |(replica, flight): (&String, &Flight)| {
         let waiters = flight.subject.key.as_deref().and_then(|key| waiting.remove(key)).unwrap_or(0);
         row(&flight.subject, json!({ "replica": replica, "age_ms": flight.age_ms, "waiters": waiters }))
     };
@@ -153,13 +151,10 @@ fn hottest(reports: &[Report]) -> Vec<Value> {
 }
 
 fn slowest(reports: &[Report]) -> Vec<Value> {
-    let of_replica = |report: &'_ Report| -> Vec<_> {
-        report.slowest.iter().map(|execution| (report.id.clone(), execution.clone())).collect()
-    };
-    let mut all: Vec<_> = reports.iter().flat_map(of_replica).collect();
+    let mut all: Vec<_> = reports.iter().flat_map(|report| repeat(&report.id).zip(&report.slowest)).collect();
     all.sort_by_key(|(_, execution)| Reverse(execution.ms));
     all.truncate(MAX_ROWS);
-    let execution = |(replica, execution): (String, SlowExecution)| {
+    let execution = |(replica, execution): (&String, &SlowExecution)| {
         row(&execution.subject, json!({ "replica": replica, "ms": execution.ms, "at_ms": execution.at_ms }))
     };
     all.into_iter().map(execution).collect()

@@ -20,10 +20,8 @@ pub(super) fn page_address(action: &str, uri: &Uri, headers: &HeaderMap) -> Resu
     let path =
         parameter(query, action).filter(|path| path.starts_with('/')).ok_or("the path must begin with a slash")?;
     let path = PathAndQuery::try_from(encoded(&path)).map_err(|_| "the path is not valid")?;
-    let host = match parameter(query, "host").filter(|host| !host.is_empty()) {
-        Some(host) => Some(Authority::try_from(host).map_err(|_| "the host is not valid")?),
-        None => None,
-    };
+    let host = parameter(query, "host").filter(|host| !host.is_empty());
+    let host = host.map(Authority::try_from).transpose().map_err(|_| "the host is not valid")?;
     let own_host = host_of(uri, headers).unwrap_or(Authority::from_static("localhost"));
     Ok(PageAddress { host, own_host, path, headers: headers.clone() })
 }

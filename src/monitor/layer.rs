@@ -137,7 +137,7 @@ impl Monitor {
         let monitor = self.clone();
         let started = Instant::now();
         let in_flight = self.0.in_flight.frequent_gauge(started);
-        in_flight.increment(1);
+        in_flight.increment(1.0);
         let running = self.0.activity.start(started, target.clone(), key);
         let result = Some(ExecutionResult::Abandoned);
         CountedExecution { monitor, started, in_flight, target, running, result, claim: Claim::default() }
@@ -395,7 +395,7 @@ impl MonitoredExecution {
 
 impl Drop for CountedExecution {
     fn drop(&mut self) {
-        self.in_flight.decrement(1);
+        self.in_flight.decrement(1.0);
         let result = self.result.filter(|_| !self.claim.is_taken());
         let Named { name, activity, executions, execution_seconds, .. } = &*self.monitor.0;
         activity.end(self.running, result.is_some());

@@ -120,20 +120,17 @@ impl Counter {
 }
 
 impl Gauge {
-    pub(super) fn increment(&self, by: impl Into<f64>) {
-        let by = by.into();
+    pub(super) fn increment(&self, by: f64) {
         self.0.increment(by);
         self.1.increment(by);
     }
 
-    pub(super) fn decrement(&self, by: impl Into<f64>) {
-        let by = by.into();
+    pub(super) fn decrement(&self, by: f64) {
         self.0.decrement(by);
         self.1.decrement(by);
     }
 
-    pub(super) fn set(&self, value: impl Into<f64>) {
-        let value = value.into();
+    pub(super) fn set(&self, value: f64) {
         self.0.set(value);
         self.1.set(value);
     }

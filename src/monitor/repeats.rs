@@ -1,4 +1,4 @@
-use std::{collections::HashMap, sync::Mutex, time::Duration};
+use std::{collections::BTreeMap, sync::Mutex, time::Duration};
 
 use tokio::time::Instant;
 
@@ -12,7 +12,7 @@ const INTERVAL: Duration = Duration::from_secs(60);
 
 /// The last times of each message, so that a cause that lasts is written to the log once a minute.
 #[derive(Debug, Default)]
-pub(super) struct Repeats(Mutex<Option<HashMap<String, Last>>>);
+pub(super) struct Repeats(Mutex<BTreeMap<String, Last>>);
 
 #[derive(Debug)]
 struct Last {
@@ -22,14 +22,13 @@ struct Last {
 
 impl Repeats {
     pub(super) const fn new() -> Self {
-        Self(Mutex::new(None))
+        Self(Mutex::new(BTreeMap::new()))
     }
 
     /// Records a cause. Returns whether its message should be written.
     pub(super) fn is_new(&self, message: &str) -> bool {
         let now = Instant::now();
         let mut messages = lock(&self.0);
-        let messages = messages.get_or_insert_default();
         if let Some(last) = messages.get_mut(message) {
             let is_new = now.duration_since(last.seen) >= QUIET || now.duration_since(last.written) >= INTERVAL;
             *last = Last { seen: now, written: if is_new { now } else { last.written } };

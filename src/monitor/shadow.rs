@@ -60,6 +60,7 @@ struct Route {
     findings: Mutex<Findings>,
 }
 
+#[derive(Default)]
 struct Findings {
     requests: u64,
     comparisons: u64,
@@ -70,7 +71,7 @@ struct Findings {
     result: BTreeMap<String, u64>,
     /// The same for the headers and cookies of the requests.
     request: BTreeMap<String, u64>,
-    last_request: Instant,
+    last_request: Option<Instant>,
     is_summary_due: bool,
 }
 
@@ -143,25 +144,13 @@ impl ShadowMonitor {
 impl ShadowRoute {
     fn new(layer: &Arc<str>, name: &str) -> Self {
         let series = |metric| Series::new(metric, &[("layer", layer), ("route", name)]);
-        let now = Instant::now();
-        let findings = Findings {
-            requests: 0,
-            comparisons: 0,
-            executions: BTreeMap::new(),
-            concurrent: Mismatches::default(),
-            over_time: Mismatches::default(),
-            result: BTreeMap::new(),
-            request: BTreeMap::new(),
-            last_request: now,
-            is_summary_due: false,
-        };
         let route = Self(
             Arc::new(Route {
                 layer: Arc::clone(layer),
                 name: name.into(),
                 requests: series("singleflight_shadow_requests_total"),
                 comparisons: series("singleflight_shadow_comparisons_total"),
-                findings: Mutex::new(findings),
+                findings: Mutex::default(),
             }),
             None,
         );
@@ -196,7 +185,7 @@ impl ShadowRoute {
         self.0.requests.frequent_counter(now).increment(1);
         let mut findings = self.findings();
         findings.requests += 1;
-        findings.last_request = now;
+        findings.last_request = Some(now);
         let was_due = std::mem::replace(&mut findings.is_summary_due, true);
         drop(findings);
 
@@ -258,7 +247,7 @@ impl ShadowRoute {
     #[cfg(feature = "admin")]
     fn prediction(&self) -> Option<Prediction> {
         let findings = self.findings();
-        (findings.requests > 0 && findings.last_request.elapsed() < SHOWN).then(|| Prediction {
+        (findings.last_request?.elapsed() < SHOWN).then(|| Prediction {
             layer: self.0.layer.to_string(),
             route: self.0.name.to_string(),
             requests: findings.requests,
