@@ -141,10 +141,7 @@ impl Acquisition {
     fn new(context: LockContext, ticket: Option<u64>, permit: QueuePermit) -> Self {
         let (nodes, key) = (&context.config.nodes, &context.config.key);
         // Subscribes before the first attempt: a grant may arrive right after its answer.
-        let messages = match ticket {
-            Some(_) => nodes.iter().map(|node| node.0.messages(key)).collect(),
-            None => Vec::new(),
-        };
+        let messages = ticket.map_or_else(Vec::new, |_| nodes.iter().map(|node| node.0.messages(key)).collect());
         let nodes = vec![NodeState::Clean; nodes.len()];
         Self {
             context,

@@ -8,7 +8,7 @@ use std::{
 
 use super::{
     local_queue::{LocalQueue, ProcessLocks},
-    node::Nodes,
+    node::{Node, Nodes},
     quorum_request::QuorumRequest,
     retry::Retry,
     token::Token,
@@ -34,7 +34,7 @@ const NODE_TIMEOUT_DIVISOR: u32 = 10;
 
 #[derive(Clone)]
 pub(super) struct Config {
-    pub(super) nodes: Nodes,
+    pub(super) nodes: Arc<[Node]>,
     pub(super) name: Arc<str>,
     prefix: Arc<str>,
     pub(super) key: LockKey,
@@ -55,13 +55,13 @@ pub(super) struct Config {
 
 impl Config {
     pub(super) fn new(nodes: Nodes, name: Arc<str>) -> Self {
-        assert!(nodes.len() > 0, "the mutex has no nodes: pass at least one");
+        assert!(!nodes.0.is_empty(), "the mutex has no nodes: pass at least one");
         if let Some((one, other)) = nodes.duplicate() {
             panic!("the nodes {one} and {other} of the mutex are clones of one handle: connect to independent servers");
         }
         assert!(!name.is_empty(), "the name of the mutex is empty: name the resource that it protects");
         Self {
-            nodes,
+            nodes: nodes.0,
             key: key(DEFAULT_PREFIX, &name),
             name,
             prefix: DEFAULT_PREFIX.into(),
@@ -113,7 +113,7 @@ impl Config {
     ) -> QuorumRequest<T> {
         let requests = (0..self.nodes.len()).map(|node| {
             let (config, request) = (Arc::clone(self), request.clone());
-            let answer = async move { request(&*config.nodes.node(node).0, &config.key).await };
+            let answer = async move { request(&*config.nodes[node].0, &config.key).await };
             (node, Box::pin(answer) as LockFuture<'static, T>)
         });
         QuorumRequest::new(requests, self.key.timeout)

@@ -50,7 +50,7 @@ impl LockContext {
     ///
     /// Outside a tokio runtime.
     pub(super) fn new(config: Arc<Config>, token: Token) -> Self {
-        let process = config.nodes.node(0).0.process_state().get();
+        let process = config.nodes[0].0.process_state().get();
         Self { config, process, token, released: Arc::default(), runtime: Handle::current() }
     }
 
@@ -193,7 +193,7 @@ impl LockContext {
     }
 
     async fn clean_node(self, node: usize, mut state: NodeState, ttl: Duration, release: Release<TokenText>) {
-        let node = self.config.nodes.node(node);
+        let node = &self.config.nodes[node];
         let deadline = self.process.now().after(ttl);
         let mut backoff = Backoff::new(FIRST_RETRY, MAX_RETRY);
         loop {

@@ -1,4 +1,4 @@
-use std::{fmt, slice, sync::Arc};
+use std::{fmt, sync::Arc};
 
 #[cfg(feature = "redis")]
 use crate::backend::Redis;
@@ -14,25 +14,14 @@ pub struct Node(pub(super) Arc<dyn LockBackend>);
 ///
 /// Created from one handle, or from an array or a `Vec` of handles.
 #[derive(Clone, Debug)]
-pub struct Nodes(Arc<[Node]>);
+pub struct Nodes(pub(super) Arc<[Node]>);
 
 impl Nodes {
-    pub(super) fn len(&self) -> usize {
-        self.0.len()
-    }
-
-    pub(super) fn node(&self, number: usize) -> &Node {
-        &self.0[number]
-    }
-
-    pub(super) fn iter(&self) -> slice::Iter<'_, Node> {
-        self.0.iter()
-    }
-
     /// Returns the positions of two nodes that are clones of one handle. Such a node would vote twice.
     pub(super) fn duplicate(&self) -> Option<(usize, usize)> {
         let same = |one: usize, other: usize| self.0[one].0.process_state().is(self.0[other].0.process_state());
-        (0..self.len()).find_map(|one| (one + 1..self.len()).find(|other| same(one, *other)).map(|other| (one, other)))
+        let count = self.0.len();
+        (0..count).find_map(|one| (one + 1..count).find(|other| same(one, *other)).map(|other| (one, other)))
     }
 }
 

@@ -99,8 +99,7 @@ impl Slot {
 
     /// Returns when the state or the record expires, whichever is first.
     pub fn expires(&self) -> Option<Instant> {
-        let state = self.state.as_ref().map(|state| state.expires);
-        state.into_iter().chain(self.record.as_ref().map(Record::expires)).min()
+        self.state.iter().map(|state| state.expires).chain(self.record_expires()).min()
     }
 
     /// Returns when the record expires.

@@ -47,10 +47,7 @@ fn is_unmodified_since(request: &HeaderMap, stored: &HeaderMap, now: SystemTime)
     // "[If] the Last-Modified header field is not present in a stored response, a cache SHOULD use the stored
     // response's Date field value" (RFC 9111 §4.3.2).
     let modified = date_header(stored, &LAST_MODIFIED, now).or_else(|| date_header(stored, &DATE, now));
-    match (modified, date_header(request, &IF_MODIFIED_SINCE, now)) {
-        (Some(modified), Some(since)) => modified <= since,
-        _ => false,
-    }
+    modified.zip(date_header(request, &IF_MODIFIED_SINCE, now)).is_some_and(|(modified, since)| modified <= since)
 }
 
 /// Returns the headers of a 304 in place of the stored response (§15.4.5).

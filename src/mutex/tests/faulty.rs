@@ -96,33 +96,36 @@ impl Faulty {
 
     fn treat<'a, T: Send + 'static>(
         &'a self,
+        key: &LockKey,
         count: impl FnOnce(&mut Asked),
-        operate: impl FnOnce(&Memory) -> LockFuture<'_, T> + Send + 'static,
+        operate: impl for<'b> FnOnce(&'b Memory, &'b LockKey) -> LockFuture<'b, T> + Send + 'static,
     ) -> LockFuture<'a, T> {
         count(&mut lock(&self.state).asked);
         let mode = lock(&self.state).mode;
         let memory = self.memory.clone();
+        let key = key.clone();
+        // A request is sent when it is first polled, not when it is created.
+        let request = async move { operate(&memory, &key).await };
         match mode {
-            // A request is sent when it is first polled, not when it is created.
-            Mode::Up => Box::pin(async move { operate(&memory).await }),
+            Mode::Up => Box::pin(request),
             Mode::Failing => {
                 let error = BackendError::new(ErrorKind::Unavailable, "the node is down");
                 Box::pin(ready(Err(error.with_source("it was unplugged"))))
             }
             Mode::Hung => Box::pin(pending()),
             Mode::Mute => Box::pin(async move {
-                operate(&memory).await?;
+                request.await?;
                 pending().await
             }),
             Mode::AsksBack(delay) => Box::pin(async move {
                 sleep(delay).await;
-                operate(&memory).await
+                request.await
             }),
             // The request is executed even if its future is dropped.
             Mode::Late(delay) => Box::pin(async move {
                 let work = async move {
                     sleep(delay).await;
-                    operate(&memory).await
+                    request.await
                 };
                 tokio::spawn(work).await.expect("the request does not panic")
             }),
@@ -143,8 +146,7 @@ impl LockBackend for Faulty {
     }
 
     fn acquire<'a>(&'a self, key: &'a LockKey, request: AcquireRequest) -> LockFuture<'a, AcquireReply> {
-        let key = key.clone();
-        self.treat(|asked| asked.acquire += 1, move |memory| done(memory.acquire(&key, request)))
+        self.treat(key, |asked| asked.acquire += 1, move |memory, key| memory.acquire(key, request))
     }
 
     fn extend<'a>(
@@ -154,32 +156,19 @@ impl LockBackend for Faulty {
         seq: Option<u64>,
         ttl: Duration,
     ) -> LockFuture<'a, Extended> {
-        let key = key.clone();
-        self.treat(|asked| asked.extend += 1, move |memory| done(memory.extend(&key, token, seq, ttl)))
+        self.treat(key, |asked| asked.extend += 1, move |memory, key| memory.extend(key, token, seq, ttl))
     }
 
     fn release<'a>(&'a self, key: &'a LockKey, release: Release<TokenText>) -> LockFuture<'a, bool> {
-        let key = key.clone();
-        self.treat(|asked| asked.release += 1, move |memory| done(memory.release(&key, release)))
+        self.treat(key, |asked| asked.release += 1, move |memory, key| memory.release(key, release))
     }
 
     fn raise<'a>(&'a self, key: &'a LockKey, token: TokenText, fence: Fence) -> LockFuture<'a, bool> {
-        let key = key.clone();
-        self.treat(|asked| asked.raise += 1, move |memory| done(memory.raise(&key, token, fence)))
+        self.treat(key, |asked| asked.raise += 1, move |memory, key| memory.raise(key, token, fence))
     }
 
     fn inspect<'a>(&'a self, key: &'a LockKey) -> LockFuture<'a, Option<StoredLock>> {
-        let key = key.clone();
-        self.treat(|_| {}, move |memory| done(memory.inspect(&key)))
-    }
-}
-
-/// `Memory` executes an operation when it is called, so its future is always ready.
-fn done<'a, T: Send + 'static>(mut reply: LockFuture<'_, T>) -> LockFuture<'a, T> {
-    let mut cx = std::task::Context::from_waker(std::task::Waker::noop());
-    match reply.as_mut().poll(&mut cx) {
-        std::task::Poll::Ready(answer) => Box::pin(ready(answer)),
-        std::task::Poll::Pending => unreachable!("`Memory` does not wait"),
+        self.treat(key, |_| {}, move |memory, key| memory.inspect(key))
     }
 }
 

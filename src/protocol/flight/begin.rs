@@ -49,8 +49,7 @@ impl Flight {
 
     /// Lets callers run their own work if other work waits for them.
     fn release_nested(&mut self, is_nested: impl Fn(&Ancestors) -> bool) {
-        let nested = self.callers.iter().filter(|(_, caller)| is_nested(&caller.within));
-        let nested = nested.map(|(id, _)| *id).collect();
+        let nested = self.callers_where(|_, caller| is_nested(&caller.within));
         self.answer(nested, CallerAnswer::Uncoordinated(Uncoordinated::Nested));
     }
 

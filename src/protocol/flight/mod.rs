@@ -434,8 +434,7 @@ impl Flight {
     /// Lets all callers run their own work but for the `runners`.
     fn release_others(&mut self, runners: &BTreeSet<CallerId>) {
         for strict in [true, false] {
-            let callers = self.callers.iter().filter(|(id, caller)| caller.strict == strict && !runners.contains(id));
-            let callers = callers.map(|(id, _)| *id).collect();
+            let callers = self.callers_where(|id, caller| caller.strict == strict && !runners.contains(&id));
             self.release(callers, strict);
         }
     }
