@@ -111,6 +111,8 @@ async fn follower_waits_beyond_budget_for_large_result() {
         let following = call(&follower, key, &job);
         until_followed(&server, &group_key(key), 1).await;
         proxy.drop_messages(loses_notice);
+        // A Redis that is busy answers no new connection either. One that did would show that the old one is dead.
+        proxy.refuse(true);
         proxy.delay_large(BUDGET + 300 * MS);
         job.release();
         assert_all(&answers([following]).await, &job.value(1));
