@@ -31,7 +31,7 @@ use crate::{
 /// Coalesces identical HTTP requests, on one replica and across replicas.
 ///
 /// While a request is in flight, others with the same [key](RequestKey) wait for its response instead of calling the handler,
-/// which prevents a cache stampede. With a [TTL](Self::ttl), the response is also cached. The [module documentation](super)
+/// which prevents a cache stampede. With a [TTL](Self::ttl), the response is also cached. The [module documentation](crate::middleware)
 /// explains which requests and responses are shared.
 ///
 /// ```
@@ -141,7 +141,7 @@ impl<M> SingleflightLayer<M> {
 
     /// Decides for each response whether it is shared, and how long it is cached.
     ///
-    /// Responses that are [never shared](super#responses), such as one with `Set-Cookie`, are not passed to `share`.
+    /// Responses that are [never shared](crate::middleware#responses), such as one with `Set-Cookie`, are not passed to `share`.
     ///
     /// ```
     /// # use std::time::Duration;
