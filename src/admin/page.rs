@@ -248,8 +248,9 @@ fn base64(bytes: &[u8]) -> String {
 
 #[cfg(test)]
 mod tests {
+    use http::HeaderName;
+
     use super::*;
-    use crate::semantics::headers::headers_of;
 
     #[test]
     fn base64_follows_rfc_4648() {
@@ -261,7 +262,12 @@ mod tests {
     /// Fails if another website can purge with the cookies of an operator.
     #[test]
     fn purge_needs_the_page() {
-        let allows = |lines: &[(&str, &str)]| is_from_page(&Uri::from_static("/"), &headers_of(lines));
+        let allows = |lines: &[(&'static str, &'static str)]| {
+            let line = |(name, value): &(&'static str, &'static str)| {
+                (HeaderName::from_static(name), HeaderValue::from_static(value))
+            };
+            is_from_page(&Uri::from_static("/"), &lines.iter().map(line).collect())
+        };
         let (page, host) = (("x-singleflight-page", "purge"), ("host", "a.test:80"));
         for lines in
             [&[page][..], &[page, ("sec-fetch-site", "same-origin")], &[page, host, ("origin", "http://a.test:80")]]
