@@ -193,7 +193,7 @@ configurations! {
         beat: 8,
         ..CALM
     } => [Permitted Uncoordinated Joined];
-    queued_while_store_hangs: Setup { callers: &[(0, false)], limited: true, horizon: 10, beat: 10, ..SLOW }
+    queued_while_store_hangs: Setup { callers: &[(0, false)], limited: true, horizon: 13, beat: 10, ..SLOW }
         => [Permitted Uncoordinated LeaseGivenBack];
     strict: Setup {
         callers: &[(0, true), (0, false), (1, true)],
