@@ -61,7 +61,10 @@ impl FromStr for Mode {
     type Err = UnknownMode;
 
     fn from_str(text: &str) -> Result<Self, UnknownMode> {
-        Self::ALL.into_iter().find(|mode| mode.text() == text).ok_or_else(|| UnknownMode(text.to_owned()))
+        Self::ALL
+            .into_iter()
+            .find(|mode| mode.text().eq_ignore_ascii_case(text))
+            .ok_or_else(|| UnknownMode(text.to_owned()))
     }
 }
 

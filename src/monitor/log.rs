@@ -14,3 +14,8 @@ macro_rules! log {
     }};
 }
 pub(super) use log;
+
+/// Warns of a value in a settings file that is valid, but probably a mistake.
+pub(crate) fn warn_of_setting(doubt: &str) {
+    log!(WARN, "check the settings: {doubt}");
+}

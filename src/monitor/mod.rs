@@ -80,6 +80,7 @@ pub(crate) use self::{
     hints::{Hints, Inspections, Severity},
     limit::LimitMonitor,
     lock::{LockHold, LockMonitor},
+    log::warn_of_setting,
     outcome::{ExecutionResult, IS_COUNTING, LeaseEvent, LimitUsage, Mismatch, RequestOutcome, StreamEvent},
     shadow::{ShadowMonitor, ShadowRoute},
     span::{CallerSpan, WorkTrace, in_current_span},

@@ -1,15 +1,21 @@
 //! The settings of a backend.
 
-use std::{fmt, num::NonZeroUsize};
+use std::fmt;
 
 use serde::Deserialize;
 
 #[cfg(feature = "redis")]
-use super::values::With;
-use super::values::{Limit, Time};
-use crate::backend::{BackendError, MemoryOrRedis};
+use super::read::With;
+use super::{
+    read::{Section, Setting, required},
+    values::{Limit, MaxSize, Size, Time},
+};
 #[cfg(feature = "redis")]
 use crate::backend::{Redis, is_memory, redis::RedisBuilder};
+use crate::{
+    backend::{BackendError, MemoryOrRedis},
+    monitor::warn_of_setting,
+};
 
 /// The settings of a [`MemoryOrRedis`].
 ///
@@ -24,23 +30,29 @@ use crate::backend::{Redis, is_memory, redis::RedisBuilder};
 pub struct BackendSettings {
     address: String,
     application: String,
-    connect_timeout: Option<Limit>,
-    budget: Option<Limit>,
-    command_timeout: Option<Limit>,
-    body_timeout: Option<Limit>,
-    state_retention: Option<Limit>,
-    breaker_pause: Option<Limit>,
-    inline_limit: Option<NonZeroUsize>,
-    near_cache: Option<usize>,
-    outage_cache: Option<OutageSettings>,
+    connect_timeout: Setting<Limit>,
+    budget: Setting<Limit>,
+    command_timeout: Setting<Limit>,
+    body_timeout: Setting<Limit>,
+    state_retention: Setting<Limit>,
+    breaker_pause: Setting<Limit>,
+    inline_limit: Setting<MaxSize>,
+    near_cache: Setting<Size>,
+    outage_cache: Setting<OutageSettings>,
 }
 
 #[derive(Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 #[cfg_attr(not(feature = "redis"), expect(dead_code, reason = "the same file is valid for a build without Redis"))]
 struct OutageSettings {
-    ttl: Time,
-    bytes: usize,
+    #[serde(deserialize_with = "required")]
+    ttl: Setting<Time>,
+    #[serde(deserialize_with = "required")]
+    bytes: Setting<Size>,
+}
+
+impl Section for OutageSettings {
+    const EXPECTED: &str = "a section with the fields `ttl` and `bytes`";
 }
 
 impl BackendSettings {
@@ -71,6 +83,11 @@ impl BackendSettings {
         if !is_memory(&self.address) {
             return self.redis_builder().connect_lazy(&self.address).map(MemoryOrRedis::from);
         }
+        if self.application.trim().is_empty() {
+            warn_of_setting(
+                "`application` is empty, which only \"memory://\" accepts: name your application, such as \"shop\"",
+            );
+        }
         MemoryOrRedis::connect_lazy(&self.address, &self.application)
     }
 
@@ -83,9 +100,12 @@ impl BackendSettings {
             .with(&self.body_timeout, |redis, time| redis.body_timeout(time.0))
             .with(&self.state_retention, |redis, time| redis.state_retention(time.0))
             .with(&self.breaker_pause, |redis, time| redis.breaker_pause(time.0))
-            .with(&self.inline_limit, |redis, bytes| redis.inline_limit(bytes.get()))
-            .with(&self.near_cache, |redis, bytes| redis.near_cache(*bytes))
-            .with(&self.outage_cache, |redis, cache| redis.outage_cache(cache.ttl.0, cache.bytes))
+            .with(&self.inline_limit, |redis, bytes| redis.inline_limit(bytes.0))
+            .with(&self.near_cache, |redis, bytes| redis.near_cache(bytes.0))
+            .with(&self.outage_cache, |redis, cache| match (cache.ttl.get(), cache.bytes.get()) {
+                (Some(ttl), Some(bytes)) => redis.outage_cache(ttl.0, bytes.0),
+                _ => redis,
+            })
     }
 }
 

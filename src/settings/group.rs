@@ -1,10 +1,11 @@
 //! The settings of a group.
 
-use std::num::NonZeroUsize;
-
 use serde::Deserialize;
 
-use super::values::{Executions, Lease, Limit, Share, Time, With};
+use super::{
+    read::{Setting, With},
+    values::{Count, Executions, Lease, Limit, MaxCount, Share, Time},
+};
 use crate::group::{Group, Mode};
 
 /// The configuration of a [`Group`], applied with [`Group::settings`].
@@ -14,16 +15,16 @@ use crate::group::{Group, Mode};
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct GroupSettings {
-    mode: Option<Mode>,
-    shadow_sample: Option<Share>,
-    max_executions: Option<Executions>,
-    ttl: Option<Time>,
-    stale_while_revalidate: Option<Time>,
-    lease_ttl: Option<Lease>,
-    wait_timeout: Option<Limit>,
-    max_work: Option<Limit>,
-    max_waiters: Option<NonZeroUsize>,
-    max_detached: Option<usize>,
+    mode: Setting<Mode>,
+    shadow_sample: Setting<Share>,
+    max_executions: Setting<Executions>,
+    ttl: Setting<Time>,
+    stale_while_revalidate: Setting<Time>,
+    lease_ttl: Setting<Lease>,
+    wait_timeout: Setting<Limit>,
+    max_work: Setting<Limit>,
+    max_waiters: Setting<MaxCount>,
+    max_detached: Setting<Count>,
 }
 
 impl<T: Clone + Send + Sync + 'static> Group<T> {
@@ -38,7 +39,7 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
             .with(&settings.lease_ttl, |group, time| group.lease_ttl(time.0))
             .with(&settings.wait_timeout, |group, time| group.wait_timeout(time.0))
             .with(&settings.max_work, |group, time| group.max_work(time.0))
-            .with(&settings.max_waiters, |group, callers| group.max_waiters(callers.get()))
-            .with(&settings.max_detached, |group, flights| group.max_detached(*flights))
+            .with(&settings.max_waiters, |group, callers| group.max_waiters(callers.0))
+            .with(&settings.max_detached, |group, flights| group.max_detached(flights.0))
     }
 }

@@ -1,12 +1,11 @@
 //! The settings of a layer for gRPC.
 
-use std::num::NonZeroUsize;
-
 use serde::Deserialize;
 
 use super::{
+    read::{List, Section, Setting, With, clearable},
     sections::{IdentitySettings, LimitSettings},
-    values::{Code, Executions, Header, Method, Share, Time, With},
+    values::{Code, Executions, Header, MaxSize, Method, Share, Time},
 };
 use crate::{group::Mode, middleware::GrpcSingleflightLayer};
 
@@ -21,51 +20,55 @@ use crate::{group::Mode, middleware::GrpcSingleflightLayer};
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct GrpcSettings {
-    mode: Option<Mode>,
-    shadow_sample: Option<Share>,
-    methods: Vec<Method>,
-    share_streams: Vec<Method>,
-    metadata: Vec<Header>,
-    share_codes: Option<Vec<Code>>,
-    max_message: Option<NonZeroUsize>,
-    max_executions: Option<Executions>,
-    ttl: Option<Time>,
-    stale_while_revalidate: Option<Time>,
-    stale_if_error: Option<Time>,
-    cache_status: Option<bool>,
-    key: KeySettings,
-    identity: IdentitySettings,
-    limits: LimitSettings,
+    mode: Setting<Mode>,
+    shadow_sample: Setting<Share>,
+    methods: Setting<List<Method>>,
+    share_streams: Setting<List<Method>>,
+    metadata: Setting<List<Header>>,
+    #[serde(deserialize_with = "clearable")]
+    share_codes: Setting<List<Code>>,
+    max_message: Setting<MaxSize>,
+    max_executions: Setting<Executions>,
+    ttl: Setting<Time>,
+    stale_while_revalidate: Setting<Time>,
+    stale_if_error: Setting<Time>,
+    cache_status: Setting<bool>,
+    key: Setting<KeySettings>,
+    identity: Setting<IdentitySettings>,
+    limits: Setting<LimitSettings>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct KeySettings {
-    ignore_host: bool,
+    ignore_host: Setting<bool>,
 }
+
+impl Section for KeySettings {}
 
 impl GrpcSingleflightLayer {
     /// Applies [settings from a file](crate::settings). Settings that the file omits are left unchanged.
     pub fn settings(self, settings: &GrpcSettings) -> Self {
+        let ignores_host = settings.key.get().is_some_and(|key| key.ignore_host.is_on());
         #[expect(
             clippy::redundant_closure_for_method_calls,
             reason = "the method alone is not generic over the lifetime of the key"
         )]
-        let layer = if settings.key.ignore_host { self.key(|key| key.ignore_host()) } else { self };
+        let layer = if ignores_host { self.key(|key| key.ignore_host()) } else { self };
         layer
-            .methods(settings.methods.iter().map(|path| path.0.as_str()))
-            .share_streams(settings.share_streams.iter().map(|path| path.0.as_str()))
-            .metadata(settings.metadata.iter().map(|name| name.0.as_str()))
+            .methods(settings.methods.items().iter().map(|path| path.0.as_str()))
+            .share_streams(settings.share_streams.items().iter().map(|path| path.0.as_str()))
+            .metadata(settings.metadata.items().iter().map(|name| name.0.as_str()))
             .with(&settings.mode, |layer, mode| layer.mode(*mode))
             .with(&settings.shadow_sample, |layer, share| layer.shadow_sample(share.0))
-            .with(&settings.share_codes, |layer, codes| layer.share_codes(codes.iter().map(|code| code.0)))
-            .with(&settings.max_message, |layer, bytes| layer.max_message(bytes.get()))
+            .with(&settings.share_codes, |layer, codes| layer.share_codes(codes.0.iter().map(|code| code.0)))
+            .with(&settings.max_message, |layer, bytes| layer.max_message(bytes.0))
             .with(&settings.max_executions, |layer, limit| layer.max_executions(limit))
             .with(&settings.ttl, |layer, time| layer.ttl(time.0))
             .with(&settings.stale_while_revalidate, |layer, time| layer.stale_while_revalidate(time.0))
             .with(&settings.stale_if_error, |layer, time| layer.stale_if_error(time.0))
             .with(&settings.cache_status, |layer, is_on| layer.cache_status(*is_on))
-            .map_identity(|identity| settings.identity.apply(identity))
-            .map_limits(|limits| settings.limits.apply(limits))
+            .with(&settings.identity, |layer, settings| layer.map_identity(|identity| settings.apply(identity)))
+            .with(&settings.limits, |layer, settings| layer.map_limits(|limits| settings.apply(limits)))
     }
 }

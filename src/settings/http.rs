@@ -3,8 +3,9 @@
 use serde::Deserialize;
 
 use super::{
+    read::{List, Section, Setting, Value, With},
     sections::{IdentitySettings, LimitSettings},
-    values::{Executions, Header, PathPattern, Share, Time, With},
+    values::{Executions, Header, PathPattern, Share, Time},
 };
 use crate::{
     group::Mode,
@@ -18,53 +19,65 @@ use crate::{
 /// | | `mode`, `shadow_sample`, `max_executions`, `ttl`, `stale_while_revalidate`, `stale_if_error`, `cache_status`, `stream_followers`, `share_streams` |
 /// | [`key`](RequestKey) | the lists `headers`, `ignore_query`, `only_query`, `ignore_forwarded` and `path_patterns`; the booleans `host`, `ignore_host` and `sort_query` |
 /// | [`identity`](crate::Identity) | the lists `headers`, `ignore_headers` and `ignore_cookies`; the boolean `rfc9111_authorization` |
-/// | [`limits`](crate::Limits) | one for each method; `overload` is `"bypass"` or `{ refuse = { retry_after = "1s" } }` |
-/// | [`http_caching`](HttpCaching) | one for each method; an empty section turns it on with its defaults |
+/// | [`limits`](crate::Limits) | one for each method; `overload` is `"bypass"`, `"refuse"` (retry after 1 s) or `{ refuse = { retry_after = "1s" } }` |
+/// | [`http_caching`](HttpCaching) | one for each method; `true` or `{}` turns it on with its defaults, and `false` turns it off. A bare `http_caching:` in YAML is `null`, which changes nothing |
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct LayerSettings {
-    mode: Option<Mode>,
-    shadow_sample: Option<Share>,
-    max_executions: Option<Executions>,
-    ttl: Option<Time>,
-    stale_while_revalidate: Option<Time>,
-    stale_if_error: Option<Time>,
-    cache_status: Option<bool>,
-    stream_followers: Option<bool>,
-    share_streams: Option<bool>,
-    key: Option<KeySettings>,
-    identity: IdentitySettings,
-    limits: LimitSettings,
-    http_caching: Option<CachingSettings>,
+    mode: Setting<Mode>,
+    shadow_sample: Setting<Share>,
+    max_executions: Setting<Executions>,
+    ttl: Setting<Time>,
+    stale_while_revalidate: Setting<Time>,
+    stale_if_error: Setting<Time>,
+    cache_status: Setting<bool>,
+    stream_followers: Setting<bool>,
+    share_streams: Setting<bool>,
+    key: Setting<KeySettings>,
+    identity: Setting<IdentitySettings>,
+    limits: Setting<LimitSettings>,
+    http_caching: Setting<CachingSettings>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct KeySettings {
-    headers: Vec<Header>,
-    ignore_query: Vec<String>,
-    only_query: Option<Vec<String>>,
-    sort_query: bool,
-    ignore_forwarded: Vec<Header>,
-    path_patterns: Vec<PathPattern>,
-    host: bool,
-    ignore_host: bool,
+    headers: Setting<List<Header>>,
+    ignore_query: Setting<List<String>>,
+    only_query: Setting<List<String>>,
+    sort_query: Setting<bool>,
+    ignore_forwarded: Setting<List<Header>>,
+    path_patterns: Setting<List<PathPattern>>,
+    host: Setting<bool>,
+    ignore_host: Setting<bool>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct CachingSettings {
-    max_ttl: Option<Time>,
-    max_stale: Option<Time>,
-    revalidation_window: Option<Time>,
-    targeted_headers: Option<Vec<Header>>,
-    heuristic_ttl: Option<Time>,
-    cache_errors: Option<bool>,
-    store_no_cache: Option<bool>,
-    cache_ranges: Option<bool>,
-    cache_post: Option<bool>,
-    normalize_headers: Option<bool>,
-    request_directives: Option<bool>,
+    #[serde(skip)]
+    is_off: bool,
+    max_ttl: Setting<Time>,
+    max_stale: Setting<Time>,
+    revalidation_window: Setting<Time>,
+    targeted_headers: Setting<List<Header>>,
+    heuristic_ttl: Setting<Time>,
+    cache_errors: Setting<bool>,
+    store_no_cache: Setting<bool>,
+    cache_ranges: Setting<bool>,
+    cache_post: Setting<bool>,
+    normalize_headers: Setting<bool>,
+    request_directives: Setting<bool>,
+}
+
+impl Section for KeySettings {}
+
+impl Section for CachingSettings {
+    const EXPECTED: &str = "`true`, `false` or a section with fields";
+
+    fn shorthand(text: &str) -> Option<Self> {
+        bool::parse(text).ok().map(|is_on| Self { is_off: !is_on, ..Self::default() })
+    }
 }
 
 impl<M> SingleflightLayer<M> {
@@ -83,31 +96,33 @@ impl<M> SingleflightLayer<M> {
                 let settings = settings.clone();
                 layer.key(move |key| settings.apply(key))
             })
-            .with(&settings.http_caching, |layer, settings| layer.map_http_caching(|caching| settings.apply(caching)))
-            .map_identity(|identity| settings.identity.apply(identity))
-            .map_limits(|limits| settings.limits.apply(limits))
+            .with(&settings.http_caching, |layer, settings| {
+                layer.map_http_caching(|caching| (!settings.is_off).then(|| settings.apply(caching)))
+            })
+            .with(&settings.identity, |layer, settings| layer.map_identity(|identity| settings.apply(identity)))
+            .with(&settings.limits, |layer, settings| layer.map_limits(|limits| settings.apply(limits)))
     }
 }
 
 impl KeySettings {
     fn apply<'a>(&self, key: RequestKey<'a>) -> RequestKey<'a> {
-        let key = self.headers.iter().fold(key, |key, name| key.header(&name.0));
-        let mut key = self.path_patterns.iter().fold(key, |key, pattern| key.path_pattern(&pattern.0));
+        let key = self.headers.items().iter().fold(key, |key, name| key.header(&name.0));
+        let mut key = self.path_patterns.items().iter().fold(key, |key, pattern| key.path_pattern(&pattern.0));
         // An empty list must leave the query as the client wrote it.
-        if !self.ignore_query.is_empty() {
-            key = key.ignore_query(&self.ignore_query);
+        if !self.ignore_query.items().is_empty() {
+            key = key.ignore_query(self.ignore_query.items());
         }
-        if self.sort_query {
+        if self.sort_query.is_on() {
             key = key.sort_query();
         }
-        if self.host {
+        if self.host.is_on() {
             key = key.host();
         }
-        if self.ignore_host {
+        if self.ignore_host.is_on() {
             key = key.ignore_host();
         }
-        key.with(&self.only_query, |key, names| key.only_query(names))
-            .ignore_forwarded(self.ignore_forwarded.iter().map(|name| name.0.as_str()))
+        key.with(&self.only_query, |key, names| key.only_query(&names.0))
+            .ignore_forwarded(self.ignore_forwarded.items().iter().map(|name| name.0.as_str()))
     }
 }
 
@@ -117,7 +132,9 @@ impl CachingSettings {
             .with(&self.max_ttl, |caching, time| caching.max_ttl(time.0))
             .with(&self.max_stale, |caching, time| caching.max_stale(time.0))
             .with(&self.revalidation_window, |caching, time| caching.revalidation_window(time.0))
-            .with(&self.targeted_headers, |caching, names| caching.targeted_headers(names.iter().map(|name| &*name.0)))
+            .with(&self.targeted_headers, |caching, names| {
+                caching.targeted_headers(names.0.iter().map(|name| &*name.0))
+            })
             .with(&self.heuristic_ttl, |caching, time| caching.heuristic_ttl(time.0))
             .with(&self.cache_errors, |caching, is_on| caching.cache_errors(*is_on))
             .with(&self.store_no_cache, |caching, is_on| caching.store_no_cache(*is_on))

@@ -1,75 +1,129 @@
 //! The sections that the layers for HTTP and gRPC have in common.
 
-use std::{num::NonZeroUsize, path::PathBuf};
+use std::{path::PathBuf, time::Duration};
 
-use serde::Deserialize;
+use serde::{
+    Deserialize, Deserializer,
+    de::{Error, IgnoredAny},
+};
 
-use super::values::{Cookie, Header, Lease, Limit, Time, With};
-use crate::middleware::{Identity, Limits, Overload};
+use super::{
+    read::{List, Section, Setting, Value, With, unexpected},
+    values::{Cookie, Count, Header, Lease, Limit, MaxCount, MaxSize, Size, Time},
+};
+use crate::{
+    middleware::{Identity, Limits, Overload},
+    monitor::warn_of_setting,
+};
 
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(super) struct IdentitySettings {
-    headers: Vec<Header>,
-    ignore_headers: Vec<Header>,
-    ignore_cookies: Vec<Cookie>,
-    rfc9111_authorization: bool,
+    headers: Setting<List<Header>>,
+    ignore_headers: Setting<List<Header>>,
+    ignore_cookies: Setting<List<Cookie>>,
+    rfc9111_authorization: Setting<bool>,
 }
+
+impl Section for IdentitySettings {}
 
 impl IdentitySettings {
     pub(super) fn apply(&self, identity: Identity) -> Identity {
         // A header in both lists identifies a user, which is the safe choice.
-        let identity = self.ignore_headers.iter().fold(identity, |identity, name| identity.ignore_header(&name.0));
-        let identity = self.headers.iter().fold(identity, |identity, name| identity.header(&name.0));
-        let identity = identity.ignore_cookies(self.ignore_cookies.iter().map(|name| &name.0));
-        if self.rfc9111_authorization { identity.rfc9111_authorization() } else { identity }
+        let identity =
+            self.ignore_headers.items().iter().fold(identity, |identity, name| identity.ignore_header(&name.0));
+        let identity = self.headers.items().iter().fold(identity, |identity, name| identity.header(&name.0));
+        let identity = identity.ignore_cookies(self.ignore_cookies.items().iter().map(|name| &name.0));
+        if self.rfc9111_authorization.is_on() { identity.rfc9111_authorization() } else { identity }
     }
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(super) struct LimitSettings {
-    wait_timeout: Option<Limit>,
-    max_work: Option<Limit>,
-    lease_ttl: Option<Lease>,
-    uncacheable_ttl: Option<Time>,
-    body_timeout: Option<Limit>,
-    max_body: Option<NonZeroUsize>,
-    max_buffered: Option<NonZeroUsize>,
-    max_spooled: Option<usize>,
+    wait_timeout: Setting<Limit>,
+    max_work: Setting<Limit>,
+    lease_ttl: Setting<Lease>,
+    uncacheable_ttl: Setting<Time>,
+    body_timeout: Setting<Limit>,
+    max_body: Setting<MaxSize>,
+    max_buffered: Setting<MaxSize>,
+    max_spooled: Setting<Size>,
     spool_dir: Option<PathBuf>,
-    join_window: Option<Time>,
-    max_waiting: Option<NonZeroUsize>,
-    max_detached: Option<usize>,
-    overload: Option<OverloadSetting>,
+    join_window: Setting<Time>,
+    max_waiting: Setting<MaxCount>,
+    max_detached: Setting<Count>,
+    overload: Setting<OverloadSetting>,
+}
+
+#[derive(Clone, Debug)]
+enum OverloadSetting {
+    Bypass,
+    Refuse(Setting<Refusal>),
 }
 
 #[derive(Clone, Debug, Deserialize)]
-#[serde(deny_unknown_fields, rename_all = "lowercase")]
-enum OverloadSetting {
-    Bypass,
-    Refuse { retry_after: Time },
+#[serde(deny_unknown_fields)]
+struct Refusal {
+    retry_after: Setting<Time>,
 }
+
+impl Section for Refusal {
+    const EXPECTED: &str = "a section with the field `retry_after`";
+}
+
+impl Value for OverloadSetting {
+    const EXPECTED: &str = "`bypass`, `refuse` or `{ refuse = { retry_after = \"1s\" } }`";
+    const IS_ENUM: bool = true;
+
+    fn parse(text: &str) -> Result<Self, String> {
+        match text.to_ascii_lowercase().as_str() {
+            "bypass" => Ok(Self::Bypass),
+            "refuse" => Ok(Self::Refuse(Setting::default())),
+            _ => Err(unexpected::<Self>(text)),
+        }
+    }
+
+    fn from_variant<'de, D: Deserializer<'de>>(name: &str, content: D) -> Result<Self, D::Error> {
+        match Self::parse(name).map_err(Error::custom)? {
+            Self::Bypass => IgnoredAny::deserialize(content).map(|_| Self::Bypass),
+            Self::Refuse(_) => Setting::deserialize(content).map(Self::Refuse),
+        }
+    }
+}
+
+impl Section for LimitSettings {}
 
 impl LimitSettings {
     pub(super) fn apply(&self, limits: Limits) -> Limits {
+        let limits = self.spool_dir.iter().fold(limits, |limits, directory| {
+            if directory.as_os_str().is_empty() {
+                warn_of_setting(
+                    "`spool_dir` is empty, which means the working directory: name a directory, or leave the field out",
+                );
+            }
+            limits.spool_dir(directory)
+        });
+
         limits
             .with(&self.wait_timeout, |limits, time| limits.wait_timeout(time.0))
             .with(&self.max_work, |limits, time| limits.max_work(time.0))
             .with(&self.lease_ttl, |limits, time| limits.lease_ttl(time.0))
             .with(&self.uncacheable_ttl, |limits, time| limits.uncacheable_ttl(time.0))
             .with(&self.body_timeout, |limits, time| limits.body_timeout(time.0))
-            .with(&self.max_body, |limits, bytes| limits.max_body(bytes.get()))
-            .with(&self.max_buffered, |limits, bytes| limits.max_buffered(bytes.get()))
-            .with(&self.max_spooled, |limits, bytes| limits.max_spooled(*bytes))
-            .with(&self.spool_dir, |limits, directory| limits.spool_dir(directory))
+            .with(&self.max_body, |limits, bytes| limits.max_body(bytes.0))
+            .with(&self.max_buffered, |limits, bytes| limits.max_buffered(bytes.0))
+            .with(&self.max_spooled, |limits, bytes| limits.max_spooled(bytes.0))
             .with(&self.join_window, |limits, time| limits.join_window(time.0))
-            .with(&self.max_waiting, |limits, requests| limits.max_waiting(requests.get()))
-            .with(&self.max_detached, |limits, calls| limits.max_detached(*calls))
+            .with(&self.max_waiting, |limits, requests| limits.max_waiting(requests.0))
+            .with(&self.max_detached, |limits, calls| limits.max_detached(calls.0))
             .with(&self.overload, |limits, overload| {
                 limits.overload(match overload {
                     OverloadSetting::Bypass => Overload::Bypass,
-                    OverloadSetting::Refuse { retry_after } => Overload::Refuse { retry_after: retry_after.0 },
+                    OverloadSetting::Refuse(refusal) => {
+                        let time = refusal.get().and_then(|refusal| refusal.retry_after.get());
+                        Overload::Refuse { retry_after: time.map_or(Duration::from_secs(1), |time| time.0) }
+                    }
                 })
             })
     }

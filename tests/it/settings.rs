@@ -131,7 +131,7 @@ fn mistakes_are_errors_with_a_remedy() {
         (http(json!({ "tll": "5s" })), "unknown field `tll`, expected one of `mode`"),
         (http(json!({ "limits": { "max_bodies": 1 } })), "unknown field `max_bodies`"),
         (http(json!({ "key": { "ignore": [] } })), "unknown field `ignore`"),
-        (http(json!({ "ttl": 5 })), "expected a duration with a unit"),
+        (http(json!({ "ttl": 5 })), "time unit needed"),
         (http(json!({ "ttl": "5" })), "\"5\" is not a duration such as \"250ms\""),
         (http(json!({ "mode": "dry" })), "`on`, `off`, `shadow`"),
         (http(json!({ "shadow_sample": 10 })), "above 0 and up to 1"),

@@ -3,6 +3,7 @@
 mod clients;
 mod errors;
 mod grpc_web;
+mod loaders;
 mod prometheus;
 mod routers;
 mod sessions;

@@ -336,8 +336,8 @@ impl<M> SingleflightLayer<M> {
         self.set(|config| config.limits = map(config.limits.clone()))
     }
 
-    pub(crate) fn map_http_caching(self, map: impl FnOnce(HttpCaching) -> HttpCaching) -> Self {
-        self.set(|config| config.cache.http = Some(map(config.cache.http.take().unwrap_or_default())))
+    pub(crate) fn map_http_caching(self, map: impl FnOnce(HttpCaching) -> Option<HttpCaching>) -> Self {
+        self.set(|config| config.cache.http = map(config.cache.http.take().unwrap_or_default()))
     }
 
     /// Services that exist already keep their settings.

@@ -1,0 +1,278 @@
+//! Settings as people write them give the same result in every loader.
+
+use std::{
+    convert::Infallible,
+    fmt::Debug,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
+
+use serde::de::DeserializeOwned;
+use support::log::Log;
+use tower::{Layer, ServiceExt, service_fn};
+use tower_singleflight::{
+    ExecutionLimit, Group, GrpcSingleflightLayer, HttpCaching, IdempotencyLayer, Identity, Limits, Mode, Overload,
+    SingleflightLayer,
+    backend::Memory,
+    settings::{BackendSettings, GroupSettings, GrpcSettings, IdempotencySettings, LayerSettings},
+};
+
+/// Fields, each as its dotted path and its text without quotes.
+type Fields<'a> = &'a [(&'a str, &'a str)];
+
+/// Writes the fields for each loader, and returns what it reads.
+fn load<T: DeserializeOwned>(fields: Fields<'_>) -> Vec<(&'static str, Result<T, String>)> {
+    fn message(error: impl ToString) -> String {
+        error.to_string()
+    }
+    let literal = |text: &str| match serde_json::from_str::<serde_json::Value>(text) {
+        Ok(_) => text.to_owned(),
+        Err(_) => format!("{text:?}"),
+    };
+
+    let toml: String = fields.iter().map(|(path, text)| format!("{path} = {}\n", literal(text))).collect();
+    let mut json = serde_json::json!({});
+    let mut figment = figment::Figment::new();
+    for (path, text) in fields {
+        *path.split('.').fold(&mut json, |table, name| &mut table[name]) = literal(text).parse().unwrap();
+        // This is what its provider `Env` does with a variable.
+        figment = figment.merge((*path, text.parse::<figment::value::Value>().unwrap()));
+    }
+    let yaml = serde_norway::to_string(&json).unwrap();
+
+    let variables = || fields.iter().map(|(path, text)| (path.to_uppercase().replace('.', "__"), (*text).to_owned()));
+    let config = |parses| {
+        let source = config::Environment::default().separator("__").try_parsing(parses);
+        config::Config::builder().add_source(source.source(Some(variables().collect()))).build()?.try_deserialize()
+    };
+
+    let mut results = vec![
+        ("toml", toml::from_str(&toml).map_err(message)),
+        ("json", serde_json::from_str(&json.to_string()).map_err(message)),
+        ("yaml", serde_norway::from_str(&yaml).map_err(message)),
+        ("figment", figment.extract().map_err(message)),
+        ("config", config(false).map_err(message)),
+        ("config with try_parsing", config(true).map_err(message)),
+    ];
+    if fields.iter().all(|(path, _)| !path.contains('.')) {
+        results.push(("envy", envy::from_iter(variables()).map_err(message)));
+    }
+    results
+}
+
+#[track_caller]
+fn assert_reads<S: DeserializeOwned, T: Debug>(fields: Fields<'_>, apply: impl Fn(&S) -> T, expected: T) {
+    for (loader, settings) in load(fields) {
+        let applied = settings.map(|settings| format!("{:?}", apply(&settings)));
+        assert_eq!(applied, Ok(format!("{expected:?}")), "{loader}: {fields:?}");
+    }
+}
+
+#[track_caller]
+fn assert_layer(fields: Fields<'_>, expected: SingleflightLayer) {
+    assert_reads(fields, |settings| layer().settings(settings), expected);
+}
+
+fn layer() -> SingleflightLayer {
+    SingleflightLayer::new(Memory::new(), "pages").ttl(secs(77))
+}
+
+fn secs(seconds: u64) -> Duration {
+    Duration::from_secs(seconds)
+}
+
+fn refusing(seconds: u64) -> SingleflightLayer {
+    layer().limits(Limits::new().overload(Overload::Refuse { retry_after: secs(seconds) }))
+}
+
+#[test]
+fn numbers_are_read_from_text() {
+    assert_layer(&[("max_executions", "20"), ("ttl", "0")], layer().max_executions(20).ttl(secs(0)));
+    let named = [("max_executions.name", "postgres"), ("max_executions.executions", "20")];
+    assert_layer(&named, layer().max_executions(ExecutionLimit::named("postgres", 20)));
+
+    let group = || Group::<u8>::new(Memory::new(), "values");
+    let fields = [("max_waiters", "10_000"), ("max_detached", "0"), ("shadow_sample", "0.5")];
+    let expected = group().max_waiters(10_000).max_detached(0).shadow_sample(0.5);
+    assert_reads(&fields, |settings: &GroupSettings| group().settings(settings), expected);
+}
+
+#[test]
+fn sizes_have_units() {
+    let sizes =
+        [("7", 7), ("64MB", 64_000_000), ("64MiB", 64 << 20), ("1.5 gib", 3 << 29), ("2Ki", 2048), ("1e3", 1000)];
+    for (text, bytes) in sizes {
+        let fields = [("limits.max_body", text), ("limits.max_buffered", text), ("limits.max_spooled", text)];
+        assert_layer(&fields, layer().limits(Limits::new().max_body(bytes).max_buffered(bytes).max_spooled(bytes)));
+    }
+
+    let caches =
+        [("near_cache", "1MB"), ("inline_limit", "1kB"), ("outage_cache.ttl", "0"), ("outage_cache.bytes", "1MiB")];
+    for (loader, settings) in
+        load::<BackendSettings>(&[&caches[..], &[("address", "memory://"), ("application", "shop")]].concat())
+    {
+        assert_eq!(settings.err(), None, "{loader}");
+    }
+}
+
+#[test]
+fn words_are_read_in_any_case() {
+    for (text, mode) in [("OFF", Mode::Off), ("false", Mode::Off), ("Shadow", Mode::Shadow), ("true", Mode::On)] {
+        assert_layer(&[("mode", text)], layer().mode(mode));
+    }
+    for text in ["true", "TRUE", "on", "yes", "1"] {
+        assert_layer(&[("cache_status", text)], layer().cache_status(true));
+    }
+}
+
+#[test]
+fn overload_refuses_without_its_section() {
+    assert_layer(&[("limits.overload", "refuse")], refusing(1));
+    assert_layer(&[("limits.overload.refuse.retry_after", "5s")], refusing(5));
+}
+
+#[test]
+fn http_caching_is_a_switch() {
+    let caching = || layer().http_caching(HttpCaching::new());
+    assert_layer(&[("http_caching", "true")], caching());
+    assert_reads(&[("http_caching", "false")], |settings| caching().settings(settings), layer());
+}
+
+#[test]
+fn lists_are_split_at_commas() {
+    let identity = Identity::new().header("x-a").header("x-b").ignore_cookies(["_ga"]);
+    assert_layer(&[("identity.headers", "x-a, x-b,"), ("identity.ignore_cookies", "_ga")], layer().identity(identity));
+
+    let grpc = || GrpcSingleflightLayer::new(Memory::new(), "grpc");
+    for (text, codes) in [("3, 5", &[3, 5][..]), ("5", &[5])] {
+        let expected = grpc().share_codes(codes.iter().copied());
+        assert_reads(&[("share_codes", text)], |settings: &GrpcSettings| grpc().settings(settings), expected);
+    }
+}
+
+#[test]
+fn empty_variables_change_nothing() {
+    let names = "mode ttl shadow_sample max_executions cache_status key identity limits http_caching limits.max_body limits.overload \
+                 identity.headers";
+    for name in names.split(' ') {
+        assert_layer(&[(name, "")], layer());
+    }
+}
+
+#[test]
+fn mistakes_name_their_cause() {
+    for (name, text, cause) in [
+        ("ttl", "5", "time unit needed"),
+        ("mode", "dry", "`on`, `off`, `shadow`"),
+        ("mode", "0", "`on`, `off`, `shadow`"),
+        ("max_executions", "true", "a number above 0"),
+        ("limits.max_body", "64 megs", "\"64MiB\""),
+        ("limits.max_body", "-1", "\"64MiB\""),
+        ("limits.max_body", "0MB", "nonzero"),
+        ("limits.overload", "drop", "`bypass`, `refuse`"),
+        ("key.only_query", "false", "name its items"),
+        ("key.headers", "x-a,b c", "\"b c\" is not a header name"),
+        ("http_caching.is_off", "true", "unknown field"),
+    ] {
+        for (loader, settings) in load::<LayerSettings>(&[(name, text)]) {
+            let error = settings.unwrap_err();
+            assert!(error.contains(cause), "{loader}: {error}");
+        }
+    }
+}
+
+#[test]
+fn doubtful_values_warn_when_applied() {
+    let log = Log::install();
+    for (name, text, parts) in [
+        ("ttl", "5M", &["WARN", "\"5m\"", "\"5months\""][..]),
+        ("limits.lease_ttl", "5M", &["\"5months\""]),
+        ("limits.overload.refuse.retry_after", "5M", &["\"5months\""]),
+        ("limits.spool_dir", "", &["`spool_dir` is empty"]),
+        ("limits.max_waiting", "true", &["counts as 1"]),
+    ] {
+        for (_, settings) in load(&[(name, text)]) {
+            log.assert(&[]);
+            let _ = layer().settings(&settings.unwrap());
+            log.assert(&[parts]);
+        }
+    }
+
+    for (_, settings) in load::<BackendSettings>(&[("address", "memory://"), ("application", "")]) {
+        settings.unwrap().connect_lazy().unwrap();
+        log.assert(&[&["`application` is empty"]]);
+    }
+
+    assert_layer(&[("ttl", "5months")], layer().ttl(secs(5 * 2_630_016)));
+    log.assert(&[]);
+}
+
+/// Fails if a spelling that only one loader has is lost.
+#[test]
+fn released_spellings_keep_their_meaning() {
+    let yaml = |file| serde_norway::from_str::<LayerSettings>(file).unwrap();
+    let config = |name, value: config::Value| {
+        config::Config::builder().set_override(name, value).unwrap().build().unwrap().try_deserialize().unwrap()
+    };
+    for (settings, expected) in [
+        (yaml("ttl: 5M"), layer().ttl(secs(5 * 2_630_016))),
+        (yaml("http_caching:\nlimits:\nmode:\nidentity:\n  headers:\n"), layer()),
+        (yaml("limits:\n  overload: !refuse\n    retry_after: 5s"), refusing(5)),
+        (yaml("mode: !shadow"), layer().mode(Mode::Shadow)),
+        (
+            yaml("identity: { ignore_cookies: [1.10, true] }"),
+            layer().identity(Identity::new().ignore_cookies(["1.10", "true"])),
+        ),
+        (toml::from_str("mode = { off = {} }\nlimits.overload.bypass = {}").unwrap(), layer().mode(Mode::Off)),
+        (figment::Figment::from(("mode", ())).extract().unwrap(), layer()),
+        (config("limits.max_spooled", "off".into()), layer().limits(Limits::new().max_spooled(0))),
+        (config("limits.max_body", 7.6.into()), layer().limits(Limits::new().max_body(8))),
+    ] {
+        assert_eq!(format!("{:?}", layer().settings(&settings)), format!("{expected:?}"));
+    }
+
+    let grpc = || GrpcSingleflightLayer::new(Memory::new(), "grpc").share_codes([5]);
+    let settings = envy::from_iter([("SHARE_CODES".to_owned(), String::new())]).unwrap();
+    assert_eq!(format!("{:?}", grpc().settings(&settings)), format!("{:?}", grpc().share_codes([])));
+}
+
+#[tokio::test(start_paused = true)]
+async fn idempotency_layer_applies_its_settings() {
+    let fields = [
+        ("require_key", "yes"),
+        ("retention", "1h"),
+        ("wait_timeout", "0"),
+        ("lease_ttl", "2s"),
+        ("max_request_body", "4B"),
+        ("max_response_body", "1MiB"),
+        ("rerun_unknown", "off"),
+        ("exempt", "401, 429"),
+    ];
+    for (loader, settings) in load::<IdempotencySettings>(&fields) {
+        let layer = IdempotencyLayer::new(Memory::new(), "payments", |_| Some("ada")).settings(&settings.unwrap());
+        assert!(format!("{layer:?}").contains("retention: 3600s"), "{loader}: {layer:?}");
+
+        let calls = Arc::new(AtomicUsize::new(0));
+        let counter = Arc::clone(&calls);
+        let service = layer.layer(service_fn(move |_| {
+            let status = if counter.fetch_add(1, Ordering::Relaxed) == 0 { 429 } else { 500 };
+            async move { Ok::<_, Infallible>(http::Response::builder().status(status).body(String::new()).unwrap()) }
+        }));
+
+        let key = "idempotency-key";
+        for (header, body, status) in
+            [("x-other", "", 400), (key, "large", 413), (key, "", 429), (key, "", 500), (key, "", 500)]
+        {
+            let request = http::Request::post("/").header(header, "a").body(body.to_owned()).unwrap();
+            assert_eq!(service.clone().oneshot(request).await.unwrap().status(), status, "{loader}");
+        }
+        assert_eq!(calls.load(Ordering::Relaxed), 2, "{loader}");
+    }
+
+    for (loader, settings) in load::<IdempotencySettings>(&[("exempt", "200")]) {
+        assert!(settings.unwrap_err().contains("use 400 to 599"), "{loader}");
+    }
+}
