@@ -42,6 +42,10 @@ impl Standby {
         Self(None)
     }
 
+    pub(crate) fn is_some(&self) -> bool {
+        self.0.is_some()
+    }
+
     /// Returns `result`, unless it is a failure that the stale response replaces. That counts as a failed refresh.
     pub(crate) fn or(self, context: &Context, result: ReplyResult) -> ReplyResult {
         let has_failed = result.as_ref().map_or(true, |response| is_stale_if_error(response.status()));

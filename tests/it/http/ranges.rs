@@ -2,11 +2,12 @@
 
 use std::ops::Range;
 
+use tokio::time::sleep;
 use tower_singleflight::{HttpCaching, Limits};
 
 use crate::http::{
-    origin::{OriginFleet, Received, get, is_hit, respond, text},
-    support::join_all,
+    origin::{OriginFleet, OriginResult, Received, get, is_hit, is_stale, respond, text},
+    support::{join_all, secs},
 };
 
 const FILE: &str = "abcdefghijklmnopqrstuvwxyzabcdefghijklmn";
@@ -97,4 +98,39 @@ async fn unread_combinations_are_limited() {
     assert_eq!(unread.each_ref().map(is_hit), [true, true, false]);
     drop(unread);
     assert!(is_hit(&fleet.get(0).await));
+}
+
+/// Fails if the stale response is taken for the missing part: the client then receives a 502, and the stale copy or the parts are lost.
+#[tokio::test(start_paused = true)]
+async fn stale_response_beside_a_newer_part_replaces_errors() {
+    let failures: [fn() -> OriginResult; 4] = [
+        || respond(503, &[], "down"),
+        || Err("down"),
+        || respond(206, &[("etag", "\"3\""), ("content-range", "bytes 10-19/40")], "3333333333"),
+        || respond(416, &[("content-range", "bytes */5")], ""),
+    ];
+    for (number, failure) in failures.into_iter().enumerate() {
+        let newer = [("cache-control", "max-age=600"), ("etag", "\"2\""), ("content-range", "bytes 0-9/40")];
+        let fleet = OriginFleet::new(
+            |layer| layer.http_caching(HttpCaching::new().cache_ranges(true)).stale_if_error(secs(600)),
+            move |_, call| match call {
+                1 => respond(200, &[("cache-control", "max-age=5"), ("etag", "\"1\"")], FILE),
+                2 => respond(206, &newer, "2222222222"),
+                3 => failure(),
+                _ => respond(503, &[], "down"),
+            },
+        );
+        assert_eq!(text(fleet.get(0).await).await, FILE);
+        sleep(secs(10)).await;
+        assert_eq!(text(part(&fleet, 0, 0..10).await).await, "2222222222");
+
+        assert_eq!(text(part(&fleet, 0, 5..20).await).await, FILE[5..20], "failure {number}");
+        let whole = fleet.get(1).await;
+        assert!(is_stale(&whole), "failure {number}");
+        assert_eq!(text(whole).await, FILE);
+
+        // Only a response of another version removes the parts.
+        sleep(secs(120)).await;
+        assert_eq!(is_hit(&part(&fleet, 0, 2..8).await), number < 2, "failure {number}");
+    }
 }

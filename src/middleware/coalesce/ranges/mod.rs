@@ -79,9 +79,18 @@ pub(crate) async fn answer_with_parts(miss: &mut Miss<'_>) -> ReplyResult {
         }
     }
 
-    let listed = listed(context, &base, headers).await.unwrap_or_default();
+    // The stale response replaces only the final result. It may be older than the parts, and says nothing about them.
+    let result = combine_parts(miss, &base, standby.is_some()).await;
+    standby.or(context, result)
+}
+
+/// Answers from the cached parts, and fetches what they lack. `has_stale` tells whether a whole response is kept for errors.
+async fn combine_parts(miss: &mut Miss<'_>, base: &Key, has_stale: bool) -> ReplyResult {
+    let context = miss.context;
+    let (conditions, headers) = miss.conditions_and_headers();
+    let listed = listed(context, base, headers).await.unwrap_or_default();
     let status = status(conditions);
-    let cached = match Box::pin(plan(context, &base, &listed, conditions, headers)).await {
+    let cached = match Box::pin(plan(context, base, &listed, conditions, headers)).await {
         RangePlan::Reply(response) => return Ok(response),
         RangePlan::Usual => None,
         RangePlan::Fetch(range, cached) => {
@@ -93,7 +102,8 @@ pub(crate) async fn answer_with_parts(miss: &mut Miss<'_>) -> ReplyResult {
     };
 
     let headers = (!listed.parts.is_empty()).then(|| miss.head().headers.clone());
-    let response = standby.or(context, miss.answer().await)?;
+    let response = miss.answer().await?;
+    let is_stale = matches!(response.extensions().get(), Some(Outcome::Stale { .. }));
     let (is_outdated, response) = match (cached, response.status()) {
         (Some(cached), StatusCode::PARTIAL_CONTENT | StatusCode::RANGE_NOT_SATISFIABLE) => {
             let (head, body) = response.into_parts();
@@ -101,7 +111,7 @@ pub(crate) async fn answer_with_parts(miss: &mut Miss<'_>) -> ReplyResult {
                 Some(complete) => (false, complete.into_response(head, status)),
                 None => {
                     // A request cannot be sent twice. The next one finds no parts, not even the new one, and is sent as it is.
-                    context.engine.invalidate_within_budget(base.primary()).await;
+                    Box::pin(drop_parts(context, base, headers.filter(|_| has_stale))).await;
                     let outcome = head.extensions.get().copied().unwrap_or(Outcome::Led);
                     return Ok(with_outcome(bad_gateway(), outcome, Duration::ZERO, None));
                 }
@@ -111,10 +121,24 @@ pub(crate) async fn answer_with_parts(miss: &mut Miss<'_>) -> ReplyResult {
         (Some(_), StatusCode::OK) => (true, response),
         (_, status) => (listed.is_outdated_by(status, response.headers()), response),
     };
-    if is_outdated && let Some(headers) = headers {
-        Box::pin(listed.forget(context, &base, headers)).await;
+    if is_outdated
+        && !is_stale
+        && let Some(headers) = headers
+    {
+        Box::pin(listed.forget(context, base, headers)).await;
     }
     Ok(response)
+}
+
+/// Removes all parts of a URI, or only those for this request. The latter keeps the whole response.
+async fn drop_parts(context: &Context, base: &Key, request: Option<HeaderMap>) {
+    let Some(request) = request else {
+        context.engine.invalidate_within_budget(base.primary()).await;
+        return;
+    };
+    if let Some(listed) = listed(context, base, &request).await {
+        listed.forget(context, base, request).await;
+    }
 }
 
 async fn plan(
