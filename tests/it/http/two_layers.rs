@@ -380,3 +380,39 @@ async fn page_request_that_claims_to_be_a_grpc_call_is_handled_as_others() {
         send(&app, put).await;
     }
 }
+
+/// Fails if the guide to security does not name a header with which a client skips a cached response.
+#[tokio::test(start_paused = true)]
+async fn guide_names_the_headers_that_skip_the_cache() {
+    let (_, guide) = include_str!("../../../docs/security.md").split_once("## Headers that skip the cache").unwrap();
+    let guide = guide.split("\n## ").next().unwrap().to_lowercase();
+    let echo = async |headers: HeaderMap| {
+        headers.get("singleflight-fence").map_or(Vec::new(), |fence| fence.as_bytes().to_vec())
+    };
+    let app =
+        Router::new().route("/hot", on_get(echo)).layer(SingleflightLayer::new(Memory::new(), "shop").ttl(secs(60)));
+    let sent = text(send(&app, get(URI)).await).await;
+    let later_fence = format!("9999999999999999-{}", sent.split_once('-').unwrap().1);
+
+    for (name, value) in [
+        ("singleflight-fence", &*later_fence),
+        ("cache-control", "no-store"),
+        ("accept", "text/event-stream"),
+        ("if-match", "*"),
+        ("if-unmodified-since", "Sun, 06 Nov 1994 08:49:37 GMT"),
+        ("expect", "100-continue"),
+        ("upgrade", "websocket"),
+        ("content-length", "1"),
+        ("transfer-encoding", "chunked"),
+        ("trailer", "etag"),
+        ("x-http-method-override", "GET"),
+        ("x-original-url", "/"),
+        ("x-rewrite-url", "/"),
+        ("authorization", "Bearer a"),
+        ("cookie", "session=a"),
+    ] {
+        assert!(matches!(outcome(&send(&app, get_with(URI, name, value)).await), Outcome::Bypassed(_)), "{name}");
+        assert!(guide.contains(&format!("`{name}")), "{name}");
+        assert!(is_hit(&send(&app, get(URI)).await), "{name}");
+    }
+}
