@@ -79,3 +79,26 @@ async fn pasted_address_works_or_is_explained() {
     }
     std::fs::remove_file(socket).unwrap();
 }
+
+/// Fails if a user without a password silently runs as `default`, with its permissions.
+#[tokio::test]
+async fn user_without_password_logs_in() {
+    let server = Server::start_with(&["--user", "shop", "on", "nopass", "~*", "&*", "+@all"]);
+    let () = server.run(&["ACL", "SETUSER", "locked", "on", ">secret"]).await;
+    let host = format!("127.0.0.1:{}", server.port());
+
+    let mut handles = Vec::new();
+    for url in [format!("redis://shop@{host}"), format!("redis://shop:@{host}"), format!("redis://{host}?user=shop")] {
+        handles.push(Redis::connect(&url, APP).await.unwrap());
+    }
+    let client = redis::Client::open(format!("redis://shop@{host}")).unwrap();
+    handles.push(Redis::builder(APP).connect_with(&client).await.unwrap());
+    let clients: String = server.run(&["CLIENT", "LIST"]).await;
+    assert!(clients.matches("user=shop").count() >= 2 * handles.len(), "{clients}");
+
+    for user in ["locked", "unknown"] {
+        let error = Redis::connect(&format!("redis://{user}@{host}"), APP).await.unwrap_err();
+        assert!(error.to_string().contains("refused user name and password"), "{error}");
+    }
+    Redis::connect(&format!("redis://default@{host}"), APP).await.unwrap();
+}

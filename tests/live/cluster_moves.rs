@@ -167,3 +167,72 @@ async fn lock_can_have_any_name() {
         assert!(mutex(&b).is_locked().await.unwrap());
     }
 }
+
+/// Fails if the next replica takes the list of purges from another node for one from a snapshot, and purges everything.
+#[tokio::test]
+async fn cache_survives_the_move_of_the_purges() {
+    let mut cluster = Cluster::start(2, 0).await;
+    let purges = format!("{{{APP}}}");
+    let to = 1 - cluster.owner(&purges).await;
+    // The new owner has once loaded a snapshot, as most nodes have.
+    let tag = key_on(&cluster, to).await;
+    cluster.servers[to].set(&forge::name(APP, &group_key(tag), "other"), "x", None).await;
+    let () = cluster.servers[to].run(&["SAVE"]).await;
+    cluster.servers[to].kill();
+    cluster.servers[to].restart().await;
+    cluster.until_ready().await;
+
+    let writer = group(connect(&cluster).await).ttl(LONG);
+    writer.purge_tag("tag").await.unwrap();
+    writer.put("kept", &"value".to_owned()).await.unwrap();
+    cluster.move_slot(&purges, to, async || {}).await;
+
+    let next = connect(&cluster).await;
+    until(true, async || next.check().await.is_ok()).await;
+    let reader = group(connect(&cluster).await);
+    until(Some(true), async || reader.get("kept").await.ok().map(|found| found.is_some())).await;
+}
+
+/// Fails if the move of one slot replays the invalidations of all others.
+#[tokio::test]
+async fn move_replays_only_the_writes_of_its_slot() {
+    const WRITES: u64 = 200;
+
+    let cluster = Cluster::start(2, 0).await;
+    let redis = Redis::builder(APP).budget(LONG).command_timeout(LONG).connect(&cluster.url()).await.unwrap();
+    redis.check().await.unwrap();
+    let group = group(redis.clone());
+    for key in 0..WRITES {
+        group.invalidate(key.to_string()).await.unwrap();
+    }
+    redis.drain(PATIENCE).await;
+    let scripts = async || {
+        let mut scripts = 0;
+        for server in &cluster.servers {
+            let stats: String = server.run(&["INFO", "commandstats"]).await;
+            let calls = stats.split_once("cmdstat_evalsha:calls=").and_then(|(_, rest)| rest.split_once(','));
+            scripts += calls.map_or(0, |(calls, _)| calls.parse::<u64>().unwrap());
+        }
+        scripts
+    };
+
+    let name = forge::name(APP, &group_key("0"), "s");
+    let before = scripts().await;
+    cluster.move_slot(&name, 1 - cluster.owner(&name).await, async || {}).await;
+    // The redirect reveals the move.
+    group.get("0").await.unwrap();
+    until(true, async || scripts().await > before).await;
+    redis.drain(PATIENCE).await;
+
+    let replayed = scripts().await - before;
+    assert!(replayed < WRITES / 2, "{replayed} scripts");
+}
+
+/// Returns a key of a group that is on this server.
+async fn key_on(cluster: &Cluster, server: usize) -> String {
+    let mut key = String::new();
+    while cluster.owner(&forge::name(APP, &group_key(&key), "s")).await != server {
+        key.push('x');
+    }
+    key
+}

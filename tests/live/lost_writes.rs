@@ -1,11 +1,16 @@
 //! Writes that Redis has not received, or has acknowledged and then lost.
 
-use tower_singleflight::{Group, backend::Redis};
+use tokio::task::JoinSet;
+use tower_singleflight::{
+    Group,
+    backend::{Backend, Redis},
+};
 
 use crate::log::Log;
 use crate::support::{
     Proxy, Server,
-    calls::{LONG, PATIENCE},
+    calls::{LONG, PATIENCE, key},
+    cluster::Cluster,
     fleet::{APP, Job, answers, call, group, group_key, strict, until, until_stored},
     sentinel::Sentinels,
 };
@@ -79,6 +84,83 @@ async fn restart_from_a_snapshot_purges_everything_but_jobs() {
 
     reader.put("later", &"old".to_owned()).await.unwrap();
     assert_eq!(old(&connect(&server.url()).await.1, &["later"]).await, ["later"], "the next replica purges again");
+}
+
+/// Writes after a snapshot, and restarts the server from it when no replica remembers the writes.
+async fn lose_writes(server: &mut Server, url: &str) {
+    let (redis, writer) = connect(url).await;
+    fill(&writer).await;
+    let () = server.run(&["SAVE"]).await;
+    write(&writer).await;
+    drop((redis, writer));
+
+    server.kill();
+    server.restart().await;
+}
+
+/// Fails if the first read that succeeds finds a removed value.
+async fn assert_purged_before_any_read(reader: &Group<String>) {
+    for key in WRITTEN {
+        until(true, async || reader.get(key).await.inspect(|found| assert!(found.is_none(), "{key}")).is_ok()).await;
+    }
+}
+
+/// Fails if the restart check is dropped after `NOREPLICAS`, or if the snapshot is served meanwhile.
+#[tokio::test]
+async fn restart_check_waits_for_enough_replicas() {
+    let mut server = Server::start_with(&[]);
+    let url = server.url();
+    lose_writes(&mut server, &url).await;
+    let () = server.run(&["CONFIG", "SET", "min-replicas-to-write", "1"]).await;
+
+    // These reads begin before the connection is made.
+    let lazy = || group(Redis::builder(APP).budget(LONG).command_timeout(LONG).connect_lazy(&url).unwrap()).ttl(LONG);
+    let reader = lazy();
+    assert!(!reader.get("invalidated").await.is_ok_and(|found| found.is_some()));
+    assert_eq!(answers([call(&lazy(), "untouched", &Job::quick())]).await[0].value, "run 1");
+
+    let () = server.run(&["CONFIG", "SET", "min-replicas-to-write", "0"]).await;
+    assert_purged_before_any_read(&reader).await;
+}
+
+/// Fails if the restart check is dropped after `CLUSTERDOWN`, with which a node answers for its first two seconds.
+#[tokio::test]
+async fn restart_check_waits_for_the_cluster() {
+    let mut cluster = Cluster::start(1, 0).await;
+    let url = cluster.url();
+    lose_writes(&mut cluster.servers[0], &url).await;
+    assert_purged_before_any_read(&connect(&url).await.1).await;
+}
+
+/// Fails if a write that overlaps a replay starts the whole replay again, which the next write then overlaps.
+#[tokio::test]
+async fn replay_ends_while_writes_overlap() {
+    const WRITERS: usize = 8;
+    const WRITES: usize = 1600;
+
+    let server = Server::start_with(&[]);
+    let proxy = Proxy::start(server.port()).await;
+    let redis = Redis::builder(APP).budget(LONG).command_timeout(LONG).connect(&proxy.url()).await.unwrap();
+    let scripts = || proxy.commands().iter().filter(|name| *name == "EVALSHA").count();
+    let writer = |writer| {
+        let redis = redis.clone();
+        async move {
+            for number in 0..WRITES / WRITERS {
+                // A write can fail while the connection is replaced.
+                let _ = redis.invalidate(&key(&format!("{writer} {number}"))).await;
+            }
+        }
+    };
+
+    let writers: JoinSet<()> = (0..WRITERS).map(writer).collect();
+    until(true, async || scripts() > WRITERS).await;
+    proxy.cut();
+    writers.join_all().await;
+    redis.drain(PATIENCE).await;
+
+    // Each connection may replay each write once.
+    let connections = proxy.traffic().len();
+    assert!(scripts() <= connections * WRITES, "{} scripts on {connections} connections", scripts());
 }
 
 /// Fails if writes that only the old primary has acknowledged are undone, or if the failover empties the cache.

@@ -53,6 +53,7 @@ mod round_trips;
 mod scripts;
 mod sentinel;
 mod shadow;
+mod sharded;
 mod storage;
 mod stream_page;
 mod strict;

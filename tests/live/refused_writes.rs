@@ -104,6 +104,14 @@ async fn require_replica(server: &Server, is_required: bool) {
     let () = server.run(&["CONFIG", "SET", "min-replicas-to-write", if is_required { "1" } else { "0" }]).await;
 }
 
+/// Fails if the guides are wrong about the versions that apply this setting to scripts.
+#[tokio::test]
+async fn min_replicas_to_write_stops_scripts_from_redis_7() {
+    let server = Server::start_with(&["--min-replicas-to-write", "1"]);
+    let is_redis_6 = server.run::<String>(&["INFO", "server"]).await.contains("redis_version:6.");
+    assert_eq!(connect(&server.url(), 0).await.invalidate(&key("a")).await.is_ok(), is_redis_6);
+}
+
 #[tokio::test]
 async fn hits_end_without_enough_replicas() {
     let server = Server::start();

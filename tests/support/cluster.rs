@@ -49,7 +49,7 @@ impl Cluster {
     }
 
     /// Waits until all servers agree on their roles.
-    async fn until_ready(&self) {
+    pub async fn until_ready(&self) {
         for server in &self.servers {
             until(true, async || {
                 let info: String = server.run(&["CLUSTER", "INFO"]).await;

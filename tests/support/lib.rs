@@ -24,6 +24,8 @@ pub mod replica;
 pub mod sentinel;
 #[cfg(feature = "redis")]
 pub mod server;
+#[cfg(feature = "redis")]
+pub mod shards;
 mod stopwatch;
 pub mod wait;
 

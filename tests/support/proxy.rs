@@ -270,7 +270,7 @@ async fn pump(
 }
 
 /// Returns the length of the first RESP value, or `None` if it is incomplete.
-fn frame(bytes: &[u8]) -> Option<usize> {
+pub(crate) fn frame(bytes: &[u8]) -> Option<usize> {
     let line = bytes.windows(2).position(|end| end == b"\r\n")? + 2;
     let number = || std::str::from_utf8(&bytes[1..line - 2]).ok()?.parse::<i64>().ok();
     match bytes[0] {

@@ -16,6 +16,8 @@ use bytes::Bytes;
 use redis::{AsyncConnectionConfig, aio::MultiplexedConnection};
 use rustix::process::{Pid, Signal, kill_process};
 
+use crate::shards::Shards;
+
 /// The pattern of the channels that belong to one replica.
 pub const INBOXES: &str = "sf2:*:inbox:????????????????????????";
 
@@ -35,8 +37,8 @@ enum Topology {
     Single,
     Sentinel(Box<Server>),
     Cluster,
-    /// A single server with the settings of a hosted one.
-    Managed,
+    /// A single server with the settings of a hosted one, behind a relay that refuses scripts across slots.
+    Managed(Shards),
 }
 
 /// Returns the words of the `ACL SETUSER` command for this user in the guide on Redis.
@@ -83,14 +85,14 @@ impl Server {
         server
     }
 
-    /// Starts a server that closes idle clients, writes snapshots, is nearly full, and has a user with the documented permissions.
+    /// Starts a server that closes idle clients, writes snapshots, is nearly full, looks sharded, and has a user with the documented permissions.
     fn start_managed() -> Self {
         let snapshots = ["--save", "3600 1", "--save", "300 100", "--save", "60 10000"];
         let memory = ["--maxmemory", "144mb", "--maxmemory-policy", "volatile-lru"];
         let mut server = Self::start_with(&[&["--timeout", "2"][..], &snapshots, &memory].concat());
         // The data of another application, which the allocator rounds up to 128 MiB. Tests count and flush the keys of their own database.
         server.ask::<u64>(&["SETRANGE", "other", &(127 << 20).to_string(), "x"]);
-        server.topology = Topology::Managed;
+        server.topology = Topology::Managed(Shards::start(server.port));
 
         // Tests use several application names. The user is among the arguments, so that it outlasts a restart.
         let acl: Vec<_> = documented_acl("shop").iter().map(|word| word.replace("sf2:shop:", "sf2:*:")).collect();
@@ -137,7 +139,7 @@ impl Server {
     pub fn url(&self) -> String {
         match &self.topology {
             Topology::Single => self.direct_url(),
-            Topology::Managed => url_of_port(self.port),
+            Topology::Managed(shards) => url_of_port(shards.port()),
             Topology::Sentinel(sentinel) => format!("redis-sentinel://127.0.0.1:{}/shop", sentinel.port),
             Topology::Cluster => format!("redis-cluster://127.0.0.1:{}", self.port),
         }
@@ -146,7 +148,7 @@ impl Server {
     /// Returns the address with which a test connects.
     fn direct_url(&self) -> String {
         let database =
-            if matches!(self.topology, Topology::Managed) { MANAGED_DATABASE.to_string() } else { String::new() };
+            if matches!(self.topology, Topology::Managed(_)) { MANAGED_DATABASE.to_string() } else { String::new() };
         format!("redis://127.0.0.1:{}/{database}", self.port)
     }
 
@@ -158,7 +160,7 @@ impl Server {
     /// Opens a connection for the test.
     pub async fn connection(&self) -> MultiplexedConnection {
         let connection = self.short_connection().await;
-        if matches!(self.topology, Topology::Managed) {
+        if matches!(self.topology, Topology::Managed(_)) {
             // The idle timeout is meant for the connections of the crate.
             let mut pinged = connection.clone();
             tokio::spawn(async move {

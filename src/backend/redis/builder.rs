@@ -16,7 +16,7 @@ use super::{
         tls::Tls,
     },
     credentials::{CredentialSource, Credentials},
-    data::{names::Names, purge_copy::PurgeCopy, recent_writes::RecentWrites},
+    data::{names::Names, purge_copy::PurgeCopy},
     handle::Redis,
     local::{Local, RedisSettings},
     purges::{PurgeStore, restart_check},
@@ -429,7 +429,7 @@ impl RedisBuilder {
         let dialer = dialer.on(self.simulated);
         let endpoint =
             Endpoint::new(address, dialer, credentials, &settings, Arc::clone(&monitor), restart_check(&local.names));
-        let connections = endpoint.events.connections.clone();
+        let recent_writes = Arc::clone(&endpoint.events.recent_writes);
         let servers = if is_cluster {
             Servers::Cluster(Cluster::new(address, endpoint, local.clone()))
         } else {
@@ -446,11 +446,10 @@ impl RedisBuilder {
             AbortOnDropHandle::new(tokio::spawn(async move { monitor.report_recoveries(check).await }))
         };
 
-        let changes = connections.subscribe();
-        let recent_writes = RecentWrites::new(connections);
+        let due = recent_writes.subscribe();
         let purges = Arc::new(PurgeStore { local: local.clone(), servers: Arc::clone(&servers) });
         let client = Arc::new(Client { process_state, local, servers, purges, recent_writes, _recoveries: recoveries });
-        tokio::spawn(replay_writes(Arc::downgrade(&client), changes));
+        tokio::spawn(replay_writes(Arc::downgrade(&client), due));
         Ok(Redis(client))
     }
 }

@@ -27,7 +27,7 @@ pub(super) struct Client {
     pub(super) local: Local,
     pub(super) servers: Arc<Servers>,
     pub(super) purges: Arc<PurgeStore>,
-    pub(super) recent_writes: RecentWrites,
+    pub(super) recent_writes: Arc<RecentWrites>,
     pub(super) _recoveries: AbortOnDropHandle<()>,
 }
 

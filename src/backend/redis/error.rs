@@ -8,7 +8,7 @@ use crate::{
 };
 
 const WRONG_LOGIN: &str = "redis refused user name and password; check both in your function for credentials, or in the address, \
-                           where you must write % as %25";
+                           where you must write % as %25, and a password without a user as redis://:password@host";
 
 /// A failed command or connection. It can be cloned, because all waiting callers receive it.
 #[derive(Clone, Debug)]
@@ -23,6 +23,8 @@ pub(super) struct Failure {
     pub(super) is_lost: bool,
     /// True if the server works and answers reads, but has refused this write.
     pub(super) refuses_writes: bool,
+    /// True if the server has several shards behind one address, and the keys of the command are in different slots.
+    pub(super) crosses_slots: bool,
     /// The way to the key, if another server of a cluster has it.
     pub(super) redirect: Option<Redirect>,
     /// True if the connection is being made: the attempt reports the cause if it fails.
@@ -64,6 +66,7 @@ impl Failure {
             replace: false,
             is_lost: false,
             refuses_writes: false,
+            crosses_slots: false,
             redirect: None,
             is_explained_later: false,
         }
@@ -134,6 +137,11 @@ impl Failure {
         Self { kind: if self.kind == ErrorKind::Config { self.kind } else { ErrorKind::Unknown }, ..self }
     }
 
+    /// Returns whether no node of the cluster has the slot of the command, while other slots may work.
+    pub(super) fn is_for_unassigned_slot(&self) -> bool {
+        self.source.as_ref().and_then(RedisError::detail).is_some_and(|detail| detail.contains("Hash slot not served"))
+    }
+
     /// Reports that replicas do not share results because of this failure.
     pub(super) fn report(&self, monitor: &BackendMonitor) {
         monitor.count_failure(self.kind.label());
@@ -195,6 +203,10 @@ impl Failure {
             }
             "TRYAGAIN" => (ErrorKind::Refused, "the redis cluster is moving this key to another node; try again later"),
             "CLUSTERDOWN" => (ErrorKind::Refused, "the redis cluster is not ready; check its state"),
+            "CROSSSLOT" => (
+                ErrorKind::Protocol,
+                "redis refused a command with keys of several slots; see \"Servers and services\" in docs/redis.md",
+            ),
             _ => (ErrorKind::Protocol, "redis replied with an unexpected error"),
         };
 
@@ -203,7 +215,7 @@ impl Failure {
         let refuses_writes = matches!(code, "OOM" | "NOREPLICAS" | "MISCONF");
         // These answers cost no time. An open breaker would only end the hits of other keys, or delay the recovery.
         let is_answered = refuses_writes || redirect.is_some() || code == "CLUSTERDOWN";
-        let failure = Self::new(kind, message);
+        let failure = Self { crosses_slots: code == "CROSSSLOT", ..Self::new(kind, message) };
         let outcome = if is_answered { CommandOutcome::Answered } else { failure.outcome };
         Self { source: Some(error.into()), outcome, replace, refuses_writes, redirect, ..failure }
     }
@@ -300,6 +312,9 @@ fn code(error: &ServerError) -> &str {
         error.code()
     } else if details.contains("The user executing the script can't") || details.starts_with("ACL failure in script") {
         "NOPERM"
+    } else if details.starts_with("CROSSSLOT") || details.contains("same slot") {
+        // The proxies in front of sharded databases have their own words for it.
+        "CROSSSLOT"
     } else if details.starts_with("Error running script") {
         details.split_whitespace().find_map(|word| word.strip_prefix('-')).unwrap_or("ERR")
     } else {
@@ -356,6 +371,18 @@ mod tests {
             let failure = of(line);
             assert_eq!((failure.kind, failure.replace), (kind, replace), "{line}");
         }
+    }
+
+    #[test]
+    fn refusal_across_slots_is_recognized_in_each_wording() {
+        for line in [
+            "CROSSSLOT Keys in request don't hash to the same slot",
+            "ERR CROSSSLOT Keys in request don't hash to the same slot (command='EVALSHA')",
+            "ERR eval/evalsha command keys must be in same slot",
+        ] {
+            assert!(of(line).crosses_slots, "{line}");
+        }
+        assert!(!of("ERR syntax error").crosses_slots);
     }
 
     #[test]

@@ -52,6 +52,7 @@ async fn read(
     let near_read = client.local.start_near_read(key);
 
     let (reply, epoch) = send(server, key, known.size).await?;
+    server.health.check_restart()?;
     let found = body(reply).and_then(|body| record::read(body, key, known.fence));
     let found = found.filter(|found| found.fence > epoch).map(|found| Found { age: known.stored.elapsed(), ..found });
     let found = client.unless_purged(key, found).await?;

@@ -5,7 +5,10 @@
 
 use std::{
     collections::HashMap,
-    sync::{Arc, Mutex, MutexGuard},
+    sync::{
+        Arc, Mutex, MutexGuard,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -51,8 +54,10 @@ pub(super) struct Leases {
     /// The retention of a state in microseconds, as scripts receive it.
     pub(super) retention: String,
     inbox: watch::Receiver<ConnectionState<Inbox>>,
-    /// On a cluster, a script reaches only the keys of one slot.
-    max_batch: usize,
+    /// On a cluster, each flight has its own script and round trip, because each may be redirected.
+    is_cluster: bool,
+    /// The server has refused a script with keys of several slots: it has several shards behind one address.
+    is_sharded: AtomicBool,
     renewals: Mutex<Vec<Queued>>,
     checks: Mutex<Vec<Queued>>,
     replicas: Mutex<HashMap<Arc<str>, Replica>>,
@@ -89,7 +94,8 @@ impl Leases {
             names: Arc::clone(&local.names),
             retention: record::micros(local.settings.state_retention).to_string(),
             inbox: subscription.state.clone(),
-            max_batch: if local.is_cluster() { 1 } else { MAX_BATCH },
+            is_cluster: local.is_cluster(),
+            is_sharded: AtomicBool::new(false),
             renewals: Mutex::default(),
             checks: Mutex::default(),
             replicas: Mutex::default(),
@@ -111,15 +117,30 @@ impl Leases {
         self.item(key, vec![hex(&owner.0.to_be_bytes()), record::micros(lease).to_string()])
     }
 
+    /// Returns whether a script may have the keys of several slots.
+    pub(super) fn can_batch(&self) -> bool {
+        !self.is_cluster && !self.is_sharded.load(Ordering::Relaxed)
+    }
+
+    /// Ends such scripts if the server has refused one because of its slots. Returns whether it has.
+    pub(super) fn stops_batches(&self, failure: &Failure) -> bool {
+        self.is_sharded.fetch_or(failure.crosses_slots, Ordering::Relaxed);
+        failure.crosses_slots
+    }
+
     /// Returns the commands for these renewals, to be sent on one connection in this order.
     pub(super) fn renew_commands(&self, renewals: &[Item]) -> Vec<Cmd> {
-        let command = |(index, batch): (usize, &[Item])| {
-            let (script, keys, args) = self.script(Kind::Renewal, batch);
-            let args: Vec<_> = args.iter().map(String::as_bytes).collect();
-            let call = script.call(&keys, &args);
-            if index == 0 { call.by_source() } else { call.by_hash() }
-        };
-        renewals.chunks(self.max_batch).enumerate().map(command).collect()
+        // Each shard behind an address may have its own cache of scripts.
+        let is_sharded = self.is_sharded.load(Ordering::Relaxed);
+        let batches = renewals.chunks(if self.can_batch() { MAX_BATCH } else { 1 });
+        batches.enumerate().map(|(index, batch)| self.command(Kind::Renewal, batch, index == 0 || is_sharded)).collect()
+    }
+
+    fn command(&self, kind: Kind, items: &[Item], has_source: bool) -> Cmd {
+        let (script, keys, args) = self.script(kind, items);
+        let args: Vec<_> = args.iter().map(String::as_bytes).collect();
+        let call = script.call(&keys, &args);
+        if has_source { call.by_source() } else { call.by_hash() }
     }
 
     /// Returns whether a flight need not ask: its lease lasts, and its leader's replica has just been seen.
@@ -170,8 +191,8 @@ impl Leases {
         item: Item,
         may_wait: bool,
     ) -> Result<Value, Failure> {
-        if !may_wait || self.max_batch == 1 {
-            return Ok(self.send(connection, kind, &[item]).await?.swap_remove(0));
+        if !may_wait || self.is_cluster {
+            return self.send_alone(connection, kind, item).await;
         }
 
         let (sender, reply) = oneshot::channel();
@@ -185,6 +206,48 @@ impl Leases {
             tokio::spawn(Batch { leases: Arc::clone(self), kind, is_sent: false }.send(Arc::clone(connection)));
         }
         reply.await.unwrap_or_else(|_| Err(Failure::runtime_ended()))
+    }
+
+    async fn send_alone(&self, connection: &Connection, kind: Kind, item: Item) -> Result<Value, Failure> {
+        Ok(self.send(connection, kind, &[item]).await?.swap_remove(0))
+    }
+
+    /// Sends a batch in one round trip, and answers its callers.
+    async fn send_batch(self: Arc<Self>, connection: Arc<Connection>, kind: Kind, batch: Vec<Queued>) {
+        let (items, senders): (Vec<_>, Vec<_>) = batch.into_iter().unzip();
+        let replies = match self.replies(&connection, kind, &items).await {
+            Ok(replies) => replies,
+            Err(failure) => return senders.into_iter().for_each(|to| drop(to.send(Err(failure.clone())))),
+        };
+
+        for ((item, to), reply) in items.into_iter().zip(senders).zip(replies) {
+            if let Some(reply) = reply {
+                drop(to.send(Ok(reply)));
+            } else {
+                let leases = Arc::clone(&self);
+                let connection = Arc::clone(&connection);
+                tokio::spawn(async move { drop(to.send(leases.send_alone(&connection, kind, item).await)) });
+            }
+        }
+    }
+
+    /// Returns the reply for each item, or `None` if its shard has refused it, for example because it lacks the script.
+    async fn replies(
+        &self,
+        connection: &Connection,
+        kind: Kind,
+        items: &[Item],
+    ) -> Result<Vec<Option<Value>>, Failure> {
+        if self.can_batch() {
+            match self.send(&connection.for_batch(), kind, items).await {
+                Err(failure) if self.stops_batches(&failure) => {}
+                replies => return Ok(replies?.into_iter().map(Some).collect()),
+            }
+        }
+
+        let scripts = items.chunks(1).enumerate().map(|(index, item)| self.command(kind, item, index == 0));
+        let replies = connection.commands(scripts.collect::<Vec<_>>()).await?;
+        Ok(replies.into_iter().map(|reply| reply.into_sequence().ok()?.pop()).collect())
     }
 
     /// Runs one script, and returns a reply for each item.
@@ -238,16 +301,8 @@ impl Batch {
         self.is_sent = true;
 
         while !queue.is_empty() {
-            let (items, senders): (Vec<_>, Vec<_>) = queue.drain(..queue.len().min(MAX_BATCH)).unzip();
-            let leases = Arc::clone(&self.leases);
-            let connection = Arc::clone(&connection);
-            let kind = self.kind;
-            tokio::spawn(async move {
-                match leases.send(&connection, kind, &items).await {
-                    Ok(replies) => senders.into_iter().zip(replies).for_each(|(to, reply)| drop(to.send(Ok(reply)))),
-                    Err(failure) => senders.into_iter().for_each(|to| drop(to.send(Err(failure.clone())))),
-                }
-            });
+            let batch = queue.drain(..queue.len().min(MAX_BATCH)).collect();
+            tokio::spawn(Arc::clone(&self.leases).send_batch(Arc::clone(&connection), self.kind, batch));
         }
     }
 }

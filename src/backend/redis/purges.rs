@@ -103,7 +103,11 @@ impl PurgeStore {
         let gaps = self.local.purges.gaps();
         let mut read = redis::cmd("GET");
         read.arg(&self.local.names.purges()[0]);
-        let head = on_server!(self.route_to_purges(), |server| server.commands.command(&read))?;
+        let head = on_server!(self.route_to_purges(), |server| async {
+            let head = server.commands.command(&read).await?;
+            // A list from a snapshot may lack purges, also those of records on other nodes.
+            server.health.check_restart().map(|()| head)
+        })?;
         self.local.purges.compare(body(head), gaps);
         self.copy_purges().await
     }

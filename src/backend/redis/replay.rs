@@ -7,37 +7,45 @@ use std::sync::{Arc, Weak};
 
 use tokio::{sync::watch, task::JoinSet, time::timeout};
 
-use super::{client::Client, data::recent_writes::Write, topology::on_server};
+use super::{
+    client::Client,
+    data::recent_writes::Write,
+    topology::{Servers, on_server, slot::slot_of},
+};
 use crate::backend::Backoff;
 
-/// The number of keys that are replayed concurrently.
+/// The number of keys that are replayed in one script, or concurrently if the server is sharded.
 const CONCURRENT: usize = 128;
 
-/// Replays the recent writes after each new connection, until the handle is dropped.
-pub(super) async fn replay_writes(client: Weak<Client>, mut connections: watch::Receiver<u64>) {
+/// Replays the writes that may be lost whenever that is `due`, until the handle is dropped.
+pub(super) async fn replay_writes(client: Weak<Client>, mut due: watch::Receiver<()>) {
     // The first connection may have been made already.
-    connections.mark_changed();
-    while connections.changed().await.is_ok() {
+    due.mark_changed();
+    while due.changed().await.is_ok() {
         let mut backoff = Backoff::STORE;
-        let mut failed: Option<(u64, Vec<Write>)> = None;
+        let mut failed = Vec::new();
+        let mut lacks_purges = false;
         let mut _unfinished;
         loop {
             let Some(client) = client.upgrade() else { return };
-            let count = *connections.borrow_and_update();
-            // After yet another connection, those that have succeeded may be lost again.
-            let left = failed.take().filter(|(then, _)| *then == count);
-            let writes = left.map_or_else(|| client.recent_writes.all(), |(_, writes)| writes);
+            due.mark_unchanged();
+            let slot_of_purges = slot_of(&client.local.names.purges()[0]);
+            let (writes, suspect) = client.recent_writes.take_due(failed, |write| match write {
+                Write::Key(key, _) => client.slot(key),
+                Write::Tag(..) => slot_of_purges,
+            });
             _unfinished = (!writes.is_empty()).then(|| client.process_state.unfinished.token());
 
-            let (left, has_copied) = tokio::join!(replay(&client, writes), client.purges.copy_recent_purges());
-            if left.is_empty() && has_copied {
-                client.recent_writes.set_replayed(count);
+            let needs_purges = lacks_purges || suspect.contains(|| slot_of_purges);
+            let copy = async { needs_purges && !client.purges.copy_recent_purges().await };
+            (failed, lacks_purges) = tokio::join!(replay(&client, writes), copy);
+            if failed.is_empty() && !lacks_purges {
+                client.recent_writes.set_replayed();
                 break;
             }
 
-            failed = Some((count, left));
             drop(client);
-            let _ = timeout(backoff.pause(), connections.changed()).await;
+            let _ = timeout(backoff.pause(), due.changed()).await;
         }
     }
 }
@@ -59,6 +67,17 @@ async fn replay(client: &Arc<Client>, writes: Vec<Write>) -> Vec<Write> {
     }
 
     for batch in keys.rchunks(CONCURRENT) {
+        if let Servers::Single(server) = &*client.servers
+            && server.leases.can_batch()
+        {
+            let writes: Vec<_> = batch.iter().map(|(key, fence)| (key, Some(*fence))).collect();
+            // After a failure each key is sent alone, so that one that is refused does not hold back the others.
+            match server.invalidate_all(&server.commands.for_batch(), &writes).await {
+                Ok(_) => continue,
+                Err(failure) => _ = server.leases.stops_batches(&failure),
+            }
+        }
+
         let replays = batch.iter().cloned().map(|(key, fence)| {
             let client = Arc::clone(client);
             async move {

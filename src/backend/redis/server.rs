@@ -19,7 +19,7 @@ use super::{
         endpoint::Endpoint,
         health::{Health, Role},
         managed_connection::{ManagedConnection, Purpose},
-        probes::{WriteProbe, send_pings},
+        probes::{WriteProbe, retry_restart_check, send_pings},
         reply::{body, body_at, number, number_or_zero},
         subscription::{Subscription, prove},
     },
@@ -91,12 +91,13 @@ pub(super) struct Server {
 
 impl Server {
     /// Connects in the background.
-    pub(super) fn new(local: Local, endpoint: Endpoint) -> Self {
+    pub(super) fn new(local: Local, mut endpoint: Endpoint) -> Self {
         let settings = local.settings;
         let pulse = endpoint.events.pulse.clone();
         let monitor = endpoint.events.monitor.clone();
         let address = Arc::clone(&endpoint.address);
         let health = Arc::new(Health::new(settings.budget, settings.breaker_pause, address, pulse, monitor));
+        endpoint.health = Arc::downgrade(&health);
         let connection = |purpose, limits| Connection {
             managed: Arc::new(ManagedConnection::new(endpoint.clone(), purpose)),
             health: Arc::clone(&health),
@@ -123,9 +124,14 @@ impl Server {
             let writes = Arc::clone(&writes);
             let commands = Arc::clone(&commands);
             let connected = endpoint.events.made.subscribe();
-            let monitor = endpoint.events.monitor.clone();
+            let endpoint = endpoint.clone();
+            let purges = Arc::clone(&local.purges);
             AbortOnDropHandle::new(tokio::spawn(async move {
-                tokio::join!(send_pings(&commands, connected), writes.run(&commands, &monitor));
+                tokio::join!(
+                    send_pings(&commands, connected),
+                    writes.run(&commands, &endpoint.events.monitor),
+                    retry_restart_check(&commands, &endpoint, &purges),
+                );
             }))
         };
 
@@ -226,6 +232,7 @@ impl Server {
                 }
             };
 
+            self.health.check_restart()?;
             let record = purges.record_in(reply, gaps);
             let Value::Int(left @ 0..) = left else { return Ok(None) };
             let left = Duration::from_millis(left.unsigned_abs());
@@ -472,15 +479,32 @@ impl Server {
 
     /// Returns the fence of the invalidation. With the fence of an earlier write, it invalidates only what is older.
     pub(super) async fn invalidate(&self, key: &Key, replayed: Option<Fence>) -> Result<Fence, Failure> {
-        self.local.known.remove(key.digest());
-        let (name, state, family) = self.names_of(key);
-        let replayed = replayed.map_or(String::new(), |fence| fence.to_string());
-        let channel = self.local.names.channel();
+        self.invalidate_all(&self.commands, &[(key, replayed)]).await
+    }
+
+    /// Invalidates several keys with one script, and returns the fence for the last one.
+    pub(super) async fn invalidate_all(
+        &self,
+        connection: &Connection,
+        writes: &[(&Key, Option<Fence>)],
+    ) -> Result<Fence, Failure> {
+        let mut keys = Vec::new();
+        let mut items = Vec::new();
+        for (key, replayed) in writes {
+            self.local.known.remove(key.digest());
+            let (name, state, family) = self.names_of(key);
+            let is_variant: &[u8] = if family.is_some() { b"1" } else { b"0" };
+            items.push((key.digest(), is_variant, replayed.map_or(String::new(), |fence| fence.to_string())));
+            keys.extend([name, state].into_iter().chain(family));
+        }
+
         let database = self.local.names.database().to_string();
-        let args: [&[u8]; 4] = [&key.digest().0, channel.as_bytes(), replayed.as_bytes(), database.as_bytes()];
-        let keys = [&*name, &*state];
-        let call = script::INVALIDATE.call(&keys, &args).in_family(family.as_deref());
-        number(&self.commands.run(&call).await?, 0).map(Fence)
+        let mut args = vec![self.local.names.channel().as_bytes(), database.as_bytes()];
+        for (digest, is_variant, replayed) in &items {
+            args.extend([&digest.0[..], is_variant, replayed.as_bytes()]);
+        }
+        let keys: Vec<_> = keys.iter().map(String::as_str).collect();
+        number(&connection.run(&script::INVALIDATE.call(&keys, &args)).await?, 0).map(Fence)
     }
 
     /// Returns the fence of the record.
@@ -502,8 +526,9 @@ impl Server {
         }
     }
 
-    /// Decodes the record that the script saw, and remembers it. Returns `None` if `reply` is another record.
+    /// Decodes the record that the script saw, and remembers it. Returns `None` if `reply` is another record, or may be from a snapshot.
     fn remember(&self, key: &Key, reply: Value, seen: &SeenRecord, sent: Instant) -> Option<Found> {
+        self.health.check_restart().ok()?;
         let bytes = body(reply)?;
         let size = bytes.len();
         let found = record::read(bytes, key, seen.fence)?;

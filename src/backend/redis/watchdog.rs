@@ -17,6 +17,7 @@ use tokio::{
 
 use super::{
     connection::endpoint::{Commands, Endpoint},
+    error::Failure,
     leases::Leases,
 };
 use crate::{
@@ -100,12 +101,25 @@ impl Watchdog {
         let lengths: Vec<_> = overdue.iter().map(|lease| lease.length()).collect();
         let renewal =
             |(lease, length): (&Arc<WatchedLease>, &Duration)| self.leases.renewal(&lease.key, lease.owner, *length);
-        let mut pipeline = redis::pipe();
-        for command in self.leases.renew_commands(&overdue.iter().zip(&lengths).map(renewal).collect::<Vec<_>>()) {
-            pipeline.add_command(command);
-        }
+        let renewals: Vec<_> = overdue.iter().zip(&lengths).map(renewal).collect();
+        let pipeline = || {
+            let mut pipeline = redis::pipe();
+            for command in self.leases.renew_commands(&renewals) {
+                pipeline.add_command(command);
+            }
+            pipeline
+        };
+        let stops_batches = |reply: &redis::Value| match reply {
+            redis::Value::ServerError(error) => self.leases.stops_batches(&Failure::of_server(error.clone())),
+            _ => false,
+        };
 
-        let replies = connection.send_packed_commands(&pipeline, 0, pipeline.len()).await.ok()?;
+        let batches = pipeline();
+        let mut replies = connection.send_packed_commands(&batches, 0, batches.len()).await.ok()?;
+        if replies.iter().any(stops_batches) {
+            let singles = pipeline();
+            replies = connection.send_packed_commands(&singles, 0, singles.len()).await.ok()?;
+        }
 
         // The server may have become a replica. The next connection leads to its successor.
         if replies.iter().all(|reply| matches!(reply, redis::Value::ServerError(_))) {

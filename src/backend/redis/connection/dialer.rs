@@ -77,7 +77,12 @@ impl Dialer {
 
         // RESP2, because a RESP3 push message on a data connection can shift all later replies by one.
         // No `CLIENT SETINFO`, because a user with limited permissions would need one more for it.
-        let redis = info.redis_settings().clone().set_protocol(ProtocolVersion::RESP2).set_skip_set_lib_name();
+        let mut redis = info.redis_settings().clone().set_protocol(ProtocolVersion::RESP2).set_skip_set_lib_name();
+        // Without a password the client library does not log in, and would run as `default`. A user with `nopass` accepts any.
+        if redis.password().is_none() && redis.username().is_some_and(|user| !matches!(user, "" | "default")) {
+            redis = redis.set_password("");
+        }
+
         let info = info.set_tcp_settings(tcp).set_redis_settings(redis);
         let names = address.hosts.iter().take(1).map(|host| host.name.clone()).collect();
         Self {

@@ -2,7 +2,7 @@
 
 use std::{
     fmt,
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, Weak},
     time::Duration,
 };
 
@@ -15,13 +15,19 @@ use tokio::time::Instant;
 use super::{
     address::{Address, Host, Topology, scheme},
     dialer::Dialer,
+    health::Health,
     link::Link,
     reconnect::ConnectionEvents,
 };
 use crate::{
     backend::{
         ErrorKind, patient_timeout,
-        redis::{credentials::CredentialSource, error::Failure, local::RedisSettings, topology::sentinels::Sentinels},
+        redis::{
+            credentials::CredentialSource,
+            error::{Failure, Redirect},
+            local::RedisSettings,
+            topology::sentinels::Sentinels,
+        },
     },
     monitor::{BackendMonitor, ConnectionMonitor},
     sync::lock,
@@ -35,7 +41,9 @@ pub(crate) struct Endpoint {
     credentials: Option<CredentialSource>,
     is_in_cluster: bool,
     /// Runs on each new connection for commands, before any read.
-    restart_check: Cmd,
+    pub(crate) restart_check: Cmd,
+    /// Learns if the restart check is refused. A connection that only asks for the slots of a cluster has none.
+    pub(crate) health: Weak<Health>,
     /// The server and the login of the last connection for commands.
     last_access: Arc<Mutex<Option<Access>>>,
     /// Host and port, without user name and password.
@@ -90,6 +98,7 @@ impl Endpoint {
             credentials,
             is_in_cluster: address.topology == Topology::Cluster,
             restart_check,
+            health: Weak::new(),
             last_access: Arc::default(),
             address: name.into(),
             connect_timeout,
@@ -176,15 +185,14 @@ impl Endpoint {
                 value => return Err(Failure::unexpected_reply(&value)),
             }
 
-            // The check is refused on a replica, and by a node of a cluster that does not have the purges.
             let mut checking = connection.clone();
             let (hello, checked) =
                 tokio::join!(send(&connection, "HELLO"), checking.send_packed_command(&self.restart_check));
             self.check_role(&address, &hello.map_err(|_| closed_after_ping(&address))?)?;
-            if let Some((has_purged, policy)) =
-                checked.ok().and_then(|reply| redis::from_redis_value::<(bool, String)>(reply).ok())
+            let checked = checked.and_then(Value::extract_error).map_err(Failure::of_command);
+            if let (Err(refusal), Some(health)) = (self.finish_restart_check(&address, checked), self.health.upgrade())
             {
-                self.report(&address, has_purged, &policy);
+                health.set_unchecked(refusal);
             }
 
             *lock(&self.last_access) = Some(access);
@@ -193,14 +201,26 @@ impl Endpoint {
         patient_timeout(self.connect_timeout, connect).await.unwrap_or_else(|| Err(Failure::no_answer_from(&address)))
     }
 
-    /// Logs what the restart check has found.
-    fn report(&self, address: &str, has_purged: bool, policy: &str) {
+    /// Logs what the restart check has found. Fails if it has not run, and must be retried.
+    pub(crate) fn finish_restart_check(&self, address: &str, reply: Result<Value, Failure>) -> Result<(), Failure> {
+        let reply = match reply {
+            Ok(reply) => reply,
+            // This node of a cluster does not have the purges.
+            Err(Failure { redirect: Some(Redirect::Moved(_) | Redirect::Ask(_)), .. }) => return Ok(()),
+            Err(failure) if failure.is_for_unassigned_slot() => return Ok(()),
+            // A missing permission or command does not pass with time, and the check is optional.
+            Err(Failure { kind: ErrorKind::Config | ErrorKind::Protocol, redirect: None, .. }) => return Ok(()),
+            Err(failure) => return Err(failure),
+        };
+
+        let (has_purged, policy): (bool, String) = redis::from_redis_value(reply).unwrap_or_default();
         if has_purged {
             self.events.monitor.restarted(address);
         }
-        if !matches!(policy, "" | "noeviction") {
-            self.events.monitor.evicts(address, policy);
+        if !matches!(&*policy, "" | "noeviction") {
+            self.events.monitor.evicts(address, &policy);
         }
+        Ok(())
     }
 
     /// Fails if the server does not accept writes to all keys. `hello` is its reply to `HELLO`: pairs of a name and a value, or

@@ -1,4 +1,4 @@
-//! Whether a server is used. One state covers a server that fails, one that is slow, and one that refuses writes.
+//! Whether a server is used. One state covers a server that fails, is slow, refuses writes, or may have restarted from a snapshot.
 //!
 //! ```text
 //!                  3 late replies in a row                        a ping in time
@@ -6,7 +6,9 @@
 //!     │   5 errors or 3 timeouts in a row                         any reply: one command probes after each pause
 //!     ├──────────────────────────────────────▶ failing: no commands ────────────────▶ healthy
 //!     │   the probe is refused                                    4 probes are accepted
-//!     └──────────────────────────────────────▶ refuses writes: no reads ────────────▶ healthy
+//!     ├──────────────────────────────────────▶ refuses writes: no reads ────────────▶ healthy
+//!     │   the restart check is refused                            it has run
+//!     └──────────────────────────────────────▶ unchecked: no reads ─────────────────▶ healthy
 //! ```
 
 use std::{
@@ -46,6 +48,8 @@ pub(crate) struct Health {
     state: Mutex<State>,
     /// Notified after each late reply.
     pub(crate) was_late: Notify,
+    /// Notified each time that the restart check is refused.
+    pub(crate) was_unchecked: Notify,
     pulse: Pulse,
     budget: Duration,
     server: Arc<str>,
@@ -67,12 +71,16 @@ struct State {
     last_failure: String,
     /// The server's reason for refusing writes.
     refusal: Option<Failure>,
+    /// The server's reason for refusing the restart check.
+    unchecked: Option<Failure>,
 }
 
 /// The role in which a command is sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Role {
     Routine,
+    /// A script with keys of several slots. If the server refuses it for that reason, the caller splits it, so nothing is reported.
+    Batch,
     /// It tests whether a failing server is back.
     Probe,
     /// It tests the configuration. Its failure does not count.
@@ -98,7 +106,16 @@ impl Health {
         monitor: Arc<BackendMonitor>,
     ) -> Self {
         let state = Mutex::new(State { pause, ..State::default() });
-        Self { is_spotless: AtomicBool::new(true), state, was_late: Notify::new(), pulse, budget, server, monitor }
+        Self {
+            is_spotless: AtomicBool::new(true),
+            state,
+            was_late: Notify::new(),
+            was_unchecked: Notify::new(),
+            pulse,
+            budget,
+            server,
+            monitor,
+        }
     }
 
     /// Returns whether the last command was answered in time.
@@ -121,9 +138,18 @@ impl Health {
         if self.is_slow() { Err(self.slowness()) } else { Ok(()) }
     }
 
-    /// Fails if the records on the server must not be read, because no invalidation can reach them.
+    /// Fails if the records on the server must not be read, because no invalidation can reach them, or a snapshot may have undone one.
     pub(crate) fn check_reads(&self) -> Result<(), Failure> {
-        if self.is_spotless() { Ok(()) } else { lock(&self.state).refusal.clone().map_or(Ok(()), Err) }
+        if self.is_spotless() {
+            return Ok(());
+        }
+        let state = lock(&self.state);
+        state.refusal.as_ref().or(state.unchecked.as_ref()).cloned().map_or(Ok(()), Err)
+    }
+
+    /// Fails until the restart check has run. Call it after a read, which may have waited for the connection that the check was refused on.
+    pub(crate) fn check_restart(&self) -> Result<(), Failure> {
+        if self.is_spotless() { Ok(()) } else { lock(&self.state).unchecked.clone().map_or(Ok(()), Err) }
     }
 
     /// Fails if a command would be refused now, so that the caller can skip its preparations.
@@ -136,7 +162,7 @@ impl Health {
         if role != Role::Ping && !self.is_spotless() {
             let mut state = lock(&self.state);
             self.check_state(&state)?;
-            if role == Role::Routine && state.starts_probe(Instant::now()) {
+            if matches!(role, Role::Routine | Role::Batch) && state.starts_probe(Instant::now()) {
                 role = Role::Probe;
             }
         }
@@ -155,6 +181,20 @@ impl Health {
     /// Sets why the server refuses writes, or that it accepts them again.
     pub(crate) fn set_refusal(&self, refusal: Option<Failure>) {
         self.update(|state| state.refusal = refusal);
+    }
+
+    /// Notes that the server has refused the restart check.
+    pub(crate) fn set_unchecked(&self, refusal: Failure) {
+        refusal.report(&self.monitor);
+        // Callers must not take it for the failure of their own command, which they would retry or redirect.
+        let refusal = Failure { source: refusal.source, ..Failure::new(ErrorKind::Refused, refusal.message) };
+        self.update(|state| state.unchecked = Some(refusal));
+        self.was_unchecked.notify_one();
+    }
+
+    /// Notes that the restart check has run.
+    pub(crate) fn set_checked(&self) {
+        self.update(|state| state.unchecked = None);
     }
 
     fn check_state(&self, state: &State) -> Result<(), Failure> {
@@ -200,7 +240,7 @@ impl State {
     }
 
     fn is_bypassed(&self) -> bool {
-        self.paused_until.is_some() || self.is_slow() || self.refusal.is_some()
+        self.paused_until.is_some() || self.is_slow() || self.refusal.is_some() || self.unchecked.is_some()
     }
 
     fn is_slow(&self) -> bool {
@@ -252,8 +292,9 @@ impl CommandGuard<'_> {
         self.outcome = failure.map_or(CommandOutcome::Answered, |failure| failure.outcome);
         self.is_late = is_late;
         let Some(failure) = failure.filter(|failure| failure.redirect.is_none()) else { return };
-        // The command is sent again. If the server is gone, the next attempt to connect reports it.
-        if !failure.is_lost {
+        // If the server is gone, the next attempt to connect reports it.
+        let is_sent_again = failure.is_lost || failure.crosses_slots && self.role == Role::Batch;
+        if !is_sent_again {
             failure.report(&self.health.monitor);
         }
         if failure.outcome != CommandOutcome::Answered {

@@ -70,6 +70,11 @@ impl Connection {
         reply
     }
 
+    /// Returns this connection for a script with keys of several slots, which the caller splits if that is refused.
+    pub(super) fn for_batch(&self) -> Self {
+        Self { role: Role::Batch, ..self.clone() }
+    }
+
     /// Sends a ping, even to a failing server.
     pub(super) async fn ping(&self) -> Result<(), Failure> {
         let guard = self.health.admit(Role::Ping)?;
@@ -105,7 +110,7 @@ impl Connection {
     }
 
     /// Sends several commands in one round trip. Returns the reply to each, error replies included.
-    async fn commands(&self, commands: impl IntoIterator<Item = Cmd>) -> Result<Vec<Value>, Failure> {
+    pub(super) async fn commands(&self, commands: impl IntoIterator<Item = Cmd>) -> Result<Vec<Value>, Failure> {
         let guard = self.health.admit(self.role)?;
         let mut deadline = self.deadline();
         let replies = self.send_all(&mut deadline, commands).await;

@@ -7,8 +7,8 @@ use tokio::{
     time::{Instant, sleep, sleep_until},
 };
 
-use super::Connection;
-use crate::{monitor::BackendMonitor, sync::lock};
+use super::{Connection, endpoint::Endpoint};
+use crate::{backend::redis::data::purge_copy::PurgeCopy, monitor::BackendMonitor, sync::lock};
 
 /// The time between two probes.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -71,6 +71,26 @@ impl WriteProbe {
                 _ => {}
             }
             sleep(if missing > 0 { SHORT_INTERVAL } else { INTERVAL }).await;
+        }
+    }
+}
+
+/// Retries the restart check each time that the server has refused it, until it is dropped.
+///
+/// A restarted server often does: a node of a cluster waits two seconds for the others, and a primary may wait for its replicas.
+pub(crate) async fn retry_restart_check(connection: &Connection, endpoint: &Endpoint, purges: &PurgeCopy) {
+    loop {
+        connection.health.was_unchecked.notified().await;
+        sleep(SHORT_INTERVAL).await;
+
+        let reply = connection.uncounted(&endpoint.restart_check).await;
+        match endpoint.finish_restart_check(&endpoint.address, reply) {
+            Ok(()) => {
+                // The check of this or another replica may have purged everything, and the message may arrive after the next read.
+                purges.set_outdated();
+                connection.health.set_checked();
+            }
+            Err(failure) => connection.health.set_unchecked(failure),
         }
     }
 }

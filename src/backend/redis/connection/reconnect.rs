@@ -11,7 +11,10 @@ use super::pulse::Pulse;
 use crate::{
     backend::{
         Backoff, ErrorKind, patient_timeout,
-        redis::error::{CommandOutcome, Failure},
+        redis::{
+            data::recent_writes::RecentWrites,
+            error::{CommandOutcome, Failure},
+        },
     },
     monitor::{BackendMonitor, ConnectionMonitor},
 };
@@ -127,16 +130,16 @@ pub(crate) struct ConnectionEvents {
     pub(crate) monitor: Arc<BackendMonitor>,
     /// A connection to one of the servers was lost, or cannot be made. Its slots may have moved.
     pub(crate) failed: Arc<Notify>,
-    /// Counts the connections that were made to any of the servers, and the changes of a cluster. Each may follow a loss of writes.
-    pub(crate) connections: watch::Sender<u64>,
+    /// Learns of each connection to any of the servers, and of the changes of a cluster. Each may follow a loss of writes.
+    pub(crate) recent_writes: Arc<RecentWrites>,
     pub(crate) pulse: Pulse,
 }
 
 impl ConnectionEvents {
     /// Returns separate events, whose failures and connections are reported together with these.
     pub(crate) fn for_other_server(&self) -> Self {
-        let Self { monitor, failed, connections, pulse, .. } = self.clone();
-        Self { monitor, failed, connections, pulse, ..Self::default() }
+        let Self { monitor, failed, recent_writes, pulse, .. } = self.clone();
+        Self { monitor, failed, recent_writes, pulse, ..Self::default() }
     }
 }
 
@@ -209,7 +212,7 @@ impl ReconnectBackoff {
     fn made(&self) {
         self.monitor.made();
         self.events.made.send_replace(());
-        self.events.connections.send_modify(|count| *count += 1);
+        self.events.recent_writes.connected();
     }
 
     /// Publishes the state after a connection made at `since` was lost, and waits until the next attempt is due.

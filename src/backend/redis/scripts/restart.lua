@@ -25,5 +25,11 @@ write(list)
 if before == '' or tonumber(replicated or 0) > 0 or string.find(info('persistence'), 'aof_enabled:1', 1, true) then
   return { 0, policy }
 end
+
+-- Resharding brings the list from another process too. Then this one has loaded no keys, which Redis 6 does not tell, or has imported some.
+if string.find(info('persistence'), 'rdb_last_load_keys_loaded:0', 1, true)
+  or string.find(info('commandstats'), 'cmdstat_restore%-asking:calls=[1-9]') then
+  return { 0, policy }
+end
 purge(list, { EVERYTHING }, 0, ARGV[1], tonumber(ARGV[2]), tonumber(ARGV[3]))
 return { 1, policy }

@@ -6,7 +6,7 @@
 
 use std::{
     collections::BTreeMap,
-    fmt,
+    fmt, mem,
     sync::{Arc, Mutex},
     time::Duration,
 };
@@ -255,11 +255,11 @@ async fn supervise(
                         server
                     });
                 }
-                let is_first = map.servers.is_empty();
-                map = Arc::new(SlotMap { ranges, servers });
+                let old = mem::replace(&mut map, Arc::new(SlotMap { ranges, servers }));
                 publish.send_replace(ConnectionState::Connected(Arc::clone(&map)));
-                if !is_first {
-                    endpoint.events.connections.send_modify(|count| *count += 1);
+                if !old.servers.is_empty() {
+                    let moved = (0..SLOTS).filter(|slot| old.host_of(*slot) != map.host_of(*slot));
+                    endpoint.events.recent_writes.moved(moved.collect());
                     // Messages about keys that have moved arrive elsewhere.
                     retry_all(&local).await;
                 }
