@@ -3,14 +3,14 @@
 //! Loaders disagree about types: for `20`, envy passes a string and figment a number, and YAML 1.1 turns `off` into `false`. So every
 //! scalar becomes text first, and each [`Value`] has one parser.
 
-use std::{fmt, marker::PhantomData};
+use std::{any::type_name, fmt, iter::empty, marker::PhantomData};
 
 use serde::{
     Deserialize, Deserializer,
     de::{
         DeserializeOwned, DeserializeSeed, EnumAccess, Error, IgnoredAny, MapAccess, SeqAccess, Unexpected,
         VariantAccess, Visitor,
-        value::{self, MapAccessDeserializer, SeqAccessDeserializer, StrDeserializer},
+        value::{self, MapAccessDeserializer, MapDeserializer, SeqAccessDeserializer, StrDeserializer},
     },
 };
 
@@ -56,6 +56,12 @@ pub(super) trait Value: Sized {
     /// Reads a variant that is written as `{ name = content }`, or as the YAML tag `!name content`.
     fn from_variant<'de, D: Deserializer<'de>>(name: &str, content: D) -> Result<Self, D::Error> {
         IgnoredAny::deserialize(content)?;
+        Self::parse(name).map_err(Error::custom)
+    }
+
+    /// Reads a variant that is written as in Rust.
+    fn from_ron<'de, A: VariantAccess<'de>>(name: &str, content: A) -> Result<Self, A::Error> {
+        content.unit_variant()?;
         Self::parse(name).map_err(Error::custom)
     }
 }
@@ -106,14 +112,31 @@ impl<T> Default for Setting<T> {
 
 impl<'de, T: Value> Deserialize<'de> for Setting<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        if !T::IS_ENUM && is_ron::<D>() {
+            return deserializer.deserialize_any(Reader(PhantomData));
+        }
         Ok(Option::<NotNull<T>>::deserialize(deserializer)?.map(|field| field.0).unwrap_or_default())
     }
+}
+
+/// RON needs other questions than all other loaders, and serde allows only one for each value. Asked for an option, RON insists on
+/// `Some(..)`. And it reveals the name of a variant only if it is asked for an enum, which makes others refuse `false`, or panic.
+fn is_ron<D>() -> bool {
+    type_name::<D>().contains("ron::de::")
+}
+
+/// Reads the fields of a struct variant.
+pub(super) fn fields<'de, T: Value, A: VariantAccess<'de>>(content: A) -> Result<Setting<T>, A::Error> {
+    content.struct_variant(&[], Reader(PhantomData))
 }
 
 struct NotNull<T>(Setting<T>);
 
 impl<'de, T: Value> Deserialize<'de> for NotNull<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        if T::IS_ENUM && is_ron::<D>() {
+            return deserializer.deserialize_enum("", &[], Named(PhantomData)).map(Setting::new).map(Self);
+        }
         deserializer.deserialize_any(Reader(PhantomData)).map(Self)
     }
 }
@@ -204,6 +227,28 @@ impl<'de, T: Value> DeserializeSeed<'de> for Variant<'_, T> {
     }
 }
 
+/// Reads an enum of RON.
+struct Named<T>(PhantomData<T>);
+
+impl<'de, T: Value> Visitor<'de> for Named<T> {
+    type Value = T;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(T::EXPECTED)
+    }
+
+    fn visit_enum<A: EnumAccess<'de>>(self, variant: A) -> Result<T, A::Error> {
+        #[derive(Deserialize)]
+        #[serde(field_identifier)]
+        enum Identifier {
+            Any(String),
+        }
+
+        let (Identifier::Any(name), content) = variant.variant()?;
+        T::from_ron(&name, content)
+    }
+}
+
 struct Reader<T>(PhantomData<T>);
 
 impl<'de, T: Value> Visitor<'de> for Reader<T> {
@@ -218,6 +263,19 @@ impl<'de, T: Value> Visitor<'de> for Reader<T> {
             "" => Ok(Setting::default()),
             text => Ok(Setting { value: Some(T::parse(text).map_err(E::custom)?), doubt: T::doubt(text) }),
         }
+    }
+
+    fn visit_none<E: Error>(self) -> Result<Setting<T>, E> {
+        Ok(Setting::default())
+    }
+
+    fn visit_some<D: Deserializer<'de>>(self, content: D) -> Result<Setting<T>, D::Error> {
+        content.deserialize_any(self)
+    }
+
+    /// In RON, `()` is a section without fields.
+    fn visit_unit<E: Error>(self) -> Result<Setting<T>, E> {
+        self.visit_map(MapDeserializer::new(empty::<((), ())>())).map_err(|_: E| Error::custom(unexpected::<T>("")))
     }
 
     fn visit_bool<E: Error>(self, value: bool) -> Result<Setting<T>, E> {

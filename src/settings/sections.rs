@@ -4,11 +4,11 @@ use std::{path::PathBuf, time::Duration};
 
 use serde::{
     Deserialize, Deserializer,
-    de::{Error, IgnoredAny},
+    de::{Error, IgnoredAny, VariantAccess},
 };
 
 use super::{
-    read::{List, Section, Setting, Value, With, unexpected},
+    read::{List, Section, Setting, Value, With, fields, unexpected},
     values::{Cookie, Count, Header, Lease, Limit, MaxCount, MaxSize, Size, Time},
 };
 use crate::{
@@ -88,6 +88,13 @@ impl Value for OverloadSetting {
         match Self::parse(name).map_err(Error::custom)? {
             Self::Bypass => IgnoredAny::deserialize(content).map(|_| Self::Bypass),
             Self::Refuse(_) => Setting::deserialize(content).map(Self::Refuse),
+        }
+    }
+
+    fn from_ron<'de, A: VariantAccess<'de>>(name: &str, content: A) -> Result<Self, A::Error> {
+        match Self::parse(name).map_err(Error::custom)? {
+            Self::Bypass => content.unit_variant().map(|()| Self::Bypass),
+            Self::Refuse(_) => fields(content).map(Self::Refuse),
         }
     }
 }

@@ -276,3 +276,24 @@ async fn idempotency_layer_applies_its_settings() {
         assert!(settings.unwrap_err().contains("use 400 to 599"), "{loader}");
     }
 }
+
+/// `load` leaves out RON, which has a syntax of its own for options and variants.
+#[test]
+fn ron_reads_what_json_reads() {
+    for (ron, json) in [
+        (r#"(mode: Some(shadow), ttl: Some("5s"))"#, r#"{"mode": "shadow", "ttl": "5s"}"#),
+        ("(ttl: None, limits: (overload: Some(bypass)))", r#"{"limits": {"overload": "bypass"}}"#),
+        (
+            r#"(limits: (max_body: Some(7), overload: Some(refuse(retry_after: "1s"))))"#,
+            r#"{"limits": {"max_body": 7, "overload": {"refuse": {"retry_after": "1s"}}}}"#,
+        ),
+        (
+            r#"(key: Some((headers: ["x-a"], sort_query: true, only_query: Some(["a"]))), http_caching: Some(()))"#,
+            r#"{"key": {"headers": ["x-a"], "sort_query": true, "only_query": ["a"]}, "http_caching": {}}"#,
+        ),
+        (r#"#![enable(implicit_some)] (mode: off, ttl: "5s")"#, r#"{"mode": "off", "ttl": "5s"}"#),
+    ] {
+        let settings: LayerSettings = ron::from_str(ron).unwrap();
+        assert_eq!(format!("{settings:?}"), format!("{:?}", serde_json::from_str::<LayerSettings>(json).unwrap()));
+    }
+}
