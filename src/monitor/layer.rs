@@ -205,7 +205,7 @@ impl Monitor {
 
     /// Writes a warning, once a minute while its cause lasts.
     #[cfg(feature = "idempotency")]
-    pub(crate) fn warn(&self, message: &'static str) {
+    pub(crate) fn warn(&self, message: &str) {
         if self.0.warnings.is_new(message) {
             log!(WARN, "layer {:?}: {message}", self.name());
         }

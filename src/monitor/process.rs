@@ -60,9 +60,14 @@ impl Default for Process {
 impl Process {
     /// Adds a layer or a group, and the table of its flights.
     pub(crate) fn add<T: WaitingRequests + 'static>(&self, monitor: &Monitor, flights: &Arc<T>) {
-        register(&self.layers, Arc::downgrade(monitor.activity()));
+        self.add_layer(monitor);
         let flights: Weak<T> = Arc::downgrade(flights);
         register(&self.flights, flights);
+    }
+
+    /// Adds a layer that has no flights.
+    pub(crate) fn add_layer(&self, monitor: &Monitor) {
+        register(&self.layers, Arc::downgrade(monitor.activity()));
     }
 
     /// Adds a limit of executions.

@@ -53,7 +53,7 @@ impl Monitor {
     pub(crate) fn released(&self) {}
     pub(crate) fn cycle(&self) {}
     #[cfg(feature = "idempotency")]
-    pub(crate) fn warn(&self, _: &'static str) {}
+    pub(crate) fn warn(&self, _: &str) {}
     #[cfg(feature = "idempotency")]
     pub(crate) fn warn_of(&self, _: &'static str, _: &dyn fmt::Display) {}
     pub(crate) fn overdue(&self, _: Duration) {}

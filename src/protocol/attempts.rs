@@ -38,6 +38,8 @@ pub struct Attempt {
     pub owner: Owner,
     /// The hash of the key, the method, the URI and the body.
     pub request: [u8; 32],
+    /// For a multipart body, the same without its boundary, which clients draw anew for each retry.
+    pub multipart: Option<[u8; 32]>,
 }
 
 /// An operation on one key. Each may arrive late, or more than once.
@@ -108,8 +110,15 @@ pub struct Entry {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Marker {
     request: [u8; 32],
+    multipart: Option<[u8; 32]>,
     is_rerun: bool,
     phase: Phase,
+}
+
+impl Marker {
+    fn is_retried_by(&self, attempt: &Attempt) -> bool {
+        self.request == attempt.request || (self.multipart.is_some() && self.multipart == attempt.multipart)
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -166,9 +175,9 @@ impl Entry {
     }
 
     pub(super) fn state(&self, now: Instant, asking: Option<&Attempt>) -> Reply {
-        let Some(Marker { request, is_rerun, phase }) = &self.marker else { return Reply::Unused };
+        let Some(marker @ Marker { is_rerun, phase, .. }) = &self.marker else { return Reply::Unused };
         match phase {
-            _ if asking.is_some_and(|attempt| attempt.request != *request) => Reply::Mismatch,
+            _ if asking.is_some_and(|attempt| !marker.is_retried_by(attempt)) => Reply::Mismatch,
             Phase::Completed(response) => Reply::Completed(response.clone()),
             Phase::Leased(owner, _) if asking.is_some_and(|attempt| attempt.owner == *owner) => {
                 Reply::Owned { fence: self.fence, is_rerun: *is_rerun }
@@ -192,8 +201,7 @@ impl Entry {
             self.fence = Fence(now.as_micros()).max(self.fence.next());
         }
         let deadline = now.after(lease);
-        self.marker =
-            Some(Marker { request: attempt.request, is_rerun, phase: Phase::Leased(attempt.owner, deadline) });
+        self.marker = Some(self.marker_of(attempt, is_rerun, Phase::Leased(attempt.owner, deadline)));
         self.expires = Some(deadline.after(retention));
         Reply::Owned { fence: self.fence, is_rerun }
     }
@@ -214,7 +222,7 @@ impl Entry {
                 Ending::Withdrawn if !is_rerun => None,
                 Ending::Withdrawn | Ending::Unknown => Some(Phase::Unknown),
             };
-            self.conclude(now, phase.map(|phase| Marker { request: attempt.request, is_rerun, phase }), retention);
+            self.conclude(now, phase.map(|phase| self.marker_of(attempt, is_rerun, phase)), retention);
         }
         state
     }
@@ -227,6 +235,13 @@ impl Entry {
             self.conclude(now, marker, retention);
         }
         state
+    }
+
+    /// A marker keeps the hashes of the attempt that has created it.
+    fn marker_of(&self, attempt: &Attempt, is_rerun: bool, phase: Phase) -> Marker {
+        let first = self.marker.as_ref().map(|marker| (marker.request, marker.multipart));
+        let (request, multipart) = first.unwrap_or((attempt.request, attempt.multipart));
+        Marker { request, multipart, is_rerun, phase }
     }
 
     fn conclude(&mut self, now: Instant, marker: Option<Marker>, retention: Duration) {

@@ -43,9 +43,10 @@ pub async fn write(replica: &Replica) {
     }
     replica.request(&payment("withdrawn"), &Page { status: 400, ..page(&[], "no effect") }).await;
 
-    // The outcome of a response that is too large to store is unknown.
+    replica.request(&payment("too large"), &page(&[], &"x".repeat(30_000))).await;
     for key in ["unknown", "resolved", "released"] {
-        replica.request(&payment(key), &page(&[], &"x".repeat(30_000))).await;
+        let command = Command::Request { request: payment(key), page: page(&[], "breaks off") };
+        replica.try_ask::<Served<Page>>(&command).await.expect_err("its outcome is unknown");
     }
     assert_eq!(resolve(replica, "resolved", Some("by an operator")).await, "Unknown");
     assert_eq!(resolve(replica, "released", None).await, "Unknown");
@@ -62,6 +63,8 @@ pub async fn assert_open(replica: &Replica) {
     }
     assert_replayed(send(payment("resolved")).await, &page(&[], "by an operator"));
     assert_problem(&send(payment("unknown")).await, 500, "outcome-unknown");
+    // The type of this problem depends on the version that has written the key.
+    assert_eq!(send(payment("too large")).await.status, 500);
 
     // Neither the host, other headers, nor the quotes of the key are part of the fingerprint.
     let mut retry = Request { uri: "http://web-2.internal/payments".into(), ..payment("\"paid\"") };

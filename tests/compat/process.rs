@@ -46,15 +46,25 @@ impl Replica {
 
     /// Sends a command now, and returns a future of its reply. The future panics if the command fails.
     pub fn ask<T: DeserializeOwned>(&self, command: Command) -> impl Future<Output = T> + use<T> {
+        let reply = self.try_ask(&command);
+        let version = self.version;
+        async move {
+            reply
+                .await
+                .unwrap_or_else(|error| panic!("{version:?} failed with {error} at {:.200}", format!("{command:?}")))
+        }
+    }
+
+    /// The same for a command that may fail.
+    pub fn try_ask<T: DeserializeOwned>(&self, command: &Command) -> impl Future<Output = Result<T, String>> + use<T> {
         let request = self.client.post(format!("http://{}/", self.process.place)).timeout(2 * PATIENCE);
-        let request = request.header("content-type", "application/json").body(serde_json::to_vec(&command).unwrap());
+        let request = request.header("content-type", "application/json").body(serde_json::to_vec(command).unwrap());
         let reply = tokio::spawn(async { request.send().await?.error_for_status()?.bytes().await });
         let version = self.version;
 
         async move {
             let reply = reply.await.unwrap().unwrap_or_else(|error| panic!("{version:?} does not reply: {error:?}"));
-            let reply: Result<T, String> = serde_json::from_slice(&reply).expect("the reply has the documented type");
-            reply.unwrap_or_else(|error| panic!("{version:?} failed with {error} at {:.200}", format!("{command:?}")))
+            serde_json::from_slice(&reply).expect("the reply has the documented type")
         }
     }
 

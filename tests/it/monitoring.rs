@@ -300,3 +300,42 @@ async fn permits_and_their_queue_are_counted() {
     assert_eq!(metrics.sum("singleflight_permit_wait_seconds_sum", &[]), 2.0);
     metrics.assert("singleflight_permit_overruns_total", "reason", &[("wait_timeout", 1)]);
 }
+
+#[cfg(feature = "idempotency")]
+#[tokio::test(start_paused = true)]
+async fn idempotency_keys_count_each_outcome_once() {
+    let (metrics, _guard) = Metrics::install();
+    let layer = tower_singleflight::IdempotencyLayer::new(Memory::new(), "payments", |_| Some("ada"))
+        .max_response_body(10)
+        .wait_timeout(secs(1));
+    let echo = async |body: String| {
+        sleep(millis(if body == "slow" { 5000 } else { 100 })).await;
+        body
+    };
+    let app = Router::new().fallback(echo).layer(layer);
+    let post =
+        |header: &str, key: &str, body: &'static str| Request::post("/").header(header, key).body(body.into()).unwrap();
+    let keyed = |key, body| post("idempotency-key", key, body);
+
+    send_all(
+        [keyed("a", "1"), keyed("a", "1"), keyed("b", "slow"), keyed("b", "slow")]
+            .map(|request| (app.clone(), request)),
+    )
+    .await;
+    for request in
+        [keyed("a", "1"), keyed("a", "2"), keyed("", ""), keyed("c", "above the limit"), post("x-other", "", "")]
+    {
+        send(&app, request).await;
+    }
+
+    metrics.assert_requests(&[("led", 3), ("followed", 1), ("hit", 1), ("refused", 3), ("bypassed", 1)]);
+    for reason in ["in_progress", "key_reused", "malformed_key", "missing_key"] {
+        assert_eq!(
+            metrics.sum("singleflight_requests_total", &[("layer", "payments"), ("reason", reason)]),
+            1.0,
+            "{reason}"
+        );
+    }
+    metrics.assert_executions(&[("shared", 2), ("uncacheable", 1)]);
+    assert_eq!(metrics.sum("singleflight_in_flight", &[]), 0.0);
+}

@@ -66,6 +66,7 @@ impl Server {
             inbox.as_bytes(),
             self.local.names.channel().as_bytes(),
             &digest.0,
+            attempt.and_then(|attempt| attempt.multipart.as_ref()).map_or(&[], |hash| hash),
         ];
         args.extend(response.map(|response| &response[..]));
         let entry = self.local.names.attempts(key);

@@ -106,8 +106,8 @@ impl IdempotencyLayer {
         self
     }
 
-    /// Sets the size in bytes of the largest response body that is stored. A larger one still reaches its client, but retries are told
-    /// that the outcome is unknown. Default: 1 MiB.
+    /// Sets the size in bytes of the largest response body that is stored. A larger one still reaches its client, but retries receive
+    /// the problem `response-too-large`. Default: 1 MiB.
     pub fn max_response_body(mut self, bytes: usize) -> Self {
         self.0.max_response_body = bytes;
         self

@@ -10,6 +10,7 @@ use tokio::{
 };
 use tokio_util::task::TaskTracker;
 
+use super::request::Fingerprint;
 use crate::{
     backend::{
         AnyBackend, BackendError, Backoff, Owner,
@@ -39,11 +40,14 @@ impl Keys {
             .extras()
             .attempt_store()
             .expect("this backend cannot store idempotency keys: use `Redis` or `Memory`");
+        let monitor = Monitor::new(name);
+        #[cfg(feature = "admin")]
+        backend.process_state().process.add_layer(&monitor);
         Self {
             name: name.into(),
             store,
             unfinished: backend.process_state().unfinished.clone(),
-            monitor: Monitor::new(name),
+            monitor,
             retention: Duration::from_secs(24 * 3600),
             lease_ttl: Duration::from_secs(5),
         }
@@ -55,6 +59,14 @@ impl Keys {
 
     pub(super) async fn apply(&self, key: &Key, operation: &Operation) -> Result<Reply, BackendError> {
         self.store.apply(key, operation, self.retention).await
+    }
+
+    /// The scope is left out, because it may be a credential.
+    pub(super) fn warn_of_unknown(&self, name: &str) {
+        self.monitor.warn(&format!(
+            "the outcome of the idempotency key {name:?} is unknown: check whether its request took effect, and then resolve or \
+             release the key through `IdempotencyHandle`"
+        ));
     }
 
     /// Sends an ending until the store has answered.
@@ -88,6 +100,8 @@ impl fmt::Debug for Keys {
 pub(super) struct KeyLease {
     keys: Keys,
     key: Key,
+    /// The key as the client has sent it.
+    name: String,
     attempt: Attempt,
     /// When the lease was last requested.
     requested: Instant,
@@ -96,9 +110,17 @@ pub(super) struct KeyLease {
 }
 
 impl KeyLease {
-    pub(super) fn new(keys: &Keys, key: &Key, request: [u8; 32]) -> Self {
-        let attempt = Attempt { owner: Owner(rand::random()), request };
-        Self { keys: keys.clone(), key: key.clone(), attempt, requested: Instant::now(), ending: None }
+    pub(super) fn new(keys: &Keys, key: &Key, name: &str, fingerprint: Fingerprint) -> Self {
+        let Fingerprint { exact: request, multipart } = fingerprint;
+        let attempt = Attempt { owner: Owner(rand::random()), request, multipart };
+        Self {
+            keys: keys.clone(),
+            key: key.clone(),
+            name: name.to_owned(),
+            attempt,
+            requested: Instant::now(),
+            ending: None,
+        }
     }
 
     /// Marks the key as started, if the reply is `Owned`.
@@ -152,6 +174,10 @@ impl KeyLease {
 
     fn report(&mut self) -> Option<JoinHandle<()>> {
         let ending = self.ending.take()?;
+        if ending == Ending::Unknown {
+            self.keys.warn_of_unknown(&self.name);
+        }
+
         let keys = self.keys.clone();
         let key = self.key.clone();
         let attempt = self.attempt;

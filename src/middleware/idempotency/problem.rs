@@ -3,11 +3,18 @@
 use bytes::Bytes;
 use http::{
     HeaderValue, Response, StatusCode,
-    header::{CACHE_CONTROL, CONTENT_TYPE, RETRY_AFTER},
+    header::{CACHE_CONTROL, CONTENT_TYPE, LINK, LOCATION, RETRY_AFTER},
+    response::Parts,
 };
 use http_body::Body;
 
+use super::record::encode;
 use crate::middleware::body::{reply_body::ReplyBody, response_body::ResponseBody};
+
+/// The IETF draft asks for a link to documentation in each error.
+const DOCUMENTATION: HeaderValue = HeaderValue::from_static(
+    "<https://docs.rs/tower-singleflight/latest/tower_singleflight/docs/idempotency/index.html>; rel=\"describedby\"; type=\"text/html\"",
+);
 
 /// A reason for which a request receives neither a new nor a stored response. Its texts need no escaping in JSON.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,19 +81,42 @@ impl Problem {
         title: "The outcome of the request is unknown",
         detail: "An earlier attempt has started and left no response. Check whether it took effect before you use a new key.",
     };
+    /// No 4xx, after which a client would assume that nothing has happened.
+    const RESPONSE_TOO_LARGE: Self = Self {
+        name: "response-too-large",
+        status: StatusCode::INTERNAL_SERVER_ERROR,
+        title: "The request was processed, but its response cannot be replayed",
+        detail: "An earlier attempt has ended with a response that was too large to keep. Do not send it again with a new key.",
+    };
 
     pub(super) fn into_response<B: Body<Data = Bytes>>(self) -> Response<ResponseBody<B>> {
+        self.with_members("").map(|json| ResponseBody::reply(ReplyBody::complete(json.into(), None)))
+    }
+
+    /// Returns the record that is stored in place of a response whose body exceeds the limit.
+    pub(super) fn record_of_large(original: &Parts) -> Bytes {
+        let status = format!(r#","original_status":{}"#, original.status.as_u16());
+        let (mut head, json) = Self::RESPONSE_TOO_LARGE.with_members(&status).into_parts();
+        head.headers.extend(original.headers.get(LOCATION).map(|location| (LOCATION, location.clone())));
+        encode(&head, json.as_bytes(), None)
+    }
+
+    fn with_members(self, members: &str) -> Response<String> {
         let Self { name, status, title, detail } = self;
+        // stripe-node takes a body without `error` for a success, whatever the status is.
+        let kind = if status.is_server_error() { "api_error" } else { "idempotency_error" };
+        let error = format!(r#"{{"type":"{kind}","code":"{name}","message":"{title}. {detail}"}}"#);
         let json = format!(
-            r#"{{"type":"urn:tower-singleflight:idempotency:{name}","title":"{title}","status":{},"detail":"{detail}"}}"#,
+            r#"{{"type":"urn:tower-singleflight:idempotency:{name}","title":"{title}","status":{},"detail":"{detail}","error":{error}{members}}}"#,
             status.as_u16()
         );
 
-        let mut response = Response::new(ResponseBody::reply(ReplyBody::complete(json.into(), None)));
+        let mut response = Response::new(json);
         *response.status_mut() = status;
         let headers = response.headers_mut();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/problem+json"));
         headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+        headers.insert(LINK, DOCUMENTATION);
         if self == Self::IN_PROGRESS || self == Self::UNAVAILABLE {
             headers.insert(RETRY_AFTER, HeaderValue::from_static("1"));
         }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use http::{HeaderMap, HeaderName, request::Parts};
+use http::{HeaderMap, HeaderName, header::CONTENT_TYPE, request::Parts};
 use sha2::{Digest, Sha256};
 
 use crate::{backend::Fence, key::Key, middleware::request::target::original, semantics::headers::single_line};
@@ -60,10 +60,43 @@ pub(super) fn parse_key(headers: &HeaderMap) -> Option<String> {
     ((1..=MAX_KEY).contains(&key.len()) && !key.contains('\t')).then_some(key)
 }
 
-/// The host is left out, because a retry may address another replica by name. The whole hash of the key is included, because a backend
-/// names an entry by half of it.
-pub(super) fn fingerprint(key: &Key, head: &Parts, body: &[u8]) -> [u8; 32] {
-    let uri = original(head);
-    let target = format!("{} {}?{}\n", head.method, uri.path(), uri.query().unwrap_or_default());
-    Sha256::new().chain_update(key.sha256()).chain_update(target).chain_update(body).finalize().into()
+/// The hashes that tell a retry from another request with the same key.
+#[derive(Clone, Copy)]
+pub(super) struct Fingerprint {
+    pub(super) exact: [u8; 32],
+    pub(super) multipart: Option<[u8; 32]>,
+}
+
+impl Fingerprint {
+    /// The host is left out, because a retry may address another replica by name. The whole hash of the key is included, because a
+    /// backend names an entry by half of it.
+    pub(super) fn new(key: &Key, head: &Parts, body: &[u8]) -> Self {
+        let uri = original(head);
+        let target = format!("{} {}?{}\n", head.method, uri.path(), uri.query().unwrap_or_default());
+        let start = Sha256::new().chain_update(key.sha256()).chain_update(target);
+
+        let multipart = boundary(&head.headers).map(|boundary| without_boundary(start.clone(), body, boundary));
+        Self { exact: start.chain_update(body).finalize().into(), multipart }
+    }
+}
+
+/// Returns the boundary of a multipart body. It cannot contain a semicolon (RFC 2046 §5.1.1).
+fn boundary(headers: &HeaderMap) -> Option<&str> {
+    let mut parts = single_line(headers, &CONTENT_TYPE)?.to_str().ok()?.split(';').map(str::trim);
+    parts.next()?.split_once('/').filter(|(kind, _)| kind.eq_ignore_ascii_case("multipart"))?;
+
+    let mut parameters = parts.filter_map(|parameter| parameter.split_once('='));
+    let (_, boundary) = parameters.find(|(name, _)| name.trim().eq_ignore_ascii_case("boundary"))?;
+    Some(boundary.trim().trim_matches('"')).filter(|boundary| !boundary.is_empty())
+}
+
+/// Hashes a body line by line. The same text inside a part is content, so only whole delimiter lines lose their boundary.
+fn without_boundary(mut hash: Sha256, body: &[u8], boundary: &str) -> [u8; 32] {
+    let delimiter = format!("--{boundary}");
+    for line in body.split_inclusive(|byte| *byte == b'\n') {
+        let end = line.strip_prefix(delimiter.as_bytes()).filter(|end| matches!(end.trim_ascii_end(), b"" | b"--"));
+        hash.update([u8::from(end.is_some())]);
+        hash.update(end.unwrap_or(line));
+    }
+    hash.finalize().into()
 }

@@ -10,7 +10,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, request, response};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, request, response};
 use http_body::Body;
 use tokio::{
     task::JoinError,
@@ -22,7 +22,8 @@ use super::{
     lease::{KeyLease, Keys},
     problem::Problem,
     record::{decode, encode},
-    request::{IDEMPOTENCY_KEY, IdempotencyKey, fingerprint, parse_key},
+    request::{Fingerprint, IDEMPOTENCY_KEY, IdempotencyKey, parse_key},
+    unread::{awaits_continue, discard},
 };
 use crate::{
     backend::{
@@ -119,7 +120,7 @@ struct Admitted<B: Body> {
     request: Request<RequestBody<B>>,
     names: IdempotencyKey,
     key: Key,
-    fingerprint: [u8; 32],
+    fingerprint: Fingerprint,
 }
 
 /// What the store has decided about a request.
@@ -153,7 +154,7 @@ where
         }
     };
 
-    let (problem, unknown) = match take_turn(&config, &key, fingerprint).await {
+    let (problem, unknown) = match take_turn(&config, &key, &names.key, fingerprint).await {
         Turn::Run { lease, fence, is_rerun } => {
             conclude(RequestOutcome::Led);
             request.extensions_mut().insert(IdempotencyKey { fence, is_rerun, ..names });
@@ -165,6 +166,12 @@ where
         Turn::Replay(record, outcome) => match decode(&record) {
             Some(mut response) => {
                 conclude(outcome);
+                if matches!(response.status(), StatusCode::UNAUTHORIZED | StatusCode::TOO_MANY_REQUESTS) {
+                    config.keys.monitor.warn(
+                        "a 401 or 429 is replayed, so no retry with its key can succeed: if such requests have no effect, name \
+                         these statuses in `exempt`",
+                    );
+                }
                 response.headers_mut().insert(&REPLAYED, HeaderValue::from_static("true"));
                 return Ok(response);
             }
@@ -174,10 +181,7 @@ where
             }
         },
         Turn::Unknown(fence) => {
-            config
-                .keys
-                .monitor
-                .warn("the outcome of a request is unknown: resolve its key through `IdempotencyHandle`");
+            config.keys.warn_of_unknown(&names.key);
             (Problem::OUTCOME_UNKNOWN, Some(IdempotencyKey { fence, ..names }))
         }
         Turn::Refuse(problem) => (problem, None),
@@ -191,34 +195,55 @@ where
     Ok(response)
 }
 
-async fn admit<B: Body<Data = Bytes>>(config: &Config, request: Request<B>) -> Result<Admitted<B>, Problem> {
+async fn admit<B>(config: &Config, request: Request<B>) -> Result<Admitted<B>, Problem>
+where
+    B: Body<Data = Bytes, Error: Send> + Send + 'static,
+{
     let (head, body) = request.into_parts();
+    let fits = body.size_hint().lower() <= config.max_request_body as u64;
+    let names = match names(config, &head).and_then(|names| fits.then_some(names).ok_or(Problem::BODY_TOO_LARGE)) {
+        Ok(names) => names,
+        Err(problem) if awaits_continue(&head) => return Err(problem),
+        Err(problem) => {
+            discard(&head, body);
+            return Err(problem);
+        }
+    };
+
+    let mut body = buffer(body, config.max_request_body).await;
+    let content = match whole(&mut body, config.max_request_body) {
+        Ok((content, _)) => content,
+        Err(problem) => {
+            discard(&head, RequestBody::from(body));
+            return Err(problem);
+        }
+    };
+
+    let key = config.keys.key(&names.scope, &names.key);
+    let fingerprint = Fingerprint::new(&key, &head, &content);
+    Ok(Admitted { request: Request::from_parts(head, body.into()), names, key, fingerprint })
+}
+
+fn names(config: &Config, head: &request::Parts) -> Result<IdempotencyKey, Problem> {
     if !head.headers.contains_key(&IDEMPOTENCY_KEY) {
         return Err(Problem::MISSING_KEY);
     }
     let key = parse_key(&head.headers).ok_or(Problem::MALFORMED_KEY)?;
-    let Some(scope) = (config.scope)(&head).filter(|scope| !scope.is_empty()) else {
+    let Some(scope) = (config.scope)(head).filter(|scope| !scope.is_empty()) else {
         config.keys.monitor.warn("a request has an idempotency key and no scope: authenticate it outside this layer");
         return Err(Problem::MISSING_SCOPE);
     };
-    let names =
-        IdempotencyKey { layer: Arc::clone(&config.keys.name), scope, key, fence: Fence::NONE, is_rerun: false };
-
-    let mut body = buffer(body, config.max_request_body).await;
-    let (content, _) = whole(&mut body, config.max_request_body)?;
-    let key = config.keys.key(&names.scope, &names.key);
-    let fingerprint = fingerprint(&key, &head, &content);
-    Ok(Admitted { request: Request::from_parts(head, body.into()), names, key, fingerprint })
+    Ok(IdempotencyKey { layer: Arc::clone(&config.keys.name), scope, key, fence: Fence::NONE, is_rerun: false })
 }
 
 /// Asks the store, and waits while another attempt runs.
-async fn take_turn(config: &Config, key: &Key, fingerprint: [u8; 32]) -> Turn {
+async fn take_turn(config: &Config, key: &Key, name: &str, fingerprint: Fingerprint) -> Turn {
     let arrival = Instant::now();
     let mut has_waited = false;
     // Armed before the store is asked, so that the end of the other attempt cannot slip in between.
     let mut watch = config.keys.store.watch(key);
     loop {
-        let mut lease = KeyLease::new(&config.keys, key, fingerprint);
+        let mut lease = KeyLease::new(&config.keys, key, name, fingerprint);
         match lease.begin(config.reruns).await {
             Ok(Reply::Owned { fence, is_rerun }) => return Turn::Run { lease, fence, is_rerun },
             Ok(Reply::Completed(record)) if has_waited => return Turn::Replay(record, RequestOutcome::Followed),
@@ -260,26 +285,27 @@ where
     let response = lease.renew_during(inner.call(request)).await;
     let (head, body) = response.inspect_err(|_| execution.set(ExecutionResult::Failed))?.into_parts();
 
+    execution.set(ExecutionResult::Uncacheable);
     let (body, ending) = if (config.is_exempt)(&head) {
         (RequestBody::untouched(body), Ending::Withdrawn)
     } else {
         let mut body = lease.renew_during(buffer(body, config.max_response_body)).await;
         let ending = match whole(&mut body, config.max_response_body) {
-            Ok((content, trailers)) => Ending::Response(encode(&head, &content, trailers)),
+            Ok((content, trailers)) => {
+                execution.set(ExecutionResult::Shared);
+                Ending::Response(encode(&head, &content, trailers))
+            }
+            Err(Problem::BODY_TOO_LARGE) => {
+                monitor.warn("a response is not stored, so its retries receive an error: raise `max_response_body`");
+                Ending::Response(Problem::record_of_large(&head))
+            }
             Err(_) => {
-                monitor.warn(
-                    "a response is not stored, because its body broke off, stalled or exceeds `max_response_body`",
-                );
+                monitor.warn("a response is not stored, because its body broke off or stalled");
                 Ending::Unknown
             }
         };
         (body.into(), ending)
     };
-    execution.set(if let Ending::Response(_) = ending {
-        ExecutionResult::Shared
-    } else {
-        ExecutionResult::Uncacheable
-    });
     #[allow(clippy::drop_non_drop, reason = "with metrics, this ends the measured time")]
     drop(execution);
 

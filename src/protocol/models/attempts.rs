@@ -68,7 +68,12 @@ enum Event {
 }
 
 fn attempt(request: usize) -> Attempt {
-    Attempt { owner: Owner(request as u128), request: [0; 32] }
+    // The last request is a retry with another multipart boundary.
+    Attempt {
+        owner: Owner(request as u128),
+        request: [u8::from(request == REQUESTS - 1); 32],
+        multipart: Some([0; 32]),
+    }
 }
 
 fn begin(request: usize, reruns: bool) -> Operation {

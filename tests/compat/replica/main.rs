@@ -246,7 +246,11 @@ impl GroupKey for Key {
 async fn handle(State(work): State<Arc<Work>>, Extension(page): Extension<Page>) -> Response {
     let page = work.run(page).await;
 
+    let breaks_off = page.body == "breaks off";
     let mut body = Body::from(page.body);
+    if breaks_off {
+        body = Body::new(body.with_trailers(ready(Some(Err(axum::Error::new("the body breaks off"))))));
+    }
     if !page.trailers.is_empty() {
         body = Body::new(body.with_trailers(ready(Some(Ok(header_map(page.trailers))))));
     }

@@ -196,16 +196,62 @@ async fn body_above_the_limit_receives_413_and_leaves_the_key_unused() {
 #[tokio::test]
 async fn outcome_is_unknown_if_the_response_cannot_be_stored() {
     on_both(async |backends| {
-        let [one, other] = backends.map(|backend| layer(backend).max_response_body(100));
+        let [one, other] = backends.map(layer);
         let handler = Handler::quick();
-        for path in ["/panic", "/error", "/broken", "/200"] {
+        for path in ["/panic", "/error", "/broken"] {
             let request = || request("POST", path, path, chunked(200));
-            let first = handler.try_send(&one, request()).await;
-            let length = first.ok().and_then(Result::ok).map(|answer| answer.body.len());
-            assert_eq!(length, (path == "/200").then_some(207), "only the large response arrives, and whole");
+            assert!(!matches!(handler.try_send(&one, request()).await, Ok(Ok(_))));
             handler.send(&other, request()).await.assert_problem(500, "outcome-unknown");
         }
-        assert_eq!(handler.runs(), 4);
+        assert_eq!(handler.runs(), 3);
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn write_with_a_response_above_the_limit_is_completed() {
+    on_both(async |backends| {
+        let [one, other] = backends.map(|backend| layer(backend).max_response_body(100).rerun_unknown(true));
+        let handler = Handler::quick();
+        let request = || request("POST", "/201", "a", chunked(200));
+        assert_eq!(handler.send(&one, request()).await.body.len(), 207);
+
+        let retry = handler.send(&other, request()).await;
+        retry.assert_problem(500, "response-too-large");
+        assert!(retry.is_replayed);
+        assert_eq!(serde_json::from_slice::<serde_json::Value>(&retry.body).unwrap()["original_status"], 201);
+        assert_eq!(other.handle().state("ada", "a").await.unwrap(), KeyState::Completed);
+        assert_eq!(handler.runs(), 1);
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn multipart_retry_may_change_its_boundary_and_nothing_else() {
+    let upload = |kind: &str, boundary: &str, content: &str| {
+        let body = format!("--{boundary}\r\nContent-Type: text/plain\r\n\r\n{content}\r\n--{boundary}--\r\n");
+        let mut request = request("POST", "/201", "a", body);
+        request.headers_mut().insert("content-type", kind.replace("{}", boundary).try_into().unwrap());
+        request
+    };
+    on_both(async |backends| {
+        let [one, other] = backends.map(layer);
+        let handler = Handler::quick();
+        let form = "multipart/form-data; boundary={}";
+        let first = handler.send(&one, upload(form, "one", "--one more")).await;
+
+        for (kind, boundary) in [(form, "one"), (form, "longer"), (r#"Multipart/Form-Data;a=b;Boundary="{}""#, "a=b c")]
+        {
+            assert_eq!(
+                handler.send(&other, upload(kind, boundary, "--one more")).await,
+                first.replayed(),
+                "{boundary}"
+            );
+        }
+        for (kind, content) in [(form, "--two more"), (form, "other"), ("text/plain; boundary={}", "--one more")] {
+            handler.send(&other, upload(kind, "two", content)).await.assert_problem(422, "key-reused");
+        }
+        assert_eq!(handler.runs(), 1);
     })
     .await;
 }

@@ -84,10 +84,34 @@ async fn full_redis_refuses_new_keys_and_finishes_started_ones() {
     let first = handler.send(&layer, payment("a"));
     handler.started(1).await;
 
+    let duplicate = super::layer(patient_redis(&server.url()).await).wait_timeout(Duration::ZERO);
     server.run::<()>(&["CONFIG", "SET", "maxmemory", "1"]).await;
+    handler.send(&duplicate, payment("a")).await.assert_problem(409, "in-progress");
+
     handler.release();
     assert_eq!(first.await.replayed(), handler.send(&layer, payment("a")).await);
     handler.send(&layer, payment("b")).await.assert_problem(503, "store-unavailable");
+}
+
+/// A replica of 0440891 releases a key and marks it again without touching the field with the second fingerprint.
+#[tokio::test]
+async fn multipart_fingerprint_of_an_earlier_request_matches_nothing() {
+    let server = Server::start_with(&[]);
+    let layer = layer(patient_redis(&server.url()).await);
+    let handler = Handler::quick();
+    let upload = |boundary: &str| {
+        let mut request = super::request("POST", "/201", "a", format!("--{boundary}\r\n\r\n--{boundary}--"));
+        request
+            .headers_mut()
+            .insert("content-type", format!("multipart/mixed; boundary={boundary}").try_into().unwrap());
+        request
+    };
+    handler.send(&layer, upload("one")).await;
+    assert!(handler.send(&layer, upload("two")).await.is_replayed);
+
+    let entries: Vec<String> = server.run(&["KEYS", "*:i"]).await;
+    server.run::<()>(&["HSET", &entries[0], "r", "another request"]).await;
+    handler.send(&layer, upload("two")).await.assert_problem(422, "key-reused");
 }
 
 #[tokio::test]

@@ -16,7 +16,10 @@ use crate::support::{Server, calls::LONG};
 
 fn any_operation(random: &mut StdRng) -> Operation {
     let owner = random.random_range(0..5);
-    let attempt = Attempt { owner: Owner(owner), request: [u8::from(owner == 0); 32] };
+    // Another request, the same with another multipart boundary, with the same bytes and no boundary, and twice the same.
+    let (request, multipart) = [(1, Some(1)), (2, Some(0)), (0, None), (0, Some(0)), (0, Some(0))][owner];
+    let attempt =
+        Attempt { owner: Owner(owner as u128), request: [request; 32], multipart: multipart.map(|hash| [hash; 32]) };
     let response = vec![random.random()].into();
     // A lease has either ended at once or does not end, so the two clocks do not matter.
     let lease = if random.random() { LONG } else { Duration::ZERO };

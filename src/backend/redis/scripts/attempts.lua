@@ -3,8 +3,8 @@
 -- KEYS  entry
 -- ARGV  1 operation: 'begin', 'rerun', 'response', 'withdrawn', 'unknown', 'resolve' or 'read'
 --       2 owner, or an empty string       5 retention (ms)   8 digest
---       3 hash of the request             6 own inbox        9 response, if there is one
---       4 lease (us)                      7 channel prefix
+--       3 hash of the request             6 own inbox        9 hash without the multipart boundary, or an empty string
+--       4 lease (us)                      7 channel prefix   10 response, if there is one
 -- Returns {0} unused, {1, fence, 1 if it is a rerun} owned, {2} running, {3, response} completed, {4, fence} unknown, {5} mismatch
 --
 -- The entry is a hash:
@@ -12,13 +12,19 @@
 --   o  owner of the lease                  u  '1' if an earlier attempt may have had an effect
 --   d  deadline of the lease (us)          w  inboxes of waiting replicas, each followed by a space
 --   b  response                            x  the last 16 owners that have withdrawn, each followed by a space
+--   m  `r`, followed by the hash without the multipart boundary. Replicas of 0440891 replace `r` and leave `m`, which then matches nothing.
 
 local UNUSED, OWNED, RUNNING, COMPLETED, UNKNOWN, MISMATCH = 0, 1, 2, 3, 4, 5
-local key, operation, owner, request, retention, response = KEYS[1], ARGV[1], ARGV[2], ARGV[3], ARGV[5], ARGV[9]
+local key, operation, owner, request, retention, response = KEYS[1], ARGV[1], ARGV[2], ARGV[3], ARGV[5], ARGV[10]
 
-local entry = ours('HMGET', key, 'r', 'b', 'o', 'd', 'f', 'u', 'w', 'x')
+local entry = ours('HMGET', key, 'r', 'b', 'o', 'd', 'f', 'u', 'w', 'x', 'm')
 local fence, is_rerun, waiting, withdrawn = tonumber(entry[5] or 0), entry[6], entry[7] or '', entry[8] or ''
 local now = clock()
+
+local multipart = ARGV[9]
+if entry[1] and entry[9] == entry[1] .. multipart then
+  request = entry[1]
+end
 
 local state
 if not entry[1] then
@@ -37,10 +43,17 @@ end
 local found = state[1]
 local has_withdrawn = owner ~= '' and string.find(withdrawn, owner, 1, true)
 
+local function mark(marker)
+  redis.call('HSET', key, 'r', marker)
+  if found == UNUSED and multipart ~= '' then
+    redis.call('HSET', key, 'm', marker .. multipart)
+  end
+end
+
 -- Ends the lease, and keeps the marker with or without a response. It begins with a write that a full server accepts.
 local function settle(marker)
   redis.call('HDEL', key, 'o', 'd')
-  redis.call('HSET', key, 'r', marker)
+  mark(marker)
   if response then
     redis.call('HSET', key, 'b', response)
   end
@@ -48,12 +61,14 @@ local function settle(marker)
 end
 
 local function remove_marker()
-  redis.call('HDEL', key, 'r', 'o', 'd', 'u')
+  redis.call('HDEL', key, 'r', 'm', 'o', 'd', 'u')
   redis.call('PEXPIRE', key, '60000')
 end
 
 if operation == 'begin' or operation == 'rerun' then
   if found == RUNNING and not string.find(waiting, ARGV[6], 1, true) then
+    -- A full server accepts this write, and then all others of the script.
+    redis.call('HDEL', key, 'w')
     redis.call('HSET', key, 'w', waiting .. ARGV[6] .. ' ')
   end
   if has_withdrawn or not (found == OWNED or found == UNUSED or (found == UNKNOWN and operation == 'rerun')) then
@@ -66,7 +81,8 @@ if operation == 'begin' or operation == 'rerun' then
   else
     fence = math.max(now, fence + 1)
   end
-  redis.call('HSET', key, 'r', request, 'o', owner, 'd', int(now + ARGV[4]), 'f', int(fence))
+  mark(request)
+  redis.call('HSET', key, 'o', owner, 'd', int(now + ARGV[4]), 'f', int(fence))
   if found == UNKNOWN then
     redis.call('HSET', key, 'u', '1')
   end

@@ -1,0 +1,48 @@
+//! What an operator learns from the log and from the live page.
+
+use axum::{body::Body, extract::Request};
+use http_body_util::BodyExt;
+use tower::ServiceExt;
+use tower_singleflight::{admin::LivePage, backend::Memory};
+
+use super::{Handler, layer, payment, request};
+use crate::log::Log;
+
+#[tokio::test]
+async fn log_names_an_unknown_key_before_any_retry_and_not_its_scope() {
+    let (log, _guard) = Log::install();
+    let layer = layer(Memory::new());
+    for key in ["order-7", "order-8"] {
+        assert!(Handler::quick().try_send(&layer, request("POST", "/error", key, "")).await.unwrap().is_err());
+        assert!(log.lines().contains(&format!("the idempotency key {key:?} is unknown")), "{}", log.lines());
+    }
+    assert!(!log.lines().contains("ada"));
+}
+
+#[tokio::test]
+async fn first_replay_of_a_429_logs_the_remedy() {
+    let (log, _guard) = Log::install();
+    let layer = layer(Memory::new());
+    let handler = Handler::quick();
+    for (path, is_logged) in [("/500", false), ("/500", false), ("/429", false), ("/429", true)] {
+        handler.send(&layer, request("POST", path, path, "")).await;
+        assert_eq!(log.lines().contains("`exempt`"), is_logged, "{path}: {}", log.lines());
+    }
+}
+
+#[tokio::test]
+async fn live_page_lists_the_layer_with_its_requests() {
+    let memory = Memory::new();
+    let layer = layer(memory.clone());
+    let handler = Handler::quick();
+    for _ in 0..3 {
+        handler.send(&layer, payment("a")).await;
+    }
+
+    let page = LivePage::new(memory).oneshot(Request::get("/?data").body(Body::empty()).unwrap()).await.unwrap();
+    let data: serde_json::Value =
+        serde_json::from_slice(&page.into_body().collect().await.unwrap().to_bytes()).unwrap();
+    let row = &data["layers"][0];
+    assert_eq!(row["name"], "payments", "{data}");
+    assert_eq!([&row["requests"]["led"], &row["requests"]["hit"]], [1, 2], "{row}");
+}
