@@ -1,20 +1,21 @@
-//! Upstream connections that belong to one client.
+//! Upstream connections that belong to one client, or to one request.
 //!
 //! NTLM and Negotiate authenticate a connection, and not a request (RFC 4559). On a connection that is shared, the next client
 //! would be the same user.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use http::{
-    HeaderMap, Request, Response, Uri,
-    header::{AUTHORIZATION, PROXY_AUTHORIZATION},
+    HeaderMap, HeaderValue, Request, Response, Uri,
+    header::{AUTHORIZATION, CONNECTION, PROXY_AUTHORIZATION},
     uri::PathAndQuery,
 };
 use hyper::{
     body::Incoming,
-    client::conn::http1::{self, SendRequest},
+    client::conn::http1::{self, Connection, SendRequest},
 };
-use tokio::sync::Mutex;
+use hyper_util::rt::TokioIo;
+use tokio::{io::AsyncReadExt, net::TcpStream, sync::Mutex, time::timeout};
 use tower::ServiceExt;
 
 use crate::{body::Forwarded, failure::Failure, upstream::Connector};
@@ -30,8 +31,7 @@ impl Dedicated {
         mut request: Request<Forwarded>,
         connector: &Connector,
     ) -> Result<Response<Incoming>, Failure> {
-        let path = request.uri().path_and_query().cloned().unwrap_or_else(|| PathAndQuery::from_static("/"));
-        *request.uri_mut() = Uri::from(path);
+        remove_authority(&mut request);
         let mut connection = self.0.lock().await;
         let mut sender = match connection.take() {
             Some(sender) => sender,
@@ -47,11 +47,39 @@ impl Dedicated {
     }
 }
 
+/// Sends a request over HTTP/1.1 on a connection of its own.
+///
+/// The side that closes first keeps a `TIME_WAIT` socket, and a proxy would run out of ports. So the upstream is asked to close, and gets
+/// a second to do so.
+pub async fn send_once(mut request: Request<Forwarded>, connector: &Connector) -> Result<Response<Incoming>, Failure> {
+    remove_authority(&mut request);
+    request.headers_mut().append(CONNECTION, HeaderValue::from_static("close"));
+
+    let (mut sender, connection) = handshake(connector).await?;
+    tokio::spawn(async move {
+        if let Ok(parts) = connection.without_shutdown().await {
+            let _ = timeout(Duration::from_secs(1), parts.io.into_inner().read_u8()).await;
+        }
+    });
+    sender.send_request(request).await.map_err(|error| Failure::exchange(error.into()))
+}
+
+fn remove_authority(request: &mut Request<Forwarded>) {
+    let path = request.uri().path_and_query().cloned().unwrap_or_else(|| PathAndQuery::from_static("/"));
+    *request.uri_mut() = Uri::from(path);
+}
+
 async fn connect(connector: &Connector) -> Result<SendRequest<Forwarded>, Failure> {
-    let stream = connector.clone().oneshot(Uri::default()).await.map_err(Failure::connect)?;
-    let (sender, connection) = http1::handshake(stream).await.map_err(|error| Failure::exchange(error.into()))?;
+    let (sender, connection) = handshake(connector).await?;
     tokio::spawn(connection);
     Ok(sender)
+}
+
+async fn handshake(
+    connector: &Connector,
+) -> Result<(SendRequest<Forwarded>, Connection<TokioIo<TcpStream>, Forwarded>), Failure> {
+    let stream = connector.clone().oneshot(Uri::default()).await.map_err(Failure::connect)?;
+    http1::handshake(stream).await.map_err(|error| Failure::exchange(error.into()))
 }
 
 /// Returns whether a request authenticates its connection.

@@ -18,6 +18,8 @@ pub enum Failure {
     Unreachable(#[source] BoxError),
     #[error("the upstream did not accept a connection within 5 s")]
     ConnectTimeout,
+    #[error("the upstream refused the request without processing it")]
+    Refused(#[source] h2::Error),
     #[error("the client did not send its whole request")]
     IncompleteRequest(#[source] BoxError),
     #[error("the upstream closed the connection before it sent a valid response")]
@@ -47,7 +49,7 @@ impl Failure {
         eprintln!("{}", causes(&self).map(ToString::to_string).collect::<Vec<_>>().join(": "));
         let (status, error) = match self {
             Self::Unreachable(_) => (StatusCode::BAD_GATEWAY, "destination_unavailable"),
-            Self::Disconnected(_) => (StatusCode::BAD_GATEWAY, "connection_terminated"),
+            Self::Refused(_) | Self::Disconnected(_) => (StatusCode::BAD_GATEWAY, "connection_terminated"),
             Self::ProtocolSwitch => (StatusCode::BAD_GATEWAY, "http_protocol_error"),
             Self::ConnectTimeout => (StatusCode::GATEWAY_TIMEOUT, "connection_timeout"),
             Self::ResponseTimeout => (StatusCode::GATEWAY_TIMEOUT, "http_response_timeout"),
@@ -69,7 +71,9 @@ impl From<legacy::Error> for Failure {
 
 impl From<h2::Error> for Failure {
     fn from(error: h2::Error) -> Self {
-        Self::Disconnected(error.into())
+        // A stream fails with a `GOAWAY` only if it is above the last one that the upstream processes (RFC 9113, section 8.7).
+        let is_refused = error.is_go_away() || error.reason() == Some(h2::Reason::REFUSED_STREAM);
+        if is_refused && error.is_remote() { Self::Refused(error) } else { Self::Disconnected(error.into()) }
     }
 }
 

@@ -8,7 +8,7 @@ use std::{
 
 use clap::{ArgAction, CommandFactory, FromArgMatches, Parser, ValueEnum, parser::ValueSource};
 use http::{
-    HeaderName, Uri,
+    HeaderName, StatusCode, Uri,
     uri::{Authority, Scheme},
 };
 use tower_singleflight::{HttpCaching, Identity, Invalidation, Limits, Mode, SingleflightLayer};
@@ -53,6 +53,12 @@ pub struct Flags {
     /// clients must not be able to forge it. Needs `--features idempotency`.
     #[arg(long, value_name = "HEADER")]
     pub idempotency_scope: Option<HeaderName>,
+    /// Statuses with which the upstream turns a write away without any effect, such as `401,429`. They free its `Idempotency-Key`.
+    #[arg(long, value_name = "STATUS,..", value_delimiter = ',', value_parser = error_status)]
+    pub idempotency_exempt: Vec<StatusCode>,
+    #[cfg(feature = "idempotency")]
+    #[command(subcommand)]
+    pub command: Option<crate::settle::Command>,
     /// Rule for how long a response is cached.
     #[arg(long, value_enum, default_value_t = Policy::Route)]
     pub policy: Policy,
@@ -143,6 +149,9 @@ impl Flags {
         let mut flags = Vec::<(&[_], _)>::new();
         if self.redis.is_none() {
             flags.push((&["redis_budget_ms", "near_cache_mb", "outage_ttl_ms"], "without Redis: add `--redis`"));
+        }
+        if self.idempotency_scope.is_none() {
+            flags.push((&["idempotency_exempt"], "without idempotency keys: add `--idempotency-scope`"));
         }
         if self.mode != Mode::On {
             flags.push((&["outage_ttl_ms", "max_executions"], "until you set `--mode on`"));
@@ -262,4 +271,9 @@ fn positive(number: &str) -> Result<Duration, &'static str> {
         Duration::ZERO => Err("use a number above 0"),
         duration => Ok(duration),
     }
+}
+
+fn error_status(text: &str) -> Result<StatusCode, &'static str> {
+    let status = text.trim().parse().ok().filter(|status: &StatusCode| (400..600).contains(&status.as_u16()));
+    status.ok_or("expected a status from 400 to 599")
 }

@@ -98,7 +98,7 @@ impl Http2Client {
             Some(sender) => sender,
             None => current.insert(self.connect().await?),
         };
-        let opened = sender.send_request(head, body.is_end_stream())?;
+        let opened = sender.send_request(head, body.is_end_stream()).map_err(Failure::Refused)?;
         // The response contains the error, if it concerns this stream.
         let _ = poll_fn(|cx| sender.poll_ready(cx)).await;
         Ok(opened)
@@ -115,7 +115,8 @@ impl Http2Client {
             .max_send_buffer_size(1 << 20)
             .enable_push(false)
             .handshake(socket.into_inner())
-            .await?;
+            .await
+            .map_err(Failure::Refused)?;
         tokio::spawn(connection);
         Ok(sender)
     }

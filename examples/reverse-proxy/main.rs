@@ -19,6 +19,8 @@ mod informational;
 mod log;
 mod reuse;
 mod server;
+#[cfg(feature = "idempotency")]
+mod settle;
 #[path = "../shutdown.rs"]
 mod shutdown;
 mod upstream;
@@ -44,6 +46,11 @@ use self::{dedicated::Dedicated, flags::Flags, hop::NAME};
 #[tokio::main]
 async fn main() -> Result<(), BoxError> {
     let flags = Flags::read();
+    #[cfg(feature = "idempotency")]
+    if let Some(command) = &flags.command {
+        return command.run(flags.redis.as_deref()).await;
+    }
+
     log::write(flags.mode);
     // Connects in the background, so that the proxy starts without Redis too.
     let connect = |url| {

@@ -54,6 +54,8 @@ pub async fn serve(listener: TcpListener, proxy: Proxy, shutdown: impl Future<Ou
     }
     drop(listener);
     connections.send_replace(());
+    // Nobody would know whether an abandoned write took effect.
+    proxy.get_ref().finish_writes().await;
     select! {
         () = connections.closed() => {}
         () = sleep(Duration::from_secs(10)) => eprintln!("some requests were not answered within 10 s"),

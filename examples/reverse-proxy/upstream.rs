@@ -2,6 +2,7 @@
 
 use std::{
     convert::Infallible,
+    future::ready,
     pin::Pin,
     sync::Arc,
     task::{Context, Poll},
@@ -13,7 +14,7 @@ use http::{
     header::{CONNECTION, CONTENT_LENGTH, HOST, TE, TRAILER, TRANSFER_ENCODING, UPGRADE},
     uri::{Authority, PathAndQuery, Scheme},
 };
-use http_body_util::BodyExt;
+use http_body_util::{BodyExt, Full};
 use hyper::{
     body::{Body, Incoming},
     ext::on_informational,
@@ -22,13 +23,18 @@ use hyper_util::{
     client::legacy::{Client, connect::HttpConnector},
     rt::{TokioExecutor, TokioIo, TokioTimer},
 };
-use tokio::{net::TcpStream, select, time::sleep};
+use tokio::{
+    net::TcpStream,
+    select,
+    sync::watch,
+    time::{sleep, timeout},
+};
 use tower::{BoxError, Service, ServiceExt, util::BoxCloneSyncService};
 use tower_singleflight::backend::MemoryOrRedis;
 
 use crate::{
     body::{Forwarded, Received, Requested, forward},
-    dedicated::Dedicated,
+    dedicated::{Dedicated, send_once},
     failure::Failure,
     flags::Flags,
     hop,
@@ -45,12 +51,22 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// server closes fails, and only a safe one without a body can be retried.
 pub const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
 
+/// How often a request is sent again after an HTTP/2 upstream has refused it.
+const MAX_RETRIES: usize = 5;
+
 /// The inner service. The layer clones it within `call`, so each request keeps the sender that was set before.
 #[derive(Clone)]
 pub struct Upstream {
     client: Arc<UpstreamClient>,
     /// The sender for the next request. A request extension would cost each cache hit several allocations.
     pub informational: Option<Sender>,
+}
+
+impl Upstream {
+    /// Waits until the upstream has answered all writes, also those whose clients have left, or until they have timed out.
+    pub async fn finish_writes(&self) {
+        let _ = timeout(CONNECT_TIMEOUT + self.client.response_timeout, self.client.writes.closed()).await;
+    }
 }
 
 impl Service<Request<Requested>> for Upstream {
@@ -65,8 +81,8 @@ impl Service<Request<Requested>> for Upstream {
     fn call(&mut self, request: Request<Requested>) -> Self::Future {
         let Self { client, informational } = self.clone();
         #[cfg(feature = "idempotency")]
-        if let Some(layer) = client.idempotency.clone().filter(|_| !request.method().is_safe()) {
-            let response = crate::idempotency::send(layer, client, request, informational);
+        if let Some(keys) = client.idempotency.clone().filter(|_| !request.method().is_safe()) {
+            let response = crate::idempotency::send(keys, client, request, informational);
             return Box::pin(async move { Ok(response.await.unwrap_or_else(Failure::into_response)) });
         }
         Box::pin(async move { Ok(client.send(request, informational).await.unwrap_or_else(Failure::into_response)) })
@@ -109,8 +125,9 @@ pub fn new(authority: Authority, flags: &Flags, backend: &MemoryOrRedis) -> Resu
         authority,
         response_timeout: flags.upstream_timeout_ms,
         body_timeout: flags.body_timeout_ms,
+        writes: watch::Sender::new(()),
         #[cfg(feature = "idempotency")]
-        idempotency: flags.idempotency_scope.clone().map(|scope| crate::idempotency::layer(backend.clone(), scope)),
+        idempotency: crate::idempotency::Keys::new(backend, flags).map(Arc::new),
     });
     Ok(Upstream { client, informational: None })
 }
@@ -122,13 +139,44 @@ pub struct UpstreamClient {
     authority: Authority,
     response_timeout: Duration,
     pub body_timeout: Duration,
+    /// Each write has a receiver until the upstream has answered it.
+    pub writes: watch::Sender<()>,
     #[cfg(feature = "idempotency")]
-    idempotency: Option<tower_singleflight::IdempotencyLayer>,
+    idempotency: Option<Arc<crate::idempotency::Keys>>,
 }
 
 impl UpstreamClient {
     /// Sends a request, and returns the response when its headers have arrived.
+    ///
+    /// If an HTTP/2 upstream refuses it, it is sent again, provided that its whole body is in memory.
     pub async fn send(
+        &self,
+        request: Request<Requested>,
+        informational: Option<Sender>,
+    ) -> Result<Response<Forwarded>, Failure> {
+        let _write = (!request.method().is_safe()).then(|| self.writes.subscribe());
+        if self.http2.is_none() || !(request.body().is_end_stream() || has_key(&request)) {
+            return self.attempt(request, informational).await;
+        }
+
+        let (head, body) = request.into_parts();
+        let body = body.collect().await.map_err(|error| Failure::IncompleteRequest(error.into()))?;
+        let trailers = body.trailers().cloned();
+        let content = Full::new(body.to_bytes());
+        let mut retries = 0..MAX_RETRIES;
+        loop {
+            let body = match trailers.clone() {
+                Some(trailers) => Requested::new(content.clone().with_trailers(ready(Some(Ok(trailers))))),
+                None => Requested::new(content.clone()),
+            };
+            match self.attempt(Request::from_parts(head.clone(), body), informational.clone()).await {
+                Err(Failure::Refused(_)) if retries.next().is_some() => {}
+                response => return response,
+            }
+        }
+    }
+
+    async fn attempt(
         &self,
         mut request: Request<Requested>,
         informational: Option<Sender>,
@@ -136,11 +184,6 @@ impl UpstreamClient {
         let dedicated = request.extensions_mut().remove::<Dedicated>();
         let is_websocket = request.headers().contains_key(UPGRADE);
         let http2 = if dedicated.is_none() && !is_websocket { self.http2.as_ref() } else { None };
-        // If the upstream closed a pooled connection just now, nobody could tell whether the request had an effect.
-        #[cfg(feature = "idempotency")]
-        let dedicated = dedicated.or_else(|| {
-            request.extensions().get::<tower_singleflight::idempotency::IdempotencyKey>().map(|_| Dedicated::default())
-        });
         self.address(&mut request, http2.is_some());
         let (head, body) = request.into_parts();
         let (body, sent) = forward(body.map_err(axum::Error::into_inner), self.body_timeout);
@@ -156,6 +199,8 @@ impl UpstreamClient {
             let response = match dedicated {
                 _ if is_websocket => websocket::open(request, &self.connector, self.body_timeout).await,
                 Some(connection) => connection.send(request, &self.connector).await,
+                // If the upstream closed a pooled connection just now, nobody could tell whether the request had an effect.
+                None if has_key(&request) => send_once(request, &self.connector).await,
                 None => self.send_pooled(request).await,
             };
             Ok(response?.map(Received::Left))
@@ -211,6 +256,17 @@ impl UpstreamClient {
             request.headers_mut().append(CONNECTION, HeaderValue::from_static("te"));
         }
     }
+}
+
+/// Returns whether the layer for idempotency keys has admitted a request, and has buffered its body.
+#[cfg(feature = "idempotency")]
+fn has_key<B>(request: &Request<B>) -> bool {
+    request.extensions().get::<tower_singleflight::idempotency::IdempotencyKey>().is_some()
+}
+
+#[cfg(not(feature = "idempotency"))]
+fn has_key<B>(_: &Request<B>) -> bool {
+    false
 }
 
 fn uri(authority: Authority, path: PathAndQuery) -> Uri {

@@ -1,7 +1,9 @@
-//! `IdempotencyLayer` on two replicas. `answers` runs on `Memory` and on Redis, and `faults` disturbs a Redis.
+//! `IdempotencyLayer` on two replicas. `answers` runs on `Memory` and on Redis, `faults` disturbs a Redis, and `proxy` uses the example.
 
 mod answers;
 mod faults;
+mod proxy;
+mod reports;
 mod script;
 
 use std::{convert::Infallible, time::Duration};
@@ -163,6 +165,8 @@ impl Answer {
         let problem: serde_json::Value = serde_json::from_slice(&self.body).unwrap();
         assert_eq!(problem["type"], format!("urn:tower-singleflight:idempotency:{name}"));
         assert_eq!(problem["status"], status);
+        assert_eq!(problem["error"]["code"], name, "stripe-node takes a body without this member for a success");
+        assert!(self.headers["link"].to_str().unwrap().contains("/docs/idempotency/"));
         assert_eq!(self.headers.contains_key("retry-after"), matches!(status, 409 | 503));
     }
 }
