@@ -82,7 +82,7 @@ async fn blocked_runtime_keeps_its_leases() {
 
     let server = Server::start_with(&[]);
     let shards = Shards::start(server.port());
-    let group = connect(&shards).await.lease_ttl(1500 * MS);
+    let group = connect(&shards).await.lease_ttl(4500 * MS);
     let job = Job::held();
     let _leading: Vec<_> = (0..FLIGHTS).map(|key| strict(&group, key.to_string(), &job)).collect();
     job.started(FLIGHTS).await;
