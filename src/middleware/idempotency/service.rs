@@ -285,7 +285,6 @@ where
     let response = lease.renew_during(inner.call(request)).await;
     let (head, body) = response.inspect_err(|_| execution.set(ExecutionResult::Failed))?.into_parts();
 
-    execution.set(ExecutionResult::Uncacheable);
     let (body, ending) = if (config.is_exempt)(&head) {
         (RequestBody::untouched(body), Ending::Withdrawn)
     } else {
@@ -306,6 +305,8 @@ where
         };
         (body.into(), ending)
     };
+    // Without effect after `Shared`.
+    execution.set(ExecutionResult::Uncacheable);
     #[allow(clippy::drop_non_drop, reason = "with metrics, this ends the measured time")]
     drop(execution);
 
