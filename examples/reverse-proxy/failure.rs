@@ -48,8 +48,8 @@ impl Failure {
     pub fn into_response<B: Default>(self) -> Response<B> {
         eprintln!("{}", causes(&self).map(ToString::to_string).collect::<Vec<_>>().join(": "));
         let (status, error) = match self {
-            Self::Unreachable(_) => (StatusCode::BAD_GATEWAY, "destination_unavailable"),
-            Self::Refused(_) | Self::Disconnected(_) => (StatusCode::BAD_GATEWAY, "connection_terminated"),
+            Self::Unreachable(_) | Self::Refused(_) => (StatusCode::BAD_GATEWAY, "destination_unavailable"),
+            Self::Disconnected(_) => (StatusCode::BAD_GATEWAY, "connection_terminated"),
             Self::ProtocolSwitch => (StatusCode::BAD_GATEWAY, "http_protocol_error"),
             Self::ConnectTimeout => (StatusCode::GATEWAY_TIMEOUT, "connection_timeout"),
             Self::ResponseTimeout => (StatusCode::GATEWAY_TIMEOUT, "http_response_timeout"),

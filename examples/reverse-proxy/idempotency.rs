@@ -47,7 +47,8 @@ impl Keys {
         let header = self.scope.as_str();
         let is_secret =
             ["auth", "cookie", "key", "secret", "session", "token"].iter().any(|word| header.contains(word));
-        let scope = if is_secret { format!("<{header}>") } else { format!("\"{}\"", key.scope().escape_ascii()) };
+        let scope =
+            if is_secret { format!("<{header}>") } else { format!("{:?}", String::from_utf8_lossy(key.scope())) };
         eprintln!(
             "the outcome of the key {:?} in the scope {scope} is unknown: check the upstream, and then run \
              `reverse-proxy --redis URL release SCOPE KEY`, or `resolve SCOPE KEY STATUS BODY`",

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use clap::{Args, Subcommand};
-use http::{HeaderValue, Response, StatusCode, header::CONTENT_TYPE};
+use clap::{Args, Subcommand, value_parser};
+use http::{HeaderValue, Response, header::CONTENT_TYPE};
 use tower::BoxError;
 use tower_singleflight::{IdempotencyLayer, backend::Redis, idempotency::KeyState};
 
@@ -19,7 +19,8 @@ pub enum Command {
     Resolve {
         #[command(flatten)]
         key: Key,
-        status: StatusCode,
+        #[arg(value_parser = value_parser!(u16).range(200..600))]
+        status: u16,
         #[arg(default_value = "")]
         body: String,
         #[arg(default_value = "application/json")]
@@ -50,7 +51,7 @@ impl Command {
             }
             Self::Release(key) => keys.release(&key.scope, &key.name).await?,
             Self::Resolve { key, status, body, content_type } => {
-                let response = Response::builder().status(status).header(CONTENT_TYPE, content_type);
+                let response = Response::builder().status(*status).header(CONTENT_TYPE, content_type);
                 keys.resolve(&key.scope, &key.name, response.body(body.clone())?).await?
             }
         };

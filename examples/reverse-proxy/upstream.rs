@@ -51,8 +51,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// server closes fails, and only a safe one without a body can be retried.
 pub const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// How often a request is sent again after an HTTP/2 upstream has refused it.
-const MAX_RETRIES: usize = 5;
+/// The pauses before a request is sent again that an HTTP/2 upstream has refused. After a `GOAWAY`, a new connection helps immediately.
+const RETRY_PAUSES_MS: [u64; 6] = [0, 10, 50, 150, 400, 1000];
 
 /// The inner service. The layer clones it within `call`, so each request keeps the sender that was set before.
 #[derive(Clone)]
@@ -163,15 +163,16 @@ impl UpstreamClient {
         let body = body.collect().await.map_err(|error| Failure::IncompleteRequest(error.into()))?;
         let trailers = body.trailers().cloned();
         let content = Full::new(body.to_bytes());
-        let mut retries = 0..MAX_RETRIES;
+        let mut pauses = RETRY_PAUSES_MS.into_iter();
         loop {
             let body = match trailers.clone() {
                 Some(trailers) => Requested::new(content.clone().with_trailers(ready(Some(Ok(trailers))))),
                 None => Requested::new(content.clone()),
             };
-            match self.attempt(Request::from_parts(head.clone(), body), informational.clone()).await {
-                Err(Failure::Refused(_)) if retries.next().is_some() => {}
-                response => return response,
+            let response = self.attempt(Request::from_parts(head.clone(), body), informational.clone()).await;
+            match (&response, pauses.next()) {
+                (Err(Failure::Refused(_)), Some(pause)) => sleep(Duration::from_millis(pause)).await,
+                _ => return response,
             }
         }
     }

@@ -65,7 +65,7 @@ impl Keys {
     pub(super) fn warn_of_unknown(&self, name: &str) {
         self.monitor.warn(&format!(
             "the outcome of the idempotency key {name:?} is unknown: check whether its request took effect, and then resolve or \
-             release the key through `IdempotencyHandle`"
+             release the key, as the guide to idempotency keys describes"
         ));
     }
 

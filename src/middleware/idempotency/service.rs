@@ -23,7 +23,7 @@ use super::{
     problem::Problem,
     record::{decode, encode},
     request::{Fingerprint, IDEMPOTENCY_KEY, IdempotencyKey, parse_key},
-    unread::{awaits_continue, discard},
+    unread::discard,
 };
 use crate::{
     backend::{
@@ -200,10 +200,8 @@ where
     B: Body<Data = Bytes, Error: Send> + Send + 'static,
 {
     let (head, body) = request.into_parts();
-    let fits = body.size_hint().lower() <= config.max_request_body as u64;
-    let names = match names(config, &head).and_then(|names| fits.then_some(names).ok_or(Problem::BODY_TOO_LARGE)) {
+    let names = match names(config, &head) {
         Ok(names) => names,
-        Err(problem) if awaits_continue(&head) => return Err(problem),
         Err(problem) => {
             discard(&head, body);
             return Err(problem);

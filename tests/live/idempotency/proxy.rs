@@ -120,6 +120,9 @@ async fn refused_upload_is_read_to_its_end() {
         // More than the buffers of both sockets hold, so sending fails if the proxy closes its own.
         let body = "x".repeat(16 << 20);
         assert_eq!(reverse_proxy::send(&proxy, write("a", &body)).await.status(), 413);
+        let impatient = write("a", &body).replacen("X-User", "Expect: 100-continue\r\nX-User", 1);
+        let reply = reverse_proxy::send(&proxy, impatient).await;
+        assert!((reply.head() + &reply.body()).contains(" 413 "), "a client need not wait for the 100");
         assert_eq!(reverse_proxy::send(&proxy, write("\"", &body)).await.status(), 400);
     })
     .await;
@@ -161,6 +164,7 @@ async fn operator_settles_unknown_keys() {
         };
 
         hang_up("booked").await;
+        assert!(!run(&["resolve", "ada", "booked", "101"]).await.status.success(), "no client could receive this");
         assert!(run(&["resolve", "ada", "booked", "201", "{}"]).await.status.success());
         let reply = post(&proxy, "booked").await;
         assert_eq!((reply.status(), reply.body()), (201, "{}".into()));
