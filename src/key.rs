@@ -23,10 +23,13 @@ use sha2::{Digest as _, Sha256};
 #[derive(Clone)]
 pub struct Key(Arc<KeyData>);
 
+#[derive(Clone)]
 struct KeyData {
     canonical: Vec<u8>,
     sha256: OnceLock<[u8; 32]>,
     primary: Option<Key>,
+    /// See [`Key::with_tags`].
+    tags: Option<Arc<[u64]>>,
 }
 
 /// Separates the primary key from the values of a variant. It takes the place of a length, and no part is that long.
@@ -65,7 +68,17 @@ impl Key {
         if !self.is_variant() {
             builder.canonical.extend_from_slice(&VARIANT.to_be_bytes());
         }
-        builder.part(value).finish_with(Some(self.primary().clone()))
+        builder.part(value).finish_with(Some(self))
+    }
+
+    /// Sets tags that any result of this key or its variants has, even one that was stored without them. They do not identify the key.
+    pub(crate) fn with_tags(mut self, tags: Arc<[u64]>) -> Self {
+        Arc::make_mut(&mut self.0).tags = Some(tags);
+        self
+    }
+
+    pub(crate) fn tags(&self) -> &[u64] {
+        self.0.tags.as_deref().unwrap_or_default()
     }
 
     /// Returns the key that this one is a variant of, or this key itself if it is not a variant.
@@ -172,8 +185,10 @@ impl KeyBuilder {
         self.finish_with(None)
     }
 
-    fn finish_with(self, primary: Option<Key>) -> Key {
-        Key(Arc::new(KeyData { canonical: self.canonical, sha256: OnceLock::new(), primary }))
+    fn finish_with(self, parent: Option<&Key>) -> Key {
+        let primary = parent.map(|parent| parent.primary().clone());
+        let tags = parent.and_then(|parent| parent.0.tags.clone());
+        Key(Arc::new(KeyData { canonical: self.canonical, sha256: OnceLock::new(), primary, tags }))
     }
 }
 

@@ -129,8 +129,8 @@ pub use self::{
     group::{ExecutionLimit, Group, Mode},
     key::{Digest, Key, KeyBuilder},
     middleware::{
-        BodyKey, BypassReason, GrpcSingleflightLayer, Handle, HttpCaching, Identity, Invalidation, Limits, NotCached,
-        Outcome, Overload, RequestKey, Share, SingleflightLayer, TagHeader, WarmUp,
+        BodyKey, BypassReason, CacheTags, GrpcSingleflightLayer, Handle, HttpCaching, Identity, Invalidation, Limits,
+        NotCached, Outcome, Overload, PurgeTags, RequestKey, Rule, Share, SingleflightLayer, TagHeader, WarmUp,
     },
     mutex::{LockError, Mutex, MutexGuard},
 };

@@ -11,7 +11,7 @@ use http::{
     HeaderName, StatusCode, Uri,
     uri::{Authority, Scheme},
 };
-use tower_singleflight::{HttpCaching, Identity, Invalidation, Limits, Mode, SingleflightLayer};
+use tower_singleflight::{HttpCaching, Identity, Invalidation, Limits, Mode, Rule, SingleflightLayer};
 
 /// Sends requests to one upstream, and only one of several identical concurrent requests.
 #[derive(Parser)]
@@ -90,6 +90,13 @@ pub struct Flags {
     /// Invalidate all paths below one that is deleted or moved.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub collections: Option<bool>,
+    /// Let a write without a rule outdate all cached responses.
+    #[arg(long)]
+    pub invalidate_everything: bool,
+    /// A rule that names the routes which a write outdates, such as 'PUT /items/{id}=/items,/items/{id}'. The list may be empty.
+    /// Repeatable.
+    #[arg(long, value_name = "[METHOD ]PATTERN=PATTERN,PATTERN")]
+    pub invalidate: Vec<Rule>,
     /// Longest time for which a response without a lifetime is cached by its `Last-Modified`, with `--policy origin`. Default: 0, and a
     /// day with `--rfc`.
     #[arg(long, value_name = "N", value_parser = milliseconds)]
@@ -184,7 +191,10 @@ impl Flags {
         if self.ignore_cookies.unwrap_or(self.rfc) {
             identity = identity.ignore_header("cookie");
         }
-        let mut invalidation = Invalidation::new();
+        let mut invalidation = self.invalidate.iter().cloned().fold(Invalidation::new(), Invalidation::rule);
+        if self.invalidate_everything {
+            invalidation = invalidation.everything();
+        }
         if self.collections.unwrap_or(self.rfc) {
             invalidation = invalidation.collections();
         }

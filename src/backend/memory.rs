@@ -245,6 +245,7 @@ impl Backend for Memory {
         let Store { entries, purges, .. } = &mut *store;
         let Some(entry) = entries.get_mut(key) else { return Ok(None) };
 
+        entry.include_tags_of(key);
         entry.remove_if_purged(purges);
         Ok(entry.slot.get(now).map(|info| entry.found(info)))
     }
@@ -274,6 +275,7 @@ impl Extras for Memory {
         let now = store.now();
         let Store { entries, purges, .. } = &mut *store;
         let entry = entries.get_mut(key)?;
+        entry.include_tags_of(key);
         let RecordInfo { fence, age, lifetimes } = entry.slot.get(now)?;
         let is_fresh = age < lifetimes.fresh && age <= fresh_until_refresh(&lifetimes, entry.cost);
         let payload = entry.payload.as_ref().filter(|_| is_fresh && !purges.is_purged(&entry.tags))?;

@@ -6,6 +6,7 @@ use std::sync::{
 };
 
 use crate::{
+    monitor::purge_overflow,
     protocol::purges::{Purge, PurgeList, PurgeNumber, PurgeUpdate, Tags},
     sync::{read_lock, write_lock},
 };
@@ -45,7 +46,7 @@ impl KnownPurges {
         if tags.tags.is_empty() {
             return tags.last_purge < self.everything();
         }
-        self.read(|list| list.is_purged(tags))
+        self.read(|list| is_purged_in(list, tags))
     }
 
     /// Copies the list of the store.
@@ -66,4 +67,13 @@ impl KnownPurges {
         self.last.store(list.last().0, Ordering::Release);
         result
     }
+}
+
+/// Returns whether a result was purged, and reports it if only the overflow of the list has ended its lifetime.
+pub(super) fn is_purged_in(list: &PurgeList, tags: &Tags) -> bool {
+    let is_purged = list.is_purged(tags);
+    if is_purged && list.has_outlived(tags) {
+        purge_overflow(PurgeList::CAPACITY);
+    }
+    is_purged
 }

@@ -17,8 +17,8 @@
 //! - requests with `Cache-Control: no-store`, `Expect`, `If-Match` or `If-Unmodified-Since`;
 //! - protocol upgrades, and requests for an event stream unless the layer [shares streams](SingleflightLayer::share_streams).
 //!
-//! A successful `POST`, `PUT`, `PATCH` or `DELETE` invalidates the cached responses for its URI (see [`Invalidation`]). To purge
-//! several responses together, give them a common [tag](SingleflightLayer::tags).
+//! A successful `POST`, `PUT`, `PATCH` or `DELETE` invalidates the cached responses for its URI (see [`Invalidation`]). For the other
+//! pages that it changes, use [`Invalidation::everything`], [rules between routes](Invalidation::route), or [`CacheTags`].
 //!
 //! The layer removes conditional and `Range` headers from the leader's request, because other clients need the full response. It
 //! then answers such requests itself, with 304 or 206.
@@ -66,7 +66,13 @@ pub mod fuzzing;
 
 pub use self::{
     body::{request_body::RequestBody, response_body::ResponseBody},
-    config::{invalidation::Invalidation, scope::InnerCall, tags::TagHeader},
+    config::{
+        invalidation::Invalidation,
+        rule::{InvalidRule, Rule},
+        scope::InnerCall,
+        tag_extensions::{CacheTags, PurgeTags},
+        tags::TagHeader,
+    },
     layer::{grpc::GrpcSingleflightLayer, handle::Handle, http::SingleflightLayer},
     limits::{Limits, Overload},
     outcome::{BypassReason, Outcome},

@@ -52,7 +52,7 @@ pub(crate) fn by_head(config: &Config, head: &mut Parts, is_body_empty: bool) ->
     let cookies = config.identity.remove_ambiguous_cookies(&mut head.headers);
     let partition = config.identity.partition(head);
     let key = scan(head, is_body_empty, &config.identity, partition.is_some()).and_then(|scan| {
-        let key = config.keys.of(head, &config.identity, scan)?;
+        let key = config.tag_key(head, config.keys.of(head, &config.identity, scan)?);
         let key = match partition {
             Some(partition) => key.variant(partition),
             None => key,
@@ -145,7 +145,7 @@ fn by_read_content(context: &Context, body_key: &BodyKey, head: &mut Parts, cont
     };
     let method = std::mem::replace(&mut head.method, Method::GET);
     let target = scan.and_then(|scan| match content_reason(&head.headers) {
-        None => config.keys.of(head, &config.identity, scan),
+        None => config.keys.of(head, &config.identity, scan).map(|key| config.tag_key(head, key)),
         Some(reason) => Err(reason),
     });
     head.method = method;
@@ -171,6 +171,14 @@ const MAX_END_DELAY: Duration = Duration::from_millis(100);
 /// The maximum time between the headers and the message. Busy clients send them separately. In a stream the client may wait
 /// for the first message of the server.
 const MAX_START_DELAY: Duration = Duration::from_millis(500);
+
+/// Returns whether a rule names a gRPC call as a write. A method that the layer coalesces is a read, even if a prefix covers it.
+pub(crate) fn is_grpc_write(config: &Config, calls: &CallKeys, head: &Parts) -> bool {
+    let rules = &config.invalidation.rules;
+    !rules.is_empty()
+        && !calls.methods.iter().any(|method| method.matches(head.uri.path()))
+        && rules.of_write(&config.keys.layer, head).is_some()
+}
 
 /// Returns the reason why a call bypasses, if its message is not needed to decide that. Otherwise the head is ready for [`grpc_call`].
 pub(crate) fn grpc_bypass_reason(context: &Context, calls: &CallKeys, head: &mut Parts) -> Option<BypassReason> {
@@ -222,6 +230,7 @@ fn by_message(
     };
     match key {
         Ok(key) => {
+            let key = config.tag_key(head, key);
             // The deadline of one client must not end the call of others.
             let mut conditions = RequestConditions::take_timeout(head, deadline);
             conditions.has_credentials = config.identity.has_credentials(&head.headers);

@@ -88,6 +88,18 @@ pub(crate) fn retry_overflow(capacity: usize) {
     }
 }
 
+/// Reports a result that was dropped because the list of purges has overflowed.
+pub(crate) fn purge_overflow(capacity: usize) {
+    if MESSAGES.is_new("purge_overflow") {
+        log!(
+            WARN,
+            "the list of purges has overflowed: more than {capacity} distinct tags were purged within the lifetime of a cached \
+             result, so results with tags or rules expire early; purge fewer distinct tags, for example with rules whose targets \
+             share no parameter with the write, or shorten the TTL"
+        );
+    }
+}
+
 /// Changes a gauge.
 pub(crate) fn change(name: &'static str, by: isize) {
     Series::new(name, &[]).gauge().increment(by as f64);

@@ -56,6 +56,15 @@ impl Tags {
         self.tags.iter().any(|tag| *tag != Tag::JOB)
     }
 
+    /// Adds the tags that are missing.
+    pub(crate) fn include(&mut self, tags: &[u64]) {
+        for tag in tags.iter().copied().map(Tag) {
+            if !self.tags.contains(&tag) {
+                self.tags.push(tag);
+            }
+        }
+    }
+
     /// Returns the tags of a result that is stored after `last_purge`, unless an earlier purge is known.
     #[must_use]
     pub fn or_after(self, last_purge: PurgeNumber) -> Self {
@@ -157,6 +166,13 @@ impl PurgeList {
         (tags.last_purge < self.everything && !tags.is_job())
             || (tags.last_purge < self.watermark.max(self.skipped) && tags.is_tagged())
             || tags.tags.iter().any(is_later)
+    }
+
+    /// Returns whether a result counts as purged only because the list has overflowed since its work started.
+    pub(crate) fn has_outlived(&self, tags: &Tags) -> bool {
+        (self.everything..self.watermark).contains(&tags.last_purge)
+            && tags.is_tagged()
+            && !tags.tags.iter().any(|tag| self.tags.contains_key(tag))
     }
 
     /// Purges results, and returns the update for copies. `now` is the time of the store in microseconds.

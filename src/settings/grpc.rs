@@ -3,6 +3,7 @@
 use serde::Deserialize;
 
 use super::{
+    invalidation::GrpcInvalidationSettings,
     read::{List, Section, Setting, With, clearable},
     sections::{IdentitySettings, LimitSettings},
     values::{Code, Executions, Header, MaxSize, Method, Share, Time},
@@ -16,6 +17,7 @@ use crate::{group::Mode, middleware::GrpcSingleflightLayer};
 /// |---|---|
 /// | | `mode`, `shadow_sample`, `max_executions`, `ttl`, `stale_while_revalidate`, `stale_if_error`, `cache_status`, `max_message`; the lists `methods`, `share_streams`, `metadata` and `share_codes` |
 /// | [`key`](GrpcSingleflightLayer::key) | the boolean `ignore_host` |
+/// | [`invalidation`](GrpcSingleflightLayer::invalidate) | the list `rules`, each like `/shop.Prices/Set*=/shop.Prices/Get*,/shop.Cart/Total` |
 /// | `identity`, `limits` | as in [`LayerSettings`](super::LayerSettings) |
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -35,6 +37,7 @@ pub struct GrpcSettings {
     cache_status: Setting<bool>,
     key: Setting<KeySettings>,
     identity: Setting<IdentitySettings>,
+    invalidation: Setting<GrpcInvalidationSettings>,
     limits: Setting<LimitSettings>,
 }
 
@@ -69,6 +72,7 @@ impl GrpcSingleflightLayer {
             .with(&settings.stale_if_error, |layer, time| layer.stale_if_error(time.0))
             .with(&settings.cache_status, |layer, is_on| layer.cache_status(*is_on))
             .with(&settings.identity, |layer, settings| layer.map_identity(|identity| settings.apply(identity)))
+            .with(&settings.invalidation, |layer, settings| settings.apply(layer))
             .with(&settings.limits, |layer, settings| layer.map_limits(|limits| settings.apply(limits)))
     }
 }

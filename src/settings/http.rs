@@ -3,6 +3,7 @@
 use serde::Deserialize;
 
 use super::{
+    invalidation::InvalidationSettings,
     read::{List, Section, Setting, Value, With},
     sections::{IdentitySettings, LimitSettings},
     values::{Executions, Header, PathPattern, Share, Time},
@@ -19,6 +20,7 @@ use crate::{
 /// | | `mode`, `shadow_sample`, `max_executions`, `ttl`, `stale_while_revalidate`, `stale_if_error`, `cache_status`, `stream_followers`, `share_streams` |
 /// | [`key`](RequestKey) | the lists `headers`, `ignore_query`, `only_query`, `ignore_forwarded` and `path_patterns`; the booleans `host`, `ignore_host` and `sort_query` |
 /// | [`identity`](crate::Identity) | the lists `headers`, `ignore_headers` and `ignore_cookies`; the boolean `rfc9111_authorization` |
+/// | [`invalidation`](crate::Invalidation) | the boolean `everything`; the list [`rules`](crate::Rule), which a single string separates with `;` |
 /// | [`limits`](crate::Limits) | one for each method; `overload` is `"bypass"`, `"refuse"` (retry after 1 s) or `{ refuse = { retry_after = "1s" } }` |
 /// | [`http_caching`](HttpCaching) | one for each method; `true` or `{}` turns it on with its defaults, and `false` turns it off. A bare `http_caching:` in YAML is `null`, which changes nothing |
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -35,6 +37,7 @@ pub struct LayerSettings {
     share_streams: Setting<bool>,
     key: Setting<KeySettings>,
     identity: Setting<IdentitySettings>,
+    invalidation: Setting<InvalidationSettings>,
     limits: Setting<LimitSettings>,
     http_caching: Setting<CachingSettings>,
 }
@@ -100,6 +103,7 @@ impl<M> SingleflightLayer<M> {
                 layer.map_http_caching(|caching| (!settings.is_off).then(|| settings.apply(caching)))
             })
             .with(&settings.identity, |layer, settings| layer.map_identity(|identity| settings.apply(identity)))
+            .with(&settings.invalidation, |layer, settings| layer.map_invalidation(|rules| settings.apply(rules)))
             .with(&settings.limits, |layer, settings| layer.map_limits(|limits| settings.apply(limits)))
     }
 }

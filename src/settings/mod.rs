@@ -36,6 +36,7 @@ mod grpc;
 mod http;
 #[cfg(feature = "idempotency")]
 mod idempotency;
+mod invalidation;
 mod read;
 mod sections;
 mod values;

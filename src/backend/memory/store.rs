@@ -10,6 +10,7 @@ use std::{
 use bytes::Bytes;
 
 use crate::{
+    backend::purges::is_purged_in,
     backend::{
         Found, KnownPurges, Lifetimes, PurgeNumber, Record, Tags, TraceId, Watches,
         at_hand::KeptPayload,
@@ -142,6 +143,7 @@ impl Store {
                 room.insert(Entry::default())
             }
         };
+        entry.include_tags_of(key);
         entry.remove_if_purged(&self.purges);
         (entry, &self.replicas)
     }
@@ -284,8 +286,17 @@ impl Entry {
         self.payload = None;
     }
 
+    /// Adds the tags of rules that the layer which stored the record did not have.
+    pub(super) fn include_tags_of(&mut self, key: &Key) {
+        if self.payload.is_some() {
+            self.tags.include(key.tags());
+        }
+    }
+
     pub(super) fn remove_if_purged(&mut self, purges: &PurgeList) {
-        if purges.is_purged(&self.tags) {
+        let is_purged =
+            if self.payload.is_some() { is_purged_in(purges, &self.tags) } else { purges.is_purged(&self.tags) };
+        if is_purged {
             self.remove_record();
         }
     }

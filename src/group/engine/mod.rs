@@ -43,7 +43,7 @@ use self::{
     outage::Copies,
     permit_slot::NestedCall,
     purges::{Purges, TagsOf, purge},
-    retries::RetryQueue,
+    retries::{RetryQueue, is_retried},
     state::EngineState,
     store_client::{StoreClient, decode, within_budget},
     table::{Table, TableFlight},
@@ -546,11 +546,15 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
     }
 
     /// Like [`purge`](Self::purge), without an error, and returns within the budget of the store.
-    pub(crate) async fn purge_within_budget(&self, purge: Purge) {
+    ///
+    /// Returns `false` if the backend does not support purges.
+    pub(crate) async fn purge_within_budget(&self, purge: Purge) -> bool {
         let previous = self.purges.last();
-        if patient_timeout(self.backend.budget(), self.purge(purge.clone())).await.is_none() {
+        let Some(result) = patient_timeout(self.backend.budget(), self.purge(purge.clone())).await else {
             self.purges.purge_here(&purge, previous);
-        }
+            return true;
+        };
+        result.err().is_none_or(|error| is_retried(&self.backend, &error))
     }
 
     /// Like [`invalidate`](Self::invalidate), without an error, and returns within the budget of the store.

@@ -162,7 +162,10 @@ impl<T: Send + 'static> StoreClient<T> {
     }
 
     pub(super) fn decode(&self, found: &Found) -> Option<StoredValue<T>> {
-        decode(&*self.codec, found)
+        let mut stored = decode(&*self.codec, found)?;
+        // The leader may lack the rules of this replica.
+        stored.tags.include(self.key.tags());
+        Some(stored)
     }
 
     /// Finds a record, leads or follows. With `spares_stale`, it does not lead while the record can be served.

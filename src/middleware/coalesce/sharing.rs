@@ -198,13 +198,17 @@ impl Sharing<'_> {
 
     /// Returns the tags of a response, and those of the response that it renews.
     fn tags(&self, head: &Parts, renewed: &[Tag]) -> Result<Vec<Tag>, UnknownTags> {
-        let mut known = renewed.to_vec();
+        let of_rules = self.key.tags();
+        let mut known: Vec<_> = renewed.iter().copied().filter(|tag| !of_rules.contains(&tag.0)).collect();
         if self.config.invalidation.collections
             && let Some(request) = self.head
         {
             known.extend(parent_tags(self.key, original(request).path()));
         }
-        self.config.tags.of(self.key, self.head, head, &known)
+        let mut tags = self.config.tags.of(self.key, self.head, head, &known)?;
+        // They are stored, so that replicas without the rules obey their purges. They do not count against the limit.
+        tags.extend(of_rules.iter().copied().map(Tag));
+        Ok(tags)
     }
 
     /// Returns the headers that select a response, and those that selected the response it renews.

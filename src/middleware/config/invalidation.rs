@@ -4,22 +4,30 @@ use std::{fmt, sync::Arc};
 
 use http::{Uri, request::Parts};
 
+use super::{rule::Rule, rules::Rules};
+use crate::{middleware::strings::Strings, monitor::warn_of_setting};
+
 /// Configures which cached responses a successful `POST`, `PUT`, `PATCH` or `DELETE` invalidates.
 ///
 /// By default, a write invalidates its own URI on all replicas. It also invalidates the `Location` of a 201 and the
 /// `Content-Location` of a 2xx, if they are on the same host. Only a 2xx or 3xx response triggers invalidation (RFC 9111 §4.4).
 /// `MOVE` and `COPY` also invalidate their `Destination`.
 ///
+/// Lists and other related pages stay as they are until you add [`everything`](Self::everything), a [`route`](Self::route), or
+/// [`PurgeTags`](crate::PurgeTags): see the [guide](crate::docs::invalidation).
+///
 /// If the response to the write lists [tags](crate::middleware::SingleflightLayer::tags) in a `Cache-Group-Invalidation` header (RFC 9875),
 /// the responses with those tags are purged too, provided they have the same host and layer name.
 ///
 /// If the client disconnects and [a limit](crate::middleware::Limits::max_detached) cancels the call, the outcome of the write is unknown.
-/// The URI is then invalidated anyway, at most once per second.
+/// The URI is then invalidated and the rules are applied anyway, at most once per second.
 ///
 /// ```
 /// # use tower_singleflight::{Invalidation, SingleflightLayer, backend::Memory};
-/// // `PUT /items/7` also invalidates the list `/items`.
-/// let invalidation = Invalidation::new().also(|request| request.uri.path().rsplit_once('/').map(|(list, _)| list.to_owned()));
+/// let invalidation = Invalidation::new()
+///     .everything() // a write without a rule outdates all responses of this layer
+///     .route("PUT /items/{id}", ["/items", "/items/{id}"])
+///     .route("/login", []); // changes no page
 /// let layer = SingleflightLayer::new(Memory::new(), "items").invalidation(invalidation);
 /// ```
 #[derive(Clone)]
@@ -27,6 +35,7 @@ use http::{Uri, request::Parts};
 pub struct Invalidation {
     pub(crate) is_enabled: bool,
     pub(crate) collections: bool,
+    pub(crate) rules: Rules,
     also: Option<Arc<Also>>,
 }
 
@@ -35,7 +44,7 @@ type Also = dyn Fn(&Parts) -> Vec<Uri> + Send + Sync;
 
 impl Default for Invalidation {
     fn default() -> Self {
-        Self { is_enabled: true, collections: false, also: None }
+        Self { is_enabled: true, collections: false, rules: Rules::default(), also: None }
     }
 }
 
@@ -47,7 +56,67 @@ impl Invalidation {
 
     /// Disables automatic invalidation on writes. [`Handle::invalidate`](crate::middleware::Handle::invalidate) still works.
     pub fn none() -> Self {
-        Self { is_enabled: false, collections: false, also: None }
+        Self { is_enabled: false, ..Self::default() }
+    }
+
+    /// Makes a successful write without a rule outdate all responses of the layers with this name, on all hosts.
+    ///
+    /// A write has a rule if it matches a [`route`](Self::route) or returns [`PurgeTags`](crate::PurgeTags). Other layers, groups and
+    /// locks are not affected. Responses stay cached only between two such writes, so this alone suits services with few of them.
+    /// Every response gets a tag, so on Redis Cluster a hit needs a second round trip.
+    ///
+    /// # Panics
+    ///
+    /// If called on [`none`](Self::none).
+    pub fn everything(mut self) -> Self {
+        assert!(self.is_enabled, "`Invalidation::none` disables `everything`: use `Invalidation::new`");
+        self.rules.everything = true;
+        self
+    }
+
+    /// Adds a rule: a successful write to the route `write` outdates the routes in `reads`, with any host, query, variant and user.
+    ///
+    /// Patterns have axum's syntax, and `write` may start with a method, as in `"PUT /users/{id}"`. A parameter in `reads` takes the
+    /// value of the write's parameter with the same name, and matches any value if there is none. Paths are compared after
+    /// percent-decoding. Inside `Router::nest`, a pattern matches with or without the prefix. All matching rules apply.
+    ///
+    /// # Panics
+    ///
+    /// If a pattern is malformed or the method is not one that writes; parse a [`Rule`] to get an error instead. Also if called on
+    /// [`none`](Self::none).
+    pub fn route(self, write: &str, reads: impl Strings) -> Self {
+        match Rule::of_routes(write, reads) {
+            Ok(rule) => self.rule(rule),
+            Err(error) => panic!("`Invalidation::route`: {error}"),
+        }
+    }
+
+    /// Adds a parsed rule, like [`route`](Self::route).
+    ///
+    /// # Panics
+    ///
+    /// If called on [`none`](Self::none).
+    pub fn rule(mut self, rule: Rule) -> Self {
+        assert!(self.is_enabled, "`Invalidation::none` disables rules: use `Invalidation::new`");
+        self.rules.add(rule);
+        self
+    }
+
+    /// Applies a settings file, which must not cause a panic.
+    pub(crate) fn with_settings(mut self, everything: Option<bool>, mut rules: impl Iterator<Item = Rule>) -> Self {
+        if self.is_enabled {
+            self.rules.everything = everything.unwrap_or(self.rules.everything);
+            return rules.fold(self, Self::rule);
+        }
+        if everything == Some(true) || rules.next().is_some() {
+            warn_of_setting("`invalidation` has no effect, because the code sets `Invalidation::none`");
+        }
+        self
+    }
+
+    /// Returns whether the application has said what its writes change.
+    pub(crate) fn is_customized(&self) -> bool {
+        !self.rules.is_empty() || self.also.is_some() || self.collections
     }
 
     /// Also invalidates everything below a path that `DELETE`, `MOVE` or `COPY` removes or replaces, as for WebDAV collections.

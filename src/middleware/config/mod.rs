@@ -1,7 +1,10 @@
 //! The settings of a layer.
 
 pub(super) mod invalidation;
+pub(super) mod rule;
+mod rules;
 pub(super) mod scope;
+pub(super) mod tag_extensions;
 pub(super) mod tags;
 
 use std::sync::Arc;
@@ -15,7 +18,10 @@ use super::{
     request::{grpc_key::MethodPattern, identity::Identity, key::Keys},
     response::{cache_status::CacheStatus, caching::CacheConfig, semantics::ResponseSemantics},
 };
-use crate::group::{Call, CallKind, Limiter, Rollout};
+use crate::{
+    group::{Call, CallKind, Limiter, Rollout},
+    key::Key,
+};
 
 /// The settings of a layer, by topic.
 #[derive(Clone, Debug)]
@@ -66,6 +72,11 @@ impl Config {
             limiter: self.limiter.clone(),
             ..Call::new(CallKind::Request, self.limits.options)
         }
+    }
+
+    /// Gives the key of a read the tags with which the layer's rules purge its response.
+    pub(super) fn tag_key(&self, head: &request::Parts, key: Key) -> Key {
+        self.invalidation.rules.tag_key(&self.keys.layer, head, key)
     }
 
     /// Copies the head of a request, if the tags of its response depend on it.

@@ -1,9 +1,16 @@
 //! Settings for the tags of responses.
 
-use std::{fmt, sync::Arc};
+use std::{
+    fmt,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+};
 
 use http::{HeaderMap, HeaderName, request, response};
 
+use super::tag_extensions::{CacheTags, PurgeTags};
 use crate::{
     backend::Tag,
     key::Key,
@@ -51,6 +58,8 @@ type TagsOf = dyn Fn(&request::Parts, &response::Parts, &mut dyn FnMut(&[u8])) +
 pub(crate) struct TagConfig {
     by: Option<Arc<TagsOf>>,
     headers: Vec<TagHeader>,
+    /// Whether a response of this layer or its clones has had a tag.
+    has_seen_tags: Arc<AtomicBool>,
 }
 
 /// The response has too many tags, or they cannot be parsed. A purge could miss it.
@@ -70,6 +79,11 @@ impl TagConfig {
 
     pub(crate) fn add_header(&mut self, header: TagHeader) {
         self.headers.push(header);
+    }
+
+    /// Returns whether the application tags its responses, as far as is known.
+    pub(crate) fn is_used(&self) -> bool {
+        self.by.is_some() || !self.headers.is_empty() || self.has_seen_tags.load(Ordering::Relaxed)
     }
 
     /// Returns whether tags depend on the head of the request.
@@ -100,8 +114,14 @@ impl TagConfig {
         for header in &self.headers {
             tags(&response.headers, &header.name, header.separator).for_each(&mut add);
         }
+        for name in response.extensions.get::<CacheTags>().into_iter().flat_map(CacheTags::iter) {
+            add(name.as_bytes());
+        }
         if let (Some(by), Some(request)) = (&self.by, request) {
             by(request, response, &mut add);
+        }
+        if count > 0 && !self.is_used() {
+            self.has_seen_tags.store(true, Ordering::Relaxed);
         }
         all.sort_unstable();
         all.dedup();
@@ -131,6 +151,11 @@ impl fmt::Debug for TagConfig {
 pub(crate) fn invalidated_tags(key: &Key, response: &HeaderMap) -> Vec<Tag> {
     let groups = groups(response, CACHE_GROUP_INVALIDATION).unwrap_or_default();
     groups.iter().map(|group| tag_of_host(key, group.as_bytes())).collect()
+}
+
+/// Returns the tags that a handler has asked to purge. `key` is that of the write's URI.
+pub(crate) fn purged_tags(key: &Key, tags: &PurgeTags) -> impl Iterator<Item = Tag> {
+    tags.iter().map(|name| tag_of_host(key, name.as_bytes()))
 }
 
 /// Returns the tags of the collections that contain a path, the outermost one first. `key` is that of its URI.

@@ -9,6 +9,7 @@ use http::{
 };
 
 use crate::{
+    group::Mode,
     key::Digest,
     middleware::{
         config::Config,
@@ -65,6 +66,38 @@ impl Causes {
         } else if self.is_due(reason) {
             self.name_all(config, head, &calls.metadata);
         }
+    }
+
+    /// Says what stays old after a write, if the layer caches and nothing tells it what its writes change.
+    pub(crate) fn inspect_write(&self, config: &Config) {
+        let cache = &config.cache;
+        let caches = !cache.ttl.is_zero() || !cache.stale_while_revalidate.is_zero() || cache.http.is_some();
+        if !caches || config.invalidation.is_customized() || config.tags.is_used() || config.rollout.mode() == Mode::Off
+        {
+            return;
+        }
+        let layer = &config.keys.layer;
+        self.hints.write(
+            "no rules",
+            Severity::Warning,
+            format_args!(
+                "a write invalidates only its own URI in the layer {layer:?}, so lists, other queries and related pages stay old until \
+                 they expire: set `Invalidation::new().everything()`, and add rules with `Invalidation::route` to keep more hits"
+            ),
+        );
+    }
+
+    /// Says that the rules and tags of a layer do not reach its backend.
+    pub(crate) fn cannot_purge(&self, config: &Config) {
+        let layer = &config.keys.layer;
+        self.hints.write(
+            "cannot purge",
+            Severity::Warning,
+            format_args!(
+                "the backend of the layer {layer:?} cannot purge, so the responses that its rules and tags name stay old until they \
+                 expire: implement `Backend::purge`, or use `Redis` or `Memory`"
+            ),
+        );
     }
 
     fn is_due(&self, reason: BypassReason) -> bool {

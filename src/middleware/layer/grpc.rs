@@ -12,6 +12,7 @@ use crate::{
     middleware::{
         config::{
             Config,
+            rule::Rule,
             scope::{InnerCall, Scope},
         },
         context::Context,
@@ -97,6 +98,32 @@ impl GrpcSingleflightLayer {
         let methods = patterns("share_streams", paths);
         self.set(|config| config.stream_methods.extend(methods.clone()))
             .set_calls(|calls| calls.methods.extend(methods))
+    }
+
+    /// Adds a rule: a call of the method `write` outdates all cached replies of the methods in `reads`, on all replicas.
+    ///
+    /// Paths have the same form as in [`methods`](Self::methods), and a method that is listed there never counts as a write. The client
+    /// receives the call's status only after the purge. A call that fails before its first message purges nothing.
+    ///
+    /// ```
+    /// # use tower_singleflight::{GrpcSingleflightLayer, backend::Memory};
+    /// let layer = GrpcSingleflightLayer::new(Memory::new(), "shop")
+    ///     .methods(["/shop.Prices/Get*"])
+    ///     .invalidate("/shop.Prices/SetPrice", ["/shop.Prices/Get*"]);
+    /// ```
+    ///
+    /// # Panics
+    ///
+    /// If a path is not in a form that [`methods`](Self::methods) accepts.
+    pub fn invalidate(self, write: &str, reads: impl Strings) -> Self {
+        match Rule::of_methods(write, reads) {
+            Ok(rule) => self.rule(rule),
+            Err(error) => panic!("`invalidate`: {error}"),
+        }
+    }
+
+    pub(crate) fn rule(self, rule: Rule) -> Self {
+        self.set(|config| config.invalidation.rules.add(rule))
     }
 
     /// Adds metadata to the key, for handlers that read it.

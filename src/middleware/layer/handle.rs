@@ -2,7 +2,7 @@
 
 use std::{fmt, sync::Arc};
 
-use http::{Request, Uri, Version};
+use http::{Method, Request, Uri, Version};
 
 use crate::{
     backend::{BackendError, ErrorKind, Purge, Tag},
@@ -75,6 +75,67 @@ impl Handle {
         server.and(client)
     }
 
+    /// Applies the layer's [rules](crate::Invalidation::route) as if a write with this method and path had succeeded, for writes that
+    /// the layer does not see. Without a matching rule, [`everything`](crate::Invalidation::everything) applies. For gRPC, pass `POST`
+    /// and the path of the method.
+    ///
+    /// Only the rule's targets are outdated. For the write's own URI, list it among them or call [`invalidate`](Self::invalidate).
+    ///
+    /// # Errors
+    ///
+    /// If the path is invalid, or if no rule matches and `everything` is not set.
+    ///
+    /// If Redis is unreachable, as for [`invalidate`](Self::invalidate).
+    ///
+    /// # Panics
+    ///
+    /// Outside a tokio runtime.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the purge continues.
+    pub async fn apply_rules(&self, method: Method, path: &str) -> Result<(), BackendError> {
+        let (mut head, ()) = Request::new(()).into_parts();
+        head.method = method;
+        head.uri = uri_of(path)?;
+
+        let rules = &self.0.config.invalidation.rules;
+        let layer = &self.0.config.keys.layer;
+        let Some(tags) = rules.of_write(layer, &head).or_else(|| rules.of_everything(layer).map(|tag| vec![tag]))
+        else {
+            let message = format!("no rule of this layer matches {} {path}: add one, or set `everything`", head.method);
+            return Err(BackendError::new(ErrorKind::Config, message));
+        };
+        if tags.is_empty() { Ok(()) } else { self.0.engine.purge(Purge::Tags(tags)).await }
+    }
+
+    /// Invalidates the cached responses for a path with any host, query, variant and user, on all replicas.
+    ///
+    /// The layer tracks a path only if it is the target of a [rule](crate::Invalidation::route), or if
+    /// [`everything`](crate::Invalidation::everything) is set, so that other layers pay nothing for it.
+    ///
+    /// # Errors
+    ///
+    /// If the path is invalid, or the layer does not track it.
+    ///
+    /// If Redis is unreachable, as for [`invalidate`](Self::invalidate).
+    ///
+    /// # Panics
+    ///
+    /// Outside a tokio runtime.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the purge continues.
+    pub async fn invalidate_path(&self, path: &str) -> Result<(), BackendError> {
+        let config = &self.0.config;
+        let Some(tag) = config.invalidation.rules.of_path(&config.keys.layer, uri_of(path)?.path()) else {
+            let message = format!("no rule of this layer has {path} as a target: add one, or set `everything`");
+            return Err(BackendError::new(ErrorKind::Config, message));
+        };
+        self.0.engine.purge(Purge::Tags(vec![tag])).await
+    }
+
     /// Purges all responses with a [tag](crate::middleware::SingleflightLayer::tags), on all replicas and in all groups and layers of the
     /// application. In-flight responses that have the tag are not shared with later requests.
     ///
@@ -142,6 +203,13 @@ impl Handle {
     pub fn current_mode(&self) -> Mode {
         self.0.config.rollout.mode()
     }
+}
+
+fn uri_of(path: &str) -> Result<Uri, BackendError> {
+    let uri = path.parse().ok().filter(|uri: &Uri| uri.path().starts_with('/'));
+    uri.ok_or_else(|| {
+        BackendError::new(ErrorKind::Config, format!("{path:?} is not a percent-encoded path such as /articles/7"))
+    })
 }
 
 impl fmt::Debug for Handle {

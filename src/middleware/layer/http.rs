@@ -332,6 +332,10 @@ impl<M> SingleflightLayer<M> {
         self.set(|config| config.identity = map(config.identity.clone()))
     }
 
+    pub(crate) fn map_invalidation(self, map: impl FnOnce(Invalidation) -> Invalidation) -> Self {
+        self.set(|config| config.invalidation = map(config.invalidation.clone()))
+    }
+
     pub(crate) fn map_limits(self, map: impl FnOnce(Limits) -> Limits) -> Self {
         self.set(|config| config.limits = map(config.limits.clone()))
     }

@@ -13,4 +13,5 @@ pub(super) mod nesting;
 pub(super) mod pattern;
 pub(super) mod query;
 pub(super) mod route_name;
+pub(super) mod route_pattern;
 pub(super) mod target;

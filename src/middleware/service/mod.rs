@@ -192,6 +192,9 @@ where
         if let Some(unshared) = OffOrShadow::of(context) {
             return unshared.call_grpc(inner.clone(), head, body, calls);
         }
+        if route::is_grpc_write(&context.config, calls, &head) {
+            return dispatch(context, inner, head, RequestBody::untouched(body), Route::Write(None));
+        }
         if let Some(reason) = route::grpc_bypass_reason(context, calls, &mut head) {
             return dispatch(context, inner, head, RequestBody::untouched(body), Route::Bypass(reason));
         }

@@ -107,6 +107,11 @@ impl<'a> OffOrShadow<'a> {
     where
         B: Body<Data = Bytes, Error: Send + 'static> + Send + 'static,
     {
+        if route::is_grpc_write(&self.context.config, calls, &head) {
+            return ResponseFuture::erased(
+                self.write(InnerRequest::new(inner, head, RequestBody::untouched(body)), None),
+            );
+        }
         if self.shadow().is_none() {
             return self.serve(inner, head, RequestBody::untouched(body), None);
         }

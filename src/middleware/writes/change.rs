@@ -16,7 +16,7 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-use super::{posted::store_posted, target::Target};
+use super::{call::purge_before_status, posted::store_posted, target::Target};
 use crate::{
     group::Mode,
     middleware::{
@@ -26,7 +26,7 @@ use crate::{
         inner::{InnerRequest, PendingReply, ReplyResult},
         outcome::{BypassReason, Outcome},
         request::{body_key::ResponseCheck, nesting::offer_count},
-        response::body_check::accept_decodable,
+        response::{body_check::accept_decodable, semantics::ResponseSemantics},
     },
     monitor::{ExecutionResult, MonitoredExecution, in_current_span},
     semantics::{freshness::ResponseTime, grpc::message::is_grpc, shareable::is_stream},
@@ -116,12 +116,15 @@ pub(crate) fn change(
         let may_have_changed =
             (status.is_success() || status.is_redirection()) && !(is_call && is_grpc(response.headers()));
         let response = match is_rejection {
+            _ if matches!(changed.context.config.semantics, ResponseSemantics::Grpc(_)) => {
+                Box::pin(purge_before_status(Arc::clone(&changed), response)).await.map(ReplyBody::untouched)
+            }
             Some(is_rejection) if may_have_changed && !is_stream(response.headers()) => {
                 Box::pin(changed.invalidate_unless(is_rejection, response)).await
             }
             _ => {
                 if may_have_changed {
-                    changed.invalidate(status, response.headers()).await;
+                    changed.invalidate(status, response.headers(), response.extensions().get()).await;
                 }
                 // An inner layer has decided about the response by its own settings.
                 let is_decided = response.extensions().get::<Outcome>().is_some();

@@ -1,5 +1,6 @@
 //! Requests that change something: they invalidate cached responses, and the response to a `POST` may be stored.
 
+mod call;
 pub(super) mod change;
 mod posted;
 mod target;

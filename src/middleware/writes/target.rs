@@ -16,17 +16,20 @@ use http::{
 use tokio::time::sleep;
 
 use crate::{
-    backend::Purge,
+    backend::{Purge, Tag},
     key::Key,
     middleware::{
         body::{frames::AnyBody, recorder::Recorded, reply_body::Reply},
-        config::tags::{collection_tag, invalidated_tags},
+        config::{
+            tag_extensions::PurgeTags,
+            tags::{collection_tag, invalidated_tags, purged_tags},
+        },
         context::Context,
         request::{
             body_key::ResponseCheck,
             target::{is_from_client, original, set_uri},
         },
-        response::{body_check::decode, caching::declared_length},
+        response::{body_check::decode, caching::declared_length, semantics::ResponseSemantics},
         route::{self, Route},
     },
     monitor::invalidation,
@@ -42,14 +45,17 @@ pub(super) struct Target {
 
 impl Target {
     /// Invalidates the cached responses after this response, also if the future is dropped after its first poll.
-    pub(super) async fn invalidate(&self, status: StatusCode, response: &HeaderMap) {
+    pub(super) async fn invalidate(&self, status: StatusCode, response: &HeaderMap, named: Option<&PurgeTags>) {
         let invalidate = |key| {
             let engine = Arc::clone(&self.context.engine);
             self.context.engine.unfinished.spawn(async move { engine.invalidate_within_budget(&key).await })
         };
         invalidation("request");
         let tasks: Vec<_> = self.keys(status, response).into_iter().map(invalidate).collect();
-        self.purge(status, response).await;
+        if named.is_none() && !response.contains_key(CACHE_GROUP_INVALIDATION) {
+            self.context.causes.inspect_write(&self.context.config);
+        }
+        self.purge(self.tags(status, response, named)).await;
         for task in tasks {
             // If the backend panics for one key, the others are still invalidated.
             let _ = task.await;
@@ -65,22 +71,45 @@ impl Target {
             if decode(&head.headers, data, max_body).is_some_and(|data| is_rejection(&head, &data)));
 
         if !is_rejected {
-            self.invalidate(head.status, &head.headers).await;
+            self.invalidate(head.status, &head.headers, head.extensions.get()).await;
         }
         Response::from_parts(head, body)
     }
 
-    /// Purges the groups in `Cache-Group-Invalidation` and the members of collections, within the time limit for the backend. After that
-    /// it continues.
-    async fn purge(&self, status: StatusCode, response: &HeaderMap) {
+    /// Purges what the rules name for this request, whatever its response is.
+    pub(super) async fn purge_by_rules(&self) {
+        self.purge(self.tags_of_rules(None)).await;
+    }
+
+    /// Purges tags in one round trip, within the time limit for the backend. After that it continues.
+    async fn purge(&self, mut tags: Vec<Tag>) {
+        tags.sort_unstable();
+        tags.dedup();
+        if !tags.is_empty() && !self.context.engine.purge_within_budget(Purge::Tags(tags)).await {
+            self.context.causes.cannot_purge(&self.context.config);
+        }
+    }
+
+    /// Returns the tags of the targets of this request's rules. The handler's own list counts as a rule.
+    fn tags_of_rules(&self, named: Option<&PurgeTags>) -> Vec<Tag> {
+        let rules = &self.context.config.invalidation.rules;
+        let layer = &self.context.config.keys.layer;
+        let everything = || rules.of_everything(layer).filter(|_| named.is_none()).into_iter().collect();
+        rules.of_write(layer, &self.head).unwrap_or_else(everything)
+    }
+
+    /// Returns the tags to purge: those of rules, of the handler, of `Cache-Group-Invalidation`, and of collections.
+    fn tags(&self, status: StatusCode, response: &HeaderMap, named: Option<&PurgeTags>) -> Vec<Tag> {
+        let mut tags = self.tags_of_rules(named);
         let collections = self.removed_collections(status, response);
-        if (response.contains_key(CACHE_GROUP_INVALIDATION) || !collections.is_empty())
+        if (named.is_some() || response.contains_key(CACHE_GROUP_INVALIDATION) || !collections.is_empty())
             && let Some(key) = self.key_of(|_| {})
         {
-            let mut tags = invalidated_tags(&key, response);
+            tags.extend(invalidated_tags(&key, response));
+            tags.extend(named.into_iter().flat_map(|named| purged_tags(&key, named)));
             tags.extend(collections.iter().filter_map(|uri| collection_tag(&key, uri.path())));
-            self.context.engine.purge_within_budget(Purge::Tags(tags)).await;
         }
+        tags
     }
 
     /// Returns the URIs whose members were deleted or replaced (RFC 4918 §9.6.1, §9.8.4, §9.9.2).
@@ -100,16 +129,21 @@ impl Target {
         self.location(&self.head.headers, &HeaderName::from_static("destination"))
     }
 
-    /// Invalidates the cached responses for the URI after a call was cancelled, because it may have changed something.
+    /// Invalidates the cached responses for the URI and its rules after a call was cancelled, because it may have changed something.
     ///
     /// Any client can cause this, so it happens once a second at most.
     pub(super) async fn invalidate_after_cancellation(&self) {
         let Some(key) = self.key_of(|_| {}) else { return };
         let cancelled = || lock(&self.context.cancelled_changes);
-        if cancelled().insert(key.clone()) {
+        // Each method can have its own rules.
+        let write = key.variant(self.head.method.as_str());
+        if cancelled().insert(write.clone()) {
             sleep(Duration::from_secs(1)).await;
-            cancelled().remove(&key);
-            self.context.engine.invalidate_within_budget(&key).await;
+            cancelled().remove(&write);
+            if matches!(self.context.config.semantics, ResponseSemantics::Http) {
+                self.context.engine.invalidate_within_budget(&key).await;
+            }
+            self.purge_by_rules().await;
         }
     }
 

@@ -205,7 +205,10 @@ impl DecodedRecord {
     /// Returns the result if the record belongs to `key`. Names in Redis contain only half of the hash, so they do not prove
     /// it.
     pub(crate) fn of(self, key: &Key) -> Option<Found> {
-        if self.key() == key.sha256() { Some(self.into_found()) } else { None }
+        let mut found = (self.key() == key.sha256()).then(|| self.into_found())?;
+        // The replica that stored it may have lacked the rules of this one.
+        found.tags.include(key.tags());
+        Some(found)
     }
 
     /// Returns the result with an age of zero. The caller must compare the key.

@@ -1,0 +1,54 @@
+//! The section `invalidation` of the layers for HTTP and gRPC.
+
+use serde::{Deserialize, Deserializer, de::Error};
+
+use super::read::{List, Section, Setting};
+use crate::middleware::{GrpcSingleflightLayer, Invalidation, Rule};
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(super) struct InvalidationSettings {
+    everything: Setting<bool>,
+    /// A rule contains commas.
+    rules: Setting<List<RouteRule, ';'>>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(super) struct GrpcInvalidationSettings {
+    rules: Setting<List<MethodRule, ';'>>,
+}
+
+#[derive(Clone, Debug)]
+struct RouteRule(Rule);
+
+#[derive(Clone, Debug)]
+struct MethodRule(Rule);
+
+impl Section for InvalidationSettings {}
+
+impl Section for GrpcInvalidationSettings {}
+
+impl InvalidationSettings {
+    pub(super) fn apply(&self, invalidation: Invalidation) -> Invalidation {
+        invalidation.with_settings(self.everything.get().copied(), self.rules.items().iter().map(|rule| rule.0.clone()))
+    }
+}
+
+impl GrpcInvalidationSettings {
+    pub(super) fn apply(&self, layer: GrpcSingleflightLayer) -> GrpcSingleflightLayer {
+        self.rules.items().iter().fold(layer, |layer, rule| layer.rule(rule.0.clone()))
+    }
+}
+
+impl<'de> Deserialize<'de> for RouteRule {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        String::deserialize(deserializer)?.parse().map(Self).map_err(D::Error::custom)
+    }
+}
+
+impl<'de> Deserialize<'de> for MethodRule {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        Rule::parse_methods(&String::deserialize(deserializer)?).map(Self).map_err(D::Error::custom)
+    }
+}
