@@ -1,7 +1,7 @@
 //! The costs of calls through a group, compared with a baseline in the same run: `cargo bench --bench flight`.
 //!
 //! `cargo bench --bench flight -- hits` runs one part: `local`, `exchanges`, `delay`, `hits`, `latency`, `misses`, `compression`,
-//! `hot-key`, `near`, `modes`, `tags` or `cluster`.
+//! `hot-key`, `near`, `modes`, `tags`, `rules` or `cluster`.
 
 mod cluster;
 mod compression;
@@ -16,6 +16,7 @@ mod misses;
 mod modes;
 mod near;
 mod redis;
+mod rules;
 mod tags;
 
 fn main() {
@@ -24,6 +25,7 @@ fn main() {
     let part = std::env::args().skip(1).find(|argument| !argument.starts_with('-'));
     let wanted = move |name: &str| part.as_deref().is_none_or(|part| part == name);
     let cluster = wanted("cluster").then(|| runtime.block_on(support::cluster::Cluster::start(3, 1)));
+    let for_rules = wanted("rules").then(|| runtime.block_on(support::cluster::Cluster::start(3, 0)));
     // Spawned, because the future of `block_on` runs on another thread, and each wake-up would cross threads.
     let parts = async move {
         if wanted("local") {
@@ -44,6 +46,9 @@ fn main() {
         }
         if wanted("tags") {
             tags::run().await;
+        }
+        if let Some(cluster) = for_rules {
+            rules::run(cluster).await;
         }
         if let Some(cluster) = cluster {
             cluster::run(cluster).await;

@@ -3,6 +3,7 @@
 mod calls;
 mod deadlines;
 mod failures;
+mod rules;
 mod settings;
 mod streams;
 pub(crate) mod support;

@@ -6,6 +6,7 @@ mod killed;
 mod leaving;
 mod outage;
 mod paused;
+mod rules;
 mod slow;
 mod streams;
 mod uncacheable;

@@ -1,0 +1,66 @@
+//! Rules between methods.
+
+use std::time::Duration;
+
+use axum::body::Body;
+use http::Request;
+use tokio::time::sleep;
+use tower_singleflight::{GrpcSingleflightLayer, Mode, backend::Memory};
+
+use super::support::{message, ok, received, request, send, server, status};
+use crate::{
+    http::support::{Calls, secs},
+    slow_backend::{Operation, SlowBackend},
+};
+
+fn call(method: &str, text: &str) -> Request<Body> {
+    let mut call = request(&[], message(text));
+    *call.uri_mut() = format!("/shop.Prices/{method}").parse().unwrap();
+    call
+}
+
+/// Fails if the status of a write overtakes its purge, if a write needs its client, or if a call without a rule purges.
+#[tokio::test(start_paused = true)]
+async fn write_outdates_its_targets_before_its_status() {
+    let settings =
+        serde_json::from_str(r#"{ "invalidation": { "rules": ["/shop.Prices/Clear=/shop.Prices/List"] } }"#).unwrap();
+    for (write, text, mode, waits, expected) in [
+        ("Set", "x", Mode::On, true, [true, false]),
+        ("Set", "x", Mode::Off, true, [true, false]),
+        ("Set", "x", Mode::On, false, [true, false]),
+        ("Set", "refused", Mode::On, true, [false, false]),
+        ("Clear", "x", Mode::On, true, [false, true]),
+        ("Other", "x", Mode::On, true, [false, false]),
+    ] {
+        let memory = Memory::new();
+        let calls = Calls::default();
+        let [writer, reader] = [mode, Mode::On].map(|mode| {
+            let delay =
+                |operation| if operation == Operation::Purge { Duration::from_millis(10) } else { Duration::ZERO };
+            let layer = GrpcSingleflightLayer::new(SlowBackend::new(memory.replica(), delay), "shop")
+                .methods(["/shop.Prices/Get*", "/shop.Prices/List"])
+                .invalidate("/shop.Prices/Set", ["/shop.Prices/Get*"])
+                .settings(&settings)
+                .ttl(secs(600))
+                .mode(mode);
+            server(
+                &layer,
+                &calls,
+                |_, body, call| if body == message("refused") { status("7") } else { ok(&call.to_string()) },
+            )
+        });
+        let read = async |method| received(send(&reader, call(method, "7")).await).await.1;
+        let before = [read("GetPrice").await, read("List").await];
+
+        let response = send(&writer, call(write, text)).await;
+        if waits {
+            received(response).await;
+        } else {
+            drop(response);
+            sleep(Duration::from_millis(20)).await;
+        }
+
+        let outdated = [read("GetPrice").await != before[0], read("List").await != before[1]];
+        assert_eq!(outdated, expected, "{write} {text} {mode:?} {waits}");
+    }
+}

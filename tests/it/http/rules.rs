@@ -1,0 +1,189 @@
+//! `everything`, rules between routes, and tags in extensions.
+
+use std::time::Duration;
+
+use axum::Router;
+use support::log::Log;
+use tokio::time::sleep;
+use tower_singleflight::{
+    Invalidation, Key, Limits, Rule,
+    backend::{
+        Backend, BackendError, Begin, Begun, Completed, Fence, Found, Memory, Owner, ProcessState, Reason, Record,
+        Renewed,
+    },
+    settings::LayerSettings,
+};
+
+use super::{
+    ladder::{self, Site, layer, outdated_by, rules, send},
+    support::secs,
+};
+
+fn replicas() -> [Memory; 2] {
+    let memory = Memory::new();
+    [memory.replica(), memory]
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_step_outdates_what_it_names() {
+    ladder::each_step_outdates_what_it_names(&replicas()).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn everything_spares_other_layers_and_groups() {
+    ladder::everything_spares_other_layers_and_groups(&replicas()).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn rules_work_beside_replicas_without_them() {
+    ladder::rules_work_beside_replicas_without_them(&replicas()).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn write_outdates_running_flight() {
+    ladder::write_outdates_running_flight(&replicas()).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn rules_apply_after_disconnect() {
+    ladder::rules_apply_after_disconnect(&replicas(), async { sleep(secs(1)).await }).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn handle_applies_rules_and_invalidates_paths() {
+    ladder::handle_applies_rules_and_invalidates_paths(&replicas()).await;
+}
+
+/// Fails if a write that a limit has cancelled, and that may have committed, leaves old lists.
+#[tokio::test(start_paused = true)]
+async fn rules_apply_after_cancellation() {
+    let app = Site::default().behind(layer(&Memory::new(), "test", rules()).limits(Limits::new().max_detached(0)));
+    let cancel = async {
+        tokio::time::timeout(secs(1), send(&app, "POST", "/articles/b/favorite?hold")).await.unwrap_err();
+        sleep(secs(2)).await;
+    };
+    assert_eq!(outdated_by(&app, cancel).await, ["/articles", "/articles?limit=10"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn patterns_match_with_and_without_the_prefix_of_nest() {
+    for (write, read) in [("/api/new", "/api/items"), ("/new", "/items")] {
+        let inner = Site::default().behind(layer(&Memory::new(), "test", Invalidation::new().route(write, [read])));
+        let app = Router::new().nest("/api", inner);
+        let before = send(&app, "GET", "/api/items?page=2").await;
+        assert_eq!(send(&app, "GET", "/api/items?page=2").await, before);
+        send(&app, "POST", "/api/new").await;
+        assert_ne!(send(&app, "GET", "/api/items?page=2").await, before, "{write}");
+    }
+}
+
+#[test]
+fn malformed_rule_is_an_error() {
+    for rule in [
+        "/a",
+        "a=/b",
+        "/a=b",
+        "/{a=/b",
+        "/a/:id=",
+        "/a/*=",
+        "/a=/b?x",
+        "GET /a=",
+        "put /a=",
+        "/{a}/{a}=",
+        "/{*a}/b=",
+        "/a=/b=/c",
+    ] {
+        assert!(rule.parse::<Rule>().is_err(), "{rule}");
+        let settings = serde_json::json!({ "invalidation": { "rules": [rule] } });
+        assert!(serde_json::from_value::<LayerSettings>(settings).is_err(), "{rule}");
+    }
+    assert!(std::panic::catch_unwind(|| drop(Invalidation::new().route("/a", ["/{b"]))).is_err());
+}
+
+#[tokio::test(start_paused = true)]
+async fn settings_set_everything_and_rules() {
+    let settings =
+        r#"{ "invalidation": { "everything": true, "rules": "PUT /user=/about, /profiles/{name}; /login=" } }"#;
+    let layer = layer(&Memory::new(), "test", Invalidation::new()).settings(&serde_json::from_str(settings).unwrap());
+    let app = Site::default().behind(layer);
+    assert_eq!(outdated_by(&app, send(&app, "PUT", "/user")).await, ["/profiles/ada", "/about"]);
+    assert_eq!(outdated_by(&app, send(&app, "POST", "/login")).await.len(), 0);
+    assert_eq!(outdated_by(&app, send(&app, "POST", "/other")).await.len(), 8);
+}
+
+#[tokio::test(start_paused = true)]
+async fn layer_without_rules_says_once_what_stays_old() {
+    let log = Log::install();
+    let plain = || layer(&Memory::new(), "test", Invalidation::new());
+    for (layer, page, is_warned) in [
+        (plain(), "/articles", true),
+        (plain(), "/about", false),
+        (plain().ttl(Duration::ZERO), "/articles", false),
+        (plain().invalidation(rules()), "/articles", false),
+        (plain().invalidation(Invalidation::new().also(|_| ["/"])), "/articles", false),
+    ] {
+        let app = Site::default().behind(layer);
+        for (method, uri) in [("GET", page), ("POST", "/a"), ("POST", "/b")] {
+            send(&app, method, uri).await;
+        }
+        log.assert(if is_warned { &[&["stay old", "everything()"]] } else { &[] });
+    }
+}
+
+/// Fails if the overflow is silent, or if it affects a page that no rule names.
+#[tokio::test(start_paused = true)]
+async fn overflow_of_purges_is_logged() {
+    let layer = layer(&Memory::new(), "test", Invalidation::new().route("/new", ["/articles"]));
+    let job = layer.handle();
+    let app = Site::default().behind(layer);
+    let log = Log::install();
+    let flood = async { job.purge_tags((0..120_000).map(|tag| tag.to_string())).await.unwrap() };
+    assert_eq!(outdated_by(&app, flood).await, ["/articles", "/articles?limit=10", "/about"]);
+    log.assert(&[&["list of purges has overflowed"]]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn backend_without_purges_is_logged_once() {
+    let log = Log::install();
+    let app = Site::default().behind(layer(&WithoutPurges(Memory::new()), "test", rules()));
+    send(&app, "PUT", "/user").await;
+    send(&app, "PUT", "/user").await;
+    log.assert(&[&["cannot purge", "Backend::purge"]]);
+}
+
+#[derive(Clone)]
+struct WithoutPurges(Memory);
+
+impl Backend for WithoutPurges {
+    fn process_state(&self) -> &ProcessState {
+        self.0.process_state()
+    }
+
+    async fn begin(&self, key: &Key, begin: Begin) -> Result<Begun, BackendError> {
+        self.0.begin(key, begin).await
+    }
+
+    async fn renew(&self, key: &Key, owner: Owner, lease: Duration) -> Result<Renewed, BackendError> {
+        self.0.renew(key, owner, lease).await
+    }
+
+    async fn complete(&self, key: &Key, owner: Owner, fence: Fence, done: Record) -> Result<Completed, BackendError> {
+        self.0.complete(key, owner, fence, done).await
+    }
+
+    async fn abort(&self, key: &Key, owner: Owner, reason: Reason) -> Result<(), BackendError> {
+        self.0.abort(key, owner, reason).await
+    }
+
+    async fn invalidate(&self, key: &Key) -> Result<(), BackendError> {
+        self.0.invalidate(key).await
+    }
+
+    async fn put(&self, key: &Key, record: Record) -> Result<(), BackendError> {
+        self.0.put(key, record).await
+    }
+
+    async fn get(&self, key: &Key) -> Result<Option<Found>, BackendError> {
+        self.0.get(key).await
+    }
+}

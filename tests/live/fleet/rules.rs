@@ -1,0 +1,56 @@
+//! `everything`, rules between routes, and tags in extensions, on Redis.
+
+#[path = "../../it/http/ladder.rs"]
+mod ladder;
+
+use std::time::Duration;
+
+use tower_singleflight::{Invalidation, backend::Redis};
+
+use self::ladder::{Site, layer, send};
+use crate::support::{Proxy, Server, calls::PATIENCE, fleet::APP};
+
+/// With this budget, a busy machine does not make a replica fail open.
+async fn connect(url: &str) -> Redis {
+    Redis::builder(APP).budget(PATIENCE).connect(url).await.unwrap()
+}
+
+#[tokio::test]
+async fn ladder_gives_read_your_writes() {
+    let server = Server::start();
+    let replicas = [connect(&server.url()).await, connect(&server.url()).await];
+    ladder::each_step_outdates_what_it_names(&replicas).await;
+    ladder::everything_spares_other_layers_and_groups(&replicas).await;
+    ladder::rules_work_beside_replicas_without_them(&replicas).await;
+    ladder::write_outdates_running_flight(&replicas).await;
+    ladder::handle_applies_rules_and_invalidates_paths(&replicas).await;
+    ladder::rules_apply_after_disconnect(&replicas, async { replicas[0].drain(PATIENCE).await }).await;
+}
+
+/// Fails if the commands of a write or a hit grow with the rules, or if a write that no rule names purges anything.
+#[tokio::test]
+async fn hundred_rules_cost_one_purge() {
+    // Whatever the topology of the run is, the proxy needs a single server.
+    let server = Server::start_with(&[]);
+    let proxy = Proxy::start(server.port()).await;
+    let redis = connect(&format!("redis://127.0.0.1:{}", proxy.port())).await;
+    let rule = |rules: Invalidation, number| rules.route("/items/{id}", [&*format!("/list{number}/{{id}}")]);
+    let app = Site::default().behind(layer(&redis, "cost", (0..100).fold(Invalidation::new(), rule)));
+    // Redis learns the scripts, and the replica the record.
+    send(&app, "PUT", "/items/1").await;
+    for _ in 0..3 {
+        send(&app, "GET", "/list7/2").await;
+        redis.drain(PATIENCE).await;
+    }
+
+    // Concurrent commands then count as one round trip, even if they are written separately.
+    proxy.delay(Duration::from_millis(200));
+    for (method, uri, commands) in [("GET", "/list7/2", 2), ("PUT", "/items/1", 2), ("PUT", "/other", 1)] {
+        let before = (proxy.exchanges(), proxy.commands().len());
+        send(&app, method, uri).await;
+        // The hit is a variant, which also reads its epoch. A write invalidates its own URI beside the purge.
+        assert_eq!((proxy.exchanges() - before.0, proxy.commands().len() - before.1), (1, commands), "{method} {uri}");
+    }
+    // The member with the score 0 is the summary of the list.
+    assert_eq!(server.run::<usize>(&["ZCOUNT", &format!("sf2:{APP}:{{{APP}}}:q"), "(0", "+inf"]).await, 100);
+}
