@@ -140,12 +140,12 @@ fn is_like_hyphen(letter: char) -> bool {
     !letter.is_ascii_alphanumeric() && letter != '-'
 }
 
-/// Returns whether a header contains one of the words, but is sent by all browsers, players or proxies.
+/// Returns whether a header contains one of the words, but is sent by all browsers, players, proxies or API clients of a kind.
 fn is_harmless(name: &str) -> bool {
     name.starts_with("sec-")
         || name.starts_with("cmcd-")
         || name.ends_with("user-agent")
-        || matches!(name, "x-appengine-user-ip" | "x-playback-session-id")
+        || matches!(name, "postman-token" | "x-appengine-user-ip" | "x-playback-session-id")
 }
 
 fn identifies_user(name: &str) -> bool {
