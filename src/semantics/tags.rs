@@ -13,23 +13,121 @@ pub(crate) const CACHE_GROUP_INVALIDATION: &str = "cache-group-invalidation";
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct InvalidGroups;
 
-/// Returns the groups in a header: "a List of Strings" (RFC 9875 §2). "Unrecognized parameters are to be ignored."
+/// Returns the groups in a header. RFC 9875 §2 asks for "a List of Strings", but handlers format it by hand from their data.
 pub(crate) fn groups(headers: &HeaderMap, name: &str) -> Result<Vec<String>, InvalidGroups> {
     let lines: Vec<_> = headers.get_all(name).iter().map(HeaderValue::as_bytes).collect();
     if lines.is_empty() {
         return Ok(Vec::new());
     }
-    let members: List = Parser::new(&lines.join(&b", "[..])).parse().map_err(|_| InvalidGroups)?;
+    let list = lines.join(&b", "[..]);
+    structured_groups(&list).or_else(|| informal_groups(&list)).ok_or(InvalidGroups)
+}
+
+/// Reads a structured list of strings and tokens. "Unrecognized parameters are to be ignored."
+fn structured_groups(list: &[u8]) -> Option<Vec<String>> {
+    let members: List = Parser::new(list).parse().ok()?;
     let group = |member| match member {
         ListEntry::Item(item) => match item.bare_item {
-            BareItem::String(group) => Ok(group.into()),
-            // A forgotten quote. Other caches may ignore the header, but a response with more groups is only purged more often.
-            BareItem::Token(group) => Ok(group.into()),
-            _ => Err(InvalidGroups),
+            BareItem::String(group) => Some(group.into()),
+            BareItem::Token(group) => Some(group.into()),
+            _ => None,
         },
-        ListEntry::InnerList(_) => Err(InvalidGroups),
+        ListEntry::InnerList(_) => None,
     };
     members.into_iter().map(group).collect()
+}
+
+/// Reads any other list whose meaning is clear. A member has the same name as in a structured list, so its neighbours do not matter.
+fn informal_groups(list: &[u8]) -> Option<Vec<String>> {
+    let mut rest = match list.trim_ascii() {
+        [b'[', array @ .., b']'] | [b'(', array @ .., b')']
+            if matches!(array.trim_ascii(), [] | [b'"' | b'\'', ..]) =>
+        {
+            array
+        }
+        list => list,
+    };
+
+    let mut groups = Vec::new();
+    loop {
+        rest = match rest.trim_ascii_start() {
+            [] => return Some(groups),
+            [b',', rest @ ..] => rest,
+            [b';', parameters @ ..] => skip_parameters(parameters)?,
+            [b'%', b'"', rest @ ..] => {
+                let (encoded, rest) = quoted(rest, b'"')?;
+                groups.push(text(&percent_decoded(&encoded)?));
+                rest
+            }
+            [quote @ (b'"' | b'\''), rest @ ..] => {
+                let (group, rest) = quoted(rest, *quote)?;
+                groups.push(text(&group));
+                rest
+            }
+            bare => {
+                let (group, rest) =
+                    bare.split_at(bare.iter().position(|byte| b",;".contains(byte)).unwrap_or(bare.len()));
+                if group.contains(&b'"') {
+                    return None;
+                }
+                // `a b` may be one tag or two. With both readings, a response is only purged more often.
+                let group = text(group.trim_ascii());
+                if group.contains([' ', '\t']) {
+                    groups.extend(group.split_ascii_whitespace().map(str::to_owned));
+                }
+                groups.push(group);
+                rest
+            }
+        };
+    }
+}
+
+/// Returns the content of a string whose opening quote was read, and what follows it.
+fn quoted(mut rest: &[u8], quote: u8) -> Option<(Vec<u8>, &[u8])> {
+    let mut content = Vec::new();
+    loop {
+        let (byte, after) = match rest {
+            [b'\\', escaped @ (b'\\' | b'"' | b'\''), after @ ..] => (escaped, after),
+            [] | [b'\\', ..] => return None,
+            // If text follows, the quote was part of the name and nobody escaped it.
+            [byte, after @ ..] if *byte == quote => {
+                return matches!(after, [] | [b',' | b';' | b' ' | b'\t', ..]).then_some((content, after));
+            }
+            [byte, after @ ..] => (byte, after),
+        };
+        content.push(*byte);
+        rest = after;
+    }
+}
+
+/// Returns what follows the parameters of a member.
+fn skip_parameters(mut rest: &[u8]) -> Option<&[u8]> {
+    loop {
+        rest = match rest {
+            [] | [b',', ..] => return Some(rest),
+            [b'=', b'"', value @ ..] | [b'=', b'%', b'"', value @ ..] => quoted(value, b'"')?.1,
+            // `"a"; "b"` is a list with the wrong separator, and skipping would lose a tag.
+            [b'"', ..] => return None,
+            [_, after @ ..] => after,
+        };
+    }
+}
+
+/// Decodes the content of a Display String (RFC 9651 §3.3.8).
+fn percent_decoded(encoded: &[u8]) -> Option<Vec<u8>> {
+    let mut pieces = encoded.split(|byte| *byte == b'%');
+    let mut decoded = pieces.next()?.to_vec();
+    for piece in pieces {
+        let (digits, rest) = piece.split_at_checked(2)?;
+        decoded.push(u8::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok()?);
+        decoded.extend(rest);
+    }
+    Some(decoded)
+}
+
+/// Decodes UTF-8, or else Latin-1, in which Node.js and Python send headers. A tag then equals the `str` that a handle purges.
+fn text(bytes: &[u8]) -> String {
+    std::str::from_utf8(bytes).map_or_else(|_| bytes.iter().copied().map(char::from).collect(), str::to_owned)
 }
 
 /// The character that separates the tags in a header.
@@ -58,7 +156,7 @@ mod tests {
     use super::*;
     use crate::semantics::headers::headers_of;
 
-    /// Fails if a group is read in another way than its service wrote it, or if an invalid header looks like one without groups.
+    /// Fails if a group is read in another way than its service wrote it.
     #[test]
     fn groups_are_a_list_of_strings() {
         let valid: [(&[&str], &[&str]); 8] = [
@@ -76,9 +174,40 @@ mod tests {
             let groups = groups(&headers_of(&lines), CACHE_GROUPS).unwrap();
             assert_eq!(groups, expected, "{lines:?}");
         }
-        for line in [r#""a"#, "7", r#"("a" "b")"#, r#""a" "b""#, r#""a","#, "?1", "\"\u{e4}\""] {
-            let groups = groups(&headers_of(&[("cache-groups", line)]), CACHE_GROUPS);
-            assert_eq!(groups, Err(InvalidGroups), "{line}");
+    }
+
+    fn read(line: &[u8]) -> Result<Vec<String>, InvalidGroups> {
+        let line = (HeaderName::from_static(CACHE_GROUPS), HeaderValue::from_bytes(line).unwrap());
+        groups(&HeaderMap::from_iter([line]), CACHE_GROUPS)
+    }
+
+    /// Fails if a list that is not structured loses a tag, or changes one that is valid by itself.
+    #[test]
+    fn groups_are_read_as_people_write_them() {
+        let lists: [(&str, &[&str]); 11] = [
+            (r#""Café crème", "items""#, &["Café crème", "items"]),
+            (r#"article:über, 7, 2024-01-01, 007"#, &["article:über", "7", "2024-01-01", "007"]),
+            (r#""é", "a\"\\b";x="1,2";y, c;z=1"#, &["é", r#"a"\b"#, "c"]),
+            (r#"%"Caf%c3%a9""#, &["Café"]),
+            (r#""a" "b""#, &["a", "b"]),
+            (r#", "a",, "b","#, &["a", "b"]),
+            (r#"["a","b"]"#, &["a", "b"]),
+            (r#"("a" "b")"#, &["a", "b"]),
+            ("['a', 'b']", &["a", "b"]),
+            ("[]", &[]),
+            ("a b, l'été", &["a", "b", "a b", "l'été"]),
+        ];
+        for (line, expected) in lists {
+            assert_eq!(read(line.as_bytes()).unwrap(), expected, "{line}");
+        }
+        assert_eq!(read(b"\"Caf\xe9\"").unwrap(), ["Café"]);
+    }
+
+    /// Fails if a guess takes the place of a tag that a purge would then miss.
+    #[test]
+    fn groups_are_invalid_if_their_ends_are_unclear() {
+        for line in [r#""a"#, r#"a", "b""#, r#""the "best" one""#, r#""caf\u00e9""#, r#""a"; "b""#, r#"%"%e""#] {
+            assert_eq!(read(line.as_bytes()), Err(InvalidGroups), "{line}");
         }
     }
 

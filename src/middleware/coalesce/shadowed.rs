@@ -37,6 +37,7 @@ use crate::{
         grpc::response::ResponseClass,
         headers::{describes_request, must_not_copy},
         shareable::is_stream,
+        tags::CACHE_GROUPS,
         vary::Vary,
     },
 };
@@ -74,6 +75,8 @@ impl Shadowed {
         let config = &request.context.config;
         let received = Instant::now();
         let time = ResponseTime { received_at: SystemTime::now(), delay: received - reporter.started() };
+
+        request.context.causes.inspect_tags(config, &head.headers, CACHE_GROUPS, "CacheTags");
 
         let is_grpc = matches!(config.semantics, ResponseSemantics::Grpc(_));
         let is_empty = request.head.method == Method::HEAD || is_body_empty;

@@ -147,10 +147,10 @@ impl fmt::Debug for TagConfig {
     }
 }
 
-/// Returns the tags that the response to a change invalidates. `key` is that of its URI. An invalid header is ignored.
-pub(crate) fn invalidated_tags(key: &Key, response: &HeaderMap) -> Vec<Tag> {
-    let groups = groups(response, CACHE_GROUP_INVALIDATION).unwrap_or_default();
-    groups.iter().map(|group| tag_of_host(key, group.as_bytes())).collect()
+/// Returns the tags that the response to a change invalidates. `key` is that of its URI. Returns `None` if they cannot be read.
+pub(crate) fn invalidated_tags(key: &Key, response: &HeaderMap) -> Option<Vec<Tag>> {
+    let groups = groups(response, CACHE_GROUP_INVALIDATION).ok()?;
+    Some(groups.iter().map(|group| tag_of_host(key, group.as_bytes())).collect())
 }
 
 /// Returns the tags that a handler has asked to purge. `key` is that of the write's URI.

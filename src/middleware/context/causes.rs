@@ -3,7 +3,7 @@
 use std::{collections::HashMap, sync::Mutex};
 
 use http::{
-    HeaderName,
+    HeaderMap, HeaderName, HeaderValue,
     header::{AUTHORIZATION, COOKIE},
     request::Parts,
 };
@@ -19,6 +19,7 @@ use crate::{
             grpc_key::CallKeys,
             grpc_methods::UnlistedCalls,
             header_kind::{is_forwarding, selects_fragment},
+            route_name::route_name,
         },
         response::semantics::ResponseSemantics,
     },
@@ -32,6 +33,9 @@ const MAX_NAME: usize = 100;
 
 /// The number of pairs of a URI and a header at which all are forgotten.
 const MAX_VALUES: usize = 4096;
+
+/// The length above which a header with tags is logged: half of what nginx allows for all headers, so that the warning comes first.
+const LONG_TAGS: usize = 2048;
 
 /// The causes that a layer and its clones have found.
 #[derive(Debug, Default)]
@@ -194,6 +198,36 @@ impl Causes {
                 );
             }
         }
+    }
+
+    /// Warns of a header with tags that is so long that a proxy may refuse the response. `extension` carries the same tags.
+    pub(crate) fn inspect_tags(&self, config: &Config, response: &HeaderMap, name: &'static str, extension: &str) {
+        let length: usize = response.get_all(name).iter().map(HeaderValue::len).sum();
+        if length > LONG_TAGS {
+            let layer = &config.keys.layer;
+            self.hints.write(
+                ("long", name),
+                Severity::Warning,
+                format_args!(
+                    "a response of the layer {layer:?} has {length} bytes in its header {name:?}, which reaches clients, and nginx by \
+                     default answers 502 if all headers exceed 4 KiB: return the extension `{extension}` instead, or use fewer tags"
+                ),
+            );
+        }
+    }
+
+    /// Warns that the response to a write has purged everything, because its tags cannot be read.
+    pub(crate) fn name_unreadable_purge(&self, config: &Config, write: &Parts) {
+        let layer = &config.keys.layer;
+        let (route, _) = route_name(write, config.semantics);
+        self.hints.write(
+            ("unreadable purge", &route),
+            Severity::Warning,
+            format_args!(
+                "a write to {route:?} in the layer {layer:?} has purged the whole cache, because its header \"cache-group-invalidation\" \
+                 cannot be read: return the extension `PurgeTags` instead, or quote each tag and escape the quotes and backslashes in it"
+            ),
+        );
     }
 
     fn has_changed(&self, uri: Digest, name: &HeaderName, hash: u64) -> bool {

@@ -27,6 +27,7 @@ use crate::{
         writes::change::change,
     },
     monitor::MonitoredRequest,
+    semantics::tags::CACHE_GROUPS,
 };
 
 /// Answers a request as a local hit, with one read, or as a bypass. Anything else continues without the types of the application.
@@ -149,7 +150,10 @@ pub(super) fn finish_request(
     mut result: ReplyResult,
 ) -> ReplyResult {
     match &mut result {
-        Ok(response) => finish_response(context, &mut monitored, response),
+        Ok(response) => {
+            context.causes.inspect_tags(&context.config, response.headers(), CACHE_GROUPS, "CacheTags");
+            finish_response(context, &mut monitored, response);
+        }
         Err(_) => monitored.set(|| Outcome::Led.into()),
     }
     monitored.record();

@@ -55,7 +55,11 @@ impl Target {
         if named.is_none() && !response.contains_key(CACHE_GROUP_INVALIDATION) {
             self.context.causes.inspect_write(&self.context.config);
         }
-        self.purge(self.tags(status, response, named)).await;
+        self.context.causes.inspect_tags(&self.context.config, response, CACHE_GROUP_INVALIDATION, "PurgeTags");
+        match self.tags(status, response, named) {
+            Some(tags) => self.purge(tags).await,
+            None => self.purge_all().await,
+        }
         for task in tasks {
             // If the backend panics for one key, the others are still invalidated.
             let _ = task.await;
@@ -90,6 +94,15 @@ impl Target {
         }
     }
 
+    /// Purges all that a write with unreadable tags may have meant. Responses have no tag in common that a narrower purge could name.
+    async fn purge_all(&self) {
+        let Context { config, causes, engine, .. } = &*self.context;
+        match engine.purge_within_budget(Purge::All).await {
+            true => causes.name_unreadable_purge(config, &self.head),
+            false => causes.cannot_purge(config),
+        }
+    }
+
     /// Returns the tags of the targets of this request's rules. The handler's own list counts as a rule.
     fn tags_of_rules(&self, named: Option<&PurgeTags>) -> Vec<Tag> {
         let rules = &self.context.config.invalidation.rules;
@@ -98,18 +111,19 @@ impl Target {
         rules.of_write(layer, &self.head).unwrap_or_else(everything)
     }
 
-    /// Returns the tags to purge: those of rules, of the handler, of `Cache-Group-Invalidation`, and of collections.
-    fn tags(&self, status: StatusCode, response: &HeaderMap, named: Option<&PurgeTags>) -> Vec<Tag> {
+    /// Returns the tags to purge: those of rules, of the handler, of `Cache-Group-Invalidation`, and of collections. Returns `None` if that
+    /// header cannot be read.
+    fn tags(&self, status: StatusCode, response: &HeaderMap, named: Option<&PurgeTags>) -> Option<Vec<Tag>> {
         let mut tags = self.tags_of_rules(named);
         let collections = self.removed_collections(status, response);
         if (named.is_some() || response.contains_key(CACHE_GROUP_INVALIDATION) || !collections.is_empty())
             && let Some(key) = self.key_of(|_| {})
         {
-            tags.extend(invalidated_tags(&key, response));
+            tags.extend(invalidated_tags(&key, response)?);
             tags.extend(named.into_iter().flat_map(|named| purged_tags(&key, named)));
             tags.extend(collections.iter().filter_map(|uri| collection_tag(&key, uri.path())));
         }
-        tags
+        Some(tags)
     }
 
     /// Returns the URIs whose members were deleted or replaced (RFC 4918 §9.6.1, §9.8.4, §9.9.2).

@@ -73,7 +73,7 @@ async fn response_is_cached_by_the_same_rules_on_each_way() {
         (200, &[("cache-control", "no-store")], ""),
         (200, &[LIFETIME, ("set-cookie", "sid=1")], ""),
         (200, &[LIFETIME, ("vary", "*")], ""),
-        (200, &[LIFETIME, ("cache-groups", "not a list")], ""),
+        (200, &[LIFETIME, ("cache-groups", "\"unclosed")], ""),
         (200, &[LIFETIME, ("content-type", "text/event-stream")], ""),
         // The response to a `POST` needs a lifetime of its own, and the status 200.
         (200, &[], "leader 304 shadow"),

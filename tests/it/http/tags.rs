@@ -6,8 +6,11 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use http::{HeaderValue, StatusCode};
+use support::log::Log;
 use tokio::time::{Instant, sleep, timeout};
-use tower_singleflight::{Handle, HttpCaching, Invalidation, Outcome, SingleflightLayer, TagHeader, backend::Memory};
+use tower_singleflight::{
+    Handle, HttpCaching, Invalidation, Mode, Outcome, SingleflightLayer, TagHeader, backend::Memory,
+};
 
 use crate::{
     http::support::{
@@ -339,5 +342,74 @@ async fn response_with_unknown_tags_is_not_cached() {
     for (groups, is_cached) in [(tags(500), true), (tags(501), false), ("\"a".to_owned(), false)] {
         let fleet = TaggedFleet::new(|layer| layer, move |_, call| with("cache-groups", &groups, call));
         assert_eq!(fleet.read(&[URI]).await, if is_cached { 1 } else { 2 });
+    }
+}
+
+/// Returns two replicas on which `/list` has these groups, `/other` has another one, and a write purges those.
+fn fleet_with_groups(groups: &'static [u8], purged: &'static [u8]) -> TaggedFleet {
+    let respond = move |request: &Request, _| {
+        let (name, line) = match request.uri().path() {
+            "/list" => ("cache-groups", groups),
+            "/other" => ("cache-groups", &b"other"[..]),
+            _ => ("cache-group-invalidation", purged),
+        };
+        [(name, HeaderValue::from_bytes(line).unwrap())]
+    };
+    TaggedFleet::new(|layer| layer, respond)
+}
+
+const PAGES: [&str; 2] = ["http://a.test/list", "http://a.test/other"];
+
+/// Fails if a tag from real data turns off caching, cancels a purge, or makes it purge other pages.
+#[tokio::test(start_paused = true)]
+async fn informal_tags_are_cached_and_purged() {
+    let cases: [(&[u8], &[u8]); 4] = [
+        (b"\"items\"", "\"über\", \"items\"".as_bytes()),
+        ("\"Café crème\", \"items\"".as_bytes(), b"items"),
+        ("\"Café crème\"".as_bytes(), b"\"Caf\xe9 cr\xe8me\""),
+        (b"7, 8", b"[\"8\"]"),
+    ];
+    for (groups, purged) in cases {
+        let fleet = fleet_with_groups(groups, purged);
+        assert_eq!(fleet.read(&PAGES).await, 2, "{}", groups.escape_ascii());
+        send(&fleet.apps[0], request("PUT", URI, &[], "")).await;
+        assert_eq!(fleet.read(&PAGES).await, 4, "{}", purged.escape_ascii());
+    }
+}
+
+/// Fails if a purge that cannot be read leaves an old page, is silent, or floods the log.
+#[tokio::test(start_paused = true)]
+async fn unreadable_purge_purges_everything_and_is_logged() {
+    let log = Log::install();
+    let fleet = fleet_with_groups(b"\"items\"", br#""the "best" one", "items""#);
+    assert_eq!(fleet.read(&PAGES).await, 2);
+    for executions in [5, 8] {
+        send(&fleet.apps[0], request("PUT", URI, &[], "")).await;
+        assert_eq!(fleet.read(&PAGES).await, executions);
+    }
+    log.assert(&[&["WARN", "a write to \"/{id}\"", "has purged the whole cache", "`PurgeTags`"]]);
+}
+
+/// Fails if a header that makes a proxy answer 502 goes unnoticed in a mode, or if a short one is reported.
+#[tokio::test(start_paused = true)]
+async fn long_header_with_tags_is_logged_with_the_remedy() {
+    let log = Log::install();
+    let headers = [("GET", "cache-groups", "`CacheTags`"), ("PUT", "cache-group-invalidation", "`PurgeTags`")];
+    for mode in [Mode::On, Mode::Shadow] {
+        for (method, name, remedy) in headers {
+            let respond = move |request: &Request, call| {
+                with(name, &"a".repeat(request.uri().path()[1..].parse().unwrap()), call)
+            };
+            let fleet = TaggedFleet::new(|layer| layer.mode(mode), respond);
+            let warnings = async |uri| {
+                send(&fleet.apps[0], request(method, uri, &[], "")).await;
+                log.take().into_iter().filter(|line| line.contains("502")).collect::<Vec<_>>()
+            };
+
+            assert_eq!(warnings("/2048").await, [""; 0]);
+            let [warning] = <[String; 1]>::try_from(warnings("/4294").await).unwrap();
+            assert!(["WARN", "4294 bytes", name, remedy].iter().all(|part| warning.contains(part)), "{warning}");
+            assert_eq!(warnings("/4295").await, [""; 0]);
+        }
     }
 }
