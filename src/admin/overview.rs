@@ -2,14 +2,16 @@
 
 use std::{
     cmp::Reverse,
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap},
     iter::repeat,
     time::Duration,
 };
 
 use serde_json::{Value, json};
 
-use crate::monitor::{Cause, Counts, Demand, Flight, Limit, Prediction, Report, STEP, SlowExecution, Subject};
+use crate::monitor::{
+    Cause, Counts, Demand, Flight, Limit, Prediction, Report, STEP, SlowExecution, Subject, suggested_rule,
+};
 
 /// The duration of the history.
 const HISTORY: Duration = Duration::from_secs(300);
@@ -44,6 +46,7 @@ pub(super) fn overview(application: &str, own: Report, others: Vec<(Duration, Re
         "bypassed": causes(reports.iter().flat_map(|report| &report.bypassed)),
         "not_cached": causes(reports.iter().flat_map(|report| &report.not_cached)),
         "shadow": predictions(&reports),
+        "rules": rules(&reports),
     })
 }
 
@@ -171,6 +174,22 @@ fn causes<'a>(causes: impl Iterator<Item = &'a Cause>) -> Vec<Value> {
     sums.sort_by_key(|(_, (count, _))| Reverse(*count));
     let cause = |((layer, reason, header), (count, path))| json!({ "layer": layer, "reason": reason, "header": header, "path": path, "count": count });
     sums.into_iter().take(MAX_ROWS).map(cause).collect()
+}
+
+/// Returns the rules that shadow mode suggests for each layer: one for each write route, with all routes that changed after it.
+fn rules(reports: &[Report]) -> BTreeMap<&str, Vec<String>> {
+    let mut reads = BTreeMap::<_, BTreeSet<_>>::new();
+    for prediction in reports.iter().flat_map(|report| &report.shadow) {
+        for write in prediction.writes.keys() {
+            reads.entry((&*prediction.layer, write)).or_default().insert(&*prediction.route);
+        }
+    }
+
+    let mut rules = BTreeMap::<_, Vec<_>>::new();
+    for ((layer, write), reads) in reads {
+        rules.entry(layer).or_default().push(suggested_rule(write, reads));
+    }
+    rules
 }
 
 /// Returns what shadow mode has found for each route, on all replicas together.

@@ -43,6 +43,7 @@ mod outcome;
 mod process;
 #[expect(clippy::disallowed_methods, reason = "measures the time since a message")]
 mod repeats;
+mod rules;
 #[expect(clippy::disallowed_methods, reason = "measures the time since a message")]
 mod shadow;
 #[cfg(not(feature = "__monitor"))]
@@ -73,6 +74,7 @@ pub(crate) use self::{
     activity::{Cause, Counts, Demand, Flight, Limit, Prediction, Report, STEP, SlowExecution, Subject, Target},
     fleet::Fleet,
     process::{Process, WaitingRequests},
+    rules::suggested_rule,
 };
 pub(crate) use self::{
     codec_failures::CodecMonitor,

@@ -13,7 +13,7 @@ use tokio::{
 
 #[cfg(feature = "admin")]
 use super::activity::Prediction;
-use super::{log::log, metrics::Series, outcome::Mismatch};
+use super::{log::log, metrics::Series, outcome::Mismatch, rules::suggested_rule};
 use crate::sync::{lock, read_lock, write_lock};
 
 /// The maximum number of routes that are derived from paths, which clients can invent.
@@ -71,6 +71,8 @@ struct Findings {
     result: BTreeMap<String, u64>,
     /// The same for the headers and cookies of the requests.
     request: BTreeMap<String, u64>,
+    /// The number of changes over time that each write route has preceded.
+    writes: BTreeMap<String, u64>,
     last_request: Option<Instant>,
     is_summary_due: bool,
 }
@@ -244,6 +246,31 @@ impl ShadowRoute {
         }
     }
 
+    /// Returns whether rules can name the route, which a group does not have.
+    pub(crate) fn has_path(&self) -> bool {
+        !self.0.name.is_empty()
+    }
+
+    /// Counts the write routes that have preceded a change of a response, and logs the rule for each one the first time.
+    pub(crate) fn changed_after(&self, writes: &[String]) {
+        let mut new: Vec<_> = writes.iter().map(String::as_str).collect();
+        let mut findings = self.findings();
+        let known = findings.writes.clone();
+        count_names(&mut findings.writes, &new);
+        new.retain(|write| !known.contains_key(*write) && findings.writes.contains_key(*write));
+        drop(findings);
+
+        if !new.is_empty() {
+            let rules: String = new.iter().map(|write| suggested_rule(write, [&*self.0.name])).collect();
+            log!(
+                WARN,
+                "shadow mode of {}: a cached response would be old after {}; add to the layer's `Invalidation`: {rules}",
+                self.subject(),
+                new.join(" or ")
+            );
+        }
+    }
+
     #[cfg(feature = "admin")]
     fn prediction(&self) -> Option<Prediction> {
         let findings = self.findings();
@@ -257,6 +284,7 @@ impl ShadowRoute {
             over_time: findings.over_time.count,
             result: findings.result.clone(),
             request: findings.request.clone(),
+            writes: findings.writes.clone(),
         })
     }
 }

@@ -5,6 +5,7 @@
 //! lifetimes, refreshes, invalidations and purges. No request waits for it.
 
 mod fingerprint;
+mod journal;
 mod overlaps;
 mod prediction;
 mod sample;

@@ -32,9 +32,12 @@ impl Overlaps {
 
     /// Remembers an execution. Returns whether the previous one of its key ran at the same time, and had another result.
     pub(super) fn differs_from_concurrent(&self, new: Execution) -> bool {
-        let last = lock(&self.0[new.key as usize % SLOTS]).replace(new);
-        last.is_some_and(|last| {
-            last.key == new.key && last.digest != new.digest && new.started < last.ended && last.started < new.ended
-        })
+        self.replace(new)
+            .is_some_and(|last| last.digest != new.digest && new.started < last.ended && last.started < new.ended)
+    }
+
+    /// Remembers an execution, and returns the previous one of its key.
+    pub(super) fn replace(&self, new: Execution) -> Option<Execution> {
+        lock(&self.0[new.key as usize % SLOTS]).replace(new).filter(|last| last.key == new.key)
     }
 }

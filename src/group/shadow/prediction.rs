@@ -1,6 +1,12 @@
 //! Runs the flights of fingerprints, and reports what they show.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
 
 use tokio::{
     runtime::Handle,
@@ -10,6 +16,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
     fingerprint::{Fingerprint, FingerprintCodec},
+    journal::Journal,
     overlaps::{Execution, Overlaps},
     trial::{End, Observed, Reporter, Sharing, Trial},
 };
@@ -37,12 +44,24 @@ const MAX_KEYS: usize = 3;
 /// The resolution of tokio's timers.
 const TICK: Duration = Duration::from_millis(1);
 
+/// The time by which a write may be noted after its effect has shown, or before the estimated start of the shared execution.
+const WRITE_MARGIN: Duration = Duration::from_secs(1);
+
+/// The time after its last request for which shadow mode counts as in use.
+const IN_USE: Duration = Duration::from_secs(300);
+
 /// The shadow mode of a layer or group, and of its clones.
 pub(crate) struct Shadow {
     engine: Engine<Arc<Fingerprint>>,
     pub(crate) monitor: Arc<ShadowMonitor>,
     trials: Arc<Budget>,
     overlaps: Overlaps,
+    /// The same without concurrent mismatches, which do not show when a result has changed.
+    versions: Overlaps,
+    journal: Journal,
+    created: Instant,
+    /// The seconds from `created` to the last observed request.
+    last_observed: AtomicU64,
 }
 
 impl Shadow {
@@ -61,7 +80,32 @@ impl Shadow {
         let monitor = Arc::new(ShadowMonitor::new(name));
         #[cfg(feature = "admin")]
         real.process_state().process.add_shadow(&monitor);
-        Arc::new(Self { engine, monitor, trials: Arc::default(), overlaps: Overlaps::new() })
+        Arc::new(Self {
+            journal: Journal::new(real.backend.clone(), name),
+            engine,
+            monitor,
+            trials: Arc::default(),
+            overlaps: Overlaps::new(),
+            versions: Overlaps::new(),
+            created: Instant::now(),
+            last_observed: AtomicU64::new(0),
+        })
+    }
+
+    /// Returns whether a request was observed recently.
+    pub(crate) fn is_in_use(&self) -> bool {
+        self.created.elapsed() < Duration::from_secs(self.last_observed.load(Ordering::Relaxed)) + IN_USE
+    }
+
+    /// Tells all replicas, in the background, that a write to this route has succeeded.
+    pub(crate) fn note_write(self: &Arc<Self>, route: String) {
+        let Ok(runtime) = Handle::try_current() else { return };
+        let Some(reservation) = self.trials.take(MAX_TRIALS) else { return };
+        let shadow = Arc::clone(self);
+        runtime.spawn(async move {
+            let _reservation = reservation;
+            shadow.journal.add(&route).await
+        });
     }
 
     /// Starts to observe a request of a layer or group with these options. Returns `None` if too many are observed.
@@ -78,6 +122,7 @@ impl Shadow {
             return None;
         };
         let (trial, reporter) = Trial::start(request, route, reservation);
+        self.last_observed.store(trial.started.duration_since(self.created).as_secs(), Ordering::Relaxed);
         // The other limits protect the real work, so a fingerprint takes no permit of `max_executions`.
         let Options { lease_ttl, wait_timeout, max_work, max_detached, .. } = *options;
         let options = Options { lease_ttl, wait_timeout, max_work, max_detached, ..Options::default() };
@@ -98,8 +143,12 @@ impl Shadow {
 
         trial.route.request(trial.started);
         match (prediction, end) {
-            (Prediction::Received { key, shared, has_joined }, Some(end)) => {
-                self.compare(trial, end, &key, &shared, has_joined);
+            (Prediction::Received { key, shared, source }, Some(end)) => {
+                if let Some(window) = self.compare(trial, end, &key, &shared, source)
+                    && trial.route.has_path()
+                {
+                    Box::pin(self.name_writes(&trial.route, window, trial.started)).await;
+                }
             }
             (Prediction::Uncacheable, end) => {
                 // The cause lies in the results, and this one may show it.
@@ -136,10 +185,7 @@ impl Shadow {
                 Answer::Value(shared, source) => match source {
                     _ if !request.accepts(&key, &shared) => {}
                     Source::Led | Source::Uncoordinated(_) => return Prediction::Led,
-                    source => {
-                        let has_joined = matches!(source, Source::JoinedHere | Source::JoinedElsewhere);
-                        return Prediction::Received { key, shared, has_joined };
-                    }
+                    source => return Prediction::Received { key, shared, source },
                 },
                 Answer::Uncoordinated(_, Uncoordinated::Uncacheable) => return Prediction::Uncacheable,
                 Answer::Uncoordinated(_, reason) | Answer::Refused(reason) => return Prediction::Alone(reason.label()),
@@ -154,32 +200,61 @@ impl Shadow {
         found.is_some_and(|found| matches!(found.source, Source::Hit { .. }) && request.accepts(key, &found.value))
     }
 
+    /// Reports a mismatch. If it shows a new change over time, returns how long before the request that change may have happened.
     fn compare<O: Observed>(
         &self,
         trial: &Trial<O>,
         end: &End<O::Output>,
         key: &Key,
         shared: &Fingerprint,
-        has_joined: bool,
-    ) {
-        let (Some(digest), Some(shared_digest)) = (trial.request.digest(&end.output), shared.digest) else { return };
+        source: Source,
+    ) -> Option<Duration> {
+        let (digest, shared_digest) = (trial.request.digest(&end.output)?, shared.digest?);
         let execution = Execution { key: xxh3_64(key.canonical()), digest, started: trial.started, ended: end.at };
+        let has_joined = matches!(source, Source::JoinedHere | Source::JoinedElsewhere);
         let is_concurrent = self.overlaps.differs_from_concurrent(execution) || has_joined;
         trial.route.comparison(trial.started);
         if digest == shared_digest {
-            return;
+            self.versions.replace(execution);
+            return None;
         }
 
         let own = trial.request.fingerprint(&end.output);
         let (result, request) = (own.result.differences(&shared.result), own.request.differences(&shared.request));
         trial.route.mismatch(&Mismatch { is_concurrent, result, request });
+        match source {
+            Source::Hit { age } | Source::Stale { age } if !is_concurrent => self.window_of_change(execution, age),
+            _ => None,
+        }
+    }
+
+    /// Returns the time between the last execution that had another result and this one, which differs from a fingerprint of this `age`.
+    /// Returns `None` if an earlier mismatch has shown the same result, because the writes since then have not changed it.
+    fn window_of_change(&self, execution: Execution, age: Duration) -> Option<Duration> {
+        let since = |last: &Execution| execution.started.duration_since(last.started);
+        match self.versions.replace(execution).filter(|last| since(last) <= age) {
+            Some(last) => (last.digest != execution.digest).then(|| since(&last)),
+            // The shared execution has probably taken as long as this one.
+            None => Some(age + execution.ended.duration_since(execution.started)),
+        }
+    }
+
+    /// Reports the write routes that have succeeded in the `window` before a request that has `started` then.
+    async fn name_writes(&self, route: &ShadowRoute, window: Duration, started: Instant) {
+        let mut writes = self.journal.routes_within(window, started).await;
+        if writes.is_empty() {
+            // A handler commits before it responds.
+            sleep(WRITE_MARGIN).await;
+            writes = self.journal.routes_within(window + WRITE_MARGIN, started).await;
+        }
+        route.changed_after(&writes);
     }
 }
 
 /// The way in which a request would be answered.
 enum Prediction {
     /// With the result of another one.
-    Received { key: Key, shared: Arc<Fingerprint>, has_joined: bool },
+    Received { key: Key, shared: Arc<Fingerprint>, source: Source },
     /// With a part of a stored result, which cannot be compared with its own.
     Answered,
     /// By its own work in a flight, which has counted the execution.

@@ -3,4 +3,5 @@
 mod call;
 pub(super) mod change;
 mod posted;
+mod shadowed;
 mod target;

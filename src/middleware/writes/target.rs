@@ -15,6 +15,7 @@ use http::{
 };
 use tokio::time::sleep;
 
+use super::shadowed::note_write;
 use crate::{
     backend::{Purge, Tag},
     key::Key,
@@ -51,6 +52,7 @@ impl Target {
             self.context.engine.unfinished.spawn(async move { engine.invalidate_within_budget(&key).await })
         };
         invalidation("request");
+        note_write(&self.context, &self.head);
         let tasks: Vec<_> = self.keys(status, response).into_iter().map(invalidate).collect();
         if named.is_none() && !response.contains_key(CACHE_GROUP_INVALIDATION) {
             self.context.causes.inspect_write(&self.context.config);

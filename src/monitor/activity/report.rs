@@ -223,6 +223,9 @@ pub(crate) struct Prediction {
     pub(crate) result: BTreeMap<String, u64>,
     /// The same for the headers and cookies of the requests.
     pub(crate) request: BTreeMap<String, u64>,
+    /// The number of changes over time that each write route has preceded.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) writes: BTreeMap<String, u64>,
 }
 
 impl Prediction {
@@ -240,6 +243,7 @@ impl Prediction {
             (&mut self.executions, &other.executions),
             (&mut self.result, &other.result),
             (&mut self.request, &other.request),
+            (&mut self.writes, &other.writes),
         ] {
             for (name, count) in more {
                 let sum = sums.entry(name.clone()).or_default();
