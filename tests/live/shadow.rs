@@ -2,15 +2,25 @@
 
 use std::{
     fs::{self, File},
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
     time::Duration,
 };
 
-use axum::{Router, body::Body, http::Request, routing::get};
+use axum::{
+    Router,
+    body::Body,
+    http::Request,
+    routing::{get, put},
+};
 use http_body_util::BodyExt;
 use reqwest::Client;
 use serde_json::json;
+use tokio::net::TcpListener;
 use tower::ServiceExt;
-use tower_singleflight::{Group, Mode, SingleflightLayer, group::Source, settings::BackendSettings};
+use tower_singleflight::{Group, Mode, SingleflightLayer, admin::LivePage, group::Source, settings::BackendSettings};
 
 use crate::support::{
     Server,
@@ -107,7 +117,51 @@ async fn page_shows_the_findings_of_all_replicas() {
     let row = browser
         .execute("return [...document.querySelector('#shadow tbody tr').cells].map(cell => cell.textContent)")
         .await;
-    assert_eq!(row, json!(["/report/{id}", "reports", "4", "75.0 %", "1 miss", "3", "3 over time", "body", "host"]));
+    assert_eq!(
+        row,
+        json!(["/report/{id}", "reports", "4", "75.0 %", "1 miss", "3", "3 over time", "body", "host", ""])
+    );
+}
+
+/// Fails if Redis does not carry the writes of one replica to another, or if the page does not show their rule.
+#[tokio::test]
+async fn page_shows_the_rule_for_a_write_on_another_replica() {
+    let server = Server::start();
+    let version = Arc::new(AtomicUsize::new(0));
+    let replica = async || {
+        let settings = json!({ "address": server.url(), "application": "shop", "budget": "1m" });
+        let backend = serde_json::from_value::<BackendSettings>(settings).unwrap().connect().await.unwrap();
+        let layer = SingleflightLayer::new(backend.clone(), "pages").ttl(Duration::from_secs(600)).mode(Mode::Shadow);
+        let version = Arc::clone(&version);
+        Router::new()
+            .route("/", get(async move || version.load(Ordering::Relaxed).to_string()))
+            .route("/items/{id}", put(async || ()))
+            .layer(layer)
+            .nest_service("/singleflight", LivePage::new(backend))
+    };
+    let (writer, reader) = (replica().await, replica().await);
+    let read = async || reader.clone().oneshot(request("GET")).await.unwrap().into_body().collect().await.unwrap();
+    let records = async || server.run::<Vec<String>>(&["KEYS", "sf2:shop:*:r"]).await.len();
+
+    read().await;
+    until(1, records).await;
+    version.store(1, Ordering::Relaxed);
+    writer.clone().oneshot(Request::put("/items/7").body(Body::empty()).unwrap()).await.unwrap();
+    // The fingerprint, the write route and the index.
+    until(3, records).await;
+    read().await;
+
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let page = format!("http://{}/singleflight", listener.local_addr().unwrap());
+    tokio::spawn(axum::serve(listener, writer).into_future());
+    let browser = Browser::start().await;
+    browser.goto(&page).await;
+    browser.wait_until("document.querySelector('#shadow pre:not([hidden])')").await;
+    let code = browser.execute("return document.querySelector('#shadow pre').textContent").await;
+    assert!(
+        code.as_str().unwrap().ends_with("Invalidation::new()\n    .route(\"PUT /items/{id}\", [\"/\"])"),
+        "{code}"
+    );
 }
 
 #[tokio::test]

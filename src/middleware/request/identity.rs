@@ -32,7 +32,7 @@ use crate::{key::Key, semantics::headers::header_name};
 ///
 /// These headers do not identify a user:
 ///
-/// - `User-Agent` and `X-*-User-Agent`, `Sec-*`, `CMCD-*`, and headers that are [part of the key](super::key::RequestKey::header);
+/// - `User-Agent` and `X-*-User-Agent`, `Sec-*`, `CMCD-*`, `Postman-Token`, and headers that are [part of the key](super::key::RequestKey::header);
 /// - the client's address and location, such as `X-Forwarded-For` and `CF-IPCountry`, because proxies add them to every request.
 ///   If a response depends on them, send `Vary` or add them to the key.
 ///

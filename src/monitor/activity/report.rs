@@ -297,6 +297,15 @@ impl Report {
         top(&mut self.not_cached, MAX_TOP, |cause| Reverse(cause.count));
         top(&mut self.shadow, MAX_ROUTES, Prediction::rank);
         self.shadow.iter_mut().for_each(Prediction::shorten);
+
+        // Each write route is a rule, so they are cut only where the report would become too long for other replicas.
+        let mut length = 0;
+        for prediction in &mut self.shadow {
+            prediction.writes.retain(|write, _| {
+                length += write.len() + size_of::<u64>();
+                length <= MAX_LENGTH / 8
+            });
+        }
     }
 }
 
