@@ -3,6 +3,7 @@
 mod group;
 mod mismatches;
 mod prediction;
+mod rules;
 mod untouched;
 
 use axum::{Router, extract::Request};
@@ -23,13 +24,17 @@ async fn read(app: &Router, request: Request) -> String {
     text
 }
 
-/// Returns the rows of the live page about shadow mode, for all replicas.
-async fn findings(memory: &Memory) -> Vec<Value> {
+/// Returns the data of the live page, for all replicas.
+async fn page_data(memory: &Memory) -> Value {
     // The page reuses the reports of other replicas for a moment.
     sleep(secs(1)).await;
     let page = Router::new().fallback_service(LivePage::new(memory.clone()));
-    let data: Value = serde_json::from_str(&text(send(&page, get("/?data")).await).await).unwrap();
-    data["shadow"].as_array().unwrap().clone()
+    serde_json::from_str(&text(send(&page, get("/?data")).await).await).unwrap()
+}
+
+/// Returns the rows of the live page about shadow mode.
+async fn findings(memory: &Memory) -> Vec<Value> {
+    page_data(memory).await["shadow"].as_array().unwrap().clone()
 }
 
 /// Returns the only row.
