@@ -36,9 +36,10 @@ fn pattern_of(path: &str) -> String {
     let is_word = |segment: &str| segment.len() <= MAX_WORD && segment.bytes().all(is_letter) || is_version(segment);
 
     let mut pattern = String::with_capacity(32);
-    for (index, segment) in path.strip_prefix('/').unwrap_or(path).split('/').enumerate() {
+    for (index, segment) in path.strip_prefix('/').unwrap_or(path).splitn(MAX_SEGMENTS + 1, '/').enumerate() {
         pattern.push('/');
-        if index == MAX_SEGMENTS {
+        // A wildcard in a suggested rule would not match a mere trailing slash.
+        if index == MAX_SEGMENTS && !segment.is_empty() {
             pattern.push('*');
             break;
         }
@@ -58,6 +59,7 @@ mod tests {
             ("", "/"),
             ("/products/7", "/products/{id}"),
             ("/api/v2/users/7/orders", "/api/v2/users/*"),
+            ("/api/users/7/", "/api/users/{id}/"),
             ("/reset/XyZabc", "/reset/{id}"),
             ("/users/ada%40a.test/", "/users/{id}/"),
             ("/blog/a-title-that-is-longer-than-a-word", "/blog/{id}"),
