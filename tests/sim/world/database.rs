@@ -71,7 +71,7 @@ impl Query {
         let Action::Write(commit) = self.visit.action else { return };
         let delay = if let Commit::Later(delay) = commit { delay } else { 0 };
         let pages = match self.visit.page {
-            Page::Article(n) => vec![Page::Article(n), Page::List(n % LISTS)],
+            Page::Article(n) | Page::Favorite(n) => vec![Page::Article(n), Page::List(n % LISTS)],
             Page::Import => {
                 let articles = (0..ARTICLES).map(Page::Article);
                 articles.chain((0..LISTS).map(Page::List)).chain((0..FILES).map(Page::File)).collect()

@@ -37,14 +37,20 @@ features! {
     SmallBudgets = 15,
     /// `spool_dir` cannot be written.
     NoDisk = 10,
+    /// `Invalidation::everything`.
+    Everything = 25,
+    /// `Invalidation::route` connects the writes to an article with its page and the lists.
+    Rules = 30,
 
     // The service.
     /// Responses declare their lifetime, and the layer has `http_caching`.
     MaxAge = 30,
     /// Lists show the articles, so a write changes more than its own URI.
     Lists = 30,
-    /// Lists have tags, which writes purge.
+    /// Lists and articles have tags, which writes purge.
     Tags = 50,
+    /// Those tags are response extensions instead of headers.
+    TagExtensions = 50,
     /// Some pages belong to one client.
     PrivatePages = 25,
     /// Some pages are requested only once.
@@ -68,6 +74,8 @@ features! {
 
     // The clients.
     Writes = 60,
+    /// Writes to a URI that nobody reads change an article and its list.
+    Favorites = 25,
     /// Clients give up after a second or two.
     ImpatientClients = 60,
     Retries = 25,

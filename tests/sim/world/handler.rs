@@ -19,7 +19,8 @@ use crate::{
     clock::{self, Ms},
     feature::{Feature, Feature::*},
     history::{Execution, Fault, Finish},
-    page::{Content, LISTS, Page},
+    ladder,
+    page::{Content, Page},
     scenario::{Scenario, one_of, random},
     traffic::{Action, Commit, Visit},
     world::{State, World},
@@ -98,13 +99,10 @@ impl Running {
         commit: Commit,
         cache: Option<Handle>,
     ) -> io::Result<Response<PageBody>> {
-        match (self.visit.page, cache) {
-            (Page::Article(n), _) if self.world.scenario.has(Tags) => {
-                response = response.header("cache-group-invalidation", tag(n % LISTS));
-            }
+        response = ladder::purge_tags(&self.world.scenario, self.visit.page, response);
+        if let (Page::Import, Some(cache)) = (self.visit.page, cache) {
             // After an error, the layer retries the purge.
-            (Page::Import, Some(cache)) => drop(cache.purge_all().await),
-            _ => {}
+            drop(cache.purge_all().await);
         }
 
         let status = match commit {
@@ -133,9 +131,7 @@ impl Running {
             (_, Some(age)) => response.header(header::CACHE_CONTROL, format!("max-age={}", age / 1000)),
             (_, None) => response,
         };
-        if let (Page::List(n), true) = (page, scenario.has(Tags)) {
-            response = response.header("cache-groups", tag(n));
-        }
+        response = ladder::cache_tags(scenario, page, response);
         if shape.is_declared {
             response = response.header(header::CONTENT_LENGTH, shape.length);
         }
@@ -181,10 +177,6 @@ impl Drop for Running {
             self.update(|execution| execution.left_database = Some(clock::now()));
         }
     }
-}
-
-fn tag(list: usize) -> String {
-    format!("\"list:{list}\"")
 }
 
 fn without_body(response: Builder, status: StatusCode) -> Response<PageBody> {

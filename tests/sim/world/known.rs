@@ -8,12 +8,6 @@ use crate::{
 pub const KNOWN: &[Kind] = &[
     // Writes.
     Kind {
-        summary: "a write leaves the lists that show its page",
-        symptoms: &[OldRelatedPage],
-        cause: Cause::Features(&[Lists]),
-        seed: 14,
-    },
-    Kind {
         summary: "a read from a lagging standby is cached for its whole lifetime",
         symptoms: &[OldAfterLag],
         cause: Cause::Features(&[Lag]),

@@ -13,6 +13,7 @@ mod feature;
 mod handler;
 mod history;
 mod known;
+mod ladder;
 mod log;
 mod oracle;
 mod page;

@@ -31,6 +31,8 @@ pub enum Page {
     Feed,
     /// A write to it changes all pages.
     Import,
+    /// A write to it changes the article with this number.
+    Favorite(usize),
 }
 
 impl Page {
@@ -44,13 +46,14 @@ impl fmt::Display for Page {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Article(n) => write!(f, "/articles/{n}"),
-            Self::List(n) => write!(f, "/lists/{n}"),
+            Self::List(n) => write!(f, "/articles?page={n}"),
             Self::Cold(n) => write!(f, "/archive/{n}"),
             Self::Account => f.write_str("/account"),
             Self::File(n) => write!(f, "/files/{n}"),
             Self::Export(n) => write!(f, "/exports/{n}"),
             Self::Feed => f.write_str("/feed"),
             Self::Import => f.write_str("/import"),
+            Self::Favorite(n) => write!(f, "/articles/{n}/favorite"),
         }
     }
 }

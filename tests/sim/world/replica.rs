@@ -20,6 +20,7 @@ use crate::{
     clock::{self, Ms, duration},
     feature::Feature::*,
     handler::handle,
+    ladder,
     redis::Network,
     scenario::Scenario,
     world::World,
@@ -142,6 +143,7 @@ fn layer(scenario: &Scenario, backend: Redis) -> SingleflightLayer {
         .stale_while_revalidate(duration(scenario.stale_while_revalidate))
         .stale_if_error(duration(scenario.stale_if_error))
         .share_streams(scenario.has(EventStreams))
+        .invalidation(ladder::invalidation(scenario))
         .limits(limits);
     if scenario.has(MaxAge) {
         layer = layer.http_caching(HttpCaching::new());

@@ -27,9 +27,13 @@ use crate::{
 /// The number of seeds without `SIM_SEEDS`.
 const USUAL_SEEDS: u64 = 40;
 
-/// The further features of the scenarios in which an episode runs alone.
+/// The further features of the scenarios in which an episode or a step of [`LADDER`] runs alone.
 const COMPANY: [&[Feature]; 4] =
     [&[], &[VaryingBodies], &[Ttl, Writes, OutageCache], &[VaryingBodies, Ttl, Writes, NearCache, OutageCache]];
+
+/// The steps of the ladder of invalidation.
+const LADDER: [&[Feature]; 5] =
+    [&[Everything], &[Rules], &[Everything, Rules], &[Tags], &[Everything, Tags, TagExtensions]];
 
 /// The run ends after this many scenarios have failed, because shrinking takes many trials.
 const MAX_FAILURES: usize = 3;
@@ -80,7 +84,12 @@ fn usual() -> Scenarios {
             move |company: &[Feature]| company.iter().copied().chain([episode, Downloads, EventStreams]).collect();
         (0..).zip(COMPANY).map(move |(seed, company)| (seed, Features(features(company))))
     };
-    Box::new(drawn.chain(episodic().flat_map(alone)))
+    let on_step = |step: &'static [Feature]| {
+        let related = [Writes, Favorites, Lists, Downloads];
+        let features = move |company: &[Feature]| [company, step, &related].concat().into_iter().collect();
+        (0..).zip(COMPANY).map(move |(seed, company)| (seed, Features(features(company))))
+    };
+    Box::new(drawn.chain(episodic().flat_map(alone)).chain(LADDER.into_iter().flat_map(on_step)))
 }
 
 fn variable<T: FromStr<Err: Display>>(name: &str) -> Option<T> {

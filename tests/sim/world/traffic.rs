@@ -113,6 +113,9 @@ impl Traffic<'_> {
             };
             (if is_file { file } else { article }, Action::Write(commit))
         });
+        self.poisson(Some(Favorites), TRAFFIC, rate, |random, _| {
+            (Page::Favorite(skewed(random, ARTICLES)), Action::Write(Commit::Confirmed))
+        });
     }
 
     fn episodes(&mut self) {

@@ -38,8 +38,6 @@ pub enum Symptom {
     WrongResponse,
     /// A page from before a write that has invalidated it.
     OldPage,
-    /// A page from before a write to another URI, which no setting connects with it.
-    OldRelatedPage,
     /// A page that was read after a write, but before the database showed it, and is served for much longer than that lag.
     OldAfterLag,
     /// A page from before a write that committed and then failed.

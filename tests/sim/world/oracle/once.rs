@@ -5,6 +5,7 @@ use crate::{
     clock::{Ms, Time},
     feature::Feature::*,
     history::{Execution, Finish},
+    ladder,
     page::Page,
 };
 
@@ -51,7 +52,7 @@ fn is_excused(evidence: &Evidence<'_>, first: &Execution, second: &Execution) ->
 
     let is_written = evidence.with.changes.iter().any(|change| {
         let write = &evidence.with.executions[change.execution];
-        (change.page == first.page || write.page == Page::Import)
+        ladder::outdates(evidence.scenario, write.page, first.page)
             && change.committed <= span.end
             && span.start <= write.ended_at()
     });

@@ -5,6 +5,7 @@ use crate::{
     clock::{Ms, Time},
     feature::{Feature, Feature::*},
     history::{Change, End, Execution, FOREVER, Finish, Request},
+    ladder,
     page::Page,
 };
 
@@ -94,8 +95,9 @@ fn deadline(evidence: &Evidence<'_>, change: &Change, execution: &Execution) -> 
     let lag = change.visible - change.committed;
     let settled = delivered + 2 * lag + (execution.head_at.unwrap_or(FOREVER) - execution.start) + MARGIN;
 
-    if matches!((change.page, write.page), (Page::List(_), Page::Article(_))) && !scenario.has(Tags) {
-        (Symptom::OldRelatedPage, settled + AFTER_FAILED_WRITE)
+    if !ladder::outdates(scenario, write.page, change.page) {
+        // No setting connects the write with this page, so only its lifetime applies.
+        (Symptom::OldPage, FOREVER)
     } else if write.finish() == Some(Finish::Failed) {
         (Symptom::OldAfterFailedWrite, settled + AFTER_FAILED_WRITE)
     } else if lag > 0 && execution.read_at >= Some(change.committed) {
