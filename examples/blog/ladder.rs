@@ -1,0 +1,61 @@
+//! The layer, on each step of the ladder of invalidation.
+
+use std::time::Duration;
+
+use axum::{Router, http::header::AUTHORIZATION, middleware::map_response, response::Response};
+use clap::ValueEnum;
+use tower_singleflight::{CacheTags, Identity, Invalidation, PurgeTags, SingleflightLayer, backend::Redis};
+
+use crate::database::Database;
+
+#[derive(Clone, Copy, PartialEq, ValueEnum)]
+pub enum Step {
+    /// Each request runs its query.
+    NoLayer,
+    /// A write invalidates only its own URI, so lists and related pages stay old.
+    Ttl,
+    /// Each write outdates all pages.
+    Everything,
+    /// A write outdates the routes that its rule names.
+    Rules,
+    /// A write outdates the pages that show what it has changed.
+    Tags,
+}
+
+/// Puts the layer in front of the routes.
+pub fn cache(routes: Router<Database>, step: Step, redis: Redis) -> Router<Database> {
+    let invalidation = match step {
+        Step::NoLayer => return routes,
+        Step::Ttl => Invalidation::new(),
+        // With tags, `everything` still covers a new handler that returns none.
+        Step::Everything | Step::Tags => Invalidation::new().everything(),
+        Step::Rules => rules(),
+    };
+    let layer = SingleflightLayer::new(redis, "pages")
+        .ttl(Duration::from_secs(3600))
+        .identity(Identity::new().partition_by(|request| request.headers.get(AUTHORIZATION).cloned()))
+        .invalidation(invalidation)
+        .cache_status(true);
+
+    let routes = if step == Step::Tags { routes } else { routes.layer(map_response(without_tags)) };
+    routes.layer(layer)
+}
+
+/// Deleting an article and changing a profile have no rule: they are rare and change most routes, so they outdate everything.
+fn rules() -> Invalidation {
+    Invalidation::new()
+        .everything()
+        .route("POST /articles", ["/articles", "/topics", "/profiles/{name}", "/user"])
+        .route("PUT /articles/{slug}", ["/articles", "/articles/{slug}", "/topics"])
+        .route("/articles/{slug}/favorite", ["/articles", "/articles/{slug}"])
+        .route("/articles/{slug}/comments", ["/articles/{slug}/comments"])
+        .route("/articles/{slug}/comments/{id}", ["/articles/{slug}/comments"])
+        .route("/articles/{slug}/reports", [])
+}
+
+/// The lower steps stand for a service whose handlers know nothing of the cache.
+async fn without_tags(mut response: Response) -> Response {
+    response.extensions_mut().remove::<CacheTags>();
+    response.extensions_mut().remove::<PurgeTags>();
+    response
+}

@@ -1,0 +1,68 @@
+//! One replica of a blog whose cached pages are right after each write. See README.md in this directory.
+
+mod articles;
+mod comments;
+mod database;
+mod ladder;
+mod page;
+mod users;
+
+use std::{net::SocketAddr, time::Duration};
+
+use axum::{
+    BoxError, Router,
+    extract::State,
+    routing::{delete, get, post, put},
+};
+use clap::Parser;
+use tokio::{net::TcpListener, signal::ctrl_c};
+use tower_singleflight::backend::Redis;
+
+use crate::{database::Database, ladder::Step};
+
+#[derive(Parser)]
+struct Flags {
+    /// Address to listen on. Port 0 selects a free port.
+    #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:3000")]
+    listen: SocketAddr,
+    #[arg(long, value_name = "URL", default_value = "redis://127.0.0.1/")]
+    redis: String,
+    /// How long a request waits for Redis before it continues without it.
+    #[arg(long, value_name = "MS", default_value_t = 250)]
+    redis_budget_ms: u64,
+    #[arg(long, value_name = "URL")]
+    postgres: String,
+    /// How the layer learns which pages a write has changed.
+    #[arg(long, default_value = "rules")]
+    step: Step,
+}
+
+#[tokio::main]
+async fn main() -> Result<(), BoxError> {
+    let flags = Flags::parse();
+    let database = Database::connect(&flags.postgres).await.map_err(|error| format!("--postgres: {error}"))?;
+    let budget = Duration::from_millis(flags.redis_budget_ms);
+    let redis = Redis::builder("blog").budget(budget).command_timeout(4 * budget).connect(&flags.redis).await;
+    let redis = redis.map_err(|error| format!("--redis: {error}"))?;
+
+    let blog = Router::new()
+        .route("/articles", get(articles::list).post(articles::create))
+        .route("/articles/{slug}", get(articles::read).put(articles::update).delete(articles::delete))
+        .route("/articles/{slug}/comments", get(comments::list).post(comments::create))
+        .route("/articles/{slug}/comments/{id}", delete(comments::delete))
+        .route("/articles/{slug}/favorite", put(articles::favorite).delete(articles::unfavorite))
+        .route("/articles/{slug}/reports", post(articles::report))
+        .route("/profiles/{name}", get(users::profile))
+        .route("/topics", get(articles::topics))
+        .route("/user", get(users::own_profile).put(users::save));
+    let app = ladder::cache(blog, flags.step, redis.clone())
+        .route("/queries", get(async |State(database): State<Database>| database.queries().to_string()))
+        .with_state(database);
+
+    let listener = TcpListener::bind(flags.listen).await?;
+    println!("listening on http://{}", listener.local_addr()?);
+    axum::serve(listener, app).with_graceful_shutdown(async { drop(ctrl_c().await) }).await?;
+    // Writes whose clients have left may still have to invalidate their pages.
+    redis.drain(Duration::from_secs(10)).await;
+    Ok(())
+}

@@ -1,0 +1,99 @@
+//! Sends the same random requests to two replicas on each step of the ladder, and compares each response with that without the layer.
+
+#[path = "../../../tests/postgres/database.rs"]
+#[allow(dead_code, reason = "the test of a cold start uses the rest")]
+mod database;
+mod fleet;
+mod traffic;
+
+use std::env;
+
+use reqwest::{Method, StatusCode};
+
+use self::{
+    database::Postgres,
+    fleet::Fleet,
+    traffic::{Request, Traffic},
+};
+
+/// What a step has made of the requests.
+struct Run {
+    responses: Vec<(StatusCode, String)>,
+    queries: usize,
+}
+
+impl Run {
+    async fn of(step: &str, requests: &[Request], postgres: &Postgres) -> Self {
+        let fleet = Fleet::start(step, postgres).await;
+        let mut responses = Vec::new();
+        for request in requests {
+            responses.push(fleet.send(request).await);
+        }
+        Self { responses, queries: fleet.queries().await }
+    }
+
+    /// Returns the indexes of the responses that differ.
+    fn differences(&self, other: &Self) -> Vec<usize> {
+        (0..self.responses.len()).filter(|index| self.responses[*index] != other.responses[*index]).collect()
+    }
+}
+
+fn seed() -> u64 {
+    env::var("BLOG_SEED").map_or(0, |seed| seed.parse().expect("BLOG_SEED is a number"))
+}
+
+/// Checks that only a bare TTL shows old pages. Returns the queries without the layer, and on each of the three steps.
+async fn compare(title: &str, requests: &[Request]) -> Vec<usize> {
+    let postgres = Postgres::start(100).await;
+    let plain = Run::of("no-layer", requests, &postgres).await;
+    for (request, (status, body)) in requests.iter().zip(&plain.responses) {
+        let expected: &[u16] = match (&request.method, request.user) {
+            (&Method::GET, _) => &[200, 404],
+            (_, Some(_)) => &[204],
+            (_, None) => &[401],
+        };
+        assert!(expected.contains(&status.as_u16()), "BLOG_SEED={}: {request:?} received {status} {body}", seed());
+    }
+
+    let writes = requests.iter().filter(|request| request.method != Method::GET).count();
+    let mut report = format!("{title}: {} requests, {writes} of them writes\n", requests.len());
+    report += &format!("  no-layer   {:>5} queries\n", plain.queries);
+    let mut queries = vec![plain.queries];
+    for step in ["ttl", "everything", "rules", "tags"] {
+        let run = Run::of(step, requests, &postgres).await;
+        let old = run.differences(&plain);
+        let saved = 100.0 * (1.0 - run.queries as f64 / plain.queries as f64);
+        report +=
+            &format!("  {step:<10} {:>5} queries, {saved:>2.0} % saved, {:>4} old pages\n", run.queries, old.len());
+
+        if step == "ttl" {
+            assert!(!old.is_empty(), "BLOG_SEED={}: these requests cannot show an old page", seed());
+        } else if let Some(&index) = old.first() {
+            let write = requests[..index].iter().rfind(|request| request.method != Method::GET);
+            panic!(
+                "BLOG_SEED={}, step {step}: {:?}\nreceived {:?}\ninstead of {:?}\nafter {write:?}",
+                seed(),
+                requests[index],
+                run.responses[index],
+                plain.responses[index],
+            );
+        } else {
+            queries.push(run.queries);
+        }
+    }
+    println!("{report}");
+    queries
+}
+
+/// Fails if a rule or a tag misses a page, or if an invalidation does not reach the other replica before the write returns.
+#[tokio::test]
+async fn no_page_is_old_after_any_write() {
+    compare("every page after each write", &Traffic::every_page(seed(), 3).requests).await;
+}
+
+/// Fails if a step is right only because it outdates as much as the one before it.
+#[tokio::test]
+async fn each_step_saves_queries_in_mixed_traffic() {
+    let queries = compare("mixed traffic", &Traffic::mixed(seed(), 1000).requests).await;
+    assert!(queries.is_sorted_by(|lower, higher| lower > higher), "BLOG_SEED={}: {queries:?}", seed());
+}
