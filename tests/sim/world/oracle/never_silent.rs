@@ -18,8 +18,13 @@ const QUIET: Ms = 10_000;
 /// `others` are the violations of the other guarantees.
 pub fn check(evidence: &Evidence<'_>, others: &[Violation]) -> Vec<Violation> {
     let warnings: Vec<_> = evidence.with.log.iter().filter(|line| line.level == Level::Warning).collect();
-    let mut violations = silences(evidence, others, &warnings);
-    violations.extend(false_alarm(evidence, &warnings));
+    // A layer without rules rightly recommends them at its first write. That is neither false, nor a warning of any fault.
+    let lacks_rules = !evidence.scenario.has(Everything) && !evidence.scenario.has(Rules);
+    let is_advice = |line: &Line| lacks_rules && line.text.contains("everything()");
+    let alarms: Vec<_> = warnings.iter().copied().filter(|line| !is_advice(line)).collect();
+
+    let mut violations = silences(evidence, others, &alarms);
+    violations.extend(false_alarm(evidence, &alarms));
     violations.extend(flood(&warnings));
     violations
 }
