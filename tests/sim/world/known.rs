@@ -23,7 +23,7 @@ pub const KNOWN: &[Kind] = &[
         summary: "a write that commits and then fails invalidates nothing",
         symptoms: &[OldAfterFailedWrite],
         cause: Cause::Features(&[FailingWrites]),
-        seed: 107,
+        seed: 2434,
     },
     // Overload.
     Kind {
@@ -63,6 +63,12 @@ pub const KNOWN: &[Kind] = &[
         seed: 23,
     },
     // Shared bodies.
+    Kind {
+        summary: "a request waits behind a slow download that a write to another URI has outdated",
+        symptoms: &[LongWait],
+        cause: Cause::Features(&[Everything, Downloads]),
+        seed: 107,
+    },
     Kind {
         summary: "visitors keep joining a stalled body",
         symptoms: &[JoinedStalledBody, FewerServed, LowGoodput, NoRecovery, Silent, OldPage],
