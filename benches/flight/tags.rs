@@ -90,7 +90,7 @@ fn value(number: u32) -> Bytes {
 }
 
 /// Returns the memory of this process.
-fn resident() -> usize {
+pub fn resident() -> usize {
     let status = std::fs::read_to_string("/proc/self/statm").expect("this needs Linux");
     let pages: usize = status.split(' ').nth(1).expect("the second value").parse().expect("a number");
     pages * 4096

@@ -112,7 +112,9 @@ pub fn build() -> &'static PathBuf {
         let mut build = without_package(env!("CARGO"));
         build.args(["build", "--quiet", "--all-features", "--workspace", "--examples"]);
         // These packages enable further features of the dependencies, so Cargo would build the crate and most of those again.
-        build.args(["models", "payments", "postgres", "sessions", "sim"].map(|package| format!("--exclude={package}")));
+        build.args(
+            ["blog", "models", "payments", "postgres", "sessions", "sim"].map(|package| format!("--exclude={package}")),
+        );
         build.arg("--manifest-path").arg(workspace.join("Cargo.toml"));
         build.arg("--target-dir").arg(profile.with_file_name(""));
         if profile.file_name() == Some(OsStr::new("release")) {

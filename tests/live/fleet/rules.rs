@@ -8,7 +8,11 @@ use std::time::Duration;
 use tower_singleflight::{Invalidation, backend::Redis};
 
 use self::ladder::{Site, layer, send};
-use crate::support::{Proxy, Server, calls::PATIENCE, fleet::APP};
+use crate::support::{
+    Proxy, Server,
+    calls::PATIENCE,
+    fleet::{APP, until},
+};
 
 /// With this budget, a busy machine does not make a replica fail open.
 async fn connect(url: &str) -> Redis {
@@ -53,4 +57,28 @@ async fn hundred_rules_cost_one_purge() {
     }
     // The member with the score 0 is the summary of the list.
     assert_eq!(server.run::<usize>(&["ZCOUNT", &format!("sf2:{APP}:{{{APP}}}:q"), "(0", "+inf"]).await, 100);
+}
+
+/// Fails if a near cache keeps a page that a rule has outdated, on the writer's replica or on another.
+#[tokio::test]
+async fn rules_reach_near_caches() {
+    let server = Server::start();
+    let site = Site::default();
+    for (name, rules) in
+        [("all", Invalidation::new().everything()), ("rule", Invalidation::new().route("/like", ["/list"]))]
+    {
+        let replica = async || {
+            let redis = Redis::builder(APP).budget(PATIENCE).near_cache(1 << 20).connect(&server.url()).await.unwrap();
+            site.behind(layer(&redis, name, rules.clone()))
+        };
+        let [writer, other] = [replica().await, replica().await];
+        let old = send(&writer, "GET", "/list?page=2").await;
+        for app in [&other, &writer, &other, &writer] {
+            send(app, "GET", "/list?page=2").await;
+        }
+
+        send(&writer, "POST", "/like").await;
+        assert_ne!(send(&writer, "GET", "/list?page=2").await, old);
+        until(false, async || send(&other, "GET", "/list?page=2").await == old).await;
+    }
 }
