@@ -12,7 +12,7 @@ use super::record::encode;
 use crate::middleware::body::{reply_body::ReplyBody, response_body::ResponseBody};
 
 /// The IETF draft asks for a link to documentation in each error.
-const DOCUMENTATION: HeaderValue = HeaderValue::from_static(
+static DOCUMENTATION: HeaderValue = HeaderValue::from_static(
     "<https://docs.rs/tower-singleflight/latest/tower_singleflight/docs/idempotency/index.html>; rel=\"describedby\"; type=\"text/html\"",
 );
 
@@ -116,7 +116,7 @@ impl Problem {
         let headers = response.headers_mut();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/problem+json"));
         headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
-        headers.insert(LINK, DOCUMENTATION);
+        headers.insert(LINK, DOCUMENTATION.clone());
         if self == Self::IN_PROGRESS || self == Self::UNAVAILABLE {
             headers.insert(RETRY_AFTER, HeaderValue::from_static("1"));
         }

@@ -125,7 +125,7 @@ struct Admitted<B: Body> {
 
 /// What the store has decided about a request.
 enum Turn {
-    Run { lease: KeyLease, fence: Fence, is_rerun: bool },
+    Run { lease: Box<KeyLease>, fence: Fence, is_rerun: bool },
     Replay(Bytes, RequestOutcome),
     Unknown(Fence),
     Refuse(Problem),
@@ -158,7 +158,7 @@ where
         Turn::Run { lease, fence, is_rerun } => {
             conclude(RequestOutcome::Led);
             request.extensions_mut().insert(IdempotencyKey { fence, is_rerun, ..names });
-            let task = config.keys.unfinished.spawn(in_current_span(run(Arc::clone(&config), lease, inner, request)));
+            let task = config.keys.unfinished.spawn(in_current_span(run(Arc::clone(&config), *lease, inner, request)));
             // The task is only cancelled when the runtime shuts down.
             let failure = |error: JoinError| error.try_into_panic().unwrap_or_else(|error| Box::new(error));
             return task.await.unwrap_or_else(|error| resume_unwind(failure(error)));
@@ -243,7 +243,7 @@ async fn take_turn(config: &Config, key: &Key, name: &str, fingerprint: Fingerpr
     loop {
         let mut lease = KeyLease::new(&config.keys, key, name, fingerprint);
         match lease.begin(config.reruns).await {
-            Ok(Reply::Owned { fence, is_rerun }) => return Turn::Run { lease, fence, is_rerun },
+            Ok(Reply::Owned { fence, is_rerun }) => return Turn::Run { lease: Box::new(lease), fence, is_rerun },
             Ok(Reply::Completed(record)) if has_waited => return Turn::Replay(record, RequestOutcome::Followed),
             Ok(Reply::Completed(record)) => return Turn::Replay(record, RequestOutcome::Hit),
             Ok(Reply::Unknown(fence)) => return Turn::Unknown(fence),
