@@ -4,7 +4,7 @@
 //! who does not take the stream: a strict caller, a request that came after a purge, or a replica of the first release. Those who read the
 //! body by then do not depend on the flight.
 
-use std::{convert::Infallible, future::pending, pin::pin, sync::Arc, time::Duration};
+use std::{future::pending, pin::pin, sync::Arc, time::Duration};
 
 use http::{HeaderMap, request::Parts};
 use tokio::time::{Instant, sleep, timeout};
@@ -102,6 +102,8 @@ pub(super) struct SharedBody {
 }
 
 /// Records the rest of a body unless that has `ended`, and lets others follow it. Returns when no further request may join.
+///
+/// Returns `None` if a purge has ended the recording. Those who read the body keep it, and later requests need not wait for its end.
 pub(super) async fn share_body(
     storing: &Storing<'_>,
     mut recording: Recording<'_>,
@@ -109,8 +111,8 @@ pub(super) async fn share_body(
     following: Following,
     head: &StoredResponse,
     start: &LeaderStart,
-) -> SharedBody {
-    let unshared = |recorded| SharedBody { recorded, is_streamed: false };
+) -> Option<SharedBody> {
+    let unshared = |recorded| Some(SharedBody { recorded, is_streamed: false });
     let is_over = |recorded: &Recorded| {
         matches!(recorded, Recorded::Complete(_) | Recorded::Broken)
             || following == Following::Never
@@ -135,7 +137,7 @@ pub(super) async fn share_body(
         None => tokio::select! {
             biased;
             recorded = recording.finish() => recorded,
-            never = broadcast.repeat() => match never {},
+            () = broadcast.until_purged() => return None,
         },
     };
     if is_over(&recorded) {
@@ -150,7 +152,8 @@ pub(super) async fn share_body(
         }
     }
     let is_streamed = broadcast.until_closed().await;
-    SharedBody { recorded: if broadcast.hold.spool().is_stopped() { Recorded::Broken } else { recorded }, is_streamed }
+    let recorded = if broadcast.hold.spool().is_stopped() { Recorded::Broken } else { recorded };
+    Some(SharedBody { recorded, is_streamed })
 }
 
 struct Broadcast<'a> {
@@ -178,6 +181,10 @@ impl Broadcast<'_> {
         Tags { tags: self.head.tags().to_vec(), last_purge: self.start.last_purge }
     }
 
+    fn is_purged(&self) -> bool {
+        self.context.engine.is_purged(&self.tags())
+    }
+
     fn announce(&self) -> Served {
         let partial = PartialResponse { head: self.head.clone(), hold: self.hold.clone() };
         (self.start.announce)(Some(Announcement::new(partial, self.head.tags())))
@@ -188,7 +195,7 @@ impl Broadcast<'_> {
         let here = timeout(GATHER, self.announce().all());
         let (here, elsewhere) = tokio::join!(here, timeout(GATHER, self.gather_replicas()));
         match elsewhere.unwrap_or(Gathered::ReplicaWaits) {
-            Gathered::All if here.is_err() || self.context.engine.is_purged(&self.tags()) => Gathered::Closed,
+            Gathered::All if here.is_err() || self.is_purged() => Gathered::Closed,
             gathered => gathered,
         }
     }
@@ -212,10 +219,12 @@ impl Broadcast<'_> {
     }
 
     /// Keeps offering a body that may still be cached. Those who do not take it wait for that.
-    async fn repeat(&mut self) -> Infallible {
-        loop {
-            self.gather().await;
+    async fn until_purged(&mut self) {
+        // The offer comes first, so that nobody who could take the body runs it again.
+        self.gather().await;
+        while !self.is_purged() {
             sleep(LOOK).await;
+            self.gather().await;
         }
     }
 

@@ -583,7 +583,7 @@ impl Leader<'_> {
         (start.announce)(None);
 
         let shared = share_body(&self.storing, recording, ended, following, &draft.stored, start);
-        let SharedBody { recorded, is_streamed } = Box::pin(shared).await;
+        let Some(SharedBody { recorded, is_streamed }) = Box::pin(shared).await else { return WorkResult::Streamed };
         let verdict = unchecked.map_or(Verdict::Passed, |head| self.sharing.verdict(&head, &recorded));
         match recorded {
             Recorded::OverLimit | Recorded::NoRoom if is_streamed => {

@@ -1,10 +1,18 @@
 //! `everything`, rules between routes, and tags in extensions.
 
-use std::time::Duration;
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
 
-use axum::Router;
+use axum::{Router, body::Body};
+use http_body_util::{BodyExt, Channel};
 use support::log::Log;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
+use tower::ServiceExt;
 use tower_singleflight::{
     Invalidation, Key, Limits, Rule,
     backend::{
@@ -186,4 +194,39 @@ impl Backend for WithoutPurges {
     async fn get(&self, key: &Key) -> Result<Option<Found>, BackendError> {
         self.0.get(key).await
     }
+}
+
+/// Fails if a request that arrives after the write waits for the end of the outdated body, or if an earlier one loses that body.
+#[tokio::test(start_paused = true)]
+async fn request_after_a_write_does_not_wait_for_an_outdated_download() {
+    let runs = Arc::new(AtomicUsize::new(0));
+    let download = async move || {
+        let run = runs.fetch_add(1, Ordering::Relaxed);
+        let (mut sender, body) = Channel::<bytes::Bytes>::new(1);
+        tokio::spawn(async move {
+            for _ in 0..20 {
+                let _ = sender.send_data(run.to_string().into()).await;
+                sleep(secs(1)).await;
+            }
+        });
+        Body::new(body)
+    };
+    let layer = layer(&Memory::new(), "files", Invalidation::new().everything());
+    let app = Router::new().route("/file", axum::routing::get(download)).fallback(async || ()).layer(layer);
+    let get = || {
+        let response = app.clone().oneshot(http::Request::get("/file").body(Body::empty()).unwrap());
+        tokio::spawn(async {
+            let start = Instant::now();
+            let response = response.await.unwrap();
+            (start.elapsed(), response.into_body().collect().await.unwrap().to_bytes())
+        })
+    };
+
+    let earlier = get();
+    sleep(Duration::from_millis(200)).await;
+    send(&app, "POST", "/other").await;
+    let (waited, body) = get().await.unwrap();
+    assert!(waited.as_secs() < 3, "{waited:?}");
+    assert_eq!(body, "1".repeat(20));
+    assert_eq!(earlier.await.unwrap().1, "0".repeat(20));
 }

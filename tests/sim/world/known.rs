@@ -64,7 +64,7 @@ pub const KNOWN: &[Kind] = &[
     },
     // Shared bodies.
     Kind {
-        summary: "a request waits behind a slow download that a write to another URI has outdated",
+        summary: "a request waits up to 2 s longer behind a slow download that a write to another URI has outdated",
         symptoms: &[LongWait],
         cause: Cause::Features(&[Everything, Downloads]),
         seed: 107,
