@@ -41,7 +41,7 @@ fn structured_groups(list: &[u8]) -> Option<Vec<String>> {
 fn informal_groups(list: &[u8]) -> Option<Vec<String>> {
     let mut rest = match list.trim_ascii() {
         [b'[', array @ .., b']'] | [b'(', array @ .., b')']
-            if matches!(array.trim_ascii(), [] | [b'"' | b'\'', ..]) =>
+            if matches!(array.trim_ascii(), [] | [b'"' | b'\'' | b'-' | b'0'..=b'9', ..]) =>
         {
             array
         }
@@ -87,7 +87,11 @@ fn quoted(mut rest: &[u8], quote: u8) -> Option<(Vec<u8>, &[u8])> {
     let mut content = Vec::new();
     loop {
         let (byte, after) = match rest {
-            [b'\\', escaped @ (b'\\' | b'"' | b'\''), after @ ..] => (escaped, after),
+            [b'\\', escaped @ (b'\\' | b'"' | b'\'' | b'/'), after @ ..] => (escaped, after),
+            [b'\\', b'u', ..] => {
+                rest = unescape_json(rest, &mut content)?;
+                continue;
+            }
             [] | [b'\\', ..] => return None,
             // If text follows, the quote was part of the name and nobody escaped it.
             [byte, after @ ..] if *byte == quote => {
@@ -98,6 +102,18 @@ fn quoted(mut rest: &[u8], quote: u8) -> Option<(Vec<u8>, &[u8])> {
         content.push(*byte);
         rest = after;
     }
+}
+
+/// Decodes a run of `\uXXXX`, as which Python and PHP write all non-ASCII text in JSON. Returns what follows it.
+fn unescape_json<'a>(mut rest: &'a [u8], content: &mut Vec<u8>) -> Option<&'a [u8]> {
+    let mut units = Vec::new();
+    while let [b'\\', b'u', escape @ ..] = rest {
+        let (digits, after) = escape.split_at_checked(4)?;
+        units.push(u16::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok()?);
+        rest = after;
+    }
+    content.extend(String::from_utf16(&units).ok()?.bytes());
+    Some(rest)
 }
 
 /// Returns what follows the parameters of a member.
@@ -184,7 +200,7 @@ mod tests {
     /// Fails if a list that is not structured loses a tag, or changes one that is valid by itself.
     #[test]
     fn groups_are_read_as_people_write_them() {
-        let lists: [(&str, &[&str]); 11] = [
+        let lists: [(&str, &[&str]); 13] = [
             (r#""Café crème", "items""#, &["Café crème", "items"]),
             (r#"article:über, 7, 2024-01-01, 007"#, &["article:über", "7", "2024-01-01", "007"]),
             (r#""é", "a\"\\b";x="1,2";y, c;z=1"#, &["é", r#"a"\b"#, "c"]),
@@ -195,6 +211,8 @@ mod tests {
             (r#"("a" "b")"#, &["a", "b"]),
             ("['a', 'b']", &["a", "b"]),
             ("[]", &[]),
+            ("[1,-2]", &["1", "-2"]),
+            (r#"["caf\u00e9", "a\/b\ud83d\ude00"]"#, &["café", "a/b\u{1f600}"]),
             ("a b, l'été", &["a", "b", "a b", "l'été"]),
         ];
         for (line, expected) in lists {
@@ -206,7 +224,7 @@ mod tests {
     /// Fails if a guess takes the place of a tag that a purge would then miss.
     #[test]
     fn groups_are_invalid_if_their_ends_are_unclear() {
-        for line in [r#""a"#, r#"a", "b""#, r#""the "best" one""#, r#""caf\u00e9""#, r#""a"; "b""#, r#"%"%e""#] {
+        for line in [r#""a"#, r#"a", "b""#, r#""the "best" one""#, r#""caf\ud83d""#, r#""a"; "b""#, r#"%"%e""#] {
             assert_eq!(read(line.as_bytes()), Err(InvalidGroups), "{line}");
         }
     }

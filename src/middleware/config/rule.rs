@@ -103,7 +103,7 @@ fn sides(text: &str) -> Result<(&str, impl Iterator<Item = &str>), InvalidRule> 
 
 /// A rule for a method that the layer never treats as a write would silently do nothing.
 fn write_method(name: &str) -> Result<Method, InvalidRule> {
-    let is_capital = !name.bytes().any(|byte| byte.is_ascii_lowercase());
+    let is_capital = name.bytes().all(|byte| byte.is_ascii_uppercase() || byte == b'-');
     let method = name.parse().ok().filter(|method| is_capital && is_unsafe(method));
     method
         .ok_or_else(|| InvalidRule(format!("{name:?} is not a method that writes, such as POST, PUT, PATCH or DELETE")))

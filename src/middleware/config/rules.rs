@@ -64,8 +64,10 @@ impl Rules {
 
         let mut tags = Vec::from_iter(self.of_everything(layer));
         for path in paths(head) {
+            // Many servers show the same page with and without a trailing slash.
+            let trimmed = path.strip_suffix(b"/");
             for Target { pattern, bound } in &self.targets {
-                if let Some(mut parameters) = pattern.captures(&path) {
+                if let Some(mut parameters) = pattern.captures(&path).or_else(|| pattern.captures(trimmed?)) {
                     parameters.retain(|(name, _)| bound.iter().any(|bound| bound == name));
                     tags.push(target_tag(layer, pattern, &parameters));
                 }

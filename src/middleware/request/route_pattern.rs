@@ -26,8 +26,8 @@ pub(crate) type Parameters<'a> = Vec<(&'a str, &'a [u8])>;
 impl RoutePattern {
     /// Returns `None` if the route is malformed, or could never match what its author meant.
     pub(crate) fn of_route(mut route: &str) -> Option<Self> {
-        // `/:id` and `/*rest` are parameters in other routers, and in axum before 0.8.
-        let is_foreign = route.contains("/:") || route.contains("/*");
+        // `/:id`, `/<id>` and `/*rest` are parameters in other routers, and in axum before 0.8.
+        let is_foreign = route.contains("/:") || route.contains("/*") || route.contains("/<");
         if !is_valid(route) || is_foreign || route.contains(['?', '#']) || route.contains(char::is_whitespace) {
             return None;
         }

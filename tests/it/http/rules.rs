@@ -230,3 +230,21 @@ async fn request_after_a_write_does_not_wait_for_an_outdated_download() {
     assert_eq!(body, "1".repeat(20));
     assert_eq!(earlier.await.unwrap().1, "0".repeat(20));
 }
+
+#[tokio::test(start_paused = true)]
+async fn target_covers_its_path_with_a_trailing_slash() {
+    let app = Site::default().behind(layer(&Memory::new(), "blog", rules()));
+    for page in ["/articles/", "/articles/a/"] {
+        let old = send(&app, "GET", page).await;
+        assert_eq!(send(&app, "GET", page).await, old);
+        send(&app, "POST", "/articles/a/favorite").await;
+        assert_ne!(send(&app, "GET", page).await, old, "{page}");
+    }
+}
+
+#[test]
+fn rule_in_the_syntax_of_another_router_is_refused() {
+    for rule in ["PUT|POST /a=/b", "* /a=/b", "/a/<id>=/b"] {
+        assert!(rule.parse::<Rule>().is_err(), "{rule}");
+    }
+}
