@@ -63,6 +63,7 @@ in_both_roles! {
     permits_are_shared [] for Release::since("0440891");
     duplicate_waits_for_the_first_attempt [] for Release::since("0440891");
     attempt_of_a_dead_replica_is_not_repeated [] for Release::since("0440891");
+    write_with_a_large_response_is_not_repeated [] for Release::since("0440891");
     invalidation_removes_the_fingerprint [] for Release::since("0440891");
 }
 

@@ -43,7 +43,6 @@ pub async fn write(replica: &Replica) {
     }
     replica.request(&payment("withdrawn"), &Page { status: 400, ..page(&[], "no effect") }).await;
 
-    replica.request(&payment("too large"), &page(&[], &"x".repeat(30_000))).await;
     for key in ["unknown", "resolved", "released"] {
         let command = Command::Request { request: payment(key), page: page(&[], "breaks off") };
         replica.try_ask::<Served<Page>>(&command).await.expect_err("its outcome is unknown");
@@ -63,8 +62,6 @@ pub async fn assert_open(replica: &Replica) {
     }
     assert_replayed(send(payment("resolved")).await, &page(&[], "by an operator"));
     assert_problem(&send(payment("unknown")).await, 500, "outcome-unknown");
-    // The type of this problem depends on the version that has written the key.
-    assert_eq!(send(payment("too large")).await.status, 500);
 
     // Neither the host, other headers, nor the quotes of the key are part of the fingerprint.
     let mut retry = Request { uri: "http://web-2.internal/payments".into(), ..payment("\"paid\"") };
@@ -121,6 +118,15 @@ impl MixedFleet<'_> {
             channel == inbox.trim_end() && digits.starts_with(&format!("02{digest}"))
         };
         messages.until("the notice for `b`", is_notice).await;
+    }
+
+    /// Fails if `b` runs the handler again, or cannot read what `a` has left in place of a response that was too large.
+    pub async fn write_with_a_large_response_is_not_repeated(&self) {
+        let Self { a, b, .. } = self;
+        a.request(&payment("too large"), &page(&[], &"x".repeat(30_000))).await;
+        let retry = b.request(&payment("too large"), &page(&[], "of b")).await.content;
+        // The rest of the type depends on the version of `a`.
+        assert_problem(&retry, 500, "");
     }
 
     /// Fails if `b` runs the handler again after the lease of `a` has ended, or cannot resolve its key. It kills `a`.
