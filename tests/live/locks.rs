@@ -226,7 +226,21 @@ async fn lock_name_can_be_any_text() {
     let at = fixture().await;
     let other = at.another().await;
     let long = "x".repeat(1024);
-    let names = ["", "}", "{", "a}b{c", "with spaces", "\u{1F512}\u{0}\r\n", "a", "a}:f", "a:f", &long];
+    let mut names = vec!["{", "a}b{c", "with spaces", "\u{1F512}\u{0}\r\n", "a", "a}:f", "a:f", &long];
+    for without_hash_tag in ["", "}"] {
+        if at.server.hides_shards() {
+            // The released names of these locks lie in two slots, and another name would allow a second holder on a single server.
+            let refused = at
+                .redis
+                .acquire(&LockName::new(without_hash_tag), ask("0", LONG), None)
+                .await
+                .err()
+                .expect("it is refused");
+            assert!(refused.to_string().contains("keys of several slots"), "{refused}");
+        } else {
+            names.push(without_hash_tag);
+        }
+    }
     let mut fences = Vec::new();
     for (number, name) in names.iter().enumerate() {
         let lock = LockName::new(name);

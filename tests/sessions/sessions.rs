@@ -21,7 +21,7 @@ use support::log::Log;
 use tokio::{task::JoinSet, time::sleep};
 use tower::ServiceExt;
 use tower_sessions::{MemoryStore, Session, SessionManagerLayer};
-use tower_singleflight::{Identity, Mode, Outcome, SingleflightLayer, backend::Memory};
+use tower_singleflight::{Identity, Invalidation, Mode, Outcome, SingleflightLayer, backend::Memory};
 
 const VISITORS: usize = 20;
 
@@ -154,16 +154,15 @@ async fn user_in_an_extension_needs_a_partition() {
 #[tokio::test(start_paused = true)]
 async fn shadow_mode_reports_a_login_page_and_no_public_page() {
     let log = Log::install();
+    let layer = || layer().invalidation(Invalidation::new().route("/login", []));
     let app = shop().layer(layer().mode(Mode::Shadow)).layer(sessions());
     for _ in 0..VISITORS {
         Browser::default().send(&app, "GET", "/products", String::new()).await;
     }
     assert_eq!(log_in(app).await, (VISITORS, VISITORS));
     sleep(Duration::from_secs(1)).await;
-    log.assert(&[&[
-        "route \"/login\": concurrent requests would share a response although theirs differ in: body",
-        "CSRF",
-    ]]);
+    let differs = "route \"/login\": concurrent requests would share a response although theirs differ in: body";
+    log.assert(&[&[differs, "CSRF"]]);
 
     assert_eq!(log_in(shop().layer(sessions()).layer(layer().mode(Mode::Shadow))).await, (VISITORS, VISITORS));
     sleep(Duration::from_secs(1)).await;

@@ -157,6 +157,16 @@ impl Server {
         self.port
     }
 
+    /// Returns the port at which an application reaches it.
+    pub fn public_port(&self) -> u16 {
+        if let Topology::Managed(shards) = &self.topology { shards.port() } else { self.port }
+    }
+
+    /// Returns whether it refuses scripts across slots without announcing a cluster.
+    pub fn hides_shards(&self) -> bool {
+        matches!(self.topology, Topology::Managed(_))
+    }
+
     /// Opens a connection for the test.
     pub async fn connection(&self) -> MultiplexedConnection {
         let connection = self.short_connection().await;

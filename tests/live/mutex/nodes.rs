@@ -57,7 +57,7 @@ async fn operations_fail_at_once_while_two_of_three_nodes_are_killed() {
     assert!(matches!(outcomes[..], [NodeOutcome::Failed(_), _, NodeOutcome::Failed(_)]), "{outcomes:?}");
     // Once the handles have noticed the outage, the error contains the addresses.
     let text = promptly("failing again", contender.lock()).await.unwrap_err().to_string();
-    assert!([0, 2].iter().all(|node| text.contains(&servers[*node].port().to_string())), "{text}");
+    assert!([0, 2].iter().all(|node| text.contains(&servers[*node].public_port().to_string())), "{text}");
     assert!(matches!(promptly("looking", contender.is_locked()).await, Err(LockError::Quorum(_))));
 
     held.lost().await;
