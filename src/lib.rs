@@ -126,7 +126,7 @@ mod sync;
 #[cfg(feature = "idempotency")]
 pub use self::middleware::idempotency::{self, IdempotencyLayer};
 pub use self::{
-    group::{ExecutionLimit, Group, Mode},
+    group::{ExecutionLimit, Group, Mode, RecentWrite},
     key::{Digest, Key, KeyBuilder},
     middleware::{
         BodyKey, BypassReason, CacheTags, GrpcSingleflightLayer, Handle, HttpCaching, Identity, Invalidation, Limits,

@@ -97,6 +97,9 @@ pub struct Flags {
     /// Repeatable.
     #[arg(long, value_name = "[METHOD ]PATTERN=PATTERN,PATTERN")]
     pub invalidate: Vec<Rule>,
+    /// Time that the upstream may take to show a write. Responses are cached only briefly for this long after one.
+    #[arg(long, value_name = "N", default_value = "0", value_parser = milliseconds)]
+    pub settle_ms: Duration,
     /// Longest time for which a response without a lifetime is cached by its `Last-Modified`, with `--policy origin`. Default: 0, and a
     /// day with `--rfc`.
     #[arg(long, value_name = "N", value_parser = milliseconds)]
@@ -209,6 +212,7 @@ impl Flags {
             .identity(identity)
             .invalidation(invalidation)
             .stale_while_revalidate(self.stale_while_revalidate_ms)
+            .settle(self.settle_ms)
             .stale_if_error(self.stale_if_error_ms.unwrap_or(with_rfc(MINUTE)));
         let layer = match self.max_executions {
             Some(executions) => layer.max_executions(executions.get()),

@@ -27,7 +27,7 @@ use super::{
     query::{page_address, parameter},
 };
 use crate::{
-    backend::{AnyBackend, Backend, ProcessState, Purge, Tag},
+    backend::{AnyBackend, Backend, ProcessState, Purge, Tag, WriteKind},
     group::{is_retried, purge},
     middleware::host_of,
 };
@@ -110,7 +110,7 @@ impl LivePage {
 
     /// Purges values by tag, or all, also those of groups.
     async fn purge_values(&self, values: Purge) -> Response<PageBody> {
-        match purge(&self.backend, values).await {
+        match purge(&self.backend, values, WriteKind::Removed).await {
             Ok(()) => answer(StatusCode::OK, &json!({})),
             Err(error) if is_retried(&self.backend, &error) => {
                 let reason = format!("{error}. This replica retries the purge until it succeeds");

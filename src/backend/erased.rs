@@ -3,10 +3,11 @@
 use std::{fmt, ops::Deref, sync::Arc, time::Duration};
 
 use super::{
-    BackendError, Begin, Completed, Fence, Found, Owner, ProcessState, Purge, Reason, Record, Renewed, Watch,
+    BackendError, Begin, Completed, Fence, Found, Owner, ProcessState, Purge, Reason, Record, Renewed, Watch, Write,
+    WriteKind,
     extras::{Extras, Handover, Pending, Reply},
 };
-use crate::{key::Key, protocol::lease::Begun};
+use crate::{key::Key, monitor::cannot_settle, protocol::lease::Begun};
 
 /// A backend and its extras. Cloning is cheap.
 #[derive(Clone)]
@@ -55,6 +56,28 @@ impl AnyBackend {
 
     pub(crate) fn read_known(&self, key: Key) -> KnownRead {
         Arc::clone(&self.0.operations).get_if_known_fresh(key)
+    }
+
+    /// Like [`Extras::write_key`]. A backend without it removes the result instead, unless the write may have failed.
+    pub(crate) async fn write(&self, key: &Key, write: Write) -> Result<(), BackendError> {
+        if let Some(reply) = (write != Write::REMOVAL).then(|| self.extras().write_key(key, write)).flatten() {
+            return reply.await;
+        }
+        if !write.settle.is_zero() {
+            cannot_settle();
+        }
+        if write.kind == WriteKind::Unknown { Ok(()) } else { self.invalidate(key).await }
+    }
+
+    /// The same for a purge. One of everything is always a removal.
+    pub(crate) async fn purge_as(&self, purge: &Purge, kind: WriteKind) -> Result<(), BackendError> {
+        if let Purge::Tags(tags) = purge
+            && kind != WriteKind::Removed
+            && let Some(reply) = self.extras().write_tags(tags, kind)
+        {
+            return reply.await;
+        }
+        if kind == WriteKind::Unknown { Ok(()) } else { self.purge(purge.clone()).await }
     }
 
     /// Like [`Extras::hand_over`]. A backend without it only ends the lease, so the followers start over.

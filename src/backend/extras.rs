@@ -3,10 +3,16 @@
 use std::{future::ready, pin::Pin, sync::Arc, time::Duration};
 
 use super::{
-    AtHand, BackendError, Fence, Found, KeptLease, LeaderSign, Owner, Record, Renewed, Watch, outage::OutageCache,
+    AtHand, BackendError, Fence, Found, KeptLease, LeaderSign, Owner, Record, Renewed, Tag, Watch, outage::OutageCache,
     permits::PermitStore, transport::Transport,
 };
-use crate::{key::Key, protocol::lease};
+use crate::{
+    key::Key,
+    protocol::{
+        lease,
+        writes::{Write, WriteKind},
+    },
+};
 
 /// The reply of a backend, boxed so that the traits that return it are object safe.
 pub(super) type Reply<'a, T> = Pending<'a, Result<T, BackendError>>;
@@ -105,9 +111,19 @@ pub trait Extras: Send + Sync + 'static {
         None
     }
 
-    /// Returns whether a purge can succeed, given a correct configuration.
+    /// Returns whether a purge can succeed, given a correct configuration. Such a backend also keeps the windows of writes.
     fn can_purge(&self) -> bool {
         false
+    }
+
+    /// Applies a write to a primary key and its variants, and opens its window. Returns `None` if the backend can only invalidate.
+    fn write_key<'a>(&'a self, key: &'a Key, write: Write) -> Option<Reply<'a, ()>> {
+        None
+    }
+
+    /// Applies a write to the results with one of these tags. Returns `None` if the backend can at most purge.
+    fn write_tags<'a>(&'a self, tags: &'a [Tag], kind: WriteKind) -> Option<Reply<'a, ()>> {
+        None
     }
 
     /// Brings this process up to date with all purges that were acknowledged before this call.

@@ -14,8 +14,8 @@ use bytes::Bytes;
 
 use self::store::{Replica, STATE_RETENTION, Store, TokenAndMetadata, with_total};
 use super::{
-    AnyBackend, AtHand, Backend, BackendError, Begin, Begun, Completed, ErrorKind, Fence, Found, Handover, Notice,
-    Owner, ProcessState, Purge, Reason, Record, Renewed, Superseded, Watch, Watches,
+    AnyBackend, AtHand, Backend, BackendError, Begin, Begun, Completed, ErrorKind, Fence, Found, Handover,
+    Owner, ProcessState, Purge, Reason, Record, Renewed, Superseded, Tag, Watch, Watches, Write, WriteKind,
     extras::{self, Extras},
     lock::{AcquireReply, AcquireRequest, LockBackend, LockFuture, LockKey, LockMessage, StoredLock, TokenText},
     permits::{PermitStore, Reply, Report},
@@ -122,6 +122,7 @@ impl Memory {
                 #[cfg(feature = "admin")]
                 process: Arc::downgrade(&process_state.process),
             };
+            replica.purges.set_clock(store.now());
             replica.purges.copy(&store.purges);
             store.replicas.insert(Inbox(inbox), replica);
             Inbox(inbox)
@@ -154,13 +155,14 @@ impl Backend for Memory {
     async fn begin(&self, key: &Key, begin: Begin) -> Result<Begun, BackendError> {
         let mut store = self.store();
         let now = store.now();
+        let written = store.written(key);
         let (entry, replicas) = store.entry(key);
         let receives = |inbox| Some(replicas.get(&inbox).is_some_and(|replica| replica.watches.is_held()));
         let begun = entry.slot.begin(now, self.inbox, begin, STATE_RETENTION, receives);
         // A hit needs no watch. Notices are sent under the lock of the store, so none is lost before the watch is armed.
         let is_followed = |head: &Found| matches!(begun, lease::Begun::Follow { fence, .. } if fence == head.fence);
         let offer = entry.offer.as_deref().filter(|head| is_followed(head)).cloned();
-        Ok(begun.map(|info| entry.found(info), |()| self.watches.arm(key).with_offer(offer)))
+        Ok(begun.map(|info| entry.found(info), |()| self.watches.arm(key).with_offer(offer).with_written(written)))
     }
 
     async fn renew(&self, key: &Key, owner: Owner, lease: Duration) -> Result<Renewed, BackendError> {
@@ -206,9 +208,7 @@ impl Backend for Memory {
     }
 
     async fn invalidate(&self, key: &Key) -> Result<(), BackendError> {
-        let mut store = self.store();
-        store.invalidate(key);
-        store.invalidate_variants(key);
+        self.store().write(key, Write::REMOVAL);
         Ok(())
     }
 
@@ -221,21 +221,13 @@ impl Backend for Memory {
         let (_, notices) = entry.slot.put(now, with_total(record.lifetimes), STATE_RETENTION);
         entry.keep(record, last_purge);
         store.send(key, notices, None);
-        store.invalidate_variants(key);
+        store.invalidate_variants(key, None);
         store.count_bytes(key, bytes);
         Ok(())
     }
 
     async fn purge(&self, purge: Purge) -> Result<(), BackendError> {
-        let mut store = self.store();
-        let now = store.now();
-        let update = store.purges.purge(now.as_micros(), &purge);
-        for replica in store.replicas.values() {
-            replica.purges.apply(&update);
-            if purge == Purge::All {
-                replica.watches.notify_all(&Notice::Invalidated);
-            }
-        }
+        self.store().purge(&purge);
         Ok(())
     }
 
@@ -246,7 +238,7 @@ impl Backend for Memory {
         let Some(entry) = entries.get_mut(key) else { return Ok(None) };
 
         entry.include_tags_of(key);
-        entry.remove_if_purged(purges);
+        entry.apply_purges(purges, now);
         Ok(entry.slot.get(now).map(|info| entry.found(info)))
     }
 
@@ -276,6 +268,7 @@ impl Extras for Memory {
         let Store { entries, purges, .. } = &mut *store;
         let entry = entries.get_mut(key)?;
         entry.include_tags_of(key);
+        entry.apply_expiry(purges, now);
         let RecordInfo { fence, age, lifetimes } = entry.slot.get(now)?;
         let is_fresh = age < lifetimes.fresh && age <= fresh_until_refresh(&lifetimes, entry.cost);
         let payload = entry.payload.as_ref().filter(|_| is_fresh && !purges.is_purged(&entry.tags))?;
@@ -319,6 +312,16 @@ impl Extras for Memory {
 
     fn can_purge(&self) -> bool {
         true
+    }
+
+    fn write_key<'a>(&'a self, key: &'a Key, write: Write) -> Option<extras::Reply<'a, ()>> {
+        self.store().write(key, write);
+        Some(Box::pin(ready(Ok(()))))
+    }
+
+    fn write_tags<'a>(&'a self, tags: &'a [Tag], kind: WriteKind) -> Option<extras::Reply<'a, ()>> {
+        self.store().purge(&Purge::Tags(tags.iter().flat_map(|tag| tag.entries(kind)).collect()));
+        Some(Box::pin(ready(Ok(()))))
     }
 
     fn transport(&self) -> Option<Arc<dyn Transport>> {

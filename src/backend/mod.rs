@@ -55,6 +55,8 @@ pub mod redis;
 #[doc(hidden)]
 pub mod transport;
 mod watch;
+#[expect(clippy::disallowed_methods, reason = "continues the clock of the store")]
+mod written;
 
 #[cfg(feature = "redis")]
 use self::interface::BUDGET;
@@ -76,6 +78,7 @@ pub(crate) use self::{
     backoff::Backoff,
     patient_timer::{PatientTimer, patient_timeout},
     purges::KnownPurges,
+    written::Written,
 };
 #[doc(hidden)]
 pub use self::{
@@ -83,6 +86,7 @@ pub use self::{
     extras::{Extras, Handover, Superseded},
     kept_lease::{KeptLease, LeaderSign},
 };
+pub(crate) use crate::protocol::writes::{Write, WriteKind};
 pub use crate::{
     monitor::TraceId,
     protocol::{

@@ -186,7 +186,7 @@ impl NearCache {
         let now = Instant::now();
         // Read first: the other numbers are then at least as new as this proof.
         let usable_until = time::Instant::from_micros(self.usable_until.load(Ordering::Acquire));
-        if copy.mark.known != self.known(copy.counter) || copy.until <= now || purges.is_purged(&copy.tags) {
+        if copy.mark.known != self.known(copy.counter) || copy.until <= now || !purges.is_untouched(&copy.tags) {
             if self.outage.is_none() {
                 self.remove(key, &copy);
             }

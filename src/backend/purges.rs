@@ -5,9 +5,13 @@ use std::sync::{
     atomic::{AtomicU64, Ordering},
 };
 
+use super::{Found, Written, written::StoreClock};
 use crate::{
     monitor::purge_overflow,
-    protocol::purges::{Purge, PurgeList, PurgeNumber, PurgeUpdate, Tags},
+    protocol::{
+        purges::{Purge, PurgeList, PurgeNumber, PurgeUpdate, Tag, Tags},
+        time,
+    },
     sync::{read_lock, write_lock},
 };
 
@@ -18,6 +22,8 @@ pub(crate) struct KnownPurges {
     /// Copies of the list's last purge, and of its last purge of everything. Most results have no tags, and then need no lock.
     last: AtomicU64,
     everything: AtomicU64,
+    /// Tells the age of a purge from its number. `None` before the first purge by tag is known.
+    clock: RwLock<Option<StoreClock>>,
 }
 
 impl KnownPurges {
@@ -47,6 +53,38 @@ impl KnownPurges {
             return tags.last_purge < self.everything();
         }
         self.read(|list| is_purged_in(list, tags))
+    }
+
+    /// Returns whether a result was neither purged nor expired after its work started.
+    #[cfg(feature = "redis")]
+    pub(super) fn is_untouched(&self, tags: &Tags) -> bool {
+        if tags.tags.is_empty() {
+            return !self.is_purged(tags);
+        }
+        self.read(|list| !is_purged_in(list, tags) && list.expiry(tags, time::Instant::ZERO).is_none())
+    }
+
+    /// Shortens the fresh time of a result, if one of its tags was expired after its work started.
+    pub(crate) fn apply_expiry(&self, found: &mut Found) {
+        // Most results have no expiry, and need no clock.
+        if found.tags.tags.is_empty() || self.read(|list| list.expiry(&found.tags, time::Instant::ZERO)).is_none() {
+            return;
+        }
+        let Some(now) = read_lock(&self.clock).map(StoreClock::now) else { return };
+        if let Some(expiry) = self.read(|list| list.expiry(&found.tags, now)) {
+            found.expire(expiry, now);
+        }
+    }
+
+    /// Returns the last writes to any of these tags.
+    pub(crate) fn written(&self, tags: impl ExactSizeIterator<Item = Tag>) -> Option<Written> {
+        let clock = (tags.len() > 0).then(|| *read_lock(&self.clock))??;
+        Some(Written { writes: self.read(|list| list.writes(tags)), clock })
+    }
+
+    /// Notes the time of the store. Call this before the purges that came with it are added.
+    pub(super) fn set_clock(&self, now: time::Instant<time::Store>) {
+        *write_lock(&self.clock) = Some(StoreClock::new(now));
     }
 
     /// Copies the list of the store.

@@ -3,7 +3,10 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::{Fence, Lifetimes, Tags};
-use crate::{monitor::TraceId, protocol::lease::RecordInfo};
+use crate::{
+    monitor::TraceId,
+    protocol::{lease::RecordInfo, time, writes},
+};
 
 /// The duration from which work is not refreshed early. Flights cancel work that runs for so long without a caller.
 const TOO_LONG: Duration = Duration::from_secs(60);
@@ -63,6 +66,21 @@ impl Record {
 impl Found {
     pub(crate) fn info(&self) -> RecordInfo {
         RecordInfo { fence: self.fence, age: self.age, lifetimes: self.lifetimes }
+    }
+
+    /// Ends the fresh time at `expiry`.
+    pub(super) fn expire(&mut self, expiry: time::Instant<time::Store>, now: time::Instant<time::Store>) {
+        RecordInfo { age: self.age, lifetimes: self.lifetimes, .. } = writes::expire(self.info(), expiry, now);
+    }
+
+    /// Returns the result with the fresh time that an earlier [`expire`](Self::expire) has left it.
+    #[cfg(feature = "redis")]
+    pub(super) fn expired_at(self, fresh: Duration) -> Self {
+        Self {
+            age: self.age.max(Duration::from_micros(1)),
+            lifetimes: Lifetimes { fresh, keep: self.lifetimes.total(), ..self.lifetimes },
+            ..self
+        }
     }
 
     /// Returns whether the result is still fresh.

@@ -5,7 +5,7 @@ use std::{
     task::{Context, Poll, Waker},
 };
 
-use super::Found;
+use super::{Found, Written};
 use crate::{
     key::{Digest, Key},
     protocol::lease,
@@ -72,7 +72,7 @@ impl<N> Watches<N> {
         if key.is_variant() {
             table.variants.entry(key.primary_digest()).or_default().insert(key.digest());
         }
-        Watch { mailbox, watches: self.clone() }
+        Watch { mailbox, watches: self.clone(), written: None }
     }
 
     /// Sends a notice to the flights of `key`.
@@ -197,6 +197,8 @@ impl<N> Table<N> {
 pub struct Watch<N = Notice> {
     mailbox: Arc<Mailbox<N>>,
     watches: Watches<N>,
+    /// The recent writes to the key, for its leader. They travel here because `Begun` is public, and cannot grow.
+    written: Option<Box<Written>>,
 }
 
 impl<N> Watch<N> {
@@ -227,6 +229,15 @@ impl Watch {
     pub(super) fn with_offer(self, head: Option<Found>) -> Self {
         head.into_iter().for_each(|head| self.mailbox.offer(head));
         self
+    }
+
+    pub(super) fn with_written(mut self, written: Option<Written>) -> Self {
+        self.written = written.map(Box::new);
+        self
+    }
+
+    pub(crate) fn take_written(&mut self) -> Option<Box<Written>> {
+        self.written.take()
     }
 
     /// Returns the head of a stream, once. Its arrival wakes the task that has polled for a notice.

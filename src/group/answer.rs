@@ -7,7 +7,7 @@ use tokio::{
     time::Instant,
 };
 
-use super::mode::Mode;
+use super::{mode::Mode, recent_write::RecentWrite};
 pub use crate::protocol::flight::Uncoordinated;
 use crate::{
     backend::{Fence, Found, PurgeNumber, Tag, Tags, TraceId},
@@ -34,6 +34,8 @@ pub(crate) struct Start<T> {
     pub(crate) fence: Option<Fence>,
     /// The last purge before the work.
     pub(crate) last_purge: PurgeNumber,
+    /// Set if the work begins in the window of a write to its key, or to a tag of its key.
+    pub(crate) recent_write: Option<RecentWrite>,
     pub(crate) announce: Announce,
     /// The work can set the id of its trace here.
     pub(crate) trace: Option<WorkTrace>,
@@ -53,6 +55,7 @@ impl<T> Start<T> {
             uncoordinated: None,
             fence: None,
             last_purge: PurgeNumber::default(),
+            recent_write: None,
             announce: Box::new(|_| Served(None)),
             trace: None,
         }
@@ -69,6 +72,8 @@ pub(crate) struct StoredValue<T> {
     pub(crate) for_waiters: bool,
     /// The age up to which it is fresh.
     pub(crate) fresh: Duration,
+    /// The time after that for which it is returned stale.
+    pub(crate) stale: Duration,
     /// It comes from the cache for outages.
     pub(crate) is_outage_copy: bool,
     pub(crate) fence: Fence,

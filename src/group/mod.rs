@@ -43,6 +43,7 @@ mod limit;
 mod mode;
 mod options;
 mod recent;
+mod recent_write;
 mod rollout;
 #[expect(clippy::disallowed_methods, reason = "measures how long a caller has waited for a read")]
 mod run;
@@ -77,6 +78,7 @@ pub use self::{
     key::GroupKey,
     limit::ExecutionLimit,
     mode::{Mode, UnknownMode},
+    recent_write::RecentWrite,
     run::{Group, StrictError},
 };
 pub(crate) use crate::protocol::flight::{Ancestors, UNKNOWN_FLIGHT, is_refreshed_by};

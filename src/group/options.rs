@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use crate::backend::{Write, WriteKind};
+
 /// The shortest lease. A third of it must leave time for a renewal.
 pub(crate) const MIN_LEASE_TTL: Duration = Duration::from_millis(10);
 
@@ -29,6 +31,8 @@ pub(crate) struct Options {
     pub(crate) max_waiters_per_key: usize,
     pub(crate) max_waiters: usize,
     pub(crate) max_detached: usize,
+    /// The time after a write in which results are provisional.
+    pub(crate) settle: Duration,
 }
 
 impl Default for Options {
@@ -41,11 +45,17 @@ impl Default for Options {
             max_waiters_per_key: MAX_WAITERS_PER_KEY,
             max_waiters: MAX_WAITERS,
             max_detached: MAX_DETACHED,
+            settle: Duration::ZERO,
         }
     }
 }
 
 impl Options {
+    /// Returns a write by this layer or group.
+    pub(crate) fn write(&self, kind: WriteKind) -> Write {
+        Write { kind, settle: self.settle }
+    }
+
     pub(crate) fn set_lease_ttl(&mut self, lease_ttl: Duration) {
         assert!(
             lease_ttl >= MIN_LEASE_TTL,

@@ -21,10 +21,11 @@ use super::{
     config::Config,
     engine::{Engine, call::CallKind, nesting::LedKeys, permitted::with_permit, work_is_gone},
     key::GroupKey,
+    recent_write::RecentWrite,
     unshared::Unshared,
 };
 use crate::{
-    backend::{BackendError, Lifetimes, Purge, Record, Tag},
+    backend::{BackendError, Lifetimes, Purge, Record, Tag, WriteKind},
     key::Key,
     monitor::{ExecutionResult, MonitoredRequest, RequestOutcome, in_current_span, invalidation},
     sync::lock,
@@ -487,7 +488,7 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
         let work: Work<T> = Box::new(move |start| {
             // The query of a batch is counted once, for all its ids.
             let mut execution = (run.kind() != CallKind::Batch).then(|| monitor.execution(|| "", Some(&key)));
-            let result = work();
+            let result = RecentWrite::scope(start.recent_write, work());
             Box::pin(async move {
                 let result = match result.await {
                     Ok(value) => config.result(value),
@@ -547,9 +548,33 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     ///
     /// If the future is dropped, the invalidation continues.
     pub async fn invalidate(&self, key: impl GroupKey) -> Result<(), BackendError> {
+        self.write(key, WriteKind::Removed).await
+    }
+
+    /// Ends the TTL of the cached value for `key` on all replicas, instead of deleting it. Within its
+    /// [stale window](Self::stale_while_revalidate), callers still receive it while one of them refreshes it. **That includes the writer**,
+    /// so use [`invalidate`](Self::invalidate) if it must read its own write. A custom backend deletes the value.
+    ///
+    /// # Errors
+    ///
+    /// If Redis does not answer, as for [`invalidate`](Self::invalidate).
+    ///
+    /// # Panics
+    ///
+    /// Outside a tokio runtime.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the expiry continues.
+    #[doc(alias = "soft purge")]
+    pub async fn expire(&self, key: impl GroupKey) -> Result<(), BackendError> {
+        self.write(key, WriteKind::Expired).await
+    }
+
+    async fn write(&self, key: impl GroupKey, kind: WriteKind) -> Result<(), BackendError> {
         invalidation("application");
-        let others = self.invalidate_other_versions(&key);
-        self.engine.invalidate(&self.key(key)).await.and(others.await)
+        let others = self.write_other_versions(&key, kind);
+        self.engine.write(&self.key(key), self.config.options.write(kind)).await.and(others.await)
     }
 
     /// Caches a value for `key` on all replicas. The result of work already in flight is neither cached nor shared with later
@@ -567,19 +592,20 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     ///
     /// If the future is dropped, the value may or may not be stored.
     pub async fn put(&self, key: impl GroupKey, value: &T) -> Result<(), BackendError> {
-        let others = self.invalidate_other_versions(&key);
+        let others = self.write_other_versions(&key, WriteKind::Removed);
         self.replace(self.key(key), value).await.and(others.await)
     }
 
     async fn replace(&self, key: Key, value: &T) -> Result<(), BackendError> {
         let (fresh, stale) = self.config.lifetimes(value);
+        let removal = self.config.options.write(WriteKind::Removed);
         if fresh.is_zero() && stale.is_zero() || self.unshared().is_some() {
-            return self.engine.invalidate(&key).await;
+            return self.engine.write(&key, removal).await;
         }
         let payload = match self.engine.encode(value) {
             Ok(payload) => payload,
             // The stored value is outdated, although it cannot be replaced.
-            Err(error) => return self.engine.invalidate(&key).await.and(Err(error)),
+            Err(error) => return self.engine.write(&key, removal).await.and(Err(error)),
         };
         let lifetimes = Lifetimes { fresh, stale, keep: Duration::ZERO };
         let tags = self.engine.tags(value);
@@ -608,12 +634,14 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     }
 
     /// Starts the invalidations of `key` under the other versions. The future waits for them.
-    fn invalidate_other_versions<K: GroupKey>(
+    fn write_other_versions<K: GroupKey>(
         &self,
         key: &K,
+        kind: WriteKind,
     ) -> impl Future<Output = Result<(), BackendError>> + use<T, K> {
         let others = self.config.also_invalidates.iter().filter(|version| **version != self.config.version);
-        let started: Vec<_> = others.map(|version| self.engine.invalidate(&self.key_in(*version, key))).collect();
+        let write = self.config.options.write(kind);
+        let started: Vec<_> = others.map(|version| self.engine.write(&self.key_in(*version, key), write)).collect();
         async move {
             let mut result = Ok(());
             for invalidation in started {
@@ -696,7 +724,25 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     /// If the future is dropped, the purge continues.
     pub async fn purge_tags(&self, tags: impl IntoIterator<Item: AsRef<str>>) -> Result<(), BackendError> {
         let tags = tags.into_iter().map(|tag| Tag::new(tag.as_ref())).collect();
-        self.engine.purge(Purge::Tags(tags)).await
+        self.engine.purge(Purge::Tags(tags), WriteKind::Removed).await
+    }
+
+    /// Like [`expire`](Self::expire), for all values and responses with one of these [tags](Self::tags).
+    ///
+    /// # Errors
+    ///
+    /// If Redis does not answer, as for [`invalidate`](Self::invalidate).
+    ///
+    /// # Panics
+    ///
+    /// Outside a tokio runtime.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the expiry continues.
+    pub async fn expire_tags(&self, tags: impl IntoIterator<Item: AsRef<str>>) -> Result<(), BackendError> {
+        let tags = tags.into_iter().map(|tag| Tag::new(tag.as_ref())).collect();
+        self.engine.purge(Purge::Tags(tags), WriteKind::Expired).await
     }
 
     /// Purges all values and responses of the application, on all replicas and in all groups and layers. Locks are kept, and so
@@ -714,7 +760,7 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     ///
     /// If the future is dropped, the purge continues.
     pub async fn purge_all(&self) -> Result<(), BackendError> {
-        self.engine.purge(Purge::All).await
+        self.engine.purge(Purge::All, WriteKind::Removed).await
     }
 }
 

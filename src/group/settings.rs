@@ -64,6 +64,16 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
         self.set(|config| config.stale_while_revalidate = stale_while_revalidate)
     }
 
+    /// Sets how long the database may take to show a write, for example on a standby. Default: zero.
+    ///
+    /// For this long after a key or tag was invalidated, values are cached only briefly, so an old one lasts for about twice the real lag
+    /// and not for its TTL. The work can [learn of the write](crate::RecentWrite::current). The results of
+    /// [`run_strict`](Self::run_strict) keep their TTL. See [When the database lags](crate::docs::invalidation#when-the-database-lags).
+    #[must_use]
+    pub fn settle(self, window: Duration) -> Self {
+        self.set(|config| config.options.settle = window)
+    }
+
     /// Chooses a TTL per value, for example a shorter one for empty lists.
     ///
     /// If `ttl_by` returns `Some(ttl)`, the value is cached for that long and is never served stale. With a TTL of zero it is not

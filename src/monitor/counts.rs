@@ -100,6 +100,17 @@ pub(crate) fn purge_overflow(capacity: usize) {
     }
 }
 
+/// Reports that `settle` has no effect.
+pub(crate) fn cannot_settle() {
+    if MESSAGES.is_new("cannot_settle") {
+        log!(
+            WARN,
+            "`settle` has no effect on a custom backend, so a result that is read right after a write can stay old until it expires: \
+             use `Redis` or `Memory`"
+        );
+    }
+}
+
 /// Changes a gauge.
 pub(crate) fn change(name: &'static str, by: isize) {
     Series::new(name, &[]).gauge().increment(by as f64);

@@ -78,7 +78,7 @@ pub(crate) use self::{
 };
 pub(crate) use self::{
     codec_failures::CodecMonitor,
-    counts::{change, count_purge, invalidation, lease, purge_overflow, retry_overflow, stream},
+    counts::{cannot_settle, change, count_purge, invalidation, lease, purge_overflow, retry_overflow, stream},
     hints::{Hints, Inspections, Severity},
     limit::LimitMonitor,
     lock::{LockHold, LockMonitor},

@@ -19,3 +19,4 @@ pub mod purges;
 pub mod quorum;
 pub mod store;
 pub mod time;
+pub mod writes;

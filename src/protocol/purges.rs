@@ -8,10 +8,20 @@
 //! *watermark* is the number of the newest tag that it has forgotten, and concerns only results with tags.
 //!
 //! A copy that is far behind *skips* to the end of the list, and fetches older purges only for a result with tags that is older.
+//!
+//! The number of a purge is also its time, from which the [window](super::writes) of its tag counts. A write that is more than a removal is
+//! two entries in a row: its tag, and a *marker* for its kind. Released replicas ignore the marker, and so take an expiry for a removal.
 
 use std::collections::HashMap;
 
 use sha2::{Digest as _, Sha256};
+
+use super::{
+    time,
+    writes::{WriteKind, Writes},
+};
+
+type Instant = time::Instant<time::Store>;
 
 /// A tag of a result: the first 64 bits of the SHA-256 of its name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -30,11 +40,30 @@ impl Tag {
         let (first, _) = hash.split_first_chunk().expect("32 bytes contain 8");
         Self(u64::from_be_bytes(*first))
     }
+
+    /// Returns the entry that follows this tag after a write of this kind. The factor is arbitrary, and stored.
+    ///
+    /// The marker for a removal follows nothing. It keeps the number of the last removal when an expiry takes the place of the tag.
+    pub(crate) fn marker(self, kind: WriteKind) -> Self {
+        Self(self.0.wrapping_add(0x1f83_d9ab_fb41_bd6b * kind as u64))
+    }
+
+    /// Returns the entries for a write to this tag.
+    pub(crate) fn entries(self, kind: WriteKind) -> impl Iterator<Item = Self> {
+        [self].into_iter().chain((kind != WriteKind::Removed).then(|| self.marker(kind)))
+    }
 }
 
 /// The number of a purge. A later purge has a greater one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PurgeNumber(pub u64);
+
+impl PurgeNumber {
+    /// Returns the time of the purge, or a slightly later one.
+    pub(crate) fn time(self) -> Instant {
+        Instant::from_micros(self.0)
+    }
+}
 
 /// The tags of a result.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -131,7 +160,10 @@ pub struct PurgeList {
     watermark: PurgeNumber,
     /// Purged tags up to this number may be missing from this copy.
     skipped: PurgeNumber,
+    /// The last removal of each tag.
     tags: HashMap<Tag, PurgeNumber>,
+    /// The other writes.
+    marked: HashMap<Tag, Writes>,
 }
 
 impl PurgeList {
@@ -162,10 +194,32 @@ impl PurgeList {
 
     /// Returns whether a result with these tags was purged after its work started, or may have been in a part that this copy lacks.
     pub fn is_purged(&self, tags: &Tags) -> bool {
-        let is_later = |tag| self.tags.get(tag).is_some_and(|purged| *purged > tags.last_purge);
+        let is_later = |tag: &Tag| self.last_removal(*tag) > tags.last_purge;
         (tags.last_purge < self.everything && !tags.is_job())
             || (tags.last_purge < self.watermark.max(self.skipped) && tags.is_tagged())
             || tags.tags.iter().any(is_later)
+    }
+
+    fn last_removal(&self, tag: Tag) -> PurgeNumber {
+        let replaced = self.marked.get(&tag).and_then(|_| self.tags.get(&tag.marker(WriteKind::Removed)));
+        self.tags.get(&tag).max(replaced).copied().unwrap_or_default()
+    }
+
+    /// Returns when a result with these tags expires, if one of them was expired after its work started.
+    pub fn expiry(&self, tags: &Tags, now: Instant) -> Option<Instant> {
+        tags.tags.iter().filter_map(|tag| self.marked.get(tag)?.expiry(tags.last_purge.time(), now)).min()
+    }
+
+    /// Returns the last writes to any of these tags. A purge of everything is none: its window would cause several cold starts.
+    pub fn writes(&self, tags: impl IntoIterator<Item = Tag>) -> Writes {
+        // A purge that this copy lacks may concern any tag.
+        let lacking = if self.watermark > self.everything { self.watermark.max(self.skipped) } else { self.skipped };
+        let mut writes = Writes::default();
+        for tag in tags {
+            writes.note(WriteKind::Removed, self.last_removal(tag).max(lacking).time());
+            self.marked.get(&tag).inspect(|marked| writes.include(marked));
+        }
+        writes
     }
 
     /// Returns whether a result counts as purged only because the list has overflowed since its work started.
@@ -205,14 +259,27 @@ impl PurgeList {
         self.watermark = self.watermark.max(update.watermark);
         if self.watermark == self.last {
             self.tags.clear();
+            self.marked.clear();
         }
-        for (tag, number) in &update.tags {
-            let purged =
-                if *tag == Tag::EVERYTHING { &mut self.everything } else { self.tags.entry(*tag).or_default() };
-            *purged = (*purged).max(*number);
+        let mut entries = update.tags.iter().copied().peekable();
+        while let Some((tag, number)) = entries.next() {
+            // A page that ends between a tag and its marker makes the write a removal, which is safe.
+            let kinds = [WriteKind::Accepted, WriteKind::Expired, WriteKind::Unknown];
+            let marks = |kind: &WriteKind| {
+                entries.next_if_eq(&(tag.marker(*kind), PurgeNumber(number.0.wrapping_add(1)))).is_some()
+            };
+            let kind = kinds.into_iter().find(marks);
+            if let Some(kind) = kind {
+                self.marked.entry(tag).or_default().note(kind, number.time());
+            }
+            if kind.is_none_or(WriteKind::removes) {
+                let purged =
+                    if tag == Tag::EVERYTHING { &mut self.everything } else { self.tags.entry(tag).or_default() };
+                *purged = number.max(*purged);
+            }
         }
 
-        if self.tags.len() > Self::CAPACITY + Self::CAPACITY / 8 {
+        if self.tags.len() + self.marked.len() > Self::CAPACITY + Self::CAPACITY / 8 {
             self.keep_newest(Self::CAPACITY);
         }
         true
@@ -220,11 +287,13 @@ impl PurgeList {
 
     /// Forgets all tags but this number of the newest ones.
     fn keep_newest(&mut self, count: usize) {
-        let mut numbers: Vec<_> = self.tags.values().copied().collect();
+        let newest = |writes: &Writes| PurgeNumber(writes.newest().as_micros());
+        let mut numbers: Vec<_> = self.tags.values().copied().chain(self.marked.values().map(newest)).collect();
         let Some(forgotten) = numbers.len().checked_sub(count + 1) else { return };
         let (_, newest_forgotten, _) = numbers.select_nth_unstable(forgotten);
         self.watermark = self.watermark.max(*newest_forgotten);
         self.tags.retain(|_, number| *number > self.watermark);
+        self.marked.retain(|_, writes| newest(writes) > self.watermark);
     }
 }
 

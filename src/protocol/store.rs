@@ -25,7 +25,7 @@ use super::{
         ABSENCE, Begin, Begun, Completed, DEAD_LEADERS, FAILURES, Fence, HANDED_OVER, Inbox, Lifetimes, Notice, Owner,
         Reason, RecordInfo, Renewed, Superseded, Uncacheable,
     },
-    time,
+    time, writes,
 };
 
 type Instant = time::Instant<time::Store>;
@@ -302,6 +302,25 @@ impl Slot {
         let notices = state.notify(Notice::Invalidated);
         self.extend_state(retention);
         notices
+    }
+
+    /// Ends the fresh time of the record at `expiry`. Like an invalidation, it keeps a running flight from storing its result.
+    pub fn expire_at(&mut self, now: Instant, expiry: Instant, retention: Duration) -> Notices {
+        self.shorten(now, expiry);
+        let record = self.record.clone();
+        let notices = self.invalidate(now, retention);
+        self.record = record;
+        notices
+    }
+
+    /// Ends the fresh time of the record at `expiry`, as an expiry by tag does.
+    pub fn shorten(&mut self, now: Instant, expiry: Instant) {
+        self.expire(now);
+        if let Some(record) = &mut self.record {
+            let RecordInfo { age, lifetimes, .. } = writes::expire(record.info(now), expiry, now);
+            record.stored = now.before(age);
+            record.lifetimes = lifetimes;
+        }
     }
 
     /// Reports that the superseded work of `owner` runs for up to `lease`, or has a result. Returns whether a replica waits for it.

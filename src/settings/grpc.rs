@@ -15,7 +15,7 @@ use crate::{group::Mode, middleware::GrpcSingleflightLayer};
 ///
 /// | section | fields |
 /// |---|---|
-/// | | `mode`, `shadow_sample`, `max_executions`, `ttl`, `stale_while_revalidate`, `stale_if_error`, `cache_status`, `max_message`; the lists `methods`, `share_streams`, `metadata` and `share_codes` |
+/// | | `mode`, `shadow_sample`, `max_executions`, `ttl`, `stale_while_revalidate`, `settle`, `stale_if_error`, `cache_status`, `max_message`; the lists `methods`, `share_streams`, `metadata` and `share_codes` |
 /// | [`key`](GrpcSingleflightLayer::key) | the boolean `ignore_host` |
 /// | [`invalidation`](GrpcSingleflightLayer::invalidate) | the list `rules`, each like `/shop.Prices/Set*=/shop.Prices/Get*,/shop.Cart/Total` |
 /// | `identity`, `limits` | as in [`LayerSettings`](super::LayerSettings) |
@@ -33,6 +33,7 @@ pub struct GrpcSettings {
     max_executions: Setting<Executions>,
     ttl: Setting<Time>,
     stale_while_revalidate: Setting<Time>,
+    settle: Setting<Time>,
     stale_if_error: Setting<Time>,
     cache_status: Setting<bool>,
     key: Setting<KeySettings>,
@@ -69,6 +70,7 @@ impl GrpcSingleflightLayer {
             .with(&settings.max_executions, |layer, limit| layer.max_executions(limit))
             .with(&settings.ttl, |layer, time| layer.ttl(time.0))
             .with(&settings.stale_while_revalidate, |layer, time| layer.stale_while_revalidate(time.0))
+            .with(&settings.settle, |layer, time| layer.settle(time.0))
             .with(&settings.stale_if_error, |layer, time| layer.stale_if_error(time.0))
             .with(&settings.cache_status, |layer, is_on| layer.cache_status(*is_on))
             .with(&settings.identity, |layer, settings| layer.map_identity(|identity| settings.apply(identity)))

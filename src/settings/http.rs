@@ -17,7 +17,7 @@ use crate::{
 ///
 /// | section | fields |
 /// |---|---|
-/// | | `mode`, `shadow_sample`, `max_executions`, `ttl`, `stale_while_revalidate`, `stale_if_error`, `cache_status`, `stream_followers`, `share_streams` |
+/// | | `mode`, `shadow_sample`, `max_executions`, `ttl`, `stale_while_revalidate`, `settle`, `stale_if_error`, `cache_status`, `stream_followers`, `share_streams` |
 /// | [`key`](RequestKey) | the lists `headers`, `ignore_query`, `only_query`, `ignore_forwarded` and `path_patterns`; the booleans `host`, `ignore_host` and `sort_query` |
 /// | [`identity`](crate::Identity) | the lists `headers`, `ignore_headers` and `ignore_cookies`; the boolean `rfc9111_authorization` |
 /// | [`invalidation`](crate::Invalidation) | the boolean `everything`; the list [`rules`](crate::Rule), which a single string separates with `;` |
@@ -31,6 +31,7 @@ pub struct LayerSettings {
     max_executions: Setting<Executions>,
     ttl: Setting<Time>,
     stale_while_revalidate: Setting<Time>,
+    settle: Setting<Time>,
     stale_if_error: Setting<Time>,
     cache_status: Setting<bool>,
     stream_followers: Setting<bool>,
@@ -91,6 +92,7 @@ impl<M> SingleflightLayer<M> {
             .with(&settings.max_executions, |layer, limit| layer.max_executions(limit))
             .with(&settings.ttl, |layer, time| layer.ttl(time.0))
             .with(&settings.stale_while_revalidate, |layer, time| layer.stale_while_revalidate(time.0))
+            .with(&settings.settle, |layer, time| layer.settle(time.0))
             .with(&settings.stale_if_error, |layer, time| layer.stale_if_error(time.0))
             .with(&settings.cache_status, |layer, is_on| layer.cache_status(*is_on))
             .with(&settings.stream_followers, |layer, is_on| layer.stream_followers(*is_on))

@@ -9,6 +9,7 @@ use crate::middleware::{GrpcSingleflightLayer, Invalidation, Rule};
 #[serde(default, deny_unknown_fields)]
 pub(super) struct InvalidationSettings {
     everything: Setting<bool>,
+    expire: Setting<bool>,
     /// A rule contains commas.
     rules: Setting<List<RouteRule, ';'>>,
 }
@@ -16,6 +17,7 @@ pub(super) struct InvalidationSettings {
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(super) struct GrpcInvalidationSettings {
+    expire: Setting<bool>,
     rules: Setting<List<MethodRule, ';'>>,
 }
 
@@ -30,13 +32,15 @@ impl Section for InvalidationSettings {}
 impl Section for GrpcInvalidationSettings {}
 
 impl InvalidationSettings {
-    pub(super) fn apply(&self, invalidation: Invalidation) -> Invalidation {
+    pub(super) fn apply(&self, mut invalidation: Invalidation) -> Invalidation {
+        invalidation.expires = self.expire.get().copied().unwrap_or(invalidation.expires);
         invalidation.with_settings(self.everything.get().copied(), self.rules.items().iter().map(|rule| rule.0.clone()))
     }
 }
 
 impl GrpcInvalidationSettings {
     pub(super) fn apply(&self, layer: GrpcSingleflightLayer) -> GrpcSingleflightLayer {
+        let layer = self.expire.get().into_iter().fold(layer, |layer, expire| layer.expire_on_write(*expire));
         self.rules.items().iter().fold(layer, |layer, rule| layer.rule(rule.0.clone()))
     }
 }

@@ -12,10 +12,11 @@ use bytes::Bytes;
 use crate::{
     backend::purges::is_purged_in,
     backend::{
-        Found, KnownPurges, Lifetimes, PurgeNumber, Record, Tags, TraceId, Watches,
+        Found, KnownPurges, Lifetimes, Notice, Purge, PurgeNumber, Record, Tags, TraceId, Watches, Write, Written,
         at_hand::KeptPayload,
         lock::{LockMessage, TokenText},
         transport::Ports,
+        written::StoreClock,
     },
     key::Key,
     protocol::{
@@ -25,6 +26,7 @@ use crate::{
         purges::PurgeList,
         store::{Notices, Slot},
         time,
+        writes::Writes,
     },
 };
 
@@ -63,6 +65,7 @@ pub(super) struct Store {
     pub(super) unswept: usize,
     /// The variants among the entries, by their primary key.
     pub(super) families: HashMap<Key, HashSet<Key>>,
+    windows: Windows,
     pub(super) locks: LockTable,
     /// The permits of each limit. A member is a replica and its port.
     pub(super) pools: HashMap<Key, Pool<(Inbox, u64)>>,
@@ -71,6 +74,14 @@ pub(super) struct Store {
     pub(super) purges: PurgeList,
     pub(super) replicas: BTreeMap<Inbox, Replica>,
     pub(super) next_inbox: u32,
+}
+
+/// The primary keys that were written recently, each with the end of its last window.
+#[derive(Default)]
+struct Windows {
+    keys: HashMap<Key, (Writes, time::Instant<time::Store>)>,
+    /// Closed windows are removed when there are this many.
+    cleanup_len: usize,
 }
 
 /// The idempotency keys. They count against the limits of the store separately, so that cached results never take their room.
@@ -109,6 +120,7 @@ impl Store {
             entries: HashMap::new(),
             unswept: FEW,
             families: HashMap::new(),
+            windows: Windows::default(),
             locks: LockTable::default(),
             pools: HashMap::new(),
             #[cfg(feature = "idempotency")]
@@ -127,6 +139,7 @@ impl Store {
 
     /// Returns the entry of `key` without a purged record, and the replicas. The entry is created if there is none.
     pub(super) fn entry(&mut self, key: &Key) -> (&mut Entry, &BTreeMap<Inbox, Replica>) {
+        let now = self.now();
         let full = self.entries.len() >= self.limit;
         if (full || self.unswept == 0) && !self.entries.contains_key(key) {
             // The cost is proportional to the inserts since the last time, so expired entries are at most half of all.
@@ -144,7 +157,7 @@ impl Store {
             }
         };
         entry.include_tags_of(key);
-        entry.remove_if_purged(&self.purges);
+        entry.apply_purges(&self.purges, now);
         (entry, &self.replicas)
     }
 
@@ -246,21 +259,54 @@ impl Store {
         });
     }
 
-    pub(super) fn invalidate(&mut self, key: &Key) {
+    /// Applies a write to a key and its variants, and opens its window.
+    pub(super) fn write(&mut self, key: &Key, write: Write) {
         let now = self.now();
-        if let Some(entry) = self.entries.get_mut(key) {
-            let notices = entry.slot.invalidate(now, STATE_RETENTION);
-            entry.payload = None;
-            self.send(key, notices, None);
+        let mut unkept = Writes::default();
+        let writes = if write.window().is_zero() { &mut unkept } else { self.windows.open(key, now, write.window()) };
+        if writes.note(write.kind, now) {
+            let expiry = write.kind.expiry(now);
+            self.invalidate(key, expiry);
+            self.invalidate_variants(key, expiry);
         }
     }
 
+    /// Returns the recent writes to a key.
+    pub(super) fn written(&self, key: &Key) -> Option<Written> {
+        let (writes, _) = *self.windows.keys.get(key.primary())?;
+        Some(Written { writes, clock: StoreClock::new(self.now()) })
+    }
+
+    pub(super) fn purge(&mut self, purge: &Purge) {
+        let update = self.purges.purge(self.now().as_micros(), purge);
+        for replica in self.replicas.values() {
+            replica.purges.apply(&update);
+            if *purge == Purge::All {
+                replica.watches.notify_all(&Notice::Invalidated);
+            }
+        }
+    }
+
+    /// Ends the flight of a key. Its record is removed, unless it expires at `expiry`.
+    fn invalidate(&mut self, key: &Key, expiry: Option<time::Instant<time::Store>>) {
+        let now = self.now();
+        let Some(entry) = self.entries.get_mut(key) else { return };
+        let notices = match expiry {
+            Some(expiry) => entry.slot.expire_at(now, expiry, STATE_RETENTION),
+            None => {
+                entry.payload = None;
+                entry.slot.invalidate(now, STATE_RETENTION)
+            }
+        };
+        self.send(key, notices, None);
+    }
+
     /// Invalidates all variants in the order of their keys, so that a simulation with one seed always does the same.
-    pub(super) fn invalidate_variants(&mut self, primary: &Key) {
+    pub(super) fn invalidate_variants(&mut self, primary: &Key, expiry: Option<time::Instant<time::Store>>) {
         let mut variants: Vec<_> = self.families.get(primary).into_iter().flatten().cloned().collect();
         variants.sort_unstable_by(|one, other| one.canonical().cmp(other.canonical()));
         for variant in &variants {
-            self.invalidate(variant);
+            self.invalidate(variant, expiry);
         }
     }
 
@@ -273,6 +319,18 @@ impl Store {
                 }
             }
         }
+    }
+}
+
+impl Windows {
+    fn open(&mut self, key: &Key, now: time::Instant<time::Store>, window: Duration) -> &mut Writes {
+        if self.keys.len() >= self.cleanup_len {
+            self.keys.retain(|_, (_, end)| *end > now);
+            self.cleanup_len = self.keys.len().max(FEW) * 2;
+        }
+        let (writes, end) = self.keys.entry(key.clone()).or_insert((Writes::default(), now));
+        *end = now.after(window).max(*end);
+        writes
     }
 }
 
@@ -293,11 +351,18 @@ impl Entry {
         }
     }
 
-    pub(super) fn remove_if_purged(&mut self, purges: &PurgeList) {
+    pub(super) fn apply_purges(&mut self, purges: &PurgeList, now: time::Instant<time::Store>) {
         let is_purged =
             if self.payload.is_some() { is_purged_in(purges, &self.tags) } else { purges.is_purged(&self.tags) };
         if is_purged {
             self.remove_record();
+        }
+        self.apply_expiry(purges, now);
+    }
+
+    pub(super) fn apply_expiry(&mut self, purges: &PurgeList, now: time::Instant<time::Store>) {
+        if let Some(expiry) = purges.expiry(&self.tags, now) {
+            self.slot.shorten(now, expiry);
         }
     }
 

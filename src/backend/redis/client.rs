@@ -9,6 +9,7 @@ use super::{
     leases::MANY_FLIGHTS,
     local::Local,
     purges::PurgeStore,
+    server::Verdict,
     topology::{
         Route, Servers, on_server,
         slot::{Slot, slot_of},
@@ -17,6 +18,7 @@ use super::{
 use crate::{
     backend::{
         BackendError, Begin, Begun, ErrorKind, Fence, Found, Owner, ProcessState, PurgeNumber, Reason, Record, Renewed,
+        Tag, Write, WriteKind,
     },
     key::Key,
 };
@@ -41,12 +43,12 @@ impl Client {
     }
 
     pub(super) async fn begin(&self, key: &Key, begin: Begin) -> Result<Begun, BackendError> {
-        let mut purged = Fence::NONE;
+        let mut verdict = Verdict::default();
         let mut has_led = false;
         loop {
-            let begun = on_server!(self.route(key), |server| server.begin(key, begin, purged));
+            let begun = on_server!(self.route(key), |server| server.begin(key, begin, verdict));
             // The caller must give back a lease after an error.
-            let begun = begun.map_err(|failure| if has_led { failure.after_possible_effect() } else { failure })?;
+            let mut begun = begun.map_err(|failure| if has_led { failure.after_possible_effect() } else { failure })?;
             has_led |= matches!(begun, Begun::Lead { .. });
             let found = match &begun {
                 Begun::Hit(found) | Begun::Stale(found) | Begun::Lead { previous: Some(found), .. } => Some(found),
@@ -68,8 +70,12 @@ impl Client {
             };
 
             match checked {
-                Ok(Some(fence)) => purged = fence,
-                Ok(None) => return Ok(begun),
+                Ok(Some(fence)) => verdict.purged = fence,
+                Ok(None) => match self.apply_expiry(&mut begun, &begin) {
+                    // The script has not known the fresh time, unless this is the record that it was told about.
+                    Some(expired) if expired.0 != verdict.expired.0 => verdict.expired = expired,
+                    _ => return Ok(begun),
+                },
                 // With an old number, the result is purged too early, and never too late.
                 Err(failure) if found.is_none() && failure.kind != ErrorKind::Config => return Ok(begun),
                 Err(failure) if has_led => {
@@ -81,6 +87,40 @@ impl Client {
 
             self.local.known.remove(key.digest());
         }
+    }
+
+    /// Shortens the fresh time of the record in a reply, if one of its tags has expired. Returns its fence and its fresh time if the
+    /// reply does not fit the record, after that or after an expiry of its key.
+    fn apply_expiry(&self, begun: &mut Begun, begin: &Begin) -> Option<(Fence, Duration)> {
+        let is_hit = matches!(begun, Begun::Hit(_));
+        let is_lead = matches!(begun, Begun::Lead { .. });
+        let (Begun::Hit(found) | Begun::Stale(found) | Begun::Lead { previous: Some(found), .. }) = begun else {
+            return None;
+        };
+        self.local.purges.known.apply_expiry(found);
+
+        let is_followed = begin.followed > Fence::NONE && found.fence >= begin.followed;
+        let fits = if is_hit {
+            is_followed || found.is_fresh() && found.fence != begin.refreshes
+        } else {
+            is_lead || found.is_usable()
+        };
+        (!fits).then_some((found.fence, found.lifetimes.fresh))
+    }
+
+    pub(super) async fn write(&self, key: &Key, write: Write) -> Result<(), BackendError> {
+        // An expiry that fails must not end the copies for outages.
+        let _change = write.kind.removes().then(|| self.local.invalidate_near_copies(key));
+        let recent = self.recent_writes.start();
+        if let Some(fence) = on_server!(self.route(key), |server| server.write(key, write))? {
+            recent.invalidated(key, fence);
+            drop(self.local.invalidate_near_copies(key));
+        }
+        Ok(())
+    }
+
+    pub(super) async fn purge(&self, tags: &[Tag], kind: WriteKind) -> Result<(), BackendError> {
+        Ok(self.purges.purge(tags, kind, &self.recent_writes).await?)
     }
 
     pub(super) async fn renew(
@@ -107,9 +147,10 @@ impl Client {
     }
 
     pub(super) async fn unless_purged(&self, key: &Key, found: Option<Found>) -> Result<Option<Found>, BackendError> {
-        if let Some(found) = found
+        if let Some(mut found) = found
             && !self.purges.is_purged(&found).await?
         {
+            self.local.purges.known.apply_expiry(&mut found);
             return Ok(Some(found));
         }
         self.local.known.remove(key.digest());

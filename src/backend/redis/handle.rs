@@ -8,7 +8,7 @@ use super::{client::Client, error::label, hit, leases::LINGER, local::Local, top
 use crate::{
     backend::{
         AnyBackend, AtHand, Backend, BackendError, Begin, Begun, Completed, Fence, Found, Handover, KeptLease,
-        LeaderSign, Owner, ProcessState, Purge, Reason, Record, Renewed, Superseded, Watch,
+        LeaderSign, Owner, ProcessState, Purge, Reason, Record, Renewed, Superseded, Tag, Watch, Write, WriteKind,
         extras::{Extras, Pending, Reply},
         outage::OutageCache,
         permits::PermitStore,
@@ -196,7 +196,7 @@ impl Backend for Redis {
     }
 
     async fn purge(&self, purge: Purge) -> Result<(), BackendError> {
-        time_round_trip("purge", async { Ok(self.0.purges.purge(&purge, &self.0.recent_writes).await?) }, label).await
+        time_round_trip("purge", self.0.purge(purge.tags(), WriteKind::Removed), label).await
     }
 
     // Without type parameters, so that the futures are compiled once in this crate, and not in each crate that creates a layer.
@@ -272,6 +272,14 @@ impl Extras for Redis {
 
     fn can_purge(&self) -> bool {
         true
+    }
+
+    fn write_key<'a>(&'a self, key: &'a Key, write: Write) -> Option<Reply<'a, ()>> {
+        Some(Box::pin(time_round_trip("invalidate", self.0.write(key, write), label)))
+    }
+
+    fn write_tags<'a>(&'a self, tags: &'a [Tag], kind: WriteKind) -> Option<Reply<'a, ()>> {
+        Some(Box::pin(time_round_trip("purge", self.0.purge(tags, kind), label)))
     }
 
     fn transport(&self) -> Option<Arc<dyn Transport>> {

@@ -17,7 +17,7 @@ use super::{
     topology::{Route, Servers, on_server, slot::slot_of},
 };
 use crate::{
-    backend::{ErrorKind, Found, Purge, PurgeNumber, Tag, Tags, patient_timeout},
+    backend::{ErrorKind, Found, PurgeNumber, Tag, Tags, WriteKind, patient_timeout},
     protocol::purges::{PurgeList, PurgeUpdate},
 };
 
@@ -175,15 +175,24 @@ impl PurgeStore {
         let args = numbers.each_ref().map(String::as_bytes);
         let call = script::PURGES_SINCE.call(&keys, &args);
         let reply = on_server!(self.route_to_purges(), |server| server.commands.run(&call))?;
-        page(previous, &reply).ok_or_else(|| Failure::unexpected_reply(&reply))
+        let (page, last, now) = page(previous, &reply).ok_or_else(|| Failure::unexpected_reply(&reply))?;
+        self.local.purges.known.set_clock(now.max(last).time());
+        Ok((page, last))
     }
 
-    pub(super) async fn purge(self: &Arc<Self>, purge: &Purge, recent_writes: &RecentWrites) -> Result<(), Failure> {
-        for tags in purge.tags().chunks(PAGE) {
-            let entries: Vec<_> = tags.iter().map(|tag| tag.0.to_be_bytes()).collect();
+    pub(super) async fn purge(
+        self: &Arc<Self>,
+        tags: &[Tag],
+        kind: WriteKind,
+        recent_writes: &RecentWrites,
+    ) -> Result<(), Failure> {
+        for tags in tags.chunks(PAGE) {
+            let entries: Vec<_> = tags.iter().flat_map(|tag| arguments(*tag, kind)).collect();
             let write = recent_writes.start();
             if let Some(update) = self.send_purge(&entries).await? {
-                write.purged(&update.tags);
+                // Without their markers: a lost expiry is replayed as a removal, because an earlier removal may be lost with it.
+                let step = if kind == WriteKind::Removed { 1 } else { 2 };
+                write.purged(&update.tags.into_iter().step_by(step).collect::<Vec<_>>());
             }
         }
         // Messages of earlier purges may be on their way.
@@ -232,6 +241,19 @@ impl PurgeStore {
     }
 }
 
+/// Returns the arguments of `purge.lua` for a write to a tag.
+fn arguments(tag: Tag, kind: WriteKind) -> Vec<Vec<u8>> {
+    let bytes = |tag: Tag| tag.0.to_be_bytes();
+    let other = match kind {
+        WriteKind::Removed | WriteKind::Accepted => {
+            return tag.entries(kind).map(|entry| bytes(entry).into()).collect();
+        }
+        WriteKind::Expired => WriteKind::Unknown,
+        WriteKind::Unknown => WriteKind::Expired,
+    };
+    vec![[tag, tag.marker(kind), tag.marker(other), tag.marker(WriteKind::Removed)].map(bytes).concat()]
+}
+
 /// Runs a copy in a task, so that no caller waits for its turn behind another one that is not polled.
 fn in_task(
     copy: impl Future<Output = Result<(), Failure>> + Send + 'static,
@@ -243,12 +265,12 @@ fn in_task(
     }
 }
 
-/// Reads the reply of `purges_since.lua`.
-fn page(previous: PurgeNumber, reply: &Value) -> Option<(PurgeUpdate, PurgeNumber)> {
+/// Reads the reply of `purges_since.lua`: the page, the last purge, and the number that a purge would have now.
+fn page(previous: PurgeNumber, reply: &Value) -> Option<(PurgeUpdate, PurgeNumber, PurgeNumber)> {
     let Value::Array(values) = reply else { return None };
     let bytes = |value: &Value| if let Value::BulkString(bytes) = value { Some(bytes.clone()) } else { None };
     let number = |value: &Value| String::from_utf8(bytes(value)?).ok()?.parse::<f64>().ok().map(|number| number as u64);
-    let ([last, everything, watermark], tags) = values.split_first_chunk()?;
+    let ([now, last, everything, watermark], tags) = values.split_first_chunk()?;
     let tag = |pair: &[Value]| {
         let tag = u64::from_be_bytes(bytes(&pair[0])?.try_into().ok()?);
         Some((Tag(tag), PurgeNumber(number(pair.get(1)?)?)))
@@ -259,5 +281,5 @@ fn page(previous: PurgeNumber, reply: &Value) -> Option<(PurgeUpdate, PurgeNumbe
         watermark: PurgeNumber(number(watermark)?),
         tags: tags.chunks(2).map(tag).collect::<Option<_>>()?,
     };
-    Some((update, PurgeNumber(number(last)?)))
+    Some((update, PurgeNumber(number(last)?), PurgeNumber(number(now)?)))
 }

@@ -33,7 +33,17 @@ script!(
     "scripts/variants.lua",
     "scripts/superseded.lua",
     "scripts/copies.lua",
+    "scripts/invalidation.lua",
     "scripts/invalidate.lua"
+);
+script!(
+    WRITE,
+    "scripts/flight.lua",
+    "scripts/variants.lua",
+    "scripts/superseded.lua",
+    "scripts/copies.lua",
+    "scripts/invalidation.lua",
+    "scripts/write.lua"
 );
 script!(
     PUT,

@@ -23,7 +23,12 @@ use super::{
         reply::{body, body_at, number, number_or_zero},
         subscription::{Subscription, prove},
     },
-    data::{known_records::KnownRecord, names::hex, record},
+    data::{
+        known_records::KnownRecord,
+        names::hex,
+        record,
+        writes::{expire, writes_in},
+    },
     error::Failure,
     leases::Leases,
     local::Local,
@@ -35,10 +40,10 @@ use super::{
 use crate::{
     backend::{
         Begin, Begun, Completed, ErrorKind, Fence, Found, Handover, Lifetimes, Owner, Reason, Record, Superseded,
-        Uncacheable,
+        Uncacheable, Write, Written, written::StoreClock,
     },
     key::Key,
-    protocol::lease::HANDED_OVER,
+    protocol::{lease::HANDED_OVER, time},
     sync::lock,
 };
 
@@ -58,6 +63,7 @@ const FOLLOW: u64 = 3;
 const STALE: u64 = 4;
 const UNCACHEABLE: u64 = 5;
 const POISONED: u64 = 6;
+const EXPIRED: u64 = 7;
 
 // The replies of `complete.lua`.
 const SUPERSEDED: u64 = 0;
@@ -236,14 +242,38 @@ impl Server {
             let record = purges.record_in(reply, gaps);
             let Value::Int(left @ 0..) = left else { return Ok(None) };
             let left = Duration::from_millis(left.unsigned_abs());
-            let found = body(record).and_then(|body| record::decode(body)?.of(key));
-            let Some(found) = found.filter(|found| found.fence > epoch) else { return Ok(None) };
+            let Some(bytes) = body(record) else { return Ok(None) };
+            let is_expired = record::is_expired(&bytes);
+            let Some(found) = record::decode_even_expired(bytes).and_then(|record| record.of(key)) else {
+                return Ok(None);
+            };
             // A remaining lifetime above the total one belongs to the record that was replaced.
-            if let Some(age) = found.lifetimes.keep.checked_sub(left) {
-                return Ok(Some(Found { age, ..found }));
-            }
+            let Some(age) = found.lifetimes.keep.checked_sub(left) else { continue };
+            let found = Found { age, ..found };
+            return if is_expired || found.fence <= epoch {
+                Box::pin(self.unless_removed(key, found)).await
+            } else {
+                Ok(Some(found))
+            };
         }
         Ok(None)
+    }
+
+    /// Returns a record that was invalidated, with its shortened fresh time, if it was only expired.
+    async fn unless_removed(&self, key: &Key, mut found: Found) -> Result<Option<Found>, Failure> {
+        let mut read = redis::cmd("HMGET");
+        read.arg(self.local.names.state(key.primary())).arg(&["t", "v", "y", "h"]);
+        let [state, clock] = self.commands.reads([read, redis::cmd("TIME")]).await?;
+        let (Value::Array(state), Ok((seconds, micros))) = (state, redis::from_redis_value_ref::<(u64, u64)>(&clock))
+        else {
+            return Ok(None);
+        };
+        let Ok([writes, epoch, expired, removed]) = <[Value; 4]>::try_from(state) else { return Ok(None) };
+        if key.is_variant() && (epoch != expired || found.fence <= epoch_in(removed)) {
+            return Ok(None);
+        }
+        expire(&mut found, body(writes), seconds.saturating_mul(1_000_000).saturating_add(micros));
+        Ok(Some(found))
     }
 
     /// Returns the command that reads the variant epoch of a key: records with a fence up to it are invalidated.
@@ -283,6 +313,15 @@ struct SeenRecord {
     age: Duration,
 }
 
+/// What the caller of `begin.lua` has found out about the records of its earlier replies.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Verdict {
+    /// The record with this fence is purged, and is deleted.
+    pub(super) purged: Fence,
+    /// The record with this fence has expired, and was fresh for this long.
+    pub(super) expired: (Fence, Duration),
+}
+
 /// Returns the digits of a fence. Most begins have none, and need no allocation for it.
 fn digits(fence: Fence) -> Cow<'static, str> {
     if fence == Fence::NONE { "0".into() } else { fence.0.to_string().into() }
@@ -290,8 +329,8 @@ fn digits(fence: Fence) -> Cow<'static, str> {
 
 /// The scripts for one key. Each is one round trip to Redis.
 impl Server {
-    /// Deletes the record with the fence `purged`, which the caller has found to be purged.
-    pub(super) async fn begin(&self, key: &Key, begin: Begin, purged: Fence) -> Result<Begun, Failure> {
+    /// A record that a write has expired is a hit at any age, until it is in the `verdict`.
+    pub(super) async fn begin(&self, key: &Key, begin: Begin, verdict: Verdict) -> Result<Begun, Failure> {
         // Armed before the name of the inbox is read, as `Subscription` requires.
         let watch = self.local.watches.arm(key);
 
@@ -301,7 +340,10 @@ impl Server {
         let followed = digits(begin.followed);
         let retention = &self.leases.retention;
         let refreshes = digits(begin.refreshes);
-        let purged = digits(purged);
+        let purged = digits(verdict.purged);
+        let expired = digits(verdict.expired.0);
+        let fresh: Cow<'_, str> =
+            if expired == "0" { "0".into() } else { verdict.expired.1.as_millis().to_string().into() };
 
         let purges = &self.local.purges;
         let mut read = begin.expects_record.then(|| purges.read_with(&name));
@@ -316,7 +358,7 @@ impl Server {
             let inbox = hex(&self.subscription.inbox().await?.0);
             // A record that cannot be used, such as one of another key, would be found again and again.
             let ignore_record: &[u8] = if attempt < ATTEMPTS { b"0" } else { b"1" };
-            let args: [&[u8]; 10] = [
+            let args: [&[u8]; 12] = [
                 owner.as_bytes(),
                 inbox.as_bytes(),
                 lease.as_bytes(),
@@ -327,6 +369,8 @@ impl Server {
                 refreshes.as_bytes(),
                 purged.as_bytes(),
                 ignore_record,
+                expired.as_bytes(),
+                fresh.as_bytes(),
             ];
             let is_usual = args[6..].iter().all(|arg| *arg == b"0");
             let args = if is_usual { &args[..6] } else { &args[..] };
@@ -356,8 +400,22 @@ impl Server {
             }
 
             // The record can be replaced between the script and the read. Its fence shows that.
-            let found = |seen: SeenRecord| self.remember(key, body, &seen, sent);
-            match number(&reply, 0)? {
+            let kind = number(&reply, 0)?;
+            let found = |seen: SeenRecord| match verdict.expired {
+                (fence, fresh) if fence == seen.fence => {
+                    self.expired(key, body, &seen).map(|found| found.expired_at(fresh))
+                }
+                _ if kind == EXPIRED => self.expired(key, body, &seen),
+                _ => self.remember(key, body, &seen, sent),
+            };
+            match kind {
+                EXPIRED => {
+                    if let Some(mut found) = found(seen(&reply, 1)?) {
+                        let now = number(&reply, 3)?;
+                        expire(&mut found, body_at(reply, 4), now);
+                        return Ok(Begun::Hit(found));
+                    }
+                }
                 HIT => {
                     if let Some(found) = found(seen(&reply, 1)?) {
                         return Ok(Begun::Hit(found));
@@ -369,6 +427,9 @@ impl Server {
                     let fence = Fence(number(&reply, 1)?);
                     let is_uncacheable = number_or_zero(&reply, 5)? == 1;
                     self.clock.set(sent, fence);
+                    let clock = StoreClock::new(time::Instant::from_micros(fence.0));
+                    let watch =
+                        watch.with_written(writes_in(body_at(reply, 6)).map(|writes| Written { writes, clock }));
                     return Ok(Begun::Lead { fence, failures, is_uncacheable, previous, watch });
                 }
                 FOLLOW => {
@@ -507,6 +568,19 @@ impl Server {
         number(&connection.run(&script::INVALIDATE.call(&keys, &args)).await?, 0).map(Fence)
     }
 
+    /// Returns the fence of the invalidation, or `None` if the write has only restarted its window.
+    pub(super) async fn write(&self, key: &Key, write: Write) -> Result<Option<Fence>, Failure> {
+        self.local.known.remove(key.digest());
+        let (name, state) = self.local.names.record_and_state(key);
+        let database = self.local.names.database().to_string();
+        let kind = [b'0' + write.kind as u8];
+        let window = micros(write.window());
+        let args =
+            [self.local.names.channel().as_bytes(), database.as_bytes(), &key.digest().0, &kind, window.as_bytes()];
+        let reply = self.commands.run(&script::WRITE.call(&[&name, &state], &args)).await?;
+        Ok(Some(Fence(number(&reply, 0)?)).filter(|fence| *fence > Fence::NONE))
+    }
+
     /// Returns the fence of the record.
     pub(super) async fn put(&self, key: &Key, record: &Record) -> Result<Fence, Failure> {
         self.local.known.remove(key.digest());
@@ -538,6 +612,13 @@ impl Server {
         let fresh_until = sent.checked_add(left).unwrap_or(sent);
         self.local.known.insert(key.digest(), KnownRecord { fence: seen.fence, stored, fresh_until, size });
         Some(Found { age: seen.age, ..found })
+    }
+
+    /// Like [`remember`](Self::remember), for an expired record. A plain read would not show its expiry, so it is not remembered.
+    fn expired(&self, key: &Key, reply: Value, seen: &SeenRecord) -> Option<Found> {
+        self.health.check_restart().ok()?;
+        let found = record::decode_even_expired(body(reply)?)?.of(key)?;
+        (found.fence == seen.fence).then_some(Found { age: seen.age, ..found })
     }
 
     /// Runs a script that stores a record.
@@ -589,7 +670,7 @@ fn seen(reply: &Value, index: usize) -> Result<SeenRecord, Failure> {
 /// Returns whether the reply to a begin describes a record.
 fn has_record(reply: &Value) -> Result<bool, Failure> {
     Ok(match number(reply, 0)? {
-        HIT | STALE => true,
+        HIT | STALE | EXPIRED => true,
         LEAD => number_or_zero(reply, 3)? > 0,
         _ => false,
     })
@@ -697,7 +778,7 @@ impl Server {
         let owner = Owner(rand::random());
         let lease = self.local.settings.budget;
         let begin = Begin { owner, lease, followed: Fence::NONE, refreshes: Fence::NONE, expects_record: false };
-        drop(server.begin(&key, begin, Fence::NONE).await?);
+        drop(server.begin(&key, begin, Verdict::default()).await?);
         server.abort(&key, owner, Reason::Abandon).await?;
         // The state of a key lasts for a minute, and nothing uses this key again.
         server.commands.command(redis::cmd("UNLINK").arg(state)).await.map(drop)

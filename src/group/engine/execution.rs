@@ -22,6 +22,7 @@ use super::{
     in_caller::{InCaller, TaskResult},
     local_flight::LocalFlight,
     waiter::Waiter,
+    window::Window,
 };
 use crate::{
     backend::{Lifetimes, Tags, outage::Mark},
@@ -44,6 +45,7 @@ pub(super) struct Execution<T> {
     pub(super) started: Instant,
     /// The tags that its result has whatever the value, and the last purge before it started.
     pub(super) tags: Tags,
+    pub(super) window: Window,
     /// Callers receive a stored value meanwhile.
     pub(super) refreshes: bool,
     /// The reason why it runs without coordination.

@@ -18,6 +18,7 @@ pub(super) mod state;
 pub(super) mod store_client;
 pub(super) mod table;
 pub(super) mod waiter;
+mod window;
 
 use std::{
     fmt,
@@ -57,8 +58,8 @@ use super::{
 };
 use crate::{
     backend::{
-        AnyBackend, BackendError, ErrorKind, Fence, Found, KnownPurges, Purge, Record, Tag, Tags, patient_timeout,
-        transport::Transport,
+        AnyBackend, BackendError, ErrorKind, Fence, Found, KnownPurges, Purge, Record, Tag, Tags, Write, WriteKind,
+        patient_timeout, transport::Transport,
     },
     codec::Codec,
     key::Key,
@@ -460,7 +461,7 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
     /// Stores a record, and invalidates the running flights of the key and its variants.
     pub(crate) async fn put(&self, key: &Key, record: Record) -> Result<(), BackendError> {
         self.end_outage_copies(key);
-        let result = self.retries.write(&self.backend, key, self.backend.put(key, record)).await;
+        let result = self.retries.write(&self.backend, key, Write::REMOVAL, self.backend.put(key, record)).await;
         self.invalidate_flights(key);
         result
     }
@@ -516,17 +517,28 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         })
     }
 
-    /// Deletes the stored value, and invalidates the running flights of the key and its variants.
+    /// Deletes or expires the stored value, invalidates the running flights of the key and its variants, and opens the window of the write.
     ///
     /// After an error, this is retried until the store has received it. It starts with this call, and continues if the future is dropped.
-    pub(crate) fn invalidate(&self, key: &Key) -> impl Future<Output = Result<(), BackendError>> + Send + use<T> {
-        self.end_outage_copies(key);
+    pub(crate) fn write(
+        &self,
+        key: &Key,
+        write: Write,
+    ) -> impl Future<Output = Result<(), BackendError>> + Send + use<T> {
+        if write.kind.removes() {
+            self.end_outage_copies(key);
+        }
+        // Any client can cause a write of unknown outcome. The store decides whether it ends a flight.
+        let ends_flights = write.kind != WriteKind::Unknown;
         let (sender, received) = oneshot::channel();
         let engine = self.clone();
         let primary = key.clone();
         self.unfinished.spawn(async move {
-            let result = engine.retries.write(&engine.backend, &primary, engine.backend.invalidate(&primary)).await;
-            engine.invalidate_flights(&primary);
+            let command = engine.backend.write(&primary, write);
+            let result = engine.retries.write(&engine.backend, &primary, write, command).await;
+            if ends_flights {
+                engine.invalidate_flights(&primary);
+            }
             let _ = sender.send(result);
         });
 
@@ -540,32 +552,44 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         }
     }
 
+    /// Returns whether the backend can expire values, and keeps the windows of writes.
+    pub(crate) fn has_windows(&self) -> bool {
+        self.backend.extras().can_purge()
+    }
+
     /// Purges values by tag, or all, like [`purge`].
-    pub(crate) async fn purge(&self, values: Purge) -> Result<(), BackendError> {
-        purge(&self.backend, values).await
+    pub(crate) async fn purge(&self, values: Purge, kind: WriteKind) -> Result<(), BackendError> {
+        purge(&self.backend, values, kind).await
     }
 
     /// Like [`purge`](Self::purge), without an error, and returns within the budget of the store.
     ///
     /// Returns `false` if the backend does not support purges.
-    pub(crate) async fn purge_within_budget(&self, purge: Purge) -> bool {
+    pub(crate) async fn purge_within_budget(&self, purge: Purge, kind: WriteKind) -> bool {
         let previous = self.purges.last();
-        let Some(result) = patient_timeout(self.backend.budget(), self.purge(purge.clone())).await else {
-            self.purges.purge_here(&purge, previous);
+        let Some(result) = patient_timeout(self.backend.budget(), self.purge(purge.clone(), kind)).await else {
+            if kind.removes() {
+                self.purges.purge_here(&purge, previous);
+            }
             return true;
         };
         result.err().is_none_or(|error| is_retried(&self.backend, &error))
     }
 
-    /// Like [`invalidate`](Self::invalidate), without an error, and returns within the budget of the store.
+    /// Like [`write`](Self::write), without an error, and returns within the budget of the store.
     ///
-    /// The flights of this process are invalidated in any case.
-    pub(crate) async fn invalidate_within_budget(&self, key: &Key) {
-        if self.within_budget(key, self.invalidate(key)).await.is_none() {
+    /// After a removal, the flights of this process are invalidated in any case.
+    pub(crate) async fn write_within_budget(&self, key: &Key, write: Write) {
+        if self.within_budget(key, self.write(key, write)).await.is_none() && write.kind.removes() {
             // The write is acknowledged now, so this process must not read the old value while the command is on its way.
-            self.retries.add_key(&self.backend, key);
+            self.retries.add_key(&self.backend, key, Write::REMOVAL);
             self.invalidate_flights(key);
         }
+    }
+
+    /// Removes a value that has turned out to be outdated. That is no write, so it opens no window.
+    pub(crate) async fn invalidate_within_budget(&self, key: &Key) {
+        self.write_within_budget(key, Write::REMOVAL).await;
     }
 
     /// Reads a record, after the writes that concern it and have failed before. Otherwise this process would return the old value.

@@ -68,7 +68,8 @@ impl<T: Clone + Send + Sync + 'static> Copies<T> {
     }
 
     pub(super) fn recall(&self, key: &Key) -> Option<Recalled<T>> {
-        let (found, mark) = self.cache().recall(key).filter(|(found, _)| !self.purges.is_purged(&found.tags))?;
+        let (mut found, mark) = self.cache().recall(key).filter(|(found, _)| !self.purges.is_purged(&found.tags))?;
+        self.purges.known.apply_expiry(&mut found);
         let stored = StoredValue { is_outage_copy: true, ..decode(&*self.codec, &found)? };
         Some(Recalled { stored, is_usable: found.is_usable(), mark })
     }

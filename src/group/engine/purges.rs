@@ -6,7 +6,7 @@ use tokio::sync::oneshot;
 
 use super::{execution::Ended, retries::is_retried, state::EngineState};
 use crate::{
-    backend::{AnyBackend, BackendError, ErrorKind, KnownPurges, Purge, PurgeNumber, Tag, Tags},
+    backend::{AnyBackend, BackendError, ErrorKind, KnownPurges, Purge, PurgeNumber, Tag, Tags, WriteKind},
     group::answer::EarlierPurges,
     monitor::count_purge,
 };
@@ -51,10 +51,10 @@ impl<T> Purges<T> {
     }
 }
 
-/// Purges values by tag, or all, in all layers and groups over `backend`.
+/// Purges values by tag, or all, or applies another kind of write to tags, in all layers and groups over `backend`.
 ///
 /// After an error, this is [retried](is_retried) until the store has received it. It also continues if the future is dropped.
-pub(crate) async fn purge(backend: &AnyBackend, purge: Purge) -> Result<(), BackendError> {
+pub(crate) async fn purge(backend: &AnyBackend, purge: Purge, kind: WriteKind) -> Result<(), BackendError> {
     count_purge(match purge {
         Purge::Tags(_) => "tag",
         Purge::All => "all",
@@ -65,12 +65,12 @@ pub(crate) async fn purge(backend: &AnyBackend, purge: Purge) -> Result<(), Back
     unfinished.spawn(async move {
         let known = &backend.process_state().purges;
         let previous = known.last();
-        let result = backend.purge(purge.clone()).await;
-        if result.is_err() {
+        let result = backend.purge_as(&purge, kind).await;
+        if result.is_err() && kind.removes() {
             known.purge_here(&purge, previous);
         }
         if result.as_ref().is_err_and(|error| is_retried(&backend, error)) {
-            EngineState::of(&backend).retries.add_purge(&backend, &purge);
+            EngineState::of(&backend).retries.add_purge(&backend, &purge, kind);
         }
         let _ = sender.send(result);
     });

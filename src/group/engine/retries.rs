@@ -3,6 +3,8 @@
 //! A failed invalidation or purge is retried with backoff until it succeeds, because the old value would otherwise return with the
 //! store. Until then, this process does not use what the write concerns: the key, or the values with one of the tags. A failed `put` is retried
 //! as an invalidation.
+//!
+//! An expiry or a window is retried too, but holds nothing back meanwhile: it permits the old value for a while.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -15,7 +17,7 @@ use std::{
 use tokio::{sync::Mutex as AsyncMutex, task::JoinSet, time::sleep};
 
 use crate::{
-    backend::{AnyBackend, BackendError, Backoff, ErrorKind, Purge, Tag, Tags},
+    backend::{AnyBackend, BackendError, Backoff, ErrorKind, Purge, Tag, Tags, Write, WriteKind},
     key::Key,
     monitor::retry_overflow,
     sync::lock,
@@ -33,6 +35,15 @@ enum Target {
     Key(Key),
     /// All pending purges, which are sent together.
     Purges,
+    /// A write that is more than a removal. If it removes, it also has one of the entries above.
+    KeyWindow(Key, Write),
+    TagWindow(Tag, WriteKind),
+}
+
+impl Target {
+    fn is_window(&self) -> bool {
+        matches!(self, Self::KeyWindow(..) | Self::TagWindow(..))
+    }
 }
 
 #[derive(Clone)]
@@ -48,6 +59,8 @@ struct Queue {
     entries: HashMap<Target, Entry>,
     /// The tags of the pending purges.
     tags: Arc<BTreeSet<Tag>>,
+    /// The number of entries that are windows. They have their own capacity, so that failing requests never cause an overflow.
+    windows: usize,
     failures: u64,
     has_task: bool,
 }
@@ -77,6 +90,11 @@ impl PendingTags {
 /// Returns whether a purge is retried after this error. A backend that cannot purge will never do it.
 pub(crate) fn is_retried(backend: &AnyBackend, error: &BackendError) -> bool {
     error.kind() != ErrorKind::Config || backend.extras().can_purge()
+}
+
+/// Returns whether a failed write is retried as a removal. An expiry becomes one if there is no room for its window.
+fn needs_removal(kind: WriteKind, has_window: bool) -> bool {
+    kind.removes() || kind == WriteKind::Expired && !has_window
 }
 
 impl RetryQueue {
@@ -114,42 +132,50 @@ impl RetryQueue {
         while retries.join_next().await.is_some() {}
     }
 
-    /// Sends a command that replaces or deletes the value of `key`. Its success includes all earlier failures.
+    /// Sends a command that applies `write` to `key`, or replaces its value. The success of a removal includes all earlier ones that failed.
     pub(crate) async fn write(
         self: &Arc<Self>,
         backend: &AnyBackend,
         key: &Key,
+        write: Write,
         command: impl Future<Output = Result<(), BackendError>>,
     ) -> Result<(), BackendError> {
         let target = Target::Key(key.clone());
-        let before = self.entry(&target);
+        let before = self.entry(&target).filter(|_| write.kind.removes());
         let result = command.await;
         match (&result, before) {
-            (Err(_), _) => self.add_key(backend, key),
+            (Err(_), _) => self.add_key(backend, key, write),
             (Ok(()), Some(before)) => self.remove(&target, before.number),
             (Ok(()), None) => {}
         }
         result
     }
 
-    pub(crate) fn add_key(self: &Arc<Self>, backend: &AnyBackend, key: &Key) {
+    pub(crate) fn add_key(self: &Arc<Self>, backend: &AnyBackend, key: &Key, write: Write) {
         let mut queue = lock(&self.queue);
-        let target = Target::Key(key.clone());
-        if queue.has_room_for(1) || queue.entries.contains_key(&target) {
-            queue.add(target);
-        } else {
-            queue.overflow();
+        let is_added = write != Write::REMOVAL && queue.add_window(Target::KeyWindow(key.clone(), write));
+        if needs_removal(write.kind, is_added) {
+            let target = Target::Key(key.clone());
+            if queue.has_room_for(1) || queue.entries.contains_key(&target) {
+                queue.add(target);
+            } else {
+                queue.overflow();
+            }
         }
         self.start(backend, queue);
     }
 
-    pub(crate) fn add_purge(self: &Arc<Self>, backend: &AnyBackend, purge: &Purge) {
+    pub(crate) fn add_purge(self: &Arc<Self>, backend: &AnyBackend, purge: &Purge, kind: WriteKind) {
         let mut queue = lock(&self.queue);
-        if *purge == Purge::All || queue.has_room_for(purge.tags().len()) {
-            Arc::make_mut(&mut queue.tags).extend(purge.tags());
-            queue.add(Target::Purges);
-        } else {
-            queue.overflow();
+        let is_added = kind != WriteKind::Removed
+            && purge.tags().iter().all(|tag| queue.add_window(Target::TagWindow(*tag, kind)));
+        if needs_removal(kind, is_added) {
+            if *purge == Purge::All || queue.has_room_for(purge.tags().len()) {
+                Arc::make_mut(&mut queue.tags).extend(purge.tags());
+                queue.add(Target::Purges);
+            } else {
+                queue.overflow();
+            }
         }
         self.start(backend, queue);
     }
@@ -175,6 +201,11 @@ impl RetryQueue {
 
         let is_done = match &target {
             Target::Key(key) => backend.invalidate(key).await.is_ok(),
+            Target::KeyWindow(key, write) => backend.write(key, *write).await.is_ok(),
+            Target::TagWindow(tag, kind) => !backend
+                .purge_as(&Purge::Tags(vec![*tag]), *kind)
+                .await
+                .is_err_and(|error| is_retried(&backend, &error)),
             Target::Purges => {
                 let purges = lock(&self.queue).purges();
                 let mut is_done = true;
@@ -194,6 +225,7 @@ impl RetryQueue {
         let mut queue = lock(&self.queue);
         if queue.entries.get(target).is_some_and(|entry| entry.number == number) {
             queue.entries.remove(target);
+            queue.windows -= usize::from(target.is_window());
             if *target == Target::Purges {
                 queue.tags = Arc::default();
             }
@@ -214,12 +246,24 @@ impl Queue {
     }
 
     fn has_room_for(&self, writes: usize) -> bool {
-        self.entries.len() + self.tags.len() + writes <= CAPACITY
+        self.entries.len() - self.windows + self.tags.len() + writes <= CAPACITY
     }
 
     fn add(&mut self, target: Target) {
         self.failures += 1;
         self.entries.entry(target).or_insert_with(|| Entry { number: 0, turn: Arc::default() }).number = self.failures;
+    }
+
+    /// Returns `false` if there is no room.
+    fn add_window(&mut self, target: Target) -> bool {
+        if !self.entries.contains_key(&target) {
+            if self.windows == CAPACITY {
+                return false;
+            }
+            self.windows += 1;
+        }
+        self.add(target);
+        true
     }
 
     /// Replaces a write for which there is no room with a purge of everything: a miss is better than an old value.

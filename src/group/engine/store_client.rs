@@ -112,6 +112,7 @@ pub(super) fn decode<T: 'static>(codec: &dyn Codec<T>, found: &Found) -> Option<
         stored_at,
         for_waiters: found.lifetimes.usable().is_zero(),
         fresh: found.lifetimes.fresh,
+        stale: found.lifetimes.stale,
         is_outage_copy: false,
         fence: found.fence,
         expires_soon: found.expires_soon(),

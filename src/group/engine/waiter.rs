@@ -4,6 +4,7 @@ use std::{
     collections::BTreeMap,
     mem,
     sync::{Arc, Weak},
+    time::Duration,
 };
 
 use tokio::sync::oneshot;
@@ -45,6 +46,7 @@ pub(super) struct WorkTerms {
     pub(super) timing: Timing,
     /// The limit for work that runs without a waiting caller.
     pub(super) max_detached: usize,
+    pub(super) settle: Duration,
     /// `None` if the work needs no permit.
     pub(super) queueing: Option<Box<Queueing>>,
     /// The keys for which the caller itself runs work.
@@ -76,6 +78,7 @@ impl<T> Waiter<T> {
             kind: call.kind,
             timing,
             max_detached: call.options.max_detached,
+            settle: call.options.settle,
             queueing: Queueing::new(call, joining.nested.strong_count() > 0),
             led: LedKeys::current(),
             span: CallerSpan::current(),

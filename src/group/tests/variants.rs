@@ -55,7 +55,7 @@ async fn invalidated_primary_ends_flights_of_its_variants() {
         }
         let invalidate = async |key: &Key| match put {
             true => fleet.0.put(key, Record { cost: MS, ..Record::of("1") }).await.unwrap(),
-            false => fleet.0.invalidate(key).await.unwrap(),
+            false => fleet.0.write(key, crate::backend::Write::REMOVAL).await.unwrap(),
         };
         assert_eq!(fleet.are_running(&keys).await, [true; 5]);
         invalidate(&keys[2]).await;

@@ -189,6 +189,9 @@ impl Leader<'_> {
             &mut head.extensions,
             start.uncoordinated.map_or(Outcome::Led, |reason| Outcome::Bypassed(reason.into())),
         );
+        if let Some(recent_write) = start.recent_write {
+            head.extensions.insert(recent_write);
+        }
         match (start.fence, start.uncoordinated) {
             (Some(fence), _) => add_flight(&mut head.headers, self.key, fence),
             // The store may still grant a lease to this flight.

@@ -235,6 +235,6 @@ fn find_outage_copy(context: &Context, base: &Key, headers: &HeaderMap) -> Optio
 }
 
 fn for_later_requests(stored: StoredValue<StoredResponse>) -> Option<Hit<StoredResponse>> {
-    let StoredValue { value, stored_at, fence, for_waiters, .. } = stored;
+    let StoredValue { value, stored_at, fence, for_waiters, .. } = stored.shortened();
     (!for_waiters).then(|| Hit { value, age: stored_at.elapsed(), fence })
 }

@@ -27,6 +27,21 @@ use crate::{
     },
 };
 
+/// A record is this much shorter than its response without any write, because storing it takes time.
+const STORING: Duration = Duration::from_millis(10);
+
+impl StoredValue<StoredResponse> {
+    /// Gives the response the lifetimes of its record, which are shorter if it is provisional or a write has expired it.
+    pub(crate) fn shortened(mut self) -> Self {
+        let freshness = self.value.freshness();
+        let usable = freshness.fresh_for().saturating_add(freshness.stale_for());
+        if !self.for_waiters && self.fresh.saturating_add(self.stale).saturating_add(STORING) < usable {
+            self.value = self.value.with_freshness(freshness.clone().shortened_to(self.fresh, self.stale));
+        }
+        self
+    }
+}
+
 /// A cached response, for a request that selects it.
 pub(super) struct Revalidation {
     cached: StoredValue<StoredResponse>,
@@ -40,7 +55,7 @@ impl Revalidation {
             return None;
         }
         cached.value = cached.value.with_tags(cached.tags.tags.clone());
-        Some(Self { cached, is_conditional: false })
+        Some(Self { cached: cached.shortened(), is_conditional: false })
     }
 
     /// Asks the inner service with the request whether the cached response is still valid.

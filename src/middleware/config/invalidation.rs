@@ -10,7 +10,7 @@ use crate::{middleware::strings::Strings, monitor::warn_of_setting};
 /// Configures which cached responses a successful `POST`, `PUT`, `PATCH` or `DELETE` invalidates.
 ///
 /// By default, a write invalidates its own URI on all replicas. It also invalidates the `Location` of a 201 and the
-/// `Content-Location` of a 2xx, if they are on the same host. Only a 2xx or 3xx response triggers invalidation (RFC 9111 §4.4).
+/// `Content-Location` of a 2xx, if they are on the same host. Only a 2xx or 3xx response removes them (RFC 9111 §4.4).
 /// `MOVE` and `COPY` also invalidate their `Destination`.
 ///
 /// Lists and other related pages stay as they are until you add [`everything`](Self::everything), a [`route`](Self::route), or
@@ -19,8 +19,8 @@ use crate::{middleware::strings::Strings, monitor::warn_of_setting};
 /// If the response to the write lists [tags](crate::middleware::SingleflightLayer::tags) in a `Cache-Group-Invalidation` header (RFC 9875),
 /// the responses with those tags are purged too, provided they have the same host and layer name.
 ///
-/// If the client disconnects and [a limit](crate::middleware::Limits::max_detached) cancels the call, the outcome of the write is unknown.
-/// The URI is then invalidated and the rules are applied anyway, at most once per second.
+/// After a 5xx, an error, a panic or a cancellation, the outcome of the write is unknown. The same responses then
+/// [expire after a second](crate::docs::invalidation#writes-of-unknown-outcome), and still replace errors.
 ///
 /// ```
 /// # use tower_singleflight::{Invalidation, SingleflightLayer, backend::Memory};
@@ -35,6 +35,7 @@ use crate::{middleware::strings::Strings, monitor::warn_of_setting};
 pub struct Invalidation {
     pub(crate) is_enabled: bool,
     pub(crate) collections: bool,
+    pub(crate) expires: bool,
     pub(crate) rules: Rules,
     also: Option<Arc<Also>>,
 }
@@ -44,7 +45,7 @@ type Also = dyn Fn(&Parts) -> Vec<Uri> + Send + Sync;
 
 impl Default for Invalidation {
     fn default() -> Self {
-        Self { is_enabled: true, collections: false, rules: Rules::default(), also: None }
+        Self { is_enabled: true, collections: false, expires: false, rules: Rules::default(), also: None }
     }
 }
 
@@ -100,6 +101,16 @@ impl Invalidation {
         assert!(self.is_enabled, "`Invalidation::none` disables rules: use `Invalidation::new`");
         self.rules.add(rule);
         self
+    }
+
+    /// Makes writes end the TTL of responses instead of removing them. Within
+    /// [`stale_while_revalidate`](crate::SingleflightLayer::stale_while_revalidate), the old response is served while one replica refreshes
+    /// it, so no client waits. **This gives up read-your-writes**: the writer can see the old page too.
+    ///
+    /// A 202 still removes them, and so does a custom backend. For single pages or tags, use [`Handle::expiring`](crate::Handle::expiring).
+    #[doc(alias = "soft purge")]
+    pub fn expire(self) -> Self {
+        Self { expires: true, ..self }
     }
 
     /// Applies a settings file, which must not cause a panic.

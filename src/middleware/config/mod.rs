@@ -45,6 +45,12 @@ pub(crate) struct Config {
 }
 
 impl Config {
+    /// Replaces the limits. They carry `settle` to the engine, which is a setting of the layer itself.
+    pub(crate) fn set_limits(&mut self, mut limits: Limits) {
+        limits.options.settle = self.limits.options.settle;
+        self.limits = limits;
+    }
+
     /// Returns the defaults for a layer with this name.
     pub(super) fn new(name: &str, semantics: ResponseSemantics) -> Self {
         Self {

@@ -108,11 +108,11 @@ impl<S: InnerService<B, R>, B: Send + 'static, R: InnerBody> Target for Typed<S,
         Box::pin(async move {
             let erase = |error| Box::new(error) as AnyError;
             poll_fn(|cx| service.poll_ready(cx)).await.map_err(erase)?;
-            let response = service.call(Request::from_parts(head, body));
-            drop(service);
             if let Some(is_sent) = is_sent {
                 is_sent.store(true, Ordering::Relaxed);
             }
+            let response = service.call(Request::from_parts(head, body));
+            drop(service);
 
             let (head, body) = response.await.map_err(erase)?.into_parts();
             Ok(Response::from_parts(head, body.map_err(Into::into).boxed_unsync()))

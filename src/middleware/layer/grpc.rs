@@ -175,6 +175,12 @@ impl GrpcSingleflightLayer {
         self.set(|config| config.semantics = ResponseSemantics::Grpc(shareable))
     }
 
+    /// Makes the rules between methods expire replies instead of removing them, like [`Invalidation::expire`](crate::Invalidation::expire).
+    /// Default: `false`.
+    pub fn expire_on_write(self, expire: bool) -> Self {
+        self.set(|config| config.invalidation.expires = expire)
+    }
+
     /// Sets how long a response is cached. Default: 0, which shares it only with calls that are already waiting.
     pub fn ttl(self, ttl: Duration) -> Self {
         self.set(|config| config.cache.ttl = ttl)
@@ -189,6 +195,12 @@ impl GrpcSingleflightLayer {
     /// `DEADLINE_EXCEEDED`, `INTERNAL`, `UNAVAILABLE` or `DATA_LOSS`. Default: 0.
     pub fn stale_if_error(self, window: Duration) -> Self {
         self.set(|config| config.cache.stale_if_error = window)
+    }
+
+    /// Sets how long the database may take to show a write, as [for HTTP](crate::SingleflightLayer::settle). Default: 0, and 5 s after a
+    /// call that has failed on the server.
+    pub fn settle(self, window: Duration) -> Self {
+        self.set(|config| config.limits.options.settle = window)
     }
 
     /// Adds `cache-status` metadata (RFC 9211) to responses, with the layer's name and the reason for any bypass. Default: off.
@@ -232,7 +244,7 @@ impl GrpcSingleflightLayer {
 
     /// Returns a handle for purging cached responses by tag and changing the mode at runtime.
     pub fn handle(&self) -> Handle {
-        Handle(Arc::clone(&self.context))
+        Handle::new(&self.context)
     }
 
     /// Sets which calls identify a user, and which users share responses: see [`Identity`].
@@ -242,7 +254,7 @@ impl GrpcSingleflightLayer {
 
     /// Sets timeouts and memory limits: see [`Limits`].
     pub fn limits(self, limits: Limits) -> Self {
-        self.set(|config| config.limits = limits)
+        self.set(|config| config.set_limits(limits))
     }
 
     /// Limits how many cache misses run concurrently across all replicas, like

@@ -5,7 +5,7 @@ use std::{fmt, sync::Arc};
 use http::{Method, Request, Uri, Version};
 
 use crate::{
-    backend::{BackendError, ErrorKind, Purge, Tag},
+    backend::{BackendError, ErrorKind, Purge, Tag, WriteKind},
     group::Mode,
     middleware::{context::Context, response::semantics::ResponseSemantics},
     monitor::invalidation,
@@ -16,9 +16,30 @@ use crate::{
 /// Returned by [`SingleflightLayer::handle`](crate::middleware::SingleflightLayer::handle). To get one in another process, such as a
 /// background job, build a layer there with the same backend, name and key. Cloning is cheap.
 #[derive(Clone)]
-pub struct Handle(pub(crate) Arc<Context>);
+pub struct Handle(pub(crate) Arc<Context>, WriteKind);
 
 impl Handle {
+    pub(crate) fn new(context: &Arc<Context>) -> Self {
+        Self(Arc::clone(context), WriteKind::Removed)
+    }
+
+    /// Returns a handle that ends the TTL of responses instead of removing them, by URI, rule, path or tag. Within
+    /// [`stale_while_revalidate`](crate::SingleflightLayer::stale_while_revalidate), the old response is served while one replica refreshes
+    /// it, so no client waits. **This gives up read-your-writes.**
+    ///
+    /// [`purge_all`](Self::purge_all) still removes, and so does a custom backend.
+    ///
+    /// ```
+    /// # async fn example(handle: tower_singleflight::Handle) -> Result<(), tower_singleflight::backend::BackendError> {
+    /// handle.expiring().purge_tag("prices").await?;
+    /// # Ok(()) }
+    /// ```
+    #[doc(alias("soft purge", "expire"))]
+    #[must_use]
+    pub fn expiring(&self) -> Self {
+        Self(Arc::clone(&self.0), WriteKind::Expired)
+    }
+
     /// Invalidates the cached responses for a URI on all replicas, including all variants by language, user or any other part of
     /// the key.
     ///
@@ -71,7 +92,8 @@ impl Handle {
             return refuse("needs a URI without user information");
         };
         let engine = &self.0.engine;
-        let (server, client) = tokio::join!(engine.invalidate(&server), engine.invalidate(&client));
+        let write = self.0.config.limits.options.write(self.1);
+        let (server, client) = tokio::join!(engine.write(&server, write), engine.write(&client, write));
         server.and(client)
     }
 
@@ -106,7 +128,7 @@ impl Handle {
             let message = format!("no rule of this layer matches {} {path}: add one, or set `everything`", head.method);
             return Err(BackendError::new(ErrorKind::Config, message));
         };
-        if tags.is_empty() { Ok(()) } else { self.0.engine.purge(Purge::Tags(tags)).await }
+        if tags.is_empty() { Ok(()) } else { self.0.engine.purge(Purge::Tags(tags), self.1).await }
     }
 
     /// Invalidates the cached responses for a path with any host, query, variant and user, on all replicas.
@@ -133,7 +155,7 @@ impl Handle {
             let message = format!("no rule of this layer has {path} as a target: add one, or set `everything`");
             return Err(BackendError::new(ErrorKind::Config, message));
         };
-        self.0.engine.purge(Purge::Tags(vec![tag])).await
+        self.0.engine.purge(Purge::Tags(vec![tag]), self.1).await
     }
 
     /// Purges all responses with a [tag](crate::middleware::SingleflightLayer::tags), on all replicas and in all groups and layers of the
@@ -171,7 +193,7 @@ impl Handle {
     /// If the future is dropped, the purge continues.
     pub async fn purge_tags(&self, tags: impl IntoIterator<Item: AsRef<str>>) -> Result<(), BackendError> {
         let tags = tags.into_iter().map(|tag| Tag::new(tag.as_ref())).collect();
-        self.0.engine.purge(Purge::Tags(tags)).await
+        self.0.engine.purge(Purge::Tags(tags), self.1).await
     }
 
     /// Purges all responses and values of the application, on all replicas and in all groups and layers. Locks and the results of
@@ -189,7 +211,7 @@ impl Handle {
     ///
     /// If the future is dropped, the purge continues.
     pub async fn purge_all(&self) -> Result<(), BackendError> {
-        self.0.engine.purge(Purge::All).await
+        self.0.engine.purge(Purge::All, WriteKind::Removed).await
     }
 
     /// Changes the layer's [mode](crate::docs::rollout) in this process. Requests that have already started keep their mode.

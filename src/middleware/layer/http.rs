@@ -131,6 +131,16 @@ impl<M> SingleflightLayer<M> {
         self.set(|config| config.cache.stale_if_error = window)
     }
 
+    /// Sets how long the database may take to show a write, for example on a standby. Default: 0, and 5 s after a 202 or a failed write.
+    ///
+    /// For this long after a URI, rule or tag was invalidated, its responses are cached only briefly, so an old page lasts for about twice
+    /// the real lag and not for its TTL. A window of 10 s costs a hot page about six more executions per write. Handlers can
+    /// [learn of the write](crate::RecentWrite). See [When the database lags](crate::docs::invalidation#when-the-database-lags).
+    #[doc(alias("replication lag", "hold-off"))]
+    pub fn settle(self, window: Duration) -> Self {
+        self.set(|config| config.limits.options.settle = window)
+    }
+
     /// Lets the response's `Cache-Control` decide whether it is shared and how long it is cached, as in RFC 9111.
     ///
     /// The TTL then becomes the default for responses that declare no lifetime. The stale windows become defaults too, unless a
@@ -224,7 +234,7 @@ impl<M> SingleflightLayer<M> {
 
     /// Sets timeouts and memory limits: see [`Limits`].
     pub fn limits(self, limits: Limits) -> Self {
-        self.set(|config| config.limits = limits)
+        self.set(|config| config.set_limits(limits))
     }
 
     /// Limits how many cache misses reach the inner service concurrently across all replicas, so that a cold cache cannot
@@ -325,7 +335,7 @@ impl<M> SingleflightLayer<M> {
 
     /// Returns a handle for invalidating cached responses and changing the mode at runtime.
     pub fn handle(&self) -> Handle {
-        Handle(Arc::clone(&self.context))
+        Handle::new(&self.context)
     }
 
     pub(crate) fn map_identity(self, map: impl FnOnce(Identity) -> Identity) -> Self {

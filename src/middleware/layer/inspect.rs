@@ -102,7 +102,7 @@ impl PageAddress {
             for host in self.hosts(&context) {
                 // The scheme matters only for a layer around a client.
                 for scheme in [Scheme::HTTPS, Scheme::HTTP] {
-                    let handle = Handle(Arc::clone(&context));
+                    let handle = Handle::new(&context);
                     let uri = format!("{scheme}://{host}{}", self.path);
                     // In a task, because the functions of the application may panic.
                     match tokio::spawn(async move { handle.invalidate(uri).await }).await {
@@ -222,6 +222,7 @@ async fn cached(context: &Context, key: Key) -> Result<Option<Inspection>, Backe
 }
 
 fn state(context: &Context, stored: StoredValue<StoredResponse>) -> (u8, &'static str, CachedResponse) {
+    let stored = stored.shortened();
     let (age, freshness) = (stored.stored_at.elapsed(), stored.value.freshness().clone());
     let fresh = freshness.fresh_for();
     let (rank, state, end) = match freshness.reuse(age, &RequestDirectives::default()) {

@@ -14,12 +14,16 @@ use tokio::runtime::Handle as Runtime;
 use tower::BoxError;
 
 use super::target::Target;
-use crate::middleware::body::frames::AnyBody;
+use crate::{middleware::body::frames::AnyBody, semantics::grpc::response::is_server_failure};
 
 type Next = Option<Result<Frame<Bytes>, BoxError>>;
 
 /// Returns a reply that purges the targets of its call before it ends.
 pub(super) async fn purge_before_status(target: Arc<Target>, response: Response<AnyBody>) -> Response<AnyBody> {
+    if response.status().is_server_error() || is_server_failure(response.headers()) {
+        target.doubt(&HeaderMap::new(), None).await;
+        return response;
+    }
     if !response.status().is_success() || is_failure(response.headers()) {
         return response;
     }
@@ -60,19 +64,22 @@ impl Body for Purging {
             match &mut this.state {
                 State::Open(target) => {
                     let next = ready!(Pin::new(&mut this.body).poll_frame(cx));
-                    if let Some(Ok(frame)) = &next {
-                        if frame.is_data() {
-                            this.has_data = true;
-                            return Poll::Ready(next);
-                        }
-                        if !this.has_data && frame.trailers_ref().is_some_and(is_failure) {
-                            this.state = State::Ended;
-                            return Poll::Ready(next);
-                        }
+                    let frame = next.as_ref().and_then(|next| next.as_ref().ok());
+                    if frame.is_some_and(Frame::is_data) {
+                        this.has_data = true;
+                        return Poll::Ready(next);
                     }
+                    let trailers = frame.and_then(Frame::trailers_ref);
+                    let may_have_succeeded = this.has_data || !trailers.is_some_and(is_failure);
+                    let is_unknown = trailers.map_or(matches!(next, Some(Err(_))), is_server_failure);
                     let target = Arc::clone(target);
                     this.state = State::Ending(Box::pin(async move {
-                        target.purge_by_rules().await;
+                        if may_have_succeeded {
+                            target.purge_by_rules().await;
+                        }
+                        if is_unknown {
+                            target.doubt(&HeaderMap::new(), None).await;
+                        }
                         next
                     }));
                 }
@@ -97,7 +104,7 @@ impl Drop for Purging {
             runtime.spawn(target.context.engine.unfinished.track_future(async move {
                 changed.purge_by_rules().await;
                 // An upstream server learns of the cancellation later, and may commit until then.
-                changed.invalidate_after_cancellation().await;
+                changed.doubt_later();
             }));
         }
     }

@@ -10,7 +10,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use http::Method;
+use http::{HeaderMap, Method};
 use tokio::{
     runtime::Handle as Runtime,
     time::{Instant, timeout},
@@ -60,22 +60,30 @@ impl Drop for Change {
             && self.is_sent.load(Ordering::Relaxed)
             && let Ok(runtime) = Runtime::try_current()
         {
-            let target = Arc::clone(&self.target);
-            let reservation = target.context.abandoned_changes.take(target.context.config.limits.options.max_detached);
+            let context = &self.target.context;
             // Without a reservation, the call is dropped here.
-            let call = reservation.map(|reservation| async move {
+            let Some(reservation) = context.abandoned_changes.take(context.config.limits.options.max_detached) else {
+                return;
+            };
+            runtime.spawn(context.engine.unfinished.track_future(async move {
                 let _reservation = reservation;
-                timeout(MAX_ABANDONED, call).await.is_ok()
-            });
-            runtime.spawn(self.target.context.engine.unfinished.track_future(async move {
-                let has_ended = match call {
-                    Some(call) => call.await,
-                    None => false,
-                };
-                if !has_ended {
-                    target.invalidate_after_cancellation().await;
-                }
+                let _ = timeout(MAX_ABANDONED, call).await;
             }));
+        }
+    }
+}
+
+/// Notices a call that is cancelled or panics after it was sent.
+struct Unfinished {
+    /// `None` once the call has ended.
+    target: Option<Arc<Target>>,
+    is_sent: Arc<AtomicBool>,
+}
+
+impl Drop for Unfinished {
+    fn drop(&mut self) {
+        if let Some(target) = self.target.as_ref().filter(|_| self.is_sent.load(Ordering::Relaxed)) {
+            target.doubt_later();
         }
     }
 }
@@ -83,7 +91,8 @@ impl Drop for Change {
 /// The maximum time for which a call continues without its client.
 const MAX_ABANDONED: Duration = Duration::from_secs(60);
 
-/// Sends a request that may change its URI, and invalidates the cached responses before the client receives a 2xx or 3xx.
+/// Sends a request that may change its URI, and invalidates the cached responses before the client receives a 2xx or 3xx. After a
+/// 5xx or an error they only expire.
 /// With `is_rejection`, the body of the response can show that nothing has changed. Unless the `mode` is "on", the request and the
 /// response stay as they are, and nothing is stored.
 pub(crate) fn change(
@@ -104,19 +113,31 @@ pub(crate) fn change(
     let is_sent = Arc::new(AtomicBool::new(false));
     let changed = Arc::clone(&target);
     let response = request.send_noting(Arc::clone(&is_sent));
+    let unfinished = Unfinished { target: Some(Arc::clone(&target)), is_sent: Arc::clone(&is_sent) };
     // Its client may leave.
     let call = Box::pin(in_current_span(async move {
+        let mut unfinished = unfinished;
         let started = Instant::now();
         let response = response.await;
         execution.set(ExecutionResult::of_bypass(&response));
-        let response = response?;
+        // A gRPC call changes no page.
+        let is_grpc_layer = matches!(changed.context.config.semantics, ResponseSemantics::Grpc(_));
+        let response = match response {
+            Ok(response) => response,
+            Err(error) => {
+                if unfinished.is_sent.load(Ordering::Relaxed) && (is_grpc_layer || !is_call) {
+                    Box::pin(changed.doubt(&HeaderMap::new(), None)).await;
+                }
+                unfinished.target = None;
+                return Err(error);
+            }
+        };
         let time = ResponseTime { received_at: SystemTime::now(), delay: started.elapsed() };
         let status = response.status();
-        // A gRPC call changes no page.
         let may_have_changed =
             (status.is_success() || status.is_redirection()) && !(is_call && is_grpc(response.headers()));
         let response = match is_rejection {
-            _ if matches!(changed.context.config.semantics, ResponseSemantics::Grpc(_)) => {
+            _ if is_grpc_layer => {
                 Box::pin(purge_before_status(Arc::clone(&changed), response)).await.map(ReplyBody::untouched)
             }
             Some(is_rejection) if may_have_changed && !is_stream(response.headers()) => {
@@ -125,6 +146,8 @@ pub(crate) fn change(
             _ => {
                 if may_have_changed {
                     changed.invalidate(status, response.headers(), response.extensions().get()).await;
+                } else if status.is_server_error() && !is_call {
+                    Box::pin(changed.doubt(response.headers(), response.extensions().get())).await;
                 }
                 // An inner layer has decided about the response by its own settings.
                 let is_decided = response.extensions().get::<Outcome>().is_some();
@@ -136,6 +159,7 @@ pub(crate) fn change(
                 }
             }
         };
+        unfinished.target = None;
         let outcome = Outcome::Bypassed(BypassReason::Method);
         let cache_status = changed.context.config.cache_status.as_ref().filter(|_| is_on);
         Ok(with_outcome(response, outcome, Duration::ZERO, cache_status))

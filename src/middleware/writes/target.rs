@@ -13,11 +13,11 @@ use http::{
     request::Parts,
     uri::Authority,
 };
-use tokio::time::sleep;
+use tokio::{runtime::Handle as Runtime, time::sleep};
 
 use super::shadowed::note_write;
 use crate::{
-    backend::{Purge, Tag},
+    backend::{Purge, Tag, WriteKind},
     key::Key,
     middleware::{
         body::{frames::AnyBody, recorder::Recorded, reply_body::Reply},
@@ -47,19 +47,57 @@ pub(super) struct Target {
 impl Target {
     /// Invalidates the cached responses after this response, also if the future is dropped after its first poll.
     pub(super) async fn invalidate(&self, status: StatusCode, response: &HeaderMap, named: Option<&PurgeTags>) {
-        let invalidate = |key| {
-            let engine = Arc::clone(&self.context.engine);
-            self.context.engine.unfinished.spawn(async move { engine.invalidate_within_budget(&key).await })
-        };
         invalidation("request");
         note_write(&self.context, &self.head);
-        let tasks: Vec<_> = self.keys(status, response).into_iter().map(invalidate).collect();
         if named.is_none() && !response.contains_key(CACHE_GROUP_INVALIDATION) {
             self.context.causes.inspect_write(&self.context.config);
         }
         self.context.causes.inspect_tags(&self.context.config, response, CACHE_GROUP_INVALIDATION, "PurgeTags");
-        match self.tags(status, response, named) {
-            Some(tags) => self.purge(tags).await,
+
+        let kind = if status == StatusCode::ACCEPTED { WriteKind::Accepted } else { self.kind_of_success() };
+        self.apply(kind, self.keys(status, response), self.tags(status, response, named)).await;
+    }
+
+    /// Lets the cached responses expire after a write of unknown outcome. `response` has the headers of its 5xx, if there is one.
+    pub(super) async fn doubt(&self, response: &HeaderMap, named: Option<&PurgeTags>) {
+        // A custom backend could only remove the responses, and a failing origin must not cost them.
+        if !self.context.engine.has_windows() {
+            return;
+        }
+        invalidation("unknown_outcome");
+        let status = StatusCode::INTERNAL_SERVER_ERROR;
+        let tags = self.tags(status, response, named).unwrap_or_else(|| self.tags_of_rules(named));
+        let is_http = matches!(self.context.config.semantics, ResponseSemantics::Http);
+        let keys = if is_http { self.keys(status, response) } else { HashSet::new() };
+        self.apply(WriteKind::Unknown, keys, Some(tags)).await;
+    }
+
+    /// Like [`doubt`](Self::doubt), in a task, after a call was cancelled or has panicked.
+    pub(super) fn doubt_later(self: &Arc<Self>) {
+        let Ok(runtime) = Runtime::try_current() else { return };
+        let target = Arc::clone(self);
+        runtime.spawn(self.context.engine.unfinished.track_future(async move {
+            match target.context.engine.has_windows() {
+                true => target.doubt(&HeaderMap::new(), None).await,
+                false => target.remove_after_a_second().await,
+            }
+        }));
+    }
+
+    fn kind_of_success(&self) -> WriteKind {
+        if self.context.config.invalidation.expires { WriteKind::Expired } else { WriteKind::Removed }
+    }
+
+    /// Applies a write to keys and tags concurrently. Without `tags`, they are unreadable.
+    async fn apply(&self, kind: WriteKind, keys: HashSet<Key>, tags: Option<Vec<Tag>>) {
+        let write = self.context.config.limits.options.write(kind);
+        let start = |key| {
+            let engine = Arc::clone(&self.context.engine);
+            self.context.engine.unfinished.spawn(async move { engine.write_within_budget(&key, write).await })
+        };
+        let tasks: Vec<_> = keys.into_iter().map(start).collect();
+        match tags {
+            Some(tags) => self.purge(tags, kind).await,
             None => self.purge_all().await,
         }
         for task in tasks {
@@ -84,14 +122,14 @@ impl Target {
 
     /// Purges what the rules name for this request, whatever its response is.
     pub(super) async fn purge_by_rules(&self) {
-        self.purge(self.tags_of_rules(None)).await;
+        self.purge(self.tags_of_rules(None), self.kind_of_success()).await;
     }
 
     /// Purges tags in one round trip, within the time limit for the backend. After that it continues.
-    async fn purge(&self, mut tags: Vec<Tag>) {
+    async fn purge(&self, mut tags: Vec<Tag>, kind: WriteKind) {
         tags.sort_unstable();
         tags.dedup();
-        if !tags.is_empty() && !self.context.engine.purge_within_budget(Purge::Tags(tags)).await {
+        if !tags.is_empty() && !self.context.engine.purge_within_budget(Purge::Tags(tags), kind).await {
             self.context.causes.cannot_purge(&self.context.config);
         }
     }
@@ -99,7 +137,7 @@ impl Target {
     /// Purges all that a write with unreadable tags may have meant. Responses have no tag in common that a narrower purge could name.
     async fn purge_all(&self) {
         let Context { config, causes, engine, .. } = &*self.context;
-        match engine.purge_within_budget(Purge::All).await {
+        match engine.purge_within_budget(Purge::All, WriteKind::Removed).await {
             true => causes.name_unreadable_purge(config, &self.head),
             false => causes.cannot_purge(config),
         }
@@ -145,10 +183,10 @@ impl Target {
         self.location(&self.head.headers, &HeaderName::from_static("destination"))
     }
 
-    /// Invalidates the cached responses for the URI and its rules after a call was cancelled, because it may have changed something.
+    /// Invalidates the cached responses for the URI and its rules on a backend that cannot expire them.
     ///
     /// Any client can cause this, so it happens once a second at most.
-    pub(super) async fn invalidate_after_cancellation(&self) {
+    async fn remove_after_a_second(&self) {
         let Some(key) = self.key_of(|_| {}) else { return };
         let cancelled = || lock(&self.context.cancelled_changes);
         // Each method can have its own rules.

@@ -9,3 +9,4 @@ pub(super) mod purge_copy;
 #[expect(clippy::disallowed_methods, reason = "measures the age of writes")]
 pub(super) mod recent_writes;
 pub(super) mod record;
+pub(super) mod writes;

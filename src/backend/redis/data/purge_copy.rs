@@ -96,6 +96,7 @@ impl PurgeCopy {
     /// Adds the purges of a message.
     pub(crate) fn receive(&self, update: &PurgeUpdate, watches: &Watches) {
         let everything = self.known.everything();
+        self.known.set_clock(update.last().time());
         if !self.known.apply(update) {
             self.set_outdated();
         } else if self.known.everything() > everything {

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! offset  length  content
-//!      0       3  the letters `sfr`
+//!      0       3  the letters `sfr`, or `sfe` once a write has expired it
 //!      3       1  version: 1
 //!      4       8  fence
 //!     12       8  total lifetime in milliseconds
@@ -59,6 +59,9 @@ use crate::{
 
 /// The first bytes of every record, in all versions.
 pub(crate) const MAGIC: &[u8] = b"sfr";
+
+/// Replaces them in a record that a write has expired. Released replicas cannot read it, so to them it is removed.
+const EXPIRED: &[u8] = b"sfe";
 
 const VERSION: u8 = 1;
 
@@ -224,8 +227,17 @@ pub(crate) fn read(bytes: Bytes, key: &Key, fence: Fence) -> Option<Found> {
 }
 
 /// Decodes a record. Copies its payload only if it is compressed. Returns `None` if this version cannot use it.
-pub(crate) fn decode(mut bytes: Bytes) -> Option<DecodedRecord> {
-    let mut rest = bytes.strip_prefix(MAGIC)?.strip_prefix(&[VERSION])?;
+pub(crate) fn decode(bytes: Bytes) -> Option<DecodedRecord> {
+    if is_expired(&bytes) { None } else { decode_even_expired(bytes) }
+}
+
+pub(crate) fn is_expired(bytes: &[u8]) -> bool {
+    bytes.starts_with(EXPIRED)
+}
+
+/// Like [`decode`], for a caller that shortens the fresh time of an expired record.
+pub(crate) fn decode_even_expired(mut bytes: Bytes) -> Option<DecodedRecord> {
+    let mut rest = bytes.strip_prefix(MAGIC).or(bytes.strip_prefix(EXPIRED))?.strip_prefix(&[VERSION])?;
     let fence = Fence(number(&mut rest)?);
     let keep = Duration::from_millis(number(&mut rest)?);
     let fresh = Duration::from_millis(number(&mut rest)?);

@@ -12,12 +12,16 @@
 --       8 fence of a fresh record that the caller refreshes early
 --       9 fence of a purged record
 --      10 1 to ignore the record because the caller cannot use it: it has another key, or an unknown format
+--      11 fence of a record that a write has expired
+--      12 its shortened fresh time (ms)
 -- Returns {1, fence, age}                                    hit
---         {2, fence, failures, previous fence or 0, its age, 1 if uncacheable} lead; only the fence if the others are 0
+--         {2, fence, failures, previous fence or 0, its age, 1 if uncacheable, last writes or nothing}
+--                                                            lead; only the fence if the others are 0
 --         {3, fence, rest of the lease (us), head or nothing} follow
 --         {4, fence, age}                                    stale, and another replica refreshes it
 --         {5, us}                                            uncacheable for this time
 --         {6}                                                poisoned: too many leaders failed or died
+--         {7, fence, age, now (us), last writes or nothing}  expired by a write; nothing was changed
 -- Ages are in milliseconds.
 
 -- Most misses find neither a record nor a state. They take the lease as the end of this script does, but with one command less, and
@@ -33,20 +37,26 @@ end
 
 -- The shared functions are inserted here.
 
-local HIT, LEAD, FOLLOW, STALE, UNCACHEABLE, POISONED = 1, 2, 3, 4, 5, 6
+local HIT, LEAD, FOLLOW, STALE, UNCACHEABLE, POISONED, EXPIRED = 1, 2, 3, 4, 5, 6, 7
 
 local owner, inbox, retention = ARGV[1], ARGV[2], tonumber(ARGV[4])
 local primary = KEYS[3]
 local now = clock()
-local floor, greatest = family(primary)
+local floor, greatest, removed, writes = family(primary)
 local record = seen(KEYS[1])
 local purged = record and record.fence == tonumber(ARGV[9])
 if purged then
   redis.call('UNLINK', KEYS[1])
 end
 -- The fence counts even if the record is ignored: the record that replaces it must have a greater one.
-local usable = record and record.fence > floor and ARGV[10] ~= '1' and not purged
+local usable = record and record.fence > removed and ARGV[10] ~= '1' and not purged
 if usable then
+  if record.fence == tonumber(ARGV[11]) then
+    record.fresh = tonumber(ARGV[12])
+  elseif record.is_expired or record.fence <= floor then
+    -- The caller works out when it has expired, as it does for an expiry by tag.
+    return { EXPIRED, record.fence, record.age, math.floor(now), ours('HGET', primary or KEYS[2], 't') or nil }
+  end
   local followed = tonumber(ARGV[7] or 0)
   local is_fresh = record.age < record.fresh and record.fence ~= tonumber(ARGV[8])
   if (followed > 0 and record.fence >= followed) or is_fresh then
@@ -63,11 +73,13 @@ end
 
 local fence, failures, dead, uncacheable = record and record.fence or 0, 0, 0, 0
 
+writes = writes or state.t
+
 local function lead()
-  if failures == 0 and not usable and uncacheable <= 0 then
+  if failures == 0 and not usable and uncacheable <= 0 and not writes then
     return math.floor(fence)
   end
-  return { LEAD, fence, failures, usable and record.fence or 0, usable and record.age or 0, uncacheable > 0 and 1 or 0 }
+  return { LEAD, fence, failures, usable and record.fence or 0, usable and record.age or 0, uncacheable > 0 and 1 or 0, writes or nil }
 end
 
 if state.f then

@@ -14,6 +14,9 @@
 --   v  floor: records and flights of variants with a fence up to it are invalidated
 --   g  greatest fence of all variants, never below the floor
 --   j  inboxes of replicas with flights of variants since the last invalidation, each followed by a space
+--   t  times of the last writes that open a window: see write.lua
+--   y  the floor as the last expiry has left it. While it equals v, the records of variants above h are only expired
+--   h  the floor of the last removal before that
 --
 -- A script for a variant receives the state of the primary key as its last key.
 
@@ -21,10 +24,12 @@
 -- The format is documented in `record.rs`. Only the header is read, because Redis hashes every byte that enters Lua.
 -- Records without a lifetime, or with one above 2^41 ms, were not written by this crate. A fence above 2^52 would soon
 -- exceed the exact range of Lua numbers, and later fences could not grow.
+-- An expired record begins with 'sfe', so that released replicas take it for none.
 local function seen(key)
   -- Kvrocks returns nil for a missing key.
   local head = ours('GETRANGE', key, '0', '35') or ''
-  if #head < 36 or string.sub(head, 1, 4) ~= 'sfr\1' then
+  local magic = string.sub(head, 1, 4)
+  if #head < 36 or (magic ~= 'sfr\1' and magic ~= 'sfe\1') then
     return nil
   end
   local fence, total, fresh, stale = struct.unpack('>I8I8I8I8', head, 5)
@@ -32,7 +37,8 @@ local function seen(key)
   if left < 0 or left > total or math.max(total, fresh, stale) > 2 ^ 41 or fence < 1 or fence > 2 ^ 52 then
     return nil
   end
-  return { fence = math.floor(fence), age = math.floor(total - left), fresh = fresh, stale = stale, left = left * 1000 }
+  local age, is_expired = math.floor(total - left), magic == 'sfe\1'
+  return { fence = math.floor(fence), age = age, fresh = fresh, stale = stale, left = left * 1000, is_expired = is_expired }
 end
 
 -- Extends the lifetime of a state to `till`. Never shortens it. A new state has none yet.
@@ -45,12 +51,14 @@ end
 
 -- Returns the floor and the greatest fence of all variants of a key. Without a stored floor, which was lost or never
 -- written, all variants are invalidated. A key that is no variant is always above the floor.
+-- Also returns the floor up to which records are removed and not only expired, and the times of the last writes.
 local function family(primary)
   if not primary then
-    return 0, 0
+    return 0, 0, 0
   end
-  local state = ours('HMGET', primary, 'v', 'g')
-  return tonumber(state[1]) or math.huge, tonumber(state[2]) or 0
+  local state = ours('HMGET', primary, 'v', 'g', 'y', 'h', 't')
+  local floor = tonumber(state[1]) or math.huge
+  return floor, tonumber(state[2]) or 0, state[3] == state[1] and tonumber(state[4]) or floor, state[5]
 end
 
 -- Publishes a message to each inbox.

@@ -20,7 +20,7 @@ end
 local function raise(primary, fence, greatest)
   local floor = int(math.max(fence, tonumber(greatest)))
   redis.call('HSET', primary, 'v', floor, 'g', floor)
-  redis.call('HDEL', primary, 'j')
+  redis.call('HDEL', primary, 'j', 'y')
 end
 
 -- Returns the inboxes of a flight that is invalidated. The leader is one of them, because its replica must not give the

@@ -50,6 +50,7 @@ pub(super) struct ChosenWork<T> {
     pub(super) caller: CallerId,
     pub(super) work: Work<T>,
     pub(super) kind: CallKind,
+    pub(super) settle: Duration,
     pub(super) led: LedKeys,
     pub(super) span: CallerSpan,
     pub(super) lease: Option<Result<Fence, Uncoordinated>>,

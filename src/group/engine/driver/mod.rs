@@ -262,6 +262,7 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
         match event {
             Event::Store(StoreEvent::Replied(mut reply, asked_for)) => {
                 let input = reply.input();
+                worker.note_writes(&mut reply);
                 let offer = store.note_reply(&mut reply, flight);
                 worker.note_reply(&reply, results.ended());
                 results.note_reply(reply, asked_for, flight);

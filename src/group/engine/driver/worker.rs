@@ -16,7 +16,7 @@ use super::{
     results::Results,
 };
 use crate::{
-    backend::{Notice, Tag, Tags},
+    backend::{Notice, Tag, Tags, Written},
     group::{
         answer::{Start, StoredValue},
         batch::BatchPlace,
@@ -32,6 +32,7 @@ use crate::{
             store_client::StoreReply,
             table::TableFlight,
             waiter::Waiter,
+            window::Window,
         },
     },
     key::Key,
@@ -51,6 +52,8 @@ pub(in crate::group::engine) struct Worker<T> {
     executions: Vec<Execution<T>>,
     /// The input of the next work, from the last begin or from the cache for outages.
     previous: Option<Previous<T>>,
+    /// The recent writes to the key, from the last begin that has granted a lease.
+    written: Option<Box<Written>>,
     /// `None` without a cache for outages.
     outage: Option<Box<FlightCopies<T>>>,
     /// Decides whether work is polled inline. `None` if it never is.
@@ -84,6 +87,7 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
             queue: None,
             executions: Vec::new(),
             previous: None,
+            written: None,
             outage: copies.map(|copies| FlightCopies::new(copies, key.clone())),
             history,
             has_waited: false,
@@ -151,6 +155,7 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
             caller,
             work: work.take().expect("a waiting caller has its work until it starts"),
             kind: terms.kind,
+            settle: terms.settle,
             led: mem::take(&mut terms.led),
             span: terms.span.clone(),
             lease: state.flight.led_under(),
@@ -215,7 +220,7 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
 
     /// Starts work: within its caller, inline, or in a task.
     fn run(&mut self, chosen: ChosenWork<T>, flight: &TableFlight<T>, purges: &Purges<T>, waker: &Waker) {
-        let ChosenWork { caller, work, kind, mut led, span, lease, poller, permit } = chosen;
+        let ChosenWork { caller, work, kind, settle, mut led, span, lease, poller, permit } = chosen;
         let is_job = kind == CallKind::Job;
         let refreshes = self.refreshes();
         let uncoordinated = lease.and_then(Result::err);
@@ -226,12 +231,15 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
         let previous = self.previous.as_ref().map(|old| old.value.clone()).filter(|old| !purges.is_purged(&old.tags));
         let announces = Arc::default();
         let trace = span.work(flight.monitor.name(), || flight.key.digest(), refreshes);
+        let started = Instant::now();
+        let window = Window { settle, of_key: self.written.clone() };
         let start = Start {
             previous,
             refreshes,
             uncoordinated,
             fence: lease.and_then(Result::ok),
             last_purge,
+            recent_write: window.recent_write(&flight.key, started, &purges.known),
             announce: flight.local.announce(caller, Arc::clone(&announces), last_purge),
             trace: Some(trace.clone()),
         };
@@ -239,7 +247,6 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
         // Nested work always has its own task, because a stack is limited.
         let is_brief = self.history.as_ref().is_some_and(|history| history.is_brief());
         let is_inline = is_brief && !self.has_waited && led.is_empty() && !refreshes;
-        let started = Instant::now();
         let guard = permit.map(|(permit, max_work)| (PermitGuard::new(permit, &mut led.slot), max_work));
         let work = || match guard {
             Some((guard, max_work)) => Box::pin(guard.run(max_work, work(start))),
@@ -262,6 +269,7 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
             trace,
             started,
             tags,
+            window,
             refreshes,
             uncoordinated,
             marks,
@@ -291,6 +299,7 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
         execution.started = execution.started.max(self.query_start().unwrap_or(execution.started));
         let Execution { caller, started, refreshes, .. } = execution;
         let marks = execution.marks.take();
+        let window = mem::take(&mut execution.window);
         let (mut ended, outcome) = execution.end(result);
 
         let pauses = &flight.table.refresh_pauses;
@@ -304,6 +313,11 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
         if results.purges().tag(&mut ended) {
             lease(LeaseEvent::Superseded);
             flight.supersede();
+        }
+        // A stale value that replaces an error keeps its pause, or each caller would try again.
+        let is_stale = ended.value.as_ref().is_some_and(|(_, lifetimes)| lifetimes.fresh.is_zero());
+        if !(is_stale && pauses.contains(flight.key.digest())) {
+            window.limit(&mut ended, started, &results.purges().known);
         }
         if let Some(history) = &self.history {
             history.record(ended.cost, ended.value.is_some() && !flight.state().work_waits);
@@ -432,6 +446,13 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
                 }
             }
             StoreReply::Checked { .. } | StoreReply::Other(_) => {}
+        }
+    }
+
+    /// Takes the recent writes out of a reply, while it still has its watch.
+    pub(super) fn note_writes(&mut self, reply: &mut StoreReply<T>) {
+        if let StoreReply::Begun { begun: Ok(Begun::Lead { .. }), watch: Some(watch), .. } = reply {
+            self.written = watch.take_written();
         }
     }
 

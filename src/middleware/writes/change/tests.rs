@@ -20,7 +20,7 @@ use crate::{
         Backend, BackendError, ErrorKind, Memory,
         hooked::{Hooked, hook, takes},
     },
-    middleware::{Handle, Invalidation, Limits, ResponseBody, SingleflightLayer},
+    middleware::{Invalidation, Limits, ResponseBody, SingleflightLayer},
 };
 
 const URI: &str = "http://a.test/item/7";
@@ -49,7 +49,7 @@ fn request(method: Method, uri: &str) -> Request<Content> {
 }
 
 fn target(request: http::request::Builder) -> Arc<Target> {
-    let Handle(context) = layer(Memory::new()).handle();
+    let context = layer(Memory::new()).handle().0;
     Arc::new(Target { context, head: request.body(()).unwrap().into_parts().0 })
 }
 

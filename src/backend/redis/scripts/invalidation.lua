@@ -1,0 +1,43 @@
+-- Shared by the scripts that invalidate a key: inserted after copies.lua. Their first arguments are the channel prefix and the database.
+
+-- Removes the record `name` and those of its variants, and ends their flights. With `keeps`, the record is marked as expired instead.
+-- Returns the fence of the invalidation, and the rest of the lifetime of the record (us).
+local function invalidate(now, name, key, primary, digest, replayed, keeps)
+  local channel, database = ARGV[1], ARGV[2]
+  local record = seen(name)
+  local state = ours('HMGET', key, 'f', 'i', 'w', 'v', 'g', 'j', 'o')
+  local fence = replayed or math.max(now, tonumber(state[1] or 0) + 1, (record and record.fence or 0) + 1)
+  -- An expired record shows that the server has not lost the write that is replayed.
+  if not record or (record.fence < fence and not keeps and not (replayed and record.is_expired)) then
+    redis.call('UNLINK', name)
+  else
+    -- The first write, for a full server. It changes nothing.
+    redis.call('HDEL', key, '')
+  end
+  if record and keeps then
+    redis.call('SETRANGE', name, '0', 'sfe')
+  end
+
+  local told
+  if state[1] and tonumber(state[1]) < fence then
+    supersede(key, now, state[7], state[1], state[3])
+    redis.call('HSET', key, 'f', int(fence))
+    -- Flights below the floor were notified when the floor was raised.
+    told = tonumber(state[1]) > family(primary) and participants(state[2], state[3])
+  end
+
+  local has_variants = state[4] and (not replayed or tonumber(state[4]) < replayed)
+  if has_variants and replayed then
+    -- Later variants are valid, so the inboxes of their flights stay.
+    redis.call('HSET', key, 'v', int(replayed), 'g', int(math.max(replayed, tonumber(state[5]))))
+  elseif has_variants then
+    raise(key, fence, state[5])
+  end
+
+  drop_copies(name, channel, database)
+  tell(told, channel, message(4, digest, 0))
+  if has_variants then
+    tell(state[6], channel, message(5, digest, 0))
+  end
+  return math.floor(fence), record and record.left or 0
+end

@@ -1,0 +1,42 @@
+//! Tells work that its key was written recently.
+
+use std::time::Duration;
+
+tokio::task_local! {
+    static CURRENT: Option<RecentWrite>;
+}
+
+/// Says that what the work is about to read was written recently, so a standby may not show it yet. Read from the primary then.
+///
+/// A layer adds this to the extensions of a request while the [window](crate::docs::invalidation#when-the-database-lags) of its URI or of one
+/// of its rules is open. The work of a [`Group`](crate::Group) asks [`current`](Self::current). Requests that bypass the cache never have
+/// it, and a purge by tag does not cause it, because tags are known only after the work.
+///
+/// ```
+/// use axum::Extension;
+/// use tower_singleflight::RecentWrite;
+///
+/// async fn article(written: Option<Extension<RecentWrite>>) -> &'static str {
+///     if written.is_some() { "from the primary" } else { "from a standby" }
+/// }
+/// ```
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RecentWrite(pub(super) Duration);
+
+impl RecentWrite {
+    /// Returns the time from the last write to the start of the work.
+    pub fn elapsed(&self) -> Duration {
+        self.0
+    }
+
+    /// Returns the recent write to the key whose work calls this. It is `None` outside the work of a [`Group`](crate::Group), in tasks that
+    /// the work spawns, and in the query of [`run_many`](crate::Group::run_many).
+    pub fn current() -> Option<Self> {
+        CURRENT.try_with(|current| *current).ok().flatten()
+    }
+
+    /// Runs the work of a group.
+    pub(super) fn scope<F: Future>(current: Option<Self>, work: F) -> impl Future<Output = F::Output> {
+        CURRENT.scope(current, work)
+    }
+}

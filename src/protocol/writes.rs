@@ -1,0 +1,171 @@
+//! The time after a write, in which the database may not show it yet.
+//!
+//! A write opens a *window* for its key or tag. A result whose work begins in that window is *provisional*: it is fresh for about as
+//! long as the write is old. A page is then old for about twice the real lag, whatever that is, and a hot page costs one execution for
+//! each doubling.
+//!
+//! Some writes also *expire* the results from before them, instead of removing them.
+
+#[cfg(test)]
+mod tests;
+
+use core::time::Duration;
+
+use super::{
+    lease::{Lifetimes, RecordInfo},
+    time,
+};
+
+type Instant = time::Instant<time::Store>;
+
+/// The window of an accepted write, and of one of unknown outcome, unless `settle` is longer.
+pub const DEFAULT_WINDOW: Duration = Duration::from_secs(5);
+
+/// The time for which results stay fresh after a write of unknown outcome. Any client can cause one, so this bounds what it costs.
+/// `write.lua` has the same value.
+pub const GRACE: Duration = Duration::from_secs(1);
+
+/// Added to the fresh time of a provisional result. With less, the first executions after a write would follow each other too closely.
+const MARGIN: Duration = Duration::from_millis(200);
+
+/// What a write does to the results from before it. The numbers are those of `write.lua`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum WriteKind {
+    /// Removes them.
+    Removed = 1,
+    /// Removes them, and takes effect later, as after a 202.
+    Accepted = 2,
+    /// Ends their fresh time.
+    Expired = 3,
+    /// Ends their fresh time after [`GRACE`]. It may have changed nothing.
+    Unknown = 4,
+}
+
+impl WriteKind {
+    /// Returns whether no caller may receive the older results any longer.
+    pub fn removes(self) -> bool {
+        matches!(self, Self::Removed | Self::Accepted)
+    }
+
+    /// Returns when the older results expire after a write `at` this time, unless it removes them.
+    pub fn expiry(self, at: Instant) -> Option<Instant> {
+        (!self.removes()).then(|| if self == Self::Unknown { at.after(GRACE) } else { at })
+    }
+}
+
+/// A write, with the setting of its writer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct Write {
+    /// Its effect.
+    pub kind: WriteKind,
+    /// The longest lag of the database.
+    pub settle: Duration,
+}
+
+impl Write {
+    /// An invalidation without a window.
+    pub const REMOVAL: Self = Self { kind: WriteKind::Removed, settle: Duration::ZERO };
+
+    /// Returns the time for which later results are provisional.
+    pub fn window(self) -> Duration {
+        match self.kind {
+            WriteKind::Removed | WriteKind::Expired => self.settle,
+            WriteKind::Accepted | WriteKind::Unknown => self.settle.max(DEFAULT_WINDOW),
+        }
+    }
+}
+
+/// The last write of each kind to a key or tag. Zero stands for none.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Writes {
+    /// In the order of [`WriteKind`].
+    last: [Instant; 4],
+    /// The first writes of the last two series of unknown outcome, the later one first. A series has no gap of [`GRACE`].
+    series: [Instant; 2],
+}
+
+impl Default for Writes {
+    fn default() -> Self {
+        Self::from_micros([0; 6])
+    }
+}
+
+impl Writes {
+    /// Returns the writes with these times, in the order in which `write.lua` stores them.
+    pub fn from_micros(times: [u64; 6]) -> Self {
+        let [removed, accepted, expired, unknown, series, earlier] = times.map(Instant::from_micros);
+        Self { last: [removed, accepted, expired, unknown], series: [series, earlier] }
+    }
+
+    fn last(&self, kind: WriteKind) -> Option<Instant> {
+        Some(self.last[kind as usize - 1]).filter(|at| *at > Instant::ZERO)
+    }
+
+    /// Returns the time of the last write of any kind.
+    pub fn newest(&self) -> Instant {
+        self.last.into_iter().fold(Instant::ZERO, Instant::max)
+    }
+
+    /// Adds a write. Returns whether it affects the results from before it.
+    ///
+    /// A write that continues a series does not: the results from before the series expire already, and the later ones are fresh for
+    /// [`GRACE`] only. So failing writes neither postpone an expiry, nor end one flight after the other.
+    pub fn note(&mut self, kind: WriteKind, at: Instant) -> bool {
+        let continues = kind == WriteKind::Unknown && self.last(kind).is_some_and(|last| at.since(last) < GRACE);
+        if kind == WriteKind::Unknown && !continues {
+            self.series = [at, self.series[0]];
+        }
+        let last = &mut self.last[kind as usize - 1];
+        *last = at.max(*last);
+        !continues
+    }
+
+    /// Adds the windows of another key or tag.
+    pub fn include(&mut self, other: &Self) {
+        for (last, other) in self.last.iter_mut().zip(other.last) {
+            *last = other.max(*last);
+        }
+    }
+
+    /// Returns when a result expires whose work `began` then, if a later write expires it.
+    pub fn expiry(&self, began: Instant, now: Instant) -> Option<Instant> {
+        // The number of a purge can be ahead of the clock.
+        let expired = self.last(WriteKind::Expired).filter(|at| began < *at).map(|at| at.min(now));
+        let unknown = self.series.into_iter().filter(|at| began < *at).map(|at| at.after(GRACE));
+        unknown.chain(expired).min()
+    }
+
+    /// Returns the writes in whose window work `began`, each with its age at that time.
+    fn open(&self, began: Instant, settle: Duration) -> impl Iterator<Item = (WriteKind, Duration)> {
+        let kinds = [WriteKind::Removed, WriteKind::Accepted, WriteKind::Expired, WriteKind::Unknown];
+        let ages = kinds.into_iter().filter_map(move |kind| Some((kind, began.since(self.last(kind)?))));
+        ages.filter(move |&(kind, age)| age < Write { kind, settle }.window())
+    }
+
+    /// Returns the age of the last write in whose window work `began`.
+    pub fn recent(&self, began: Instant, settle: Duration) -> Option<Duration> {
+        self.open(began, settle).map(|(_, age)| age).min()
+    }
+
+    /// Returns the lifetimes of a result whose work `began` then. It is kept as long as before, so that it can replace an error.
+    pub fn limit(&self, began: Instant, settle: Duration, lifetimes: Lifetimes) -> Lifetimes {
+        self.open(began, settle).fold(lifetimes, |lifetimes, (kind, age)| {
+            let fresh = if kind == WriteKind::Unknown { age.max(GRACE) } else { age.saturating_add(MARGIN) };
+            // An expiry promises that no caller waits.
+            let stale = if kind == WriteKind::Expired { lifetimes.stale } else { Duration::ZERO };
+            // Without a TTL, the stale window is all the time in which the result is returned.
+            let stale = if lifetimes.fresh.is_zero() { stale.max(lifetimes.stale.min(fresh)) } else { stale };
+            Lifetimes { fresh: lifetimes.fresh.min(fresh), stale, keep: lifetimes.total() }
+        })
+    }
+}
+
+/// Returns a record as it is `now`, if its fresh time ends at `expiry`. Its stale window follows, and it is kept as long as before.
+pub fn expire(record: RecordInfo, expiry: Instant, now: Instant) -> RecordInfo {
+    let RecordInfo { fence, age, lifetimes } = record;
+    let fresh = age.saturating_add(expiry.since(now)).saturating_sub(now.since(expiry));
+    // Without any lifetime, it would look like a result for waiting callers only, which replaces no error.
+    let fresh = fresh.max(Duration::from_micros(1)).min(lifetimes.fresh);
+    let age = if expiry <= now { age.max(fresh) } else { age };
+    RecordInfo { fence, age, lifetimes: Lifetimes { fresh, stale: lifetimes.stale, keep: lifetimes.total() } }
+}

@@ -1,0 +1,89 @@
+//! The bounds of the window, for every lag, execution time and rhythm of failing writes on a grid.
+
+use super::*;
+use crate::protocol::lease::Fence;
+
+const MS: Duration = Duration::from_millis(1);
+const HOUR: Duration = Duration::from_secs(3600);
+const LONG: Lifetimes = Lifetimes { fresh: HOUR, stale: HOUR, keep: Duration::ZERO };
+const WRITTEN: Instant = Instant::from_micros(100_000_000);
+
+fn written(kind: WriteKind) -> Writes {
+    let mut writes = Writes::default();
+    writes.note(kind, WRITTEN);
+    writes
+}
+
+/// Returns, for a page that is refilled without a pause, when each execution begins and until when its result is returned.
+fn refills(writes: &Writes, settle: Duration, work: Duration, first: Duration) -> Vec<(Duration, Duration)> {
+    let mut refills = Vec::new();
+    let mut began = first;
+    while began < HOUR {
+        let ends = began + work + writes.limit(WRITTEN.after(began), settle, LONG).usable();
+        refills.push((began, ends));
+        began = ends;
+    }
+    refills
+}
+
+#[test]
+fn page_is_old_for_twice_the_lag_and_costs_few_executions() {
+    let settle = Duration::from_secs(10);
+    for work in [0, 1, 20, 500, 3000].map(|work| work * MS) {
+        for first in (0..10_000).step_by(7).map(|first| first * MS) {
+            let refills = refills(&written(WriteKind::Removed), settle, work, first);
+            assert!(refills.len() <= 1 + 8, "{refills:?}");
+            // The shortest lag with which an execution reads the old page is the time at which it begins.
+            for (lag, old_until) in refills.into_iter().filter(|(lag, _)| *lag < settle) {
+                assert!(old_until <= 2 * lag + work + 300 * MS, "lag {lag:?}, work {work:?}: {old_until:?}");
+            }
+        }
+    }
+}
+
+#[test]
+fn only_accepted_and_unknown_writes_have_a_window_by_default() {
+    let is_open = |kind, age| written(kind).recent(WRITTEN.after(age), Duration::ZERO).is_some();
+    assert!(!is_open(WriteKind::Removed, Duration::ZERO) && !is_open(WriteKind::Expired, Duration::ZERO));
+    for kind in [WriteKind::Accepted, WriteKind::Unknown] {
+        assert!(is_open(kind, 4999 * MS) && !is_open(kind, 5000 * MS));
+    }
+    assert_eq!(Writes::default().limit(Instant::from_micros(1), HOUR, LONG), LONG);
+}
+
+/// Fails if further failing writes postpone an expiry, or make a page run more than about once a second.
+#[test]
+fn failing_writes_expire_a_page_within_a_second_at_any_rate() {
+    for gap in [10, 130, 500, 990, 1000, 1010, 1700, 4000, 6000] {
+        let mut writes = Writes::default();
+        let mut began = Instant::from_micros(1);
+        let mut fresh_until = began.after(HOUR);
+        let mut unseen = None;
+        let mut executions = 0;
+        for tick in (0..30_000).step_by(10) {
+            let now = WRITTEN.after(tick * MS);
+            if tick % gap == 0 {
+                writes.note(WriteKind::Unknown, now);
+                unseen = unseen.or(Some(now));
+            }
+            if writes.expiry(began, now).map_or(fresh_until, |expiry| expiry.min(fresh_until)) <= now {
+                began = now;
+                fresh_until = now.after(writes.limit(now, Duration::ZERO, LONG).usable());
+                unseen = None;
+                executions += 1;
+            }
+            assert!(unseen.is_none_or(|write| now.since(write) < GRACE), "a write every {gap} ms, at {tick} ms");
+        }
+        assert!((1..=30).contains(&executions), "a write every {gap} ms: {executions} executions");
+    }
+}
+
+#[test]
+fn expired_record_keeps_its_stale_window_and_its_total_lifetime() {
+    let record = RecordInfo { fence: Fence(1), age: 5000 * MS, lifetimes: LONG };
+    let expired = expire(record, WRITTEN, WRITTEN.after(2000 * MS));
+    assert_eq!(expired.lifetimes, Lifetimes { fresh: 3000 * MS, stale: HOUR, keep: 2 * HOUR });
+
+    assert!(expire(record, WRITTEN.after(MS), WRITTEN).is_fresh());
+    assert!(!expire(RecordInfo { age: Duration::ZERO, ..record }, WRITTEN, WRITTEN).is_fresh());
+}
