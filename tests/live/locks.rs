@@ -230,12 +230,7 @@ async fn lock_name_can_be_any_text() {
     for without_hash_tag in ["", "}"] {
         if at.server.hides_shards() {
             // The released names of these locks lie in two slots, and another name would allow a second holder on a single server.
-            let refused = at
-                .redis
-                .acquire(&LockName::new(without_hash_tag), ask("0", LONG), None)
-                .await
-                .err()
-                .expect("it is refused");
+            let refused = at.redis.acquire(&LockName::new(without_hash_tag), ask("0", LONG), None).await.unwrap_err();
             assert!(refused.to_string().contains("keys of several slots"), "{refused}");
         } else {
             names.push(without_hash_tag);
