@@ -14,8 +14,8 @@ use bytes::Bytes;
 
 use self::store::{Replica, STATE_RETENTION, Store, TokenAndMetadata, with_total};
 use super::{
-    AnyBackend, AtHand, Backend, BackendError, Begin, Begun, Completed, ErrorKind, Fence, Found, Handover,
-    Owner, ProcessState, Purge, Reason, Record, Renewed, Superseded, Tag, Watch, Watches, Write, WriteKind,
+    AnyBackend, AtHand, Backend, BackendError, Begin, Begun, Completed, ErrorKind, Fence, Found, Handover, Owner,
+    ProcessState, Purge, Reason, Record, Renewed, Superseded, Tag, Watch, Watches, Write, WriteKind,
     extras::{self, Extras},
     lock::{AcquireReply, AcquireRequest, LockBackend, LockFuture, LockKey, LockMessage, StoredLock, TokenText},
     permits::{PermitStore, Reply, Report},

@@ -37,6 +37,11 @@ pub(crate) struct Written {
 }
 
 impl Written {
+    /// Returns when the store has reported them.
+    pub(crate) fn known_at(&self) -> Instant {
+        self.clock.received
+    }
+
     /// See [`Writes::recent`].
     pub(crate) fn recent(&self, began: Instant, settle: Duration) -> Option<Duration> {
         self.writes.recent(self.clock.at(began), settle)

@@ -67,6 +67,30 @@ in_both_roles! {
     invalidation_removes_the_fingerprint [] for Release::since("0440891");
 }
 
+/// Fails if a release ignores an expiry, or if an expiry brings back a page that a release has removed.
+#[tokio::test]
+async fn expiry_is_a_removal_to_a_release() {
+    for release in Release::all() {
+        let servers = [Server::start_with(&[])];
+        let fleet = MixedFleet::start(Version::pairs(release)[1], &servers, &servers[0].url(), &[]).await;
+        let put = |path, status| Command::Request {
+            request: request(Layer::Plain, "PUT", path, &[], ""),
+            page: Page { status, ..page(&[], "") },
+        };
+        for (cached, path) in [(Cached::Page("/page"), "/page"), (Cached::Variants("/variants"), "/variants")] {
+            fleet.cache(&cached).await;
+            fleet.a.ask::<serde_json::Value>(put(path, 500)).await;
+            assert_eq!(cached.read(&fleet.b, "new").await, "new", "{path}");
+        }
+        for (cached, path) in [(Cached::Page("/removed"), "/removed"), (Cached::Variants("/all"), "/all")] {
+            fleet.cache(&cached).await;
+            fleet.a.ask::<serde_json::Value>(put(path, 500)).await;
+            fleet.b.ask::<serde_json::Value>(put(path, 200)).await;
+            assert_eq!(cached.read(&fleet.a, "new").await, "new", "{path}");
+        }
+    }
+}
+
 /// Fails if the versions do not work together in a database other than 0, where their messages differ.
 #[tokio::test]
 async fn fleet_works_in_another_database() {

@@ -7,6 +7,7 @@ mod group_codec;
 mod group_codec_failures;
 mod group_cycles;
 mod group_errors;
+mod group_settle;
 mod group_slow;
 mod group_tags;
 mod group_writes;

@@ -4,9 +4,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::execution::Ended;
 use crate::{
-    backend::{KnownPurges, Tag, Written},
+    backend::{KnownPurges, Lifetimes, Tag, Tags, Written},
     group::recent_write::RecentWrite,
     key::Key,
 };
@@ -27,12 +26,16 @@ impl Window {
         written.filter_map(|written| written.recent(began, self.settle)).min().map(RecentWrite)
     }
 
-    /// Makes a result provisional if its work began in a window. A job must not run again because of that.
-    pub(super) fn limit<T>(&self, ended: &mut Ended<T>, began: Instant, purges: &KnownPurges) {
-        let Some((_, lifetimes)) = ended.value.as_mut().filter(|_| !ended.tags.is_job()) else { return };
-        let of_tags = purges.written(ended.tags.tags.iter().copied());
-        for written in self.of_key.as_deref().into_iter().chain(&of_tags) {
-            *lifetimes = written.limit(began, self.settle, *lifetimes);
+    /// Returns the lifetimes of a result, which are shorter if its work began in a window.
+    pub(super) fn limit(&self, lifetimes: Lifetimes, tags: &Tags, began: Instant, purges: &KnownPurges) -> Lifetimes {
+        // A job must not run again.
+        if tags.is_job() {
+            return lifetimes;
         }
+        // The writes to the key are known as of the lease. A series of failing writes may have continued while the work was queued.
+        let of_key = self.of_key.as_deref().map(|written| (*written, written.known_at()));
+        let of_tags = purges.written(tags.tags.iter().copied()).map(|written| (written, began));
+        let limit = |lifetimes, (written, began): (Written, _)| written.limit(began, self.settle, lifetimes);
+        of_key.into_iter().chain(of_tags).fold(lifetimes, limit)
     }
 }

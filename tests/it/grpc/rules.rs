@@ -64,3 +64,27 @@ async fn write_outdates_its_targets_before_its_status() {
         assert_eq!(outdated, expected, "{write} {text} {mode:?} {waits}");
     }
 }
+
+/// Fails if a call that fails on the server removes its targets or leaves them, or if a window ignores a rule between methods.
+#[tokio::test(start_paused = true)]
+async fn failed_call_expires_its_targets_and_settle_repeats_them() {
+    for (code, settle, expected) in
+        [("14", 0, [false, true]), ("7", 0, [false, false]), ("0", 0, [true, false]), ("0", 10, [true, true])]
+    {
+        let layer = GrpcSingleflightLayer::new(Memory::new(), "shop")
+            .methods(["/shop.Prices/Get*"])
+            .invalidate("/shop.Prices/Set", ["/shop.Prices/Get*"])
+            .ttl(secs(600))
+            .settle(secs(settle));
+        let answer =
+            move |_, body, call: usize| if body == message("x") { status(code) } else { ok(&call.to_string()) };
+        let server = server(&layer, &Calls::default(), answer);
+        let read = async || received(send(&server, call("GetPrice", "7")).await).await.1;
+        let first = read().await;
+
+        received(send(&server, call("Set", "x")).await).await;
+        let second = read().await;
+        sleep(secs(2)).await;
+        assert_eq!([second != first, read().await != second], expected, "{code} {settle}");
+    }
+}

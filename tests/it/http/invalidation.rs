@@ -251,8 +251,8 @@ async fn change_invalidates_its_own_uri_if_the_closure_for_further_uris_panics()
         let changed = spawn(&app, change("PUT", URI, &[(name, "")])).await;
         assert_eq!(changed.is_err(), panics);
         sleep(secs(1)).await;
-        // A call that panicked invalidates nothing.
-        assert_eq!(get_text(&app, URI).await == before, panics, "{name}");
+        // After a call that has panicked, the page expires within this second.
+        assert_ne!(get_text(&app, URI).await, before, "{name}");
     }
 }
 
@@ -272,7 +272,7 @@ async fn change_invalidates_other_uris_if_the_key_of_one_panics() {
         assert_eq!(changed.is_err(), panics);
         sleep(secs(1)).await;
         let after = [get_text(&app, URI).await, get_text(&app, "http://a.test/item/8").await];
-        assert!(before.iter().zip(&after).all(|(before, after)| (before == after) == panics), "{before:?} {after:?}");
+        assert!(before.iter().zip(&after).all(|(before, after)| before != after), "{before:?} {after:?}");
     }
 }
 

@@ -7,6 +7,7 @@ mod leaving;
 mod outage;
 mod paused;
 mod rules;
+mod settle;
 mod slow;
 mod streams;
 mod uncacheable;

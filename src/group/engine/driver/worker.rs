@@ -315,9 +315,10 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
             flight.supersede();
         }
         // A stale value that replaces an error keeps its pause, or each caller would try again.
-        let is_stale = ended.value.as_ref().is_some_and(|(_, lifetimes)| lifetimes.fresh.is_zero());
-        if !(is_stale && pauses.contains(flight.key.digest())) {
-            window.limit(&mut ended, started, &results.purges().known);
+        if let Some((_, lifetimes)) = &mut ended.value
+            && !(lifetimes.fresh.is_zero() && pauses.contains(flight.key.digest()))
+        {
+            *lifetimes = window.limit(*lifetimes, &ended.tags, started, &results.purges().known);
         }
         if let Some(history) = &self.history {
             history.record(ended.cost, ended.value.is_some() && !flight.state().work_waits);

@@ -1,0 +1,251 @@
+//! The windows after writes, and expiry instead of removal, with their times and costs.
+
+use std::time::Duration;
+
+use axum::{Router, body::Body};
+use http::{Method, Response};
+use support::log::Log;
+use tokio::{
+    task::JoinSet,
+    time::{Instant, sleep},
+};
+use tower::{Layer, ServiceExt, service_fn};
+use tower_singleflight::{Limits, Outcome, SingleflightLayer, backend::Memory, settings::LayerSettings};
+
+use super::{
+    lagging::{self, HOUR, Origin, PAGES, layer, read, request, write},
+    support::secs,
+};
+use crate::slow_backend::SlowBackend;
+
+const MS: Duration = Duration::from_millis(1);
+const WORK: Duration = Duration::from_millis(20);
+
+fn replicas() -> [Memory; 2] {
+    let memory = Memory::new();
+    [memory.replica(), memory]
+}
+
+/// Two replicas, which have cached a page.
+struct Fleet {
+    origin: Origin,
+    page: &'static str,
+    layer: SingleflightLayer,
+    writer: Router,
+    reader: Router,
+}
+
+impl Fleet {
+    async fn new(page: &'static str, set: impl Fn(SingleflightLayer) -> SingleflightLayer) -> Self {
+        let origin = Origin::default();
+        origin.database().work = WORK;
+        let [layer, other] = replicas().map(|replica| set(layer(&replica, "shop", page)));
+        let fleet = Self { writer: origin.behind(&layer), reader: origin.behind(&other), origin, page, layer };
+        assert_eq!(fleet.watch(secs(30)).await.1, 1);
+        fleet
+    }
+
+    /// Reads the page steadily. Returns when the last request arrived that saw an old version, and the number of executions.
+    async fn watch(&self, time: Duration) -> (Duration, usize) {
+        let start = Instant::now();
+        let before = self.origin.database().reads;
+        let mut old = Duration::ZERO;
+        while start.elapsed() < time {
+            let arrived = start.elapsed();
+            let version = read(&self.reader, self.page).await.expect("no request fails");
+            if version < self.origin.database().version {
+                old = arrived;
+            }
+            sleep(25 * MS).await;
+        }
+        (old, self.origin.database().reads - before)
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn page_recovers_from_a_lag() {
+    lagging::page_recovers_from_a_lag(&replicas()).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn failed_write_expires_a_page_that_still_replaces_errors() {
+    lagging::failed_write_expires_a_page_that_still_replaces_errors(&replicas()).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn expired_page_is_stale_unless_it_was_removed() {
+    lagging::expired_page_is_stale_unless_it_was_removed(&replicas()).await;
+}
+
+/// Fails if a stale window or a later `limits` undoes the setting, or if a second write does not restart the window.
+#[tokio::test(start_paused = true)]
+async fn page_is_old_for_twice_the_lag_at_few_executions() {
+    let settings: LayerSettings = serde_json::from_str(r#"{ "settle": "10s" }"#).unwrap();
+    for page in PAGES {
+        let set =
+            |layer: SingleflightLayer| layer.settings(&settings).stale_while_revalidate(HOUR).limits(Limits::new());
+        let fleet = Fleet::new(page, set).await;
+        for lag in [1, 300, 1500, 9900].map(|lag| lag * MS) {
+            write(&fleet.writer, "200").await;
+            fleet.watch(secs(9)).await;
+
+            fleet.origin.commit(lag);
+            write(&fleet.writer, "200").await;
+            let (old, executions) = fleet.watch(secs(40)).await;
+            assert!(old <= 2 * lag + WORK + 300 * MS, "{page} with a lag of {lag:?}: {old:?}");
+            assert!((2..=9).contains(&executions), "{page} with a lag of {lag:?}: {executions}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn handle_opens_a_window_except_for_purge_all() {
+    for call in ["uri", "path", "rules", "tag", "all"] {
+        let page = if call == "uri" { "/item" } else { "/list" };
+        let fleet = Fleet::new(page, |layer| layer.settle(secs(10)).tags(|_, _| ["any"])).await;
+        let handle = fleet.layer.handle();
+        fleet.origin.commit(if call == "all" { Duration::ZERO } else { secs(1) });
+        let result = match call {
+            "uri" => handle.invalidate("http://shop.test/item").await,
+            "path" => handle.invalidate_path("/list").await,
+            "rules" => handle.apply_rules(Method::PUT, "/item").await,
+            "tag" => handle.purge_tag("any").await,
+            _ => handle.purge_all().await,
+        };
+        result.unwrap();
+
+        let (old, executions) = fleet.watch(secs(30)).await;
+        assert!(old <= 2320 * MS, "{call}: {old:?}");
+        assert_eq!(executions == 1, call == "all", "{call}: {executions}");
+    }
+}
+
+/// Fails if a successful or refused write costs more than before, or if a 202 or a failure leaves the old page.
+#[tokio::test(start_paused = true)]
+async fn only_accepted_and_failed_writes_open_a_window_by_default() {
+    for page in PAGES {
+        for (end, lag, longest, executions) in [
+            ("200", 0, 0, 1..=1),
+            ("404", 0, 30_000, 0..=0),
+            ("202", 500, 1320, 3..=7),
+            ("500", 0, 1000, 2..=5),
+            ("504", 1500, 3320, 2..=5),
+            ("panic", 0, 1000, 2..=5),
+        ] {
+            // A panic returns no tags.
+            if (page, end) == ("/tagged", "panic") {
+                continue;
+            }
+            let fleet = Fleet::new(page, |layer| layer).await;
+            fleet.origin.commit(lag * MS);
+            write(&fleet.writer, end).await;
+            let is_hit = fleet.watch(900 * MS).await.1 == 0;
+            assert_eq!(is_hit, !end.starts_with('2'), "{page} after {end}");
+
+            let fleet = Fleet::new(page, |layer| layer).await;
+            fleet.origin.commit(lag * MS);
+            write(&fleet.writer, end).await;
+            let seen = fleet.watch(secs(30)).await;
+            assert!(seen.0 <= longest * MS && executions.contains(&seen.1), "{page} after {end}: {seen:?}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn error_of_the_inner_service_expires_the_page() {
+    let fleet = Fleet::new("/item", |layer| layer).await;
+    let failing = fleet.layer.layer(service_fn(async |_| Err::<Response<Body>, _>("connection reset")));
+    fleet.origin.commit(Duration::ZERO);
+    assert!(failing.oneshot(request(Method::PUT, "/item").body(Body::empty()).unwrap()).await.is_err());
+
+    let (old, _) = fleet.watch(secs(10)).await;
+    assert!((900 * MS..=secs(1)).contains(&old), "{old:?}");
+}
+
+/// Fails if a client who can cause a 500 empties the cache, or keeps a page from expiring.
+#[tokio::test(start_paused = true)]
+async fn failing_writes_cost_one_execution_a_second_and_no_page() {
+    for (page, is_down) in PAGES.into_iter().flat_map(|page| [(page, false), (page, true)]) {
+        let fleet = Fleet::new(page, |layer| layer).await;
+        fleet.origin.commit(Duration::ZERO);
+        fleet.origin.database().is_down = is_down;
+        let writes = async {
+            loop {
+                write(&fleet.writer, "500").await;
+                sleep(7 * MS).await;
+            }
+        };
+        let (old, executions) = tokio::select! {
+            seen = fleet.watch(secs(20)) => seen,
+            () = writes => unreachable!(),
+        };
+        assert!(is_down || old <= secs(1), "{page}: {old:?}");
+        assert!((1..=21).contains(&executions), "{page} {is_down}: {executions}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn page_replaces_errors_until_its_original_expiry() {
+    let fleet = Fleet::new("/item", |layer| layer.ttl(secs(60))).await;
+    fleet.origin.database().is_down = true;
+    write(&fleet.writer, "503").await;
+    fleet.watch(secs(29)).await;
+
+    sleep(secs(2)).await;
+    assert_eq!(read(&fleet.reader, "/item").await, None);
+}
+
+/// Fails if a lookup trusts the headers of a provisional response, and not its record.
+#[tokio::test(start_paused = true)]
+async fn provisional_response_expires_for_head_requests() {
+    let fleet = Fleet::new("/item", |layer| layer.settle(secs(10))).await;
+    write(&fleet.writer, "200").await;
+    read(&fleet.reader, "/item").await;
+    for (pause, is_hit) in [(100, true), (200, false)] {
+        sleep(pause * MS).await;
+        let head = request(Method::HEAD, "/item").body(Body::empty()).unwrap();
+        let response = fleet.reader.clone().oneshot(head).await.unwrap();
+        assert_eq!(matches!(response.extensions().get(), Some(Outcome::Hit { .. })), is_hit);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn expiry_of_a_thousand_hot_pages_makes_no_client_wait() {
+    let set = |layer: SingleflightLayer| layer.stale_while_revalidate(secs(60)).settle(secs(2)).tags(|_, _| ["all"]);
+    let fleet = Fleet::new("/item", set).await;
+    let read_all = async || {
+        let reads = (0..1000).map(|page| {
+            let reader = fleet.reader.clone();
+            async move { read(&reader, &format!("/page/{page}")).await }
+        });
+        reads.collect::<JoinSet<_>>().join_all().await
+    };
+    read_all().await;
+
+    fleet.origin.commit(300 * MS);
+    fleet.layer.handle().expiring().purge_tag("all").await.unwrap();
+    for _ in 0..10 {
+        let start = Instant::now();
+        assert!(read_all().await.iter().all(Option::is_some));
+        assert_eq!(start.elapsed(), Duration::ZERO);
+        sleep(200 * MS).await;
+    }
+    assert_eq!(read_all().await, [Some(1); 1000]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn custom_backend_ignores_a_failed_write_and_says_that_it_cannot_settle() {
+    let log = Log::install();
+    let origin = Origin::default();
+    let backend = SlowBackend::new(Memory::new(), |_| Duration::ZERO);
+    let app = origin.behind(&SingleflightLayer::new(backend, "custom").ttl(HOUR).settle(secs(5)));
+    read(&app, "/item").await;
+    origin.commit(Duration::ZERO);
+
+    write(&app, "500").await;
+    sleep(secs(2)).await;
+    assert_eq!(read(&app, "/item").await, Some(0));
+    write(&app, "200").await;
+    assert_eq!(read(&app, "/item").await, Some(1));
+    log.assert(&[&["`settle` has no effect"]]);
+}

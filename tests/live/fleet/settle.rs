@@ -1,0 +1,104 @@
+//! The windows after writes, and expiry instead of removal, on Redis.
+
+#[path = "../../it/http/lagging.rs"]
+mod lagging;
+
+use std::time::Duration;
+
+use tower_singleflight::backend::Redis;
+
+use self::lagging::{HOUR, Origin, PAGES, layer, read, rules, write};
+use crate::support::{
+    Proxy, Server,
+    calls::PATIENCE,
+    fleet::{APP, until},
+};
+
+/// With this budget, a busy machine does not make a replica fail open.
+async fn connect(url: &str, near_cache: usize) -> Redis {
+    Redis::builder(APP).budget(PATIENCE).near_cache(near_cache).connect(url).await.unwrap()
+}
+
+async fn scenarios(near_cache: usize) {
+    let server = Server::start();
+    let replicas = [connect(&server.url(), near_cache).await, connect(&server.url(), near_cache).await];
+    lagging::page_recovers_from_a_lag(&replicas).await;
+    lagging::failed_write_expires_a_page_that_still_replaces_errors(&replicas).await;
+    lagging::expired_page_is_stale_unless_it_was_removed(&replicas).await;
+}
+
+#[tokio::test]
+async fn windows_and_expiry_reach_all_replicas() {
+    scenarios(0).await;
+}
+
+#[tokio::test]
+async fn windows_and_expiry_reach_near_caches() {
+    scenarios(1 << 20).await;
+}
+
+/// Fails if the window or the kind of a write is known only to its writer, or to replicas that received its message.
+#[tokio::test]
+async fn replica_that_starts_after_the_writer_has_exited_knows_its_writes() {
+    let server = Server::start();
+    for (name, removes, expires) in [("a", true, false), ("b", false, true), ("c", true, true)] {
+        for page in PAGES {
+            let origin = Origin::default();
+            let layer = |redis: &Redis| layer(redis, name, page).stale_while_revalidate(HOUR).settle(HOUR);
+            {
+                let redis = connect(&server.url(), 0).await;
+                read(&origin.behind(&layer(&redis)), page).await;
+                redis.drain(PATIENCE).await;
+                origin.commit(HOUR);
+                if removes {
+                    write(&origin.behind(&layer(&redis)), "200").await;
+                }
+                for _ in 0..2 * usize::from(expires) {
+                    write(&origin.behind(&layer(&redis).invalidation(rules().expire())), "200").await;
+                }
+            }
+
+            // Only a page that was not removed can answer now.
+            origin.database().is_down = true;
+            let reader = origin.behind(&layer(&connect(&server.url(), 0).await));
+            assert_eq!(read(&reader, page).await, (!removes).then_some(0), "{name} {page}");
+            if removes {
+                origin.database().is_down = false;
+                assert_eq!(read(&reader, page).await, Some(0), "{name} {page}");
+                origin.database().lags_until = None;
+                until(Some(1), async || read(&reader, page).await).await;
+            }
+        }
+    }
+}
+
+/// Fails if a write that Redis has missed is retried without its window or its expiry.
+#[tokio::test]
+async fn window_arrives_after_an_outage() {
+    // Whatever the topology of the run is, the proxy needs a single server.
+    let server = Server::start_with(&[]);
+    let proxy = Proxy::start(server.port()).await;
+    let cut_off = Redis::connect(&format!("redis://127.0.0.1:{}", proxy.port()), APP).await.unwrap();
+    let healthy = connect(&server.url(), 0).await;
+    let mut fleets = Vec::new();
+    for (end, page) in [("202", "/item"), ("202", "/list"), ("500", "/item"), ("500", "/list")] {
+        let origin = Origin::default();
+        let [writer, reader] = [&cut_off, &healthy]
+            .map(|redis| origin.behind(&layer(redis, &format!("{end}{}", fleets.len()), page).settle(HOUR)));
+        read(&reader, page).await;
+        fleets.push((origin, writer, reader, end, page));
+    }
+    healthy.drain(PATIENCE).await;
+
+    proxy.refuse(true);
+    proxy.cut();
+    for (origin, writer, _, end, _) in &fleets {
+        origin.commit(Duration::ZERO);
+        write(writer, end).await;
+    }
+    proxy.refuse(false);
+
+    for (origin, _, reader, _, page) in &fleets {
+        until(true, async || read(reader, page).await == Some(1) && origin.database().recent_write.is_some()).await;
+    }
+}
