@@ -8,7 +8,7 @@ use serde::Deserialize;
 use sqlx::{query, query_as, query_scalar};
 
 use crate::{
-    database::Database,
+    database::{Database, Reader},
     page::{Reply, changed, shown},
     users::User,
 };
@@ -36,7 +36,7 @@ pub struct Edit {
 }
 
 /// Shows a page of the articles that match, newest first, and their total.
-pub async fn list(State(database): State<Database>, Query(filter): Query<Filter>) -> Reply {
+pub async fn list(reader: Reader, Query(filter): Query<Filter>) -> Reply {
     let sql = "WITH matching AS NOT MATERIALIZED (
                    SELECT * FROM shown_articles
                    WHERE ($1 IS NULL OR author = $1) AND ($2 IS NULL OR topic = $2) AND ($3 IS NULL OR $3 = ANY (favorited_by))
@@ -50,7 +50,7 @@ pub async fn list(State(database): State<Database>, Query(filter): Query<Filter>
         .bind(&filter.favorited_by)
         .bind(i64::from(filter.limit.unwrap_or(20).min(100)))
         .bind(i64::from(filter.offset.unwrap_or(0)))
-        .fetch_one(database.pool())
+        .fetch_one(reader.pool())
         .await?;
 
     // A list also changes when an article that it does not show enters or leaves its filter.
@@ -61,15 +61,15 @@ pub async fn list(State(database): State<Database>, Query(filter): Query<Filter>
 }
 
 /// Shows the number of articles for each topic.
-pub async fn topics(State(database): State<Database>) -> Reply {
+pub async fn topics(reader: Reader) -> Reply {
     let sql = "SELECT coalesce(jsonb_object_agg(topic, count), '{}')::text
                FROM (SELECT topic, count(*) FROM articles GROUP BY topic) AS topics";
-    shown(query_scalar(sql).fetch_one(database.pool()).await?, ["articles".into(), "topics".into()])
+    shown(query_scalar(sql).fetch_one(reader.pool()).await?, ["articles".into(), "topics".into()])
 }
 
-pub async fn read(State(database): State<Database>, Path(slug): Path<String>) -> Reply {
+pub async fn read(reader: Reader, Path(slug): Path<String>) -> Reply {
     let sql = "SELECT to_json(shown_articles)::text, author FROM shown_articles WHERE slug = $1";
-    let (json, author): (String, String) = query_as(sql).bind(&slug).fetch_one(database.pool()).await?;
+    let (json, author): (String, String) = query_as(sql).bind(&slug).fetch_one(reader.pool()).await?;
     shown(json, [format!("article:{slug}"), format!("user:{author}")])
 }
 

@@ -8,7 +8,7 @@ use serde::Deserialize;
 use sqlx::{query, query_as};
 
 use crate::{
-    database::Database,
+    database::{Database, Reader},
     page::{Reply, changed, shown},
     users::User,
 };
@@ -19,14 +19,14 @@ pub struct Comment {
 }
 
 /// Shows the latest 100 comments.
-pub async fn list(State(database): State<Database>, Path(slug): Path<String>) -> Reply {
+pub async fn list(reader: Reader, Path(slug): Path<String>) -> Reply {
     let sql = "WITH page AS (
                    SELECT id, author, bio AS author_bio, body FROM comments JOIN users ON name = author
                    WHERE slug = $1 ORDER BY id DESC LIMIT 100
                )
                SELECT to_json(ARRAY(SELECT page FROM page ORDER BY id DESC))::text, ARRAY(SELECT DISTINCT author FROM page)
                FROM articles WHERE slug = $1";
-    let (json, authors): (String, Vec<String>) = query_as(sql).bind(&slug).fetch_one(database.pool()).await?;
+    let (json, authors): (String, Vec<String>) = query_as(sql).bind(&slug).fetch_one(reader.pool()).await?;
 
     let authors = authors.iter().map(|name| format!("user:{name}"));
     shown(json, authors.chain([format!("comments:{slug}")]))

@@ -23,7 +23,7 @@ pub enum Step {
 }
 
 /// Puts the layer in front of the routes.
-pub fn cache(routes: Router<Database>, step: Step, redis: Redis) -> Router<Database> {
+pub fn cache(routes: Router<Database>, step: Step, settle: Option<Duration>, redis: Redis) -> Router<Database> {
     let invalidation = match step {
         Step::NoLayer => return routes,
         Step::Ttl => Invalidation::new(),
@@ -36,6 +36,10 @@ pub fn cache(routes: Router<Database>, step: Step, redis: Redis) -> Router<Datab
         .identity(Identity::new().partition_by(|request| request.headers.get(AUTHORIZATION).cloned()))
         .invalidation(invalidation)
         .cache_status(true);
+    let layer = match settle {
+        Some(window) => layer.settle(window),
+        None => layer,
+    };
 
     let routes = if step == Step::Tags { routes } else { routes.layer(map_response(without_tags)) };
     routes.layer(layer)

@@ -15,10 +15,14 @@ use axum::{
     routing::{delete, get, post, put},
 };
 use clap::Parser;
+use sqlx::PgPool;
 use tokio::{net::TcpListener, signal::ctrl_c};
 use tower_singleflight::backend::Redis;
 
-use crate::{database::Database, ladder::Step};
+use crate::{
+    database::{Database, Standby},
+    ladder::Step,
+};
 
 #[derive(Parser)]
 struct Flags {
@@ -35,12 +39,29 @@ struct Flags {
     /// How the layer learns which pages a write has changed.
     #[arg(long, default_value = "rules")]
     step: Step,
+    /// A standby of `--postgres`, which then serves the reads.
+    #[arg(long, value_name = "URL")]
+    standby: Option<String>,
+    /// For how long after a write its pages are cached only briefly. Choose more than the standby's longest lag.
+    #[arg(long, value_name = "MS")]
+    settle_ms: Option<u64>,
+    /// Read a page from the primary during `--settle-ms` after a write to its URI, or to one of its rules.
+    #[arg(long, requires_all = ["standby", "settle_ms"])]
+    primary_after_write: bool,
 }
 
 #[tokio::main]
 async fn main() -> Result<(), BoxError> {
     let flags = Flags::parse();
-    let database = Database::connect(&flags.postgres).await.map_err(|error| format!("--postgres: {error}"))?;
+    let standby = match &flags.standby {
+        Some(url) => {
+            let pool = PgPool::connect(url).await.map_err(|error| format!("--standby: {error}"))?;
+            Some(Standby { pool, primary_after_write: flags.primary_after_write })
+        }
+        None => None,
+    };
+    let database = Database::connect(&flags.postgres, standby).await.map_err(|error| format!("--postgres: {error}"))?;
+
     let budget = Duration::from_millis(flags.redis_budget_ms);
     let redis = Redis::builder("blog").budget(budget).command_timeout(4 * budget).connect(&flags.redis).await;
     let redis = redis.map_err(|error| format!("--redis: {error}"))?;
@@ -55,7 +76,7 @@ async fn main() -> Result<(), BoxError> {
         .route("/profiles/{name}", get(users::profile))
         .route("/topics", get(articles::topics))
         .route("/user", get(users::own_profile).put(users::save));
-    let app = ladder::cache(blog, flags.step, redis.clone())
+    let app = ladder::cache(blog, flags.step, flags.settle_ms.map(Duration::from_millis), redis.clone())
         .route("/queries", get(async |State(database): State<Database>| database.queries().to_string()))
         .with_state(database);
 

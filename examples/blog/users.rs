@@ -9,7 +9,7 @@ use serde::Deserialize;
 use sqlx::{query, query_scalar};
 
 use crate::{
-    database::Database,
+    database::{Database, Reader},
     page::{Reply, changed, shown},
 };
 
@@ -30,15 +30,15 @@ pub struct Profile {
     bio: String,
 }
 
-pub async fn profile(State(database): State<Database>, Path(name): Path<String>) -> Reply {
+pub async fn profile(reader: Reader, Path(name): Path<String>) -> Reply {
     let sql = "SELECT json_build_object('name', name, 'bio', bio, 'articles', (SELECT count(*) FROM articles WHERE author = name))::text
                FROM users WHERE name = $1";
-    let json = query_scalar(sql).bind(&name).fetch_one(database.pool()).await?;
+    let json = query_scalar(sql).bind(&name).fetch_one(reader.pool()).await?;
     shown(json, [format!("user:{name}"), format!("articles-by:{name}")])
 }
 
-pub async fn own_profile(database: State<Database>, User(name): User) -> Reply {
-    profile(database, Path(name)).await
+pub async fn own_profile(reader: Reader, User(name): User) -> Reply {
+    profile(reader, Path(name)).await
 }
 
 /// Registers the user, or changes their profile.

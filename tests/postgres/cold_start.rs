@@ -2,6 +2,7 @@
 //!
 //! `./test postgres` prints the figures of each run. The share of busy permits depends on the machine, so no test asserts it.
 
+#[allow(dead_code, reason = "the blog uses the standby")]
 mod database;
 
 use std::{

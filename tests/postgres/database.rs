@@ -1,12 +1,16 @@
 //! A private PostgreSQL on a free port.
 
 use std::{
-    fs,
+    fs::{self, Permissions},
     io::{self, BufRead, BufReader},
-    os::unix::{fs::chown, process::CommandExt},
+    os::unix::{
+        fs::{PermissionsExt, chown},
+        process::CommandExt,
+    },
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
     thread,
+    time::Duration,
 };
 
 use rustix::process::{Pid, Signal, geteuid, kill_process};
@@ -20,7 +24,9 @@ const NOBODY: u32 = 65_534;
 /// Dropping it ends the server.
 pub struct Postgres {
     process: Child,
+    pub port: u16,
     pub url: String,
+    max_connections: usize,
     _directory: TempDir,
 }
 
@@ -53,17 +59,37 @@ impl Postgres {
             command("initdb", directory.path()).args(["--no-sync", "--auth=trust", "--username=shop"]).status();
         assert!(created.expect("PostgreSQL is installed: run `./test postgres`").success());
 
-        // Another process can take the port before the server starts.
-        let (process, port) =
-            (0..20).find_map(|_| launch(directory.path(), max_connections)).expect("the server starts");
-        let url = format!("postgres://shop@127.0.0.1:{port}/postgres");
-        let postgres = Self { process, url, _directory: directory };
+        let postgres = Self::serve(directory, max_connections);
         let table = "CREATE UNLOGGED TABLE queries (key int, replica int, started timestamptz, ended timestamptz)";
         sqlx::query(table).execute(&mut postgres.connect().await).await.unwrap();
         postgres
     }
 
-    async fn connect(&self) -> PgConnection {
+    /// Starts a streaming standby of this server, which applies each commit `lag` after it was made.
+    pub fn standby(&self, lag: Duration) -> Self {
+        let directory = TempDir::new().unwrap();
+        // The server insists on it, and only `initdb` sets it.
+        fs::set_permissions(directory.path(), Permissions::from_mode(0o700)).unwrap();
+        let copied = command("pg_basebackup", directory.path())
+            .args(["--no-sync", "--checkpoint=fast", "--write-recovery-conf", "--dbname", &self.url])
+            .status();
+        assert!(copied.expect("pg_basebackup is installed").success());
+
+        let file = directory.path().join("postgresql.auto.conf");
+        let settings = fs::read_to_string(&file).unwrap();
+        fs::write(file, format!("{settings}recovery_min_apply_delay = {}\n", lag.as_millis())).unwrap();
+        Self::serve(directory, self.max_connections)
+    }
+
+    fn serve(directory: TempDir, max_connections: usize) -> Self {
+        // Another process can take the port before the server starts.
+        let (process, port) =
+            (0..20).find_map(|_| launch(directory.path(), max_connections)).expect("the server starts");
+        let url = format!("postgres://shop@127.0.0.1:{port}/postgres");
+        Self { process, port, url, max_connections, _directory: directory }
+    }
+
+    pub async fn connect(&self) -> PgConnection {
         PgConnection::connect(&self.url).await.unwrap()
     }
 
@@ -92,7 +118,8 @@ fn launch(directory: &Path, max_connections: usize) -> Option<(Child, u16)> {
         command.args(settings.map(|setting| format!("--{setting}"))).stderr(Stdio::piped()).spawn().unwrap();
 
     let mut log = BufReader::new(process.stderr.take().expect("its log is piped"));
-    if (&mut log).lines().map_while(Result::ok).any(|line| line.contains("ready to accept connections")) {
+    // A standby is "ready to accept read-only connections".
+    if (&mut log).lines().map_while(Result::ok).any(|line| line.contains("ready to accept")) {
         thread::spawn(move || io::copy(&mut log, &mut io::sink()));
         return Some((process, port));
     }

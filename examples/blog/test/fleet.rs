@@ -2,7 +2,7 @@
 
 use std::process::Stdio;
 
-use reqwest::{Client, StatusCode, header};
+use reqwest::{Client, Method, StatusCode, header};
 use sqlx::{Connection, PgConnection};
 use support::Server;
 use tokio::{
@@ -10,10 +10,19 @@ use tokio::{
     process::{Child, Command},
 };
 
-use crate::{database::Postgres, traffic::Request};
+use crate::database::Postgres;
 
 /// So that the speed of the machine does not decide whether Redis counts as unavailable.
 const REDIS_BUDGET_MS: &str = "30000";
+
+#[derive(Debug)]
+pub struct Request {
+    pub replica: usize,
+    pub method: Method,
+    pub uri: String,
+    pub user: Option<&'static str>,
+    pub form: String,
+}
 
 pub struct Fleet {
     /// Each process with its URL.
@@ -23,13 +32,13 @@ pub struct Fleet {
 }
 
 impl Fleet {
-    /// Starts the replicas on a step of the ladder, with an empty database and a new Redis.
-    pub async fn start(step: &str, postgres: &Postgres) -> Self {
+    /// Starts the replicas with these flags, an empty database and a new Redis.
+    pub async fn start(flags: &[&str], postgres: &Postgres) -> Self {
         let mut connection = PgConnection::connect(&postgres.url).await.unwrap();
         sqlx::raw_sql("DROP SCHEMA public CASCADE; CREATE SCHEMA public").execute(&mut connection).await.unwrap();
 
         let redis = Server::start();
-        let replicas = tokio::join!(start_replica(step, &redis, postgres), start_replica(step, &redis, postgres));
+        let replicas = tokio::join!(start_replica(flags, &redis, postgres), start_replica(flags, &redis, postgres));
         Self { replicas: replicas.into(), client: Client::builder().no_proxy().build().unwrap(), _redis: redis }
     }
 
@@ -62,10 +71,11 @@ impl Fleet {
     }
 }
 
-async fn start_replica(step: &str, redis: &Server, postgres: &Postgres) -> (Child, String) {
+async fn start_replica(flags: &[&str], redis: &Server, postgres: &Postgres) -> (Child, String) {
     let mut process = Command::new(env!("CARGO_BIN_EXE_blog"))
-        .args(["--listen", "127.0.0.1:0", "--step", step, "--postgres", &postgres.url])
+        .args(["--listen", "127.0.0.1:0", "--postgres", &postgres.url])
         .args(["--redis", &redis.url(), "--redis-budget-ms", REDIS_BUDGET_MS])
+        .args(flags)
         .stdout(Stdio::piped())
         .kill_on_drop(true)
         .spawn()

@@ -12,8 +12,8 @@ use reqwest::{Method, StatusCode};
 
 use self::{
     database::Postgres,
-    fleet::Fleet,
-    traffic::{Request, Traffic},
+    fleet::{Fleet, Request},
+    traffic::Traffic,
 };
 
 /// What a step has made of the requests.
@@ -24,7 +24,7 @@ struct Run {
 
 impl Run {
     async fn of(step: &str, requests: &[Request], postgres: &Postgres) -> Self {
-        let fleet = Fleet::start(step, postgres).await;
+        let fleet = Fleet::start(&["--step", step], postgres).await;
         let mut responses = Vec::new();
         for request in requests {
             responses.push(fleet.send(request).await);

@@ -9,6 +9,8 @@ use rand::{
 };
 use reqwest::Method;
 
+use crate::fleet::Request;
+
 const USERS: [&str; 3] = ["ada", "bob", "eve"];
 const TOPICS: [&str; 2] = ["rust", "sql"];
 
@@ -41,15 +43,6 @@ enum Write {
     Profile,
     Report,
     Unauthorized,
-}
-
-#[derive(Debug)]
-pub struct Request {
-    pub replica: usize,
-    pub method: Method,
-    pub uri: String,
-    pub user: Option<&'static str>,
-    pub form: String,
 }
 
 /// The requests so far, and what they have stored, so that the next write has something to change.
