@@ -73,6 +73,7 @@ struct Findings {
     request: BTreeMap<String, u64>,
     /// The number of changes over time that each write route has preceded.
     writes: BTreeMap<String, u64>,
+    lag_logged: Option<Instant>,
     last_request: Option<Instant>,
     is_summary_due: bool,
 }
@@ -267,6 +268,19 @@ impl ShadowRoute {
                 "shadow mode of {}: a cached response would be old after {}; add to the layer's `Invalidation`: {rules}",
                 self.subject(),
                 new.join(" or ")
+            );
+        }
+    }
+
+    /// Logs that a result has changed without a write, soon after it was computed for an invalidation.
+    pub(crate) fn changed_after_refill(&self) {
+        if is_due(&mut self.findings().lag_logged) {
+            log!(
+                WARN,
+                "shadow mode of {}: an old result would be cached again right after its invalidation, because the write became visible \
+                 only later, as with a lagging database, a commit after the response or a second cache: set `settle` to more than that \
+                 delay",
+                self.subject()
             );
         }
     }

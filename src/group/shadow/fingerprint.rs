@@ -3,6 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -39,6 +40,11 @@ pub(crate) struct Fingerprint {
     /// Not encoded, because the backend's record contains them.
     #[serde(skip)]
     pub(crate) tags: Vec<Tag>,
+    /// Its intended lifetime, if it replaces an equal result that was just invalidated. So its work may have missed the write.
+    ///
+    /// Encoded after the rest, where replicas that do not know it ignore it.
+    #[serde(skip)]
+    pub(crate) unchanged_refill: Option<Duration>,
 }
 
 /// Short hashes by name. They only name a difference. With 16 bits, they identify no value, not even an IP address.
@@ -64,12 +70,13 @@ pub(super) struct FingerprintCodec;
 
 impl Codec<Arc<Fingerprint>> for FingerprintCodec {
     fn encode(&self, fingerprint: &Arc<Fingerprint>) -> Result<Bytes, CodecError> {
-        Ok(postcard::to_extend(&**fingerprint, MAGIC.to_vec())?.into())
+        Ok(postcard::to_extend(&(&**fingerprint, fingerprint.unchanged_refill), MAGIC.to_vec())?.into())
     }
 
     fn decode(&self, payload: Bytes) -> Result<Arc<Fingerprint>, CodecError> {
         let encoded = payload.strip_prefix(MAGIC).ok_or("the record is not a fingerprint of this version")?;
-        Ok(Arc::new(postcard::from_bytes(encoded)?))
+        let (fingerprint, rest) = postcard::take_from_bytes(encoded)?;
+        Ok(Arc::new(Fingerprint { unchanged_refill: postcard::from_bytes(rest).unwrap_or(None), ..fingerprint }))
     }
 }
 
@@ -88,6 +95,20 @@ mod tests {
         let one = hashes(&[("same", "1"), ("changed", "1"), ("removed", "1"), ("list", "1"), ("list", "3")]);
         let other = hashes(&[("same", "1"), ("changed", "2"), ("added", "1"), ("list", "2"), ("list", "3")]);
         assert_eq!(one.differences(&other), ["added", "changed", "list", "removed"]);
+    }
+
+    /// Fails if replicas of different versions cannot read each other's fingerprints.
+    #[test]
+    fn mark_of_a_refill_is_optional_in_both_directions() {
+        let plain = Fingerprint { digest: Some(7), ..Fingerprint::default() };
+        let marked =
+            Arc::new(Fingerprint { digest: Some(7), unchanged_refill: Some(Duration::MAX), ..Fingerprint::default() });
+        let new = FingerprintCodec.encode(&marked).unwrap();
+        let old = postcard::to_extend(&plain, MAGIC.to_vec()).unwrap();
+
+        assert_eq!(postcard::from_bytes::<Fingerprint>(&new[MAGIC.len()..]).unwrap(), plain);
+        assert_eq!(*FingerprintCodec.decode(old.into()).unwrap(), plain);
+        assert_eq!(FingerprintCodec.decode(new).unwrap(), marked);
     }
 
     /// Fails if a client can make a record large, or if a difference beyond the limit goes unnoticed.

@@ -23,6 +23,8 @@ pub(super) struct Execution {
     pub(super) digest: u64,
     pub(super) started: Instant,
     pub(super) ended: Instant,
+    /// The time at which the fingerprint that it has received or produced was stored.
+    pub(super) stored: Instant,
 }
 
 impl Overlaps {
@@ -34,6 +36,11 @@ impl Overlaps {
     pub(super) fn differs_from_concurrent(&self, new: Execution) -> bool {
         self.replace(new)
             .is_some_and(|last| last.digest != new.digest && new.started < last.ended && last.started < new.ended)
+    }
+
+    /// Returns the last execution of a key.
+    pub(super) fn last(&self, key: u64) -> Option<Execution> {
+        lock(&self.0[key as usize % SLOTS]).filter(|last| last.key == key)
     }
 
     /// Remembers an execution, and returns the previous one of its key.

@@ -47,6 +47,9 @@ const TICK: Duration = Duration::from_millis(1);
 /// The time by which a write may be noted after its effect has shown, or before the estimated start of the shared execution.
 const WRITE_MARGIN: Duration = Duration::from_secs(1);
 
+/// The longest time around a refill in which an invalidation and a change are attributed to the same write.
+const MAX_LAG: Duration = Duration::from_secs(10);
+
 /// The time after its last request for which shadow mode counts as in use.
 const IN_USE: Duration = Duration::from_secs(300);
 
@@ -57,7 +60,7 @@ pub(crate) struct Shadow {
     trials: Arc<Budget>,
     overlaps: Overlaps,
     /// The same without concurrent mismatches, which do not show when a result has changed.
-    versions: Overlaps,
+    versions: Arc<Overlaps>,
     journal: Journal,
     created: Instant,
     /// The seconds from `created` to the last observed request.
@@ -86,7 +89,7 @@ impl Shadow {
             monitor,
             trials: Arc::default(),
             overlaps: Overlaps::new(),
-            versions: Overlaps::new(),
+            versions: Arc::new(Overlaps::new()),
             created: Instant::now(),
             last_observed: AtomicU64::new(0),
         })
@@ -124,8 +127,8 @@ impl Shadow {
         let (trial, reporter) = Trial::start(request, route, reservation);
         self.last_observed.store(trial.started.duration_since(self.created).as_secs(), Ordering::Relaxed);
         // The other limits protect the real work, so a fingerprint takes no permit of `max_executions`.
-        let Options { lease_ttl, wait_timeout, max_work, max_detached, .. } = *options;
-        let options = Options { lease_ttl, wait_timeout, max_work, max_detached, ..Options::default() };
+        let Options { lease_ttl, wait_timeout, max_work, max_detached, settle, .. } = *options;
+        let options = Options { lease_ttl, wait_timeout, max_work, max_detached, settle, ..Options::default() };
         let call = Call::new(CallKind::Plain, options);
 
         let shadow = Arc::clone(self);
@@ -144,9 +147,12 @@ impl Shadow {
         trial.route.request(trial.started);
         match (prediction, end) {
             (Prediction::Received { key, shared, source }, Some(end)) => {
-                if let Some(window) = self.compare(trial, end, &key, &shared, source)
-                    && trial.route.has_path()
-                {
+                let Some((execution, window)) = self.compare(trial, end, &key, &shared, source) else { return };
+                let age = execution.started.duration_since(execution.stored);
+                if shared.unchanged_refill.is_some() && age <= MAX_LAG {
+                    // The write that caused the refill needs no rule, so the window ends after it.
+                    Box::pin(self.name_lag(&trial.route, &key, &shared, execution, window.min(age))).await;
+                } else if trial.route.has_path() {
                     Box::pin(self.name_writes(&trial.route, window, trial.started)).await;
                 }
             }
@@ -179,7 +185,7 @@ impl Shadow {
             let key = request.key();
             let answer = match self.engine.reader.local(&key) {
                 Some(found) => Answer::Value(found.value, Source::Hit { age: found.age }),
-                None => Box::pin(self.engine.coalesce(key.clone(), lead(trial, &key), call)).await.0,
+                None => Box::pin(self.engine.coalesce(key.clone(), lead(trial, &key, &self.versions), call)).await.0,
             };
             match answer {
                 Answer::Value(shared, source) => match source {
@@ -200,7 +206,8 @@ impl Shadow {
         found.is_some_and(|found| matches!(found.source, Source::Hit { .. }) && request.accepts(key, &found.value))
     }
 
-    /// Reports a mismatch. If it shows a new change over time, returns how long before the request that change may have happened.
+    /// Reports a mismatch. If it shows a new change over time, returns the execution, and how long before it that change
+    /// may have happened.
     fn compare<O: Observed>(
         &self,
         trial: &Trial<O>,
@@ -208,9 +215,14 @@ impl Shadow {
         key: &Key,
         shared: &Fingerprint,
         source: Source,
-    ) -> Option<Duration> {
+    ) -> Option<(Execution, Duration)> {
         let (digest, shared_digest) = (trial.request.digest(&end.output)?, shared.digest?);
-        let execution = Execution { key: xxh3_64(key.canonical()), digest, started: trial.started, ended: end.at };
+        let stored = match source {
+            Source::Hit { age } | Source::Stale { age } => trial.started.checked_sub(age)?,
+            _ => end.at,
+        };
+        let execution =
+            Execution { key: xxh3_64(key.canonical()), digest, started: trial.started, ended: end.at, stored };
         let has_joined = matches!(source, Source::JoinedHere | Source::JoinedElsewhere);
         let is_concurrent = self.overlaps.differs_from_concurrent(execution) || has_joined;
         trial.route.comparison(trial.started);
@@ -223,7 +235,9 @@ impl Shadow {
         let (result, request) = (own.result.differences(&shared.result), own.request.differences(&shared.request));
         trial.route.mismatch(&Mismatch { is_concurrent, result, request });
         match source {
-            Source::Hit { age } | Source::Stale { age } if !is_concurrent => self.window_of_change(execution, age),
+            Source::Hit { age } | Source::Stale { age } if !is_concurrent => {
+                Some((execution, self.window_of_change(execution, age)?))
+            }
             _ => None,
         }
     }
@@ -249,6 +263,37 @@ impl Shadow {
         }
         route.changed_after(&writes);
     }
+
+    /// Reports a `change` that came soon after the `refill` for an invalidation. Unless another write in the `window` before it explains
+    /// it, the refill has read data from before its write.
+    async fn name_lag(
+        &self,
+        route: &ShadowRoute,
+        key: &Key,
+        refill: &Fingerprint,
+        change: Execution,
+        window: Duration,
+    ) {
+        // A handler commits before it responds.
+        sleep(WRITE_MARGIN).await;
+        let writes = self.journal.routes_within(window, change.started).await;
+        if !writes.is_empty() && route.has_path() {
+            return route.changed_after(&writes);
+        }
+
+        // A result that keeps changing contains a clock or a counter.
+        let is_steady = self.versions.last(change.key).is_some_and(|last| last.digest == change.digest);
+        // A window that is already open has shortened the lifetime, and then the mismatch ends by itself.
+        let stored =
+            self.engine.within_budget(key, self.engine.get_at_any_age(key)).await.and_then(Result::ok).flatten();
+        let is_lasting = stored.is_some_and(|stored| {
+            stored.value.digest == refill.digest
+                && refill.unchanged_refill.is_some_and(|fresh| stored.fresh + TICK >= fresh)
+        });
+        if is_steady && is_lasting {
+            route.changed_after_refill();
+        }
+    }
 }
 
 /// The way in which a request would be answered.
@@ -266,8 +311,9 @@ enum Prediction {
 }
 
 /// Returns the work of a flight: it takes as long as the request's own work, and returns the fingerprint of its result.
-fn lead<O: Observed>(trial: &Arc<Trial<O>>, key: &Key) -> Work<Arc<Fingerprint>> {
+fn lead<O: Observed>(trial: &Arc<Trial<O>>, key: &Key, versions: &Arc<Overlaps>) -> Work<Arc<Fingerprint>> {
     let (trial, key) = (Arc::clone(trial), key.clone());
+    let versions = Arc::clone(versions);
     Box::new(move |start| {
         Box::pin(async move {
             let began = Instant::now();
@@ -298,7 +344,14 @@ fn lead<O: Observed>(trial: &Arc<Trial<O>>, key: &Key) -> Work<Arc<Fingerprint>>
             trial.route.execution(reason, began);
             match sharing {
                 Sharing::Stored { fresh, stale, tags } => {
-                    let value = Arc::new(trial.fingerprint(output, tags));
+                    let mut fingerprint = trial.fingerprint(output, tags);
+                    if let (Some(digest), None) = (fingerprint.digest, start.uncoordinated) {
+                        let key = xxh3_64(key.canonical());
+                        let own = Execution { key, digest, started: trial.started, ended: *at, stored: Instant::now() };
+                        let is_refill = versions.replace(own).is_some_and(|last| is_unchanged_refill(last, own, fresh));
+                        fingerprint.unchanged_refill = (is_refill && !start.refreshes).then_some(fresh);
+                    }
+                    let value = Arc::new(fingerprint);
                     WorkResult::Value { value, fresh, stale, keep: Duration::ZERO, earlier_cost: Duration::ZERO }
                 }
                 Sharing::Waiting { tags, .. } => WorkResult::ForWaiters(Arc::new(trial.fingerprint(output, tags))),
@@ -307,4 +360,13 @@ fn lead<O: Observed>(trial: &Arc<Trial<O>>, key: &Key) -> Work<Arc<Fingerprint>>
             }
         })
     })
+}
+
+/// Returns whether a miss shows that the result was invalidated since the `last` execution, and is still the same.
+///
+/// This holds for every kind of invalidation and on every replica, and costs no round trip.
+fn is_unchanged_refill(last: Execution, miss: Execution, fresh: Duration) -> bool {
+    // The margin keeps an ordinary expiry from counting, because ages are estimates.
+    let was_fresh = miss.started.duration_since(last.stored) + WRITE_MARGIN < fresh;
+    was_fresh && last.digest == miss.digest && miss.started.duration_since(last.started) <= MAX_LAG
 }

@@ -1,6 +1,7 @@
 //! The modes "off" and "shadow".
 
 mod group;
+mod lag;
 mod mismatches;
 mod prediction;
 mod rules;
