@@ -41,6 +41,8 @@ features! {
     Everything = 25,
     /// `Invalidation::route` connects the writes to an article with its page and the lists.
     Rules = 30,
+    /// `settle`, with a window that may be shorter than the lag.
+    Settle = 25,
 
     // The service.
     /// Responses declare their lifetime, and the layer has `http_caching`.

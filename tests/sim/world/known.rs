@@ -6,25 +6,6 @@ use crate::{
 };
 
 pub const KNOWN: &[Kind] = &[
-    // Writes.
-    Kind {
-        summary: "a read from a lagging standby is cached for its whole lifetime",
-        symptoms: &[OldAfterLag],
-        cause: Cause::Features(&[Lag]),
-        seed: 11,
-    },
-    Kind {
-        summary: "a read between a 202 and its effect is cached for its whole lifetime",
-        symptoms: &[OldAfterLag],
-        cause: Cause::Features(&[AcceptedWrites]),
-        seed: 35,
-    },
-    Kind {
-        summary: "a write that commits and then fails invalidates nothing",
-        symptoms: &[OldAfterFailedWrite],
-        cause: Cause::Features(&[FailingWrites]),
-        seed: 2434,
-    },
     // Overload.
     Kind {
         summary: "the queue for permits serves clients who are about to leave, so goodput falls to near zero",
@@ -80,6 +61,12 @@ pub const KNOWN: &[Kind] = &[
         symptoms: &[ExpiredStream],
         cause: Cause::Features(&[MaxAge]),
         seed: 5,
+    },
+    Kind {
+        summary: "a late joiner receives a provisional body beyond the lifetime that the window of a write allows",
+        symptoms: &[OldAfterLag, OldAfterFailedWrite],
+        cause: Cause::Features(&[Downloads, Writes]),
+        seed: 35,
     },
     Kind {
         summary: "requests join the body of a replica that is shutting down, and are cut",

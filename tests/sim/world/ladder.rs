@@ -4,10 +4,15 @@ use http::response::Builder;
 use tower_singleflight::{CacheTags, Invalidation, PurgeTags};
 
 use crate::{
+    clock::Ms,
     feature::Feature::*,
     page::{LISTS, Page},
     scenario::Scenario,
+    traffic::Commit,
 };
+
+/// The window that a 202 or a write of unknown outcome opens without `settle`.
+const DEFAULT_WINDOW: Ms = 5000;
 
 pub fn invalidation(scenario: &Scenario) -> Invalidation {
     let mut invalidation = Invalidation::new();
@@ -58,6 +63,26 @@ pub fn outdates(scenario: &Scenario, written: Page, page: Page) -> bool {
         _ => scenario.has(Everything),
     };
     page == written || is_purged || is_named
+}
+
+/// Returns the window in which a write makes the results for a page provisional, which may be zero. Returns `None` if nothing connects them.
+pub fn window(scenario: &Scenario, written: Page, commit: Commit, page: Page) -> Option<Ms> {
+    let is_ruled = || match written {
+        Page::Article(n) | Page::Favorite(n) if scenario.has(Rules) => {
+            page == Page::Article(n) || matches!(page, Page::List(_))
+        }
+        _ => scenario.has(Everything),
+    };
+    let default = scenario.settle.max(DEFAULT_WINDOW);
+    match commit {
+        // An error has no response that could name tags.
+        Commit::ThenError => (page == written || is_ruled()).then_some(default),
+        _ if !outdates(scenario, written, page) => None,
+        Commit::Later(_) | Commit::ThenStatus500 => Some(default),
+        // `purge_all` opens no window.
+        Commit::Confirmed if written == Page::Import && !is_ruled() => Some(0),
+        Commit::Confirmed => Some(scenario.settle),
+    }
 }
 
 fn tag_of(scenario: &Scenario, page: Page) -> Option<String> {

@@ -142,6 +142,7 @@ fn layer(scenario: &Scenario, backend: Redis) -> SingleflightLayer {
         .ttl(duration(scenario.ttl))
         .stale_while_revalidate(duration(scenario.stale_while_revalidate))
         .stale_if_error(duration(scenario.stale_if_error))
+        .settle(duration(scenario.settle))
         .share_streams(scenario.has(EventStreams))
         .invalidation(ladder::invalidation(scenario))
         .limits(limits);

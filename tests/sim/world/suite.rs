@@ -35,6 +35,10 @@ const COMPANY: [&[Feature]; 4] =
 const LADDER: [&[Feature]; 5] =
     [&[Everything], &[Rules], &[Everything, Rules], &[Tags], &[Everything, Tags, TagExtensions]];
 
+/// The writes that show late or end in a failure. Each runs on each step of [`LADDER`].
+const LATE_WRITES: [&[Feature]; 3] =
+    [&[Lag, Settle, NearCache, StaleWhileRevalidate], &[AcceptedWrites, StaleWhileRevalidate], &[FailingWrites]];
+
 /// The run ends after this many scenarios have failed, because shrinking takes many trials.
 const MAX_FAILURES: usize = 3;
 
@@ -89,7 +93,12 @@ fn usual() -> Scenarios {
         let features = move |company: &[Feature]| [company, step, &related].concat().into_iter().collect();
         (0..).zip(COMPANY).map(move |(seed, company)| (seed, Features(features(company))))
     };
-    Box::new(drawn.chain(episodic().flat_map(alone)).chain(LADDER.into_iter().flat_map(on_step)))
+    let late = |(seed, step): (u64, &'static [Feature])| {
+        let features = move |writes: &[Feature]| [writes, step, &[Ttl, Writes, Favorites, Lists]].concat();
+        LATE_WRITES.map(|writes| (seed, Features(features(writes).into_iter().collect())))
+    };
+    let ladder = LADDER.into_iter().flat_map(on_step).chain((0..).zip(LADDER).flat_map(late));
+    Box::new(drawn.chain(episodic().flat_map(alone)).chain(ladder))
 }
 
 fn variable<T: FromStr<Err: Display>>(name: &str) -> Option<T> {

@@ -10,18 +10,19 @@ mod never_worse;
 mod once;
 mod right;
 
-use std::{collections::BTreeMap, ops::Range};
+use std::{collections::BTreeMap, ops::Range, ptr};
 
 use serde::{Deserialize, Serialize};
 
 use crate::{
     clock::Ms,
     feature::Feature,
-    history::{Execution, Fault, History, Request},
+    history::{Execution, Fault, Finish, History, Request},
+    ladder,
     log::Level,
     page::Page,
     scenario::Scenario,
-    traffic::Visit,
+    traffic::{Action, Commit, Visit},
 };
 
 /// The time after the end of a cause by which its effect has ended too.
@@ -126,6 +127,16 @@ impl Evidence<'_> {
             pages.entry(execution.page).or_default().push(execution);
         }
         pages
+    }
+
+    /// Returns the window that the execution of a write has opened for a page, or `None` if it does not concern that page.
+    fn window(&self, write: &Execution, page: Page) -> Option<Ms> {
+        let Action::Write(planned) = self.visits[self.with.requests[write.request].visit].action else { return None };
+        // A write whose query has failed names no tags either.
+        let is_committed =
+            || self.with.changes.iter().any(|change| ptr::eq(&self.with.executions[change.execution], write));
+        let commit = if write.finish() == Some(Finish::Whole) || is_committed() { planned } else { Commit::ThenError };
+        ladder::window(self.scenario, write.page, commit, page)
     }
 
     /// Returns the faults of a kind that were under way during a span, or had ended less than `after` before it.

@@ -5,7 +5,6 @@ use crate::{
     clock::{Ms, Time},
     feature::Feature::*,
     history::{Execution, Finish},
-    ladder,
     page::Page,
 };
 
@@ -36,7 +35,7 @@ fn shared_until(evidence: &Evidence<'_>, execution: &Execution) -> Ms {
     } else if !execution.page.is_streamed() {
         // An early refresh starts after half of the lifetime. A declared one includes the time of the handler, as in RFC 9111.
         let born = if scenario.max_age.is_some() { execution.start } else { end };
-        end.max(born + scenario.lifetime() / 2)
+        end.max(born + lifetime(evidence, execution) / 2)
     } else if scenario.has(SmallBudgets) {
         0
     } else {
@@ -45,16 +44,27 @@ fn shared_until(evidence: &Evidence<'_>, execution: &Execution) -> Ms {
     }
 }
 
+/// Returns the time for which the result of an execution must stay fresh. In the window of a write, that is the time since the write.
+fn lifetime(evidence: &Evidence<'_>, execution: &Execution) -> Ms {
+    // A flight begins before its work does.
+    let began = evidence.with.requests[execution.request].start.saturating_sub(evidence.round_trips());
+    let writes = evidence.with.executions.iter().filter(|write| write.is_write && write.start <= execution.ended_at());
+    let provisional = writes.filter_map(|write| {
+        let since = began.saturating_sub(write.ended_at());
+        (since < evidence.window(write, execution.page)?).then_some(since)
+    });
+    provisional.fold(evidence.scenario.lifetime(), Ms::min)
+}
+
 fn is_excused(evidence: &Evidence<'_>, first: &Execution, second: &Execution) -> bool {
     // A flight begins before its work does: with its first request, which may queue for a permit.
     let began = evidence.with.requests[first.request].start.min(evidence.with.requests[second.request].start);
     let span = began.saturating_sub(evidence.round_trips())..second.start;
 
-    let is_written = evidence.with.changes.iter().any(|change| {
-        let write = &evidence.with.executions[change.execution];
-        ladder::outdates(evidence.scenario, write.page, first.page)
-            && change.committed <= span.end
+    let is_written = evidence.with.executions.iter().filter(|write| write.is_write).any(|write| {
+        write.left_database.is_some_and(|committed| committed <= span.end)
             && span.start <= write.ended_at()
+            && evidence.window(write, first.page).is_some()
     });
     let is_failing = |fault| matches!(fault, DatabaseErrors | BrokenBody | StalledBody);
     // Full buffers are an overload, in which misses bypass.

@@ -1,11 +1,12 @@
 //! Guarantee 1: no request receives a response that is not its own, that has expired, or that a write has outdated.
 
+use std::ops::Range;
+
 use super::{Evidence, RECOVERY, Symptom, Violation, splits_the_fleet};
 use crate::{
     clock::{Ms, Time},
     feature::{Feature, Feature::*},
     history::{Change, End, Execution, FOREVER, Finish, Request},
-    ladder,
     page::Page,
 };
 
@@ -62,7 +63,7 @@ fn old(evidence: &Evidence<'_>, request: &Request, execution: &Execution) -> Fin
     let read_at = execution.read_at?;
     let missed = evidence.with.changes.iter().filter(|change| change.page == request.page && change.visible > read_at);
     let overdue = missed.filter_map(|change| {
-        let (symptom, due) = deadline(evidence, change, execution);
+        let (symptom, due) = deadline(evidence, change, request, execution);
         (request.start > due && !is_excused(evidence, request, execution, change)).then_some((symptom, change))
     });
 
@@ -80,7 +81,7 @@ fn old(evidence: &Evidence<'_>, request: &Request, execution: &Execution) -> Fin
 }
 
 /// Returns the time after which no request may receive the response of an execution that has missed a change, and the symptom if one does.
-fn deadline(evidence: &Evidence<'_>, change: &Change, execution: &Execution) -> (Symptom, Ms) {
+fn deadline(evidence: &Evidence<'_>, change: &Change, request: &Request, execution: &Execution) -> (Symptom, Ms) {
     let scenario = evidence.scenario;
     let write = &evidence.with.executions[change.execution];
     let writer = &evidence.with.requests[write.request];
@@ -95,16 +96,29 @@ fn deadline(evidence: &Evidence<'_>, change: &Change, execution: &Execution) -> 
     let lag = change.visible - change.committed;
     let settled = delivered + 2 * lag + (execution.head_at.unwrap_or(FOREVER) - execution.start) + MARGIN;
 
-    if !ladder::outdates(scenario, write.page, change.page) {
-        // No setting connects the write with this page, so only its lifetime applies.
-        (Symptom::OldPage, FOREVER)
-    } else if write.finish() == Some(Finish::Failed) {
-        (Symptom::OldAfterFailedWrite, settled + AFTER_FAILED_WRITE)
-    } else if lag > 0 && execution.read_at >= Some(change.committed) {
-        (Symptom::OldAfterLag, settled)
-    } else {
-        (Symptom::OldPage, delivered)
+    // If no setting connects the write with this page, only its lifetime applies.
+    let Some(window) = evidence.window(write, change.page) else { return (Symptom::OldPage, FOREVER) };
+    let has_failed = write.finish() == Some(Finish::Failed);
+    let is_refill = lag > 0 && execution.read_at >= Some(change.committed);
+    if !has_failed && !is_refill {
+        return (Symptom::OldPage, delivered);
     }
+
+    // A page that was not removed may replace an error for as long as it would have without the write.
+    let is_kept = has_failed || scenario.stale_if_error > 0;
+    let is_covered = lag <= window && !(is_kept && may_replace_error(evidence, request.start..request.ended_at()));
+    match has_failed {
+        _ if !is_covered => (Symptom::OldPage, FOREVER),
+        true if execution.start > delivered => (Symptom::OldAfterFailedWrite, settled + AFTER_FAILED_WRITE),
+        // The page from before the write expires, and then its stale window applies.
+        true => (Symptom::OldAfterFailedWrite, settled + AFTER_FAILED_WRITE + scenario.stale_while_revalidate),
+        false => (Symptom::OldAfterLag, settled),
+    }
+}
+
+fn may_replace_error(evidence: &Evidence<'_>, span: Range<Ms>) -> bool {
+    let is_error = |fault| matches!(fault, DatabaseErrors | BrokenBody | StalledBody);
+    evidence.scenario.has(Shedding) || evidence.has_fault(is_error, span, 10_000)
 }
 
 /// Returns whether a fault has kept the invalidation from the replica of the request, within the bounds of the guarantees.
@@ -143,8 +157,7 @@ fn expired(evidence: &Evidence<'_>, request: &Request, execution: &Execution) ->
     let born = if is_declared { execution.head_at? } else { execution.ended_at() };
 
     let until_answered = born.min(request.start)..request.ended_at();
-    let is_error = |fault| matches!(fault, DatabaseErrors | BrokenBody | StalledBody);
-    let may_replace_error = scenario.has(Shedding) || evidence.has_fault(is_error, until_answered.clone(), 10_000);
+    let may_replace_error = may_replace_error(evidence, until_answered.clone());
     let stale = scenario.stale_while_revalidate.max(if may_replace_error { scenario.stale_if_error } else { 0 });
     let is_disturbed = |kind: fn(Feature) -> bool| evidence.has_fault(kind, until_answered.clone(), 0);
     let is_shared_body = execution.page.is_streamed() || execution.stalled_at.is_some();
