@@ -26,7 +26,8 @@ async fn count_tokens(headers: &'static str) -> usize {
     })
     .await;
     let args = ["--upstream", &format!("http://{}", origin.address), "--policy", "origin"];
-    let proxy = Example::start("reverse-proxy", &args).await;
+    // With a second thread, a later request could overtake the others.
+    let proxy = Example::start_in("reverse-proxy", &args, &[("TOKIO_WORKER_THREADS", "1")]).await;
     let mut client = client(&proxy).await;
     let get = |path| Request::get(format!("http://a.test/{path}")).body(full("")).unwrap();
     let responses: Vec<_> = (0..10).map(|_| tokio::spawn(client.send_request(get("token")))).collect();
