@@ -56,8 +56,7 @@ impl KnownPurges {
     }
 
     /// Returns whether a result was neither purged nor expired after its work started.
-    #[cfg(feature = "redis")]
-    pub(super) fn is_untouched(&self, tags: &Tags) -> bool {
+    pub(crate) fn is_untouched(&self, tags: &Tags) -> bool {
         if tags.tags.is_empty() {
             return !self.is_purged(tags);
         }

@@ -7,7 +7,7 @@ use tokio::{
     time::Instant,
 };
 
-use super::{mode::Mode, recent_write::RecentWrite};
+use super::{Window, mode::Mode, recent_write::RecentWrite};
 pub use crate::protocol::flight::Uncoordinated;
 use crate::{
     backend::{Fence, Found, PurgeNumber, Tag, Tags, TraceId},
@@ -36,6 +36,8 @@ pub(crate) struct Start<T> {
     pub(crate) last_purge: PurgeNumber,
     /// Set if the work begins in the window of a write to its key, or to a tag of its key.
     pub(crate) recent_write: Option<RecentWrite>,
+    /// The writes that preceded the work.
+    pub(crate) window: Window,
     pub(crate) announce: Announce,
     /// The work can set the id of its trace here.
     pub(crate) trace: Option<WorkTrace>,
@@ -56,6 +58,7 @@ impl<T> Start<T> {
             fence: None,
             last_purge: PurgeNumber::default(),
             recent_write: None,
+            window: Window::default(),
             announce: Box::new(|_| Served(None)),
             trace: None,
         }

@@ -66,6 +66,7 @@ pub(crate) use self::{
         limiter::Limiter,
         local_flight::WaiterHandle,
         permitted::{release_permit, with_permit},
+        window::Window,
     },
     mode::ModeSwitch,
     options::{MIN_LEASE_TTL, Options},

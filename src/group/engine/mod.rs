@@ -18,7 +18,7 @@ pub(super) mod state;
 pub(super) mod store_client;
 pub(super) mod table;
 pub(super) mod waiter;
-mod window;
+pub(super) mod window;
 
 use std::{
     fmt,
@@ -49,6 +49,7 @@ use self::{
     store_client::{StoreClient, decode, within_budget},
     table::{Table, TableFlight},
     waiter::{Joining, Message, Waiter},
+    window::Window,
 };
 use super::{
     answer::{Answer, EarlierPurges, Hit, MissedRead, Read, Shared, Source, StoredValue, Uncoordinated, Work},
@@ -58,8 +59,8 @@ use super::{
 };
 use crate::{
     backend::{
-        AnyBackend, BackendError, ErrorKind, Fence, Found, KnownPurges, Purge, Record, Tag, Tags, Write, WriteKind,
-        patient_timeout, transport::Transport,
+        AnyBackend, BackendError, ErrorKind, Fence, Found, KnownPurges, Lifetimes, Purge, Record, Tag, Tags, Write,
+        WriteKind, patient_timeout, transport::Transport,
     },
     codec::Codec,
     key::Key,
@@ -420,6 +421,16 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
     /// Returns whether this process knows a purge of a result with these tags.
     pub(crate) fn is_purged(&self, tags: &Tags) -> bool {
         self.purges.is_purged(tags)
+    }
+
+    /// Returns whether this process knows neither a purge nor an expiry of a result with these tags.
+    pub(crate) fn is_untouched(&self, tags: &Tags) -> bool {
+        self.purges.is_untouched(tags)
+    }
+
+    /// Returns for how much of the time `fresh` new callers may receive a result, given the writes before its work `began`.
+    pub(crate) fn provisional(&self, fresh: Duration, window: &Window, tags: &Tags, began: Instant) -> Duration {
+        window.limit(Lifetimes { fresh, ..Lifetimes::default() }, tags, began, &self.purges).fresh
     }
 
     /// Returns how long a caller waits for the store.

@@ -11,8 +11,8 @@ use crate::{
 };
 
 /// What an execution knows about earlier writes.
-#[derive(Default)]
-pub(super) struct Window {
+#[derive(Clone, Default)]
+pub(crate) struct Window {
     pub(super) settle: Duration,
     /// The writes to its key, which came with its lease. Those to its tags are in the list of purges.
     pub(super) of_key: Option<Box<Written>>,

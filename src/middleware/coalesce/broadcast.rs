@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::storing::Storing;
 use crate::{
     backend::{Fence, PurgeNumber, Tags},
-    group::{Announce, Announcement, Served, Start, Uncoordinated},
+    group::{Announce, Announcement, Served, Start, Uncoordinated, Window},
     key::Key,
     middleware::{
         body::{
@@ -60,6 +60,7 @@ pub(super) struct LeaderStart {
     pub(super) fence: Option<Fence>,
     pub(super) uncoordinated: Option<Uncoordinated>,
     pub(super) last_purge: PurgeNumber,
+    window: Window,
     pub(super) trace: Option<WorkTrace>,
     pub(super) started: Instant,
     /// No client reads the body: this is a refresh or a warm-up.
@@ -71,7 +72,7 @@ pub(super) struct LeaderStart {
 impl LeaderStart {
     /// Returns the start of a request that is sent now.
     pub(super) fn new(config: &Config, start: Start<StoredResponse>, head: &Parts) -> Self {
-        let Start { announce, fence, uncoordinated, last_purge, trace, refreshes, .. } = start;
+        let Start { announce, fence, uncoordinated, last_purge, window, trace, refreshes, .. } = start;
         let is_for_cache = refreshes || WarmUpRequest::of(&head.extensions).is_some();
         let is_stream_call = config.is_stream_call(head);
         Self {
@@ -79,6 +80,7 @@ impl LeaderStart {
             fence,
             uncoordinated,
             last_purge,
+            window,
             trace,
             started: Instant::now(),
             is_for_cache,
@@ -234,7 +236,8 @@ impl Broadcast<'_> {
         let mut closing = pin!(timeout(self.join_window(), spool.until_closing()));
         loop {
             match self.gather().await {
-                Gathered::All => {}
+                Gathered::All if self.context.engine.is_untouched(&self.tags()) => {}
+                Gathered::All => return true,
                 gathered => return gathered == Gathered::Closed,
             }
             if timeout(LOOK, &mut closing).await.is_ok() {
@@ -257,6 +260,8 @@ impl Broadcast<'_> {
             // Nothing can confirm later requests.
             Some(_) => Duration::ZERO,
         };
+        // A late request must not receive what the cache would no longer serve.
+        let window = self.context.engine.provisional(window, &self.start.window, &self.tags(), self.start.started);
         // The flight would take the stream for work that hangs.
         window.min(limits.options.max_work.saturating_sub(self.start.started.elapsed() + 2 * GATHER))
     }

@@ -111,6 +111,43 @@ async fn late_request_joins_within_the_join_window() {
     }
 }
 
+/// Fails if a body that began in the window of a write, or before an expiry, can be joined for the whole join window.
+#[tokio::test(start_paused = true)]
+async fn late_request_joins_neither_a_provisional_nor_an_expired_stream() {
+    for (by_tag, write) in
+        [false, true].into_iter().flat_map(|by_tag| ["none", "before", "after"].map(|at| (by_tag, at)))
+    {
+        let (calls, memory) = (Calls::default(), Memory::new());
+        let settle = secs(if write == "after" { 0 } else { 10 });
+        let layers = [memory.replica(), memory]
+            .map(|memory| SingleflightLayer::new(memory, "test").limits(Limits::new().max_body(1)).settle(settle));
+        let fleet = layers.each_ref().map(|layer| {
+            app(layer, &calls, |_, call| {
+                ([("cache-groups", "\"all\"")], slow_body(&[["old", "new"][call - 1]; 20], BodyEnd::Complete))
+            })
+        });
+        let expire = async || {
+            let handle = layers[1].handle().expiring();
+            if by_tag { handle.purge_tag("all").await } else { handle.invalidate(URI).await }.unwrap();
+        };
+
+        if write == "before" {
+            expire().await;
+            sleep(millis(1)).await;
+        }
+        let first = tokio::spawn(text(send(&fleet[0], get(URI)).await));
+        sleep(secs(3)).await;
+        if write == "after" {
+            expire().await;
+        }
+        sleep(millis(1100)).await;
+
+        let late = text(send(&fleet[0], get(URI)).await).await;
+        assert_eq!(late, if write == "none" { "old" } else { "new" }.repeat(20), "by tag: {by_tag}, write: {write}");
+        assert_eq!(first.await.unwrap(), "old".repeat(20));
+    }
+}
+
 /// Fails if a request receives a stream that was invalidated or purged before it came, or waits for its end.
 #[tokio::test(start_paused = true)]
 async fn request_after_a_write_does_not_join_the_stream() {

@@ -63,12 +63,6 @@ pub const KNOWN: &[Kind] = &[
         seed: 5,
     },
     Kind {
-        summary: "a late joiner receives a provisional body beyond the lifetime that the window of a write allows",
-        symptoms: &[OldAfterLag, OldAfterFailedWrite],
-        cause: Cause::Features(&[Downloads, Writes]),
-        seed: 35,
-    },
-    Kind {
         summary: "requests join the body of a replica that is shutting down, and are cut",
         symptoms: &[CutBody],
         cause: Cause::Features(&[Deploy]),

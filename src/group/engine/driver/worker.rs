@@ -240,6 +240,7 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
             fence: lease.and_then(Result::ok),
             last_purge,
             recent_write: window.recent_write(&flight.key, started, &purges.known),
+            window: window.clone(),
             announce: flight.local.announce(caller, Arc::clone(&announces), last_purge),
             trace: Some(trace.clone()),
         };
