@@ -35,17 +35,17 @@ fn shared_until(evidence: &Evidence<'_>, execution: &Execution) -> Ms {
     } else if !execution.page.is_streamed() {
         // An early refresh starts after half of the lifetime. A declared one includes the time of the handler, as in RFC 9111.
         let born = if scenario.max_age.is_some() { execution.start } else { end };
-        end.max(born + lifetime(evidence, execution) / 2)
+        end.max(born + limit(evidence, execution, scenario.lifetime()) / 2)
     } else if scenario.has(SmallBudgets) {
         0
     } else {
         // A body need not be shared beyond the shortest lifetime that a scenario declares.
-        end.min(head_at + 1000)
+        end.min(head_at + limit(evidence, execution, 1000))
     }
 }
 
-/// Returns the time for which the result of an execution must stay fresh. In the window of a write, that is the time since the write.
-fn lifetime(evidence: &Evidence<'_>, execution: &Execution) -> Ms {
+/// Limits the time for which the result of an execution must be shared. In the window of a write, that is the time since the write.
+fn limit(evidence: &Evidence<'_>, execution: &Execution, usual: Ms) -> Ms {
     // A flight begins before its work does.
     let began = evidence.with.requests[execution.request].start.saturating_sub(evidence.round_trips());
     let writes = evidence.with.executions.iter().filter(|write| write.is_write && write.start <= execution.ended_at());
@@ -53,7 +53,7 @@ fn lifetime(evidence: &Evidence<'_>, execution: &Execution) -> Ms {
         let since = began.saturating_sub(write.ended_at());
         (since < evidence.window(write, execution.page)?).then_some(since)
     });
-    provisional.fold(evidence.scenario.lifetime(), Ms::min)
+    provisional.fold(usual, Ms::min)
 }
 
 fn is_excused(evidence: &Evidence<'_>, first: &Execution, second: &Execution) -> bool {

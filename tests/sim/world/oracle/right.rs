@@ -16,6 +16,9 @@ const CATCH_UP: Ms = 2000;
 /// The time for which requests can join a body whose work has no lease.
 const JOIN_WITHOUT_LEASE: Ms = 5000;
 
+/// The time for which a body is recorded for the cache. It counts as part of the execution.
+const RECORDING: Ms = 5000;
+
 /// The time that the replicas take to learn that a shared body has ended.
 const CLOSING: Ms = 1000;
 
@@ -94,7 +97,8 @@ fn deadline(evidence: &Evidence<'_>, change: &Change, request: &Request, executi
     };
     let delivered = acknowledged + if scenario.has(NearCache) { evidence.round_trips() } else { 0 };
     let lag = change.visible - change.committed;
-    let settled = delivered + 2 * lag + (execution.head_at.unwrap_or(FOREVER) - execution.start) + MARGIN;
+    let produced = execution.ended_at().min(execution.head_at.unwrap_or(FOREVER) + RECORDING);
+    let settled = delivered + 2 * lag + (produced - execution.start) + MARGIN;
 
     // If no setting connects the write with this page, only its lifetime applies.
     let Some(window) = evidence.window(write, change.page) else { return (Symptom::OldPage, FOREVER) };
@@ -106,7 +110,12 @@ fn deadline(evidence: &Evidence<'_>, change: &Change, request: &Request, executi
 
     // A page that was not removed may replace an error for as long as it would have without the write.
     let is_kept = has_failed || scenario.stale_if_error > 0;
-    let is_covered = lag <= window && !(is_kept && may_replace_error(evidence, request.start..request.ended_at()));
+    let replaces_error = is_kept && may_replace_error(evidence, request.start..request.ended_at());
+    // Redis keeps the window, so work knows nothing of it while Redis is away, or has lost it.
+    let until_read = change.committed..execution.start;
+    let is_lost =
+        execution.start > change.committed && evidence.has_fault(Feature::disturbs_redis, until_read, CATCH_UP);
+    let is_covered = lag <= window && !replaces_error && !is_lost;
     match has_failed {
         _ if !is_covered => (Symptom::OldPage, FOREVER),
         true if execution.start > delivered => (Symptom::OldAfterFailedWrite, settled + AFTER_FAILED_WRITE),
