@@ -108,9 +108,8 @@ fn deadline(evidence: &Evidence<'_>, change: &Change, request: &Request, executi
         return (Symptom::OldPage, delivered);
     }
 
-    // A page that was not removed may replace an error for as long as it would have without the write.
-    let is_kept = has_failed || scenario.stale_if_error > 0;
-    let replaces_error = is_kept && may_replace_error(evidence, request.start..request.ended_at());
+    // A page that is provisional, or was not removed, may replace an error for as long as it would have without the write.
+    let replaces_error = may_replace_error(evidence, request.start..request.ended_at());
     // Redis keeps the window, so work knows nothing of it while Redis is away, or has lost it.
     let until_read = change.committed..execution.start;
     let is_lost =
