@@ -97,7 +97,8 @@ pub struct Flags {
     /// Repeatable.
     #[arg(long, value_name = "[METHOD ]PATTERN=PATTERN,PATTERN")]
     pub invalidate: Vec<Rule>,
-    /// Time that the upstream may take to show a write. Responses are cached only briefly for this long after one.
+    /// Time that the upstream may take to show a write. Responses are cached only briefly for this long after one, and for at least
+    /// 5 s after a 202 or a 5xx. Give all replicas the same value.
     #[arg(long, value_name = "N", default_value = "0", value_parser = milliseconds)]
     pub settle_ms: Duration,
     /// Longest time for which a response without a lifetime is cached by its `Last-Modified`, with `--policy origin`. Default: 0, and a
