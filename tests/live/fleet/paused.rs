@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{ProcessFleet, count, replies, send_all, within};
 use crate::support::replica::Reply;
@@ -59,9 +59,9 @@ async fn paused_leader_cannot_store_after_its_successor() {
 #[tokio::test]
 async fn paused_leader_cannot_store_before_its_successor() {
     within(60, async {
-        // The work takes longer than the pause of three leases. The successor starts one lease after the leader.
+        // The work outlasts the head start and the pause, of three leases each. The successor ends about four leases after the leader.
         let lease = Duration::from_millis(900);
-        let args = ["--work-ms", "3300", "--lock-ttl-ms", "900", "--result-ttl-ms", "600000"];
+        let args = ["--work-ms", "8000", "--lock-ttl-ms", "900", "--result-ttl-ms", "600000"];
         let fleet = ProcessFleet::start(2, &args).await;
         let [paused, other] = &fleet.replicas[..] else { unreachable!() };
         let before = fleet.executions().await;
@@ -69,11 +69,12 @@ async fn paused_leader_cannot_store_before_its_successor() {
         let leading = send_all(&mut own, "/report/1").await;
         let mut flight = fleet.flight("/report/1").await;
         flight.is_led().await;
+        sleep(lease * 3).await;
         let mut clients = other.clients(3).await;
         let following = send_all(&mut clients, "/report/1").await;
         flight.is_followed_by(1).await;
         paused.pause();
-        sleep_until(Instant::now() + lease * 3).await;
+        sleep(lease * 3).await;
         paused.resume();
 
         let first = replies(leading).await;
