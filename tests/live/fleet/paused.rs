@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::{ProcessFleet, count, replies, send_all, within};
+use super::{ProcessFleet, count, replies, send_all, until, within};
 use crate::support::replica::Reply;
 
 /// Asserts that one request has this outcome, and that the others joined it on the same replica.
@@ -87,8 +87,13 @@ async fn paused_leader_cannot_store_before_its_successor() {
         let later = later.await.unwrap().unwrap();
         assert_eq!((&*later.outcome, &later.body), ("joined elsewhere", &second[0].body));
         for replica in [paused, other] {
-            let later = replica.client().await.get("/report/1").await.unwrap();
-            assert_eq!((&*later.outcome, &later.body), ("hit", &second[0].body), "from {}", replica.name);
+            // Until the successor has the reply to its completion, a request still joins its flight.
+            until("the result is a hit", async || {
+                let later = replica.client().await.get("/report/1").await.unwrap();
+                assert_eq!(later.body, second[0].body, "from {}", replica.name);
+                (later.outcome == "hit").then_some(())
+            })
+            .await;
         }
         assert_eq!(fleet.executions().await - before, 2);
     })
