@@ -23,6 +23,11 @@ pub struct Filter {
 }
 
 #[derive(Deserialize)]
+pub struct Search {
+    q: String,
+}
+
+#[derive(Deserialize)]
 pub struct NewArticle {
     slug: String,
     topic: String,
@@ -67,6 +72,15 @@ pub async fn topics(reader: Reader) -> Reply {
     shown(query_scalar(sql).fetch_one(reader.pool()).await?, ["articles".into(), "topics".into()])
 }
 
+/// Shows the slugs of the newest 20 articles that contain all words, and the total.
+///
+/// It has no index on purpose: parsing every article makes it the expensive query of the goodput benchmark.
+pub async fn search(reader: Reader, Query(search): Query<Search>) -> Reply {
+    let sql = "SELECT json_build_object('total', count(*), 'slugs', coalesce((array_agg(slug ORDER BY id DESC))[:20], '{}'))::text
+               FROM articles WHERE to_tsvector('english', body) @@ plainto_tsquery('english', $1)";
+    shown(query_scalar(sql).bind(search.q).fetch_one(reader.pool()).await?, ["articles".into(), "bodies".into()])
+}
+
 pub async fn read(reader: Reader, Path(slug): Path<String>) -> Reply {
     let sql = "SELECT to_json(shown_articles)::text, author FROM shown_articles WHERE slug = $1";
     let (json, author): (String, String) = query_as(sql).bind(&slug).fetch_one(reader.pool()).await?;
@@ -88,7 +102,7 @@ pub async fn update(
 ) -> Reply {
     let sql = "UPDATE articles SET topic = $3, body = $4 WHERE slug = $1 AND author = $2 RETURNING id";
     query(sql).bind(&slug).bind(name).bind(edit.topic).bind(edit.body).fetch_one(database.pool()).await?;
-    changed([format!("article:{slug}"), "topics".into()])
+    changed([format!("article:{slug}"), "topics".into(), "bodies".into()])
 }
 
 pub async fn delete(State(database): State<Database>, Path(slug): Path<String>, User(name): User) -> Reply {

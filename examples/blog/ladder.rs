@@ -1,6 +1,6 @@
 //! The layer, on each step of the ladder of invalidation.
 
-use std::time::Duration;
+use std::{num::NonZeroUsize, time::Duration};
 
 use axum::{Router, http::header::AUTHORIZATION, middleware::map_response, response::Response};
 use clap::ValueEnum;
@@ -23,7 +23,13 @@ pub enum Step {
 }
 
 /// Puts the layer in front of the routes.
-pub fn cache(routes: Router<Database>, step: Step, settle: Option<Duration>, redis: Redis) -> Router<Database> {
+pub fn cache(
+    routes: Router<Database>,
+    step: Step,
+    settle: Option<Duration>,
+    max_executions: Option<NonZeroUsize>,
+    redis: Redis,
+) -> Router<Database> {
     let invalidation = match step {
         Step::NoLayer => return routes,
         Step::Ttl => Invalidation::new(),
@@ -40,6 +46,10 @@ pub fn cache(routes: Router<Database>, step: Step, settle: Option<Duration>, red
         Some(window) => layer.settle(window),
         None => layer,
     };
+    let layer = match max_executions {
+        Some(limit) => layer.max_executions(limit.get()),
+        None => layer,
+    };
 
     let routes = if step == Step::Tags { routes } else { routes.layer(map_response(without_tags)) };
     routes.layer(layer)
@@ -49,8 +59,8 @@ pub fn cache(routes: Router<Database>, step: Step, settle: Option<Duration>, red
 fn rules() -> Invalidation {
     Invalidation::new()
         .everything()
-        .route("POST /articles", ["/articles", "/topics", "/profiles/{name}", "/user"])
-        .route("PUT /articles/{slug}", ["/articles", "/articles/{slug}", "/topics"])
+        .route("POST /articles", ["/articles", "/search", "/topics", "/profiles/{name}", "/user"])
+        .route("PUT /articles/{slug}", ["/articles", "/articles/{slug}", "/search", "/topics"])
         .route("/articles/{slug}/favorite", ["/articles", "/articles/{slug}"])
         .route("/articles/{slug}/comments", ["/articles/{slug}/comments"])
         .route("/articles/{slug}/comments/{id}", ["/articles/{slug}/comments"])

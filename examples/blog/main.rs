@@ -7,7 +7,7 @@ mod ladder;
 mod page;
 mod users;
 
-use std::{net::SocketAddr, time::Duration};
+use std::{net::SocketAddr, num::NonZeroUsize, time::Duration};
 
 use axum::{
     BoxError, Router,
@@ -39,6 +39,9 @@ struct Flags {
     /// How the layer learns which pages a write has changed.
     #[arg(long, default_value = "rules")]
     step: Step,
+    /// How many cache misses may query PostgreSQL concurrently, across all replicas. Default: no limit.
+    #[arg(long, value_name = "N")]
+    max_executions: Option<NonZeroUsize>,
     /// A standby of `--postgres`, which then serves the reads.
     #[arg(long, value_name = "URL")]
     standby: Option<String>,
@@ -74,9 +77,11 @@ async fn main() -> Result<(), BoxError> {
         .route("/articles/{slug}/favorite", put(articles::favorite).delete(articles::unfavorite))
         .route("/articles/{slug}/reports", post(articles::report))
         .route("/profiles/{name}", get(users::profile))
+        .route("/search", get(articles::search))
         .route("/topics", get(articles::topics))
         .route("/user", get(users::own_profile).put(users::save));
-    let app = ladder::cache(blog, flags.step, flags.settle_ms.map(Duration::from_millis), redis.clone())
+    let settle = flags.settle_ms.map(Duration::from_millis);
+    let app = ladder::cache(blog, flags.step, settle, flags.max_executions, redis.clone())
         .route("/queries", get(async |State(database): State<Database>| database.queries().to_string()))
         .with_state(database);
 

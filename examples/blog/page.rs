@@ -9,6 +9,7 @@
 //! | `articles-by:NAME` | which articles that user has written |
 //! | `favorites-of:NAME` | which articles that user likes |
 //! | `topics` | which articles have a topic |
+//! | `bodies` | which articles contain a word |
 
 use axum::{
     http::{StatusCode, header::CONTENT_TYPE},

@@ -97,3 +97,25 @@ async fn each_step_saves_queries_in_mixed_traffic() {
     let queries = compare("mixed traffic", &Traffic::mixed(seed(), 1000).requests).await;
     assert!(queries.is_sorted_by(|lower, higher| lower > higher), "BLOG_SEED={}: {queries:?}", seed());
 }
+
+/// Fails if a search stays cached after a write has added its word to an article, or has removed it.
+#[tokio::test]
+async fn search_is_current_after_each_write() {
+    let request = |replica, method, uri: &str, form: &str| Request {
+        replica,
+        method,
+        uri: uri.into(),
+        user: Some("ada"),
+        form: form.into(),
+    };
+    let writes = [
+        request(0, Method::PUT, "/user", "bio=new"),
+        request(0, Method::POST, "/articles", "slug=hello&topic=rust&body=towers"),
+        request(0, Method::PUT, "/articles/hello", "topic=rust&body=layers"),
+        request(0, Method::PUT, "/articles/hello", "topic=rust&body=towers"),
+        request(0, Method::DELETE, "/articles/hello", ""),
+    ];
+
+    let requests = writes.into_iter().flat_map(|write| [write, request(1, Method::GET, "/search?q=tower", "")]);
+    compare("a search after each write", &requests.collect::<Vec<_>>()).await;
+}
