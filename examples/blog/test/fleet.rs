@@ -72,9 +72,11 @@ impl Fleet {
 }
 
 async fn start_replica(flags: &[&str], redis: &Server, postgres: &Postgres) -> (Child, String) {
+    let budget: &[_] = if flags.contains(&"--redis-budget-ms") { &[] } else { &["--redis-budget-ms", REDIS_BUDGET_MS] };
     let mut process = Command::new(env!("CARGO_BIN_EXE_blog"))
         .args(["--listen", "127.0.0.1:0", "--postgres", &postgres.url])
-        .args(["--redis", &redis.url(), "--redis-budget-ms", REDIS_BUDGET_MS])
+        .args(["--redis", &redis.url()])
+        .args(budget)
         .args(flags)
         .stdout(Stdio::piped())
         .kill_on_drop(true)
