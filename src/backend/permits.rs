@@ -2,7 +2,7 @@
 
 use super::transport::{Port, Sent};
 use crate::key::Key;
-pub use crate::protocol::permits::{Grant, Leases, Reply, Report};
+pub use crate::protocol::permits::{Claim, Grant, Leases, Reply, Report};
 
 /// Keeps a pool of permits for each limit.
 pub trait PermitStore: Send + Sync {

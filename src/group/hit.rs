@@ -23,9 +23,7 @@ use tokio::{
 
 use super::{
     answer::{Hit, MissedRead, Read},
-    engine::{
-        nesting::is_led_here, retries::RetryQueue, state::EngineState, store_client::within_budget, table::Table,
-    },
+    engine::{nesting::is_led_here, patience::within_budget, retries::RetryQueue, state::EngineState, table::Table},
 };
 use crate::{
     backend::{AnyBackend, KnownPurges},

@@ -65,7 +65,7 @@ pub(crate) use self::{
         call::{Call, CallKind},
         limiter::Limiter,
         local_flight::WaiterHandle,
-        permitted::{release_permit, with_permit},
+        permitted::{name_permit, release_permit, with_permit},
         window::Window,
     },
     mode::ModeSwitch,

@@ -16,6 +16,9 @@ const MAX_WAITERS_PER_KEY: usize = MAX_WAITERS / 4;
 /// Enough to refresh stale values, and low enough that clients which disconnect do not pile up work.
 const MAX_DETACHED: usize = 256;
 
+/// Abandoned work shares the database with work that clients wait for. More of it would delay the recovery from an overload.
+const KEPT_DETACHED: usize = 4;
+
 /// The time limit of work without a waiting caller.
 pub(super) const DETACHED: Duration = Duration::from_secs(60);
 
@@ -31,6 +34,8 @@ pub(crate) struct Options {
     pub(crate) max_waiters_per_key: usize,
     pub(crate) max_waiters: usize,
     pub(crate) max_detached: usize,
+    /// The number of abandoned flights that continue even when other work starts.
+    pub(crate) kept_detached: usize,
     /// The time after a write in which results are provisional.
     pub(crate) settle: Duration,
 }
@@ -45,6 +50,7 @@ impl Default for Options {
             max_waiters_per_key: MAX_WAITERS_PER_KEY,
             max_waiters: MAX_WAITERS,
             max_detached: MAX_DETACHED,
+            kept_detached: KEPT_DETACHED,
             settle: Duration::ZERO,
         }
     }
@@ -78,6 +84,11 @@ impl Options {
             "`max_work` is zero, so no caller would wait: set the longest time that the work takes"
         );
         self.max_work = max_work;
+    }
+
+    pub(crate) fn set_max_detached(&mut self, flights: usize) {
+        self.max_detached = flights;
+        self.kept_detached = flights;
     }
 
     pub(crate) fn set_max_waiters(&mut self, callers: usize) {

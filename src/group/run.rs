@@ -143,7 +143,7 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     ///
     /// Cancel safe. Work that has started continues for the waiting callers. If there are none, it continues for up to 60 s so
     /// that its result can be cached, subject to [`max_detached`](Self::max_detached). Work that runs without coordination is
-    /// cancelled with its caller.
+    /// cancelled with its caller, unless it holds a permit of [`max_executions`](Self::max_executions).
     #[doc(alias = "Do")]
     pub async fn run<F, Fut, E>(&self, key: impl GroupKey, work: F) -> Result<T, E>
     where

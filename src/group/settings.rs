@@ -140,7 +140,7 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     /// Default: no limit.
     ///
     /// Pass a number, or an [`ExecutionLimit`] to share the limit with other groups and layers. Work above the limit is queued,
-    /// roughly in order of arrival. Hits and followers take no permit, and each query of [`run_many`](Self::run_many) takes one.
+    /// and under overload served newest first. Hits and followers take no permit, and each query of [`run_many`](Self::run_many) takes one.
     ///
     /// After [`wait_timeout`](Self::wait_timeout), or if [`max_waiters`](Self::max_waiters) callers are already queued, the work
     /// starts despite the limit, except that [`run_strict`](Self::run_strict) returns an error. Work gives up its permit after
@@ -208,15 +208,17 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
         self.set(|config| config.options.set_max_waiters(callers))
     }
 
-    /// Sets how many executions may keep running in this process with no caller waiting for them. Default: 256.
+    /// Sets how many executions may keep running in this process with no caller waiting for them. Default: 256, but only four
+    /// whose callers have been dropped outlast the start of other work.
     ///
     /// The limit applies separately to work whose callers have all been dropped and to background refreshes. Work above the limit
-    /// is cancelled. With zero, cached values are not refreshed in the background.
+    /// is cancelled. With zero, cached values are not refreshed in the background. Work that holds a permit of
+    /// [`max_executions`](Self::max_executions) continues in any case.
     ///
     /// Groups with the same `T` on clones of the same backend handle are counted together.
     #[must_use]
     pub fn max_detached(self, flights: usize) -> Self {
-        self.set(|config| config.options.max_detached = flights)
+        self.set(|config| config.options.set_max_detached(flights))
     }
 
     /// Sets the [mode](crate::docs::rollout) in which the group starts. Default: [`Mode::On`].

@@ -200,11 +200,13 @@ impl Limits {
         self
     }
 
-    /// Sets how many requests may keep running after all their clients have disconnected. Any more are cancelled. Default: 256.
+    /// Sets how many requests may keep running after all their clients have disconnected. Any more are cancelled. Default: 256, but
+    /// only four of them outlast the start of another cache miss.
     ///
-    /// Background refreshes and writes are each counted separately, with the same limit.
+    /// Background refreshes and writes are each counted separately, with the same limit. A miss that holds a permit of
+    /// [`max_executions`](super::SingleflightLayer::max_executions) continues in any case.
     pub fn max_detached(mut self, calls: usize) -> Self {
-        self.options.max_detached = calls;
+        self.options.set_max_detached(calls);
         self
     }
 

@@ -1,11 +1,19 @@
 //! Reports the permits and the queue of a limit of executions.
 
-use std::{sync::Mutex, time::Duration};
+use std::{
+    cmp::Reverse,
+    collections::BTreeMap,
+    sync::{Arc, Mutex, Once},
+    time::Duration,
+};
 
 use tokio::time::Instant;
 
 use super::{log::log, metrics::Series, outcome::LimitUsage, repeats::Repeats};
 use crate::sync::lock;
+
+/// The number of routes that a warning names.
+const NAMED_HOLDERS: usize = 3;
 
 /// The metrics and the log of one limit in this process.
 pub(crate) struct LimitMonitor {
@@ -15,7 +23,29 @@ pub(crate) struct LimitMonitor {
     in_use: Series,
     queue: Series,
     wait_seconds: Series,
+    abandoned: Series,
+    /// The number of executions with a permit, by their route or group.
+    holders: Mutex<BTreeMap<Arc<str>, usize>>,
     warnings: Repeats,
+    has_warned_of_bypass: Once,
+}
+
+/// Counts an execution among the holders of permits, until it is dropped.
+pub(crate) struct Holder {
+    monitor: Arc<LimitMonitor>,
+    name: Arc<str>,
+}
+
+impl Drop for Holder {
+    fn drop(&mut self) {
+        let mut holders = lock(&self.monitor.holders);
+        if let Some(count) = holders.get_mut(&self.name) {
+            *count -= 1;
+            if *count == 0 {
+                holders.remove(&self.name);
+            }
+        }
+    }
 }
 
 impl LimitMonitor {
@@ -28,7 +58,10 @@ impl LimitMonitor {
             in_use: series("singleflight_permits_in_use"),
             queue: series("singleflight_permit_queue"),
             wait_seconds: series("singleflight_permit_wait_seconds"),
+            abandoned: series("singleflight_permit_abandoned_total"),
+            holders: Mutex::default(),
             warnings: Repeats::new(),
+            has_warned_of_bypass: Once::new(),
         }
     }
 
@@ -51,6 +84,48 @@ impl LimitMonitor {
                 usage.limit
             );
         }
+    }
+
+    pub(crate) fn holder(self: &Arc<Self>, name: &str) -> Holder {
+        let name: Arc<str> = name.into();
+        *lock(&self.holders).entry(Arc::clone(&name)).or_default() += 1;
+        Holder { monitor: Arc::clone(self), name }
+    }
+
+    /// Warns of a standing queue.
+    pub(crate) fn overloaded(&self, limit: u64) {
+        if !self.warnings.is_new("queue") {
+            return;
+        }
+        let mut holders: Vec<_> = lock(&self.holders).clone().into_iter().collect();
+        holders.sort_by_key(|(_, count)| Reverse(*count));
+        let named: Vec<_> =
+            holders.iter().take(NAMED_HOLDERS).map(|(name, count)| format!("{name:?} ({count})")).collect();
+        let holders = if named.is_empty() { "work on other replicas".to_owned() } else { named.join(", ") };
+
+        let name = &*self.name;
+        log!(
+            WARN,
+            "misses queue for the {limit} permits of the limit {name:?}, so the newest are served first and others may time out; permits \
+             are held by {holders}: speed up that work or give it a separate limit, cache for longer, or raise `max_executions` if the \
+             database has room"
+        );
+    }
+
+    pub(crate) fn bypasses_after_timeout(&self) {
+        let name = &*self.name;
+        self.has_warned_of_bypass.call_once(|| {
+            log!(
+                WARN,
+                "the limit {name:?} will not hold under overload, because work starts beyond it after `wait_timeout`: remove \
+                 `wait_timeout`, or set `Overload::Refuse` on a layer and use `run_strict` on a group"
+            );
+        });
+    }
+
+    /// Counts work that has left the queue without a permit.
+    pub(crate) fn abandoned(&self) {
+        self.abandoned.counter().increment(1);
     }
 
     /// Records the time that work has spent in the queue.

@@ -80,7 +80,7 @@ pub(crate) use self::{
     codec_failures::CodecMonitor,
     counts::{cannot_settle, change, count_purge, invalidation, lease, purge_overflow, retry_overflow, stream},
     hints::{Hints, Inspections, Severity},
-    limit::LimitMonitor,
+    limit::{Holder, LimitMonitor},
     lock::{LockHold, LockMonitor},
     log::warn_of_setting,
     outcome::{ExecutionResult, IS_COUNTING, LeaseEvent, LimitUsage, Mismatch, RequestOutcome, StreamEvent},

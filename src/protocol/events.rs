@@ -81,6 +81,10 @@ pub enum Input {
     },
     /// One piece of queued work may start.
     Permitted,
+    /// The queue is too long to keep a lease for each key. Queued work gives up its lease, and begins again with its permit.
+    Park,
+    /// The followed flight has probably ended because it was [parked](Self::Park), which is no failure.
+    LeaderParked,
     /// The store is unavailable, and this process has a copy that all callers may receive instead of the queued work.
     Recalled,
     /// The work of this caller has answered it and continues.

@@ -26,6 +26,7 @@ mod max_executions;
 mod memory;
 mod monitoring;
 mod never_silent;
+mod overload;
 mod settings;
 mod shadow;
 mod slow_backend;

@@ -18,7 +18,8 @@ use crate::support::{
     server::documented_acl,
 };
 
-const MINUTE: u64 = 60_000_000;
+/// The distance between the ranks of two priorities, in microseconds.
+const DAY: u64 = 24 * 3600 * 1_000_000;
 
 async fn connect(url: &str) -> Redis {
     Redis::builder(APP).budget(PATIENCE).command_timeout(PATIENCE).connect(url).await.unwrap()
@@ -31,7 +32,7 @@ async fn members(server: &Server) -> usize {
     server.run(&["HLEN", name]).await
 }
 
-/// Ranks are minutes apart, and leases are endless or over, so that the two clocks make no difference.
+/// Leases are endless or over, so that the two clocks make no difference.
 #[tokio::test]
 async fn script_replies_like_the_model_in_random_histories() {
     let server = Server::start();
@@ -46,31 +47,23 @@ async fn script_replies_like_the_model_in_random_histories() {
             let at = random.random_range(0..3);
             seqs[at] += 1;
             let seq = seqs[at] - if random.random_ratio(1, 10) { 3 } else { 0 };
-            // No two ranks of a history are equal.
-            let mut ranks: Vec<_> = (0..random.random_range(0..4))
-                .map(|place| (random.random_range(1..9) * 1000 + step * 4 + place) * 60 * MINUTE / 100)
-                .collect();
+            let mut ranks: Vec<_> =
+                (0..random.random_range(0..4)).map(|_| random.random_range(1..4) * DAY - step).collect();
             ranks.sort_unstable();
-            let long = if random.random_ratio(1, 15) { Duration::ZERO } else { LONG };
-            let leases = Leases { short: LONG, long, member: LONG };
+            let short = if random.random_ratio(1, 15) { Duration::ZERO } else { LONG };
+            let leases = Leases { short, member: LONG };
             let report = Report { seq, limit: 4, seen: seen[at], held: random.random_range(0..3), ranks, leases };
 
             let mut replies = Vec::new();
             for store in &stores {
-                let reply = store.report(&key, at as u64, &report).await.unwrap();
-                let rival = reply.rival.map(|rank| (rank + 30 * MINUTE / 100) / (60 * MINUTE / 100));
-                replies.push((
-                    reply.grant.granted.max(seen[at]),
-                    reply.grant.seq,
-                    reply.grant.replicas,
-                    reply.is_new,
-                    rival,
-                ));
+                let mut reply = store.report(&key, at as u64, &report).await.unwrap();
+                reply.grant.granted = reply.grant.granted.max(seen[at]);
+                replies.push(reply);
             }
             assert_eq!(replies[0], replies[1], "seed {seed}, step {step}: {report:?}");
             if random.random() {
-                grants += replies[0].0 - seen[at];
-                seen[at] = replies[0].0;
+                grants += replies[0].grant.granted - seen[at];
+                seen[at] = replies[0].grant.granted;
             }
         }
     }
@@ -167,4 +160,18 @@ async fn foreign_data_is_replaced() {
         assert_eq!((reply.grant.granted, reply.grant.replicas), (1, 1), "{command:?}");
         assert!(server.run::<i64>(&["PTTL", &name]).await > 0);
     }
+}
+
+/// Fails if work waits for the command timeout of its report, which outlasts this test.
+#[tokio::test]
+async fn hanging_redis_delays_permits_by_the_budget() {
+    let server = Server::start_with(&[]);
+    let redis = Redis::builder(APP).budget(Duration::from_millis(250)).command_timeout(LONG);
+    let group = group(redis.connect(&server.url()).await.unwrap()).max_executions(1);
+    answers([call(&group, "first", &Job::quick())]).await;
+
+    server.pause();
+    let job = Job::quick();
+    answers([call(&group, "second", &job)]).await;
+    assert_eq!(job.runs(), 1);
 }

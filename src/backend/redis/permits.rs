@@ -6,7 +6,7 @@ use super::{
 };
 use crate::{
     backend::{
-        permits::{Grant, PermitStore, Reply, Report},
+        permits::{Claim, Grant, PermitStore, Reply, Report},
         transport::{Port, Sent},
     },
     key::Key,
@@ -33,7 +33,7 @@ impl Server {
         let names = &self.local.names;
         let member = format!("{}{port}", hex(&self.subscription.replica));
         let channel = format!("{}stream:", names.channel());
-        let leases = [report.leases.short, report.leases.long, report.leases.member];
+        let leases = [report.leases.short, report.leases.member];
         let leases = leases.map(|lease| u64::try_from(lease.as_micros()).unwrap_or(u64::MAX));
         let numbers = [report.seq, report.limit, report.seen, report.held].into_iter().chain(leases);
         let numbers: Vec<u8> = numbers.chain(report.ranks.iter().copied()).flat_map(u64::to_be_bytes).collect();
@@ -44,6 +44,7 @@ impl Server {
 
         let reply = self.commands.run(&call).await?;
         let grant = Grant { seq: number(&reply, 0)?, granted: number(&reply, 1)?, replicas: number(&reply, 2)? };
-        Ok(Reply { grant, is_new: number(&reply, 3)? == 1, rival: number(&reply, 4).ok() })
+        let rival = number(&reply, 5).ok().zip(number(&reply, 6).ok()).map(|(priority, held)| Claim { priority, held });
+        Ok(Reply { grant, is_new: number(&reply, 3)? == 1, used: number(&reply, 4)?, rival })
     }
 }

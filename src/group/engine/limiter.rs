@@ -4,7 +4,7 @@ use std::{
     collections::HashMap,
     fmt,
     future::pending,
-    pin::Pin,
+    pin::{Pin, pin},
     sync::{Arc, Mutex},
     task::{Context, Poll, ready},
     time::Duration,
@@ -16,13 +16,14 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
+use super::patience::within_budget;
 use crate::{
     backend::{AnyBackend, permits::PermitStore, transport::Arrival},
     group::answer::Uncoordinated,
     key::Key,
-    monitor::{LimitMonitor, LimitUsage},
+    monitor::{Holder, LimitMonitor, LimitUsage},
     protocol::{
-        permits::{Grant, Leases, Priority, Reply, Share, Ticket},
+        permits::{Demand, Grant, Leases, Priority, Reply, Report, Share, Ticket},
         time::{self, Local},
     },
     sync::lock,
@@ -31,11 +32,15 @@ use crate::{
 /// The clock of a limiter starts here, because a caller can have arrived before it existed.
 const START: Duration = Duration::from_secs(3600);
 
+/// The length of a queue above which its keys keep no leases, so that the load on the store does not grow with it.
+const LONG_QUEUE: usize = 1024;
+
 /// One limit in this process. Its task ends when the last layer, waiter and permit are gone.
 pub(crate) struct Limiter(Arc<Core>);
 
 struct Core {
     key: Key,
+    backend: AnyBackend,
     /// `None` if the backend has no permits, and the limit applies to each process.
     store: Option<Arc<dyn PermitStore>>,
     origin: Instant,
@@ -48,8 +53,6 @@ struct Core {
 struct State {
     share: Share,
     waiters: HashMap<Ticket, oneshot::Sender<()>>,
-    /// The moving average of the duration of work that has ended.
-    usual_work: Option<Duration>,
     has_task: bool,
     is_closed: bool,
 }
@@ -79,22 +82,17 @@ impl Limiter {
         backend.process_state().process.add_limit(&monitor);
         Arc::new(Self(Arc::new(Core {
             key: Key::builder("limit").part(name).finish(),
+            backend: backend.clone(),
             store,
             origin: Instant::now(),
-            state: Mutex::new(State {
-                share,
-                waiters: HashMap::new(),
-                usual_work: None,
-                has_task: false,
-                is_closed: false,
-            }),
+            state: Mutex::new(State { share, waiters: HashMap::new(), has_task: false, is_closed: false }),
             changed: Notify::new(),
             monitor,
         })))
     }
 
     pub(super) fn set_limit(&self, executions: u64) {
-        self.0.change(|state, _| state.share.set_limit(executions));
+        self.0.change(|state, now| state.share.set_limit(now, executions));
         // An idle replica reports too, so that the others know the size of the fleet.
         self.0.start_task();
     }
@@ -103,24 +101,32 @@ impl Limiter {
     pub(crate) fn enqueue(self: &Arc<Self>, priority: Priority, since: Instant, max_queued: usize) -> Option<Turn> {
         self.0.start_task();
         let (sender, admitted) = oneshot::channel();
-        let ticket = self.0.change(|state, _| {
+        let ticket = self.0.change(|state, now| {
             let ticket =
-                (state.share.queued() < max_queued).then(|| state.share.enqueue(priority, self.0.local(since)))?;
+                (state.share.queued() < max_queued).then(|| state.share.enqueue(now, priority, self.0.local(since)))?;
             state.waiters.insert(ticket, sender);
             Some(ticket)
         })?;
         Some(Turn { limiter: Arc::clone(self), ticket: Some(ticket), admitted, queued_at: Instant::now() })
     }
 
-    /// Notes the duration of work that has ended.
-    pub(crate) fn note_work(&self, time: Duration) {
-        let usual = &mut lock(&self.0.state).usual_work;
-        *usual = Some(usual.map_or(time, |usual| usual - usual / 8 + time / 8));
+    /// Returns whether the queue has been standing for a while, so that older work in it may not run for a long time.
+    pub(crate) fn is_overloaded(&self) -> bool {
+        lock(&self.0.state).share.is_overloaded(self.0.local(Instant::now()))
     }
 
-    /// Returns how long work usually takes. Before any has ended, that is a guess.
-    pub(crate) fn usual_work(&self) -> Duration {
-        lock(&self.0.state).usual_work.unwrap_or(Duration::from_secs(1))
+    pub(super) fn has_long_queue(&self) -> bool {
+        lock(&self.0.state).share.queued() > LONG_QUEUE
+    }
+
+    /// Lists work with a permit under this name, for the warning about a standing queue.
+    pub(super) fn holder(&self, name: &str) -> Holder {
+        self.0.monitor.holder(name)
+    }
+
+    /// Warns of a `wait_timeout` after which work starts beyond the limit.
+    pub(crate) fn warn_of_bypass(&self) {
+        self.0.monitor.bypasses_after_timeout();
     }
 
     /// Returns a permit beyond the limit, for work that runs in any case.
@@ -159,7 +165,8 @@ impl Core {
     fn change<R>(&self, change: impl FnOnce(&mut State, time::Instant<Local>) -> R) -> R {
         let mut state = lock(&self.state);
         let before = state.share.poll_timeout();
-        let result = change(&mut state, self.local(Instant::now()));
+        let now = self.local(Instant::now());
+        let result = change(&mut state, now);
 
         let State { share, waiters, .. } = &mut *state;
         let admitted: Vec<_> =
@@ -168,8 +175,10 @@ impl Core {
         let alone = share.alone().filter(|_| self.store.is_some());
         // Under the lock, so that two changes cannot be reported in the wrong order.
         self.monitor.set(LimitUsage { limit: share.limit(), held: share.held(), queued: share.queued() as u64, alone });
+        let overload = share.is_overloaded(now).then(|| share.limit());
         drop(state);
 
+        overload.inspect(|limit| self.monitor.overloaded(*limit));
         for waiter in admitted.into_iter().rev() {
             // A turn that is being dropped returns the permit itself.
             let _ = waiter.send(());
@@ -178,6 +187,16 @@ impl Core {
             self.changed.notify_one();
         }
         result
+    }
+
+    /// Sends a report. Queued work waits for its reply no longer than other callers wait for the store.
+    async fn report(&self, store: &dyn PermitStore, port: u64, report: &Report) -> Option<Reply> {
+        let mut reply = pin!(store.report(&self.key, port, report));
+        if let Some(reply) = within_budget(&self.backend, &self.key, &mut reply).await {
+            return reply.ok();
+        }
+        self.change(|state, now| state.share.reply_is_late(now));
+        reply.await.ok()
     }
 
     /// Starts the task, unless it runs or there is no runtime yet.
@@ -204,7 +223,7 @@ impl Reporter {
             let (report, due, is_closed) =
                 core.change(|state, now| (state.share.poll_report(now), state.share.poll_timeout(), state.is_closed));
             if let Some(report) = report {
-                request = Some(Box::pin(async move { store.report(&core.key, number, &report).await.ok() }));
+                request = Some(Box::pin(async move { core.report(store, number, &report).await }));
             } else if is_closed && request.is_none() {
                 return;
             }
@@ -247,6 +266,16 @@ async fn or_pending<F: Future>(future: Option<F>) -> F::Output {
     }
 }
 
+impl Turn {
+    /// Changes what the work would serve: this many callers, of which the `latest` arrived then.
+    pub(super) fn update(&self, priority: Priority, callers: u64, latest: Instant) {
+        let Some(ticket) = self.ticket else { return };
+        let core = &self.limiter.0;
+        let demand = Demand { callers, latest: core.local(latest) };
+        core.change(|state, now| state.share.update(now, ticket, priority, demand));
+    }
+}
+
 impl Future for Turn {
     type Output = ExecutionPermit;
 
@@ -263,8 +292,10 @@ impl Drop for Turn {
         let Some(ticket) = self.ticket else { return };
         self.limiter.0.change(|state, now| {
             state.waiters.remove(&ticket);
-            if !state.share.cancel(ticket) {
-                state.share.release(now);
+            match state.share.cancel(now, ticket) {
+                Some(Priority::Client) => self.limiter.0.monitor.abandoned(),
+                Some(Priority::Nested | Priority::Refresh) => {}
+                None => state.share.release(now),
             }
         });
     }

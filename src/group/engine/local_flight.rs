@@ -176,7 +176,9 @@ impl<T> LocalFlight<T> {
             state.flight.handle(now, input);
         }
         let after = (state.flight.poll_timeout(), state.flight.is_detached());
-        let wakes = state.flight.has_output() || after != before || state.flight.is_over();
+        // The place of queued work depends on its callers.
+        let is_queued = state.flight.next_queued().is_some();
+        let wakes = state.flight.has_output() || after != before || state.flight.is_over() || is_queued;
         let waker = if wakes { state.driver_waker.take() } else { None };
         drop(state);
         if let Some(waker) = waker {
@@ -242,6 +244,13 @@ impl<T> FlightState<T> {
                 waiter.joining.earlier_purges = EarlierPurges::AtMost(last_purge);
             }
         }
+    }
+
+    /// Returns whether a followed flight that has ended `now` without a result has probably been parked.
+    pub(super) fn suspects_parking(&self, now: Instant<Local>) -> bool {
+        let queueing = self.waiters.values().next().and_then(|waiter| waiter.terms.queueing.as_ref());
+        let followed_for = self.flight.follows_since().map(|since| now.since(since));
+        queueing.zip(followed_for).is_some_and(|(queueing, time)| queueing.suspects_parking(time))
     }
 
     /// Returns a channel that closes when the callers that wait for other work now have their answer.

@@ -9,6 +9,7 @@ pub(super) mod limiter;
 pub(super) mod local_flight;
 pub(super) mod nesting;
 mod outage;
+pub(super) mod patience;
 mod permit_slot;
 pub(super) mod permitted;
 pub(super) mod purges;
@@ -42,11 +43,12 @@ use self::{
     local_flight::{LocalFlight, Received, WaiterHandle},
     nesting::{Cycle, LedKeys, is_led_here},
     outage::Copies,
+    patience::within_budget,
     permit_slot::NestedCall,
     purges::{Purges, TagsOf, purge},
     retries::{RetryQueue, is_retried},
     state::EngineState,
-    store_client::{StoreClient, decode, within_budget},
+    store_client::{StoreClient, decode},
     table::{Table, TableFlight},
     waiter::{Joining, Message, Waiter},
     window::Window,
@@ -446,6 +448,11 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
     /// Returns whether the last refresh of `key` has failed, and the next one is not due yet.
     pub(crate) fn are_refreshes_paused(&self, key: &Key) -> bool {
         self.table.refresh_pauses.contains(key.digest())
+    }
+
+    /// Returns whether the callers of `key` wait for a permit, for the store or for another replica.
+    pub(crate) fn is_waiting(&self, key: &Key) -> bool {
+        self.table.is_waiting(key)
     }
 
     /// Returns whether requests should not wait for the store.

@@ -96,7 +96,7 @@ impl<T: Clone + Send + Sync + 'static> Copies<T> {
         let options = Options { refuses_late: true, wait_timeout: Some(DETACHED), ..Options::default() };
         let call = Call::new(CallKind::Plain, options);
         tokio::spawn(async move {
-            let run = || timeout(DETACHED, refresh.run(old, work));
+            let run = || timeout(DETACHED, async move { refresh.run(old, work).await });
             match &limiter {
                 Some(limiter) => drop(queue_and_run(limiter, &call, Priority::Refresh, run).await),
                 None => drop(run().await),

@@ -12,13 +12,10 @@ use std::{
     time::Duration,
 };
 
-use tokio::{
-    runtime::Handle,
-    time::{Instant, sleep, timeout},
-};
+use tokio::time::{Instant, timeout};
 
 use super::limiter::{ExecutionPermit, Limiter};
-use crate::{protocol::permits::Priority, sync::lock};
+use crate::{monitor::Holder, protocol::permits::Priority, sync::lock};
 
 /// Where running work keeps its permit, so that its nested calls can return it and take another one.
 pub(super) struct PermitSlot {
@@ -30,6 +27,7 @@ pub(super) struct PermitSlot {
 
 struct SlotState {
     permit: Option<ExecutionPermit>,
+    holder: Option<Holder>,
     /// The number of nested calls that the work waits for.
     waits: usize,
     /// The work needs no permit any more.
@@ -39,7 +37,6 @@ struct SlotState {
 /// Returns the permit of a slot for good when it is dropped.
 pub(super) struct PermitGuard {
     slot: Arc<PermitSlot>,
-    unfinished_since: Option<Instant>,
 }
 
 /// A nested call, for which the outer work returns its permit as soon as it has to wait.
@@ -56,8 +53,21 @@ impl PermitSlot {
         }
     }
 
+    /// Names the work in the warning about a standing queue, if its permit is one of this limit.
+    pub(super) fn name(&self, limiter: &Arc<Limiter>, name: &str) {
+        if Arc::ptr_eq(&self.limiter, limiter) {
+            lock(&self.state).holder = Some(limiter.holder(name));
+        }
+    }
+
+    /// Returns whether the work still counts against its limit.
+    pub(super) fn is_counted(&self) -> bool {
+        !lock(&self.state).is_over
+    }
+
     fn end(&self) -> Option<ExecutionPermit> {
         let mut state = lock(&self.state);
+        state.holder = None;
         state.is_over = true;
         state.permit.take()
     }
@@ -78,24 +88,20 @@ impl SlotState {
 }
 
 impl PermitGuard {
-    /// Puts the permit into a new slot, which becomes the innermost one of the work.
-    pub(super) fn new(permit: ExecutionPermit, innermost: &mut Option<Arc<PermitSlot>>) -> Self {
+    /// Puts the permit into a new slot, which becomes the innermost one of the work. `name` is that of its layer or group.
+    pub(super) fn new(permit: ExecutionPermit, name: Option<&str>, innermost: &mut Option<Arc<PermitSlot>>) -> Self {
         let limiter = Arc::clone(permit.limiter());
-        let state = Mutex::new(SlotState { permit: Some(permit), waits: 0, is_over: false });
+        let holder = name.map(|name| limiter.holder(name));
+        let state = Mutex::new(SlotState { permit: Some(permit), holder, waits: 0, is_over: false });
         let slot = Arc::new(PermitSlot { limiter, state, outer: innermost.take() });
         *innermost = Some(Arc::clone(&slot));
-        Self { slot, unfinished_since: None }
+        Self { slot }
     }
 
     /// Runs the work. After `max_work` it counts as hanging, and others may use its permit.
-    pub(super) async fn run<F: Future>(mut self, max_work: Duration, work: F) -> F::Output {
+    pub(super) async fn run<F: Future>(self, max_work: Duration, work: F) -> F::Output {
         let mut work = pin!(work);
-        let started = Instant::now();
-        self.unfinished_since = Some(started);
-        let output = timeout(max_work, &mut work).await;
-        self.unfinished_since = None;
-        if let Ok(output) = output {
-            self.slot.limiter.note_work(started.elapsed());
+        if let Ok(output) = timeout(max_work, &mut work).await {
             return output;
         }
 
@@ -106,15 +112,7 @@ impl PermitGuard {
 
 impl Drop for PermitGuard {
     fn drop(&mut self) {
-        let permit = self.slot.end();
-        // The database does not notice that the work was cancelled. Clients that time out would otherwise multiply the limit.
-        let left = self.unfinished_since.map(|since| self.slot.limiter.usual_work().saturating_sub(since.elapsed()));
-        if let (Some(permit), Some(left), Ok(runtime)) = (permit, left, Handle::try_current()) {
-            runtime.spawn(async move {
-                sleep(left).await;
-                drop(permit);
-            });
-        }
+        drop(self.slot.end());
     }
 }
 

@@ -1,11 +1,6 @@
 //! The requests of one flight to the store, with values instead of bytes.
 
-use std::{
-    mem,
-    pin::{Pin, pin},
-    sync::Arc,
-    time::Duration,
-};
+use std::{mem, pin::Pin, sync::Arc, time::Duration};
 
 use tokio::time::{Instant, sleep, timeout};
 
@@ -17,7 +12,7 @@ use super::{
 use crate::{
     backend::{
         AnyBackend, Backoff, Begin, Completed, ErrorKind, Fence, Found, Handover, LeaderSign, Lifetimes, Owner, Reason,
-        Record, Renewed, Superseded, Uncacheable, Watch, patient_timeout,
+        Record, Renewed, Superseded, Uncacheable, Watch,
     },
     codec::Codec,
     group::answer::{MissedRead, StoredValue},
@@ -32,9 +27,6 @@ use crate::{
 
 /// The reason for aborting a flight whose value could not be encoded.
 const UNENCODABLE: Uncacheable = Uncacheable { ttl: Duration::from_secs(1), waited: true, evicts: false };
-
-/// The time after which a caller that waits beyond its budget asks again whether the store is answering.
-pub(super) const EXTENSION: Duration = Duration::from_millis(15);
 
 /// A request that is being sent.
 pub(super) type StoreFuture<T> = Pin<Box<dyn Future<Output = StoreReply<T>> + Send>>;
@@ -120,21 +112,6 @@ pub(super) fn decode<T: 'static>(codec: &dyn Codec<T>, found: &Found) -> Option<
         tags: found.tags.clone(),
         trace: found.trace,
     })
-}
-
-/// Returns the output of a request about `key`, or `None` if the store takes longer than a caller waits for it.
-pub(crate) async fn within_budget<F: Future>(backend: &AnyBackend, key: &Key, request: F) -> Option<F::Output> {
-    let mut request = pin!(request);
-    let mut limit = backend.budget();
-    let mut overtime = Duration::ZERO;
-    loop {
-        let output = patient_timeout(limit, &mut request).await;
-        if output.is_some() || !backend.extras().is_answering(key, overtime) {
-            return output;
-        }
-        limit = EXTENSION;
-        overtime += EXTENSION;
-    }
 }
 
 impl<T: Send + 'static> StoreClient<T> {

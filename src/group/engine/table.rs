@@ -1,9 +1,9 @@
 //! The running flights of this process, by key.
 
 use std::{
-    collections::{HashMap, HashSet, hash_map::Entry},
+    collections::{BTreeMap, HashMap, HashSet, hash_map::Entry},
     ops::Deref,
-    sync::{Arc, Mutex, MutexGuard, atomic::Ordering},
+    sync::{Arc, Mutex, MutexGuard, Weak, atomic::Ordering},
     time::Duration,
 };
 
@@ -27,7 +27,7 @@ use crate::{
     key::{Digest, Key},
     monitor::Monitor,
     protocol::{
-        flight::{CallerId, Input},
+        flight::{CallerId, Detachment, Input},
         time::Instant,
     },
     sync::lock,
@@ -53,6 +53,8 @@ pub(crate) struct Table<T> {
     pub(crate) waiters: Arc<Budget>,
     /// The flights whose work runs although all of its callers have left.
     pub(crate) detached: Arc<Budget>,
+    /// Those of them that are cancelled when other work starts, unless a caller has joined them since.
+    surplus: Mutex<BTreeMap<Digest, Weak<LocalFlight<T>>>>,
     /// The flights that refresh a stale value. Clients that leave must not prevent this.
     pub(crate) refreshing: Arc<Budget>,
     /// The fence of each value that expires soon, and the number of requests that have received it.
@@ -71,6 +73,7 @@ impl<T> Default for Table<T> {
             shards,
             waiters,
             detached,
+            surplus: Mutex::default(),
             refreshing,
             near_expiry: Recent::default(),
             refresh_pauses: RefreshPauses::default(),
@@ -165,6 +168,33 @@ impl<T> Table<T> {
 
         counts.insert(key, (fence, after));
         before < REQUESTS_FOR_REFRESH && after >= REQUESTS_FOR_REFRESH
+    }
+
+    pub(super) fn add_surplus(&self, flight: &Arc<LocalFlight<T>>) {
+        lock(&self.surplus).insert(flight.key.digest(), Arc::downgrade(flight));
+    }
+
+    /// Lets work that nobody waits for yield to work that is about to start.
+    pub(super) fn evict_surplus(&self) {
+        // Most work finds none, and should take no lock for that.
+        if self.detached.used() == 0 {
+            return;
+        }
+        let surplus = std::mem::take(&mut *lock(&self.surplus));
+        for flight in surplus.values().filter_map(Weak::upgrade) {
+            flight.update(|state| {
+                ((), (state.flight.detachment() == Some(Detachment::Abandoned)).then_some(Input::Evict))
+            });
+        }
+    }
+
+    /// Returns whether the callers of `key` wait for something else than work that runs in this process.
+    pub(crate) fn is_waiting(&self, key: &Key) -> bool {
+        let flight = self.shard(key).get(key).cloned();
+        flight.is_some_and(|flight| {
+            let flight = &flight.state().flight;
+            flight.is_all_queued() || flight.led_under().is_none()
+        })
     }
 
     /// Returns whether `key` has a flight that new callers should join, because it runs work or waits for the store.

@@ -46,6 +46,7 @@ pub(super) struct WorkTerms {
     pub(super) timing: Timing,
     /// The limit for work that runs without a waiting caller.
     pub(super) max_detached: usize,
+    pub(super) kept_detached: usize,
     pub(super) settle: Duration,
     /// `None` if the work needs no permit.
     pub(super) queueing: Option<Box<Queueing>>,
@@ -78,6 +79,7 @@ impl<T> Waiter<T> {
             kind: call.kind,
             timing,
             max_detached: call.options.max_detached,
+            kept_detached: call.options.kept_detached,
             settle: call.options.settle,
             queueing: Queueing::new(call, joining.nested.strong_count() > 0),
             led: LedKeys::current(),

@@ -127,8 +127,9 @@ impl Shadow {
         let (trial, reporter) = Trial::start(request, route, reservation);
         self.last_observed.store(trial.started.duration_since(self.created).as_secs(), Ordering::Relaxed);
         // The other limits protect the real work, so a fingerprint takes no permit of `max_executions`.
-        let Options { lease_ttl, wait_timeout, max_work, max_detached, settle, .. } = *options;
-        let options = Options { lease_ttl, wait_timeout, max_work, max_detached, settle, ..Options::default() };
+        let Options { lease_ttl, wait_timeout, max_work, max_detached, kept_detached, settle, .. } = *options;
+        let options =
+            Options { lease_ttl, wait_timeout, max_work, max_detached, kept_detached, settle, ..Options::default() };
         let call = Call::new(CallKind::Plain, options);
 
         let shadow = Arc::clone(self);

@@ -64,7 +64,7 @@ async fn invalidated_flight_removes_only_itself_from_the_table() {
 
 #[tokio::test(start_paused = true)]
 async fn detached_work_frees_its_place_when_it_ends() {
-    let group = group(&Memory::new());
+    let group = group(&Memory::new()).max_detached(256);
     let ended = Arc::new(AtomicUsize::new(0));
     for key in 0..600_u32 {
         let ended = Arc::clone(&ended);

@@ -182,7 +182,7 @@ async fn start_detached(group: &Group<u64>, prefix: &str, keys: usize) {
 /// Fails if the limit is off by one, if the limit of another group applies, or if the work of other groups does not count.
 #[tokio::test(start_paused = true)]
 async fn detached_work_above_limit_is_cancelled() {
-    let wide = group(&Memory::new());
+    let wide = group(&Memory::new()).max_detached(256);
     let narrow = wide.clone().max_detached(3);
     let running = || wide.engine.table.len();
     start_detached(&narrow, "a", 5).await;
@@ -195,6 +195,16 @@ async fn detached_work_above_limit_is_cancelled() {
     assert_eq!((running(), wide.engine.table.detached.used()), (0, 0));
     start_detached(&wide.clone().max_detached(0), "d", 1).await;
     assert_eq!(running(), 0);
+}
+
+/// Fails if all abandoned work is cancelled, so that a slow key could never be cached, or if none is.
+#[tokio::test(start_paused = true)]
+async fn surplus_of_abandoned_work_yields_to_new_work() {
+    let group = group(&Memory::new());
+    start_detached(&group, "a", 20).await;
+    assert_eq!(group.run("awaited", || seven(MS)).await, Ok(7));
+    settle().await;
+    assert_eq!(group.engine.table.len(), 4);
 }
 
 /// Fails if clients that leave can prevent the refresh of stale values.

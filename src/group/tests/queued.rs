@@ -73,3 +73,48 @@ async fn queued_work_runs_while_store_hangs() {
     let queued = timeout(Duration::from_secs(4), group.run("b", || seven(MS)));
     assert_eq!(queued.await, Ok(Ok(7)));
 }
+
+/// Fails if queued keys renew their leases, if a key runs on several replicas, or if a late caller waits for a value that is stored.
+#[tokio::test(start_paused = true)]
+async fn long_queue_sends_nothing_to_the_store() {
+    let memory = Memory::new();
+    let commands = Arc::new(AtomicUsize::new(0));
+    let counted = || {
+        let commands = Arc::clone(&commands);
+        hook(move || {
+            commands.fetch_add(1, Relaxed);
+            async { Ok(()) }
+        })
+    };
+    let groups = [(); 5].map(|()| {
+        let backend = Hooked { begin: counted(), renew: counted(), ..Hooked::new(memory.replica()) };
+        Group::<u64>::new(backend, "test").ttl(Duration::from_secs(3600)).max_executions(1)
+    });
+    for (group, key) in groups.iter().zip(["a", "b", "c", "d", "e"]) {
+        spawn_run(group, key, 7, Duration::from_secs(30));
+    }
+    settle().await;
+
+    let runs = Arc::new(AtomicUsize::new(0));
+    let call = |group: &Group<u64>, key: u64| {
+        let (group, runs) = (group.clone(), Arc::clone(&runs));
+        let work = move || {
+            runs.fetch_add(1, Relaxed);
+            value(key, 10 * MS)
+        };
+        tokio::spawn(async move { assert_eq!(group.run(key, work).await, Ok(key)) })
+    };
+    let calls: Vec<_> = groups.iter().flat_map(|group| (0..1100).map(|key| call(group, key))).collect();
+    sleep(Duration::from_secs(5)).await;
+    let before = commands.load(Relaxed);
+    sleep(Duration::from_secs(10)).await;
+    let upkeep = commands.load(Relaxed) - before;
+    assert!(upkeep <= 5 * 7, "{upkeep} commands, but only five executions run");
+
+    Group::<u64>::new(memory.replica(), "test").ttl(Duration::from_secs(3600)).put(5_u64, &5).await.unwrap();
+    timeout(MS, call(&groups[0], 5)).await.expect("a hit does not queue").unwrap();
+    for call in calls {
+        call.await.unwrap();
+    }
+    assert_eq!(runs.load(Relaxed), 1099);
+}

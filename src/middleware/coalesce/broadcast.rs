@@ -146,7 +146,9 @@ pub(super) async fn share_body(
         return unshared(recorded);
     }
 
+    // From here on, the body is produced as fast as its clients read it.
     drop(recording);
+    storing.context.release_permit();
     if following == Following::AfterStatus {
         let time_left = storing.context.config.limits.body_timeout.saturating_sub(since.elapsed());
         if timeout(time_left, broadcast.has_shareable_status()).await != Ok(true) {

@@ -1,6 +1,6 @@
 //! Calls of the inner service for one client only.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use http::request::Parts;
 
@@ -9,7 +9,7 @@ use crate::{
     middleware::{
         body::reply_body::ReplyBody,
         context::Context,
-        inner::{InnerRequest, ReplyResult},
+        inner::{InnerRequest, InnerResponse, InnerResult, ReplyResult},
         outcome::{BypassReason, Outcome},
         request::{classify::header_with_reason, nesting::offer_count},
     },
@@ -26,9 +26,38 @@ pub(crate) async fn call_alone(
     let mut execution = count_alone(context, &mut request.head, reason, monitored);
     let response = request.send().await;
     execution.set(ExecutionResult::of_bypass(&response));
+    as_bypass(context, response, reason)
+}
 
+/// Returns the response of a call for one client, with its outcome.
+pub(super) fn as_bypass(context: &Context, response: InnerResult, reason: BypassReason) -> ReplyResult {
     let cache_status = context.config.cache_status.as_ref();
     Ok(with_outcome(response?.map(ReplyBody::untouched), Outcome::Bypassed(reason), Duration::ZERO, cache_status))
+}
+
+/// Counts the call that `send` makes. With `max_executions` it has a permit, and may outlive its request.
+pub(super) fn send_counted<S: FnOnce(Box<InnerRequest>) -> InnerResponse + Send + 'static>(
+    context: &Arc<Context>,
+    mut request: Box<InnerRequest>,
+    reason: BypassReason,
+    monitored: &mut MonitoredRequest,
+    send: S,
+) -> InnerResponse {
+    let mut execution = count_alone(context, &mut request.head, reason, monitored);
+    let has_permit = context.config.limiter.is_some() && reason != BypassReason::Nested;
+    let holder = has_permit.then(|| Arc::clone(context));
+    let call = async move {
+        if let Some(context) = holder {
+            context.name_permit(&request.head);
+        }
+        let response = send(request).await;
+        execution.set(ExecutionResult::of_bypass(&response));
+        response
+    };
+    match context.config.scope.as_ref().filter(|_| has_permit) {
+        Some(scope) => Box::pin(scope.run(call)),
+        None => Box::pin(call),
+    }
 }
 
 /// Counts a call that is about to start, and names the header that causes it.

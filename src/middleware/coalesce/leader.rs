@@ -1,7 +1,7 @@
 //! The work of a flight: calls the inner service, passes the response to the leader's client, and returns what others receive.
 
 use std::{
-    sync::Arc,
+    sync::{Arc, atomic::Ordering},
     time::{Duration, SystemTime},
 };
 
@@ -20,7 +20,7 @@ use super::{
 };
 use crate::{
     backend::Fence,
-    group::{Start, StoredValue, UNKNOWN_FLIGHT, Uncoordinated, Work, WorkResult, release_permit},
+    group::{Start, StoredValue, UNKNOWN_FLIGHT, Uncoordinated, Work, WorkResult},
     key::Key,
     middleware::{
         body::{
@@ -106,6 +106,7 @@ impl Candidate {
                 #[cfg(feature = "admin")]
                 let host = crate::middleware::request::target::host_of(&request.head.uri, &headers);
                 context.causes.inspect_key(config, &request.head);
+                context.name_permit(&request.head);
                 let head = config.copy_head(&request.head);
                 let mut execution = context.monitor.execution(|| original(&request.head).path(), Some(key));
                 let sharing = Sharing {
@@ -418,6 +419,9 @@ impl Leader<'_> {
 
     /// Remembers that this client has received the page, if its copy can be served stale.
     fn admit(&self, freshness: &Freshness) {
+        if !freshness.stale_if_error.is_zero() {
+            self.context.has_copies_for_errors.store(true, Ordering::Relaxed);
+        }
         if !freshness.stale_while_revalidate.is_zero() || !freshness.stale_if_error.is_zero() {
             self.context.refusals.admit(self.key, Client::of(self.sharing.headers));
         }
@@ -486,8 +490,8 @@ impl Leader<'_> {
     /// Does what must happen before the client has its answer.
     async fn act_on(&self, decision: &Decision, status: StatusCode, replaced: Option<&Revalidation>) {
         // A stream may never end.
-        if let (true, Some(limiter)) = (decision.is_stream, &self.context.config.limiter) {
-            release_permit(limiter);
+        if decision.is_stream {
+            self.context.release_permit();
         }
         if let Cacheability::Cacheable(freshness) = &decision.cacheability {
             self.admit(freshness);

@@ -9,11 +9,12 @@ use http::{HeaderMap, StatusCode, request::Parts};
 use tokio::{sync::oneshot, time::Instant};
 
 use super::{
-    bypass::{call_alone, count_alone},
+    bypass::{as_bypass, send_counted},
     follow::{Stream, open_stream},
     hit::{expects_remote_hit, remote_hit},
     leader::Candidate,
     lookup::{Lookup, MAX_VARIANT_LOOKUPS, Standby, accepts_any_fresh_response, find_response, lookup},
+    queued::{copy_instead_of_queue, or_copy},
     ranges::part_index::PartRequest,
     respond::{bad_gateway, not_modified_if_matches, overloaded, refused, stored_to_response, with_outcome},
     revalidate::{add_validators, confirmed, send_conditional},
@@ -34,7 +35,7 @@ use crate::{
         response::{cache_status::Forwarded, stored::StoredResponse},
         warm_up::request::WarmUpRequest,
     },
-    monitor::{ExecutionResult, MonitoredRequest, RequestOutcome},
+    monitor::{MonitoredRequest, RequestOutcome},
 };
 
 const HAS_REQUEST: &str = "a request is only used while no flight has it";
@@ -165,17 +166,25 @@ impl<'a> Miss<'a> {
     /// Joins or leads the flight of a variant.
     async fn join_or_lead(&mut self, variant: Key, read: Read<StoredResponse>) -> Step {
         let context = self.context;
+        let is_whole = self.warm_up.is_none() && self.part.is_none();
+        let copy =
+            is_whole.then(|| copy_instead_of_queue(context, &self.key, &variant, &self.head().headers)).flatten();
         let (mut submission, work) = self.submit(variant);
-        let (answer, waiter) =
-            match context.engine.coalesce_after(read, submission.key.clone(), work, &submission.call, None).await {
-                answered @ (Answer::Announced(..), _) => {
-                    match Box::pin(open_stream(context, &submission.key, &submission.call, answered)).await {
-                        Ok(stream) => return self.follow(submission, stream),
-                        Err(answered) => answered,
-                    }
+
+        let answered = context.engine.coalesce_after(read, submission.key.clone(), work, &submission.call, None);
+        let answered = match or_copy(answered, copy).await {
+            Ok(answered) => answered,
+            Err(copy) => return self.reply(*copy),
+        };
+        let (answer, waiter) = match answered {
+            (Answer::Announced(..), _) => {
+                match Box::pin(open_stream(context, &submission.key, &submission.call, answered)).await {
+                    Ok(stream) => return self.follow(submission, stream),
+                    Err(answered) => answered,
                 }
-                answered => answered,
-            };
+            }
+            answered => answered,
+        };
 
         let (outcome, is_running) = match answer {
             Answer::Value(stored, source) => match self.receive(&mut submission, stored, source) {
@@ -344,13 +353,15 @@ impl<'a> Miss<'a> {
         let mut call = context.config.call(self.started);
         // The work that this request is a part of has the permit, perhaps in another process.
         call.limiter.take_if(|_| reason == BypassReason::Nested);
-        let send = async {
+        let send = || {
             let mut request = self.take_as_sent();
             insert_outcome(&mut request.head.extensions, Outcome::Bypassed(reason));
-            call_alone(context, request, reason, self.monitored).await
+            send_counted(context, request, reason, self.monitored, |request| request.send())
         };
-        let result = with_permit(&call, || send).await;
-        result.unwrap_or_else(|reason| Ok(self.refuse_queued(reason)))
+        match with_permit(&call, send).await {
+            Ok(response) => as_bypass(context, response, reason),
+            Err(reason) => Ok(self.refuse_queued(reason)),
+        }
     }
 
     /// Asks the inner service whether the response to another request is valid for this one.
@@ -365,13 +376,10 @@ impl<'a> Miss<'a> {
         let is_conditional = add_validators(&stored, &mut request.head.headers);
         insert_outcome(&mut request.head.extensions, outcome);
 
-        let send = async {
-            let mut execution = count_alone(context, &mut request.head, reason, self.monitored);
-            let response = send_conditional(request, stored.clone()).await;
-            execution.set(ExecutionResult::of_bypass(&response));
-            response
-        };
-        let response = match with_permit(&config.call(self.started), || send).await {
+        let asked = stored.clone();
+        let conditional = |request| Box::pin(send_conditional(request, asked)) as _;
+        let send = || send_counted(context, request, reason, self.monitored, conditional);
+        let response = match with_permit(&config.call(self.started), send).await {
             Ok(response) => response?,
             Err(reason) => return Ok(self.refuse_queued(reason)),
         };

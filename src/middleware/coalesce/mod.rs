@@ -10,6 +10,7 @@ pub(super) mod hit;
 mod leader;
 mod lookup;
 pub(super) mod miss;
+mod queued;
 pub(super) mod ranges;
 pub(super) mod respond;
 mod revalidate;

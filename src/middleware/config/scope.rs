@@ -1,4 +1,4 @@
-//! The application's hook around each call of the inner service that a flight makes.
+//! The application's hook around each call of the inner service that may outlive its request.
 
 use std::{
     fmt,
@@ -44,20 +44,24 @@ impl Scope {
     /// Calls the hook now, while the task-local values of the request can be read. Its future runs only if the work does.
     pub(crate) fn around<T: Send + 'static>(&self, work: Work<T>) -> Work<T> {
         let (send_start, start) = oneshot::channel();
-        let (send_result, mut result) = oneshot::channel();
-        let scoped = self.0(InnerCall(Box::pin(async move {
-            if let Ok(start) = start.await {
-                drop(send_result.send(work(start).await));
-            }
-        })));
-
+        let scoped = self.run(async move { Some(work(start.await.ok()?).await) });
         Box::new(move |start| {
             drop(send_start.send(start));
-            Box::pin(async move {
-                scoped.await;
-                result.try_recv().expect("the future of `scope` must await the call that it receives")
-            })
+            Box::pin(async move { scoped.await.expect("the work has its input before it is polled") })
         })
+    }
+
+    /// The same for a call that needs no input.
+    pub(crate) fn run<F: Future<Output: Send> + Send + 'static>(
+        &self,
+        call: F,
+    ) -> impl Future<Output = F::Output> + use<F> {
+        let (send_result, mut result) = oneshot::channel();
+        let scoped = self.0(InnerCall(Box::pin(async move { drop(send_result.send(call.await)) })));
+        async move {
+            scoped.await;
+            result.try_recv().expect("the future of `scope` must await the call that it receives")
+        }
     }
 }
 

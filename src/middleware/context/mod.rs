@@ -10,11 +10,11 @@ mod variants;
 use std::{
     collections::HashSet,
     fmt,
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, atomic::AtomicBool},
     time::Duration,
 };
 
-use http::HeaderMap;
+use http::{HeaderMap, request::Parts};
 
 #[cfg(feature = "admin")]
 use self::known_variants::KnownVariants;
@@ -27,6 +27,7 @@ use super::{
         storage::{Space, Storage},
     },
     config::Config,
+    request::route_name::route_name,
     response::{
         selection::Selection,
         stored::{CodecWithAge, ResponseCodec, StoredResponse},
@@ -36,7 +37,7 @@ use super::{
 use crate::{
     backend::AnyBackend,
     codec::Codec,
-    group::{Budget, Engine, ExecutionLimit, Limiter, Recent},
+    group::{Budget, Engine, ExecutionLimit, Limiter, Recent, name_permit, release_permit},
     key::Key,
     monitor::Monitor,
     semantics::freshness::Freshness,
@@ -57,6 +58,8 @@ pub(crate) struct Context {
     #[cfg(feature = "admin")]
     pub(crate) known_variants: Arc<KnownVariants>,
     delegated: Delegated,
+    /// A response has allowed `stale-if-error`.
+    pub(crate) has_copies_for_errors: Arc<AtomicBool>,
     /// The memory and the disk space of bodies, for all layers over one backend.
     pub(crate) storage: Arc<Storage>,
     pub(crate) mirrors: Arc<Mirrors>,
@@ -118,6 +121,7 @@ impl Context {
             #[cfg(feature = "admin")]
             known_variants: shared.known_variants,
             delegated: Delegated::default(),
+            has_copies_for_errors: Arc::default(),
             storage: shared.storage,
             mirrors: shared.mirrors,
             in_store: shared.in_store,
@@ -130,6 +134,30 @@ impl Context {
     /// Returns the limiter for a setting of this layer.
     pub(crate) fn limiter(&self, limit: ExecutionLimit) -> Arc<Limiter> {
         self.engine.limiter(limit, &self.config.keys.layer)
+    }
+
+    /// Warns of settings that undo `max_executions`.
+    pub(crate) fn check_limit(&self) {
+        let options = &self.config.limits.options;
+        if let Some(limiter) =
+            self.config.limiter.as_ref().filter(|_| options.wait_timeout.is_some() && !options.refuses_late)
+        {
+            limiter.warn_of_bypass();
+        }
+    }
+
+    /// Lists the permit of the current work under the route of its request.
+    pub(crate) fn name_permit(&self, head: &Parts) {
+        if let Some(limiter) = &self.config.limiter {
+            name_permit(limiter, &route_name(head, self.config.semantics).0);
+        }
+    }
+
+    /// Returns the permit of the current work.
+    pub(crate) fn release_permit(&self) {
+        if let Some(limiter) = &self.config.limiter {
+            release_permit(limiter);
+        }
     }
 
     /// Returns the key that has the response for a request with these headers.

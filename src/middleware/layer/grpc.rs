@@ -319,6 +319,7 @@ impl<S> Layer<S> for GrpcSingleflightLayer {
     fn layer(&self, inner: S) -> Singleflight<S, Grpc> {
         #[cfg(feature = "admin")]
         super::inspect::add_layer(&self.context);
+        self.context.check_limit();
         Singleflight { inner, context: Arc::clone(&self.context), traffic: Grpc(Arc::clone(&self.calls)) }
     }
 }

@@ -241,7 +241,7 @@ impl<M> SingleflightLayer<M> {
     /// overload the database. Default: no limit.
     ///
     /// Pass a number, or an [`ExecutionLimit`] to share the limit with other layers and groups. Misses above the limit are
-    /// queued, roughly in order of arrival. Hits and followers take no permit, nor do requests that are never coalesced, such as
+    /// queued, and under overload served newest first. Hits and followers take no permit, nor do requests that are never coalesced, such as
     /// writes. [`Limits::wait_timeout`] and [`Limits::max_waiting`] bound the queue, and [`Limits::overload`] decides what
     /// happens beyond those bounds. See [Protecting the database](crate::docs::database#everything-is-cold) for details.
     ///
@@ -367,6 +367,7 @@ impl<S, M: Clone> Layer<S> for SingleflightLayer<M> {
     fn layer(&self, inner: S) -> Singleflight<S, M> {
         #[cfg(feature = "admin")]
         add_layer(&self.context);
+        self.context.check_limit();
         Singleflight { inner, context: Arc::clone(&self.context), traffic: self.traffic.clone() }
     }
 }

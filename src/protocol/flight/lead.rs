@@ -359,7 +359,8 @@ impl Flight {
 
 /// Work that has been chosen, and waits for a [permit](crate::protocol::permits).
 ///
-/// The flight keeps its lease meanwhile, so other replicas follow as usual. The caller may still leave, and the next one takes its place.
+/// The flight keeps its lease meanwhile, so other replicas follow as usual, unless it is parked. The caller may still leave, and the next
+/// one takes its place.
 impl Flight {
     /// Returns the caller whose work starts with the next permit.
     pub fn next_queued(&self) -> Option<CallerId> {
@@ -392,7 +393,34 @@ impl Flight {
         }
     }
 
+    /// Returns whether [`Input::Park`](super::Input::Park) has an effect. Refreshes are few, and a job must not lose its lease.
+    pub fn can_park(&self) -> bool {
+        let Phase::Leading(Leading { lease, others: Others::Wait, is_job: false, .. }) = self.phase else {
+            return false;
+        };
+        matches!(lease, Ok(_) | Err(Uncoordinated::Unavailable)) && self.is_all_queued() && !self.has_strict_callers()
+    }
+
+    /// Returns whether the work is queued without a lease, and nothing is sent to the store until a permit or a caller arrives.
+    pub fn is_parked(&self) -> bool {
+        self.led_under() == Some(Err(Uncoordinated::Overloaded)) && self.is_all_queued()
+    }
+
+    pub(super) fn park(&mut self) {
+        let can_park = self.can_park();
+        let (Phase::Leading(leading), true) = (&mut self.phase, can_park) else { return };
+        leading.confirmation = Confirmation::Deferred;
+        if let Ok(lease) = core::mem::replace(&mut leading.lease, Err(Uncoordinated::Overloaded)) {
+            self.outputs.push_back(Output::GiveBack { attempt: lease.attempt });
+        }
+    }
+
     pub(super) fn permitted(&mut self, now: Instant) {
+        if self.is_parked() {
+            self.withdraw_unstarted();
+            return self.begin(now);
+        }
+
         let is_first = self.is_all_queued();
         let Phase::Leading(leading) = &mut self.phase else { return };
         // The renewals have failed, so another replica may be running the job.

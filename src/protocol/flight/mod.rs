@@ -186,6 +186,31 @@ impl Flight {
         !matches!(self.phase, Phase::Leading(_) | Phase::Following { .. } | Phase::Beginning { followed: Some(_), .. })
     }
 
+    /// Returns whether the flight waits for the answer to a begin, and follows no other one meanwhile.
+    pub fn is_beginning(&self) -> bool {
+        matches!(self.phase, Phase::Beginning { followed: None, .. })
+    }
+
+    /// Returns whether the flight leads with the lease of this attempt.
+    pub fn leads(&self, attempt: Attempt) -> bool {
+        matches!(&self.phase, Phase::Leading(Leading { lease: Ok(lease), .. }) if lease.attempt == attempt)
+    }
+
+    /// Returns whether the flight only refreshes a record before it expires.
+    pub fn is_early_refresh(&self) -> bool {
+        self.is_early_refresh
+    }
+
+    /// Returns since when the callers wait for the flight of another replica.
+    pub fn follows_since(&self) -> Option<Instant> {
+        self.awaited.map(|(_, since)| since)
+    }
+
+    /// Returns the number of callers that wait, and the number of all that have joined.
+    pub fn callers(&self) -> (usize, Joins) {
+        (self.callers.len(), self.joins)
+    }
+
     /// Returns whether work runs without a waiting caller.
     pub fn is_detached(&self) -> bool {
         matches!(self.phase, Phase::Leading(Leading { detached_until: Some(_), .. }))
@@ -250,6 +275,8 @@ impl Flight {
             Input::Begun(attempt, begun) => self.begun(now, attempt, begun),
             Input::Queued { caller } => self.queued(caller),
             Input::Permitted => self.permitted(now),
+            Input::Park => self.park(),
+            Input::LeaderParked => self.awaited = None,
             Input::Recalled => self.recalled(),
             Input::Announced { caller, open } => self.announced(now, caller, open),
             Input::Offered(fence) => self.offered(now, fence),
@@ -323,6 +350,12 @@ impl Flight {
         if self.left_table {
             return self.answer(vec![caller], CallerAnswer::Outdated);
         }
+        // Another replica may have stored a result since.
+        if self.is_parked() {
+            self.withdraw_unstarted();
+            self.phase = Phase::Idle;
+        }
+
         let running = match &self.phase {
             Phase::Following { flight, .. } => Some(flight.fence),
             Phase::Leading(leading) => Some(leading.lease.map_or(UNKNOWN_FLIGHT, |lease| lease.fence)),

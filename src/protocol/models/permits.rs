@@ -7,8 +7,7 @@ use crate::protocol::{permits::*, time::Instant};
 
 const S: u64 = 1_000_000;
 
-const LEASES: Leases =
-    Leases { short: Duration::from_secs(2), long: Duration::from_secs(2), member: Duration::from_secs(600) };
+const LEASES: Leases = Leases { short: Duration::from_secs(2), member: Duration::from_secs(600) };
 
 /// The seconds after the horizon within which all work must have started.
 const PATIENCE: u64 = 8;
@@ -39,6 +38,8 @@ enum Fault {
     LoseMessage,
     /// A report fails for its sender, and may still arrive.
     GiveUp,
+    /// The sender of a report continues without its reply, which still arrives.
+    Late,
     Crash,
     /// A waiter leaves.
     Leave,
@@ -163,7 +164,7 @@ impl World {
             } else {
                 start
             });
-            let is_within_share = share.is_none() || replica.running <= (setup.limit / 2).max(1);
+            let is_within_share = share.is_none_or(|share| replica.running <= share.min(setup.limit));
             Broken::unless(is_within_share, "P2", "a replica without the store exceeds its share")?;
         }
 
@@ -201,7 +202,7 @@ impl Model for World {
         for fault in setup.faults.iter().filter(|_| self.has_fault_left && waits) {
             let targets: Vec<_> = match fault {
                 Fault::LoseMessage => (0..self.messages.0.len()).collect(),
-                Fault::GiveUp => (0..self.reports.0.len()).collect(),
+                Fault::GiveUp | Fault::Late => (0..self.reports.0.len()).collect(),
                 Fault::Crash | Fault::Flush => vec![0],
                 Fault::Leave => {
                     self.living().filter(|(_, replica)| !replica.waiting.is_empty()).map(|(at, _)| at).collect()
@@ -218,7 +219,7 @@ impl Model for World {
         match action {
             Action::Arrive(at) => self.change((setup, trail), at, Event::Alone, |replica| {
                 replica.to_arrive -= 1;
-                replica.waiting.push(replica.share.enqueue(Priority::Client, now));
+                replica.waiting.push(replica.share.enqueue(now, Priority::Client, now));
             })?,
             Action::Finish(at) => self.change((setup, trail), at, Event::Locally, |replica| {
                 replica.running -= 1;
@@ -249,9 +250,13 @@ impl Model for World {
                 self.reports.push((at, report, false));
                 self.change((setup, trail), at, Event::Alone, |replica| replica.share.replied(now, None))?;
             }
+            Action::Fault(Fault::Late, number) => {
+                let at = self.reports.0[number].0;
+                self.change((setup, trail), at, Event::Alone, |replica| replica.share.reply_is_late(now))?;
+            }
             Action::Fault(Fault::Crash, at) => self.replicas[at] = None,
             Action::Fault(Fault::Leave, at) => self.change((setup, trail), at, Event::Alone, |replica| {
-                assert!(replica.share.cancel(replica.waiting.remove(0)), "it has no permit");
+                assert!(replica.share.cancel(now, replica.waiting.remove(0)).is_some(), "it has no permit");
             })?,
             Action::Fault(Fault::Flush, _) => (self.pool, self.is_blind) = (Pool::default(), true),
         }
@@ -274,7 +279,7 @@ configurations! {
     permits_on_a_slow_network: SLOW => [ByReply ByMessage];
     permits_and_lost_messages: LOSING => [ByReply ByMessage];
     permits_of_a_dead_replica: Setup { faults: &[Fault::Crash], ..LOSING } => [AfterCrash];
-    permits_without_the_store: Setup { limit: 2, work: [2, 2], faults: &[Fault::GiveUp, Fault::Flush], ..LOSING } => [Alone];
+    permits_without_the_store: Setup { limit: 2, work: [2, 2], faults: &[Fault::GiveUp, Fault::Late, Fault::Flush], ..LOSING } => [Alone];
 }
 
 mutants! {

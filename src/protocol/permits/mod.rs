@@ -1,10 +1,11 @@
 //! A limit of concurrent executions for the whole fleet, as pure values. `docs/internals/permits.md` describes the protocol.
 //!
 //! The store has a [`Pool`] per limit, and each replica a [`Share`]. A replica reports its whole state: how many permits it holds, and who is
-//! first in its queue. The pool gives free permits to the oldest waiters in the fleet, and tells their replicas by message. Grants are a
+//! first in its queue. The pool gives each free permit to the waiting replica that holds the fewest, and tells it by message. Grants are a
 //! running total, so a message or a report that is lost or repeated changes nothing that the next one does not mend.
 
 mod pool;
+mod queue;
 mod share;
 #[cfg(test)]
 mod tests;
@@ -13,24 +14,25 @@ use core::time::Duration;
 
 pub use self::{
     pool::Pool,
-    share::{Priority, Share, Ticket},
+    queue::{Demand, Priority, Ticket},
+    share::Share,
 };
+
+/// The distance between the ranks of two priorities, in microseconds: more than anybody waits.
+const DAY: u64 = 24 * 3600 * 1_000_000;
 
 /// The times for which a report counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Leases {
     /// The replica keeps its permits and its places in the queue.
     pub short: Duration,
-    /// It keeps its permits if it is known to be connected: its runtime may only be busy.
-    pub long: Duration,
     /// It counts as a part of the fleet.
     pub member: Duration,
 }
 
 impl Leases {
     /// A replica with permits or waiters reports four times per short lease, and an idle one three times per membership.
-    pub const USUAL: Self =
-        Self { short: Duration::from_millis(1200), long: Duration::from_secs(5), member: Duration::from_secs(15) };
+    pub const USUAL: Self = Self { short: Duration::from_millis(600), member: Duration::from_secs(15) };
 }
 
 /// The state of one replica, for the store.
@@ -44,7 +46,7 @@ pub struct Report {
     pub seen: u64,
     /// The permits in use.
     pub held: u64,
-    /// The ranks of its first waiters, in microseconds from now. The lowest rank in the fleet is next.
+    /// The ranks of its first waiters, in microseconds from now. Replicas of 0440891 grant to the lowest rank in the fleet.
     pub ranks: Vec<u64>,
     /// The times for which the reports of all replicas count.
     pub leases: Leases,
@@ -68,8 +70,26 @@ pub struct Reply {
     pub grant: Grant,
     /// The store did not know the replica.
     pub is_new: bool,
-    /// The lowest rank on the other replicas, in microseconds from now. It is zero if the fleet exceeds its limit.
-    pub rival: Option<u64>,
+    /// The permits that the fleet holds.
+    pub used: u64,
+    /// The best claim of the other replicas.
+    pub rival: Option<Claim>,
+}
+
+/// The claim of a replica with waiters to the next permit. The lowest one wins.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Claim {
+    /// The priority of its first waiter.
+    pub priority: u64,
+    /// The permits that it holds.
+    pub held: u64,
+}
+
+impl Claim {
+    /// Returns the claim of a replica whose first waiter has this reported rank.
+    fn of_rank(rank: u64, held: u64) -> Self {
+        Self { priority: rank.saturating_sub(DAY / 2) / DAY, held }
+    }
 }
 
 impl Grant {

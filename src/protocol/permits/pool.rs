@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use super::{
     super::time::{Instant, Store},
-    Grant, Reply, Report,
+    Claim, Grant, Reply, Report,
 };
 
 /// The last report of each replica, with the grants since.
@@ -39,44 +39,45 @@ impl<M: Copy + Ord> Pool<M> {
         report: &Report,
         is_connected: impl Fn(M) -> Option<bool>,
     ) -> (Reply, Vec<(M, Grant)>) {
-        self.expire(now, report, &is_connected);
+        self.expire(now, from, report);
         let is_new = !self.members.contains_key(&from);
         self.update(now, from, report);
 
         let mut told: Vec<M> = if is_new { self.members.keys().copied().collect() } else { Vec::new() };
         // A grant to a replica that has just died would stay unused until its lease ends.
-        let waits =
-            |id: M, member: &Member| now.since(member.at) < report.leases.short && is_connected(id) != Some(false);
+        let claim = |id: M, member: &Member| {
+            let waits = now.since(member.at) < report.leases.short && is_connected(id) != Some(false);
+            member.ranks.front().filter(|_| waits).map(|rank| Claim::of_rank(*rank, member.held))
+        };
         let mut used: u64 = self.members.values().map(|member| member.held).sum();
         while used < report.limit {
-            let waiting =
-                self.members.iter_mut().filter(|(id, member)| !member.ranks.is_empty() && waits(**id, member));
-            let Some((id, member)) = waiting.min_by_key(|(_, member)| member.ranks[0]) else { break };
+            // Equal claims take turns, beginning after the replica that reports.
+            let waiting = self.members.iter_mut().filter_map(|(id, member)| Some((claim(*id, member)?, *id, member)));
+            let Some((_, id, member)) = waiting.min_by_key(|(claim, id, _)| (*claim, *id <= from, *id)) else { break };
             member.ranks.pop_front();
             member.granted += 1;
             member.held += 1;
             used += 1;
-            told.push(*id);
+            told.push(id);
         }
 
-        let others = self.members.iter().filter(|(id, member)| **id != from && waits(**id, member));
-        let rival = others.filter_map(|(_, member)| member.ranks.front()).min();
-        let rival = if used > report.limit { Some(0) } else { rival.map(|rank| rank.saturating_sub(now.as_micros())) };
+        let others = self.members.iter().filter(|(id, _)| **id != from);
+        let rival = others.filter_map(|(id, member)| claim(*id, member)).min();
         let replicas = self.members.len() as u64;
         let grant = |member: &Member| Grant { seq: member.seq, granted: member.granted, replicas };
         let messages = self.members.iter().filter(|(id, _)| **id != from && told.contains(id));
         let messages = messages.map(|(id, member)| (*id, grant(member))).collect();
-        (Reply { grant: grant(&self.members[&from]), is_new, rival }, messages)
+        (Reply { grant: grant(&self.members[&from]), is_new, used, rival }, messages)
     }
 
     /// Frees the permits of replicas that no longer report.
-    fn expire(&mut self, now: Instant<Store>, report: &Report, is_connected: impl Fn(M) -> Option<bool>) {
-        let leases = report.leases;
-        self.members.retain(|_, member| now.since(member.at) < leases.member);
-        for (id, member) in &mut self.members {
-            let age = now.since(member.at);
-            let has_ended = age >= leases.long || age >= leases.short && is_connected(*id) != Some(true);
-            if has_ended {
+    fn expire(&mut self, now: Instant<Store>, from: M, report: &Report) {
+        self.members.retain(|_, member| now.since(member.at) < report.leases.member);
+
+        // After a pause of the store, all replicas look silent to the first report. So silence counts up to the one before it.
+        let Some(heard) = self.members.get(&from).map(|member| member.at) else { return };
+        for member in self.members.values_mut() {
+            if heard.since(member.at) >= report.leases.short {
                 // Its next report restores the total without the grants that it has not seen.
                 *member = Member { granted: 0, held: 0, ranks: VecDeque::new(), ..*member };
             }
@@ -92,7 +93,7 @@ impl<M: Copy + Ord> Pool<M> {
         // These grants are on their way to the first waiters of the report.
         let unseen = before.map_or(0, |member| member.granted.saturating_sub(report.seen));
         let ranks = report.ranks.iter().skip(usize::try_from(unseen).unwrap_or(usize::MAX));
-        let ranks = ranks.map(|rank| now.as_micros() + rank).collect();
+        let ranks = ranks.copied().collect();
         let member =
             Member { seq: report.seq, at: now, granted: report.seen + unseen, held: report.held + unseen, ranks };
         self.members.insert(from, member);

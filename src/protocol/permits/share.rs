@@ -1,47 +1,27 @@
 //! The permits and the queue of one limit on one replica.
 
 use core::time::Duration;
-use std::collections::BTreeSet;
 
-use super::{super::time, Grant, Leases, Reply, Report};
+use super::{
+    super::time,
+    Claim, DAY, Grant, Leases, Reply, Report,
+    queue::{Demand, Priority, Queue, Ticket},
+};
 
 type Instant = time::Instant<time::Local>;
-
-/// The distance between the ranks of two priorities: more than anybody waits.
-const DAY: u64 = 24 * 3600 * 1_000_000;
-
-/// A permit stays on its replica if the waiter there arrived at most this much after the oldest one elsewhere. That saves a round trip in
-/// which the permit would be idle.
-const SLACK: u64 = 100_000;
 
 /// The greatest number of waiters in a report.
 const MAX_RANKS: u64 = 128;
 
-/// Who goes first. Within one priority, it is the earliest arrival.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Priority {
-    /// A part of work that has started.
-    Nested,
-    /// Work that a client waits for.
-    Client,
-    /// Work that nobody waits for.
-    Refresh,
-}
-
-/// A place in the queue.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Ticket {
-    rank: u64,
-    number: u64,
-}
+/// The time over which a replica averages its use of the limit.
+const LATELY: Duration = Duration::from_secs(1);
 
 /// One replica's part of a limit.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Share {
     limit: u64,
     leases: Leases,
-    queue: BTreeSet<Ticket>,
-    tickets: u64,
+    queue: Queue,
     /// The tickets that have received a permit, until they are polled.
     admitted: Vec<Ticket>,
     held: u64,
@@ -49,6 +29,7 @@ pub struct Share {
     /// The last known size of the fleet.
     replicas: u64,
     link: Link,
+    surplus: Surplus,
     /// Until then, other replicas may hold permits that the store does not know, so this one keeps to its share.
     careful_until: Instant,
     /// The last report.
@@ -72,11 +53,34 @@ enum Link {
     Unknown,
     Up {
         answered: Sent,
-        /// No waiter elsewhere has a lower rank.
-        rival: u64,
+        rival: Option<Claim>,
+        /// The fleet exceeds its limit, so no permit is passed on.
+        is_overdrawn: bool,
     },
     /// The store is unavailable, and the replica keeps to its share.
     Down,
+}
+
+/// How many more permits this replica holds than the average one, in thousandths. Over the fleet, these add up to zero.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+struct Surplus {
+    /// The moving average until `since`.
+    lately: i64,
+    present: i64,
+    since: Instant,
+}
+
+impl Surplus {
+    fn set(&mut self, now: Instant, present: i64) {
+        let weight = now.since(self.since).min(LATELY).as_micros() as i64;
+        let lately = self.lately + (self.present - self.lately).saturating_mul(weight) / LATELY.as_micros() as i64;
+        *self = Self { lately, present, since: now };
+    }
+
+    /// Rounds to whole permits, and a half towards zero.
+    fn permits(self) -> i64 {
+        (self.lately + 499 * self.lately.signum()) / 1000
+    }
 }
 
 impl Share {
@@ -85,13 +89,13 @@ impl Share {
         Self {
             limit,
             leases,
-            queue: BTreeSet::new(),
-            tickets: 0,
+            queue: Queue::default(),
             admitted: Vec::new(),
             held: 0,
             seen: 0,
             replicas: 1,
             link: Link::Unknown,
+            surplus: Surplus { lately: 0, present: 0, since: Instant::ZERO },
             careful_until: Instant::ZERO,
             last: Sent { seq: 0, at: Instant::ZERO },
             is_pending: false,
@@ -106,10 +110,10 @@ impl Share {
     }
 
     /// Changes the number of permits in the fleet.
-    pub fn set_limit(&mut self, limit: u64) {
+    pub fn set_limit(&mut self, now: Instant, limit: u64) {
         self.limit = limit;
         self.has_changed = true;
-        self.admit_alone();
+        self.admit_alone(now);
     }
 
     /// Returns the number of permits in use on this replica.
@@ -124,23 +128,29 @@ impl Share {
 
     /// Returns the number of permits that the replica gives itself, if it does without the store.
     pub fn alone(&self) -> Option<u64> {
-        (self.link == Link::Down).then(|| self.fair_share())
+        (self.link == Link::Down).then(|| self.own_share())
     }
 
-    /// Adds a waiter that arrived at `since`.
-    pub fn enqueue(&mut self, priority: Priority, since: Instant) -> Ticket {
-        self.tickets += 1;
-        let ticket = Ticket { rank: rank(priority, since), number: self.tickets };
-        self.queue.insert(ticket);
-        self.has_changed |= self.is_in_report(ticket);
-        self.admit_alone();
+    /// Returns whether the queue has been standing for long enough to warn of it.
+    pub fn is_overloaded(&self, now: Instant) -> bool {
+        self.queue.is_overloaded(now)
+    }
+
+    /// Adds a waiter whose caller arrived at `since`.
+    pub fn enqueue(&mut self, now: Instant, priority: Priority, since: Instant) -> Ticket {
+        let ticket = self.change_queue(|queue| queue.push(now, priority, since));
+        self.admit_alone(now);
         ticket
     }
 
-    /// Removes a waiter. Returns `false` if it has a permit already.
-    pub fn cancel(&mut self, ticket: Ticket) -> bool {
-        self.has_changed |= self.is_in_report(ticket);
-        self.queue.remove(&ticket)
+    /// Changes what a waiter would serve.
+    pub fn update(&mut self, now: Instant, ticket: Ticket, priority: Priority, demand: Demand) {
+        self.change_queue(|queue| queue.update(now, ticket, priority, demand));
+    }
+
+    /// Removes a waiter, and returns its priority. Returns `None` if it has a permit already.
+    pub fn cancel(&mut self, now: Instant, ticket: Ticket) -> Option<Priority> {
+        self.change_queue(|queue| queue.leave(now, ticket))
     }
 
     /// Returns a ticket that has received a permit.
@@ -152,8 +162,8 @@ impl Share {
     pub fn overdraw(&mut self) {
         self.held += 1;
         self.has_changed = true;
-        if let Link::Up { rival, .. } = &mut self.link {
-            *rival = 0;
+        if let Link::Up { is_overdrawn, .. } = &mut self.link {
+            *is_overdrawn = true;
         }
     }
 
@@ -162,13 +172,16 @@ impl Share {
         self.held -= 1;
         self.has_changed = true;
 
-        if let Link::Up { answered, rival } = self.link
+        // A permit that the pool would grant back stays here, which saves a round trip in which it would be idle. A replica without
+        // any permit wins a tie, or it could starve.
+        let own = self.queue.priority().map(|priority| Claim { priority: priority as u64, held: self.held });
+        if let (Link::Up { answered, rival, is_overdrawn: false }, Some(own)) = (self.link, own)
             && self.is_valid(now, answered)
-            && self.queue.first().is_some_and(|next| rival > 0 && next.rank <= rival + SLACK)
+            && rival.is_none_or(|rival| own < rival || own == rival && rival.held > 0)
         {
             self.admit(now);
         }
-        self.admit_alone();
+        self.admit_alone(now);
     }
 
     /// Returns the report to send now, if one is due. There is one at a time, and each needs a call of [`replied`](Self::replied).
@@ -179,8 +192,8 @@ impl Share {
         self.has_changed = false;
 
         let wanted = self.room(now).min(self.report_length());
-        let ranks = self.queue.iter().take(wanted as usize);
-        let ranks: Vec<_> = ranks.map(|ticket| (ticket.rank + DAY).saturating_sub(now.as_micros())).collect();
+        let ranks = self.queue.ranks().take(wanted as usize);
+        let ranks: Vec<_> = ranks.map(|rank| (rank + DAY).saturating_sub(now.as_micros())).collect();
         self.reported = ranks.len() as u64;
         let Self { limit, seen, held, leases, .. } = *self;
         Some(Report { seq: self.last.seq, limit, seen, held, ranks, leases })
@@ -199,27 +212,34 @@ impl Share {
         (!self.is_pending).then(|| self.last.at.after(pause))
     }
 
+    /// Stops waiting for the reply to the last report, which may still arrive. Until its first reply, a replica does not know its share.
+    pub fn reply_is_late(&mut self, now: Instant) {
+        if let Link::Up { .. } = self.link {
+            self.go_down(now);
+        }
+    }
+
     /// Handles the reply to the last report, or its failure.
     pub fn replied(&mut self, now: Instant, reply: Option<Reply>) {
         self.is_pending = false;
-        let Some(Reply { grant, is_new, rival }) = reply else { return self.go_down() };
+        let Some(Reply { grant, is_new, used, rival }) = reply else { return self.go_down(now) };
         if !self.is_valid(now, self.last) {
             // The store may have given these permits to others. A busy runtime causes this once, and a slow store each time.
             self.seen = self.seen.max(grant.granted);
             self.has_changed = true;
-            return if let Link::Up { .. } = self.link { self.link = Link::Unknown } else { self.go_down() };
+            return if let Link::Up { .. } = self.link { self.link = Link::Unknown } else { self.go_down(now) };
         }
 
         if self.link == Link::Down || is_new && self.last.seq > 1 {
-            self.careful_until = now.after(self.leases.short);
+            self.careful_until = now.after(2 * self.leases.short);
         }
-        // A waiter that the store did not know yet arrives later than this report.
-        let later = rank(Priority::Client, self.last.at);
-        let rival = rival.map_or(later, |rival| {
-            if rival == 0 { 0 } else { (self.last.at.as_micros() + rival).saturating_sub(DAY).clamp(1, later) }
-        });
-        self.link = Link::Up { answered: self.last, rival };
+        self.link = Link::Up { answered: self.last, rival, is_overdrawn: used > self.limit };
         self.take(now, grant);
+
+        // While replicas keep to their shares, what they hold says nothing about their traffic.
+        let thousandths = |permits: u64| i64::try_from(permits.saturating_mul(1000)).unwrap_or(i64::MAX);
+        let present = thousandths(self.held) - thousandths(used) / grant.replicas.max(1).cast_signed();
+        self.surplus.set(now, if now < self.careful_until { self.surplus.lately } else { present });
     }
 
     /// Handles a message.
@@ -250,45 +270,48 @@ impl Share {
     /// Gives a permit to the first waiter. Returns `false` if there is none, or no room for it.
     fn admit(&mut self, now: Instant) -> bool {
         let has_room = self.room(now) > 0;
-        let next = has_room.then(|| self.queue.pop_first()).flatten();
+        let next = has_room.then(|| self.queue.pop(now)).flatten();
         self.admitted.extend(next);
         self.held += u64::from(next.is_some());
         next.is_some()
     }
 
-    fn go_down(&mut self) {
+    fn go_down(&mut self, now: Instant) {
         self.link = Link::Down;
-        self.admit_alone();
+        self.admit_alone(now);
     }
 
-    fn admit_alone(&mut self) {
-        while self.link == Link::Down && self.admit(Instant::ZERO) {}
+    fn admit_alone(&mut self, now: Instant) {
+        while self.link == Link::Down && self.admit(now) {}
     }
 
     /// Returns how many more permits this replica may use.
     fn room(&self, now: Instant) -> u64 {
         let is_careful = self.link == Link::Down || now < self.careful_until;
-        if is_careful { self.fair_share().saturating_sub(self.held) } else { u64::MAX }
+        if is_careful { self.own_share().saturating_sub(self.held) } else { u64::MAX }
     }
 
-    fn fair_share(&self) -> u64 {
-        (self.limit / self.replicas).max(1)
+    /// Returns an equal part of the limit, plus or minus what this replica has lately used beyond the average.
+    fn own_share(&self) -> u64 {
+        (self.limit / self.replicas).saturating_add_signed(self.surplus.permits()).min(self.limit).max(1)
     }
 
     fn report_length(&self) -> u64 {
         self.limit.min(MAX_RANKS)
     }
 
-    fn is_in_report(&self, ticket: Ticket) -> bool {
-        self.queue.iter().take(self.report_length() as usize).any(|other| *other == ticket)
+    /// The pool only needs the best priority and the number of waiters, so changes in a long queue wait for the next heartbeat.
+    fn change_queue<R>(&mut self, change: impl FnOnce(&mut Queue) -> R) -> R {
+        let length = self.report_length();
+        let known = |queue: &Queue| (queue.priority(), length.min(queue.len() as u64));
+        let before = known(&self.queue);
+        let result = change(&mut self.queue);
+        self.has_changed |= known(&self.queue) != before;
+        result
     }
 
     /// Returns whether the store cannot have ended the lease of this report yet.
     fn is_valid(&self, now: Instant, sent: Sent) -> bool {
         now.since(sent.at) < self.leases.short
     }
-}
-
-fn rank(priority: Priority, since: Instant) -> u64 {
-    since.as_micros() + priority as u64 * DAY
 }

@@ -1,4 +1,8 @@
-use super::{super::time::Instant, *};
+use super::{
+    super::time::{Instant, Local},
+    queue::Queue,
+    *,
+};
 
 const MS: u64 = 1000;
 
@@ -51,8 +55,9 @@ impl Fleet {
     }
 
     fn enqueue(&mut self, at: usize, priority: Priority, count: usize) {
+        let now = Instant::from_micros(self.now);
         for _ in 0..count {
-            self.shares[at].enqueue(priority, Instant::from_micros(self.now));
+            self.shares[at].enqueue(now, priority, now);
         }
         self.settle();
     }
@@ -69,7 +74,7 @@ impl Fleet {
 
 /// Fails if a replica with a long queue keeps its permit, or if a refresh goes before a client.
 #[test]
-fn permit_goes_to_the_highest_priority_then_to_the_earliest_arrival() {
+fn permit_goes_to_the_highest_priority_then_to_each_replica_in_turn() {
     let mut fleet = Fleet::new(4, 1);
     let arrivals = [
         (0, Priority::Client),
@@ -83,23 +88,65 @@ fn permit_goes_to_the_highest_priority_then_to_the_earliest_arrival() {
         fleet.wait(400);
     }
 
-    for expected in [0, 3, 2, 0, 1] {
+    for expected in [0, 3, 0, 2, 1] {
         assert_eq!(fleet.held().iter().position(|held| *held > 0), Some(expected));
         fleet.release(expected);
     }
     assert_eq!(fleet.held(), [0; 4]);
 }
 
+/// Fails if an old backlog on one replica keeps the permits from another, or if balanced permits take a round trip.
 #[test]
-fn permit_stays_on_its_replica_if_the_arrivals_are_close() {
-    let mut fleet = Fleet::new(2, 1);
-    fleet.enqueue(0, Priority::Client, 1);
-    fleet.enqueue(1, Priority::Client, 1);
-    fleet.wait(50);
-    fleet.enqueue(0, Priority::Client, 1);
+fn waiting_replicas_hold_equal_parts_of_the_limit() {
+    let mut fleet = Fleet::new(2, 6);
+    fleet.enqueue(0, Priority::Client, 1000);
+    fleet.wait(5000);
+    fleet.enqueue(1, Priority::Client, 10);
+    fleet.wait(200);
 
+    (0..10).for_each(|_| fleet.release(0));
+    assert_eq!(fleet.held(), [3, 3]);
     fleet.shares[0].release(Instant::from_micros(fleet.now));
-    assert_eq!(fleet.held(), [1, 0], "before any report");
+    assert_eq!(fleet.held(), [3, 3], "before any report");
+}
+
+/// Returns a queue with a client per millisecond, and their tickets.
+fn clients(count: u64) -> (Queue, Vec<Ticket>) {
+    let mut queue = Queue::default();
+    let tickets = (0..count).map(|millis| queue.push(at(millis), Priority::Client, at(millis))).collect();
+    (queue, tickets)
+}
+
+fn at(millis: u64) -> Instant<Local> {
+    Instant::from_micros(millis * MS)
+}
+
+#[test]
+fn queue_is_served_newest_first_after_a_second_or_a_departure() {
+    let (mut queue, tickets) = clients(10);
+    assert_eq!([queue.pop(at(999)), queue.pop(at(1001))], [Some(tickets[0]), Some(tickets[9])]);
+
+    let (mut queue, tickets) = clients(10);
+    queue.leave(at(10), tickets[0]);
+    assert_eq!(queue.pop(at(10)), Some(tickets[9]));
+    assert!(!queue.is_overloaded(at(10)), "one departure is no reason for a warning");
+}
+
+/// Fails if the oldest client starves, or receives more than 5 % of the permits.
+#[test]
+fn standing_queue_serves_its_oldest_client_now_and_then() {
+    let (mut queue, tickets) = clients(1000);
+    let served = (0..100).filter_map(|_| queue.pop(at(2000)));
+    assert_eq!(served.filter(|ticket| *ticket < tickets[500]).collect::<Vec<_>>(), tickets[..4]);
+}
+
+#[test]
+fn work_with_most_callers_goes_first() {
+    let (mut queue, tickets) = clients(10);
+    for (place, callers) in [(3, 5), (6, 2)] {
+        queue.update(at(10), tickets[place], Priority::Client, Demand { callers, latest: at(10) });
+    }
+    assert_eq!([(); 3].map(|()| queue.pop(at(10))), [3, 6, 0].map(|place| Some(tickets[place])));
 }
 
 /// Fails if waiters poll.
@@ -112,22 +159,45 @@ fn long_queue_costs_no_more_reports_than_a_short_one() {
         fleet.wait(3000);
         fleet.reports - before
     };
-    assert_eq!([reports(5), reports(5000)], [10, 10]);
+    assert_eq!([reports(5), reports(5000)], [20, 20]);
 }
 
 #[test]
-fn permits_of_a_silent_replica_are_free_sooner_if_it_is_gone() {
-    for (is_connected, millis) in [(false, 1500), (true, 5300)] {
+fn permits_of_a_silent_replica_are_free_after_its_lease() {
+    for is_connected in [false, true] {
         let mut fleet = Fleet::new(2, 2);
         fleet.enqueue(0, Priority::Client, 10);
         fleet.enqueue(1, Priority::Client, 10);
         fleet.stopped.push((0, is_connected));
 
-        fleet.wait(millis - 400);
+        fleet.wait(500);
         assert_eq!(fleet.held()[1], 0);
         fleet.wait(400);
         assert_eq!(fleet.held()[1], 2);
     }
+}
+
+/// Fails if the first report after a pause of the whole fleet takes the permits of running work.
+#[test]
+fn pause_of_all_replicas_ends_no_lease() {
+    let mut fleet = Fleet::new(2, 2);
+    fleet.enqueue(1, Priority::Client, 2);
+    fleet.enqueue(0, Priority::Client, 2);
+    fleet.now += 3000 * MS;
+    fleet.wait(1000);
+    assert_eq!(fleet.held(), [0, 2]);
+}
+
+#[test]
+fn replica_keeps_the_share_that_it_has_lately_used_without_the_store() {
+    let mut fleet = Fleet::new(2, 10);
+    fleet.enqueue(0, Priority::Client, 8);
+    fleet.wait(6000);
+
+    fleet.cut_off = vec![0, 1];
+    (0..2).for_each(|at| fleet.enqueue(at, Priority::Client, 50));
+    assert_eq!(fleet.held()[0], 9);
+    assert!(fleet.held()[1] <= 5);
 }
 
 /// Fails if the first replica does not learn of later ones, or if the first one back takes all permits while the others are still alone.
@@ -177,7 +247,7 @@ fn overdrawn_permit_is_paid_back_first() {
 fn replica_does_without_a_store_that_is_late_twice() {
     let Fleet { mut pool, mut shares, .. } = Fleet::new(2, 4);
     let share = &mut shares[0];
-    (0..4).for_each(|_| _ = share.enqueue(Priority::Client, Instant::ZERO));
+    (0..4).for_each(|_| _ = share.enqueue(Instant::ZERO, Priority::Client, Instant::ZERO));
 
     for (second, held) in [(1, 0), (3, 2)] {
         let report = share.poll_report(Instant::from_micros(second * 1000 * MS)).unwrap();

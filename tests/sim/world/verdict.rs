@@ -2,12 +2,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 
-use crate::{
-    feature::Features,
-    known::{Cause, KNOWN},
-    oracle::Symptom,
-    trial::Trial,
-};
+use crate::{feature::Features, known::KNOWN, oracle::Symptom, trial::Trial};
 
 /// What a seed has shown.
 #[derive(Default)]
@@ -68,16 +63,11 @@ impl Trials {
         kinds.sort_by_key(|(_, kind)| kind.seed == self.seed);
 
         for (index, kind) in kinds {
-            let is_explained = match kind.cause {
-                Cause::Text(text) => self.get(&features).violations[&symptom].0.contains(text),
-                Cause::Features(needed) if needed.iter().all(|feature| features.has(*feature)) => {
-                    features = features.without(needed[0]);
-                    !self.get(&features).has(symptom)
+            if kind.cause.iter().all(|feature| features.has(*feature)) {
+                features = features.without(kind.cause[0]);
+                if !self.get(&features).has(symptom) {
+                    return Ok(index);
                 }
-                Cause::Features(_) => false,
-            };
-            if is_explained {
-                return Ok(index);
             }
         }
         Err(features)

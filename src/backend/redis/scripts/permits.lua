@@ -3,13 +3,14 @@
 -- KEYS  permits: a hash with one field per replica
 -- ARGV  1 the replica: the name of its channel for packets (24 digits), and its port in digits
 --       2 prefix of these channels
---       3 numbers of 8 bytes: number of the report, limit, grants seen, permits held, the three leases (us), ranks (us from now)
--- Returns {number of the last report, total of grants, replicas, 1 if the replica is new, lowest rank elsewhere (optional)}
+--       3 numbers of 8 bytes: number of the report, limit, grants seen, permits held, the two leases (us), ranks (us from now)
+-- Returns {number of the last report, total of grants, replicas, 1 if the replica is new, permits held in the fleet,
+--          priority and permits of the best claim elsewhere (optional)}
 --
 -- A field has numbers of 8 bytes too: number of the report, its time, total of grants, permits held, and the ranks as reported.
 
-local HEAD, now, own = '>I8I8I8I8', clock(), ARGV[1]
-local seq, limit, seen, held, short, long, membership, first_rank = struct.unpack('>I8I8I8I8I8I8I8', ARGV[3])
+local HEAD, DAY, now, own = '>I8I8I8I8', 86400000000, clock(), ARGV[1]
+local seq, limit, seen, held, short, membership, first_rank = struct.unpack('>I8I8I8I8I8I8', ARGV[3])
 
 local function channel(name)
   return ARGV[2] .. string.sub(name, 1, 24)
@@ -27,11 +28,33 @@ local function is_connected(member)
   return member.is_connected
 end
 
--- Returns the rank of the first waiter of a replica that can receive a grant.
-local function first(member)
+-- Returns the priority of the first waiter of a replica that can receive a grant.
+local function priority(member)
   if member.next <= #member.text and now - member.at < short and (member.name == own or is_connected(member) ~= false) then
-    return member.at + struct.unpack('>I8', member.text, member.next)
+    return math.floor(math.max(struct.unpack('>I8', member.text, member.next) - DAY / 2, 0) / DAY)
   end
+end
+
+-- Returns whether one waiting replica goes before another. Equal claims take turns, beginning after the replica that reports.
+local function precedes(one, other)
+  if priority(one) ~= priority(other) then
+    return priority(one) < priority(other)
+  elseif one.held ~= other.held then
+    return one.held < other.held
+  elseif (one.name > own) ~= (other.name > own) then
+    return one.name > own
+  end
+  return one.name < other.name
+end
+
+local function first_of(members, except)
+  local best
+  for _, member in ipairs(members) do
+    if member ~= except and priority(member) and (not best or precedes(member, best)) then
+      best = member
+    end
+  end
+  return best
 end
 
 local fields, members, me = ours('HGETALL', KEYS[1]), {}, nil
@@ -46,12 +69,15 @@ for index = 1, #fields, 2 do
   if not member.at or math.abs(now - member.at) >= membership then
     redis.call('HDEL', KEYS[1], member.name)
   else
-    local age, is_active = now - member.at, member.held > 0 or member.next <= #member.text
-    if is_active and (age >= long or age >= short and is_connected(member) ~= true) then
-      member.granted, member.held, member.text, member.is_changed = 0, 0, '', true
-    end
     members[#members + 1] = member
     me = member.name == own and member or me
+  end
+end
+
+-- After a pause of the server, all replicas look silent to the first report. So silence counts up to the one before it.
+for _, member in ipairs(me and members or {}) do
+  if me.at - member.at >= short and (member.held > 0 or member.next <= #member.text) then
+    member.granted, member.held, member.text, member.is_changed = 0, 0, '', true
   end
 end
 
@@ -72,13 +98,7 @@ for _, member in ipairs(members) do
   used = used + member.held
 end
 while used < limit do
-  local best, lowest
-  for _, member in ipairs(members) do
-    local rank = first(member)
-    if rank and (not lowest or rank < lowest) then
-      best, lowest = member, rank
-    end
-  end
+  local best = first_of(members)
   if not best then
     break
   end
@@ -86,23 +106,21 @@ while used < limit do
   best.is_changed, best.is_told = true, true
 end
 
-local rival = used > limit and 0 or nil
 for _, member in ipairs(members) do
   if member.is_changed then
     local head = struct.pack(HEAD, member.seq, member.at, member.granted, member.held)
     redis.call('HSET', KEYS[1], member.name, head .. string.sub(member.text, math.floor(member.next)))
   end
-  if member ~= me then
-    local rank = first(member)
-    if rank then
-      rival = math.min(rival or math.huge, math.max(rank - now, 0))
-    end
-    if member.is_told or is_new then
-      -- A packet, as in message.rs.
-      local port = tonumber(string.sub(member.name, 25))
-      redis.call('PUBLISH', channel(member.name), '\14' .. struct.pack('>I8I8I8I8', port, member.seq, member.granted, #members))
-    end
+  if member ~= me and (member.is_told or is_new) then
+    -- A packet, as in message.rs.
+    local port = tonumber(string.sub(member.name, 25))
+    redis.call('PUBLISH', channel(member.name), '\14' .. struct.pack('>I8I8I8I8', port, member.seq, member.granted, #members))
   end
 end
 redis.call('PEXPIRE', KEYS[1], int(math.ceil(membership / 1000)))
-return { math.floor(me.seq), math.floor(me.granted), #members, is_new and 1 or 0, rival and math.floor(rival) or nil }
+
+local reply, rival = { math.floor(me.seq), math.floor(me.granted), #members, is_new and 1 or 0, math.floor(used) }, first_of(members, me)
+if rival then
+  reply[6], reply[7] = priority(rival), math.floor(rival.held)
+end
+return reply

@@ -29,7 +29,7 @@ use super::{
     execution::Execution, in_caller::TaskResult, store_client::StoreClient, table::TableFlight, waiter::Waiter,
 };
 use crate::{
-    backend::PatientTimer,
+    backend::{Notice, PatientTimer},
     group::{
         answer::{Answer, Uncoordinated},
         budget::Reservation,
@@ -65,6 +65,7 @@ struct Next {
     /// `due` is the time limit for an answer of the store.
     awaits_store: bool,
     detachment: Option<Detachment>,
+    is_parked: bool,
     is_over: bool,
 }
 
@@ -79,6 +80,9 @@ impl<T: Clone + Send + Sync + 'static> Future for Driver<T> {
             let next = this.execute_commands(cx);
             if this.end_if_over(&next) {
                 return Poll::Ready(());
+            }
+            if next.is_parked {
+                this.store.unwatch();
             }
             let Some(event) = this.poll_event(cx, &next) else {
                 this.worker.note_wait();
@@ -180,6 +184,7 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
             due: state.flight.poll_timeout().and_then(|due| flight.instant_of(due)),
             awaits_store: state.flight.awaits_store(),
             detachment: state.flight.detachment(),
+            is_parked: state.flight.is_parked(),
             is_over: state.flight.is_over(),
         };
         (actions, next)
@@ -274,6 +279,9 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
             }
             Event::Store(StoreEvent::Notified(notice)) => {
                 worker.note_notice(&notice);
+                if matches!(notice, Notice::Retry) && flight.state().suspects_parking(flight.now()) {
+                    flight.handle(Input::LeaderParked);
+                }
                 let notice = notice.map(|found| results.note_landed(found?, |found| store.decode(found)));
                 flight.handle(Input::Notified(notice));
             }

@@ -11,17 +11,14 @@ use tokio::time::Instant;
 
 use super::action::{Action, Answered, WorkStep};
 use crate::{
-    group::{
-        answer::Uncoordinated,
-        engine::{
-            admission::Admission,
-            limiter::ExecutionPermit,
-            local_flight::{FlightState, LocalFlight},
-            waiter::Waiter,
-        },
+    group::engine::{
+        admission::{Admission, Queueing, Wanted},
+        limiter::ExecutionPermit,
+        local_flight::{FlightState, LocalFlight},
+        waiter::Waiter,
     },
     protocol::{
-        flight::{CallerAnswer, CallerId, Input},
+        flight::{CallerAnswer, CallerId, Flight, Input},
         time::{self, Local},
     },
 };
@@ -31,7 +28,7 @@ pub(super) struct Queue<T> {
     step: Step,
     admission: Admission,
     /// The caller whose work refreshes a value. It has its answer, and is no longer among the waiters.
-    refresher: Option<(CallerId, Waiter<T>)>,
+    refresher: Option<(CallerId, Box<Waiter<T>>)>,
 }
 
 /// What queued work waits for.
@@ -65,12 +62,12 @@ impl<T> Queue<T> {
     /// Keeps the work of the queued caller if it is among those that are answered, because it still has to refresh their value.
     pub(super) fn keep_refresher(&mut self, queued: CallerId, answered: &mut Answered<T>) {
         if let Some((_, waiter)) = answered.waiters.iter_mut().find(|(caller, _)| *caller == queued) {
-            self.refresher = Some((queued, waiter.for_refresh()));
+            self.refresher = Some((queued, Box::new(waiter.for_refresh())));
         }
     }
 
     pub(super) fn take_refresher(&mut self, caller: CallerId) -> Option<Waiter<T>> {
-        self.refresher.take_if(|(id, _)| *id == caller).map(|(_, waiter)| waiter)
+        self.refresher.take_if(|(id, _)| *id == caller).map(|(_, waiter)| *waiter)
     }
 
     /// Returns when to poll again even if no permit arrives.
@@ -87,7 +84,10 @@ impl<T> Queue<T> {
         now: time::Instant<Local>,
         actions: &mut Vec<Action<T>>,
     ) -> bool {
-        let Some(caller) = state.flight.next_queued() else { return false };
+        let Some(caller) = state.flight.next_queued() else {
+            self.admission.due = None;
+            return false;
+        };
         if let Step::Recall = self.step {
             // The codec of the application decodes the copy, so this must wait until the lock is released.
             self.step = Step::Permit;
@@ -95,8 +95,20 @@ impl<T> Queue<T> {
             return false;
         }
 
-        match self.poll_permit(cx, flight, state, caller) {
-            Poll::Pending => return false,
+        let (waiting, joined) = state.flight.callers();
+        let refreshes_until = state.flight.serves_stale_until().and_then(|until| flight.instant_of(until));
+        let wanted = Wanted { waiting: waiting as u64, joined, refreshes_until };
+        let refresher = self.refresher.as_mut().filter(|(id, _)| *id == caller).map(|(_, waiter)| &mut **waiter);
+        let waiter = refresher.or_else(|| state.waiters.get_mut(caller));
+        let queueing = waiter.and_then(|waiter| waiter.terms.queueing.as_deref());
+
+        match queueing.map_or(Poll::Ready(Ok(None)), |work| self.admission.poll(cx, work, wanted).map_ok(Some)) {
+            Poll::Pending => {
+                let Some(input) = queueing.and_then(|work| yields(&mut self.admission, work, &state.flight)) else {
+                    return false;
+                };
+                state.flight.handle(now, input);
+            }
             Poll::Ready(Ok(permit)) => {
                 self.step = Step::Admitted(permit);
                 state.flight.handle(now, Input::Permitted);
@@ -108,21 +120,12 @@ impl<T> Queue<T> {
         }
         true
     }
+}
 
-    fn poll_permit(
-        &mut self,
-        cx: &mut Context<'_>,
-        flight: &LocalFlight<T>,
-        state: &mut FlightState<T>,
-        caller: CallerId,
-    ) -> Poll<Result<Option<ExecutionPermit>, Uncoordinated>> {
-        let refreshes_until = state.flight.serves_stale_until().and_then(|until| flight.instant_of(until));
-        let refresher = self.refresher.as_mut().filter(|(id, _)| *id == caller).map(|(_, waiter)| waiter);
-        let waiter = refresher.or_else(|| state.waiters.get_mut(caller));
-
-        match waiter.and_then(|waiter| waiter.terms.queueing.as_deref()) {
-            Some(queueing) => self.admission.poll(cx, queueing, refreshes_until).map_ok(Some),
-            None => Poll::Ready(Ok(None)),
-        }
+/// Returns the input with which a flight that is still queued gives up its lease.
+fn yields(admission: &mut Admission, work: &Queueing, flight: &Flight) -> Option<Input> {
+    if flight.is_early_refresh() {
+        return (flight.is_detached() && admission.ends_early_refresh()).then_some(Input::Evict);
     }
+    (flight.can_park() && admission.should_park(work)).then_some(Input::Park)
 }

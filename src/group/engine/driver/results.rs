@@ -31,9 +31,9 @@ pub(in crate::group::engine) struct Results<T> {
     /// The work that ended last.
     ended: Option<Ended<T>>,
     /// The last value of another replica or from the store.
-    found: Option<StoredValue<T>>,
+    found: Option<Box<StoredValue<T>>>,
     /// The value that callers receive while the work refreshes it, or instead of the work during an outage.
-    stale: Option<StoredValue<T>>,
+    stale: Option<Box<StoredValue<T>>>,
     /// The newest offer of another replica.
     offer: Option<Box<Announcement>>,
     purges: Purges<T>,
@@ -64,11 +64,11 @@ impl<T: Clone + Send + 'static> Results<T> {
     }
 
     pub(super) fn stale(&self) -> Option<&StoredValue<T>> {
-        self.stale.as_ref()
+        self.stale.as_deref()
     }
 
     pub(super) fn set_stale(&mut self, stale: Option<StoredValue<T>>) {
-        self.stale = stale;
+        self.stale = stale.map(Box::new);
     }
 
     /// Returns the fence of the value from the store, if it should be refreshed before it expires.
@@ -88,8 +88,8 @@ impl<T: Clone + Send + 'static> Results<T> {
             self.first_purges.get_or_insert_with(|| self.purges.last());
         }
         match begun {
-            Ok(Begun::Hit(_)) => self.found = value,
-            _ => self.stale = value,
+            Ok(Begun::Hit(_)) => self.found = value.map(Box::new),
+            _ => self.stale = value.map(Box::new),
         }
     }
 
@@ -103,7 +103,7 @@ impl<T: Clone + Send + 'static> Results<T> {
         if self.found.as_ref().is_some_and(|last| last.fence > found.fence) {
             return None;
         }
-        self.found = Some(decode(&found)?);
+        self.found = Some(Box::new(decode(&found)?));
         Some(())
     }
 
@@ -163,7 +163,7 @@ impl<T: Clone + Send + 'static> Results<T> {
         answer: CallerAnswer,
         announced: Option<&Announcement>,
     ) -> Answer<T> {
-        let stored = |stored: &Option<StoredValue<T>>| {
+        let stored = |stored: &Option<Box<StoredValue<T>>>| {
             let stored = stored.as_ref().expect("the answer refers to a stored value");
             (stored.value.clone(), stored.stored_at.elapsed())
         };
@@ -189,7 +189,7 @@ impl<T: Clone + Send + 'static> Results<T> {
             }
             CallerAnswer::Stale => {
                 let (value, age) = stored(&self.stale);
-                let copy = self.stale.as_ref().filter(|stale| stale.is_outage_copy);
+                let copy = self.stale.as_deref().filter(|stale| stale.is_outage_copy);
                 Answer::Value(value, copy.map_or(Source::Stale { age }, StoredValue::source))
             }
             CallerAnswer::Running(reason) => Answer::Running(reason),

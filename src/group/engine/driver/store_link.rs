@@ -17,7 +17,8 @@ use crate::{
         engine::{
             execution::Ended,
             local_flight::{FlightState, LocalFlight},
-            store_client::{EXTENSION, StoreClient, StoreFuture, StoreReply},
+            patience::EXTENSION,
+            store_client::{StoreClient, StoreFuture, StoreReply},
             table::TableFlight,
         },
     },
@@ -71,6 +72,11 @@ impl<T: Send + 'static> StoreLink<T> {
 
     pub(super) fn timing_mut(&mut self) -> &mut Timing {
         &mut self.client.timing
+    }
+
+    /// Stops receiving messages until the next begin.
+    pub(super) fn unwatch(&mut self) {
+        self.watch = None;
     }
 
     pub(super) fn decode(&self, found: &Found) -> Option<StoredValue<T>> {
@@ -194,7 +200,12 @@ impl<T: Send + 'static> StoreLink<T> {
                 self.watch = watch.take().or(self.watch.take());
                 self.client.leader = Some(leader.clone());
             }
-            StoreReply::Other(Input::Renewed(_, _, Some(Renewed::Lost))) => lease(LeaseEvent::Lost),
+            // A renewal that has waited for its batch can reach the store after the flight has ended its lease.
+            StoreReply::Other(Input::Renewed(attempt, _, Some(Renewed::Lost)))
+                if flight.state().flight.leads(*attempt) =>
+            {
+                lease(LeaseEvent::Lost);
+            }
             StoreReply::Other(_) => {}
         }
         None

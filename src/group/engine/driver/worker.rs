@@ -27,7 +27,7 @@ use crate::{
             in_caller::{InCaller, TaskResult},
             local_flight::{FlightState, LocalFlight},
             outage::{Copies, FlightCopies},
-            permit_slot::PermitGuard,
+            permit_slot::{PermitGuard, PermitSlot},
             purges::Purges,
             store_client::StoreReply,
             table::TableFlight,
@@ -51,7 +51,7 @@ pub(in crate::group::engine) struct Worker<T> {
     queue: Option<Box<Queue<T>>>,
     executions: Vec<Execution<T>>,
     /// The input of the next work, from the last begin or from the cache for outages.
-    previous: Option<Previous<T>>,
+    previous: Option<Box<Previous<T>>>,
     /// The recent writes to the key, from the last begin that has granted a lease.
     written: Option<Box<Written>>,
     /// `None` without a cache for outages.
@@ -68,6 +68,10 @@ pub(in crate::group::engine) struct Worker<T> {
     reserved: Option<Reservation>,
     /// The `max_detached` of the caller whose work was chosen last.
     max_detached: usize,
+    /// Its `kept_detached`.
+    kept_detached: usize,
+    /// The permit of the work that has started last.
+    permit: Option<Arc<PermitSlot>>,
 }
 
 /// A stored value from which the work may start.
@@ -95,6 +99,8 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
             detached: None,
             reserved: None,
             max_detached: 0,
+            kept_detached: 0,
+            permit: None,
         }
     }
 
@@ -133,6 +139,7 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
         let Waiter { work, terms, answer, ticket, .. } = waiter.expect("the caller waits until its work starts");
         *timing = terms.timing;
         self.max_detached = terms.max_detached;
+        self.kept_detached = terms.kept_detached;
         // Before the queue, or the watchdog would renew the short first lease of queued work again and again.
         if let Some((_, kept)) = &*lock(&flight.asked_lease) {
             kept.lengthen(timing.lease);
@@ -184,9 +191,10 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
         self.queue.as_mut().is_some_and(|queue| queue.poll(cx, flight, state, now(), actions))
     }
 
-    /// Returns the queue if no work is left in it, so that it can be dropped after the lock.
+    /// Returns the queue if no work is left in it, so that it can be dropped after the lock. Work that asks the store again keeps its
+    /// place, or its permit.
     pub(super) fn take_empty_queue(&mut self, state: &FlightState<T>) -> Option<Box<Queue<T>>> {
-        self.queue.take_if(|_| state.flight.next_queued().is_none())
+        self.queue.take_if(|_| state.flight.next_queued().is_none() && !state.flight.is_beginning())
     }
 }
 
@@ -214,7 +222,7 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
             results.set_stale(stored);
             flight.handle(Input::Recalled);
         } else {
-            self.previous = stored.map(|value| Previous { value, is_served: false });
+            self.previous = stored.map(|value| Box::new(Previous { value, is_served: false }));
         }
     }
 
@@ -248,7 +256,13 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
         // Nested work always has its own task, because a stack is limited.
         let is_brief = self.history.as_ref().is_some_and(|history| history.is_brief());
         let is_inline = is_brief && !self.has_waited && led.is_empty() && !refreshes;
-        let guard = permit.map(|(permit, max_work)| (PermitGuard::new(permit, &mut led.slot), max_work));
+        let name = Some(flight.monitor.name());
+        let guard = permit.map(|(permit, max_work)| (PermitGuard::new(permit, name, &mut led.slot), max_work));
+        self.permit = guard.as_ref().and(led.slot.clone());
+        if !refreshes {
+            flight.table.evict_surplus();
+        }
+
         let work = || match guard {
             Some((guard, max_work)) => Box::pin(guard.run(max_work, work(start))),
             None => work(start),
@@ -410,9 +424,16 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
             Some(Detachment::Abandoned) => &flight.table.detached,
             Some(Detachment::Refresh) => &flight.table.refreshing,
         };
-        self.detached = self.reserved.take().or_else(|| budget.take(self.max_detached));
+
+        // Cancelling would return the permit while the query runs on. `max_executions` bounds such work.
+        let has_permit = self.permit.as_ref().is_some_and(|permit| permit.is_counted());
+        let is_abandoned = detachment == Some(Detachment::Abandoned);
+        let limit = if has_permit && is_abandoned { usize::MAX } else { self.max_detached };
+        self.detached = self.reserved.take().or_else(|| budget.take(limit));
         if self.detached.is_none() {
             flight.handle(Input::Evict);
+        } else if is_abandoned && !has_permit && budget.used() > self.kept_detached {
+            flight.table.add_surplus(&flight.local);
         }
     }
 }
@@ -436,7 +457,7 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
         match reply {
             StoreReply::Begun { begun: Ok(Begun::Lead { previous, .. }), value, .. } => {
                 let is_served = previous.as_ref().is_some_and(RecordInfo::is_usable);
-                self.previous = value.clone().map(|value| Previous { value, is_served });
+                self.previous = value.clone().map(|value| Box::new(Previous { value, is_served }));
             }
             StoreReply::Begun { .. } => self.previous = None,
             StoreReply::Other(input @ (Input::Completed(..) | Input::Unstorable(_) | Input::Aborted(..))) => {

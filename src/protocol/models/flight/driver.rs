@@ -263,9 +263,12 @@ impl Driver<'_> {
     pub fn permit(&mut self, at: Address) -> Checked {
         self.trail.saw(Event::Permitted);
         self.world.holder(at).into_iter().for_each(|holder| holder.is_permitted = true);
-        self.handle(at, Input::Permitted)?;
-        self.world.holder(at).into_iter().for_each(|holder| holder.is_permitted = false);
-        Ok(())
+        self.handle(at, Input::Permitted)
+    }
+
+    pub fn park(&mut self, at: Address) -> Checked {
+        self.trail.saw(Event::Parked);
+        self.handle(at, Input::Park)
     }
 
     /// Lets a flight find a copy for outages. How old that may be is not a matter of the flight.
@@ -308,6 +311,7 @@ impl Driver<'_> {
             self.execute(at, output)?;
         }
         let Some(holder) = self.world.holder(at) else { return Ok(()) };
+        holder.is_permitted &= holder.flight.is_beginning();
         if holder.flight.is_over() {
             self.release_outrun(at)?;
             let replica = &mut self.world.replicas[at.replica];

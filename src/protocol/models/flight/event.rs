@@ -54,6 +54,8 @@ pub(super) enum Event {
     RefreshedEarly,
     /// Queued work has received a permit.
     Permitted,
+    /// Queued work has given up its lease.
+    Parked,
     /// Callers have received a copy for outages.
     Recalled,
 }

@@ -31,6 +31,7 @@ pub(super) const CALM: Setup = Setup {
     deaf: false,
     streams: false,
     limited: false,
+    parks: false,
     max_work: None,
     faults: &[],
     past: Past::Nothing,
@@ -178,6 +179,16 @@ configurations! {
     leaving: LEAVING => [Evicted Outlived TakenOver];
     queued: Setup { limited: true, horizon: 1, ..LEAVING } => [Permitted TakenOver LeaseGivenBack];
     queued_invalidated: Setup { limited: true, ..INVALIDATED_STALE } => [Permitted Rejoined Stale];
+    parked: Setup { limited: true, parks: true, ..CALM } => [Parked Permitted LeaseGivenBack];
+    parked_invalidated: Setup { limited: true, parks: true, ..INVALIDATED_STALE } => [Parked Permitted Rejoined];
+    parked_without_store: Setup {
+        callers: &[(0, false), (0, false)],
+        limited: true,
+        parks: true,
+        faults: &[(&[Fault::Refuse], 1), (&[Fault::Leave], 1)],
+        horizon: 2,
+        ..CALM
+    } => [Parked Permitted Uncoordinated];
     queued_without_store: Setup {
         callers: &[(0, true), (0, false), (1, false)],
         limited: true,

@@ -25,6 +25,8 @@ pub(super) enum Action {
     Offer(Address, usize),
     /// The queued work of a flight receives a permit.
     Permit(Address),
+    /// It gives up its lease.
+    Park(Address),
     /// A flight without a store finds a copy for outages.
     Recall(Address),
     Fire(Address),
@@ -94,6 +96,7 @@ fn actions(world: &World, setup: &Setup) -> Vec<Action> {
     }
     for (at, holder) in flights().filter(|(_, holder)| holder.flight.next_queued().is_some()) {
         actions.push(Action::Permit(at));
+        actions.extend((setup.parks && holder.flight.can_park()).then_some(Action::Park(at)));
         actions.extend((holder.flight.is_cut_off() && holder.flight.is_all_queued()).then_some(Action::Recall(at)));
     }
     actions.extend((0..world.requests.0.len()).map(Action::Execute));
@@ -224,6 +227,7 @@ fn step(world: &mut World, setup: &Setup, trail: &mut Trail, action: Action) -> 
         Action::Announce(at, number) => driver.announce(at, number),
         Action::Offer(at, number) => driver.offered(at, number),
         Action::Permit(at) => driver.permit(at),
+        Action::Park(at) => driver.park(at),
         Action::Recall(at) => driver.recall(at),
         Action::Fire(at) => driver.fire(at),
         Action::Answer(number) => {

@@ -105,6 +105,8 @@ pub(super) struct Setup {
     pub streams: bool,
     /// Work waits for a permit, which comes at any time. Without a store, a copy for outages may answer its callers instead.
     pub limited: bool,
+    /// Queued work may give up its lease at any time.
+    pub parks: bool,
     /// The time limit of work, or `None` if all work ends earlier.
     pub max_work: Option<Duration>,
     /// The kinds of faults, and how many of them may happen.

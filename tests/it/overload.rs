@@ -1,0 +1,287 @@
+//! More misses than the database can serve, from clients who give up.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
+
+use axum::{Router, extract::Request, response::IntoResponse, routing};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
+use support::log::Log;
+use tokio::{
+    sync::Semaphore,
+    time::{Instant, sleep, sleep_until, timeout},
+};
+use tower_singleflight::{Limits, Mode, Overload, SingleflightLayer, backend::Memory};
+
+use crate::http::support::{get, is_stale, join_all, layer, millis, secs, send, spawn, text};
+
+const POOL: usize = 10;
+const QUERY: Duration = millis(100);
+
+/// In queries per second.
+const CAPACITY: f64 = 100.0;
+
+/// Two replicas in front of a pool of connections.
+#[derive(Clone)]
+struct Service {
+    replicas: [Router; 2],
+    database: Arc<Database>,
+    start: Instant,
+}
+
+struct Database {
+    pool: Semaphore,
+    /// Queries that start in this time take 15 times as long.
+    slow: std::ops::Range<Instant>,
+    open: AtomicUsize,
+    peak: AtomicUsize,
+}
+
+/// Clients that arrive at random, whatever has happened to earlier ones.
+#[derive(Clone, Copy)]
+struct Clients {
+    per_second: f64,
+    /// They arrive from the first of these seconds until the second.
+    during: (u64, u64),
+    patience: Duration,
+    retries: usize,
+    /// The path of each client is this route and its number modulo `pages`.
+    route: &'static str,
+    pages: usize,
+    replicas: usize,
+}
+
+const COLD: Clients = Clients {
+    per_second: 0.0,
+    during: (0, 20),
+    patience: secs(2),
+    retries: 0,
+    route: "cold",
+    pages: usize::MAX,
+    replicas: 2,
+};
+
+struct Visit {
+    /// The time of its arrival, since the start.
+    at: Duration,
+    answer: Option<Answer>,
+}
+
+#[derive(Clone, Copy)]
+struct Answer {
+    latency: Duration,
+    /// The time since its query has ended.
+    age: Duration,
+    is_stale: bool,
+}
+
+impl Database {
+    /// A query that has a connection runs to its end. One that waits for a connection can be cancelled.
+    async fn query(self: Arc<Self>) {
+        self.pool.acquire().await.unwrap().forget();
+        self.peak.fetch_max(self.open.fetch_add(1, Ordering::Relaxed) + 1, Ordering::Relaxed);
+        let running = async move {
+            sleep(if self.slow.contains(&Instant::now()) { 15 * QUERY } else { QUERY }).await;
+            self.open.fetch_sub(1, Ordering::Relaxed);
+            self.pool.add_permits(1);
+        };
+        tokio::spawn(running).await.unwrap();
+    }
+}
+
+impl Service {
+    /// The database is slow in these seconds.
+    fn new(pool: usize, slow: (u64, u64), set: impl Fn(SingleflightLayer) -> SingleflightLayer) -> Self {
+        let start = Instant::now();
+        let slow = start + secs(slow.0)..start + secs(slow.1);
+        let database = Arc::new(Database { pool: Semaphore::new(pool), slow, open: 0.into(), peak: 0.into() });
+
+        let queried = Arc::clone(&database);
+        let handler = async move |request: Request| {
+            queried.query().await;
+            let rule = request.uri().path().starts_with("/private").then_some([("cache-control", "no-store")]);
+            (rule, start.elapsed().as_millis().to_string()).into_response()
+        };
+        let memory = Memory::new();
+        let replicas = [(); 2].map(|()| {
+            let layer = set(SingleflightLayer::new(memory.replica(), "test").ttl(secs(60)));
+            Router::new().fallback(routing::get(handler.clone())).layer(layer)
+        });
+        Self { replicas, database, start }
+    }
+
+    /// The pool has spare connections, so that the peak shows any excess.
+    fn limited(slow: (u64, u64), set: impl Fn(SingleflightLayer) -> SingleflightLayer) -> Self {
+        Self::new(10 * POOL, slow, |layer| set(layer.max_executions(POOL)))
+    }
+
+    async fn serve(&self, clients: Clients) -> Vec<Visit> {
+        let mut random = StdRng::seed_from_u64(clients.route.len() as u64);
+        let mut at = secs(clients.during.0);
+        let mut visits = Vec::new();
+        while at < secs(clients.during.1) {
+            sleep_until(self.start + at).await;
+            let uri = format!("http://a.test/{}/{}", clients.route, visits.len() % clients.pages);
+            let replica = self.replicas[random.random_range(0..clients.replicas)].clone();
+            visits.push(tokio::spawn(visit(replica, uri, clients, self.start)));
+            at += Duration::from_secs_f64(-(1.0 - random.random::<f64>()).ln() / clients.per_second);
+        }
+        join_all(visits).await
+    }
+
+    fn peak(&self) -> usize {
+        self.database.peak.load(Ordering::Relaxed)
+    }
+}
+
+async fn visit(replica: Router, uri: String, clients: Clients, start: Instant) -> Visit {
+    let at = start.elapsed();
+    for _ in 0..=clients.retries {
+        if let Ok(response) = timeout(clients.patience, send(&replica, get(&uri))).await {
+            let is_stale = is_stale(&response);
+            let age = start.elapsed() - millis(text(response).await.parse().unwrap());
+            return Visit { at, answer: Some(Answer { latency: start.elapsed() - at, age, is_stale }) };
+        }
+    }
+    Visit { at, answer: None }
+}
+
+/// Returns the answers of the clients that arrived after this second, and the share of those clients that has one.
+fn answers_after(visits: &[Visit], second: u64) -> (Vec<Answer>, f64) {
+    let later: Vec<_> = visits.iter().filter(|visit| visit.at >= secs(second)).collect();
+    let answers: Vec<_> = later.iter().filter_map(|visit| visit.answer).collect();
+    let share = answers.len() as f64 / later.len() as f64;
+    (answers, share)
+}
+
+/// Returns the arrival of the last client that has failed or has been slow.
+fn last_harm(visits: &[Visit]) -> Duration {
+    let harmed = visits.iter().filter(|visit| visit.answer.is_none_or(|answer| answer.latency > 5 * QUERY));
+    harmed.map(|visit| visit.at).max().unwrap_or_default()
+}
+
+#[tokio::test(start_paused = true)]
+async fn goodput_stays_near_the_capacity_under_overload() {
+    for (load, end) in [(1.2, 28), (2.0, 12), (10.0, 6)] {
+        for (patience, retries) in [(5 * QUERY, 0), (5 * QUERY, 1), (secs(2), 0), (secs(10), 1)] {
+            let service = Service::limited((0, 0), |layer| layer);
+            let clients = Clients { per_second: load * CAPACITY, during: (0, end), patience, retries, ..COLD };
+            let visits = service.serve(clients).await;
+
+            // By the time of the answer, or the backlog that is served after the last arrival would count.
+            let steady = secs(end / 2)..secs(end);
+            let timed = visits.iter().filter_map(|visit| Some((visit.at, visit.answer?.latency)));
+            let mut latencies: Vec<_> =
+                timed.filter(|(at, latency)| steady.contains(&(*at + *latency))).map(|(_, latency)| latency).collect();
+            latencies.sort_unstable();
+            let goodput = latencies.len() as f64 / (end / 2) as f64;
+
+            let case = format!("{load} times the capacity, {patience:?}, {retries} retries");
+            assert!(goodput >= 0.9 * CAPACITY, "{goodput}/s at {case}");
+            assert!(latencies[latencies.len() / 2] <= 3 * QUERY, "{:?} at {case}", latencies[latencies.len() / 2]);
+            assert_eq!(service.peak(), POOL, "{case}");
+        }
+    }
+}
+
+/// Fails if serving the newest first costs clients although the database can serve all of them.
+#[tokio::test(start_paused = true)]
+async fn nobody_fails_below_the_capacity() {
+    let log = Log::install();
+    let visits = Service::limited((0, 0), |layer| layer).serve(Clients { per_second: 0.9 * CAPACITY, ..COLD }).await;
+    assert!(visits.iter().all(|visit| visit.answer.is_some()));
+    log.assert(&[]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn hot_pages_stay_fresh_beside_a_patient_crawler() {
+    for (stale, crawled_replicas) in [(0, 2), (0, 1), (60, 2)] {
+        let service = Service::limited((0, 0), |layer| layer.ttl(secs(1)).stale_while_revalidate(secs(stale)));
+        let users = Clients { per_second: 200.0, during: (0, 12), route: "hot", pages: 5, ..COLD };
+        let crawler = Clients {
+            per_second: 3.0 * CAPACITY,
+            during: (2, 12),
+            patience: secs(60),
+            replicas: crawled_replicas,
+            ..COLD
+        };
+        let (users, crawler) = tokio::join!(service.serve(users), service.serve(crawler));
+
+        let (answers, share) = answers_after(&users, 0);
+        let oldest = answers.iter().map(|answer| answer.age).max().unwrap();
+        assert!(share == 1.0 && oldest < secs(4), "{share} and {oldest:?} with a stale window of {stale} s");
+        assert!(crawler.iter().all(|visit| visit.answer.is_some()), "patient clients are all served");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn copy_for_errors_replaces_a_standing_queue() {
+    let service = Service::limited((0, 0), |layer| layer.ttl(millis(500)).stale_if_error(secs(60)));
+    let pages = Clients { per_second: 0.8 * CAPACITY, during: (0, 8), pages: 500, ..COLD };
+    let (calm, _) = answers_after(&service.serve(pages).await, 0);
+    assert!(calm.iter().all(|answer| !answer.is_stale));
+
+    let visits = service.serve(Clients { per_second: 3.0 * CAPACITY, during: (8, 18), ..pages }).await;
+    let (answers, share) = answers_after(&visits, 8);
+    let fresh = answers.iter().filter(|answer| !answer.is_stale).count();
+    assert!(share == 1.0 && fresh > 900, "{share}, {fresh}");
+}
+
+/// Fails if cancelled work returns its permit while its query runs, or if a queue or an estimate outlasts the slowdown.
+#[tokio::test(start_paused = true)]
+async fn latency_is_normal_soon_after_a_slowdown() {
+    for (route, pages) in [("cold", usize::MAX), ("private", 1)] {
+        let service = Service::limited((3, 7), |layer| layer);
+        let clients = Clients { per_second: 0.6 * CAPACITY, patience: secs(1), route, pages, ..COLD };
+        let last = last_harm(&service.serve(clients).await);
+        assert!((secs(3)..secs(10)).contains(&last), "{last:?} for {route}");
+        assert_eq!(service.peak(), POOL, "{route}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn abandoned_work_does_not_delay_the_recovery_without_a_limit() {
+    let clients = Clients { per_second: 0.7 * CAPACITY, during: (0, 30), ..COLD };
+    let with = last_harm(&Service::new(POOL, (3, 9), |layer| layer).serve(clients).await);
+    let without = last_harm(&Service::new(POOL, (3, 9), |layer| layer.mode(Mode::Off)).serve(clients).await);
+    assert!(without > secs(9) && with < without + millis(500), "{with:?} against {without:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn standing_queue_is_logged_once_with_the_routes_that_hold_the_permits() {
+    for patience in [5 * QUERY, secs(10)] {
+        let log = Log::install();
+        let service = Service::limited((0, 0), |layer| layer);
+        service.serve(Clients { per_second: 2.0 * CAPACITY, during: (0, 5), patience, replicas: 1, ..COLD }).await;
+        log.assert(&[&["WARN", "misses queue for the 10 permits", "\"/cold/{id}\" ("]]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn wait_timeout_that_undoes_the_limit_is_logged() {
+    let log = Log::install();
+    let limits = Limits::new().wait_timeout(secs(1));
+    let serve = async |limits| {
+        let app = Router::new().fallback(async || "page").layer(layer().max_executions(1).limits(limits));
+        send(&app, get("http://a.test/")).await;
+    };
+
+    serve(limits.clone().overload(Overload::Refuse { retry_after: secs(1) })).await;
+    log.assert(&[]);
+    serve(limits).await;
+    log.assert(&[&["WARN", "will not hold under overload", "`Overload::Refuse`"]]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn client_that_does_not_read_holds_no_permit() {
+    let large = async || vec![0_u8; 4 << 20];
+    let app = Router::new().fallback(large).layer(layer().max_executions(1));
+    let start = Instant::now();
+
+    let unread = join_all((0..3).map(|page| spawn(&app, get(&format!("http://a.test/{page}")))).collect()).await;
+    assert_eq!((unread.len(), start.elapsed().as_secs()), (3, 0));
+}
