@@ -11,7 +11,7 @@ use http::{
     HeaderName, StatusCode, Uri,
     uri::{Authority, Scheme},
 };
-use tower_singleflight::{HttpCaching, Identity, Invalidation, Limits, Mode, Rule, SingleflightLayer};
+use tower_singleflight::{HttpCaching, Identity, Invalidation, Limits, Mode, Overload, Rule, SingleflightLayer};
 
 /// Sends requests to one upstream, and only one of several identical concurrent requests.
 #[derive(Parser)]
@@ -46,6 +46,12 @@ pub struct Flags {
     /// Number of cache misses that all proxies together send to the upstream concurrently. Default: no limit.
     #[arg(long, value_name = "N")]
     pub max_executions: Option<NonZeroUsize>,
+    /// Time for which a request waits for another one, or in the queue of `--max-executions`. Then `--overload` applies. Default: no limit.
+    #[arg(long, value_name = "N", value_parser = positive)]
+    pub wait_timeout_ms: Option<Duration>,
+    /// What happens to a request that cannot wait any longer.
+    #[arg(long, value_enum, default_value_t = Excess::Bypass)]
+    pub overload: Excess,
     /// `on`, `off`, or `shadow`: shares nothing, and reports what `on` would share.
     #[arg(long, default_value_t = Mode::On)]
     pub mode: Mode,
@@ -204,12 +210,7 @@ impl Flags {
         }
         let with_rfc = |time| if self.rfc { time } else { Duration::ZERO };
         let layer = layer
-            // The proxy itself ends a request that takes too long.
-            .limits(
-                Limits::new()
-                    .max_work(self.upstream_timeout_ms + Duration::from_secs(10))
-                    .max_body(self.max_body_kb.get() as usize * 1024),
-            )
+            .limits(self.limits())
             .identity(identity)
             .invalidation(invalidation)
             .stale_while_revalidate(self.stale_while_revalidate_ms)
@@ -240,6 +241,18 @@ impl Flags {
         Ok(layer.http_caching(caching))
     }
 
+    fn limits(&self) -> Limits {
+        let limits = Limits::new()
+            // The proxy itself ends a request that takes too long.
+            .max_work(self.upstream_timeout_ms + Duration::from_secs(10))
+            .max_body(self.max_body_kb.get() as usize * 1024)
+            .overload(match self.overload {
+                Excess::Bypass => Overload::Bypass,
+                Excess::Refuse => Overload::Refuse { retry_after: Duration::from_secs(1) },
+            });
+        self.wait_timeout_ms.into_iter().fold(limits, Limits::wait_timeout)
+    }
+
     /// Returns a flag that is set, and switches on a rule of `--policy origin`.
     fn flag_for_origin(&self) -> Option<&'static str> {
         let flags = [
@@ -264,6 +277,14 @@ pub enum Policy {
     Origin,
     /// For `--ttl-ms`, unless its headers declare less.
     Route,
+}
+
+#[derive(Clone, Copy, ValueEnum)]
+pub enum Excess {
+    /// It is sent to the upstream, even beyond `--max-executions`.
+    Bypass,
+    /// It is answered with 503.
+    Refuse,
 }
 
 fn authority(url: &str) -> Result<Authority, &'static str> {
