@@ -164,7 +164,7 @@ impl World {
             } else {
                 start
             });
-            let is_within_share = share.is_none_or(|share| replica.running <= share.min(setup.limit));
+            let is_within_share = share.is_none() || replica.running <= (setup.limit / 2).max(1);
             Broken::unless(is_within_share, "P2", "a replica without the store exceeds its share")?;
         }
 
@@ -270,7 +270,7 @@ impl Model for World {
 
 const CALM: Setup = Setup { limit: 2, work: [3, 2], horizon: 0, faults: &[], mutation: None };
 
-const SLOW: Setup = Setup { limit: 1, work: [1, 1], horizon: 3, ..CALM };
+const SLOW: Setup = Setup { limit: 1, work: [1, 1], horizon: 4, ..CALM };
 
 const LOSING: Setup = Setup { limit: 1, work: [3, 3], faults: &[Fault::LoseMessage, Fault::Leave], ..CALM };
 

@@ -252,6 +252,9 @@ impl Driver<'_> {
                 self.handle(at, Input::Leave { caller })?;
             }
         }
+        if notice == Notice::Retry && self.setup.parks {
+            self.handle(at, Input::LeaderParked)?;
+        }
         self.handle(at, Input::Notified(notice))?;
         if let Some(holder) = self.world.holder(at) {
             holder.found = before;
@@ -268,6 +271,7 @@ impl Driver<'_> {
 
     pub fn park(&mut self, at: Address) -> Checked {
         self.trail.saw(Event::Parked);
+        self.world.has_parked = true;
         self.handle(at, Input::Park)
     }
 

@@ -179,7 +179,7 @@ configurations! {
     leaving: LEAVING => [Evicted Outlived TakenOver];
     queued: Setup { limited: true, horizon: 1, ..LEAVING } => [Permitted TakenOver LeaseGivenBack];
     queued_invalidated: Setup { limited: true, ..INVALIDATED_STALE } => [Permitted Rejoined Stale];
-    parked: Setup { limited: true, parks: true, ..CALM } => [Parked Permitted LeaseGivenBack];
+    parked: Setup { callers: PAIR, limited: true, parks: true, ..CALM } => [Parked Permitted LeaseGivenBack];
     parked_invalidated: Setup { limited: true, parks: true, ..INVALIDATED_STALE } => [Parked Permitted Rejoined];
     parked_without_store: Setup {
         callers: &[(0, false), (0, false)],

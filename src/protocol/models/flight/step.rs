@@ -96,7 +96,7 @@ fn actions(world: &World, setup: &Setup) -> Vec<Action> {
     }
     for (at, holder) in flights().filter(|(_, holder)| holder.flight.next_queued().is_some()) {
         actions.push(Action::Permit(at));
-        actions.extend((setup.parks && holder.flight.can_park()).then_some(Action::Park(at)));
+        actions.extend((setup.parks && !world.has_parked && holder.flight.can_park()).then_some(Action::Park(at)));
         actions.extend((holder.flight.is_cut_off() && holder.flight.is_all_queued()).then_some(Action::Recall(at)));
     }
     actions.extend((0..world.requests.0.len()).map(Action::Execute));

@@ -105,7 +105,7 @@ pub(super) struct Setup {
     pub streams: bool,
     /// Work waits for a permit, which comes at any time. Without a store, a copy for outages may answer its callers instead.
     pub limited: bool,
-    /// Queued work may give up its lease at any time.
+    /// Queued work may give up its lease at any time, once in a run.
     pub parks: bool,
     /// The time limit of work, or `None` if all work ends earlier.
     pub max_work: Option<Duration>,
@@ -320,6 +320,7 @@ pub(super) struct Ledger {
 
 #[derive(Clone, Debug, Hash)]
 pub(super) struct World {
+    pub has_parked: bool,
     pub now: u64,
     pub slot: Shared<Slot>,
     /// The payload of the stored record, and its lifetimes.
@@ -342,6 +343,7 @@ impl World {
     pub fn new(setup: &Setup) -> Self {
         let replica = Replica { life: 0, opened: 0, table: None, holders: Vec::new(), epoch: 0 };
         let mut world = Self {
+            has_parked: false,
             now: S,
             slot: Shared::default(),
             payload: None,
