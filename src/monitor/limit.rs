@@ -101,13 +101,13 @@ impl LimitMonitor {
         holders.sort_by_key(|(_, count)| Reverse(*count));
         let named: Vec<_> =
             holders.iter().take(NAMED_HOLDERS).map(|(name, count)| format!("{name:?} ({count})")).collect();
-        let holders = if named.is_empty() { "work on other replicas".to_owned() } else { named.join(", ") };
+        let holders = if named.is_empty() { "none of that work".to_owned() } else { named.join(", ") };
 
         let name = &*self.name;
         log!(
             WARN,
-            "misses queue for the {limit} permits of the limit {name:?}, so the newest are served first and others may time out; permits \
-             are held by {holders}: speed up that work or give it a separate limit, cache for longer, or raise `max_executions` if the \
+            "misses queue for the {limit} permits of the limit {name:?}, so the newest are served first and others may time out; this \
+             replica runs {holders}: speed up that work or give it a separate limit, cache for longer, or raise `max_executions` if the \
              database has room"
         );
     }

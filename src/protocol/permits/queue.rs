@@ -19,6 +19,9 @@ const AFTER_DEPARTURE: Duration = Duration::from_secs(5);
 /// One of this many permits goes to the oldest client, so that nobody starves.
 const OLDEST_TURN: u8 = 25;
 
+/// Fewer departures are ordinary disconnects, and no reason for a warning.
+const MANY_DEPARTURES: u8 = 25;
+
 /// Who goes first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Priority {
@@ -141,7 +144,7 @@ impl Queue {
     pub(super) fn is_overloaded(&self, now: Instant) -> bool {
         let is_lasting = |left: Departures| {
             let time = left.last.since(left.first);
-            time >= STANDING && left.count >= OLDEST_TURN
+            time >= STANDING && left.count >= MANY_DEPARTURES
         };
         self.has_old_client(now) || !self.is_empty() && self.departures(now).is_some_and(is_lasting)
     }
