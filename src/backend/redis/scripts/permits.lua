@@ -76,7 +76,7 @@ end
 
 -- After a pause of the server, all replicas look silent to the first report. So silence counts up to the one before it.
 for _, member in ipairs(me and members or {}) do
-  if me.at - member.at >= short and (member.held > 0 or member.next <= #member.text) then
+  if math.max(me.at - member.at, 0) >= short and (member.held > 0 or member.next <= #member.text) then
     member.granted, member.held, member.text, member.is_changed = 0, 0, '', true
   end
 end
