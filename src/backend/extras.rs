@@ -57,6 +57,11 @@ pub trait Extras: Send + Sync + 'static {
         None
     }
 
+    /// Returns the shortest time between two renewals or checks of one flight, at which this process can keep up all its flights.
+    fn upkeep_interval(&self) -> Duration {
+        Duration::ZERO
+    }
+
     /// Renews a lease in a batch with others, for which no caller waits. Returns `None` if it should be renewed alone.
     fn renew_in_batch<'a>(&'a self, key: &'a Key, owner: Owner, lease: Duration) -> Option<Reply<'a, Renewed>> {
         None

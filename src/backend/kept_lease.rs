@@ -43,13 +43,14 @@ impl KeptLease {
 
     /// Sets the length of renewals, now that the flight leads.
     pub(crate) fn lengthen(&self, length: Duration) {
-        lock(&self.0.schedule).length = length;
+        let mut schedule = lock(&self.0.schedule);
+        schedule.length = schedule.length.max(length);
     }
 
     /// Notes a renewal of the flight itself.
-    pub(crate) fn renewed(&self, sent: Instant) {
-        lock(&self.0.schedule).seen = sent;
-        self.0.renewed(sent, self.0.length());
+    pub(crate) fn renewed(&self, sent: Instant, length: Duration) {
+        let mut schedule = lock(&self.0.schedule);
+        *schedule = Schedule { length, due: overdue_at(sent, length), seen: sent, ..*schedule };
     }
 }
 

@@ -32,6 +32,19 @@ pub struct Timing {
     pub shares_failures: bool,
 }
 
+impl Timing {
+    /// Returns the limits with which a leader renews, and a follower asks, at most once per `interval`.
+    #[must_use]
+    pub fn stretched(self, interval: Duration) -> Self {
+        Self {
+            lease: self.lease.max(interval * 3),
+            first_lease: self.first_lease.max(interval * 3),
+            trust: self.trust.max(interval * 2),
+            ..self
+        }
+    }
+}
+
 /// The fences of flights whose work waits for a caller. Unused places contain [`Fence::NONE`].
 pub type Ancestors = [Fence; 4];
 

@@ -4,7 +4,14 @@ use std::{fmt, sync::Arc, time::Duration};
 
 use tokio::time::Instant;
 
-use super::{client::Client, error::label, hit, leases::LINGER, local::Local, topology::on_server};
+use super::{
+    client::Client,
+    error::label,
+    hit,
+    leases::{LINGER, UPKEEP},
+    local::Local,
+    topology::on_server,
+};
 use crate::{
     backend::{
         AnyBackend, AtHand, Backend, BackendError, Begin, Begun, Completed, Fence, Found, Handover, KeptLease,
@@ -221,6 +228,10 @@ impl Extras for Redis {
     fn at_hand(&self, key: &Key) -> Option<AtHand> {
         let Local { near, purges, .. } = &self.0.local;
         near.as_ref()?.get(key, &purges.known).filter(|_| !purges.is_outdated(purges.gaps()))
+    }
+
+    fn upkeep_interval(&self) -> Duration {
+        UPKEEP * u32::try_from(self.0.local.watches.count()).unwrap_or(u32::MAX)
     }
 
     fn renew_in_batch<'a>(&'a self, key: &'a Key, owner: Owner, lease: Duration) -> Option<Reply<'a, Renewed>> {

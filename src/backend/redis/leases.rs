@@ -1,7 +1,7 @@
 //! The upkeep of running flights: leaders renew their leases, and followers check their leaders.
 //!
 //! A process with many flights sends these in batches. Its followers ask about each leading replica instead of each flight, and about a
-//! flight only before its lease would end.
+//! flight only before its lease would end. With thousands of flights, leases also get longer.
 
 use std::{
     collections::HashMap,
@@ -37,6 +37,10 @@ use crate::{
 
 /// The number of flights in a process from which they use batches. Fewer cost Redis little, and notice a lost notice sooner.
 pub(super) const MANY_FLIGHTS: usize = 128;
+
+/// The time that each flight of a process adds to the interval of upkeep. This bounds renewals and checks at 4000 a second, which take
+/// about a tenth of a core. With fixed intervals, enough flights saturate the process, and then all of them lose their leases.
+pub(super) const UPKEEP: Duration = Duration::from_micros(250);
 
 /// The time for which a batch is collected.
 pub(super) const LINGER: Duration = Duration::from_millis(100);

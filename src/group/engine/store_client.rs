@@ -37,6 +37,8 @@ pub(super) struct StoreClient<T> {
     codec: Arc<dyn Codec<T>>,
     key: Key,
     pub(super) timing: Timing,
+    /// The backend's interval of upkeep, as of the last begin or renewal.
+    interval: Duration,
     retries: Arc<RetryQueue>,
     /// A random number. The owner of an attempt is its sum with the number of the attempt.
     first_owner: u128,
@@ -124,7 +126,18 @@ impl<T: Send + 'static> StoreClient<T> {
     ) -> Self {
         let first_owner = rand::random();
         let refreshes = Fence::NONE;
-        Self { backend, codec, key, timing, retries, first_owner, refreshes, leader: None, miss: None }
+        Self {
+            backend,
+            codec,
+            key,
+            timing,
+            interval: Duration::ZERO,
+            retries,
+            first_owner,
+            refreshes,
+            leader: None,
+            miss: None,
+        }
     }
 
     /// Returns the client of another flight, which refreshes the record with this fence before it expires.
@@ -133,6 +146,16 @@ impl<T: Send + 'static> StoreClient<T> {
         let codec = self.codec.clone();
         let retries = self.retries.clone();
         Self { refreshes: fence, ..Self::new(backend, codec, self.key.clone(), self.timing, retries) }
+    }
+
+    /// Returns the time limits for the next begin or renewal, which depend on the number of flights in this process.
+    pub(super) fn stretch(&mut self) -> Timing {
+        self.interval = self.backend.extras().upkeep_interval();
+        self.stretched()
+    }
+
+    fn stretched(&self) -> Timing {
+        self.timing.stretched(self.interval)
     }
 
     fn owner(&self, attempt: Attempt) -> Owner {
@@ -156,7 +179,7 @@ impl<T: Send + 'static> StoreClient<T> {
         asked_lease: Arc<AskedLease>,
     ) -> StoreFuture<T> {
         let owner = self.owner(attempt);
-        let lease = self.timing.first_lease;
+        let lease = self.stretched().first_lease;
         let request = BeginRequest {
             backend: self.backend.clone(),
             codec: Arc::clone(&self.codec),
@@ -241,7 +264,7 @@ impl<T: Send + 'static> StoreClient<T> {
         let backend = self.backend.clone();
         let key = self.key.clone();
         let owner = self.owner(attempt);
-        let lease = self.timing.lease;
+        let lease = self.stretched().lease;
         Box::pin(async move {
             let start = Instant::now();
             let batched = if is_urgent { None } else { backend.extras().renew_in_batch(&key, owner, lease) };
@@ -249,7 +272,7 @@ impl<T: Send + 'static> StoreClient<T> {
             if let Some((_, kept)) =
                 lock(&asked_lease).as_ref().filter(|(kept, _)| *kept == attempt && renewed.is_some())
             {
-                kept.renewed(start);
+                kept.renewed(start, lease);
             }
             StoreReply::Other(Input::Renewed(attempt, asked, renewed))
         })

@@ -115,6 +115,11 @@ impl Flight {
         }
     }
 
+    /// Sets the length of the lease that the next renewal asks for.
+    pub fn set_lease(&mut self, lease: Duration) {
+        self.timing.lease = lease;
+    }
+
     /// Returns the next command. Call it until it returns `None`. A command to the store must be sent after this call.
     pub fn poll_output(&mut self) -> Option<Output> {
         let mut output = self.outputs.pop_front()?;

@@ -96,7 +96,9 @@ impl<T: Send + 'static> StoreLink<T> {
             // Any of the callers may lead, and a strict one needs a longer first lease.
             let first_lease = timings().map(|timing| timing.first_lease).max().unwrap_or(first.first_lease);
             self.client.timing = Timing { first_lease, ..first };
-            state.flight.set_timing(now(), self.client.timing);
+            state.flight.set_timing(now(), self.client.stretch());
+        } else if let Output::Renew { .. } = output {
+            state.flight.set_lease(self.client.stretch().lease);
         }
 
         // The reply to these commands can confirm callers. Those must know by then which purges were acknowledged before they arrived.
