@@ -328,12 +328,12 @@ impl Leader<'_> {
     ) -> WorkResult<StoredResponse> {
         let Stale { cached, stored, age } = stale;
         execution.set(ExecutionResult::Failed);
-        client.send(LeaderAnswer::Response(Ok(LeaderResponse {
+        client.send(LeaderAnswer::Response(Ok(Box::new(LeaderResponse {
             response: replay(&self.context.config, stored.clone(), None),
             fresh: cached.stored().freshness().fresh_for(),
             outcome: Some(Outcome::Stale { age }),
             forwarded: Forwarded::Stale,
-        })));
+        }))));
         self.storing.cache(stored, cached.cost())
     }
 
@@ -626,7 +626,7 @@ impl OwnClient {
 
     /// `fresh` is the time for which the response is fresh in the cache.
     fn respond(self, response: Reply, fresh: Duration, forwarded: Forwarded) {
-        self.send(LeaderAnswer::Response(Ok(LeaderResponse { response, fresh, outcome: None, forwarded })));
+        self.send(LeaderAnswer::Response(Ok(Box::new(LeaderResponse { response, fresh, outcome: None, forwarded }))));
     }
 }
 

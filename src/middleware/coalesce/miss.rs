@@ -283,7 +283,7 @@ impl<'a> Miss<'a> {
         waiter: Option<WaiterHandle<StoredResponse>>,
     ) -> Step {
         let LeaderResponse { response, fresh, outcome: chosen, forwarded } = match own {
-            LeaderAnswer::Response(Ok(response)) => response,
+            LeaderAnswer::Response(Ok(response)) => *response,
             LeaderAnswer::Response(Err(error)) => return Step::Break(Err(error)),
             LeaderAnswer::Delegated(flight, response) => {
                 // The inner layer continues as soon as this flight has ended.

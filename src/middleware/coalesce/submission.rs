@@ -33,9 +33,9 @@ pub(super) struct Submission {
 }
 
 /// The answer to the client of the leader. It is sent before the flight ends, and before the body is complete.
-#[expect(clippy::large_enum_variant, reason = "nearly all answers are responses")]
 pub(super) enum LeaderAnswer {
-    Response(Result<LeaderResponse, AnyError>),
+    /// Boxed, because the channel of every waiting request has room for it.
+    Response(Result<Box<LeaderResponse>, AnyError>),
     /// An inner layer handles the request, which continues when the flight has ended.
     Delegated(OuterFlight, PendingReply<'static>),
 }

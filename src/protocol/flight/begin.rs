@@ -189,7 +189,7 @@ impl Flight {
         self.answer(served, CallerAnswer::Value(origin));
 
         // Only a follower is given a record that is not fresh.
-        if record.is_fresh() || !self.callers.values().any(is_in_time) {
+        if record.is_fresh() || !self.callers.values().any(|caller| is_in_time(caller)) {
             self.followed = Fence::NONE;
         }
 

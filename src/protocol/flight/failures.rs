@@ -95,11 +95,12 @@ impl Flight {
     pub(super) fn choose(&self, now: Instant, count: usize, fence: Fence) -> BTreeSet<CallerId> {
         // Clients cannot know these times to the microsecond.
         let seed = now.as_micros() ^ fence.0.rotate_left(32);
-        let order = |(id, caller): (&CallerId, &Caller)| {
+        let order = |id: &CallerId, caller: &Caller| {
             let position = if self.has_failed { mix(seed ^ id) } else { caller.joined.as_micros() };
             (RETRIED.saturating_sub(caller.outlasted), caller.position > self.confirmed, position, *id)
         };
-        let mut callers: Vec<_> = self.callers.iter().filter(|(id, _)| !self.is_running(**id)).map(order).collect();
+        let others = self.callers.iter().filter(|(id, _)| !self.is_running(**id));
+        let mut callers: Vec<_> = others.map(|(id, caller)| order(id, caller)).collect();
         if callers.len() > count {
             callers.select_nth_unstable(count);
             callers.truncate(count);

@@ -43,7 +43,8 @@ fn is_within(ancestors: &Ancestors, fence: Fence) -> bool {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Flight {
     timing: Timing,
-    callers: BTreeMap<CallerId, Caller>,
+    /// A map reserves room for eleven callers, and most flights have one.
+    callers: BTreeMap<CallerId, Box<Caller>>,
     /// The number of callers that have joined so far.
     joins: Joins,
     /// The callers that had joined when the last begin was sent.
@@ -411,7 +412,7 @@ impl Flight {
 
         // The superseded flight was a round.
         let outlasted = rejoins.into();
-        self.callers.insert(caller, Caller { joined: now, position, strict, within, outlasted });
+        self.callers.insert(caller, Box::new(Caller { joined: now, position, strict, within, outlasted }));
         if is_urgent {
             self.confirm(now);
         } else if matches!(self.phase, Phase::Idle) {

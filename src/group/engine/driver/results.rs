@@ -29,7 +29,7 @@ use crate::{
 /// The last results of one flight.
 pub(in crate::group::engine) struct Results<T> {
     /// The work that ended last.
-    ended: Option<Ended<T>>,
+    ended: Option<Box<Ended<T>>>,
     /// The last value of another replica or from the store.
     found: Option<Box<StoredValue<T>>>,
     /// The value that callers receive while the work refreshes it, or instead of the work during an outage.
@@ -56,11 +56,11 @@ impl<T: Clone + Send + 'static> Results<T> {
     }
 
     pub(super) fn ended(&self) -> Option<&Ended<T>> {
-        self.ended.as_ref()
+        self.ended.as_deref()
     }
 
     pub(super) fn set_ended(&mut self, ended: Ended<T>) {
-        self.ended = Some(ended);
+        self.ended = Some(Box::new(ended));
     }
 
     pub(super) fn stale(&self) -> Option<&StoredValue<T>> {
