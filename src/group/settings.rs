@@ -98,7 +98,8 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     /// Default: 5 s.
     ///
     /// If only the process dies, another caller takes over in less than a second. The work may take longer than the lease,
-    /// because a live replica keeps renewing it, even while the work blocks its runtime.
+    /// because a live replica keeps renewing it, even while the work blocks its runtime. Leases last longer while a process has
+    /// thousands of flights.
     ///
     /// # Panics
     ///

@@ -96,7 +96,7 @@ impl Limits {
     /// Default: 5 s.
     ///
     /// If only the process dies, a follower takes over in less than a second. A live leader keeps renewing its lease, so the
-    /// inner service may take longer than this.
+    /// inner service may take longer than this. Leases last longer while a process has thousands of flights.
     ///
     /// # Panics
     ///

@@ -8,6 +8,7 @@ use crate::support::{
     Proxy, Server,
     calls::LONG,
     fleet::{APP, Job, MS, answers, assert_all, call, group, group_key, strict, until, until_followed, until_renewed},
+    forge,
 };
 
 const FLIGHTS: usize = 400;
@@ -54,6 +55,31 @@ async fn waiting_flights_share_scripts() {
     proxies[0].refuse(true);
     proxies[0].cut();
     assert!(answers(following).await.iter().all(|shared| shared.source == Source::Led));
+}
+
+/// Fails if the upkeep of a process grows with its flights, until it is late for all of them.
+#[tokio::test]
+async fn leases_grow_with_the_number_of_flights() {
+    const CROWD: usize = 1000;
+
+    let server = Server::start();
+    let group = patient(&server.url()).await;
+    let (lasting, short) = (group.clone().lease_ttl(LONG), group.lease_ttl(600 * MS));
+    let lease =
+        async |key| Duration::from_micros(server.run(&["HGET", &forge::name(APP, &group_key(key), "s"), "l"]).await);
+
+    let job = Job::held();
+    let _alone = call(&short, "alone", &job);
+    job.started(1).await;
+    assert_eq!(lease("alone").await, 600 * MS);
+
+    let _crowd: Vec<_> = (0..CROWD).map(|key| strict(&lasting, key.to_string(), &job)).collect();
+    job.started(1 + CROWD).await;
+    let _last = call(&short, "last", &job);
+    until(true, async || server.run::<bool>(&["EXISTS", &forge::name(APP, &group_key("last"), "s")]).await).await;
+    assert!(lease("last").await >= 750 * MS, "the first lease");
+    until_renewed(&server, "last").await;
+    assert!(lease("last").await >= 750 * MS, "a renewal");
 }
 
 /// Fails if the commands of other callers would wait behind the whole batch, while it reads or while it stores.
