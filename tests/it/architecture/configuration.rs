@@ -10,8 +10,8 @@ use proc_macro2::{Delimiter, TokenStream, TokenTree};
 use super::source;
 
 /// Types whose methods have the shape of a setting, but configure nothing.
-const NOT_BUILDERS: [&str; 9] =
-    ["BackendError", "Begun", "Fence", "Instant", "KeyBuilder", "Lifetimes", "LockName", "Notice", "Tags"];
+const NOT_BUILDERS: [&str; 10] =
+    ["BackendError", "Begun", "Fence", "Instant", "KeyBuilder", "Lifetimes", "LockName", "Notice", "Tags", "Timing"];
 
 /// Settings, each written as `Type::method`.
 type Settings = BTreeSet<String>;
