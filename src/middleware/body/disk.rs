@@ -1,7 +1,7 @@
-//! The temporary file of a replica, which holds the parts of bodies that do not fit into memory.
+//! The temporary files of a replica, which hold the parts of bodies that do not fit into memory.
 //!
-//! All bodies share one file, in blocks of one size: a file per body could use up the descriptors that the server needs for its clients.
-//! The file has no name, so it vanishes with its last block, or with the process.
+//! All bodies share a few files, in blocks of one size: a file per body could use up the descriptors that the server needs for its clients.
+//! A file has no name, so it vanishes with its last block, or with the process.
 
 use std::{
     collections::HashMap,
@@ -23,6 +23,9 @@ use crate::{
 /// The size of a block. Each client that reads from the disk has one in memory.
 pub(super) const BLOCK: usize = 128 << 10;
 
+/// The most bytes in one file. One slow client keeps the file of its block, and no more of an earlier peak.
+const FILE: u64 = 64 << 20;
+
 /// The number of concurrent reads. Without a limit, each slow client would occupy a thread.
 const READS: usize = 4;
 
@@ -34,12 +37,19 @@ const DISTRUST: Duration = Duration::from_secs(60);
 
 type Directory = Option<Arc<Path>>;
 
-/// The temporary files of a replica: one for each configured directory.
+/// The temporary files of a replica.
 #[derive(Debug)]
 pub(super) struct Disk {
     used: Arc<Budget>,
-    files: Arc<Mutex<HashMap<Directory, Weak<BlockFile>>>>,
+    files: Arc<Files>,
     failed_at: Mutex<Option<Instant>>,
+}
+
+#[derive(Debug)]
+struct Files {
+    /// The oldest of each directory comes first.
+    open: Mutex<HashMap<Directory, Vec<Weak<BlockFile>>>>,
+    reads: Arc<Semaphore>,
 }
 
 #[derive(Debug)]
@@ -47,7 +57,7 @@ struct BlockFile {
     /// `None` while it is dropped.
     file: Option<File>,
     offsets: Mutex<Offsets>,
-    reads: Semaphore,
+    reads: Arc<Semaphore>,
 }
 
 #[derive(Debug, Default)]
@@ -67,7 +77,8 @@ pub(super) struct Block {
 impl Default for Disk {
     fn default() -> Self {
         let used = Budget::with_gauge("singleflight_spooled_bytes");
-        Self { used, files: Arc::default(), failed_at: Mutex::default() }
+        let files = Arc::new(Files { open: Mutex::default(), reads: Arc::new(Semaphore::new(READS)) });
+        Self { used, files, failed_at: Mutex::default() }
     }
 }
 
@@ -89,6 +100,11 @@ impl Disk {
         (!is_paused && reservation.grow(BLOCK, limit)).then_some(reservation)
     }
 
+    /// Finds out whether a directory can be written to.
+    pub(super) async fn check(&self, directory: Directory) -> io::Result<()> {
+        self.write(directory, vec![(self.used.reserve_nothing(), vec![Bytes::from_static(&[0])])]).await.map(drop)
+    }
+
     /// Writes blocks, each from pieces that fill it exactly.
     pub(super) async fn write(
         &self,
@@ -97,8 +113,8 @@ impl Disk {
     ) -> io::Result<Vec<Block>> {
         let files = Arc::clone(&self.files);
         let written = spawn_blocking(move || {
-            let file = open(&files, directory)?;
-            blocks.into_iter().map(|(reservation, pieces)| Block::write(&file, reservation, &pieces)).collect()
+            let write = |(reservation, pieces): (_, Vec<_>)| files.allocate(&directory, reservation)?.write(&pieces);
+            blocks.into_iter().map(write).collect()
         });
 
         let written = written.await.unwrap_or_else(|error| Err(error.into()));
@@ -109,36 +125,46 @@ impl Disk {
     }
 }
 
-/// Returns the file in a directory, and creates it if no block is in use.
-fn open(files: &Mutex<HashMap<Directory, Weak<BlockFile>>>, directory: Directory) -> io::Result<Arc<BlockFile>> {
-    let mut files = lock(files);
-    if let Some(file) = files.get(&directory).and_then(Weak::upgrade) {
-        return Ok(file);
-    }
+impl Files {
+    /// Returns a free block in the oldest file that has one, so that the newer files drain.
+    fn allocate(&self, directory: &Directory, reservation: Reservation) -> io::Result<Block> {
+        let mut open = lock(&self.open);
+        let files = open.entry(directory.clone()).or_default();
+        files.retain(|file| file.strong_count() > 0);
+        for file in files.iter().filter_map(Weak::upgrade) {
+            let offset = lock(&file.offsets).take();
+            if let Some(offset) = offset {
+                return Ok(Block { file, offset, _reservation: reservation });
+            }
+        }
 
-    let file = directory.as_ref().map_or_else(tempfile::tempfile, tempfile::tempfile_in)?;
-    let file = Arc::new(BlockFile { file: Some(file), offsets: Mutex::default(), reads: Semaphore::new(READS) });
-    files.insert(directory, Arc::downgrade(&file));
-    Ok(file)
+        let file = directory.as_ref().map_or_else(tempfile::tempfile, tempfile::tempfile_in)?;
+        let offsets = Mutex::new(Offsets { free: Vec::new(), end: BLOCK as u64 });
+        let file = Arc::new(BlockFile { file: Some(file), offsets, reads: Arc::clone(&self.reads) });
+        files.push(Arc::downgrade(&file));
+        Ok(Block { file, offset: 0, _reservation: reservation })
+    }
+}
+
+impl Offsets {
+    fn take(&mut self) -> Option<u64> {
+        self.free.pop().or_else(|| {
+            (self.end < FILE).then(|| {
+                self.end += BLOCK as u64;
+                self.end - BLOCK as u64
+            })
+        })
+    }
 }
 
 impl Block {
-    fn write(file: &Arc<BlockFile>, reservation: Reservation, pieces: &[Bytes]) -> io::Result<Self> {
-        let offset = {
-            let mut offsets = lock(&file.offsets);
-            offsets.free.pop().unwrap_or_else(|| {
-                offsets.end += BLOCK as u64;
-                offsets.end - BLOCK as u64
-            })
-        };
-        let block = Self { file: Arc::clone(file), offset, _reservation: reservation };
-
-        let mut at = offset;
+    fn write(self, pieces: &[Bytes]) -> io::Result<Self> {
+        let mut at = self.offset;
         for piece in pieces {
-            file.write_at(piece, at)?;
+            self.file.write_at(piece, at)?;
             at += piece.len() as u64;
         }
-        Ok(block)
+        Ok(self)
     }
 
     /// Returns `length` bytes after the first `skipped` ones.
@@ -199,5 +225,24 @@ impl Drop for BlockFile {
         if let Ok(runtime) = Handle::try_current() {
             runtime.spawn_blocking(move || drop(file));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Fails if one block keeps all the space of an earlier peak.
+    #[tokio::test]
+    async fn last_block_keeps_only_its_own_file() {
+        let disk = Disk::default();
+        let blocks = (0..3 * FILE / BLOCK as u64).map(|_| (disk.reserve(usize::MAX).unwrap(), vec!["a".into()]));
+        let mut blocks = disk.write(None, blocks.collect()).await.unwrap();
+        let last = Arc::new(blocks.pop().unwrap());
+        drop(blocks);
+
+        let files: Vec<_> = lock(&disk.files.open)[&None].iter().filter_map(Weak::upgrade).collect();
+        assert!(files.iter().map(|file| file.file().metadata().unwrap().len()).sum::<u64>() <= FILE);
+        assert_eq!(last.read(0, 1).await.unwrap(), "a");
     }
 }
