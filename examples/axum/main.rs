@@ -89,7 +89,12 @@ async fn main() -> Result<(), BoxError> {
     println!("listening on {url}");
     // A script may close the output after the first line.
     let _ = writeln!(stdout(), "try: curl -iw '\\n' {url}/report/7 & curl -iw '\\n' {url}/report/7 & wait");
-    axum::serve(listener, app).with_graceful_shutdown(shutdown::signal()).await?;
+    let (signal, stopping) = (shutdown::signal(), backend.clone());
+    let stop = async move {
+        signal.await;
+        stopping.begin_shutdown();
+    };
+    axum::serve(listener, app).with_graceful_shutdown(stop).await?;
     // Other replicas may wait for reports whose clients have left.
     backend.drain(Duration::from_secs(10)).await;
     Ok(())

@@ -81,6 +81,7 @@ async fn main() -> Result<(), BoxError> {
         tokio::spawn(async { drop(connection.await) });
     }
     drop(listener);
+    redis.iter().for_each(Redis::begin_shutdown);
     select! {
         () = connections.shutdown() => {}
         () = sleep(Duration::from_secs(10)) => eprintln!("some requests were not answered within 10 s"),

@@ -86,7 +86,13 @@ async fn main() -> Result<(), BoxError> {
     println!("listening on {url}");
     // A script may close the output after the first line.
     let _ = writeln!(stdout(), "try: curl -i {url}/ & curl -i {url}/ & wait");
-    server::serve(listener, layer.layer(upstream), shutdown::signal()).await;
+    let signal = shutdown::signal();
+    let stop = async {
+        signal.await;
+        // Downloads that would begin now could outlast this process.
+        backend.begin_shutdown();
+    };
+    server::serve(listener, layer.layer(upstream), stop).await;
     // Other proxies may wait for responses whose clients have left.
     backend.drain(Duration::from_secs(10)).await;
     Ok(())

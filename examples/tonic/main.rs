@@ -48,10 +48,15 @@ async fn main() -> Result<(), BoxError> {
         stdout(),
         r#"try: grpcurl -plaintext {proto} -d '{{"name": "Ada"}}' {address} greeter.Greeter/SayHello"#
     );
+    let signal = shutdown::signal();
+    let stop = async {
+        signal.await;
+        redis.iter().for_each(Redis::begin_shutdown);
+    };
     Server::builder()
         .layer(layer)
         .add_service(GreeterServer::new(SlowGreeter::new(work)))
-        .serve_with_incoming_shutdown(incoming.with_nodelay(Some(true)), shutdown::signal())
+        .serve_with_incoming_shutdown(incoming.with_nodelay(Some(true)), stop)
         .await?;
     if let Some(redis) = redis {
         // Other servers may wait for greetings whose clients have left.

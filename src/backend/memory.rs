@@ -81,6 +81,11 @@ impl Memory {
         Self::on(Arc::clone(&self.store))
     }
 
+    /// Keeps further requests from joining the bodies that this replica is streaming. Call it when a graceful shutdown begins.
+    pub fn begin_shutdown(&self) {
+        self.process_state.begin_shutdown();
+    }
+
     /// Waits until all running work has finished and its results are stored, for at most `limit`.
     ///
     /// # Cancel safety

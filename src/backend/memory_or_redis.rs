@@ -100,6 +100,11 @@ impl MemoryOrRedis {
         }
     }
 
+    /// Keeps further requests from joining the streamed bodies of this replica, like [`Redis::begin_shutdown`].
+    pub fn begin_shutdown(&self) {
+        either!(self, backend => backend.begin_shutdown());
+    }
+
     /// Waits for running work during a graceful shutdown, like [`Redis::drain`].
     ///
     /// # Cancel safety

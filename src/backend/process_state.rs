@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use tokio::time::timeout;
+use tokio::{sync::watch, time::timeout};
 use tokio_util::task::TaskTracker;
 
 use super::purges::KnownPurges;
@@ -25,6 +25,8 @@ use crate::{monitor::CodecMonitor, sync::lock};
 pub struct ProcessState {
     /// The tasks whose end other replicas wait for, so that the process should not exit before them.
     pub(crate) unfinished: TaskTracker,
+    /// The number of reasons to expect the end of the process: a shutdown that has begun, and each drain that runs.
+    stops: Arc<watch::Sender<usize>>,
     pub(crate) purges: Arc<KnownPurges>,
     pub(crate) codec_monitor: Arc<CodecMonitor>,
     #[cfg(feature = "redis")]
@@ -49,6 +51,7 @@ impl Default for ProcessState {
 
         Self {
             unfinished,
+            stops: Arc::new(watch::Sender::new(0)),
             purges: Arc::default(),
             codec_monitor: Arc::default(),
             #[cfg(feature = "redis")]
@@ -75,7 +78,31 @@ impl ProcessState {
 
     /// Waits until no task is unfinished, for `limit` at most.
     pub(super) async fn drain(&self, limit: Duration) {
+        /// A program can go on after a drain, also after one that was cancelled.
+        struct Draining<'a>(&'a watch::Sender<usize>);
+
+        impl Drop for Draining<'_> {
+            fn drop(&mut self) {
+                self.0.send_modify(|stops| *stops -= 1);
+            }
+        }
+
+        self.begin_shutdown();
+        let _draining = Draining(&self.stops);
         let _ = timeout(limit, self.unfinished.wait()).await;
+    }
+
+    pub(super) fn begin_shutdown(&self) {
+        self.stops.send_modify(|stops| *stops += 1);
+    }
+
+    /// Returns whether the process may exit soon, so that nobody else should begin to depend on it.
+    pub(crate) fn is_stopping(&self) -> bool {
+        *self.stops.borrow() > 0
+    }
+
+    pub(crate) async fn until_stopping(&self) {
+        let _ = self.stops.subscribe().wait_for(|stops| *stops > 0).await;
     }
 
     /// Returns whether both belong to clones of one handle.

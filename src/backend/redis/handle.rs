@@ -77,8 +77,16 @@ impl Redis {
         Ok(self.0.servers.check().await?)
     }
 
+    /// Keeps further requests from joining the bodies that this replica is streaming, because it may exit before they end.
+    ///
+    /// Call it as soon as a graceful shutdown begins. Clients that read such a body already keep it, and everything else works as
+    /// before. See [deployment](crate::docs::deployment).
+    pub fn begin_shutdown(&self) {
+        self.0.process_state.begin_shutdown();
+    }
+
     /// Waits, for at most `limit`, until other replicas have everything they need from this one: the results of running work,
-    /// invalidations and purges (including those being retried), and lock releases.
+    /// invalidations and purges (including those being retried), and lock releases. Meanwhile no request joins its streamed bodies.
     ///
     /// Call it during graceful shutdown, after the server and all background jobs have stopped and before the process exits.
     /// Otherwise other replicas run the work again. Choose a `limit` that is longer than your longest work and shorter than the

@@ -405,7 +405,6 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         }
     }
 
-    #[cfg(feature = "admin")]
     pub(crate) fn process_state(&self) -> &crate::backend::ProcessState {
         self.backend.process_state()
     }

@@ -70,6 +70,12 @@ impl Replica {
         });
     }
 
+    pub fn begin_shutdown(&self) {
+        if let Some(backend) = self.app.as_ref().and_then(|app| app.backend.as_ref()) {
+            backend.begin_shutdown();
+        }
+    }
+
     /// Begins the last step of a graceful shutdown.
     pub fn drain(&self, limit: Ms) -> JoinHandle<()> {
         let backend = self.app.as_ref().and_then(|app| app.backend.clone());

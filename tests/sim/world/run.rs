@@ -127,6 +127,7 @@ impl Run {
             (Kill, Some(process)) => self.exit(process),
             (Deploy, Some(process)) => {
                 self.processes[process].phase = Phase::Stopping(span.end);
+                self.processes[process].replica.iter().for_each(Replica::begin_shutdown);
                 self.start_process(slot);
             }
             _ => {}
