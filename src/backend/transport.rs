@@ -85,7 +85,7 @@ impl Ports {
         table.last += 1;
         let port = table.last;
         table.open.insert(port, sender);
-        Port { address: Address { replica, port }, arrivals, ports: self.clone() }
+        Port { address: Address { replica, port }, arrivals, ports: self.clone(), connection: None }
     }
 
     pub(crate) fn deliver(&self, port: u64, arrival: Arrival) {
@@ -104,9 +104,17 @@ pub struct Port {
     pub(crate) address: Address,
     arrivals: mpsc::Receiver<Arrival>,
     ports: Ports,
+    #[cfg_attr(not(feature = "redis"), expect(dead_code, reason = "`Memory` has no connections"))]
+    connection: Option<Arc<dyn Send + Sync>>,
 }
 
 impl Port {
+    /// Keeps the connection on which its packets arrive.
+    #[cfg(feature = "redis")]
+    pub(crate) fn keep(&mut self, connection: Arc<dyn Send + Sync>) {
+        self.connection = Some(connection);
+    }
+
     /// Cancel safe.
     pub(crate) async fn next(&mut self) -> Arrival {
         self.arrivals.recv().await.expect("the table has a sender until the port is dropped")

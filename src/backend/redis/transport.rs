@@ -5,7 +5,7 @@
 //!
 //! Packets do not count for the health of a server, and are sent while it counts as failing. Their clients have no other way to their body.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use redis::{Cmd, cmd};
@@ -35,7 +35,13 @@ const PARCEL_TTL: Duration = Duration::from_secs(5);
 
 impl Transport for Redis {
     fn listen<'a>(&'a self, key: &'a Key) -> Sent<'a, Port> {
-        Box::pin(async move { Ok(self.0.local.ports.open(self.0.route(key).server().await?.subscription.replica)) })
+        Box::pin(async move {
+            let subscription = Arc::clone(&self.0.route(key).server().await?.subscription);
+            let mut port = self.0.local.ports.open(subscription.replica);
+            // After a failover the client forgets this node, but a cluster still copies each message to it.
+            port.keep(subscription);
+            Ok(port)
+        })
     }
 
     fn offer<'a>(&'a self, key: &'a Key, fence: Fence, head: Record, served: usize) -> Sent<'a, Offered> {
