@@ -50,6 +50,10 @@ pub(crate) struct Reservation {
 }
 
 impl Reservation {
+    pub(crate) fn amount(&self) -> usize {
+        self.amount
+    }
+
     /// Adds `more` units. Returns `false` without a change if the total would exceed `limit`.
     pub(crate) fn grow(&mut self, more: usize, limit: usize) -> bool {
         let sum = |used: usize| used.checked_add(more).filter(|sum| *sum <= limit);

@@ -177,7 +177,7 @@ impl Limits {
 
     /// Sets how long new requests can join a body that is not cached, and still receive it from the beginning. Default: 30 s.
     ///
-    /// A later request starts another execution. The window also closes when the body ends, and shortly before
+    /// A later request starts another execution. The window also closes when the body ends, stalls or expires, and shortly before
     /// [`max_work`](Self::max_work).
     pub fn join_window(mut self, window: Duration) -> Self {
         self.join_window = window;

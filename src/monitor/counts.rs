@@ -33,6 +33,9 @@ pub(crate) fn stream(event: StreamEvent<'_>) {
         StreamEvent::NoRoom => "no_room",
         StreamEvent::DiskFailed(_) => "disk_failed",
         StreamEvent::Detached => "detached",
+        StreamEvent::SlowLeader => "slow_leader",
+        StreamEvent::SlowPath => "slow_path",
+        StreamEvent::Stalled => "stalled",
         StreamEvent::Resumed => "resumed",
         StreamEvent::Cut => "cut",
     };
@@ -57,7 +60,24 @@ pub(crate) fn stream(event: StreamEvent<'_>) {
             "a client was too slow for the others that share its response, and there was no room to keep the rest for it: raise \
              `Limits::max_spooled`"
         ),
-        StreamEvent::Resumed => log!(DEBUG, "a shared response broke off, and continues with another execution"),
+        StreamEvent::SlowLeader => log!(
+            WARN,
+            "the client whose request produced a shared response was too slow for the others, and there was no room to keep the rest for \
+             it, so the others run again: raise `Limits::max_spooled`"
+        ),
+        StreamEvent::SlowPath => log!(
+            WARN,
+            "a shared response reaches another replica at less than 1 MB/s, so the clients there run again: check the bandwidth to redis, \
+             or give the route a layer on `Memory`"
+        ),
+        StreamEvent::Stalled => log!(
+            WARN,
+            "the body of a shared response has stalled, so its followers and later requests run again: look for a handler or an upstream \
+             that hangs, or set `share_streams` if it is an event stream"
+        ),
+        StreamEvent::Resumed => {
+            log!(DEBUG, "a shared response broke off or fell behind, and continues with another execution");
+        }
         StreamEvent::Cut => log!(
             WARN,
             "a shared response broke off, and no other execution has continued it with the same bytes: its client has received an error; \

@@ -62,7 +62,11 @@ const ALL_HISTOGRAMS: &[(&str, &str)] = &[
 /// appears with its first event.
 #[cfg(feature = "__metrics")]
 const EVENTS: [(&str, &str, &[&str]); 4] = [
-    ("singleflight_streams_total", "event", &["no_room", "disk_failed", "detached", "resumed", "cut"]),
+    (
+        "singleflight_streams_total",
+        "event",
+        &["no_room", "disk_failed", "detached", "slow_leader", "slow_path", "stalled", "resumed", "cut"],
+    ),
     ("singleflight_purges_total", "kind", &["tag", "all"]),
     ("singleflight_leases_total", "event", &["lost", "taken_over", "superseded", "poisoned"]),
     ("singleflight_backend_failures_total", "kind", &["config", "unavailable", "timeout", "refused", "protocol"]),

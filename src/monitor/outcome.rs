@@ -104,6 +104,12 @@ pub(crate) enum StreamEvent<'a> {
     DiskFailed(&'a std::io::Error),
     /// Clients below the minimum rate were given up.
     Detached,
+    /// The leader's client was below that rate, so all others were given up.
+    SlowLeader,
+    /// The store carries it to another replica too slowly.
+    SlowPath,
+    /// Its handler has fallen silent, so later requests do not join it.
+    Stalled,
     /// A client has continued with another execution.
     Resumed,
     /// The body of a client has ended with an error.

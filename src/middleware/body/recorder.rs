@@ -107,6 +107,7 @@ impl<'a> Recording<'a> {
             let Some(body) = &mut source.body else {
                 return if source.spool.is_stopped() { Recorded::Broken } else { Recorded::Complete(hold.join()) };
             };
+            source.asked_at.get_or_insert_with(Instant::now);
             let Some(frame) = within(semantics.idle_timeout(limits, &self.prefix, source.length), body).await else {
                 return Recorded::OverLimit;
             };

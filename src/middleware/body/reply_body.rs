@@ -35,8 +35,9 @@ pub(crate) type Reply = Response<ReplyBody>;
 /// The part of a body that its spool lacks, or the error with which the body ended.
 pub(super) type Rest = Result<AnyBody, BoxError>;
 
-/// The error of the leader's client when the spool has gone on without it.
-const LEFT_BEHIND: &str = "the rest of the response is lost, because it was read too slowly for the clients that share it: send the request again";
+/// The error of the leader's client when its part of the spool cannot be read.
+const LEFT_BEHIND: &str =
+    "the rest of the response is lost, because its temporary file cannot be read: send the request again";
 
 /// The body of a [`Reply`].
 pub(crate) struct ReplyBody {

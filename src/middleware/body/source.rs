@@ -1,10 +1,14 @@
 //! A body of the inner service, as the source of a spool.
 
-use std::{sync::Arc, thread};
+use std::{sync::Arc, thread, time::Duration};
 
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
-use tokio::{sync::oneshot, task::coop::consume_budget};
+use tokio::{
+    sync::oneshot,
+    task::coop::consume_budget,
+    time::{Instant, timeout_at},
+};
 use tower::BoxError;
 
 use super::{
@@ -13,6 +17,9 @@ use super::{
     spool::{Hold, Spool},
     storage::Space,
 };
+
+/// A body has stalled if it is asked for more, and delivers nothing for this time.
+pub(crate) const MAX_IDLE: Duration = Duration::from_secs(3);
 
 /// A body that is read into a spool.
 ///
@@ -24,6 +31,8 @@ pub(super) struct Source {
     /// The number of bytes so far.
     pub(super) length: u64,
     declared_length: Option<u64>,
+    /// The time since which the next frame is awaited.
+    pub(super) asked_at: Option<Instant>,
     client: Client,
 }
 
@@ -39,7 +48,17 @@ impl Source {
     pub(super) fn new(body: AnyBody, declared_length: Option<u64>) -> (Self, Hold) {
         let hold = Hold::new(body.size_hint());
         let spool = Arc::clone(hold.spool());
-        (Self { body: Some(body), spool, length: 0, declared_length, client: Client::Expected(None) }, hold)
+        (
+            Self {
+                body: Some(body),
+                spool,
+                length: 0,
+                declared_length,
+                asked_at: None,
+                client: Client::Expected(None),
+            },
+            hold,
+        )
     }
 
     /// Returns the body for the leader's client.
@@ -55,6 +74,7 @@ impl Source {
     /// Passes what the body has returned to the spool.
     pub(super) fn accept(&mut self, frame: Option<Result<Frame<Bytes>, BoxError>>) {
         let Some(body) = &self.body else { return };
+        self.asked_at = None;
         match frame.map(|frame| frame.map(Frame::into_data)) {
             Some(Ok(Ok(chunk))) => {
                 self.length += chunk.len() as u64;
@@ -92,7 +112,14 @@ impl Source {
         let fill = async {
             while let Some(body) = &mut self.body {
                 spool.demand(&space).await;
-                let frame = content(body).await;
+                let deadline = *self.asked_at.get_or_insert_with(Instant::now) + MAX_IDLE;
+                let frame = match timeout_at(deadline, content(body)).await {
+                    Ok(frame) => frame,
+                    Err(_) => {
+                        spool.stall();
+                        content(body).await
+                    }
+                };
                 self.accept(frame);
                 consume_budget().await;
             }

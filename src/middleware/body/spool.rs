@@ -21,9 +21,11 @@ use http::HeaderMap;
 use http_body::SizeHint;
 use tokio::sync::Notify;
 
+pub(super) use self::demand::WINDOW;
 use super::{
     disk::{BLOCK, Block},
     frames::at_least,
+    storage::Room,
 };
 use crate::{group::Reservation, sync::lock};
 
@@ -48,6 +50,8 @@ pub(crate) struct Spool {
     excused: Notify,
     /// Asks the owner of the holds to drop them.
     closing: Notify,
+    /// Tells the owner of the holds that the source has stalled.
+    stalled: Notify,
 }
 
 #[derive(Debug, Default)]
@@ -73,14 +77,24 @@ struct State {
     holds: usize,
     /// The holds were not dropped when there was no room, and no longer count.
     ignores_holds: bool,
-    /// Its start has once taken too much room.
+    /// Its start has once taken too much room, or a reader should move to another execution.
     is_crowded: bool,
+    /// The source waits for the slowest readers, because there is no room.
+    is_held_up: bool,
+    /// The source is another replica, and is slower than the handler there.
+    is_held_up_elsewhere: bool,
+    /// The leader's client has held up the others for too long, and continues without them.
+    is_leaders_alone: bool,
+    /// The source has been asked for more for too long.
+    is_stalled: bool,
     /// The number of readers so far.
     readers: u64,
     /// The readers that wait for more, by their numbers.
     waiting: BTreeMap<u64, Waker>,
     /// Pays for the parts in memory.
     memory: Option<Reservation>,
+    /// Reserved for the rest of a declared length.
+    room: Option<Room>,
 }
 
 #[derive(Debug)]
@@ -113,6 +127,7 @@ impl Hold {
             released: Notify::new(),
             excused: Notify::new(),
             closing: Notify::new(),
+            stalled: Notify::new(),
         }))
     }
 
@@ -160,11 +175,16 @@ impl Spool {
         lock(&self.state)
     }
 
+    pub(crate) fn set_room(&self, room: Room) {
+        self.state().room = Some(room);
+    }
+
     /// Adds a chunk that is not empty. `remaining` is the size of the part after it.
     pub(crate) fn push(&self, chunk: Bytes, remaining: SizeHint) {
         self.publish(|state| {
             state.length += chunk.len() as u64;
             state.remaining = remaining;
+            state.is_stalled = false;
 
             let has_many = state.parts.len() >= MANY_PARTS;
             match state.parts.back_mut() {
@@ -196,6 +216,8 @@ impl Spool {
             if state.progress == Progress::Filling {
                 state.progress = progress;
                 state.remaining = remaining;
+                state.is_stalled = false;
+                state.room = None;
             }
         });
         self.closing.notify_one();
@@ -213,7 +235,8 @@ impl Spool {
     /// Returns whether nobody but the leader's client reads the spool, or can begin to.
     pub(super) fn is_unshared(&self) -> bool {
         let state = self.state();
-        !state.is_held() && state.positions.values().take(2).sum::<usize>() <= usize::from(state.leader.is_some())
+        let readers: usize = state.positions.values().take(2).sum();
+        state.is_leaders_alone || !state.is_held() && readers <= usize::from(state.leader.is_some())
     }
 
     /// Returns whether the leader's client still reads.
@@ -231,6 +254,20 @@ impl Spool {
                 return;
             }
         }
+    }
+
+    /// Notes that the source is silent, until its next chunk.
+    pub(super) fn stall(&self) {
+        self.state().is_stalled = true;
+        self.stalled.notify_one();
+    }
+
+    /// Waits until the source has stalled. Returns whether the spool has had more than one reader.
+    pub(crate) async fn until_stalled(&self) -> bool {
+        while !self.state().is_stalled {
+            self.stalled.notified().await;
+        }
+        self.state().readers > 1
     }
 
     /// Waits until the spool [is unshared](Self::is_unshared). Only its source may call this.

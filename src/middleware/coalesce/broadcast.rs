@@ -3,6 +3,9 @@
 //! Requests can join as long as the flight lasts. After the recording for the cache has ended, the flight ends as soon as somebody waits
 //! who does not take the stream: a strict caller, a request that came after a purge, or a replica of the first release. Those who read the
 //! body by then do not depend on the flight.
+//!
+//! A request joins only a body that is fresh, moving, and expected to finish. So the flight also ends with the lifetime that the response
+//! declares, when its handler falls silent, and when the process begins to stop.
 
 use std::{future::pending, pin::pin, sync::Arc, time::Duration};
 
@@ -28,7 +31,7 @@ use crate::{
         stream::Outlet,
         warm_up::request::WarmUpRequest,
     },
-    monitor::WorkTrace,
+    monitor::{StreamEvent, WorkTrace, stream},
     semantics::grpc::{message::MessagePrefix, response::ResponseClass},
 };
 
@@ -92,8 +95,16 @@ impl LeaderStart {
 /// A response whose body is still being produced, for the requests of this replica.
 pub(super) struct PartialResponse {
     /// Has no body.
-    pub(super) head: StoredResponse,
+    head: StoredResponse,
+    received: Instant,
     pub(super) hold: Hold,
+}
+
+impl PartialResponse {
+    /// Returns the head, with its present age.
+    pub(super) fn head(&self) -> StoredResponse {
+        self.head.aged(self.received.elapsed())
+    }
 }
 
 /// How the flight of a body has ended.
@@ -105,13 +116,16 @@ pub(super) struct SharedBody {
 
 /// Records the rest of a body unless that has `ended`, and lets others follow it. Returns when no further request may join.
 ///
-/// Returns `None` if a purge has ended the recording. Those who read the body keep it, and later requests need not wait for its end.
+/// `lifetime` is the one that the headers declare.
+///
+/// Returns `None` if the flight has ended before the recording. Those who read the body keep it, and later requests need not wait for its
+/// end.
 pub(super) async fn share_body(
     storing: &Storing<'_>,
     mut recording: Recording<'_>,
     ended: Option<Recorded>,
     following: Following,
-    head: &StoredResponse,
+    (head, lifetime): (&StoredResponse, Option<Duration>),
     start: &LeaderStart,
 ) -> Option<SharedBody> {
     let unshared = |recorded| Some(SharedBody { recorded, is_streamed: false });
@@ -132,14 +146,28 @@ pub(super) async fn share_body(
         ended => ended,
     };
 
-    let mut broadcast =
-        Broadcast { context: storing.context, key: storing.key, start, head, hold: recording.hold(), outlet: None };
+    let freshness = head.freshness();
+    let is_stream = following == Following::Immediately;
+    let mut broadcast = Broadcast {
+        context: storing.context,
+        key: storing.key,
+        start,
+        head,
+        received: since,
+        // The application may have chosen a longer time than the headers.
+        fresh: lifetime
+            .filter(|_| !is_stream)
+            .map(|lifetime| lifetime.max(freshness.lifetime).saturating_sub(freshness.age)),
+        is_stream,
+        hold: recording.hold(),
+        outlet: None,
+    };
     let recorded = match ended {
         Some(recorded) => recorded,
         None => tokio::select! {
             biased;
             recorded = recording.finish() => recorded,
-            () = broadcast.until_purged() => return None,
+            () = broadcast.until_outdated() => return None,
         },
     };
     if is_over(&recorded) {
@@ -165,6 +193,11 @@ struct Broadcast<'a> {
     key: &'a Key,
     start: &'a LeaderStart,
     head: &'a StoredResponse,
+    received: Instant,
+    /// The time after `received` for which its headers declare it fresh.
+    fresh: Option<Duration>,
+    /// The application shares it as a stream, in which silence is normal.
+    is_stream: bool,
     hold: Hold,
     outlet: Option<Outlet>,
 }
@@ -190,7 +223,7 @@ impl Broadcast<'_> {
     }
 
     fn announce(&self) -> Served {
-        let partial = PartialResponse { head: self.head.clone(), hold: self.hold.clone() };
+        let partial = PartialResponse { head: self.head.clone(), received: self.received, hold: self.hold.clone() };
         (self.start.announce)(Some(Announcement::new(partial, self.head.tags())))
     }
 
@@ -207,6 +240,9 @@ impl Broadcast<'_> {
     async fn gather_replicas(&mut self) -> Gathered {
         let engine = &self.context.engine;
         let Some(fence) = self.start.fence else { return Gathered::All };
+        if engine.process_state().is_stopping() {
+            return Gathered::Closed;
+        }
         if self.outlet.is_none() {
             let Some(transport) = engine.transport() else { return Gathered::ReplicaWaits };
             let trace = self.start.trace.as_ref().and_then(WorkTrace::id);
@@ -217,19 +253,38 @@ impl Broadcast<'_> {
         }
 
         let Some(outlet) = &mut self.outlet else { return Gathered::Closed };
-        let Ok(offered) = outlet.offer().await else { return Gathered::Closed };
+        let Some(offered) = outlet.offer(self.received.elapsed()).await else { return Gathered::Closed };
         outlet.all_served().await;
         if offered.is_current { Gathered::All } else { Gathered::Closed }
     }
 
     /// Keeps offering a body that may still be cached. Those who do not take it wait for that.
-    async fn until_purged(&mut self) {
-        // The offer comes first, so that nobody who could take the body runs it again.
-        self.gather().await;
-        while !self.is_purged() {
-            sleep(LOOK).await;
+    async fn until_outdated(&mut self) {
+        let (context, freshness) = (self.context, self.head.freshness());
+        // A response that has expired is still worth its recording if the cache has a use for it.
+        let revalidation =
+            if freshness.has_validator { context.config.cache.revalidation_window() } else { Duration::ZERO };
+        let kept = freshness.stale_for().max(freshness.stale_if_error_for()).max(revalidation);
+
+        loop {
+            // The offer comes first, so that nobody who could take the body runs it again.
             self.gather().await;
+            let left = self.time_left(kept);
+            if self.is_purged() || left.is_zero() {
+                return;
+            }
+            tokio::select! {
+                biased;
+                // Only the end of the flight withdraws an offer.
+                () = context.engine.process_state().until_stopping(), if self.outlet.is_some() => return,
+                () = sleep(LOOK.min(left)) => {}
+            }
         }
+    }
+
+    /// Returns the time until the response has been stale for `stale`, by its own headers.
+    fn time_left(&self, stale: Duration) -> Duration {
+        self.fresh.map_or(Duration::MAX, |fresh| fresh.saturating_add(stale).saturating_sub(self.received.elapsed()))
     }
 
     /// Keeps offering a body that will not be cached. Returns `false` if another replica waits for it in vain.
@@ -242,8 +297,17 @@ impl Broadcast<'_> {
                 Gathered::All => return true,
                 gathered => return gathered == Gathered::Closed,
             }
-            if timeout(LOOK, &mut closing).await.is_ok() {
-                break;
+            tokio::select! {
+                biased;
+                () = self.context.engine.process_state().until_stopping() => return true,
+                is_followed = spool.until_stalled(), if !self.is_stream => {
+                    if is_followed {
+                        stream(StreamEvent::Stalled);
+                    }
+                    return true;
+                }
+                _ = &mut closing => break,
+                () = sleep(LOOK) => {}
             }
         }
 
@@ -264,6 +328,7 @@ impl Broadcast<'_> {
         };
         // A late request must not receive what the cache would no longer serve.
         let window = self.context.engine.provisional(window, &self.start.window, &self.tags(), self.start.started);
+        let window = window.min(self.time_left(Duration::ZERO));
         // The flight would take the stream for work that hangs.
         window.min(limits.options.max_work.saturating_sub(self.start.started.elapsed() + 2 * GATHER))
     }

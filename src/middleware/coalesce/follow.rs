@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use http::HeaderMap;
 use http_body_util::BodyExt;
 use tokio::time::{Instant, sleep};
 
@@ -15,7 +16,7 @@ use crate::{
     key::Key,
     middleware::{
         body::{
-            follower::{Follower, Rerun},
+            follower::{Follower, Patience, Rerun},
             reply_body::{Reply, ReplyBody},
             spool::reader::Reader,
         },
@@ -23,6 +24,7 @@ use crate::{
         response::stored::StoredResponse,
         stream::StreamHead,
     },
+    semantics::{grpc::message::is_grpc, shareable::is_stream},
 };
 
 /// How often a body continues with another execution. A handler whose body always fails at one place must not run once per client.
@@ -86,7 +88,7 @@ async fn open(
         None => {
             let partial =
                 announcement.value.downcast_ref::<PartialResponse>().expect("a leader announces nothing else");
-            (partial.head.clone(), partial.hold.reader(), Source::JoinedHere)
+            (partial.head(), partial.hold.reader(), Source::JoinedHere)
         }
         Some(offer) => {
             let head =
@@ -106,25 +108,33 @@ impl Stream {
     pub(super) fn follow(self, context: Arc<Context>, submission: Submission, reruns: u8) -> Reply {
         let Self { head, reader, source, work, waiter } = self;
         let response = stored_to_response(&context.config, head.clone(), source);
-        let rerun: Rerun = Box::new(move || {
-            Box::pin(
-                async move { Some(rerun(context, submission, work, reruns + 1).await?.map(BodyExt::boxed_unsync)) },
-            )
+        // Silence is normal in an event stream. A handler that pauses in every execution must not run more than twice for that.
+        let is_impatient = reruns == 0 && !is_stream(head.headers()) && !is_grpc(head.headers());
+        let patience = is_impatient.then(|| Patience::new(context.config.limits.body_timeout));
+        let rerun: Rerun = Box::new(move |range| {
+            Box::pin(async move {
+                Some(rerun(context, submission, work, range, reruns + 1).await?.map(BodyExt::boxed_unsync))
+            })
         });
-        let follower = Follower::new(head, reader, waiter, (reruns < MAX_RERUNS).then_some(rerun));
+        let follower = Follower::new(head, reader, waiter, (reruns < MAX_RERUNS).then_some(rerun), patience);
         response.map(|_| ReplyBody::following(follower))
     }
 }
 
-/// Joins the next flight, so that all clients of a broken stream share one execution.
+/// Joins the next flight, so that all clients of a broken stream share one execution. A request for a `range` runs on its own.
 async fn rerun(
     context: Arc<Context>,
     mut submission: Submission,
     work: Work<StoredResponse>,
+    range: Option<HeaderMap>,
     reruns: u8,
 ) -> Option<Reply> {
     let call = Call { waited: Duration::ZERO, ..submission.call.clone() };
-    let answered = context.engine.coalesce(submission.key.clone(), work, &call).await;
+    let answered = if range.is_some_and(|range| submission.request.ask_for_range(range)) {
+        (Answer::Uncoordinated(work, Uncoordinated::Uncacheable), None)
+    } else {
+        context.engine.coalesce(submission.key.clone(), work, &call).await
+    };
     let (answer, waiter) = match open_stream(&context, &submission.key, &call, answered).await {
         Ok(stream) => {
             return submission.request.selects(&stream.head)?.then(|| stream.follow(context, submission, reruns));

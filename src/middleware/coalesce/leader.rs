@@ -482,7 +482,7 @@ impl Leader<'_> {
         match body {
             NewBody::Checked(checked) => self.deliver(response, *checked, draft),
             NewBody::Unread(body) => {
-                self.record(response, Unread { body, length, is_recorded, following }, draft, start).await
+                self.record(response, Unread { body, length, is_recorded, following, time }, draft, start).await
             }
         }
     }
@@ -563,19 +563,24 @@ impl Leader<'_> {
         start: &LeaderStart,
     ) -> WorkResult<StoredResponse> {
         let config = &self.context.config;
-        let Unread { body, length, is_recorded, following } = unread;
+        let Unread { body, length, is_recorded, following, time } = unread;
 
         // A large body is not recorded if nobody can follow it, or if there is no space for it.
         let least_length = least_length(&body, length);
         let is_large = least_length > config.limits.max_body;
         let is_unshared = following == Following::Never || start.is_for_cache;
-        if is_large && (is_unshared || !self.context.space().has_room_for(least_length)) {
+        let room =
+            if is_large && !is_unshared { Box::pin(self.context.space().reserve(least_length)).await } else { None };
+        if is_large && room.is_none() {
             let recorded = if is_unshared { Recorded::OverLimit } else { Recorded::NoRoom };
             return self.deliver(response, (ReplyBody::untouched(body), recorded, Verdict::Passed), draft);
         }
 
         // The usual body is complete immediately.
         let mut recording = Recording::new(config, &self.context.storage, body, length);
+        if let Some(room) = room {
+            recording.hold().spool().set_room(room);
+        }
         let ended = if is_large || !is_recorded { Some(Recorded::OverLimit) } else { recording.start().await };
         let body = recording.client(ended.as_ref());
         if let Some(recorded @ (Recorded::Complete(_) | Recorded::Broken)) = ended {
@@ -586,10 +591,11 @@ impl Leader<'_> {
         // Without a declared length, or before the check, it is not known whether the response will be cached.
         let unchecked = self.sharing.checks_body(&response.head).then(|| Box::new(response.head.clone()));
         let is_stored = ended.is_none() && length.is_some() && unchecked.is_none();
+        let lifetime = self.sharing.declared_lifetime(&response.head, time);
         response.send(body, if is_stored { draft.stored.freshness().fresh_for() } else { Duration::ZERO });
         (start.announce)(None);
 
-        let shared = share_body(&self.storing, recording, ended, following, &draft.stored, start);
+        let shared = share_body(&self.storing, recording, ended, following, (&draft.stored, lifetime), start);
         let Some(SharedBody { recorded, is_streamed }) = Box::pin(shared).await else { return WorkResult::Streamed };
         let verdict = unchecked.map_or(Verdict::Passed, |head| self.sharing.verdict(&head, &recorded));
         match recorded {
@@ -617,6 +623,7 @@ struct Unread {
     length: Option<u64>,
     is_recorded: bool,
     following: Following,
+    time: ResponseTime,
 }
 
 impl OwnClient {

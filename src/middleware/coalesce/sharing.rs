@@ -1,5 +1,7 @@
 //! Who may receive a response, and for how long. This depends on the settings, the request and the response only.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use http::{
     HeaderMap, Method, StatusCode,
@@ -115,7 +117,9 @@ impl Sharing<'_> {
             // A cookie in a 304 is for the client of the leader, although it is not part of the renewed response.
             Occasion::Renewed { not_modified, .. } => !not_modified.headers.contains_key(SET_COOKIE),
             // "Responses to POST requests are only cacheable when they include explicit freshness information" (RFC 9110 §9.3.3).
-            Occasion::Posted => matches!(cacheability, Cacheability::Cacheable(_)) && self.has_lifetime(head, time),
+            Occasion::Posted => {
+                matches!(cacheability, Cacheability::Cacheable(_)) && self.declared_lifetime(head, time).is_some()
+            }
         };
         let shared = match cacheability.freshness_mut().filter(|_| is_permitted) {
             Some(freshness) => self.shared_head(head, freshness.clone(), occasion),
@@ -138,9 +142,10 @@ impl Sharing<'_> {
         Ok(SharedHead { freshness, tags, selection, length })
     }
 
-    fn has_lifetime(&self, head: &Parts, time: ResponseTime) -> bool {
+    /// Returns the lifetime that the headers of a response declare.
+    pub(crate) fn declared_lifetime(&self, head: &Parts, time: ResponseTime) -> Option<Duration> {
         let directives = ResponseDirectives::of(&head.headers, self.config.cache.targeted_headers());
-        explicit_lifetime(head, &directives, time.received_at).is_some()
+        explicit_lifetime(head, &directives, time.received_at)
     }
 
     fn cacheability(&self, head: &Parts, time: ResponseTime) -> Cacheability {

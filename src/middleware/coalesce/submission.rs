@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use http::HeaderMap;
+use http::{HeaderMap, Method};
 use tokio::sync::oneshot;
 
 use crate::{
@@ -71,6 +71,17 @@ impl SubmittedRequest {
             State::Waiting(request) => Some(response.serves(&request.head.headers)),
             State::Sent(headers) => Some(response.serves(headers)),
             State::Reclaimed => None,
+        }
+    }
+
+    /// Adds `Range` and `If-Range` to a `GET` that was not sent yet. Returns `false` for any other request.
+    pub(super) fn ask_for_range(&self, range: HeaderMap) -> bool {
+        match &mut *lock(&self.0) {
+            State::Waiting(request) if request.head.method == Method::GET => {
+                request.head.headers.extend(range);
+                true
+            }
+            _ => false,
         }
     }
 

@@ -117,6 +117,12 @@ impl StoredResponse {
         Self { head: Arc::new(Head { freshness, ..Head::clone(&self.head) }), body: self.body.clone() }
     }
 
+    /// Returns the response as it is `time` after it was received.
+    pub(crate) fn aged(&self, time: Duration) -> Self {
+        let freshness = self.freshness();
+        self.with_freshness(Freshness { age: freshness.age.saturating_add(time), ..freshness.clone() })
+    }
+
     pub(crate) fn with_body(mut self, body: Bytes, trailers: Option<HeaderMap>) -> Self {
         self.body = body;
         if let Some(trailers) = trailers {

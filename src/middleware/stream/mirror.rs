@@ -16,8 +16,9 @@ use tokio::{
 use super::{
     head::StreamHead,
     outlet::LINGER,
+    pace::WINDOW,
     packet::{self, Assembly, Header, Piece, Want},
-    sender::{FREE, WINDOW},
+    sender::FREE,
 };
 use crate::{
     backend::transport::{Address, Arrival, Port, Transport},
@@ -256,6 +257,9 @@ impl Mirror {
             Arrival::Parcel(number) => self.transport.fetch(&self.key, self.port.address, number).await.ok()??,
         };
         let (header, payload) = packet::decode(self.port.address, &packet)?;
+        if header == Header::HeldUp {
+            self.entry.spool.set_held_up_elsewhere();
+        }
         let piece = self.assembly.accept(header, payload)?;
         self.idle_ticks = 0;
 

@@ -8,6 +8,8 @@ mod head;
 #[expect(clippy::disallowed_methods, reason = "measures how long a mirror accepts readers")]
 mod mirror;
 mod outlet;
+#[cfg_attr(test, expect(clippy::disallowed_methods, reason = "the tests need a start"))]
+mod pace;
 pub(super) mod packet;
 #[expect(clippy::disallowed_methods, reason = "measures the silence of a mirror")]
 mod sender;

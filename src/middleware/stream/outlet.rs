@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     backend::{
-        BackendError, Fence, Lifetimes, Record, Tags, TraceId,
+        Fence, Lifetimes, Record, Tags, TraceId,
         transport::{Arrival, Offered, Port, Transport},
     },
     group::{Budget, Engine},
@@ -29,7 +29,9 @@ const LONG_LINGER: Duration = Duration::from_secs(2);
 pub(crate) struct Outlet {
     shared: Arc<Shared>,
     fence: Fence,
-    head: Record,
+    head: StreamHead,
+    tags: Tags,
+    trace: Option<TraceId>,
     /// The number of replicas that have asked.
     served: watch::Receiver<usize>,
     /// The number of replicas that have followed the flight.
@@ -48,22 +50,25 @@ impl Outlet {
     ) -> Option<Self> {
         let port = transport.listen(key).await.ok()?;
         let length = hold.size_hint().exact();
-        let payload = StreamHead { outlet: port.address, length, response: response.clone() }.encode().ok()?;
-        let head = Record { lifetimes: Lifetimes::default(), cost: Duration::ZERO, trace, tags, payload };
+        let head = StreamHead { outlet: port.address, length, response: response.clone() };
 
         let shared = Arc::new(Shared::new(engine, transport, key, response, in_store));
         let (count, served) = watch::channel(0);
         let (followers, followed) = watch::channel(0);
         tokio::spawn(listen(Arc::clone(&shared), port, hold, count, followed));
-        Some(Self { shared, fence, head, served, followers })
+        Some(Self { shared, fence, head, tags, trace, served, followers })
     }
 
-    /// Offers the body to the replicas that follow and have not asked yet.
-    pub(crate) async fn offer(&self) -> Result<Offered, BackendError> {
+    /// Offers the body to the replicas that follow and have not asked yet, `elapsed` after its head. Returns `None` if that has failed.
+    pub(crate) async fn offer(&self, elapsed: Duration) -> Option<Offered> {
+        let payload = StreamHead { response: self.head.response.aged(elapsed), ..self.head }.encode().ok()?;
+        let (tags, trace) = (self.tags.clone(), self.trace);
+        let head = Record { lifetimes: Lifetimes::default(), cost: Duration::ZERO, trace, tags, payload };
+
         let served = *self.served.borrow();
-        let offered = self.shared.transport.offer(&self.shared.key, self.fence, self.head.clone(), served).await?;
+        let offered = self.shared.transport.offer(&self.shared.key, self.fence, head, served).await.ok()?;
         self.followers.send_replace(offered.followers);
-        Ok(offered)
+        Some(offered)
     }
 
     /// Waits until as many replicas have asked as had followed at the last offer.

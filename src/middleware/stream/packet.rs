@@ -30,6 +30,8 @@ pub(crate) enum Header {
     End { length: u64 },
     /// The rest of the body will not come.
     Broken,
+    /// The body comes more slowly than its handler could deliver it. A replica of `0440891` ignores this.
+    HeldUp,
 }
 
 /// The state of a mirror.
@@ -108,7 +110,7 @@ impl Assembly {
                 Some(decode_trailers(&payload).map_or(Piece::Broken, |trailers| Piece::End(Some(trailers))))
             }
             Header::End { .. } | Header::Broken => Some(Piece::Broken),
-            Header::Want(_) | Header::Close => None,
+            Header::Want(_) | Header::Close | Header::HeldUp => None,
         }
     }
 }

@@ -11,7 +11,10 @@ use tokio::{
 };
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
-use super::packet::{self, Header, OVERHEAD, Want};
+use super::{
+    pace::Pace,
+    packet::{self, Header, OVERHEAD, Want},
+};
 use crate::{
     backend::{
         ErrorKind,
@@ -26,13 +29,11 @@ use crate::{
         },
         response::stored::{StoredResponse, encode_trailers},
     },
+    monitor::{StreamEvent, stream},
 };
 
 /// The largest payload. Redis rounds a string up to the next size of its allocator, so a packet stays just below a power of two.
 const MAX_PAYLOAD: usize = (1 << 20) - 2 * OVERHEAD;
-
-/// The most bytes that one sender has in the store.
-pub(super) const WINDOW: usize = 4 << 20;
 
 /// The most bytes that all senders of a replica have in the store, so that downloads cannot evict the cache.
 const MAX_IN_STORE: usize = 16 << 20;
@@ -45,6 +46,9 @@ const MAX_SILENCE: Duration = Duration::from_secs(15);
 
 /// The number of bytes that are sent without parcels after the store has refused or lost them.
 const WITHOUT_PARCELS: u64 = 1 << 20;
+
+/// A mirror learns that its clients are held up here when that has lasted for this time.
+const HELD_UP: Duration = Duration::from_secs(1);
 
 /// What the senders of one body share.
 pub(super) struct Shared {
@@ -94,6 +98,9 @@ pub(super) struct Sender {
     repeated_from: Option<u64>,
     /// No parcels are sent before this position.
     inline_until: u64,
+    pace: Pace,
+    /// The time since which the mirror receives less than the handler could deliver.
+    held_up_at: Option<Instant>,
 }
 
 impl Sender {
@@ -113,6 +120,8 @@ impl Sender {
                 reservation: shared.in_store.reserve_nothing(),
                 repeated_from: None,
                 inline_until: 0,
+                pace: Pace::new(),
+                held_up_at: None,
                 shared,
             };
             sender.run(first).await;
@@ -159,9 +168,11 @@ impl Sender {
     /// Returns how many bytes can be added to a payload that has `taken` bytes. Pays for those that are there.
     fn room(&mut self, taken: usize) -> usize {
         let position = self.ahead.position();
-        let payload = if position - (taken as u64) < self.inline_until { MAX_INLINE - OVERHEAD } else { MAX_PAYLOAD };
+        let window = self.pace.window();
+        let largest = if position - (taken as u64) < self.inline_until { MAX_INLINE - OVERHEAD } else { MAX_PAYLOAD };
+        let payload = largest.min(window / 4 - 2 * OVERHEAD);
         let credit = usize::try_from(self.limit.saturating_sub(position)).unwrap_or(usize::MAX);
-        let room = payload.saturating_sub(taken).min(credit).min(WINDOW.saturating_sub(self.unconfirmed()));
+        let room = payload.saturating_sub(taken).min(credit).min(window.saturating_sub(self.unconfirmed()));
 
         let available = self.ahead.unread().min(room as u64) as usize;
         let is_paid = self.reservation.resize(self.unconfirmed() + available, MAX_IN_STORE);
@@ -182,6 +193,8 @@ impl Sender {
             self.ahead = self.confirmed.fork();
         }
         self.parcels.retain(|position| *position >= confirmed);
+        self.pace.confirmed(Instant::now(), confirmed);
+        self.tell_if_held_up().await;
         // Only while the mirror's own limit keeps this sender from sending what is there.
         if want.is_held_up && self.ahead.unread() > 0 {
             self.confirmed.excuse();
@@ -200,11 +213,27 @@ impl Sender {
         }
     }
 
+    /// Tells the mirror, once a second, that its clients may be faster with an execution of their own.
+    async fn tell_if_held_up(&mut self) {
+        let is_slow = self.pace.is_slow() && self.ahead.unread() > 0;
+        if !is_slow && !self.ahead.is_held_up() {
+            self.held_up_at = None;
+        } else if self.held_up_at.get_or_insert_with(Instant::now).elapsed() >= HELD_UP {
+            self.held_up_at = None;
+            if is_slow {
+                stream(StreamEvent::SlowPath);
+                self.ahead.close_spool();
+            }
+            self.send(self.confirmed.position(), Header::HeldUp, &[]).await;
+        }
+    }
+
     /// Goes back to the position that the mirror has confirmed.
     async fn repeat(&mut self, without_parcels: bool) {
         self.discard_parcels().await;
         self.ahead = self.confirmed.fork();
         self.has_sent_end = false;
+        self.pace.lost();
         if without_parcels {
             self.inline_until = self.confirmed.position() + WITHOUT_PARCELS;
         }
@@ -222,6 +251,7 @@ impl Sender {
             payload.push(data);
         }
 
+        self.pace.sent(Instant::now(), self.ahead.position(), self.unconfirmed());
         let is_refused = !self.send(position, Header::Data { from: self.port.address, position }, &payload).await;
         // A full store still passes on messages.
         if is_refused && position >= self.inline_until {

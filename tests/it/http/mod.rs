@@ -19,6 +19,7 @@ mod ladder;
 mod lagging;
 mod large;
 mod limits;
+mod never_worse;
 mod no_cache;
 mod not_modified;
 pub(crate) mod origin;

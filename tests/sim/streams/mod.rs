@@ -242,9 +242,7 @@ pub async fn run(&fault: &Fault, seed: u64) -> Tally {
 
     let mut tally = Tally::default();
     for (outcome, pace, received) in timeout(HOUR, clients.join_all()).await.expect("a client hangs") {
-        // The leader's request was sent already, so its client cannot continue with another execution.
-        let is_own_loss = matches!(fault, Fault::DiskFull | Fault::NoDirectory) && pace != Pace::Fast;
-        let may_fail = fault.can_break() && !origin.is_deterministic || outcome == Outcome::Led && is_own_loss;
+        let may_fail = fault.can_break() && !origin.is_deterministic && outcome != Outcome::Led;
         assert!(received != Received::Error || may_fail, "an error for a client that is {pace:?}, and {outcome}");
         tally.errors += u32::from(received == Received::Error);
         tally.resumed += u32::from(received == Received::Whole { resumed: true });

@@ -93,7 +93,7 @@ async fn all_readers_fail_where_the_body_broke_off() {
     let mut recording = Recording::new(&config, &storage, body, None);
     let (head, ()) = http::Response::new(()).into_parts();
     let head = StoredResponse::new(&head, Freshness::default(), &[], None, Bytes::new(), None);
-    let mut follower = ReplyBody::following(Follower::new(head, recording.hold().reader(), None, None));
+    let mut follower = ReplyBody::following(Follower::new(head, recording.hold().reader(), None, None, None));
     assert!(matches!(recording.finish().await, Recorded::Broken));
     let mut leader = recording.client(None);
 

@@ -5,7 +5,8 @@
 //! 1. A window in memory.
 //! 2. The disk.
 //! 3. More memory.
-//! 4. Nothing: the source waits for the slowest readers, and gives up those below a minimum rate.
+//! 4. Nothing: the source waits for the slowest readers, and gives up those below a minimum rate. If that is the leader's client, it
+//!    gives up all others instead.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -23,7 +24,7 @@ use crate::{
 };
 
 /// The bytes of a body that stay in memory while the disk has room.
-pub(super) const WINDOW: usize = 8 << 20;
+pub(crate) const WINDOW: usize = 8 << 20;
 
 /// The bytes that each body may keep in memory, however much all bodies together keep.
 pub(super) const FREE: usize = BLOCK;
@@ -80,7 +81,8 @@ impl Spool {
                 state.is_crowded = true;
                 self.closing.notify_one();
             }
-            let reservations = (0..BATCH.min(state.kept() / BLOCK)).map_while(|_| disk.reserve(space.max_disk));
+            let limit = space.disk_limit(state.room.as_ref());
+            let reservations = (0..BATCH.min(state.kept() / BLOCK)).map_while(|_| disk.reserve(limit));
             (state.start_of(state.on_disk), state.oldest_blocks(reservations))
         };
         if blocks.is_empty() {
@@ -100,10 +102,11 @@ impl Spool {
     /// Waits until the oldest bytes are no longer needed.
     async fn wait_for_slowest(&self) {
         stream(StreamEvent::NoRoom);
-        self.state().is_crowded = true;
-        self.closing.notify_one();
         let target = {
-            let state = self.state();
+            let mut state = self.state();
+            state.is_crowded = true;
+            state.is_held_up = true;
+            self.closing.notify_one();
             // A hold counts as a reader at the start. It can be in the answer to a request that is no longer polled.
             if state.is_held() { 1 } else { state.length.min(state.slowest() + MIN_STEP) }
         };
@@ -127,10 +130,20 @@ impl Spool {
             biased;
             () = caught_up => {}
             before = unexcused => {
-                stream(StreamEvent::Detached);
-                self.release(|state| state.detach(target, &before));
+                if self.state().leader.is_some_and(|position| position < target) {
+                    stream(StreamEvent::SlowLeader);
+                    self.release(|state| state.is_leaders_alone = true);
+                } else {
+                    stream(StreamEvent::Detached);
+                    self.release(|state| state.detach(target, &before));
+                }
             }
         }
+        self.state().is_held_up = false;
+    }
+
+    pub(crate) fn set_held_up_elsewhere(&self) {
+        self.state().is_held_up_elsewhere = true;
     }
 
     /// Returns whether a reader has read everything.
@@ -146,28 +159,43 @@ impl Reader {
     pub(crate) fn excuse(&self) {
         self.spool.excused.notify_waiters();
     }
+
+    /// Returns whether the body arrives more slowly than its handler could deliver it.
+    pub(crate) fn is_held_up(&self) -> bool {
+        let state = self.spool.state();
+        state.is_held_up || state.is_held_up_elsewhere
+    }
+
+    /// Lets no further readers begin, so that a request finds another execution.
+    pub(crate) fn close_spool(&self) {
+        self.spool.state().is_crowded = true;
+        self.spool.closing.notify_one();
+    }
 }
 
 impl State {
     /// Pays for the bytes in memory. Returns `false` if they exceed `limit`, or the budget of all bodies.
     fn pay(&mut self, space: &Space, limit: usize) -> bool {
-        let kept = self.kept();
+        let (kept, first_in_memory) = (self.kept(), self.start_of(self.on_disk));
+        if let Some(room) = &mut self.room {
+            room.use_up(first_in_memory, self.length);
+        }
         let reservation = self.memory.get_or_insert_with(|| space.storage.memory.reserve_nothing());
         let is_paid = kept <= limit && reservation.resize(kept, space.max_memory);
         is_paid || kept <= FREE
     }
 
     /// Gives up the holds and the readers before `target`. So that each stalled reader does not cost the others another wait, it also gives
-    /// up the next ones that are still where they were `before`.
+    /// up the next ones that are still where they were `before`, up to the leader's client.
     fn detach(&mut self, target: u64, before: &BTreeMap<u64, usize>) {
         let is_stalled =
             |position: &u64| *position < target || *position < self.length && before.contains_key(position);
-        let first_kept = self.positions.keys().copied().find(|position| !is_stalled(position)).unwrap_or(self.length);
+        let is_kept = |position: &u64| !is_stalled(position) || self.leader == Some(*position);
+        let first_kept = self.positions.keys().copied().find(is_kept).unwrap_or(self.length);
 
         self.ignores_holds = true;
         self.detached_before = first_kept;
         self.positions = self.positions.split_off(&first_kept);
-        self.leader.take_if(|position| *position < first_kept);
     }
 
     /// Cuts the oldest bytes in memory into one block for each reservation.
