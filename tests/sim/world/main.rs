@@ -1,7 +1,7 @@
 //! The layer in a world that is not ideal: `cargo sim world`. `docs/internals/world.md` describes it.
 //!
 //! A seed draws a [`scenario`] and its [`traffic`]. A [`trial`] [runs](run) it with and without the layer, and the [`oracle`] compares
-//! the two. The [`verdict`] is that each violation is [`known`], or else the smallest scenario that shows it, with a [`timeline`].
+//! the two. The [`verdict`] has the smallest scenario that shows each violation, with a [`timeline`].
 
 mod blocking;
 mod client;
@@ -12,7 +12,6 @@ mod determinism;
 mod feature;
 mod handler;
 mod history;
-mod known;
 mod ladder;
 mod log;
 mod oracle;

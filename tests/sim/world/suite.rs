@@ -17,7 +17,6 @@ use std::{
 use crate::{
     coverage::PATHS,
     feature::{Feature, Feature::*, Features},
-    known::KNOWN,
     redis::conformance,
     scenario::{episodic, features_of},
     trial::Trial,
@@ -26,6 +25,9 @@ use crate::{
 
 /// The number of seeds without `SIM_SEEDS`.
 const USUAL_SEEDS: u64 = 40;
+
+/// Further seeds, which have once found a fault that the usual ones miss.
+const TELLING_SEEDS: [u64; 2] = [107, 368];
 
 /// The further features of the scenarios in which an episode or a step of [`LADDER`] runs alone.
 const COMPANY: [&[Feature]; 4] =
@@ -48,13 +50,12 @@ type Scenarios = Box<dyn Iterator<Item = (u64, Features)> + Send>;
 pub fn run() -> bool {
     let chosen = chosen();
     let is_usual = chosen.is_none();
-    let verdicts = judge_all(chosen.unwrap_or_else(usual), env::var_os("SIM_SEED").is_some());
+    let verdicts = judge_all(chosen.unwrap_or_else(usual));
     summarize(&verdicts);
 
-    let mut results: Vec<_> = verdicts.iter().map(|verdict| !verdict.has_failed).collect();
+    let mut results: Vec<_> = verdicts.iter().map(|verdict| !verdict.has_failed()).collect();
     if is_usual && !results.contains(&false) {
-        for check in [known_kinds_occur(&verdicts), seeds_reach_all(&verdicts), seeds_repeat(), conformance::compare()]
-        {
+        for check in [seeds_reach_all(&verdicts), seeds_repeat(), conformance::compare()] {
             results.push(check.map_err(|problem| println!("FAILED: {problem}")).is_ok());
         }
     }
@@ -80,8 +81,7 @@ fn chosen() -> Option<Scenarios> {
 
 /// Few drawn seeds let a given fault hit a body or a write halfway, so each episode also runs alone beside downloads and event streams.
 fn usual() -> Scenarios {
-    let seeds: BTreeSet<_> = (0..USUAL_SEEDS).chain(KNOWN.iter().map(|kind| kind.seed)).collect();
-    let drawn = seeds.into_iter().map(|seed| (seed, features_of(seed)));
+    let drawn = (0..USUAL_SEEDS).chain(TELLING_SEEDS).map(|seed| (seed, features_of(seed)));
 
     let alone = |episode| {
         let features =
@@ -110,7 +110,7 @@ fn variable<T: FromStr<Err: Display>>(name: &str) -> Option<T> {
 }
 
 /// Prints each report as soon as it exists. Returns the verdicts in the order of their scenarios.
-fn judge_all(scenarios: Scenarios, shows_known: bool) -> Vec<Verdict> {
+fn judge_all(scenarios: Scenarios) -> Vec<Verdict> {
     let scenarios = Mutex::new(scenarios.enumerate());
     let failures = AtomicUsize::new(0);
     let verdicts = Mutex::new(BTreeMap::new());
@@ -118,9 +118,9 @@ fn judge_all(scenarios: Scenarios, shows_known: bool) -> Vec<Verdict> {
     let next = || scenarios.lock().unwrap().next().filter(|_| failures.load(Ordering::Relaxed) < MAX_FAILURES);
     let work = || {
         while let Some((place, (seed, features))) = next() {
-            let verdict = Verdict::of(seed, features, shows_known);
+            let verdict = Verdict::of(seed, features);
             verdict.reports.iter().for_each(|report| println!("{report}"));
-            failures.fetch_add(verdict.has_failed.into(), Ordering::Relaxed);
+            failures.fetch_add(verdict.has_failed().into(), Ordering::Relaxed);
             verdicts.lock().unwrap().insert(place, verdict);
         }
     };
@@ -133,30 +133,15 @@ fn judge_all(scenarios: Scenarios, shows_known: bool) -> Vec<Verdict> {
 }
 
 fn summarize(verdicts: &[Verdict]) {
-    for verdict in verdicts.iter().filter(|verdict| !verdict.symptoms.is_empty()) {
-        let Verdict { seed, features, symptoms, has_failed, .. } = verdict;
+    for verdict in verdicts.iter().filter(|verdict| verdict.has_failed()) {
+        let Verdict { seed, features, symptoms, .. } = verdict;
         let chosen = if *features == features_of(*seed) { String::new() } else { format!(" with {features}") };
-        println!("seed {seed}{chosen}: {symptoms:?}, {}", if *has_failed { "FAILED" } else { "known" });
-    }
-
-    for (index, kind) in KNOWN.iter().enumerate() {
-        let seeds: Vec<_> =
-            verdicts.iter().filter(|verdict| verdict.kinds.contains(&index)).map(|verdict| verdict.seed).collect();
-        if let Some(first) = seeds.first() {
-            println!("known {:>3} times, first in seed {first:>4}: {}", seeds.len(), kind.summary);
-        }
+        println!("seed {seed}{chosen}: {symptoms:?}, FAILED");
     }
 
     let clean = verdicts.iter().filter(|verdict| verdict.symptoms.is_empty()).count();
     let requests: usize = verdicts.iter().map(|verdict| verdict.requests).sum();
     println!("scenarios: {}, without any violation: {clean}, requests: {requests}", verdicts.len());
-}
-
-fn known_kinds_occur(verdicts: &[Verdict]) -> Result<(), String> {
-    let is_gone = |index: &usize| verdicts.iter().all(|verdict| !verdict.kinds.contains(index));
-    let gone: Vec<_> = (0..KNOWN.len()).filter(is_gone).map(|index| KNOWN[index].summary).collect();
-    let remedy = "If they are fixed, delete them from tests/sim/world/known.rs. Otherwise find other seeds for them with SIM_SEEDS=1000";
-    if gone.is_empty() { Ok(()) } else { Err(format!("these known kinds no longer occur: {gone:#?}\n{remedy}.")) }
 }
 
 fn seeds_reach_all(verdicts: &[Verdict]) -> Result<(), String> {

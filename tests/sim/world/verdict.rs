@@ -1,19 +1,15 @@
-//! Decides whether the violations of a seed are of known kinds, and shrinks the others.
+//! Finds the violations of a seed, and shrinks them.
 
 use std::collections::{BTreeSet, HashMap};
 
-use crate::{feature::Features, known::KNOWN, oracle::Symptom, trial::Trial};
+use crate::{feature::Features, oracle::Symptom, trial::Trial};
 
 /// What a seed has shown.
-#[derive(Default)]
 pub struct Verdict {
     pub seed: u64,
     pub features: Features,
     pub symptoms: Vec<Symptom>,
-    /// The indexes in [`KNOWN`] of the kinds that have occurred.
-    pub kinds: BTreeSet<usize>,
-    pub has_failed: bool,
-    /// The smallest scenario and the timeline of each violation that is shown.
+    /// The smallest scenario and the timeline of each violation.
     pub reports: Vec<String>,
     pub reached: BTreeSet<String>,
     pub requests: usize,
@@ -26,51 +22,23 @@ struct Trials {
 }
 
 impl Verdict {
-    /// Runs a seed. Violations of known kinds have a report only with `shows_known`.
-    pub fn of(seed: u64, features: Features, shows_known: bool) -> Self {
+    pub fn of(seed: u64, features: Features) -> Self {
         let mut trials = Trials { seed, done: HashMap::new() };
         let Trial { violations, reached, requests, .. } = trials.get(&features);
-        let symptoms: Vec<_> = violations.keys().copied().collect();
-        let mut verdict = Self { seed, reached: reached.clone(), requests: *requests, ..Self::default() };
+        let (symptoms, reached, requests) =
+            (violations.keys().copied().collect::<Vec<_>>(), reached.clone(), *requests);
+        let reports = symptoms.iter().map(|symptom| trials.report(*symptom, features.clone())).collect();
+        Self { seed, features, symptoms, reports, reached, requests }
+    }
 
-        for &symptom in &symptoms {
-            match trials.explain(symptom, features.clone()) {
-                Ok(kind) => {
-                    verdict.kinds.extend((KNOWN[kind].symptoms[0] == symptom).then_some(kind));
-                    let title = format!("known: {}", KNOWN[kind].summary);
-                    verdict.reports.extend(shows_known.then(|| trials.report(symptom, features.clone(), &title)));
-                }
-                Err(rest) => {
-                    verdict.has_failed = true;
-                    verdict.reports.push(trials.report(symptom, rest, "FAILED"));
-                }
-            }
-        }
-        Self { features, symptoms, ..verdict }
+    pub fn has_failed(&self) -> bool {
+        !self.symptoms.is_empty()
     }
 }
 
 impl Trials {
     fn get(&mut self, features: &Features) -> &Trial {
         self.done.entry(features.clone()).or_insert_with(|| Trial::run(self.seed, features))
-    }
-
-    /// Leaves out the causes of the known kinds one by one. Returns the kind with whose cause the symptom disappears, or else the
-    /// features that remain. So a known violation cannot hide another one with the same symptom.
-    fn explain(&mut self, symptom: Symptom, mut features: Features) -> Result<usize, Features> {
-        // A seed that stands for a kind loses all other causes first, so that only this kind can remain.
-        let mut kinds: Vec<_> = KNOWN.iter().enumerate().filter(|(_, kind)| kind.symptoms.contains(&symptom)).collect();
-        kinds.sort_by_key(|(_, kind)| kind.seed == self.seed);
-
-        for (index, kind) in kinds {
-            if kind.cause.iter().all(|feature| features.has(*feature)) {
-                features = features.without(kind.cause[0]);
-                if !self.get(&features).has(symptom) {
-                    return Ok(index);
-                }
-            }
-        }
-        Err(features)
     }
 
     /// Returns a set of these features that still has the symptom, and loses it without any single one of them.
@@ -90,12 +58,12 @@ impl Trials {
         }
     }
 
-    fn report(&mut self, symptom: Symptom, features: Features, title: &str) -> String {
+    fn report(&mut self, symptom: Symptom, features: Features) -> String {
         let seed = self.seed;
         let smallest = self.shrink(symptom, features);
         let (text, timeline) = &self.get(&smallest).violations[&symptom];
         format!(
-            "---- seed {seed}: {symptom:?} ({title})\n{text}\n\
+            "---- seed {seed}: {symptom:?} (FAILED)\n{text}\n\
              smallest scenario: SIM_SEED={seed} SIM_FEATURES={smallest} cargo sim world\n\n{timeline}\n"
         )
     }

@@ -23,6 +23,9 @@ const CHANCE: f64 = 4.0;
 /// The longest failover delay for the followers of a replica that stops: the lease, or 10 s for a stream.
 const FAILOVER: [Ms; 2] = [5000, 10_000];
 
+/// The default of `body_timeout`: the longest time for which requests join a body that has stalled.
+const BODY_TIMEOUT: Ms = 5000;
+
 pub fn check(evidence: &Evidence<'_>) -> Vec<Violation> {
     let counts =
         Counts { evidence, with: served(evidence, evidence.with), without: served(evidence, evidence.without) };
@@ -112,7 +115,7 @@ impl Counts<'_> {
     }
 
     /// Returns whether a visit has failed because its query did, because the user chose to shed load, or because it followed a replica
-    /// that stopped.
+    /// or a body that stopped.
     fn is_excused(&self, number: usize) -> bool {
         let Evidence { scenario, with, .. } = self.evidence;
         let mut heads =
@@ -124,6 +127,18 @@ impl Counts<'_> {
             503 => scenario.has(Shedding),
             _ => false,
         }) || self.has_lost_its_leader(&self.evidence.visits[number])
+            || self.has_met_a_stall(&self.evidence.visits[number])
+    }
+
+    /// A stall shows only after some time. Until then a client may leave, or take the head of a body that nothing can continue.
+    fn has_met_a_stall(&self, &Visit { at, page, .. }: &Visit) -> bool {
+        let Evidence { scenario, with, .. } = self.evidence;
+        let may_be_lost = scenario.has(ImpatientClients) || page.is_streamed();
+        let mut stalls = with.executions.iter().filter(|execution| execution.page == page);
+        may_be_lost
+            && stalls.any(|execution| {
+                execution.stalled_at.is_some_and(|stalled| (execution.start..stalled + BODY_TIMEOUT).contains(&at))
+            })
     }
 
     fn has_lost_its_leader(&self, &Visit { at, page, .. }: &Visit) -> bool {

@@ -39,8 +39,8 @@ fn shared_until(evidence: &Evidence<'_>, execution: &Execution) -> Ms {
     } else if scenario.has(SmallBudgets) {
         0
     } else {
-        // A body need not be shared beyond the shortest lifetime that a scenario declares.
-        end.min(head_at + limit(evidence, execution, 1000))
+        // A body need not be shared beyond the shortest lifetime that a scenario declares, which includes the time of the handler.
+        end.min(head_at.max(execution.start + limit(evidence, execution, 1000)))
     }
 }
 
