@@ -5,6 +5,8 @@ use std::sync::{
     atomic::{AtomicU64, Ordering},
 };
 
+use tokio::sync::Notify;
+
 use super::{Found, Written, written::StoreClock};
 use crate::{
     monitor::purge_overflow,
@@ -24,6 +26,7 @@ pub(crate) struct KnownPurges {
     everything: AtomicU64,
     /// Tells the age of a purge from its number. `None` before the first purge by tag is known.
     clock: RwLock<Option<StoreClock>>,
+    changed: Notify,
 }
 
 impl KnownPurges {
@@ -53,6 +56,17 @@ impl KnownPurges {
             return tags.last_purge < self.everything();
         }
         self.read(|list| is_purged_in(list, tags))
+    }
+
+    /// Waits until a result [is purged](Self::is_purged).
+    pub(crate) async fn until_purged(&self, tags: &Tags) {
+        loop {
+            let changed = self.changed.notified();
+            if self.is_purged(tags) {
+                return;
+            }
+            changed.await;
+        }
     }
 
     /// Returns whether a result was neither purged nor expired after its work started.
@@ -102,6 +116,8 @@ impl KnownPurges {
         // In this order, whoever sees the number of a purge also sees its effect.
         self.everything.store(list.everything().0, Ordering::Release);
         self.last.store(list.last().0, Ordering::Release);
+        drop(list);
+        self.changed.notify_waiters();
         result
     }
 }

@@ -115,6 +115,11 @@ impl Port {
         self.connection = Some(connection);
     }
 
+    /// Returns whether nothing has arrived that was not taken yet.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.arrivals.is_empty()
+    }
+
     /// Cancel safe.
     pub(crate) async fn next(&mut self) -> Arrival {
         self.arrivals.recv().await.expect("the table has a sender until the port is dropped")

@@ -3,6 +3,7 @@
 //! Whether a body can be reproduced shows only afterwards. So a stream that may still finish is kept until the other execution is ahead.
 
 mod backup;
+mod reserve;
 
 use std::{
     pin::Pin,
@@ -11,16 +12,21 @@ use std::{
 };
 
 use bytes::Bytes;
+use http::header::CONTENT_LENGTH;
 use http_body::{Body, Frame, SizeHint};
 use tokio::time::{Instant, Sleep, sleep};
-use tower::BoxError;
 
-use self::backup::Backup;
 pub(crate) use self::backup::Rerun;
+use self::{
+    backup::{Backup, NextFrame},
+    reserve::Reserve,
+};
 use super::{
     frames::AnyBody,
-    source::MAX_IDLE,
-    spool::reader::{MAX_FRAME, Next, Reader},
+    spool::{
+        MAX_IDLE,
+        reader::{MAX_FRAME, Next, Reader},
+    },
 };
 use crate::{
     group::WaiterHandle,
@@ -34,15 +40,14 @@ const BROKE_OFF: &str = "the shared response broke off: send the request again";
 /// The time between two looks at a stream that a client waits for.
 const LOOK: Duration = Duration::from_secs(1);
 
-type NextFrame = Option<Result<Frame<Bytes>, BoxError>>;
-
 /// The body of a follower.
 pub(crate) struct Follower {
     head: StoredResponse,
     /// The length that the client was promised.
     length: Option<u64>,
-    /// The bytes that the client has.
+    /// The bytes that the client has, with those in the `reserve`.
     sent: u64,
+    reserve: Reserve,
     state: State,
 }
 
@@ -76,7 +81,7 @@ impl Patience {
     /// `body_timeout` is the time for which the leader records a body, however silent it is.
     pub(crate) fn new(body_timeout: Duration) -> Self {
         // The flight must have ended, or the request would join the same body again.
-        let max_wait = body_timeout.max(MAX_IDLE).saturating_add(LOOK);
+        let max_wait = body_timeout.max(MAX_IDLE).saturating_add(LOOK / 2);
         Self { max_wait, waits_since: None, was_held_up: false, look: Box::pin(sleep(LOOK)) }
     }
 
@@ -89,9 +94,9 @@ impl Patience {
                 return true;
             }
             self.was_held_up = is_held_up;
-            self.look.as_mut().reset(Instant::now() + LOOK);
+            self.look.as_mut().reset(Instant::now() + LOOK.min(self.max_wait.saturating_sub(since.elapsed())));
         }
-        false
+        reader.is_held_up_elsewhere()
     }
 }
 
@@ -104,13 +109,30 @@ impl Follower {
         rerun: Option<Rerun>,
         patience: Option<Patience>,
     ) -> Self {
-        let length = reader.size_hint().exact();
+        let declared = || head.headers().get(CONTENT_LENGTH)?.to_str().ok()?.parse().ok();
+        let length = reader.size_hint().exact().or_else(declared);
         let first = Some(First { reader, patience, _waiter: waiter });
         let backup = rerun.map(|rerun| Box::new(Backup::new(rerun)));
-        Self { head, length, sent: 0, state: State::Following { first, backup } }
+        let reserve = Reserve::new(head.freshness().age);
+        Self { head, length, sent: 0, reserve, state: State::Following { first, backup } }
     }
 
     pub(super) fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<NextFrame> {
+        let mut frame = match self.reserve.take_waiting() {
+            Some(frame) => frame,
+            None => match self.poll_checked(cx) {
+                Poll::Ready(frame) => frame,
+                Poll::Pending => return self.reserve.poll_byte(cx),
+            },
+        };
+        let may_repeat = matches!(self.state, State::Following { backup: Some(_), .. });
+        let is_unfinished = self.length.is_some_and(|length| self.sent < length);
+        self.reserve.exchange(&mut frame, (may_repeat && is_unfinished).then_some(self.sent));
+        Poll::Ready(frame)
+    }
+
+    /// Fails a body that another execution has continued to another length.
+    fn poll_checked(&mut self, cx: &mut Context<'_>) -> Poll<NextFrame> {
         let frame = ready!(self.poll_next(cx));
         match &frame {
             Some(Ok(frame)) => self.sent += frame.data_ref().map_or(0, Bytes::len) as u64,
@@ -163,14 +185,14 @@ impl Follower {
         let Some(second) = backup else { return self.fail() };
         second.send(&self.head);
         match ready!(second.poll_rest(cx, &self.head)) {
+            None | Some((Some(Err(_)), _)) if first.is_some() => {
+                *backup = None;
+                Poll::Pending
+            }
             Some((next, body)) => {
                 stream(StreamEvent::Resumed);
                 self.state = State::Resumed(body);
-                Poll::Ready(next.map(Ok))
-            }
-            None if first.is_some() => {
-                *backup = None;
-                Poll::Pending
+                Poll::Ready(next)
             }
             None => self.fail(),
         }
@@ -187,10 +209,11 @@ impl Follower {
     }
 
     pub(super) fn is_end_stream(&self) -> bool {
-        self.reader().is_some_and(Reader::is_at_end)
+        self.reserve.is_empty() && self.reader().is_some_and(Reader::is_at_end)
     }
 
     pub(super) fn size_hint(&self) -> SizeHint {
-        self.reader().filter(|reader| !reader.is_stopped()).map_or_else(SizeHint::new, Reader::size_hint)
+        let reader = self.reader().filter(|reader| self.reserve.is_empty() && !reader.is_stopped());
+        reader.map_or_else(SizeHint::new, Reader::size_hint)
     }
 }

@@ -71,6 +71,11 @@ impl<'a> Recording<'a> {
         self.open().1.clone()
     }
 
+    /// Returns whether the length of the body is declared.
+    pub(crate) fn has_length(&mut self) -> bool {
+        self.open().0.declared_length.is_some()
+    }
+
     /// Records the part that is available without waiting, so that the client receives a short body as a whole.
     pub(crate) async fn start(&mut self) -> Option<Recorded> {
         let available = {

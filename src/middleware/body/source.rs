@@ -1,6 +1,6 @@
 //! A body of the inner service, as the source of a spool.
 
-use std::{sync::Arc, thread, time::Duration};
+use std::{sync::Arc, thread};
 
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
@@ -14,12 +14,9 @@ use tower::BoxError;
 use super::{
     frames::{AnyBody, content},
     reply_body::{ReplyBody, Rest},
-    spool::{Hold, Spool},
+    spool::{Hold, MAX_IDLE, Spool},
     storage::Space,
 };
-
-/// A body has stalled if it is asked for more, and delivers nothing for this time.
-pub(crate) const MAX_IDLE: Duration = Duration::from_secs(3);
 
 /// A body that is read into a spool.
 ///
@@ -30,7 +27,7 @@ pub(super) struct Source {
     pub(super) spool: Arc<Spool>,
     /// The number of bytes so far.
     pub(super) length: u64,
-    declared_length: Option<u64>,
+    pub(super) declared_length: Option<u64>,
     /// The time since which the next frame is awaited.
     pub(super) asked_at: Option<Instant>,
     client: Client,

@@ -14,6 +14,7 @@ use std::{
     mem,
     sync::{Arc, Mutex, MutexGuard},
     task::Waker,
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -21,13 +22,15 @@ use http::HeaderMap;
 use http_body::SizeHint;
 use tokio::sync::Notify;
 
-pub(super) use self::demand::WINDOW;
 use super::{
     disk::{BLOCK, Block},
     frames::at_least,
     storage::Room,
 };
 use crate::{group::Reservation, sync::lock};
+
+/// A body has stalled if it is asked for more, and delivers nothing for this time.
+pub(super) const MAX_IDLE: Duration = Duration::from_secs(3);
 
 /// With this many parts, small chunks are merged. A part takes more memory than a token of a model, and may pin a larger buffer.
 const MANY_PARTS: usize = 256;

@@ -2,12 +2,15 @@
 
 use std::{path::Path, sync::Arc};
 
-use super::{disk::Disk, spool::WINDOW};
+use super::disk::Disk;
 use crate::{
     group::{Budget, Reservation},
     middleware::limits::Limits,
     monitor::{StreamEvent, stream},
 };
+
+/// The bytes of a body that stay in memory while the disk has room.
+pub(super) const WINDOW: usize = 8 << 20;
 
 /// The budgets of all layers over one backend.
 #[derive(Debug)]

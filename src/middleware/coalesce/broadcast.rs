@@ -10,7 +10,7 @@
 use std::{future::pending, pin::pin, sync::Arc, time::Duration};
 
 use http::{HeaderMap, request::Parts};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
 use super::storing::Storing;
 use crate::{
@@ -41,6 +41,9 @@ const FOLLOW_AFTER: Duration = Duration::from_millis(500);
 
 /// The time in which all waiting requests and replicas must have taken the stream.
 const GATHER: Duration = Duration::from_millis(750);
+
+/// The same after a purge, when those who came later wait in vain. A replica that needs longer is still served.
+const GATHER_PURGED: Duration = Duration::from_millis(100);
 
 /// The time between two looks for somebody who waits in vain.
 const LOOK: Duration = Duration::from_secs(1);
@@ -141,7 +144,7 @@ pub(super) async fn share_body(
         (None, Following::Soon) => timeout(FOLLOW_AFTER, recording.finish()).await.ok(),
         (ended, _) => ended,
     };
-    let ended = match ended {
+    let mut ended = match ended {
         Some(recorded) if is_over(&recorded) => return unshared(recorded),
         ended => ended,
     };
@@ -162,6 +165,21 @@ pub(super) async fn share_body(
         hold: recording.hold(),
         outlet: None,
     };
+    // Whoever has taken the head of a page is lost with it, unless it can be reproduced. Waiting costs little if the end is known to be near.
+    if ended.is_none() && following == Following::Soon && recording.has_length() {
+        tokio::select! {
+            biased;
+            recorded = recording.finish() => match recorded {
+                Recorded::OverLimit => {
+                    stream(StreamEvent::Stalled);
+                    // Those who wait then share one more execution, as after any failure.
+                    return unshared(Recorded::Broken);
+                }
+                recorded => ended = Some(recorded),
+            },
+            () = broadcast.until_moving() => {}
+        }
+    }
     let recorded = match ended {
         Some(recorded) => recorded,
         None => tokio::select! {
@@ -222,6 +240,11 @@ impl Broadcast<'_> {
         self.context.engine.is_purged(&self.tags())
     }
 
+    /// Waits until it is time to offer the body again: after `pause`, or after a purge, for which later requests must not wait.
+    async fn until_next_look(&self, pause: Duration) {
+        let _ = timeout(pause, self.context.engine.process_state().purges.until_purged(&self.tags())).await;
+    }
+
     fn announce(&self) -> Served {
         let partial = PartialResponse { head: self.head.clone(), received: self.received, hold: self.hold.clone() };
         (self.start.announce)(Some(Announcement::new(partial, self.head.tags())))
@@ -229,10 +252,12 @@ impl Broadcast<'_> {
 
     /// Offers the body, and waits until everybody has taken it.
     async fn gather(&mut self) -> Gathered {
-        let here = timeout(GATHER, self.announce().all());
-        let (here, elsewhere) = tokio::join!(here, timeout(GATHER, self.gather_replicas()));
+        let limit = if self.is_purged() { GATHER_PURGED } else { GATHER };
+        let here = timeout(limit, self.announce().all());
+        let (here, elsewhere) = tokio::join!(here, timeout(limit, self.gather_replicas()));
         match elsewhere.unwrap_or(Gathered::ReplicaWaits) {
-            Gathered::All if here.is_err() || self.is_purged() => Gathered::Closed,
+            _ if self.is_purged() => Gathered::Closed,
+            Gathered::All if here.is_err() => Gathered::Closed,
             gathered => gathered,
         }
     }
@@ -247,9 +272,9 @@ impl Broadcast<'_> {
             let Some(transport) = engine.transport() else { return Gathered::ReplicaWaits };
             let trace = self.start.trace.as_ref().and_then(WorkTrace::id);
             let flight = (transport, self.key, fence);
-            let in_store = Arc::clone(&self.context.in_store);
+            let limits = (Arc::clone(&self.context.in_store), self.context.config.limits.body_timeout);
             self.outlet =
-                Outlet::open(engine, flight, self.head, (self.tags(), trace), self.hold.clone(), in_store).await;
+                Outlet::open(engine, flight, self.head, (self.tags(), trace), self.hold.clone(), limits).await;
         }
 
         let Some(outlet) = &mut self.outlet else { return Gathered::Closed };
@@ -258,14 +283,28 @@ impl Broadcast<'_> {
         if offered.is_current { Gathered::All } else { Gathered::Closed }
     }
 
+    /// Waits for another chunk, or until the flight must end.
+    async fn until_moving(&self) {
+        let mut reader = self.hold.reader();
+        reader.skip_to(u64::MAX);
+        tokio::select! {
+            biased;
+            _ = reader.next(1) => {}
+            () = self.until_next_look(self.time_left(self.kept_stale())) => {}
+        }
+    }
+
+    /// Returns for how long the cache has a use for the response after it has expired. For so long it is worth its recording.
+    fn kept_stale(&self) -> Duration {
+        let freshness = self.head.freshness();
+        let revalidation =
+            if freshness.has_validator { self.context.config.cache.revalidation_window() } else { Duration::ZERO };
+        freshness.stale_for().max(freshness.stale_if_error_for()).max(revalidation)
+    }
+
     /// Keeps offering a body that may still be cached. Those who do not take it wait for that.
     async fn until_outdated(&mut self) {
-        let (context, freshness) = (self.context, self.head.freshness());
-        // A response that has expired is still worth its recording if the cache has a use for it.
-        let revalidation =
-            if freshness.has_validator { context.config.cache.revalidation_window() } else { Duration::ZERO };
-        let kept = freshness.stale_for().max(freshness.stale_if_error_for()).max(revalidation);
-
+        let (context, kept) = (self.context, self.kept_stale());
         loop {
             // The offer comes first, so that nobody who could take the body runs it again.
             self.gather().await;
@@ -277,7 +316,7 @@ impl Broadcast<'_> {
                 biased;
                 // Only the end of the flight withdraws an offer.
                 () = context.engine.process_state().until_stopping(), if self.outlet.is_some() => return,
-                () = sleep(LOOK.min(left)) => {}
+                () = self.until_next_look(LOOK.min(left)) => {}
             }
         }
     }
@@ -307,7 +346,7 @@ impl Broadcast<'_> {
                     return true;
                 }
                 _ = &mut closing => break,
-                () = sleep(LOOK) => {}
+                () = self.until_next_look(LOOK) => {}
             }
         }
 

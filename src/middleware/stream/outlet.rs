@@ -46,13 +46,13 @@ impl Outlet {
         response: &StoredResponse,
         (tags, trace): (Tags, Option<TraceId>),
         hold: Hold,
-        in_store: Arc<Budget>,
+        (in_store, max_delay): (Arc<Budget>, Duration),
     ) -> Option<Self> {
         let port = transport.listen(key).await.ok()?;
         let length = hold.size_hint().exact();
         let head = StreamHead { outlet: port.address, length, response: response.clone() };
 
-        let shared = Arc::new(Shared::new(engine, transport, key, response, in_store));
+        let shared = Arc::new(Shared::new(engine, transport, key, response, (in_store, max_delay)));
         let (count, served) = watch::channel(0);
         let (followers, followed) = watch::channel(0);
         tokio::spawn(listen(Arc::clone(&shared), port, hold, count, followed));

@@ -50,6 +50,12 @@ const WITHOUT_PARCELS: u64 = 1 << 20;
 /// A mirror learns that its clients are held up here when that has lasted for this time.
 const HELD_UP: Duration = Duration::from_secs(1);
 
+/// The time for the flight to end before that, so that they do not join it again.
+const CLOSING: Duration = Duration::from_millis(50);
+
+/// The time in which a mirror receives a packet that is in the store, or at least begins to. An earlier report cannot mean a loss.
+const DELIVERY: Duration = Duration::from_millis(250);
+
 /// What the senders of one body share.
 pub(super) struct Shared {
     pub(super) transport: Arc<dyn Transport>,
@@ -57,6 +63,8 @@ pub(super) struct Shared {
     response: StoredResponse,
     /// The bytes that all senders of this replica have in the store.
     in_store: Arc<Budget>,
+    /// The time that a slow path may cost.
+    max_delay: Duration,
     /// Other replicas wait for the body, so the process should not exit.
     _unfinished: TaskTrackerToken,
 }
@@ -67,13 +75,14 @@ impl Shared {
         transport: Arc<dyn Transport>,
         key: &Key,
         response: &StoredResponse,
-        in_store: Arc<Budget>,
+        (in_store, max_delay): (Arc<Budget>, Duration),
     ) -> Self {
         Self {
             transport,
             key: key.clone(),
             response: response.clone(),
             in_store,
+            max_delay,
             _unfinished: engine.unfinished.token(),
         }
     }
@@ -98,9 +107,13 @@ pub(super) struct Sender {
     repeated_from: Option<u64>,
     /// No parcels are sent before this position.
     inline_until: u64,
+    /// The store has had the first unconfirmed packet at least since then.
+    stored_at: Option<Instant>,
     pace: Pace,
-    /// The time since which the mirror receives less than the handler could deliver.
-    held_up_at: Option<Instant>,
+    /// The path has once been too slow.
+    is_slow: bool,
+    /// The time at which the mirror learns that it is held up, if it still is.
+    tell_at: Option<Instant>,
 }
 
 impl Sender {
@@ -120,8 +133,10 @@ impl Sender {
                 reservation: shared.in_store.reserve_nothing(),
                 repeated_from: None,
                 inline_until: 0,
+                stored_at: None,
                 pace: Pace::new(),
-                held_up_at: None,
+                is_slow: false,
+                tell_at: None,
                 shared,
             };
             sender.run(first).await;
@@ -186,11 +201,15 @@ impl Sender {
     /// Handles the state of the mirror.
     async fn wanted(&mut self, want: Want) {
         self.limit = self.limit.max(want.limit);
+        let has_advanced = want.received > self.confirmed.position();
         self.confirmed.skip_to(want.received);
         let confirmed = self.confirmed.position();
         // Packets from before a repetition can still arrive.
         if self.ahead.position() < confirmed {
             self.ahead = self.confirmed.fork();
+        }
+        if has_advanced {
+            self.stored_at = (self.unconfirmed() > 0).then(Instant::now);
         }
         self.parcels.retain(|position| *position >= confirmed);
         self.pace.confirmed(Instant::now(), confirmed);
@@ -199,7 +218,10 @@ impl Sender {
         if want.is_held_up && self.ahead.unread() > 0 {
             self.confirmed.excuse();
         }
-        if !want.is_stalled {
+        // On a slow link, reports pile up while a packet is sent.
+        let is_outdated =
+            !self.port.is_empty() || self.stored_at.is_some_and(|stored_at| stored_at.elapsed() < DELIVERY);
+        if !want.is_stalled || is_outdated {
             return;
         }
 
@@ -215,15 +237,17 @@ impl Sender {
 
     /// Tells the mirror, once a second, that its clients may be faster with an execution of their own.
     async fn tell_if_held_up(&mut self) {
-        let is_slow = self.pace.is_slow() && self.ahead.unread() > 0;
-        if !is_slow && !self.ahead.is_held_up() {
-            self.held_up_at = None;
-        } else if self.held_up_at.get_or_insert_with(Instant::now).elapsed() >= HELD_UP {
-            self.held_up_at = None;
-            if is_slow {
-                stream(StreamEvent::SlowPath);
-                self.ahead.close_spool();
-            }
+        let now = Instant::now();
+        if !self.is_slow && self.pace.delay(now, self.ahead.size_hint().lower()) > self.shared.max_delay {
+            stream(StreamEvent::SlowPath);
+            self.ahead.close_spool();
+            (self.is_slow, self.tell_at) = (true, Some(now + CLOSING));
+        }
+
+        if !self.is_slow && !self.ahead.is_held_up() {
+            self.tell_at = None;
+        } else if *self.tell_at.get_or_insert(now + HELD_UP) <= now {
+            self.tell_at = None;
             self.send(self.confirmed.position(), Header::HeldUp, &[]).await;
         }
     }
@@ -233,6 +257,7 @@ impl Sender {
         self.discard_parcels().await;
         self.ahead = self.confirmed.fork();
         self.has_sent_end = false;
+        self.stored_at = None;
         self.pace.lost();
         if without_parcels {
             self.inline_until = self.confirmed.position() + WITHOUT_PARCELS;
@@ -251,8 +276,12 @@ impl Sender {
             payload.push(data);
         }
 
-        self.pace.sent(Instant::now(), self.ahead.position(), self.unconfirmed());
+        // A body that arrives slowly says nothing about the path.
+        if self.ahead.unread() > 0 {
+            self.pace.sent(Instant::now(), self.ahead.position(), self.unconfirmed());
+        }
         let is_refused = !self.send(position, Header::Data { from: self.port.address, position }, &payload).await;
+        self.stored_at.get_or_insert_with(Instant::now);
         // A full store still passes on messages.
         if is_refused && position >= self.inline_until {
             self.repeat(true).await;

@@ -229,7 +229,8 @@ async fn slow_client_without_room_cuts_no_other_client_of_its_replica() {
         let limits = Limits::new().max_body(1).max_buffered(8 << 20).max_spooled(0);
         let fleet = fleet(|layer| layer.limits(limits.clone()), &calls, {
             let body = body.clone();
-            move |_, _| chunked(body.clone())
+            // No other execution could continue it.
+            move |_, call| chunked(body.slice(call - 1..))
         });
         let requests = [0, 1, 1].map(|replica| (fleet[replica].clone(), get(URI)));
         let [leader, fast, mut slow] = send_all(requests).await.try_into().unwrap();
@@ -240,8 +241,7 @@ async fn slow_client_without_room_cuts_no_other_client_of_its_replica() {
         });
 
         let received = tokio::join!(bytes(leader), bytes(fast));
-        assert!(received == (body.clone(), body));
-        assert_eq!(calls.count(), 1, "{pause:?}");
+        assert!(received == (body.clone(), body), "{pause:?}");
     }
 }
 

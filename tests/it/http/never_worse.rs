@@ -11,7 +11,7 @@ use axum::{
 use bytes::Bytes;
 use http::StatusCode;
 use http_body_util::{BodyExt, channel::Channel};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use tower_singleflight::{Limits, Outcome, SingleflightLayer, backend::Memory};
 
 use crate::http::support::{
@@ -72,14 +72,14 @@ fn without_room(layer: SingleflightLayer) -> SingleflightLayer {
 /// Fails if later requests join a body that has stalled, or if its followers stay with it.
 #[tokio::test(start_paused = true)]
 async fn stalled_body_loses_only_its_own_client() {
-    for limits in [Limits::new(), Limits::new().max_body(0)] {
+    for limits in [Limits::new(), Limits::new().max_body(1)] {
         let calls = Calls::default();
         let fleet = fleet(
             |layer| layer.limits(limits.clone()),
             &calls,
             |_, call| match call {
-                1 => slow_body(&["a"], BodyEnd::Stall),
-                _ => Body::from("ab"),
+                1 => slow_body(&["aa"], BodyEnd::Stall),
+                _ => Body::from("aab"),
             },
         );
         let _stalled = send(&fleet[0], get(URI)).await;
@@ -94,7 +94,7 @@ async fn stalled_body_loses_only_its_own_client() {
             sleep(millis(1100)).await;
         }
         for (visitor, (text, time)) in join_all(visitors).await.into_iter().enumerate() {
-            assert_eq!(text, "ab");
+            assert_eq!(text, "aab");
             assert!(time <= if visitor < 5 { secs(9) } else { secs(2) }, "visitor {visitor}: {time:?}");
         }
     }
@@ -135,7 +135,7 @@ async fn silent_event_stream_stays_open() {
 #[tokio::test(start_paused = true)]
 async fn request_joins_a_body_only_while_it_is_fresh() {
     for (limits, replica) in
-        [0, 1].map(|replica| [(Limits::new(), replica), (Limits::new().max_body(0), replica)]).concat()
+        [0, 1].map(|replica| [(Limits::new(), replica), (Limits::new().max_body(1), replica)]).concat()
     {
         let calls = Calls::default();
         let fleet = fleet(
@@ -144,7 +144,7 @@ async fn request_joins_a_body_only_while_it_is_fresh() {
             |_, _| {
                 (
                     [("cache-control", "max-age=13, must-revalidate"), ("age", "10")],
-                    slow_body(&["a"; 20], BodyEnd::Complete),
+                    slow_body(&["aa"; 20], BodyEnd::Complete),
                 )
             },
         );
@@ -258,10 +258,10 @@ async fn follower_continues_with_a_range_of_the_same_body() {
             let start: usize = range.trim_start_matches("bytes=").trim_end_matches('-').parse().unwrap();
             assert!(start > LENGTH / 4);
             if !has_ranges {
-                return (head(etag), [("content-length", LENGTH)], content(LENGTH)).into_response();
+                return (head(etag), [("content-length", LENGTH)], Body::from(content(LENGTH))).into_response();
             }
             let range = [("content-range", format!("bytes {start}-{}/{LENGTH}", LENGTH - 1))];
-            (StatusCode::PARTIAL_CONTENT, head(etag), range, content(LENGTH + shift).slice(start + shift..))
+            (StatusCode::PARTIAL_CONTENT, head(etag), range, Body::from(content(LENGTH + shift).slice(start + shift..)))
                 .into_response()
         };
         let fleet = fleet(|layer| layer, &Calls::default(), respond);
@@ -270,4 +270,54 @@ async fn follower_continues_with_a_range_of_the_same_body() {
         let received = bytes(send(&fleet[1], get(URI)).await).await;
         assert!(received == is_whole.then(|| content(LENGTH)), "{etag} {shift} {has_ranges}");
     }
+}
+
+/// Fails if a client receives nothing while another execution slowly repeats a long download, or if it loses a byte for that.
+#[tokio::test(start_paused = true)]
+async fn follower_is_not_left_in_silence_while_its_body_is_repeated() {
+    const LENGTH: usize = 60 * CHUNK;
+
+    let fleet = fleet(
+        |layer| layer,
+        &Calls::default(),
+        |_, call| {
+            let (mut sender, body) = Channel::<Bytes, io::Error>::new(1);
+            tokio::spawn(async move {
+                for (number, chunk) in content(LENGTH).chunks(CHUNK).enumerate() {
+                    if (call, number) == (1, 40) {
+                        return sender.abort(io::Error::other("gone"));
+                    }
+                    let _ = sender.send_data(Bytes::copy_from_slice(chunk)).await;
+                    sleep(secs(1)).await;
+                }
+            });
+            ([("content-length", LENGTH)], Body::new(body))
+        },
+    );
+    let [_leader, mut follower] = pair(&fleet, 1).await;
+    let mut received = Vec::new();
+    while let Some(frame) = timeout(secs(3), follower.body_mut().frame()).await.expect("silence") {
+        received.extend_from_slice(frame.unwrap().data_ref().unwrap());
+    }
+    assert!(received == content(LENGTH));
+}
+
+/// Fails if a request takes the head of a short page that has stalled, or if those who have waited for it run one by one.
+#[tokio::test(start_paused = true)]
+async fn stalled_page_with_a_length_is_given_to_nobody() {
+    let calls = Calls::default();
+    let fleet = fleet(
+        |layer| layer,
+        &calls,
+        |_, call| {
+            (
+                [("content-length", 2)],
+                if call == 1 { slow_body(&["a"], BodyEnd::Stall) } else { slow_body(&["bb"], BodyEnd::Complete) },
+            )
+        },
+    );
+    let _stalled = send(&fleet[0], get(URI)).await;
+    sleep(secs(1)).await;
+    let responses = send_all((0..10).map(|client| (fleet[client % 2].clone(), get(URI)))).await;
+    assert_eq!((texts(responses).await, calls.count()), (vec!["bb".to_owned(); 10], 2));
 }

@@ -33,6 +33,7 @@ const HOUR: Duration = Duration::from_secs(3600);
 pub enum Fault {
     LostPackets,
     FullStore,
+    SlowLink,
     /// No replica reaches the store for three seconds, and they need another one to find each other.
     BriefOutage,
     /// The store is gone for good.
@@ -42,9 +43,10 @@ pub enum Fault {
     NoDirectory,
 }
 
-pub const FAULTS: [Fault; 7] = [
+pub const FAULTS: [Fault; 8] = [
     Fault::LostPackets,
     Fault::FullStore,
+    Fault::SlowLink,
     Fault::BriefOutage,
     Fault::StoreKilled,
     Fault::LeaderKilled,
@@ -71,6 +73,7 @@ impl AddAssign for Tally {
 impl Tally {
     pub fn assert_not_empty(&self, fault: &Fault) {
         assert!(self.whole_elsewhere > 0, "{fault:?}: {self:?}");
+        assert!(*fault != Fault::SlowLink || self.resumed > 0, "no follower has left the slow link: {self:?}");
         assert!(!fault.can_break() || self.resumed > 0 && self.errors > 0, "{fault:?}: {self:?}");
     }
 }
@@ -78,7 +81,7 @@ impl Tally {
 impl Fault {
     /// Returns whether a client can lose the execution with which it has begun.
     fn can_break(self) -> bool {
-        !matches!(self, Self::LostPackets | Self::FullStore | Self::BriefOutage)
+        !matches!(self, Self::LostPackets | Self::FullStore | Self::SlowLink | Self::BriefOutage)
     }
 }
 
@@ -195,6 +198,7 @@ pub async fn run(&fault: &Fault, seed: u64) -> Tally {
         Fault::DiskFull => (limits.max_spooled(net.below(1 << 20) as usize), Packets::Delivered),
         Fault::NoDirectory => (limits.spool_dir("/dev/null/missing"), Packets::Delivered),
         Fault::LostPackets => (limits, Packets::Mangled),
+        Fault::SlowLink => (limits, Packets::Slow(10_000 << net.below(6))),
         Fault::FullStore => (limits, Packets::Refused),
         _ => (limits, Packets::Delivered),
     };
@@ -252,6 +256,7 @@ pub async fn run(&fault: &Fault, seed: u64) -> Tally {
     if fault == Fault::FullStore {
         assert_eq!(origin.executions.lock().unwrap().len(), 1);
     }
+    assert_eq!(replicas.iter().map(Replica::repeated).sum::<usize>(), 0, "parcels were sent twice");
 
     sleep(HOUR).await;
     assert_eq!(Handle::current().metrics().num_alive_tasks(), 0, "a task remains, and with it a spool");

@@ -1,15 +1,16 @@
 //! A replica whose packets are delayed, lost, repeated and damaged, and whose store can be cut off.
 
 use std::{
+    collections::HashSet,
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicUsize, Ordering},
     },
     time::Duration,
 };
 
 use bytes::Bytes;
-use tokio::time::sleep;
+use tokio::{sync::Mutex, time::sleep};
 use tower_singleflight::{
     Key,
     backend::{
@@ -29,6 +30,8 @@ pub enum Packets {
     Mangled,
     /// It has no memory for large ones.
     Refused,
+    /// The link of each replica carries this many bytes per second.
+    Slow(u32),
 }
 
 #[derive(Clone)]
@@ -39,6 +42,9 @@ pub struct Replica {
     is_cut_off: Arc<AtomicBool>,
     /// The store says that nobody receives its packets, because their recipient has not connected again yet.
     is_alone: Arc<AtomicBool>,
+    /// Is locked while a packet is on the link. Has the recipient and the position of each parcel so far.
+    link: Arc<Mutex<HashSet<(Address, u64)>>>,
+    repeated: Arc<AtomicUsize>,
 }
 
 impl Replica {
@@ -49,7 +55,14 @@ impl Replica {
             packets,
             is_cut_off: Arc::default(),
             is_alone: Arc::default(),
+            link: Arc::default(),
+            repeated: Arc::default(),
         }
+    }
+
+    /// Returns the number of parcels that it has sent more than once over a slow link.
+    pub fn repeated(&self) -> usize {
+        self.repeated.load(Ordering::Relaxed)
     }
 
     pub fn cut_off(&self, is_cut_off: bool) {
@@ -128,6 +141,14 @@ impl Transport for Replica {
             }
             if self.packets == Packets::Refused && packet.len() > 8 << 10 {
                 return Err(BackendError::new(ErrorKind::Refused, "out of memory"));
+            }
+
+            if let Packets::Slow(rate) = self.packets
+                && packet.len() > 1 << 10
+            {
+                let mut link = self.link.lock().await;
+                self.repeated.fetch_add(usize::from(!link.insert((to, number))), Ordering::Relaxed);
+                sleep(Duration::from_secs(packet.len() as u64) / rate).await;
             }
 
             match (self.packets, self.net.below(30)) {

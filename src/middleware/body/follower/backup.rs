@@ -19,6 +19,7 @@ use tokio::{
     task::coop::poll_proceed,
     time::{Sleep, sleep},
 };
+use tower::BoxError;
 use xxhash_rust::xxh3::Xxh3Default;
 
 use super::super::frames::AnyBody;
@@ -60,8 +61,11 @@ type Eventually<T> = Pin<Box<dyn Future<Output = Option<T>> + Send>>;
 /// Sends the follower's own request, and returns its response. It may add these headers for a range.
 pub(crate) type Rerun = Box<dyn FnOnce(Option<HeaderMap>) -> Eventually<Response<AnyBody>> + Send>;
 
-/// The rest of a body: its next frame, or `None` at its end, and what follows.
-pub(super) type Rest = (Option<Frame<Bytes>>, AnyBody);
+/// What a body returns: `None` at its end.
+pub(super) type NextFrame = Option<Result<Frame<Bytes>, BoxError>>;
+
+/// The rest of a body: its next frame, and what follows.
+type Rest = (NextFrame, AnyBody);
 
 /// The second source of one client.
 pub(super) struct Backup {
@@ -166,12 +170,9 @@ impl Backup {
         // A stream that has caught up may be silent for any time.
         repetition.deadline = None;
         let next = if repetition.unread.is_empty() {
-            let Ok(next) = ready!(Pin::new(&mut repetition.body).poll_frame(cx)).transpose() else {
-                return Poll::Ready(None);
-            };
-            next
+            ready!(Pin::new(&mut repetition.body).poll_frame(cx))
         } else {
-            Some(Frame::data(mem::take(&mut repetition.unread)))
+            Some(Ok(Frame::data(mem::take(&mut repetition.unread))))
         };
         Poll::Ready(Some((next, mem::take(&mut repetition.body))))
     }

@@ -14,7 +14,10 @@ use bytes::Bytes;
 use tokio::time::{sleep, timeout};
 
 use super::{
-    super::{disk::BLOCK, storage::Space},
+    super::{
+        disk::BLOCK,
+        storage::{Space, WINDOW},
+    },
     Part, Spool, State,
     reader::Reader,
 };
@@ -22,9 +25,6 @@ use crate::{
     group::Reservation,
     monitor::{StreamEvent, stream},
 };
-
-/// The bytes of a body that stay in memory while the disk has room.
-pub(crate) const WINDOW: usize = 8 << 20;
 
 /// The bytes that each body may keep in memory, however much all bodies together keep.
 pub(super) const FREE: usize = BLOCK;
@@ -160,10 +160,15 @@ impl Reader {
         self.spool.excused.notify_waiters();
     }
 
-    /// Returns whether the body arrives more slowly than its handler could deliver it.
+    /// Returns whether another execution could deliver the body sooner. If so, the window of this one is closing.
     pub(crate) fn is_held_up(&self) -> bool {
         let state = self.spool.state();
-        state.is_held_up || state.is_held_up_elsewhere
+        state.is_held_up || state.is_stalled
+    }
+
+    /// Returns whether the replica that produces the body has reported that it [is held up](Self::is_held_up).
+    pub(crate) fn is_held_up_elsewhere(&self) -> bool {
+        self.spool.state().is_held_up_elsewhere
     }
 
     /// Lets no further readers begin, so that a request finds another execution.

@@ -7,8 +7,8 @@ use tokio::{
 };
 
 use super::{
-    super::storage::Space,
-    demand::{FREE, MAX_STALL, SETTLE, WINDOW},
+    super::storage::{Space, WINDOW},
+    demand::{FREE, MAX_STALL, SETTLE},
     reader::{Next, READ_AHEAD, Reader},
     *,
 };
