@@ -280,8 +280,8 @@ impl Mirror {
         };
         self.answered.send_if_modified(|has_answer| !std::mem::replace(has_answer, true));
 
-        // A sender without a share of the budget waits for this.
-        if received - self.reported >= FREE as u64 / 2 {
+        // A sender without a share of the budget waits for this, and any sender times its parcels by it.
+        if received - self.reported >= FREE as u64 / 4 {
             tokio::spawn(self.report(false));
         }
         end

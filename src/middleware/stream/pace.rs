@@ -18,71 +18,116 @@ const QUICK: Duration = Duration::from_millis(200);
 /// The window halves if they take longer than this.
 const LATE: Duration = Duration::from_secs(1);
 
-/// A path is slow if it carries fewer bytes per second than this in two measurements in a row, and a larger window would not help.
+/// A path is slow if it carries fewer bytes per second than this in [`SLOW_SAMPLES`] samples in a row.
 const MIN_RATE: f64 = 1e6;
 
-/// The window of one sender.
+/// One pause of a process can spoil two samples.
+const SLOW_SAMPLES: u32 = 4;
+
+/// The shortest time of a sample.
+const SAMPLE: Duration = Duration::from_millis(100);
+
+/// The window of one sender, and the speed of its path.
 pub(super) struct Pace {
     window: usize,
     /// The packet that is being timed.
     timed: Option<Timed>,
     /// The shortest time so far, with its window.
     quickest: Option<(Duration, usize)>,
-    slow_since: Option<Instant>,
-    /// The bytes per second of a path that is slow.
-    slow_rate: Option<f64>,
+    slow: Option<Slow>,
+}
+
+/// A time in which only the path has limited the sender, and all samples were slow.
+struct Slow {
+    first: Mark,
+    last: Mark,
+    samples: u32,
+}
+
+/// A position that the mirror had at some time.
+#[derive(Clone, Copy)]
+struct Mark {
+    at: Instant,
+    position: u64,
+}
+
+impl Slow {
+    /// A rate that doubles is only limited by a window that is still growing.
+    fn is_continued_by(&self, mark: Mark) -> bool {
+        let rate = mark.rate_since(self.last);
+        rate < MIN_RATE && (self.samples < 2 || rate < 2.0 * self.last.rate_since(self.first))
+    }
+}
+
+impl Mark {
+    fn rate_since(self, earlier: Self) -> f64 {
+        (self.position - earlier.position) as f64 / (self.at - earlier.at).as_secs_f64()
+    }
 }
 
 struct Timed {
     end: u64,
     sent_at: Instant,
-    /// The bytes that were on their way, with its own.
-    unconfirmed: usize,
 }
 
 impl Pace {
     pub(super) fn new() -> Self {
-        Self { window: MIN_WINDOW, timed: None, quickest: None, slow_since: None, slow_rate: None }
+        Self { window: MIN_WINDOW, timed: None, quickest: None, slow: None }
     }
 
     pub(super) fn window(&self) -> usize {
         self.window
     }
 
+    /// Returns the size of a packet. Small ones let the news of a slow path through sooner.
+    pub(super) fn packet(&self) -> usize {
+        if self.window < WINDOW { (self.window / 8).max(MIN_WINDOW / 4) } else { WINDOW / 4 }
+    }
+
     /// Returns for how long the path will have been slow when it has carried the `rest`. That is zero unless it is slow.
-    pub(super) fn delay(&self, now: Instant, rest: u64) -> Duration {
-        self.slow_since.zip(self.slow_rate).map_or(Duration::ZERO, |(since, rate)| {
-            Duration::try_from_secs_f64(rest as f64 / rate).unwrap_or(Duration::MAX).saturating_add(now - since)
+    pub(super) fn delay(&self, rest: u64) -> Duration {
+        let slow = self.slow.as_ref().filter(|slow| slow.samples >= SLOW_SAMPLES);
+        slow.map_or(Duration::ZERO, |Slow { first, last, .. }| {
+            let ahead = Duration::try_from_secs_f64(rest as f64 / last.rate_since(*first)).unwrap_or(Duration::MAX);
+            ahead.saturating_add(last.at - first.at)
         })
     }
 
     /// Notes that the body is sent up to `end`, and that more of it waits.
-    pub(super) fn sent(&mut self, now: Instant, end: u64, unconfirmed: usize) {
-        self.timed.get_or_insert(Timed { end, sent_at: now, unconfirmed });
+    pub(super) fn sent(&mut self, now: Instant, end: u64) {
+        self.timed.get_or_insert(Timed { end, sent_at: now });
     }
 
-    /// Notes that the mirror has the body up to `position`.
-    pub(super) fn confirmed(&mut self, now: Instant, position: u64) {
+    /// Notes that the mirror has more of the body. `is_busy` says that nothing but the path keeps the sender from sending more.
+    pub(super) fn confirmed(&mut self, now: Instant, position: u64, is_busy: bool) {
+        self.sample(Mark { at: now, position }, is_busy);
+
         let Some(timed) = self.timed.take_if(|timed| timed.end <= position) else { return };
         let time = now - timed.sent_at;
         let is_distance = self.quickest.is_none_or(|(least, window)| window < self.window && time < least * 3 / 2);
         self.quickest = self.quickest.into_iter().chain([(time, self.window)]).min();
-
-        let grows = time < QUICK || is_distance && time <= LATE;
-        let rate = timed.unconfirmed as f64 / time.as_secs_f64();
-        let is_slow = !grows && rate < MIN_RATE;
-        self.slow_rate = (is_slow && self.slow_since.is_some()).then_some(rate);
-        self.slow_since = self.slow_since.or(Some(timed.sent_at)).filter(|_| is_slow);
-        if grows {
-            self.window = WINDOW.min(self.window * 2);
-        } else if time > LATE {
+        if time > LATE {
             self.halve();
+        } else if time < QUICK || is_distance {
+            self.window = WINDOW.min(self.window * 2);
+        }
+    }
+
+    fn sample(&mut self, mark: Mark, is_busy: bool) {
+        match &mut self.slow {
+            // Reports pile up while a packet is sent.
+            Some(slow) if is_busy && mark.at - slow.last.at < SAMPLE / 10 => slow.last.position = mark.position,
+            Some(slow) if is_busy && mark.at - slow.last.at < SAMPLE => {}
+            Some(slow) if is_busy && slow.is_continued_by(mark) => {
+                (slow.last, slow.samples) = (mark, slow.samples.saturating_add(1));
+            }
+            _ => self.slow = is_busy.then_some(Slow { first: mark, last: mark, samples: 0 }),
         }
     }
 
     /// Notes that the unconfirmed bytes are sent again.
     pub(super) fn lost(&mut self) {
-        (self.timed, self.slow_since, self.slow_rate) = (None, None, None);
+        (self.timed, self.slow) = (None, None);
         self.halve();
     }
 
@@ -97,14 +142,16 @@ mod tests {
 
     /// Sends ten windows over a link. Returns the last window, and whether the link counts as slow.
     fn send(pace: &mut Pace, rate: f64, latency: Duration) -> (usize, bool) {
-        let mut now = Instant::now();
+        let (mut now, mut end) = (Instant::now(), 0);
+        pace.slow = None;
         for _ in 0..10 {
             let bytes = pace.window();
-            pace.sent(now, 0, bytes);
+            end += bytes as u64;
+            pace.sent(now, end);
             now += latency + Duration::from_secs_f64(bytes as f64 / rate);
-            pace.confirmed(now, 0);
+            pace.confirmed(now, end, true);
         }
-        (pace.window(), !pace.delay(now, 1).is_zero())
+        (pace.window(), !pace.delay(1).is_zero())
     }
 
     /// Fails if a fast link is not used, or if a window takes so long on a slow one that the mirror reports it as lost.

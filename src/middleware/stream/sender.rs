@@ -7,7 +7,7 @@ use std::{collections::VecDeque, sync::Arc, time::Duration};
 use bytes::Bytes;
 use tokio::{
     task::coop::consume_budget,
-    time::{Instant, sleep_until},
+    time::{Instant, sleep, sleep_until},
 };
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
@@ -103,6 +103,8 @@ pub(super) struct Sender {
     parcels: VecDeque<u64>,
     /// Pays for the bytes between the two readers.
     reservation: Reservation,
+    /// The budget had room for the last packet.
+    is_paid: bool,
     /// The position from which the body was last repeated.
     repeated_from: Option<u64>,
     /// No parcels are sent before this position.
@@ -131,6 +133,7 @@ impl Sender {
                 has_sent_end: false,
                 parcels: VecDeque::new(),
                 reservation: shared.in_store.reserve_nothing(),
+                is_paid: true,
                 repeated_from: None,
                 inline_until: 0,
                 stored_at: None,
@@ -185,13 +188,13 @@ impl Sender {
         let position = self.ahead.position();
         let window = self.pace.window();
         let largest = if position - (taken as u64) < self.inline_until { MAX_INLINE - OVERHEAD } else { MAX_PAYLOAD };
-        let payload = largest.min(window / 4 - 2 * OVERHEAD);
+        let payload = largest.min(self.pace.packet() - 2 * OVERHEAD);
         let credit = usize::try_from(self.limit.saturating_sub(position)).unwrap_or(usize::MAX);
         let room = payload.saturating_sub(taken).min(credit).min(window.saturating_sub(self.unconfirmed()));
 
         let available = self.ahead.unread().min(room as u64) as usize;
-        let is_paid = self.reservation.resize(self.unconfirmed() + available, MAX_IN_STORE);
-        if is_paid {
+        self.is_paid = self.reservation.resize(self.unconfirmed() + available, MAX_IN_STORE);
+        if self.is_paid {
             if taken == 0 { room } else { available }
         } else {
             room.min(FREE.saturating_sub(self.unconfirmed()))
@@ -210,9 +213,11 @@ impl Sender {
         }
         if has_advanced {
             self.stored_at = (self.unconfirmed() > 0).then(Instant::now);
+            // Without a share of the budget, this is one of hundreds of senders, and its own rate says nothing about the path.
+            let is_busy = self.is_paid && self.ahead.unread() > 0 && self.ahead.position() < self.limit;
+            self.pace.confirmed(Instant::now(), confirmed, is_busy);
         }
         self.parcels.retain(|position| *position >= confirmed);
-        self.pace.confirmed(Instant::now(), confirmed);
         self.tell_if_held_up().await;
         // Only while the mirror's own limit keeps this sender from sending what is there.
         if want.is_held_up && self.ahead.unread() > 0 {
@@ -238,10 +243,11 @@ impl Sender {
     /// Tells the mirror, once a second, that its clients may be faster with an execution of their own.
     async fn tell_if_held_up(&mut self) {
         let now = Instant::now();
-        if !self.is_slow && self.pace.delay(now, self.ahead.size_hint().lower()) > self.shared.max_delay {
+        if !self.is_slow && self.pace.delay(self.ahead.size_hint().lower()) > self.shared.max_delay {
             stream(StreamEvent::SlowPath);
             self.ahead.close_spool();
-            (self.is_slow, self.tell_at) = (true, Some(now + CLOSING));
+            sleep(CLOSING).await;
+            (self.is_slow, self.tell_at) = (true, Some(now));
         }
 
         if !self.is_slow && !self.ahead.is_held_up() {
@@ -278,7 +284,7 @@ impl Sender {
 
         // A body that arrives slowly says nothing about the path.
         if self.ahead.unread() > 0 {
-            self.pace.sent(Instant::now(), self.ahead.position(), self.unconfirmed());
+            self.pace.sent(Instant::now(), self.ahead.position());
         }
         let is_refused = !self.send(position, Header::Data { from: self.port.address, position }, &payload).await;
         self.stored_at.get_or_insert_with(Instant::now);

@@ -143,7 +143,7 @@ impl Spool {
     }
 
     pub(crate) fn set_held_up_elsewhere(&self) {
-        self.state().is_held_up_elsewhere = true;
+        self.publish(|state| state.is_held_up_elsewhere = true);
     }
 
     /// Returns whether a reader has read everything.
