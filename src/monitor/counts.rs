@@ -48,7 +48,7 @@ pub(crate) fn stream(event: StreamEvent<'_>) {
         StreamEvent::NoRoom => log!(
             WARN,
             "large responses have used up their memory and disk space, so fast clients wait for slow ones and later requests run again: \
-             raise `Limits::max_spooled`"
+             raise `Limits::max_spooled`, and check `Limits::spool_dir`"
         ),
         StreamEvent::DiskFailed(error) => log!(
             WARN,
@@ -58,12 +58,12 @@ pub(crate) fn stream(event: StreamEvent<'_>) {
         StreamEvent::Detached => log!(
             WARN,
             "a client was too slow for the others that share its response, and there was no room to keep the rest for it: raise \
-             `Limits::max_spooled`"
+             `Limits::max_spooled`, and check `Limits::spool_dir`"
         ),
         StreamEvent::SlowLeader => log!(
             WARN,
             "the client whose request produced a shared response was too slow for the others, and there was no room to keep the rest for \
-             it, so the others run again: raise `Limits::max_spooled`"
+             it, so the others run again: raise `Limits::max_spooled`, and check `Limits::spool_dir`"
         ),
         StreamEvent::SlowPath => log!(
             WARN,
@@ -81,7 +81,7 @@ pub(crate) fn stream(event: StreamEvent<'_>) {
         StreamEvent::Cut => log!(
             WARN,
             "a shared response broke off, and no other execution has continued it with the same bytes: its client has received an error; \
-             look for a replica that has died, or a handler whose body fails"
+             unless another warning names the cause, look for a replica that has died, or a handler whose body fails"
         ),
     }
 }

@@ -71,6 +71,7 @@ struct First {
 
 /// Decides when a client has waited long enough for a stream that has not broken off.
 pub(crate) struct Patience {
+    began: Instant,
     max_wait: Duration,
     waits_since: Option<Instant>,
     was_held_up: bool,
@@ -82,7 +83,7 @@ impl Patience {
     pub(crate) fn new(body_timeout: Duration) -> Self {
         // The flight must have ended, or the request would join the same body again.
         let max_wait = body_timeout.max(MAX_IDLE).saturating_add(LOOK / 2);
-        Self { max_wait, waits_since: None, was_held_up: false, look: Box::pin(sleep(LOOK)) }
+        Self { began: Instant::now(), max_wait, waits_since: None, was_held_up: false, look: Box::pin(sleep(LOOK)) }
     }
 
     /// Returns whether it has ended, while `reader` has nothing to read.
@@ -97,6 +98,11 @@ impl Patience {
             self.look.as_mut().reset(Instant::now() + LOOK.min(self.max_wait.saturating_sub(since.elapsed())));
         }
         reader.is_held_up_elsewhere()
+    }
+
+    /// Returns whether the body has paused so soon that all its clients can share a repetition from its start.
+    fn is_early_pause(&self) -> bool {
+        self.waits_since.is_some_and(|since| since.elapsed() >= MAX_IDLE && since - self.began < self.max_wait)
     }
 }
 
@@ -183,7 +189,9 @@ impl Follower {
         }
 
         let Some(second) = backup else { return self.fail() };
-        second.send(&self.head);
+        let is_early_pause =
+            first.as_ref().and_then(|first| first.patience.as_ref()).is_some_and(Patience::is_early_pause);
+        second.send((!is_early_pause).then_some(&self.head));
         match ready!(second.poll_rest(cx, &self.head)) {
             None | Some((Some(Err(_)), _)) if first.is_some() => {
                 *backup = None;

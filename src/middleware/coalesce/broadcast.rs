@@ -69,6 +69,8 @@ pub(super) struct LeaderStart {
     window: Window,
     pub(super) trace: Option<WorkTrace>,
     pub(super) started: Instant,
+    /// The request has waited before, perhaps for a body that stalled.
+    has_waited: bool,
     /// No client reads the body: this is a refresh or a warm-up.
     pub(super) is_for_cache: bool,
     /// The request is a call of a gRPC method whose stream is shared.
@@ -77,10 +79,11 @@ pub(super) struct LeaderStart {
 
 impl LeaderStart {
     /// Returns the start of a request that is sent now.
-    pub(super) fn new(config: &Config, start: Start<StoredResponse>, head: &Parts) -> Self {
+    pub(super) fn new(config: &Config, start: Start<StoredResponse>, head: &Parts, submitted: Instant) -> Self {
         let Start { announce, fence, uncoordinated, last_purge, window, trace, refreshes, .. } = start;
         let is_for_cache = refreshes || WarmUpRequest::of(&head.extensions).is_some();
         let is_stream_call = config.is_stream_call(head);
+        let started = Instant::now();
         Self {
             announce,
             fence,
@@ -88,7 +91,8 @@ impl LeaderStart {
             last_purge,
             window,
             trace,
-            started: Instant::now(),
+            started,
+            has_waited: started - submitted >= FOLLOW_AFTER,
             is_for_cache,
             is_stream_call,
         }
@@ -166,14 +170,14 @@ pub(super) async fn share_body(
         outlet: None,
     };
     // Whoever has taken the head of a page is lost with it, unless it can be reproduced. Waiting costs little if the end is known to be near.
-    if ended.is_none() && following == Following::Soon && recording.has_length() {
+    // They wait only once, because this handler may always pause.
+    if ended.is_none() && following == Following::Soon && recording.has_length() && !start.has_waited {
         tokio::select! {
             biased;
             recorded = recording.finish() => match recorded {
                 Recorded::OverLimit => {
                     stream(StreamEvent::Stalled);
-                    // Those who wait then share one more execution, as after any failure.
-                    return unshared(Recorded::Broken);
+                    return None;
                 }
                 recorded => ended = Some(recorded),
             },

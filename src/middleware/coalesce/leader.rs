@@ -7,7 +7,7 @@ use std::{
 
 use bytes::Bytes;
 use http::{Response, StatusCode, request, response::Parts};
-use tokio::sync::oneshot;
+use tokio::{sync::oneshot, time::Instant};
 
 use super::{
     broadcast::{Following, LeaderStart, SharedBody, share_body},
@@ -70,6 +70,8 @@ struct Leader<'a> {
     key: &'a Key,
     sharing: Sharing<'a>,
     storing: Storing<'a>,
+    /// The time since which the request has been in a flight.
+    submitted: Instant,
 }
 
 /// The client of the leader, who may have left.
@@ -92,6 +94,7 @@ enum NewBody {
 impl Candidate {
     /// Returns the work for the flight. If it runs, `client` receives the request's own response.
     pub(super) fn into_work(self, client: oneshot::Sender<LeaderAnswer>) -> Work<StoredResponse> {
+        let submitted = Instant::now();
         Box::new(move |start| {
             Box::pin(async move {
                 let Self { context, key, request, part, has_credentials } = &self;
@@ -120,7 +123,7 @@ impl Candidate {
                 };
                 let storing = Storing { context, key, refreshes: start.refreshes, target: execution.target() };
 
-                let leader = Leader { context, key, sharing, storing };
+                let leader = Leader { context, key, sharing, storing, submitted };
                 let result = leader.lead(start, request, OwnClient(client), &mut execution).await;
                 result.report(&mut execution);
                 #[cfg(feature = "admin")]
@@ -145,7 +148,7 @@ impl Leader<'_> {
     ) -> WorkResult<StoredResponse> {
         let mut cached = self.revalidation(start.previous.take());
         self.prepare_request(&mut request.head, &start, cached.as_mut());
-        let start = LeaderStart::new(&self.context.config, start, &request.head);
+        let start = LeaderStart::new(&self.context.config, start, &request.head, self.submitted);
 
         let flight = OuterFlight::start(&mut request.head.extensions, self.context.address(), self.is_grpc(), self.key);
         let mut response: InnerResponse = match cached.as_ref().and_then(Revalidation::asked_about) {

@@ -27,6 +27,9 @@ const SLOW_SAMPLES: u32 = 4;
 /// The shortest time of a sample.
 const SAMPLE: Duration = Duration::from_millis(100);
 
+/// It also takes this many round trips to the store, so that the window has the time to grow.
+const SAMPLE_TRIPS: u32 = 8;
+
 /// The window of one sender, and the speed of its path.
 pub(super) struct Pace {
     window: usize,
@@ -34,6 +37,8 @@ pub(super) struct Pace {
     timed: Option<Timed>,
     /// The shortest time so far, with its window.
     quickest: Option<(Duration, usize)>,
+    /// The shortest time in which the store has taken a packet.
+    round_trip: Option<Duration>,
     slow: Option<Slow>,
 }
 
@@ -72,7 +77,7 @@ struct Timed {
 
 impl Pace {
     pub(super) fn new() -> Self {
-        Self { window: MIN_WINDOW, timed: None, quickest: None, slow: None }
+        Self { window: MIN_WINDOW, timed: None, quickest: None, round_trip: None, slow: None }
     }
 
     pub(super) fn window(&self) -> usize {
@@ -98,6 +103,11 @@ impl Pace {
         self.timed.get_or_insert(Timed { end, sent_at: now });
     }
 
+    /// Notes the time that the store has needed to take a packet.
+    pub(super) fn stored(&mut self, time: Duration) {
+        self.round_trip = self.round_trip.into_iter().chain([time]).min();
+    }
+
     /// Notes that the mirror has more of the body. `is_busy` says that nothing but the path keeps the sender from sending more.
     pub(super) fn confirmed(&mut self, now: Instant, position: u64, is_busy: bool) {
         self.sample(Mark { at: now, position }, is_busy);
@@ -114,10 +124,11 @@ impl Pace {
     }
 
     fn sample(&mut self, mark: Mark, is_busy: bool) {
+        let least = SAMPLE.max(self.round_trip.unwrap_or_default() * SAMPLE_TRIPS);
         match &mut self.slow {
             // Reports pile up while a packet is sent.
             Some(slow) if is_busy && mark.at - slow.last.at < SAMPLE / 10 => slow.last.position = mark.position,
-            Some(slow) if is_busy && mark.at - slow.last.at < SAMPLE => {}
+            Some(slow) if is_busy && mark.at - slow.last.at < least => {}
             Some(slow) if is_busy && slow.is_continued_by(mark) => {
                 (slow.last, slow.samples) = (mark, slow.samples.saturating_add(1));
             }

@@ -306,7 +306,11 @@ impl Sender {
         if packet.len() > MAX_INLINE {
             self.parcels.push_back(position);
         }
+        let began = Instant::now();
         let sent = self.shared.transport.send(&self.shared.key, self.mirror, position, packet).await;
+        if sent.is_ok() {
+            self.pace.stored(began.elapsed());
+        }
         !sent.is_err_and(|error| error.kind() == ErrorKind::Refused)
     }
 

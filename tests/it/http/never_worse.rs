@@ -321,3 +321,33 @@ async fn stalled_page_with_a_length_is_given_to_nobody() {
     let responses = send_all((0..10).map(|client| (fleet[client % 2].clone(), get(URI)))).await;
     assert_eq!((texts(responses).await, calls.count()), (vec!["bb".to_owned(); 10], 2));
 }
+
+/// Fails if the requests for a short page that always pauses wait for one execution after the other.
+#[tokio::test(start_paused = true)]
+async fn page_that_always_pauses_is_waited_for_once() {
+    let (calls, start) = (Calls::default(), Instant::now());
+    let fleet = fleet(|layer| layer, &calls, |_, _| ([("content-length", 4)], pausing("a".into(), secs(12))));
+    let clients = (0..10).map(|client| {
+        let app = fleet[client % 2].clone();
+        tokio::spawn(async move { text(send(&app, get(URI)).await).await })
+    });
+    assert_eq!(join_all(clients.collect()).await, ["aend"; 10]);
+    assert!(calls.count() <= 3 && start.elapsed() < secs(20), "{} in {:?}", calls.count(), start.elapsed());
+}
+
+/// Fails if each follower of a body that pauses soon asks for the same range.
+#[tokio::test(start_paused = true)]
+async fn followers_share_the_repetition_of_a_body_that_pauses_soon() {
+    let calls = Calls::default();
+    let fleet = fleet(
+        |layer| layer,
+        &calls,
+        |_, call| {
+            let body = pausing("a".repeat(2 << 20), secs(if call == 1 { 60 } else { 1 }));
+            ([("accept-ranges", "bytes"), ("etag", "\"1\"")], [("content-length", (2 << 20) + 3)], body)
+        },
+    );
+    let responses = send_all((0..10).map(|client| (fleet[client % 2].clone(), get(URI)))).await;
+    let bodies = join_all(responses.into_iter().map(|response| tokio::spawn(bytes(response))).collect()).await;
+    assert!(bodies.iter().all(Option::is_some) && calls.count() <= 3, "{}", calls.count());
+}

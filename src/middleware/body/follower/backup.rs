@@ -115,10 +115,10 @@ impl Backup {
         !matches!(self.state, State::Unsent(_))
     }
 
-    /// Sends the request, unless that has happened.
-    pub(super) fn send(&mut self, head: &StoredResponse) {
+    /// Sends the request, unless that has happened. With the `head` that the client has, it may ask for a range.
+    pub(super) fn send(&mut self, head: Option<&StoredResponse>) {
         self.state = match mem::replace(&mut self.state, State::Failed) {
-            State::Unsent(rerun) => match self.missing_range(head) {
+            State::Unsent(rerun) => match head.and_then(|head| self.missing_range(head)) {
                 Some((range, headers)) => {
                     let position = Position { repeated: self.received.clone(), overlap: self.tail.clone().into() };
                     State::Sent(rerun(Some(headers)), Some((range, position)))
