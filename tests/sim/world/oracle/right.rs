@@ -126,7 +126,9 @@ fn deadline(evidence: &Evidence<'_>, change: &Change, request: &Request, executi
 
 fn may_replace_error(evidence: &Evidence<'_>, span: Range<Ms>) -> bool {
     let is_error = |fault| matches!(fault, DatabaseErrors | BrokenBody | StalledBody);
-    evidence.scenario.has(Shedding) || evidence.has_fault(is_error, span, 10_000)
+    // A stale copy also replaces a standing queue.
+    let is_queue = |fault| evidence.scenario.has(MaxExecutions) && matches!(fault, Slowdown | Crowd | Crawler);
+    evidence.scenario.has(Shedding) || evidence.has_fault(|fault| is_error(fault) || is_queue(fault), span, 10_000)
 }
 
 /// Returns whether a fault has kept the invalidation from the replica of the request, within the bounds of the guarantees.
@@ -176,7 +178,10 @@ fn expired(evidence: &Evidence<'_>, request: &Request, execution: &Execution) ->
         false => evidence.round_trips(),
     };
 
-    let expiry = born + scenario.lifetime() + stale;
+    // A body that may become a stale copy is recorded to its end, and can be joined meanwhile.
+    let recorded =
+        if is_declared && scenario.stale_if_error > 0 { execution.ended_at().min(born + RECORDING) } else { 0 };
+    let expiry = recorded.max(born + scenario.lifetime() + stale);
     let symptom = if request.start <= execution.ended_at() + delay { Symptom::ExpiredStream } else { Symptom::Expired };
     (request.start > expiry + delay)
         .then(|| (symptom, format!("the response of {}, which had expired at {}", Time(born), Time(expiry))))
