@@ -261,7 +261,15 @@ async fn download_continues_after_a_planned_failover() {
         let connected = async |cluster: &Cluster| cluster.servers[0].inboxes().await.len();
         let mut download = Download::on(cluster, &url, connected, Content::DiffersOnEachRun, &[]).await;
         let () = download.server.servers[1].run(&["CLUSTER", "FAILOVER"]).await;
-        until(2, async || download.server.servers[1].inboxes().await.len()).await;
+        // A replica learns of the new primary when it writes.
+        until(2, async || {
+            for proxy in [&download.leader, &download.follower] {
+                let write = Request::post("http://a.test/other").body(http2::full("")).unwrap();
+                http2::client(proxy).await.send_request(write).await.unwrap();
+            }
+            download.server.servers[1].inboxes().await.len()
+        })
+        .await;
         download.assert_all_whole().await;
     })
     .await;
