@@ -261,13 +261,13 @@ async fn download_continues_after_a_planned_failover() {
         let connected = async |cluster: &Cluster| cluster.servers[0].inboxes().await.len();
         let mut download = Download::on(cluster, &url, connected, Content::DiffersOnEachRun, &[]).await;
         let () = download.server.servers[1].run(&["CLUSTER", "FAILOVER"]).await;
-        // A replica learns of the new primary when it writes.
-        until(2, async || {
+        // A replica learns of the new primary when it writes. It may subscribe there more than once.
+        until(true, async || {
             for proxy in [&download.leader, &download.follower] {
                 let write = Request::post("http://a.test/other").body(http2::full("")).unwrap();
                 http2::client(proxy).await.send_request(write).await.unwrap();
             }
-            download.server.servers[1].inboxes().await.len()
+            download.server.servers[1].inboxes().await.len() >= 2
         })
         .await;
         download.assert_all_whole().await;
