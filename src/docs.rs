@@ -2,6 +2,7 @@
 //!
 //! | To | Read |
 //! |---|---|
+//! | go from one line to a production service | [`production`] |
 //! | add the layer to a service and see it work | [`getting_started`] |
 //! | choose which requests share a response: queries, languages, users, `POST` | [`keys`] |
 //! | cache responses and serve stale ones | [`caching`], [`http_rules`] |
@@ -38,6 +39,7 @@ macro_rules! guide {
     };
 }
 
+guide!(production, "../docs/production.md");
 guide!(getting_started, "../docs/getting-started.md");
 guide!(keys, "../docs/keys.md");
 guide!(caching, "../docs/caching.md");

@@ -45,6 +45,7 @@ mod outage;
 mod outage_cache;
 mod passwords;
 mod permits;
+mod production;
 mod purge_scope;
 mod reconnecting;
 mod refused_writes;
