@@ -385,8 +385,7 @@ impl Mutex {
     ///
     /// This makes it less likely that a failover loses the lock, but cannot rule it out, because a replica that has not
     /// acknowledged the lease may still be promoted. Independent nodes do prevent it. A node with too few replicas counts as
-    /// failed. Redis waits for them for up to 7.5 % of the [TTL](Self::ttl), on the connection that the handle uses for large
-    /// bodies.
+    /// failed. Redis waits for them for up to 7.5 % of the [TTL](Self::ttl), on a separate connection.
     #[must_use]
     pub fn min_replicas(self, replicas: u32) -> Self {
         self.set(|config| config.key.min_replicas = replicas)
