@@ -12,14 +12,14 @@
 //! | coalesce database queries, batches and other work | [`group`] |
 //! | take a distributed lock, or run a job once | [`locks`] |
 //! | make a retried `POST` take effect once | [`idempotency`] |
-//! | try the layer in shadow mode, and read settings from a file | [`rollout`] |
+//! | try the layer in shadow mode | [`rollout`] |
 //! | test a service that uses the layer | [`testing`] |
 //! | connect to Redis with TLS, Sentinel, Cluster or an ACL user | [`redis`] |
 //! | use another backend than Redis | [`custom_backends`] |
 //! | protect the database from a Redis outage and a cold start | [`database`] |
 //! | set up metrics, logs and traces, and troubleshoot | [`observability`] |
 //! | deploy, warm up and shut down | [`deployment`] |
-//! | look up a setting and its default | [`configuration`] |
+//! | find a setting, and write a settings file | [`configuration`] |
 //! | learn what is guaranteed, and what happens when something fails | [`guarantees`], [`security`] |
 //! | see the benchmarks | [`performance`] |
 //! | upgrade this crate | [`stability`] |

@@ -1,6 +1,6 @@
 //! Configuration from a file or environment variables, in any self-describing format that [serde](https://serde.rs) supports.
 //!
-//! The [configuration reference](crate::docs::configuration) lists every setting with its default.
+//! The [configuration reference](crate::docs::configuration) lists every setting.
 //!
 //! ```
 //! # #[cfg(feature = "json")]
