@@ -3,7 +3,7 @@
 //! The files in `rules/` contain the exchanges of each rule:
 //!
 //! ```text
-//! rule name
+//! rule name | RFC 9111 §4.1
 //! send GET /below/the/path/of/the/rule | header: value
 //!   origin sees header: value | !absent-header
 //!   origin sends 200 | header: value | =body
@@ -44,7 +44,8 @@ struct ReverseProxyFleet {
 
 /// Returns the name and the exchanges of each rule.
 fn rules(text: &str) -> impl Iterator<Item = (&str, &str)> {
-    text.split("rule ").filter_map(|rule| rule.split_once('\n'))
+    let rules = text.split("rule ").filter_map(|rule| rule.split_once('\n'));
+    rules.map(|(head, exchanges)| (head.split(" | ").next().unwrap(), exchanges))
 }
 
 /// Returns the first field of a line, its headers and its body.
@@ -143,10 +144,13 @@ async fn options_are_off_by_default() {
     check(include_str!("rules/without_options.txt"), 2, "--policy=origin").await;
 }
 
+/// Fails if a rule cites no RFC, or a chapter that the summary in the guide leaves out.
 #[test]
-fn guide_lists_all_rules() {
-    let rows =
-        include_str!("../../../docs/http-rules.md").lines().skip_while(|line| !line.starts_with("| RFC | rule | test"));
-    let listed = rows.skip(2).map_while(|row| row.rsplit('`').nth(1));
-    assert_eq!(listed.collect::<Vec<_>>(), rules(RULES).map(|(rule, _)| rule).collect::<Vec<_>>());
+fn guide_covers_the_chapter_of_each_rule() {
+    let (_, summary) = include_str!("../../../docs/http-rules.md").split_once("| RFC | rules |").unwrap();
+    let (summary, _) = summary.split_once("\n\n").unwrap();
+    for head in RULES.lines().filter(|line| line.starts_with("rule ")) {
+        let (_, sections) = head.split_once(" | RFC ").expect(head);
+        assert!(summary.contains(sections.split(['.', ',']).next().unwrap()), "{head}");
+    }
 }
