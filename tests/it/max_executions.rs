@@ -24,6 +24,7 @@ use crate::http::support::{
     BodyEnd, Calls, app, call_number, fleet, get, get_with, is_stale, join_all, millis, outcome, request, secs, send,
     send_all, slow_body, spawn, text,
 };
+use crate::slow_backend::SlowBackend;
 
 const REFUSE: Overload = Overload::Refuse { retry_after: secs(1) };
 
@@ -401,4 +402,35 @@ async fn permit_lasts_until_the_end_of_a_shared_body_that_is_no_event_stream() {
 #[should_panic = "`max_executions` is zero"]
 fn zero_executions_panic() {
     let _ = Group::<u32>::new(Memory::new(), "test").max_executions(0);
+}
+
+/// The layer cannot know that a query goes on. Fails if the work keeps its permit after it has ended.
+#[tokio::test(start_paused = true)]
+async fn query_that_outlasts_its_work_is_beyond_the_limit() {
+    let database = Database::default();
+    let [group] = groups(2, |group| group);
+    let calls = (0..10).map(|id| {
+        let (database, group) = (database.clone(), group.clone());
+        let work = async move || timeout(secs(1), tokio::spawn(database.query(id, secs(60)))).await.map(|_| id);
+        tokio::spawn(async move { group.run(id, work).await.is_err() })
+    });
+    assert_eq!((join_all(calls.collect()).await, database.peak()), (vec![true; 10], 10));
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_replica_on_a_custom_backend_has_the_whole_limit() {
+    let (memory, database) = (Memory::new(), Database::default());
+    let groups =
+        [(); 2].map(|()| Group::new(SlowBackend::new(memory.replica(), |_| Duration::ZERO), "test").max_executions(3));
+    join_all((0..20).map(|id| database.call(&groups[id as usize % 2], id)).collect()).await;
+    assert_eq!((database.started().len(), database.peak()), (20, 6));
+}
+
+#[tokio::test(start_paused = true)]
+async fn nested_work_in_another_task_blocks_until_max_work() {
+    let (database, start) = (Database::default(), Instant::now());
+    let [group] = groups(1, |group| group.max_work(secs(10)));
+    let inner = group.clone();
+    group.run(1_u32, async move || database.call(&inner, 2).await.map(|_| 1)).await.unwrap();
+    assert_eq!(start.elapsed().as_secs(), 11);
 }

@@ -175,3 +175,18 @@ async fn hanging_redis_delays_permits_by_the_budget() {
     answers([call(&group, "second", &job)]).await;
     assert_eq!(job.runs(), 1);
 }
+
+#[tokio::test]
+async fn replica_that_has_never_reached_redis_has_the_whole_limit() {
+    let mut server = Server::start_with(&[]);
+    let url = server.url();
+    server.kill();
+    let group = group(Redis::builder(APP).connect_lazy(&url).unwrap()).max_executions(4);
+
+    let job = Job::held();
+    let calls: Vec<_> = (0..20_u8).map(|key| call(&group, [key], &job)).collect();
+    job.started(4).await;
+    job.release();
+    answers(calls).await;
+    assert_eq!((job.runs(), job.peak()), (20, 4));
+}

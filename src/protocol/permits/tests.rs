@@ -263,3 +263,27 @@ fn grant_survives_its_message() {
     assert_eq!(Grant::decode(&grant.encode()), Some(grant));
     assert_eq!(Grant::decode(&grant.encode()[1..]), None);
 }
+
+/// Fails if a replica that is cut off takes more than its share, or if the others lose their limit to it.
+#[test]
+fn replica_that_is_cut_off_adds_its_share_to_the_limit() {
+    let mut fleet = Fleet::new(3, 9);
+    fleet.cut_off = vec![2];
+    fleet.wait(120_000);
+    (0..3).for_each(|at| fleet.enqueue(at, Priority::Client, 50));
+    fleet.wait(1000);
+    assert_eq!((fleet.held()[0] + fleet.held()[1], fleet.held()[2]), (9, 3));
+}
+
+/// The load moves to other replicas as the outage begins, and the work of the first one goes on.
+#[test]
+fn shares_add_up_to_twice_the_limit_at_most() {
+    let mut fleet = Fleet::new(5, 10);
+    fleet.enqueue(0, Priority::Client, 50);
+    fleet.wait(6000);
+
+    fleet.cut_off = (0..5).collect();
+    (0..5).for_each(|at| fleet.enqueue(at, Priority::Client, 50));
+    fleet.wait(1000);
+    assert!((11..=20).contains(&fleet.held().iter().sum::<u64>()), "{:?}", fleet.held());
+}

@@ -3,14 +3,15 @@
 use bytes::Bytes;
 use http::{Method, Response, StatusCode};
 use http_body_util::{Empty, Full};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use tower::{Layer, ServiceExt, service_fn};
 use tower_singleflight::{BypassReason, Limits, Outcome, Share, SingleflightLayer, backend::Memory};
 
 use crate::http::support::{
-    Calls, app, call_number, count_led, fleet, get, get_with, head, header, is_hit, layer, millis, outcome, secs, send,
-    send_all, spawn, text, texts,
+    Calls, app, call_number, count_led, fleet, get, get_with, head, header, is_hit, join_all, layer, millis, outcome,
+    secs, send, send_all, spawn, text, texts,
 };
+use crate::slow_backend::SlowBackend;
 
 const URI: &str = "http://a.test/report?id=7";
 
@@ -159,4 +160,39 @@ async fn application_chooses_the_key_and_the_shared_responses() {
     assert_eq!(text(send(&app, get_with("http://a.test/?id=1", "accept-language", "de")).await).await, "call 2");
     assert_eq!(text(send(&app, get("http://a.test/?id=2")).await).await, "call 3");
     assert_eq!(text(send(&app, get("http://a.test/?id=2")).await).await, "call 4");
+}
+
+/// Fails if a request waits for more than four executions when an error follows two failures that could have been shared.
+#[tokio::test(start_paused = true)]
+async fn error_after_two_shareable_failures_costs_four_execution_times() {
+    let (calls, start) = (Calls::default(), Instant::now());
+    let service = layer().layer(service_fn(move |_: http::Request<Empty<Bytes>>| {
+        let call = calls.next();
+        async move {
+            sleep(secs(1)).await;
+            if call <= 2 {
+                Ok(Response::builder().status(500).body(Empty::<Bytes>::new()).unwrap())
+            } else {
+                Err("failed")
+            }
+        }
+    }));
+    let request = |_| tokio::spawn(service.clone().oneshot(http::Request::get(URI).body(Empty::new()).unwrap()));
+    let errors = join_all((0..20).map(request).collect()).await.iter().filter(|answer| answer.is_err()).count();
+    assert_eq!((errors, start.elapsed().as_secs()), (18, 4));
+}
+
+/// Fails if an execution that fails costs those who wait more than two round trips to a distant store.
+#[tokio::test(start_paused = true)]
+async fn distant_store_adds_two_round_trips_to_each_execution() {
+    let (calls, start, round_trip) = (Calls::default(), Instant::now(), millis(200));
+    let layer = SingleflightLayer::new(SlowBackend::new(Memory::new(), move |_| round_trip), "test");
+    let app = app(&layer, &calls, |_, call| if call < 3 { StatusCode::BAD_GATEWAY } else { StatusCode::OK });
+    let responses = send_all([(); 10].map(|()| (app.clone(), get(URI)))).await;
+    assert_eq!(responses.iter().filter(|response| response.status().is_success()).count(), 8);
+    assert!(
+        (secs(3) + round_trip..=3 * (secs(1) + 2 * round_trip)).contains(&start.elapsed()),
+        "{:?}",
+        start.elapsed()
+    );
 }
