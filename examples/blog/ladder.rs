@@ -8,6 +8,8 @@ use tower_singleflight::{CacheTags, Identity, Invalidation, PurgeTags, Singlefli
 
 use crate::database::Database;
 
+pub const TTL: Duration = Duration::from_secs(3600);
+
 #[derive(Clone, Copy, PartialEq, ValueEnum)]
 pub enum Step {
     /// Each request runs its query.
@@ -38,7 +40,7 @@ pub fn cache(
         Step::Rules => rules(),
     };
     let layer = SingleflightLayer::new(redis, "pages")
-        .ttl(Duration::from_secs(3600))
+        .ttl(TTL)
         .identity(Identity::new().partition_by(|request| request.headers.get(AUTHORIZATION).cloned()))
         .invalidation(invalidation)
         .cache_status(true);

@@ -1,28 +1,16 @@
 //! One replica of a blog whose cached pages are right after each write. See README.md in this directory.
 
-mod articles;
-mod comments;
-mod database;
-mod ladder;
-mod page;
-mod users;
-
 use std::{net::SocketAddr, num::NonZeroUsize, time::Duration};
 
-use axum::{
-    BoxError, Router,
-    extract::State,
-    routing::{delete, get, post, put},
+use axum::{BoxError, extract::State, routing::get};
+use blog::{
+    database::{Database, Standby},
+    ladder::{self, Step},
 };
 use clap::Parser;
 use sqlx::PgPool;
 use tokio::{net::TcpListener, signal::ctrl_c};
 use tower_singleflight::backend::Redis;
-
-use crate::{
-    database::{Database, Standby},
-    ladder::Step,
-};
 
 #[derive(Parser)]
 struct Flags {
@@ -69,19 +57,8 @@ async fn main() -> Result<(), BoxError> {
     let redis = Redis::builder("blog").budget(budget).command_timeout(4 * budget).connect(&flags.redis).await;
     let redis = redis.map_err(|error| format!("--redis: {error}"))?;
 
-    let blog = Router::new()
-        .route("/articles", get(articles::list).post(articles::create))
-        .route("/articles/{slug}", get(articles::read).put(articles::update).delete(articles::delete))
-        .route("/articles/{slug}/comments", get(comments::list).post(comments::create))
-        .route("/articles/{slug}/comments/{id}", delete(comments::delete))
-        .route("/articles/{slug}/favorite", put(articles::favorite).delete(articles::unfavorite))
-        .route("/articles/{slug}/reports", post(articles::report))
-        .route("/profiles/{name}", get(users::profile))
-        .route("/search", get(articles::search))
-        .route("/topics", get(articles::topics))
-        .route("/user", get(users::own_profile).put(users::save));
     let settle = flags.settle_ms.map(Duration::from_millis);
-    let app = ladder::cache(blog, flags.step, settle, flags.max_executions, redis.clone())
+    let app = ladder::cache(blog::routes(), flags.step, settle, flags.max_executions, redis.clone())
         .route("/queries", get(async |State(database): State<Database>| database.queries().to_string()))
         .with_state(database);
 
