@@ -1,0 +1,15 @@
+//! This crate, with the layer and the rules of the blog.
+
+use std::{num::NonZeroUsize, thread, time::Duration};
+
+use blog::ladder::{self, Step};
+use tower_singleflight::backend::Redis;
+
+use super::{Routes, SETTLE};
+
+pub async fn cache(routes: Routes, step: Step, url: &str) -> Routes {
+    let redis = Redis::builder("blog").outage_cache(Duration::from_secs(60), 64 << 20).connect(url).await.unwrap();
+    // A query only needs CPU time. With two per core, no core is idle while a result and the next query are on their way.
+    let max_executions = NonZeroUsize::new(2 * thread::available_parallelism().unwrap().get());
+    ladder::cache(routes, step, Some(SETTLE), max_executions, redis)
+}

@@ -1,0 +1,70 @@
+//! The caches that are compared.
+
+use clap::ValueEnum;
+
+use crate::scenarios::Part;
+
+#[derive(Clone, Copy, PartialEq, ValueEnum)]
+pub enum Contender {
+    NoCache,
+    Ttl,
+    Everything,
+    Rules,
+    Tags,
+    TowerHttpCache,
+    TowerHttpCacheMemory,
+    Hitbox,
+    Varnish,
+}
+
+impl Contender {
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::NoCache => "no cache",
+            Self::Ttl => "tower-singleflight: TTL",
+            Self::Everything => "tower-singleflight: everything",
+            Self::Rules => "tower-singleflight: rules",
+            Self::Tags => "tower-singleflight: tags",
+            Self::TowerHttpCache => "tower-http-cache",
+            Self::TowerHttpCacheMemory => "tower-http-cache, in memory",
+            Self::Hitbox => "hitbox",
+            Self::Varnish => "Varnish",
+        }
+    }
+
+    /// Returns whether a complete run includes this part, which it must finish within 20 minutes.
+    pub fn enters(self, part: Part) -> bool {
+        match self {
+            Self::NoCache | Self::Ttl | Self::Everything => matches!(part, Part::FewWrites | Part::ManyWrites),
+            // Its tiers share pages between the replicas, but store nothing while Redis is down. Each part gets the better backend.
+            Self::TowerHttpCache => part != Part::Outage,
+            Self::TowerHttpCacheMemory => part == Part::Outage,
+            Self::Rules | Self::Tags | Self::Hitbox | Self::Varnish => true,
+        }
+    }
+
+    /// Returns the lines of its configuration and of the code that it needs to invalidate pages.
+    pub fn lines(self) -> usize {
+        let purge = include_str!("caches/purge.rs");
+        let files: &[_] = match self {
+            Self::NoCache => &[],
+            Self::Ttl | Self::Everything | Self::Rules | Self::Tags => {
+                &[include_str!("caches/singleflight.rs"), include_str!("../../../examples/blog/ladder.rs")]
+            }
+            Self::TowerHttpCache | Self::TowerHttpCacheMemory => &[
+                include_str!("caches/tower_http_cache.rs"),
+                include_str!("../../peers/caches/src/sync_body.rs"),
+                purge,
+            ],
+            Self::Hitbox => &[include_str!("caches/hitbox.rs"), purge],
+            Self::Varnish => &[include_str!("caches/varnish.rs"), include_str!("caches/varnish.vcl"), purge],
+        };
+        files.iter().copied().map(lines_of_code).sum()
+    }
+}
+
+/// Counts all but blank lines, comments and imports.
+fn lines_of_code(source: &str) -> usize {
+    let paragraphs = source.split("\n\n").filter(|paragraph| !paragraph.starts_with("use "));
+    paragraphs.flat_map(str::lines).filter(|line| !line.trim_start().starts_with("//")).count()
+}

@@ -1,0 +1,77 @@
+//! The CPU time of this process and of the servers that it has started, from Linux's `/proc`.
+
+use std::{collections::HashMap, fs, iter, process};
+
+use rustix::param::clock_ticks_per_second;
+use tokio::time::Instant;
+
+/// CPU seconds, or cores if they are divided by a duration.
+#[derive(Clone, Copy, Default)]
+pub struct Cpu {
+    pub generator: f64,
+    /// The primary and the standby.
+    pub postgres: f64,
+    /// The replicas, Redis and Varnish.
+    pub service: f64,
+}
+
+pub struct Meter {
+    start: Instant,
+    used: Cpu,
+}
+
+impl Meter {
+    pub fn start() -> Self {
+        Self { start: Instant::now(), used: used() }
+    }
+
+    /// Returns the mean number of busy cores since the start.
+    pub fn cores(&self) -> Cpu {
+        let now = used();
+        let seconds = self.start.elapsed().as_secs_f64();
+        Cpu {
+            generator: (now.generator - self.used.generator) / seconds,
+            postgres: (now.postgres - self.used.postgres) / seconds,
+            service: (now.service - self.used.service) / seconds,
+        }
+    }
+}
+
+struct Process {
+    name: String,
+    parent: u32,
+    seconds: f64,
+    seconds_of_ended_children: f64,
+}
+
+impl Process {
+    fn read(id: u32) -> Option<Self> {
+        let stat = fs::read_to_string(format!("/proc/{id}/stat")).ok()?;
+        let (name, fields) = stat.split_once('(')?.1.rsplit_once(") ")?;
+        // The first of these is field 3 in proc_pid_stat(5).
+        let fields: Vec<_> = fields.split(' ').collect();
+        let seconds = |field: usize| Some(fields[field - 3].parse::<f64>().ok()? / clock_ticks_per_second() as f64);
+        Some(Self {
+            name: name.to_owned(),
+            parent: fields[1].parse().ok()?,
+            seconds: seconds(14)? + seconds(15)?,
+            seconds_of_ended_children: seconds(16)? + seconds(17)?,
+        })
+    }
+}
+
+fn used() -> Cpu {
+    let entries = fs::read_dir("/proc").expect("this benchmark needs Linux").flatten();
+    let ids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+    let processes: HashMap<u32, _> = ids.filter_map(|id| Some((id, Process::read(id)?))).collect();
+
+    let mut cpu = Cpu { generator: processes[&process::id()].seconds, ..Cpu::default() };
+    for server in processes.values() {
+        let mut lineage = iter::successors(Some(server), |child| processes.get(&child.parent));
+        if lineage.any(|ancestor| ancestor.parent == process::id()) {
+            let sum = if server.name == "postgres" { &mut cpu.postgres } else { &mut cpu.service };
+            *sum += server.seconds + server.seconds_of_ended_children;
+        }
+    }
+    cpu
+}

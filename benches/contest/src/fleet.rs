@@ -1,0 +1,118 @@
+//! Two replicas with one contender's cache, their Redis, and their clients.
+
+use std::{
+    env, fs,
+    path::Path,
+    process::{Command, Stdio},
+    sync::Mutex,
+    time::Duration,
+};
+
+use blog::ladder::TTL;
+use clap::ValueEnum;
+use tokio::time::sleep;
+
+use crate::{
+    caches::purge::{self, ALL},
+    contender::Contender,
+    cpu::Meter,
+    database::Databases,
+    load::{Clients, http_client},
+    servers::Server,
+    workload::all_pages,
+};
+
+pub struct Fleet {
+    pub clients: Clients,
+    contender: Contender,
+    /// The addresses to which clients connect.
+    entrances: [String; 2],
+    _servers: Vec<Server>,
+    pub redis: support::Server,
+}
+
+impl Fleet {
+    pub async fn start(contender: Contender, databases: &Databases, uses_standby: bool) -> Self {
+        let redis = support::Server::start_with(&[]);
+        let mut servers = Vec::new();
+        for _ in 0..2 {
+            let replica = |address: &str, _: &_| {
+                let mut command = Command::new(env::current_exe().expect("the path of this program is known"));
+                command.args(["replica", contender.to_possible_value().expect("none is hidden").get_name(), address]);
+                command.args([&redis.url(), &databases.primary.url]);
+                command.args(uses_standby.then_some(&databases.standby.url));
+                command
+            };
+            servers.push(Server::start("a replica", replica).await);
+        }
+        let replicas = [0, 1].map(|index| servers[index].address.clone());
+
+        if contender == Contender::Varnish {
+            for replica in &replicas {
+                servers.push(Server::start("Varnish", |address, dir| varnish(address, dir, replica)).await);
+            }
+        }
+        let entrances = [2, 1].map(|from_end| servers[servers.len() - from_end].address.clone());
+        for replica in &replicas {
+            let peers = http_client().put(format!("http://{replica}/peers")).body(entrances.join(" "));
+            peers.send().await.unwrap().error_for_status().unwrap();
+        }
+
+        // Each replica has replaced a view, which locks it on the standby until that has applied the commit.
+        databases.await_standby().await;
+        let clients = Clients::new(entrances.clone(), uses_standby.then(|| databases.progress.clone()));
+        Self { clients, contender, entrances, _servers: servers, redis }
+    }
+
+    /// Reads each page from both replicas, unless the first write would empty the cache anyway.
+    pub async fn warm_up(&self) {
+        self.await_idle().await;
+        let count = if matches!(self.contender, Contender::NoCache | Contender::Everything) { 20 } else { usize::MAX };
+
+        let pages = Mutex::new(all_pages().take(count));
+        let next = || pages.lock().unwrap().next();
+        let reader = async |replicas: [usize; 2]| {
+            while let Some(uri) = next() {
+                for replica in replicas {
+                    assert!(self.clients.read(replica, &uri).await.is_some(), "{uri} fails without any load");
+                }
+            }
+        };
+        tokio::join!(reader([0, 1]), reader([1, 0]), reader([0, 1]), reader([1, 0]));
+    }
+
+    /// Waits until PostgreSQL has finished the queries whose clients have left, so that they do not count against the next load.
+    pub async fn await_idle(&self) {
+        loop {
+            let meter = Meter::start();
+            sleep(Duration::from_millis(200)).await;
+            if meter.cores().postgres < 0.2 {
+                return;
+            }
+        }
+    }
+
+    /// Empties Redis, and then the memory of the contenders that serve pages from there.
+    pub async fn flush(&self) {
+        let () = self.redis.run(&["FLUSHALL"]).await;
+        if matches!(
+            self.contender,
+            Contender::TowerHttpCache | Contender::TowerHttpCacheMemory | Contender::Hitbox | Contender::Varnish
+        ) {
+            purge::broadcast(&http_client(), &self.entrances, ALL).await.expect("the caches can be purged");
+        }
+    }
+}
+
+fn varnish(address: &str, dir: &Path, replica: &str) -> Command {
+    let file = dir.join("blog.vcl");
+    fs::write(&file, include_str!("caches/varnish.vcl").replace("REPLICA", replica))
+        .expect("the directory is writable");
+
+    let mut command = Command::new("varnishd");
+    command.arg("-F").arg("-n").arg(dir).arg("-f").arg(file);
+    command.args(["-j", "none", "-T", "none", "-a", address, "-s", "malloc,64m", "-t", &TTL.as_secs().to_string()]);
+    // Its log of a normal start.
+    command.stderr(Stdio::null());
+    command
+}

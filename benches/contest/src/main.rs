@@ -1,0 +1,124 @@
+//! Runs the blog on a real PostgreSQL behind each cache, and prints how many clients it serves and how many pages are old. See README.md.
+
+mod caches;
+mod contender;
+mod cpu;
+mod database;
+mod fleet;
+mod load;
+mod oracle;
+#[path = "../../../tests/postgres/database.rs"]
+#[allow(dead_code, reason = "the tests use the rest")]
+mod postgres;
+mod replica;
+mod report;
+mod scenarios;
+#[path = "../../proxies/servers.rs"]
+#[allow(dead_code, reason = "the benchmark of proxies uses the rest")]
+mod servers;
+mod standby;
+mod tally;
+mod workload;
+
+use std::{process::ExitCode, time::Duration};
+
+use clap::{Parser, Subcommand, ValueEnum};
+use tokio::{runtime, signal::ctrl_c, time::Instant};
+
+use crate::{
+    contender::Contender,
+    database::Databases,
+    fleet::Fleet,
+    report::Report,
+    scenarios::Part,
+    workload::{FEW_WRITES, MANY_WRITES},
+};
+
+/// Compares caches in front of a real database. Progress goes to stderr, and the tables to stdout.
+#[derive(Parser)]
+struct Flags {
+    /// Run only these parts.
+    #[arg(long, value_name = "PART,...", value_delimiter = ',')]
+    parts: Vec<Part>,
+    /// Run only these contenders, each in all selected parts.
+    #[arg(long, value_name = "NAME,...", value_delimiter = ',')]
+    contenders: Vec<Contender>,
+    /// The length of each step of the rising load.
+    #[arg(long, value_name = "SECONDS", default_value_t = 8, value_parser = clap::value_parser!(u64).range(1..))]
+    step: u64,
+    /// Instead of searching for the highest rate, try only this one.
+    #[arg(long, value_name = "REQUESTS/S", value_parser = clap::value_parser!(u32).range(1..))]
+    rate: Option<u32>,
+    /// The rate of visitors during the crawler, the flush and the outage.
+    #[arg(long, value_name = "REQUESTS/S", default_value_t = 400, value_parser = clap::value_parser!(u32).range(2..))]
+    peak: u32,
+    /// Send all reads to the primary, so that only a cache can make a page old.
+    #[arg(long)]
+    no_standby: bool,
+    #[command(subcommand)]
+    role: Option<Role>,
+}
+
+#[derive(Subcommand)]
+enum Role {
+    #[command(hide = true)]
+    Replica(replica::Flags),
+}
+
+impl Flags {
+    fn selects(&self, contender: Contender, part: Part) -> bool {
+        let takes_part =
+            if self.contenders.is_empty() { contender.enters(part) } else { self.contenders.contains(&contender) };
+        takes_part && (self.parts.is_empty() || self.parts.contains(&part))
+    }
+}
+
+fn main() -> ExitCode {
+    let mut flags = Flags::parse();
+    if let Some(Role::Replica(flags)) = flags.role.take() {
+        runtime::Runtime::new().unwrap().block_on(replica::serve(flags));
+        return ExitCode::SUCCESS;
+    }
+
+    // One thread, so that the load generator can never take more than one core.
+    runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+        tokio::select! {
+            report = measure(&flags) => print!("{report}"),
+            // Dropping the measurement stops its servers and removes their files.
+            _ = ctrl_c() => return ExitCode::FAILURE,
+        }
+        ExitCode::SUCCESS
+    })
+}
+
+async fn measure(flags: &Flags) -> Report {
+    let start = Instant::now();
+    let step = Duration::from_secs(flags.step);
+    let databases = Databases::start().await;
+    let mut report = Report::new(step, flags.peak, !flags.no_standby);
+
+    for &contender in Contender::value_variants() {
+        let parts: Vec<_> = Part::value_variants().iter().filter(|part| flags.selects(contender, **part)).collect();
+        if parts.is_empty() {
+            continue;
+        }
+
+        eprintln!("{} (after {} s)", contender.name(), start.elapsed().as_secs());
+        databases.reset().await;
+        let mut fleet = Fleet::start(contender, &databases, !flags.no_standby).await;
+        for part in parts {
+            fleet.warm_up().await;
+            match part {
+                Part::FewWrites | Part::ManyWrites => {
+                    let mix = if *part == Part::FewWrites { FEW_WRITES } else { MANY_WRITES };
+                    report.rising_load(contender, mix, &scenarios::rising_load(&fleet, mix, step, flags.rate).await);
+                }
+                Part::Crawler => report.crawler(contender, &scenarios::crawler(&fleet, flags.peak).await),
+                Part::Flush => report.flush(contender, &scenarios::flush(&fleet, flags.peak).await),
+                Part::Outage => report.outage(contender, &scenarios::outage(&mut fleet, flags.peak).await),
+            }
+        }
+    }
+    eprintln!("done after {} s", start.elapsed().as_secs());
+    report
+}

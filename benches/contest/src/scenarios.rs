@@ -1,0 +1,137 @@
+//! The loads, and what happens during them.
+
+use std::time::Duration;
+
+use clap::ValueEnum;
+use tokio::time::sleep;
+
+use crate::{
+    cpu::{Cpu, Meter},
+    fleet::Fleet,
+    load::Clients,
+    tally::{Outcome, Tally},
+    workload::{self, FEW_WRITES, Mix},
+};
+
+/// The search halves this range of requests per second [`PROBES`] times, on a logarithmic scale. That leaves steps of 14 %.
+const RATES: (f64, f64) = (50.0, 3200.0);
+const PROBES: usize = 5;
+
+/// The seconds of normal load before the flush and the outage.
+const LEAD: u64 = 2;
+
+/// The seconds for which each event is observed.
+pub const CRAWL: u64 = 10;
+pub const AFTER_FLUSH: u64 = 15;
+pub const OUTAGE: u64 = 30;
+
+/// The seconds after the flush whose goodput counts.
+pub const GOODPUT: u64 = 10;
+
+/// The consecutive seconds with 99 % in time from which the service counts as normal again.
+const NORMAL: u64 = 3;
+
+/// They run in this order. The outage is last, because Redis stays down.
+#[derive(Clone, Copy, PartialEq, ValueEnum)]
+pub enum Part {
+    /// Rising load with 0.5 % writes.
+    FewWrites,
+    /// Rising load with 5 % writes.
+    ManyWrites,
+    Crawler,
+    Flush,
+    Outage,
+}
+
+pub struct Step {
+    pub rate: u32,
+    pub tally: Tally,
+    pub cpu: Cpu,
+}
+
+pub struct Crawl {
+    pub visitors: Step,
+    pub crawler: Tally,
+}
+
+pub struct Flush {
+    pub after: Step,
+    pub goodput: f64,
+    pub seconds_until_normal: Option<u64>,
+}
+
+/// Searches for the highest rate at which 99 % arrive in time, unless `only` names one. Returns all steps.
+pub async fn rising_load(fleet: &Fleet, mix: Mix, length: Duration, only: Option<u32>) -> Vec<Step> {
+    let (mut low, mut high) = RATES;
+    let mut steps = Vec::new();
+    for _ in 0..only.map_or(PROBES, |_| 1) {
+        fleet.await_idle().await;
+        let rate = only.unwrap_or((low * high).sqrt().round() as u32);
+        let max_failures = rate as usize * length.as_secs() as usize / 100;
+        let step = visit(&fleet.clients, mix, rate, length, max_failures).await;
+
+        *(if step.tally.is_normal() { &mut low } else { &mut high }) = f64::from(rate);
+        steps.push(step);
+    }
+    steps
+}
+
+/// A crawler asks for uncached pages, at half the rate of the visitors.
+pub async fn crawler(fleet: &Fleet, peak: u32) -> Crawl {
+    let requests = workload::crawler(peak / 2, Duration::from_secs(CRAWL));
+    let (visitors, crawler) =
+        tokio::join!(at_peak(&fleet.clients, peak, CRAWL), fleet.clients.offer(requests, usize::MAX));
+    Crawl { visitors, crawler }
+}
+
+pub async fn flush(fleet: &Fleet, peak: u32) -> Flush {
+    let flush = async {
+        sleep(Duration::from_secs(LEAD)).await;
+        fleet.flush().await;
+    };
+    let (step, ()) = tokio::join!(at_peak(&fleet.clients, peak, LEAD + AFTER_FLUSH), flush);
+
+    let during = |second, length| step.tally.during(LEAD + second..LEAD + second + length);
+    let is_normal_from = |start: &u64| (*start..start + NORMAL).all(|second| during(second, 1).is_normal());
+    Flush {
+        goodput: during(0, GOODPUT).successes() as f64 / GOODPUT as f64,
+        seconds_until_normal: (0..=AFTER_FLUSH - NORMAL).find(is_normal_from),
+        after: Step { tally: during(0, AFTER_FLUSH), ..step },
+    }
+}
+
+/// Kills Redis, and returns the requests since then.
+pub async fn outage(fleet: &mut Fleet, peak: u32) -> Step {
+    let Fleet { clients, redis, .. } = fleet;
+    let kill = async {
+        sleep(Duration::from_secs(LEAD)).await;
+        redis.kill();
+    };
+    let (step, ()) = tokio::join!(at_peak(clients, peak, LEAD + OUTAGE), kill);
+    Step { tally: step.tally.during(LEAD..LEAD + OUTAGE), ..step }
+}
+
+async fn at_peak(clients: &Clients, peak: u32, seconds: u64) -> Step {
+    visit(clients, FEW_WRITES, peak, Duration::from_secs(seconds), usize::MAX).await
+}
+
+async fn visit(clients: &Clients, mix: Mix, rate: u32, length: Duration, max_failures: usize) -> Step {
+    let arrivals = workload::visitors(mix, rate, length);
+    let meter = Meter::start();
+    let tally = clients.offer(arrivals, max_failures).await;
+    let cpu = meter.cores();
+
+    eprintln!(
+        "  {rate:>4}/s with {} % writes: {:.1} % of {} in time, {} old, {} older than the database; \
+         cores: generator {:.2}, PostgreSQL {:.2}, service {:.2}",
+        mix.percent(),
+        tally.success_percent(),
+        tally.0.len(),
+        tally.old_pages(),
+        tally.count(Outcome::OlderThanDatabase),
+        cpu.generator,
+        cpu.postgres,
+        cpu.service,
+    );
+    Step { rate, tally, cpu }
+}
