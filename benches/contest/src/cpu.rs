@@ -6,7 +6,7 @@ use rustix::param::clock_ticks_per_second;
 use tokio::time::Instant;
 
 /// CPU seconds, or cores if they are divided by a duration.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy)]
 pub struct Cpu {
     pub generator: f64,
     /// The primary and the standby.
@@ -65,7 +65,9 @@ fn used() -> Cpu {
     let ids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
     let processes: HashMap<u32, _> = ids.filter_map(|id| Some((id, Process::read(id)?))).collect();
 
-    let mut cpu = Cpu { generator: processes[&process::id()].seconds, ..Cpu::default() };
+    // The time of a killed Redis passes to this process, and must stay in the same sum.
+    let own = &processes[&process::id()];
+    let mut cpu = Cpu { generator: own.seconds, postgres: 0.0, service: own.seconds_of_ended_children };
     for server in processes.values() {
         let mut lineage = iter::successors(Some(server), |child| processes.get(&child.parent));
         if lineage.any(|ancestor| ancestor.parent == process::id()) {
