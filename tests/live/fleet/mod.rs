@@ -91,6 +91,11 @@ impl Flight {
         until("a replica leads", async || self.field("o").await.map(drop)).await;
     }
 
+    /// Waits until no replica leads. A leader answers its own clients before it tells Redis, so their responses do not prove that.
+    async fn is_over(&mut self) {
+        until("no replica leads", async || self.field("o").await.is_none().then_some(())).await;
+    }
+
     /// Waits until this many replicas follow.
     async fn is_followed_by(&mut self, replicas: usize) {
         until(&format!("{replicas} replicas follow"), async || {

@@ -5,12 +5,23 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{ProcessFleet, count, replies, send_all, until, within};
-use crate::support::replica::Reply;
+use crate::support::replica::{Replica, Reply};
 
 /// Asserts that one request has this outcome, and that the others joined it on the same replica.
 fn assert_from(replies: &[Reply], replica: &str, outcome: &str) {
     assert_eq!((count(replies, outcome), count(replies, "joined here")), (1, replies.len() - 1));
     assert!(replies.iter().all(|reply| reply.report().replica == replica && reply.body == replies[0].body));
+}
+
+/// Asserts that a replica serves only the successor's report, and waits until it is a hit. Until the successor has the reply to its
+/// completion, a request still joins its flight.
+async fn until_hit(replica: &Replica, of_successor: &Reply) {
+    until("the result is a hit", async || {
+        let later = replica.client().await.get("/report/1").await.unwrap();
+        assert_eq!(later.body, of_successor.body, "from {}", replica.name);
+        (later.outcome == "hit").then_some(())
+    })
+    .await;
 }
 
 /// The paused leader finishes after its successor.
@@ -45,8 +56,7 @@ async fn paused_leader_cannot_store_after_its_successor() {
         assert!(["led", "bypassed: lease lost"].contains(&&*first[0].outcome), "{}", first[0].outcome);
         assert_eq!(first[0].report().replica, paused.name);
         for replica in [paused, other] {
-            let later = replica.client().await.get("/report/1").await.unwrap();
-            assert_eq!((&*later.outcome, &later.body), ("hit", &second[0].body), "from {}", replica.name);
+            until_hit(replica, &second[0]).await;
         }
         assert_eq!(fleet.executions().await - before, 2);
     })
@@ -87,13 +97,7 @@ async fn paused_leader_cannot_store_before_its_successor() {
         let later = later.await.unwrap().unwrap();
         assert_eq!((&*later.outcome, &later.body), ("joined elsewhere", &second[0].body));
         for replica in [paused, other] {
-            // Until the successor has the reply to its completion, a request still joins its flight.
-            until("the result is a hit", async || {
-                let later = replica.client().await.get("/report/1").await.unwrap();
-                assert_eq!(later.body, second[0].body, "from {}", replica.name);
-                (later.outcome == "hit").then_some(())
-            })
-            .await;
+            until_hit(replica, &second[0]).await;
         }
         assert_eq!(fleet.executions().await - before, 2);
     })

@@ -32,6 +32,8 @@ async fn uncacheable_response_delays_only_the_first_burst() {
         assert!(took >= work * 3, "the waiting requests did not wait: {took:?}");
 
         for burst in 2..=3 {
+            // While the last flight has its lease, no request of this burst could lead.
+            flight.is_over().await;
             let start = Instant::now();
             let replies = replies(send_all(&mut clients, target).await).await;
             println!("burst {burst}: {:?}", start.elapsed());
