@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use http::StatusCode;
 
-use super::{ProcessFleet, count, replies, send_all, within};
+use super::{ProcessFleet, count, replies, send_all, until, within};
 
 /// A failure can be due to one request or one replica, so several others try. The rest receives their failure.
 ///
@@ -55,8 +55,8 @@ async fn panic_closes_only_the_connection_of_its_client() {
         let before = fleet.executions().await;
         let mut first = fleet.replicas[0].client().await;
         let leading = first.send(target).await;
-        let mut flight = fleet.flight(target).await;
-        flight.is_led().await;
+        // The lease is gone after 150 ms, so a test that looks for it can miss it.
+        until("the handler has started", async || (fleet.executions().await > before).then_some(())).await;
         let mut clients = Vec::new();
         for replica in &fleet.replicas {
             clients.extend(replica.clients(4).await);
