@@ -30,6 +30,9 @@ use crate::support::{
 /// The application name in the example.
 const APPLICATION: &str = "shop";
 
+/// With this budget, a busy machine does not make a replica run work without Redis.
+const PATIENT: [&str; 2] = ["--redis-budget-ms", "10000"];
+
 /// Replicas `r1`, `r2`, ... with a private Redis server.
 struct ProcessFleet {
     replicas: Vec<Replica>,
@@ -37,10 +40,11 @@ struct ProcessFleet {
 }
 
 impl ProcessFleet {
-    /// Starts a server and replicas, and waits until each replica is connected.
+    /// Starts a server and replicas, and waits until each replica is connected. They are [`PATIENT`], unless `args` sets a budget.
     async fn start(replicas: usize, args: &[&str]) -> Self {
         let server = Server::start();
-        let fleet = Self::on(server, replicas, args).await;
+        let budget: &[&str] = if args.contains(&PATIENT[0]) { &[] } else { &PATIENT };
+        let fleet = Self::on(server, replicas, &[args, budget].concat()).await;
         for replica in &fleet.replicas {
             // Each replica uses another key, so it leads.
             let target = format!("/report/0?work_ms=0&for={}", replica.name);

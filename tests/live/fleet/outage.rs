@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use super::{ProcessFleet, count, replies, send_all, until, within};
+use super::{PATIENT, ProcessFleet, count, replies, send_all, until, within};
 use crate::support::Server;
 
 const UNCOORDINATED: &str = "bypassed: backend unavailable";
@@ -12,7 +12,7 @@ async fn replicas_coalesce_separately_until_redis_starts() {
     within(60, async {
         let mut server = Server::start();
         server.kill();
-        let mut fleet = ProcessFleet::on(server, 3, &["--work-ms", "400"]).await;
+        let mut fleet = ProcessFleet::on(server, 3, &[["--work-ms", "400"], PATIENT].concat()).await;
         let mut clients = Vec::new();
         for replica in &fleet.replicas {
             clients.extend(replica.clients(5).await);

@@ -12,7 +12,7 @@ use super::{ProcessFleet, count, replies, send_all, within};
 async fn uncacheable_response_delays_only_the_first_burst() {
     within(30, async {
         let work = Duration::from_millis(500);
-        let fleet = ProcessFleet::start(2, &["--work-ms", "500", "--redis-budget-ms", "10000"]).await;
+        let fleet = ProcessFleet::start(2, &["--work-ms", "500"]).await;
         let target = "/report/1?mode=private";
         let before = fleet.executions().await;
         let mut clients = fleet.replicas[0].clients(5).await;
