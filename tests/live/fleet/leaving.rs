@@ -1,10 +1,22 @@
 //! The leading client disconnects, or the leading process is shut down.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tokio::time::sleep_until;
 
-use super::{ProcessFleet, count, replies, send_all, within};
+use super::{ProcessFleet, count, replies, send_all, until, within};
+use crate::support::{Stopwatch, replica::Replica};
+
+/// Waits until this many requests have joined the flight of another one on a replica with `--metrics`.
+async fn until_joined(replica: &Replica, requests: usize) {
+    let gauge = format!("singleflight_waiters {requests}");
+    let mut client = replica.client().await;
+    until(&gauge, async || {
+        let metrics = client.get("/metrics").await.unwrap().body;
+        String::from_utf8_lossy(&metrics).lines().any(|line| line == gauge).then_some(())
+    })
+    .await;
+}
 
 /// The work runs in a separate task, and does not end with the request that started it.
 #[tokio::test]
@@ -45,18 +57,20 @@ async fn disconnect_of_the_leading_client_does_not_cancel_the_work() {
 #[tokio::test]
 async fn replica_answers_all_replicas_before_it_exits() {
     within(60, async {
-        let work = Duration::from_millis(600);
-        let mut fleet = ProcessFleet::start(6, &["--work-ms", "600", "--lock-ttl-ms", "20000"]).await;
+        let work = Duration::from_millis(1200);
+        let mut fleet = ProcessFleet::start(6, &["--work-ms", "1200", "--lock-ttl-ms", "20000", "--metrics"]).await;
         for number in 0..5 {
             let target = format!("/report/{number}");
             let mut own = fleet.replicas[number].clients(3).await;
-            let start = Instant::now();
+            let start = Stopwatch::start();
             let leading = send_all(&mut own, &target).await;
             let mut flight = fleet.flight(&target).await;
             flight.is_led().await;
             let mut clients = fleet.replicas[5].clients(3).await;
             let following = send_all(&mut clients, &target).await;
             flight.is_followed_by(1).await;
+            // A server that stops closes the connections whose request it has not read yet.
+            until_joined(&fleet.replicas[number], 2).await;
             // Without its clients, the server stops at once.
             let leading = if number % 2 == 0 {
                 leading
