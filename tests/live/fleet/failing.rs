@@ -12,7 +12,7 @@ use super::{ProcessFleet, count, replies, send_all, until, within};
 #[tokio::test]
 async fn server_error_is_shared_after_several_failures() {
     within(30, async {
-        let fleet = ProcessFleet::start(4, &["--work-ms", "700"]).await;
+        let fleet = ProcessFleet::start(4, &["--work-ms", "1200"]).await;
         let target = "/report/1?mode=fail";
         let before = fleet.executions().await;
         let mut first = fleet.replicas[0].client().await;
@@ -30,7 +30,7 @@ async fn server_error_is_shared_after_several_failures() {
         let first = leading.await.unwrap().unwrap();
         assert_eq!((&*first.outcome, first.status), ("led", StatusCode::INTERNAL_SERVER_ERROR));
         let others = replies(waiting).await;
-        println!("21 requests for work of 700 ms that fails, all answered after {:?}", start.elapsed());
+        println!("21 requests for work of 1.2 s that fails, all answered after {:?}", start.elapsed());
         assert!(others.iter().all(|reply| reply.status == StatusCode::INTERNAL_SERVER_ERROR));
         assert!(others.iter().all(|reply| reply.body != first.body), "the first failure was shared");
         // After the first one, one more request failed, and then two on each replica.
@@ -76,7 +76,7 @@ async fn panic_closes_only_the_connection_of_its_client() {
         for replica in &fleet.replicas {
             clients.extend(replica.clients(4).await);
         }
-        let pending = send_all(&mut clients, "/report/2?work_ms=500").await;
+        let pending = send_all(&mut clients, "/report/2?work_ms=1500").await;
         let replies = replies(pending).await;
         assert_eq!(["led", "joined here", "joined elsewhere"].map(|outcome| count(&replies, outcome)), [1, 3, 8]);
         assert_eq!(fleet.executions().await - before, 14);

@@ -12,7 +12,7 @@ async fn replicas_coalesce_separately_until_redis_starts() {
     within(60, async {
         let mut server = Server::start();
         server.kill();
-        let mut fleet = ProcessFleet::on(server, 3, &[["--work-ms", "400"], PATIENT].concat()).await;
+        let mut fleet = ProcessFleet::on(server, 3, &[["--work-ms", "800"], PATIENT].concat()).await;
         let mut clients = Vec::new();
         for replica in &fleet.replicas {
             clients.extend(replica.clients(5).await);

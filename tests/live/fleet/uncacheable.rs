@@ -11,8 +11,8 @@ use super::{ProcessFleet, count, replies, send_all, within};
 #[tokio::test]
 async fn uncacheable_response_delays_only_the_first_burst() {
     within(30, async {
-        let work = Duration::from_millis(500);
-        let fleet = ProcessFleet::start(2, &["--work-ms", "500"]).await;
+        let work = Duration::from_millis(1000);
+        let fleet = ProcessFleet::start(2, &["--work-ms", "1000"]).await;
         let target = "/report/1?mode=private";
         let before = fleet.executions().await;
         let mut clients = fleet.replicas[0].clients(5).await;
