@@ -34,13 +34,18 @@ const STATE_RETENTION: &str = "
     end
 ";
 
+/// With these limits, a busy machine neither fails a command nor makes the replica send it again.
+async fn replica(server: &Server, application: &str) -> LockReplica {
+    Redis::builder(application).budget(PATIENCE).command_timeout(PATIENCE).connect(&server.url()).await.unwrap().into()
+}
+
 /// Fails if the scripts differ from the model. For example, a late request has an effect, an unreachable caller is
 /// granted the lock, a grant has other values than its request, or an undo removes a wrong floor.
 #[test]
 fn lock_scripts_match_model() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let server = Server::start();
-    let connect = async || LockReplica::from(Redis::connect(&server.url(), "history").await.unwrap());
+    let connect = async || replica(&server, "history").await;
     let (replicas, connection) =
         runtime.block_on(async { ([connect().await, connect().await, connect().await], server.connection().await) });
     let (runs, granted, unreachable) = (Cell::new(0_u32), Cell::new(0), Cell::new(0));
@@ -103,7 +108,7 @@ struct Fixture {
 
 async fn fixture() -> Fixture {
     let server = Server::start();
-    let redis = Redis::connect(&server.url(), "locks").await.unwrap().into();
+    let redis = replica(&server, "locks").await;
     Fixture { server, redis }
 }
 
@@ -120,7 +125,7 @@ impl Fixture {
     }
 
     async fn another(&self) -> LockReplica {
-        Redis::connect(&self.server.url(), "locks").await.unwrap().into()
+        replica(&self.server, "locks").await
     }
 }
 

@@ -41,9 +41,10 @@ fn servers<const N: usize>() -> [Server; N] {
     std::array::from_fn(|_| Server::start())
 }
 
-/// Connects without a command timeout that is shorter than the time limit of the mutex.
+/// Connects without a command timeout that is shorter than the time limit of the mutex. With the default budget, a connection that is
+/// silent for 125 ms is replaced, and a release that was on its way has no known result.
 async fn handle(server: &Server) -> Redis {
-    Redis::builder(APP).command_timeout(LEASE).connect(&server.url()).await.unwrap()
+    Redis::builder(APP).budget(LIMIT).command_timeout(LEASE).connect(&server.url()).await.unwrap()
 }
 
 /// Returns the handles of one process.
