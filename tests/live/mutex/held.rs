@@ -51,7 +51,8 @@ async fn longest_ttl_is_supported_by_redis() {
 async fn token_transfers_lock_to_another_process() {
     let servers = servers::<3>();
     let (mutex, other, third) = (process(&servers).await, process(&servers).await, process(&servers).await);
-    let guard = mutex.clone().metadata("host a").lock().await.unwrap();
+    // An acquisition that is still on its way to the last node could arrive after the release by the other process.
+    let guard = lock_on_every_node(&mutex.clone().metadata("host a"), &servers).await;
     let fence = guard.fence().await.unwrap();
     let text = guard.into_token().to_string();
     assert!(is_taken(third.try_lock().await), "the lock was not released");

@@ -119,6 +119,27 @@ async fn in_line(servers: &[Server], name: &str, contenders: usize) {
     .await;
 }
 
+/// Returns a guard that can lose any one node. `lock` returns with a majority, and the next caller may reach the last node first.
+async fn lock_on_every_node(mutex: &Mutex, servers: &[Server]) -> MutexGuard {
+    let mut complete = None;
+    until(servers.len(), async || {
+        let guard = mutex.lock().await.unwrap();
+        let mut nodes = 0;
+        for server in servers {
+            nodes += usize::from(holder(server, NAME).await.as_deref() == Some(guard.token().as_str()));
+        }
+        if nodes == servers.len() {
+            complete = Some(guard);
+        } else {
+            guard.unlock().await.unwrap();
+            empty(servers).await;
+        }
+        nodes
+    })
+    .await;
+    complete.unwrap()
+}
+
 /// Fails if `work` waits for a node.
 async fn promptly<T>(what: &str, work: impl Future<Output = T>) -> T {
     let start = Instant::now();
@@ -148,7 +169,8 @@ async fn all_goes_well(mutex: &Mutex, other: &Mutex) -> MutexGuard {
     assert!(promptly("inspecting a held lock", other.is_locked()).await.unwrap());
     assert!(is_taken(promptly("being refused", other.try_lock()).await));
     promptly("unlocking", guard.unlock()).await.unwrap();
-    assert!(!promptly("inspecting a free lock", mutex.is_locked()).await.unwrap());
+    // The refused attempt may reach its last node after the release, and holds that node until it is undone.
+    promptly("inspecting a free lock", until(false, async || mutex.is_locked().await.unwrap())).await;
     let guard = promptly("locking from the other process", other.lock()).await.unwrap();
     assert!(is_taken(promptly("being refused in the first process", mutex.try_lock()).await));
     guard

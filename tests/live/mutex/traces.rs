@@ -15,27 +15,6 @@ async fn scripts_run(server: &Server) -> usize {
     calls.and_then(|calls| calls.split(',').next()).map_or(0, |calls| calls.parse().unwrap())
 }
 
-/// Returns a guard that can lose any one node. `lock` returns with a majority, and the next caller may reach the last node first.
-async fn lock_on_every_node(mutex: &Mutex, servers: &[Server]) -> MutexGuard {
-    let mut complete = None;
-    until(servers.len(), async || {
-        let guard = mutex.lock().await.unwrap();
-        let mut nodes = 0;
-        for server in servers {
-            nodes += usize::from(holder(server, NAME).await.as_deref() == Some(guard.token().as_str()));
-        }
-        if nodes == servers.len() {
-            complete = Some(guard);
-        } else {
-            guard.unlock().await.unwrap();
-            empty(servers).await;
-        }
-        nodes
-    })
-    .await;
-    complete.unwrap()
-}
-
 /// Fails if a failed attempt is not undone on the node that granted it, or on a node that executes it later.
 #[tokio::test]
 async fn failed_attempt_leaves_no_state() {
