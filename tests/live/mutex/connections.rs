@@ -48,7 +48,8 @@ async fn locks_share_connections_of_handle() {
     for number in (1..100).step_by(2) {
         waiting(&server, &format!("held {number}"), 1).await;
     }
-    assert_eq!(clients().await, 1 + 2 + 3);
+    // Redis may still list the connection with which the test has just looked at a queue.
+    until(1 + 2 + 3, &mut clients).await;
     assert_all(&answers([call(&group, "another", &job)]).await, &job.value(2));
     assert_eq!(clients().await, 1 + 2 + 3);
     drop((blocker, layer));
