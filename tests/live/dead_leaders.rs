@@ -122,7 +122,8 @@ fn key_is_poisoned_after_three_dead_leaders() {
     let lease = 50 * MS;
     for _ in 0..3 {
         let (dies, gone) = doomed_leader(&server, "key", lease, &Job::held(), false);
-        dies.shutdown_background();
+        // Waits until its connections are closed. A leader that still has them when its lease ends does not count as dead.
+        drop(dies);
         drop(gone);
     }
     test(async || {

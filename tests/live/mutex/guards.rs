@@ -72,7 +72,8 @@ fn guard_can_be_dropped_after_runtime_ended() {
     let (ends, lives) = (runtime(), runtime());
     let guard = ends.block_on(async { process(&servers).await.auto_renew(true).lock().await.unwrap() });
     let token = Some(guard.token().to_string());
-    ends.shutdown_background();
+    // Waits for its thread, which could otherwise still send the release.
+    drop(ends);
     lives.block_on(async {
         drop(guard);
         assert_eq!(holder(&servers[0], NAME).await, token);
