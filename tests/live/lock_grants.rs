@@ -1,6 +1,6 @@
 //! Locks in Redis that are passed to waiting callers by a message.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tokio::time::timeout;
 use tower_singleflight::{
@@ -101,16 +101,19 @@ async fn granted_lock_has_values_of_its_request() {
             b.acquire(&lock, Acquire { ttl, single_node, ..waiting("b", 7) }, metadata).await.unwrap();
             let (_, seen) = a.inspect(&lock).await.unwrap().expect("the lock is held");
             assert_eq!(seen.as_deref(), before);
+            let released = Instant::now();
             a.release(&lock, back("a")).await.unwrap();
             let fence = sent_grant(&mut grants).await.fence;
             let (holder, seen) = a.inspect(&lock).await.unwrap().expect("the lock is held");
             assert_eq!((&*holder.token, holder.fence, seen.as_deref()), ("b", fence, metadata));
             let left: i64 = server.run(&["PTTL", &name]).await;
             let ms = i64::try_from(ttl.as_millis()).unwrap();
-            assert!((ms - 500..=ms).contains(&left), "{left}");
             let after: i64 = server.run(&["PTTL", &floor]).await;
+            // Redis rounds the time that has passed.
+            let passed = i64::try_from(released.elapsed().as_millis()).unwrap() + 10;
+            assert!((ms - passed..=ms).contains(&left), "{left} after {passed} ms");
             if single_node {
-                assert!((left + 299_500..left + 300_500).contains(&after), "{left} {after}");
+                assert!((ms + 300_000 - passed..=ms + 300_000).contains(&after), "{after} after {passed} ms");
             } else {
                 assert_eq!(after, -2);
             }

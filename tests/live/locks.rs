@@ -1,6 +1,10 @@
 //! Lock scripts in Redis, compared with the model.
 
-use std::{cell::Cell, collections::BTreeSet, time::Duration};
+use std::{
+    cell::Cell,
+    collections::BTreeSet,
+    time::{Duration, Instant},
+};
 
 use proptest::{
     prelude::*,
@@ -138,19 +142,25 @@ async fn lease_is_lifetime_of_key() {
     for (nanos, ms) in [(3_600_000_000_000, 3_600_000), (3_599_999_000_001, 3_600_000), (7_200_000_000_000, 7_200_000)]
     {
         let ttl = Duration::from_nanos(nanos);
+        let start = Instant::now();
+        let assert_lasts = async |key: &str, whole: i64| {
+            let left = at.pttl(key).await;
+            // Some time has passed since the lease was granted, and Redis rounds it.
+            let passed = i64::try_from(start.elapsed().as_millis()).unwrap() + 10;
+            assert!((whole - passed..=whole).contains(&left), "{key}: {left} of {whole} ms, after {passed} ms");
+        };
         grant(&at.redis, &lock, ask("a", ttl)).await;
-        // Some time has passed since the lease was granted.
-        assert!((ms - 500..=ms).contains(&at.pttl(&name).await), "{ms}");
+        assert_lasts(&name, ms).await;
         at.redis.extend(&lock, "a", Some(1), 2 * ttl).await.unwrap();
-        assert!((2 * ms - 501..=2 * ms).contains(&at.pttl(&name).await), "{ms}");
-        assert!((2 * ms + 59_499..=2 * ms + 60_000).contains(&at.pttl(&floor).await), "{ms}");
+        assert_lasts(&name, 2 * ms).await;
+        assert_lasts(&floor, 2 * ms + 60_000).await;
         // A late request has no effect.
         at.redis.extend(&lock, "a", Some(0), ttl).await.unwrap();
         assert!(at.pttl(&name).await > ms, "{ms}");
         // The lease can be shortened, and so can the lifetime of the floor.
         at.redis.extend(&lock, "a", Some(1), ttl).await.unwrap();
-        assert!((ms - 500..=ms).contains(&at.pttl(&name).await), "{ms}");
-        assert!((ms + 59_499..=ms + 60_000).contains(&at.pttl(&floor).await), "{ms}");
+        assert_lasts(&name, ms).await;
+        assert_lasts(&floor, ms + 60_000).await;
         let () = at.server.run(&["FLUSHALL"]).await;
     }
     for nanos in [0, 1, 999_999] {

@@ -1,6 +1,6 @@
 //! The data in Redis: its lifetimes, and its consistency.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tokio::time::sleep;
 use tower_singleflight::{
@@ -26,13 +26,16 @@ async fn lifetimes_are_exact_to_the_millisecond() {
     for ms in [1_i64, 100, 1000, 1500] {
         let key = key(&format!("ttl {ms}"));
         let ttl = async |kind: &str| server.run::<i64>(&["PTTL", &forge::name("ttl", &key, kind)]).await;
+        let start = Instant::now();
         let (fence, _watch) = lead(&redis, &key, 1).await;
         let lease = i64::try_from(LONG.as_millis()).unwrap();
         assert!(ttl("s").await > lease - 1000 && ttl("s").await <= lease + 50);
         let fresh = Duration::from_millis(ms.unsigned_abs());
         redis.complete(&key, Owner(1), fence, record("x", fresh)).await.unwrap();
         let left = ttl("r").await;
-        assert!(left <= ms && (left > 0 || ms == 1), "{left} of {ms} ms");
+        // On a busy machine, a short lifetime may be over already. Redis rounds it.
+        let may_be_over = start.elapsed() + Duration::from_millis(2) >= fresh;
+        assert!(left <= ms && (left > 0 || may_be_over && left != -1), "{left} of {ms} ms");
         sleep(fresh + Duration::from_millis(1)).await;
         assert_eq!(ttl("r").await, -2, "the record of {ms} ms has expired");
         assert!(redis.get(&key).await.unwrap().is_none());
