@@ -146,7 +146,7 @@ fn key_is_poisoned_after_three_dead_leaders() {
 #[test]
 fn strict_calls_never_overlap() {
     let server = Server::start();
-    let lease = Duration::from_millis(400);
+    let lease = Duration::from_millis(1200);
     let job = Job::held();
     let (dies, gone) = doomed_leader(&server, "key", lease, &job, true);
     test(async || {

@@ -90,7 +90,7 @@ async fn taken_lock_reports_holder_and_time() {
         assert!(taken.expires_in.is_some_and(|left| left <= LEASE && left > LEASE / 2), "{taken:?}");
         assert!(taken.nodes.len() > nodes / 2, "{taken:?}");
         assert!(refused.to_string().contains("host a, since nine"), "{refused}");
-        let waited = other.lock_timeout(300 * MS).await.unwrap_err();
+        let waited = other.lock_timeout(1000 * MS).await.unwrap_err();
         assert!(std::error::Error::source(&waited).is_some_and(|last| last.to_string().contains("host a")), "{waited}");
         let fence = guard.fence().await.unwrap();
         let info = other.info().await.unwrap().unwrap();
