@@ -89,6 +89,7 @@ async fn coalesce_only(processes: usize) {
         let sent = Instant::now();
         let by_process = burst(&mut clients, "/report/1").await;
         let took = sent.elapsed();
+        fleet.flight("/report/1").await.is_over().await;
 
         // A request that arrives after the work starts another flight. Flights never overlap, so each one adds its work to the round.
         let flights = flights(&fleet, &by_process, round).len() as u32;
@@ -114,6 +115,7 @@ async fn with_a_ttl(processes: usize) {
         let by_process = burst(&mut clients, &target).await;
         let first = by_process.concat();
         assert_eq!(flights(&fleet, &by_process, round).len(), 1, "in round {round}: {}", summary(&first));
+        fleet.flight(&target).await.is_over().await;
         let again = Instant::now();
         let mut second = Vec::new();
         for clients in &mut clients {
