@@ -10,7 +10,7 @@ use crate::{
     scenario::TRAFFIC,
 };
 
-/// The number of events of a page that are shown at each end of a violation.
+/// The number of requests for a page that are shown at each end of a violation.
 const ENDS: usize = 12;
 
 /// The time that is shown before and after a violation on one page.
@@ -69,14 +69,15 @@ fn of_page(evidence: &Evidence<'_>, page: Page, span: &Range<Ms>) -> Vec<Event> 
     let executions =
         history.executions.iter().enumerate().filter(|(_, execution)| execution.page == page && !execution.is_write);
     let requests = history.requests.iter().filter(|request| request.page == page && !request.is_write);
-    let mut events: Vec<_> = executions.flat_map(of_execution).chain(requests.map(of_request)).collect();
-    events.retain(|(at, _)| *at + CONTEXT >= span.start && *at <= span.end + CONTEXT);
+    let is_near = |(at, _): &Event| *at + CONTEXT >= span.start && *at <= span.end + CONTEXT;
+    let mut events: Vec<_> = requests.map(of_request).filter(is_near).collect();
     events.sort_by_key(|(at, _)| *at);
     if events.len() > 2 * ENDS + 1 {
         let skipped = ENDS..events.len() - ENDS;
-        let gap = (events[ENDS].0, format!("... {} more events", skipped.len()));
+        let gap = (events[ENDS].0, format!("... {} more requests", skipped.len()));
         events.splice(skipped, [gap]);
     }
+    events.extend(executions.flat_map(of_execution).filter(is_near));
 
     for change in history.changes.iter().filter(|change| change.page == page && change.committed <= span.end) {
         let write = &history.executions[change.execution];
