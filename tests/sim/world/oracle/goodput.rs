@@ -81,9 +81,8 @@ impl Counts<'_> {
     }
 
     fn fewer_of_a_kind(&self, window: &Range<Ms>, is_streamed: bool) -> Option<String> {
-        let visits = self.evidence.visits;
         let is_counted = |visit: &usize| {
-            visits[*visit].page.is_streamed() == is_streamed && (self.with[*visit] || !self.is_excused(*visit))
+            self.counts_as_streamed(*visit) == is_streamed && (self.with[*visit] || !self.is_excused(*visit))
         };
         let counted: Vec<_> = self.arrivals(window).filter(is_counted).collect();
         let [with, without] =
@@ -92,6 +91,15 @@ impl Counts<'_> {
         let what = if is_streamed { "streamed bodies" } else { "pages" };
         let text = format!("{with} of {} {what} were served, and {without} without the layer", counted.len());
         is_too_few(with, without as f64).then_some(text)
+    }
+
+    /// Under overload, the order of the queue decides who is served, so a download that never had its turn is one client among all.
+    fn counts_as_streamed(&self, number: usize) -> bool {
+        let Evidence { visits, with, .. } = self.evidence;
+        let Visit { at, page, .. } = visits[number];
+        let is_overload = |feature| matches!(feature, Crawler | Slowdown);
+        let has_no_head = || !with.requests.iter().any(|request| request.visit == number && request.head.is_some());
+        page.is_streamed() && !(self.evidence.has_fault(is_overload, at..at, RECOVERY) && has_no_head())
     }
 
     /// The capacity is known only while the database, Redis and the replicas are healthy.

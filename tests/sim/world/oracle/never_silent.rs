@@ -6,6 +6,7 @@ use super::{Evidence, Symptom, Violation};
 use crate::{
     clock::{Ms, Time},
     feature::Feature::*,
+    history::Request,
     log::{Level, Line},
 };
 
@@ -14,6 +15,9 @@ const LASTING: Ms = 3000;
 
 /// A warning may be repeated after its cause has been absent for this time.
 const QUIET: Ms = 10_000;
+
+/// A queue for permits stands if a request has been in it for this long.
+const STANDING: Ms = 1000;
 
 /// `others` are the violations of the other guarantees.
 pub fn check(evidence: &Evidence<'_>, others: &[Violation]) -> Vec<Violation> {
@@ -25,7 +29,7 @@ pub fn check(evidence: &Evidence<'_>, others: &[Violation]) -> Vec<Violation> {
 
     let mut violations = silences(evidence, others, &alarms);
     violations.extend(false_alarm(evidence, &alarms));
-    violations.extend(flood(&warnings));
+    violations.extend(flood(evidence, &warnings));
     violations
 }
 
@@ -56,7 +60,14 @@ fn silences(evidence: &Evidence<'_>, others: &[Violation], warnings: &[&Line]) -
 
 fn false_alarm(evidence: &Evidence<'_>, warnings: &[&Line]) -> Option<Violation> {
     let scenario = evidence.scenario;
-    let line = warnings.first()?;
+    // Close to the capacity, a queue can stand by chance.
+    let is_true = |line: &Line| {
+        let has_waited = |request: &Request| {
+            request.start + STANDING <= line.at && request.head.is_none_or(|head| request.start + STANDING <= head.at)
+        };
+        line.text.contains("misses queue") && evidence.with.requests.iter().any(has_waited)
+    };
+    let line = warnings.iter().find(|line| !is_true(line))?;
     let has_cause = evidence.has_fault(|fault| fault != Import, 0..line.at, 0)
         || scenario.has(SmallBudgets)
         || scenario.has(NoDisk);
@@ -64,11 +75,15 @@ fn false_alarm(evidence: &Evidence<'_>, warnings: &[&Line]) -> Option<Violation>
     (!has_cause).then_some(Violation { symptom: Symptom::FalseAlarm, span: line.at..line.at, page: None, text })
 }
 
-fn flood(warnings: &[&Line]) -> Option<Violation> {
+/// Another fault deserves another warning, however soon it follows.
+fn flood(evidence: &Evidence<'_>, warnings: &[&Line]) -> Option<Violation> {
     // The replicas write into one log, and each process may write its own line.
     let mut last = HashMap::new();
     warnings.iter().find_map(|line| {
         let before = last.insert((line.process, &line.text), line.at).filter(|before| line.at - before < QUIET)?;
+        if evidence.with.faults.iter().any(|fault| (before..=line.at).contains(&fault.span.start)) {
+            return None;
+        }
         let text = format!("a replica logged at {} and again at {}: {}", Time(before), Time(line.at), line.text);
         Some(Violation { symptom: Symptom::LogFlood, span: before..line.at, page: None, text })
     })
