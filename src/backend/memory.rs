@@ -161,7 +161,7 @@ impl Backend for Memory {
         let mut store = self.store();
         let now = store.now();
         let written = store.written(key);
-        let (entry, replicas) = store.entry(key);
+        let (entry, replicas) = store.entry(key, now);
         let receives = |inbox| Some(replicas.get(&inbox).is_some_and(|replica| replica.watches.is_held()));
         let begun = entry.slot.begin(now, self.inbox, begin, STATE_RETENTION, receives);
         // A hit needs no watch. Notices are sent under the lock of the store, so none is lost before the watch is armed.
@@ -222,7 +222,7 @@ impl Backend for Memory {
         let now = store.now();
         let last_purge = store.purges.last();
         let bytes = record.payload.len();
-        let (entry, _) = store.entry(key);
+        let (entry, _) = store.entry(key, now);
         let (_, notices) = entry.slot.put(now, with_total(record.lifetimes), STATE_RETENTION);
         entry.keep(record, last_purge);
         store.send(key, notices, None);
@@ -269,9 +269,9 @@ impl Extras for Memory {
 
     fn at_hand(&self, key: &Key) -> Option<AtHand> {
         let mut store = self.store();
-        let now = store.now();
-        let Store { entries, purges, .. } = &mut *store;
+        let Store { entries, purges, origin, .. } = &mut *store;
         let entry = entries.get_mut(key)?;
+        let now = Store::time_since(*origin);
         entry.include_tags_of(key);
         entry.apply_expiry(purges, now);
         let RecordInfo { fence, age, lifetimes } = entry.slot.get(now)?;

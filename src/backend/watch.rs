@@ -1,5 +1,5 @@
 use std::{
-    collections::{HashMap, HashSet, VecDeque},
+    collections::{HashMap, HashSet, VecDeque, hash_map::Entry},
     future::poll_fn,
     sync::{Arc, Mutex, MutexGuard},
     task::{Context, Poll, Waker},
@@ -174,12 +174,12 @@ impl<N> Table<N> {
 
     fn disarm(&mut self, mailbox: &Arc<Mailbox<N>>) {
         let key = &mailbox.key;
-        let Some(armed) = self.armed.get_mut(&key.digest()) else { return };
-        armed.retain(|armed| !Arc::ptr_eq(armed, mailbox));
-        if !armed.is_empty() {
+        let Entry::Occupied(mut armed) = self.armed.entry(key.digest()) else { return };
+        armed.get_mut().retain(|armed| !Arc::ptr_eq(armed, mailbox));
+        if !armed.get().is_empty() {
             return;
         }
-        self.armed.remove(&key.digest());
+        armed.remove();
         let primary = key.primary_digest();
         if let Some(variants) = self.variants.get_mut(&primary)
             && key.is_variant()

@@ -131,15 +131,22 @@ impl Store {
         }
     }
 
-    #[expect(clippy::disallowed_methods, reason = "the store uses the clock of the runtime, which tests pause")]
     pub(super) fn now(&self) -> time::Instant<time::Store> {
+        Self::time_since(self.origin)
+    }
+
+    #[expect(clippy::disallowed_methods, reason = "the store uses the clock of the runtime, which tests pause")]
+    pub(super) fn time_since(origin: tokio::time::Instant) -> time::Instant<time::Store> {
         // Fences are times, and zero is not a fence.
-        time::Instant::from_micros(1).after(self.origin.elapsed())
+        time::Instant::from_micros(1).after(origin.elapsed())
     }
 
     /// Returns the entry of `key` without a purged record, and the replicas. The entry is created if there is none.
-    pub(super) fn entry(&mut self, key: &Key) -> (&mut Entry, &BTreeMap<Inbox, Replica>) {
-        let now = self.now();
+    pub(super) fn entry(
+        &mut self,
+        key: &Key,
+        now: time::Instant<time::Store>,
+    ) -> (&mut Entry, &BTreeMap<Inbox, Replica>) {
         let full = self.entries.len() >= self.limit;
         if (full || self.unswept == 0) && !self.entries.contains_key(key) {
             // The cost is proportional to the inserts since the last time, so expired entries are at most half of all.
@@ -175,13 +182,14 @@ impl Store {
         let now = self.now();
         let stays = |entry: &Entry| entry.slot.is_led(now) || (entry.payload.is_some() && entry.tags.is_job());
         let removable = self.entries.iter().filter(|(_, entry)| !stays(entry));
-        let mut order: Vec<_> = removable.map(|(key, entry)| (entry.slot.expires(), key.clone())).collect();
+        let mut order: Vec<_> = removable.map(|(key, entry)| (entry.slot.expires(), key)).collect();
         if order.len() > excess {
             order.select_nth_unstable_by_key(excess, |(expires, _)| *expires);
             order.truncate(excess);
         }
 
-        for (_, key) in &order {
+        let removed: Vec<Key> = order.into_iter().map(|(_, key)| key.clone()).collect();
+        for key in &removed {
             self.entries.remove(key);
         }
 

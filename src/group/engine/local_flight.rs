@@ -189,6 +189,11 @@ impl<T> LocalFlight<T> {
 }
 
 impl<T> FlightState<T> {
+    /// Returns whether a caller waits, or keeps announced work alive.
+    fn has_caller(&mut self, caller: CallerId) -> bool {
+        self.waiters.get_mut(caller).is_some() || self.flight.is_audience(caller)
+    }
+
     /// Returns the number of callers that joined a running flight.
     pub(crate) fn joined(&self) -> usize {
         self.waiters.joined()
@@ -327,11 +332,15 @@ impl<T> WaiterHandle<T> {
 impl<T> Drop for WaiterHandle<T> {
     fn drop(&mut self) {
         let caller = self.caller;
+        // Most callers have their answer. They change nothing, and need no clock.
+        if !self.flight.state().has_caller(caller) {
+            return;
+        }
+
         // The work is code of the caller, and must be dropped outside the lock.
         let _waiter = self.flight.update(|state| {
-            let waiter = state.waiters.remove(caller);
-            let leaves = waiter.is_some() || state.flight.is_audience(caller);
-            (waiter, leaves.then_some(Input::Leave { caller }))
+            let leaves = state.has_caller(caller).then_some(Input::Leave { caller });
+            (state.waiters.remove(caller), leaves)
         });
     }
 }

@@ -76,8 +76,10 @@ impl<T: Clone + Send + Sync + 'static> Future for Driver<T> {
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
         let this = self.get_mut();
+        // One allocation serves all steps of this poll, and a waiting flight keeps none.
+        let mut actions = Vec::new();
         loop {
-            let next = this.execute_commands(cx);
+            let next = this.execute_commands(cx, &mut actions);
             if this.end_if_over(&next) {
                 return Poll::Ready(());
             }
@@ -125,13 +127,13 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
     }
 
     /// Executes commands until the flight has none.
-    fn execute_commands(&mut self, cx: &mut Context<'_>) -> Next {
+    fn execute_commands(&mut self, cx: &mut Context<'_>, actions: &mut Vec<Action<T>>) -> Next {
         loop {
-            let (actions, next) = self.take_actions(cx);
+            let next = self.take_actions(cx, actions);
             if actions.is_empty() && self.worker.is_counted_as(next.detachment) {
                 return next;
             }
-            for action in actions {
+            for action in actions.drain(..) {
                 self.execute(action, cx.waker());
             }
             self.worker.count_as(next.detachment, &self.flight);
@@ -139,7 +141,7 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
     }
 
     /// Takes the commands out of the flight, each with the callers that it concerns. Nothing is executed under the lock.
-    fn take_actions(&mut self, cx: &mut Context<'_>) -> (Vec<Action<T>>, Next) {
+    fn take_actions(&mut self, cx: &mut Context<'_>, actions: &mut Vec<Action<T>>) -> Next {
         let Self { flight, store, worker, .. } = self;
         // Declared before the guard, so that they are dropped after it: their `Drop` may be code of the application.
         let (_announced, _queue);
@@ -149,7 +151,6 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
 
         // Most commands need no time, and reading the clock is a noticeable part of a flight on `Memory`.
         let now = LazyCell::new(|| flight.now());
-        let mut actions = Vec::new();
         loop {
             while let Some(output) = state.flight.poll_output() {
                 actions.extend(match output {
@@ -167,7 +168,7 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
                     output => Some(Action::Send(store.prepare(&mut state, || *now, output))),
                 });
             }
-            if !worker.poll_queue(cx, flight, &mut state, || *now, &mut actions) {
+            if !worker.poll_queue(cx, flight, &mut state, || *now, actions) {
                 break;
             }
         }
@@ -180,14 +181,13 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
         _announced = if state.flight.opener().is_some() { None } else { state.announced.take() };
         lock(&flight.asked_lease).take_if(|(attempt, _)| !state.flight.needs_lease(*attempt));
 
-        let next = Next {
+        Next {
             due: state.flight.poll_timeout().and_then(|due| flight.instant_of(due)),
             awaits_store: state.flight.awaits_store(),
             detachment: state.flight.detachment(),
             is_parked: state.flight.is_parked(),
             is_over: state.flight.is_over(),
-        };
-        (actions, next)
+        }
     }
 
     fn execute(&mut self, action: Action<T>, waker: &Waker) {
