@@ -197,6 +197,16 @@ async fn nobody_fails_below_the_capacity() {
     log.assert(&[]);
 }
 
+/// In the order of arrival, the longest wait is 12 s.
+///
+/// Fails if the first clients of the burst wait for all later ones.
+#[tokio::test(start_paused = true)]
+async fn burst_is_served_within_the_time_that_arrival_order_needs() {
+    let burst = Clients { per_second: 4.0 * CAPACITY, during: (0, 4), patience: secs(14), ..COLD };
+    let visits = Service::limited((0, 0), |layer| layer).serve(burst).await;
+    assert_eq!(answers_after(&visits, 0).1, 1.0);
+}
+
 #[tokio::test(start_paused = true)]
 async fn hot_pages_stay_fresh_beside_a_patient_crawler() {
     for (stale, crawled_replicas) in [(0, 2), (0, 1), (60, 2)] {

@@ -115,6 +115,11 @@ impl Limiter {
         lock(&self.0.state).share.is_overloaded(self.0.local(Instant::now()))
     }
 
+    /// Notes that work with a permit has lost all its clients, which shows that they give up.
+    pub(super) fn abandon(&self) {
+        self.0.change(|state, now| state.share.abandon(now));
+    }
+
     pub(super) fn has_long_queue(&self) -> bool {
         lock(&self.0.state).share.queued() > LONG_QUEUE
     }

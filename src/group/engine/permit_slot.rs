@@ -65,6 +65,11 @@ impl PermitSlot {
         !lock(&self.state).is_over
     }
 
+    /// See [`Limiter::abandon`].
+    pub(super) fn abandon(&self) {
+        self.limiter.abandon();
+    }
+
     fn end(&self) -> Option<ExecutionPermit> {
         let mut state = lock(&self.state);
         state.holder = None;

@@ -1,7 +1,8 @@
 //! The waiters of one limit on one replica, and which of them receives the next permit.
 //!
 //! Nobody knows when a client will give up. In a queue that does not drain, the oldest waiter is the most likely to leave before its work
-//! has ended, so serving it first serves nobody. Such a *standing* queue is served newest first.
+//! has ended, so serving it first serves nobody. Such a *standing* queue is served newest first. While nobody leaves, that holds only
+//! for clients who can still have a quick answer. The others are served in order, so that the oldest do not wait until they give up too.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,7 +14,7 @@ type Instant = time::Instant<time::Local>;
 /// A queue stands if a client has been in it for this long. Until then, the order of arrival keeps the longest wait short.
 const STANDING: Duration = Duration::from_secs(1);
 
-/// It also stands for this long after a client has left it, which is the only sign of timeouts below [`STANDING`].
+/// It also stands for this long after a client has left, which is the only sign of timeouts below [`STANDING`].
 const AFTER_DEPARTURE: Duration = Duration::from_secs(5);
 
 /// One of this many permits goes to the oldest client, so that nobody starves.
@@ -55,11 +56,12 @@ struct Waiter {
     demand: Demand,
 }
 
-/// Clients that have left the queue, each within [`AFTER_DEPARTURE`] of the one before.
+/// Clients that have left, each within [`AFTER_DEPARTURE`] of the one before.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Departures {
     first: Instant,
     last: Instant,
+    /// Only those that were still in the queue.
     count: u8,
 }
 
@@ -114,10 +116,21 @@ impl Queue {
     pub(super) fn leave(&mut self, now: Instant, ticket: Ticket) -> Option<Priority> {
         let priority = self.remove(ticket)?.priority;
         if priority == Priority::Client {
-            let (first, count) = self.departures(now).map_or((now, 0), |earlier| (earlier.first, earlier.count));
-            self.departures = Some(Departures { first, last: now, count: count.saturating_add(1) });
+            self.note_departure(now, 1);
         }
         Some(priority)
+    }
+
+    /// The clients of running work have left. As a queue grows, that happens well before the first one leaves the queue itself.
+    pub(super) fn abandon(&mut self, now: Instant) {
+        if self.priority() == Some(Priority::Client) {
+            self.note_departure(now, 0);
+        }
+    }
+
+    fn note_departure(&mut self, now: Instant, from_queue: u8) {
+        let (first, count) = self.departures(now).map_or((now, 0), |earlier| (earlier.first, earlier.count));
+        self.departures = Some(Departures { first, last: now, count: count.saturating_add(from_queue) });
     }
 
     /// Removes the waiter that receives the next permit.
@@ -126,7 +139,7 @@ impl Queue {
         let mut next = oldest;
         if priority == Priority::Client {
             if let Some(&(demand, wanted)) = self.by_demand.last()
-                && (demand.callers > 1 || self.stands(now))
+                && (demand.callers > 1 || self.prefers(now, demand))
                 && self.passed_over + 1 < OLDEST_TURN
             {
                 next = wanted;
@@ -136,8 +149,9 @@ impl Queue {
         self.remove(next).map(|_| next)
     }
 
-    fn stands(&self, now: Instant) -> bool {
-        self.departures(now).is_some() || self.has_old_client(now)
+    /// Returns whether the newest client goes before the oldest.
+    fn prefers(&self, now: Instant, newest: Demand) -> bool {
+        self.departures(now).is_some() || self.has_old_client(now) && now.since(newest.latest) < STANDING
     }
 
     /// Returns whether the queue stands for a better reason than a few clients that have changed their minds.

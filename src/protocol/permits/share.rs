@@ -153,6 +153,11 @@ impl Share {
         self.change_queue(|queue| queue.leave(now, ticket))
     }
 
+    /// Notes that work with a permit has lost all its clients.
+    pub fn abandon(&mut self, now: Instant) {
+        self.queue.abandon(now);
+    }
+
     /// Returns a ticket that has received a permit.
     pub fn poll_admitted(&mut self) -> Option<Ticket> {
         self.admitted.pop()

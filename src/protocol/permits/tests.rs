@@ -132,11 +132,35 @@ fn queue_is_served_newest_first_after_a_second_or_a_departure() {
     assert!(!queue.is_overloaded(at(10)), "one departure is no reason for a warning");
 }
 
+/// Fails if a queue keeps serving clients who leave before their work ends, until one leaves the queue itself.
+#[test]
+fn queue_is_served_newest_first_after_running_work_is_abandoned() {
+    let (mut queue, tickets) = clients(10);
+    queue.abandon(at(10));
+    assert_eq!(queue.pop(at(10)), Some(tickets[9]));
+
+    (10..2000).step_by(10).for_each(|millis| queue.abandon(at(millis)));
+    while queue.pop(at(2000)).is_some() {}
+    queue.push(at(2000), Priority::Client, at(2000));
+    assert!(!queue.is_overloaded(at(2000)), "disconnects during the work are no reason for a warning");
+}
+
+/// Fails if the oldest clients of a backlog wait for all later ones, although those are late too, and nobody has left.
+#[test]
+fn backlog_of_patient_clients_is_served_in_order_after_new_ones() {
+    let (mut queue, tickets) = clients(10);
+    let new = queue.push(at(5000), Priority::Client, at(5000));
+    assert_eq!([(); 3].map(|()| queue.pop(at(5000))), [new, tickets[0], tickets[1]].map(Some));
+
+    queue.leave(at(5000), tickets[2]);
+    assert_eq!(queue.pop(at(5000)), Some(tickets[9]));
+}
+
 /// Fails if the oldest client starves, or receives more than 5 % of the permits.
 #[test]
 fn standing_queue_serves_its_oldest_client_now_and_then() {
     let (mut queue, tickets) = clients(1000);
-    let served = (0..100).filter_map(|_| queue.pop(at(2000)));
+    let served = (0..100).filter_map(|_| queue.pop(at(1500)));
     assert_eq!(served.filter(|ticket| *ticket < tickets[500]).collect::<Vec<_>>(), tickets[..4]);
 }
 

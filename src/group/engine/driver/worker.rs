@@ -426,8 +426,12 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
         };
 
         // Cancelling would return the permit while the query runs on. `max_executions` bounds such work.
-        let has_permit = self.permit.as_ref().is_some_and(|permit| permit.is_counted());
+        let permit = self.permit.as_ref().filter(|permit| permit.is_counted());
+        let has_permit = permit.is_some();
         let is_abandoned = detachment == Some(Detachment::Abandoned);
+        if is_abandoned && let Some(permit) = permit {
+            permit.abandon();
+        }
         let limit = if has_permit && is_abandoned { usize::MAX } else { self.max_detached };
         self.detached = self.reserved.take().or_else(|| budget.take(limit));
         if self.detached.is_none() {
