@@ -69,5 +69,15 @@ fn is_excused(evidence: &Evidence<'_>, first: &Execution, second: &Execution) ->
     let is_failing = |fault| matches!(fault, DatabaseErrors | BrokenBody | StalledBody);
     // Full buffers are an overload, in which misses bypass.
     let lacks_room = evidence.scenario.has(SmallBudgets) && evidence.scenario.has(SlowReaders);
-    is_written || lacks_room || evidence.has_fault(|fault| splits_the_fleet(fault) || is_failing(fault), span, RECOVERY)
+    // Requests that have waited for a flight in vain retry side by side, so that their wait has a bound.
+    let has_lost_a_flight = evidence.with.executions.iter().any(|execution| {
+        execution.page == first.page
+            && execution
+                .end
+                .is_some_and(|(end, finish)| finish == Finish::Cancelled && (span.start..=first.start).contains(&end))
+    });
+    is_written
+        || lacks_room
+        || has_lost_a_flight
+        || evidence.has_fault(|fault| splits_the_fleet(fault) || is_failing(fault), span, RECOVERY)
 }
