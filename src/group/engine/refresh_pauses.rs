@@ -53,3 +53,23 @@ impl RefreshPauses {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::key::Key;
+
+    /// Fails if failing keys use memory without a limit, or if fewer of them back off than documented.
+    #[tokio::test(start_paused = true)]
+    async fn flood_of_failed_refreshes_pauses_16_384_keys() {
+        let pauses = RefreshPauses::default();
+        let key = |number: u32| Key::builder("test").part(number.to_be_bytes()).finish().digest();
+        let keys: Vec<_> = (0..20_000).map(key).collect();
+
+        for key in &keys {
+            pauses.failed(*key, Duration::ZERO);
+        }
+
+        assert_eq!(keys.into_iter().filter(|key| pauses.contains(*key)).count(), 16_384);
+    }
+}

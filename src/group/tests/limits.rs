@@ -88,6 +88,18 @@ async fn caller_above_total_limit_runs_its_own_work() {
     assert_eq!(waiting(&group), 0);
 }
 
+/// Fails if the default limit of a key is not the documented one, or if one key uses up the total.
+#[tokio::test(start_paused = true)]
+async fn default_limit_admits_65_536_callers_per_key() {
+    let group = group(&Memory::new());
+    calls(&group, "key", 1 + 65_536);
+    calls(&group, "other", 2);
+    settle().await;
+
+    assert_eq!(waiting(&group), 65_536 + 1);
+    assert_eq!(group.run_with_source("key", || value(8, MS)).await, Ok(Shared { value: 8, source: OVERLOADED }));
+}
+
 /// Fails if the limit of another group applies.
 #[tokio::test(start_paused = true)]
 async fn caller_is_compared_with_its_own_limit() {

@@ -161,3 +161,34 @@ async fn extension_returns_as_soon_as_result_is_certain() {
         assert_eq!((outcome.is_ok(), took), (failing == 0, Duration::ZERO), "{failing} nodes fail");
     }
 }
+
+/// Fails if the holder trusts a lease that no quorum has renewed for more than 9.9 s, or gives it up earlier.
+#[tokio::test(start_paused = true)]
+async fn lock_is_lost_after_its_last_renewal_without_a_quorum() {
+    for (count, down, mode) in [(1, 1, Mode::Failing), (1, 1, Mode::Hung), (2, 1, Mode::Failing), (3, 2, Mode::Hung)] {
+        let nodes: Vec<_> = (0..count).map(|_| Faulty::new()).collect();
+        let guard = Mutex::new(nodes.clone(), "job").auto_renew(true).lock().await.unwrap();
+        while nodes[0].asked().extend == 0 {
+            tokio::time::sleep(MS).await;
+        }
+
+        nodes[..down].iter().for_each(|node| node.set(mode));
+        let ((), took) = timed(guard.lost()).await;
+        assert!((9_895..=9_900).contains(&took.as_millis()), "{down} of {count} nodes, {mode:?}: {took:?}");
+    }
+}
+
+/// Fails if a holder that continues after a pause still trusts its lock, or if a resource cannot tell it from its successor.
+#[tokio::test(start_paused = true)]
+async fn paused_holder_loses_its_lock_to_a_greater_fence() {
+    let memory = Memory::new();
+    let paused = Mutex::new(memory.clone(), "job").auto_renew(true).lock().await.unwrap();
+    let fence = paused.fence().await.unwrap();
+
+    // No renewal runs during the jump.
+    tokio::time::advance(TTL).await;
+    assert_eq!(timed(paused.lost()).await.1, Duration::ZERO);
+
+    let successor = Mutex::new(memory.replica(), "job").try_lock().await.unwrap();
+    assert!(successor.fence().await.unwrap() > fence);
+}

@@ -488,3 +488,21 @@ fn runner_takes_no_stale_record_when_clock_readings_are_reordered() {
     assert_eq!(run(&mut flight, &mut late, "impatient 2"), "work 2");
     assert_eq!(run(&mut flight, &mut early, "held 1"), "");
 }
+
+/// Fails if work that keeps failing runs more than three at a time, or more than one at a time for a crowd.
+#[test]
+fn failing_work_runs_three_at_a_time_if_at_most_eight_wait() {
+    for (waiting, runners) in [(2, 2), (3, 3), (8, 3), (9, 1), (100, 1)] {
+        let mut flight = Flight::new(TIMING);
+        let mut now = Instant::from_micros(1_000_000);
+        for command in ["join 1", "follow 1", "retry"] {
+            run(&mut flight, &mut now, command);
+        }
+        for caller in 2..=waiting {
+            run(&mut flight, &mut now, &format!("join {caller}"));
+        }
+
+        let commands = run(&mut flight, &mut now, "lead 2 failures 9");
+        assert_eq!(commands.matches("work").count(), runners, "{waiting} wait: {commands}");
+    }
+}

@@ -311,3 +311,28 @@ fn shares_add_up_to_twice_the_limit_at_most() {
     fleet.wait(1000);
     assert!((11..=20).contains(&fleet.held().iter().sum::<u64>()), "{:?}", fleet.held());
 }
+
+/// One replica has just taken all permits when the store fails or loses its data, and then the others need some.
+///
+/// Fails if more than the limit starts on top of that work, or if the excess outlasts it.
+#[test]
+fn outage_adds_the_limit_at_most_until_earlier_work_ends() {
+    for loses_data in [false, true] {
+        let mut fleet = Fleet::new(5, 10);
+        fleet.enqueue(0, Priority::Client, 50);
+        assert_eq!(fleet.held(), [10, 0, 0, 0, 0]);
+
+        if loses_data {
+            fleet.pool = Pool::default();
+        } else {
+            fleet.cut_off = (0..5).collect();
+        }
+        (1..5).for_each(|at| fleet.enqueue(at, Priority::Client, 50));
+        fleet.wait(5000);
+        assert!((11..=20).contains(&fleet.held().iter().sum::<u64>()), "{:?}", fleet.held());
+
+        (0..10).for_each(|_| fleet.release(0));
+        fleet.wait(5000);
+        assert_eq!(fleet.held().iter().sum::<u64>(), 10, "{:?}", fleet.held());
+    }
+}

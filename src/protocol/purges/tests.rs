@@ -50,3 +50,18 @@ fn forgotten_purges_stay_valid() {
     assert!(!list.is_purged(&tags(&[], old.last_purge)));
     assert!(list.is_purged(&old) && !list.is_purged(&tags(&["0"], list.last())));
 }
+
+/// Fails if a result outlives the loss of the list that may have purged it, if a job without tags runs again, or if keys miss twice.
+#[test]
+fn restarted_list_purges_everything_but_jobs_without_tags() {
+    let mut list = PurgeList::of_store();
+    let before = list.last();
+    assert!(list.apply(&PurgeUpdate::restart(PurgeNumber(100))));
+
+    let tag = Tag::new("a");
+    for (tags, is_purged) in [(vec![], true), (vec![tag], true), (vec![Tag::JOB, tag], true), (vec![Tag::JOB], false)] {
+        let old = Tags { tags, last_purge: before };
+        assert_eq!(list.is_purged(&old), is_purged, "{old:?}");
+        assert!(!list.is_purged(&Tags { last_purge: list.last(), ..old }));
+    }
+}

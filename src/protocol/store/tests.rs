@@ -53,6 +53,11 @@ impl Table {
             .collect()
     }
 
+    /// Runs operations that are separated by commas, and returns the answer to the last one.
+    fn run_all(&mut self, commands: &str) -> String {
+        commands.split(", ").fold(String::new(), |_, command| self.run(command))
+    }
+
     fn run(&mut self, command: &str) -> String {
         let words: Vec<_> = command.split(' ').collect();
         let letter = words.get(1).and_then(|word| word.chars().next()).unwrap_or('-');
@@ -270,5 +275,53 @@ fn slot_follows_its_transition_table() {
             table.run(command);
         }
         assert_eq!(table.run(now), answer, "after [{before}]: {now}");
+    }
+}
+
+/// Fails if a leader that reconnects in time loses its lease, or if one that does not keeps it.
+#[test]
+fn absent_leader_has_300_ms_to_reconnect() {
+    for (millis, follower, leader) in [(299, "follow 1 for 0", "held"), (300, "lead 2 after 1", "lost")] {
+        let mut table = Table::new();
+        table.run_all("begin a, absent a, begin b");
+        table.now = table.now.after(Duration::from_millis(millis));
+        assert_eq!([table.run("begin b"), table.run("renew a")], [follower, leader]);
+    }
+}
+
+/// The third lease ends after 18 s.
+///
+/// Fails if the key is led again before a minute has passed since its last lease and its last record, or not after that.
+#[test]
+fn poison_ends_a_minute_after_the_last_lease_or_record() {
+    for (keep, ends) in [(0, 18 + 60), (3600, 3600 + 60)] {
+        let mut table = Table::new();
+        let start = table.now;
+        table.slot.put(start, Lifetimes { keep: Duration::from_secs(keep), ..Lifetimes::default() }, STATE_RETENTION);
+        assert_eq!(table.run_all("begin a, wait 6, begin b, wait 6, begin c, wait 6, begin d"), "poisoned");
+
+        table.now = start.after(Duration::from_secs(ends - 1));
+        assert_eq!(table.run("begin d"), "poisoned");
+        assert!(table.run_all("wait 1, begin d").starts_with("lead"), "kept for {keep} s");
+    }
+}
+
+/// The shorter jump ends the lease, and the longer one the whole state.
+///
+/// Fails if a jump lets more than one follower lead, lets the replaced leader store its result, or spares a result.
+#[test]
+fn forward_clock_jump_costs_one_more_leader() {
+    for jump in ["wait 10", "wait 3600"] {
+        let mut table = Table::new();
+        table.run_all("begin a, begin b, begin c");
+
+        table.run(jump);
+        assert!(table.run("begin b").starts_with("lead 2"), "{jump}");
+        assert_eq!(table.run("begin c"), "follow 2 for 6");
+        assert_eq!(table.run("complete a"), "superseded");
+        assert!(table.run("complete b").starts_with("stored"), "{jump}");
+
+        table.run(jump);
+        assert_eq!(table.run("begin c"), "lead 3");
     }
 }

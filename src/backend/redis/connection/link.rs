@@ -190,3 +190,33 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Observed<S> {
         Pin::new(&mut self.stream).poll_shutdown(cx)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
+
+    use super::*;
+
+    /// Fails if an idle connection counts as dropped, or if the first command after the drop waits for longer than the patience.
+    #[tokio::test(start_paused = true)]
+    async fn silent_drop_is_noticed_after_the_patience() {
+        const PATIENCE: Duration = Duration::from_millis(125);
+
+        // The shorter pause ends while the link still looks at the answered command.
+        for idle in [Duration::from_millis(100), Duration::from_secs(600)] {
+            let link = Link::new();
+            let (client, mut server) = duplex(64);
+            let mut client = link.observe(client);
+            let commands = async {
+                client.write_all(b"GET").await.unwrap();
+                server.write_all(b"+").await.unwrap();
+                client.read_u8().await.unwrap();
+                sleep(idle).await;
+                client.write_all(b"GET").await.unwrap();
+            };
+
+            tokio::join!(link.silent_for(PATIENCE, Duration::from_secs(1)), commands);
+            assert_eq!(link.age(), idle + PATIENCE);
+        }
+    }
+}

@@ -165,3 +165,39 @@ impl PendingWrite<'_> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::advance;
+
+    use super::*;
+
+    fn write(recent: &RecentWrites) {
+        recent.start().purged(&[(Tag(1), PurgeNumber(1))]);
+    }
+
+    /// Returns the number of writes that are replayed on a new connection.
+    fn replay(recent: &RecentWrites) -> usize {
+        recent.connected();
+        let (writes, _) = recent.take_due(Vec::new(), |_| unreachable!("all slots are suspect"));
+        recent.set_replayed();
+        writes.len()
+    }
+
+    /// Fails if a write is forgotten early, or if writes use memory without a limit.
+    #[tokio::test(start_paused = true)]
+    async fn replay_covers_30_seconds_and_65_536_writes() {
+        let recent = RecentWrites::default();
+        write(&recent);
+        advance(Duration::from_secs(30)).await;
+        write(&recent);
+        assert_eq!(replay(&recent), 2);
+
+        advance(Duration::from_millis(1)).await;
+        write(&recent);
+        assert_eq!(replay(&recent), 2, "the first write is forgotten");
+
+        (0..70_000).for_each(|_| write(&recent));
+        assert_eq!(replay(&recent), 65_536);
+    }
+}
