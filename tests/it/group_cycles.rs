@@ -5,7 +5,10 @@ use std::{convert::Infallible, pin::Pin};
 use tokio::time::{Instant, sleep};
 use tower_singleflight::{Group, backend::Memory};
 
-use crate::{group::MS, http::support::join_all};
+use crate::{
+    group::{MS, replicas},
+    http::support::join_all,
+};
 
 /// Loads `key` from one of the groups. Its work needs the next of `keys`, unless it is itself needed by other work.
 fn load(groups: [Group<u8>; 2], key: u8, keys: u8, is_outer: bool) -> Pin<Box<dyn Future<Output = u8> + Send>> {
@@ -43,4 +46,20 @@ async fn cycle_through_a_batch_is_broken_immediately() {
 
     let (values, _) = tokio::join!(batch, load(groups.clone(), 1, 2, true));
     assert_eq!((values.unwrap().len(), start.elapsed()), (2, 200 * MS));
+}
+
+/// Fails if work that waits for itself in another task blocks its key for longer than `max_work` and the rest of its lease.
+#[tokio::test(start_paused = true)]
+async fn cycle_through_another_task_ends_after_max_work() {
+    for (replica, seconds) in [(0, 60..=60), (1, 60..=65)] {
+        let groups = replicas(2);
+        let inner = groups[replica].clone();
+        let start = Instant::now();
+        let nested = async move { inner.run("key", async || Ok::<_, Infallible>(7)).await };
+
+        let value = groups[0].run("key", async move || tokio::spawn(nested).await.unwrap()).await;
+
+        assert_eq!(value, Ok(7));
+        assert!(seconds.contains(&start.elapsed().as_secs()), "replica {replica}: {:?}", start.elapsed());
+    }
 }

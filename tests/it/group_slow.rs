@@ -62,6 +62,34 @@ async fn strict_work_has_its_whole_lease_from_the_start() {
     assert_eq!((ran.unwrap(), waited.unwrap(), counter.runs()), (1, 1, 1));
 }
 
+/// Fails if a strict caller gives up or runs its own work after `max_work`, on the replica of the leader or on another one.
+#[tokio::test(start_paused = true)]
+async fn strict_callers_wait_beyond_max_work() {
+    let groups = replicas(2);
+    let counter = Counter::default();
+    let start = Instant::now();
+    let call = |replica: usize| groups[replica].run_strict("key", counter.work(600_000 * MS));
+
+    let (leader, here, elsewhere) = tokio::join!(call(0), call(0), call(1));
+
+    assert_eq!([leader, here, elsewhere].map(Result::ok), [Some(1); 3]);
+    assert_eq!((counter.runs(), start.elapsed()), (1, 600_000 * MS));
+}
+
+/// Fails if a strict caller waits for ever for work that is not strict, or runs its own work beside it.
+#[tokio::test(start_paused = true)]
+async fn strict_callers_are_refused_when_other_work_exceeds_max_work() {
+    let group = replicas(1).remove(0);
+    let counter = Counter::default();
+    let start = Instant::now();
+    let strict = async { (group.run_strict("key", counter.work(MS)).await, start.elapsed()) };
+
+    let (_, (refused, waited)) = tokio::join!(group.run("key", counter.work(600_000 * MS)), strict);
+
+    assert!(matches!(refused, Err(StrictError::Refused(Uncoordinated::WaitTimeout))), "{refused:?}");
+    assert_eq!((counter.runs(), waited), (1, 60_000 * MS));
+}
+
 /// Fails if work that never ends blocks its key, or if all callers replace it.
 #[tokio::test(start_paused = true)]
 async fn work_that_never_ends_is_replaced_by_one_caller() {

@@ -2,11 +2,13 @@
 
 mod architecture;
 mod early_refresh;
+mod faulty_backend;
 mod group;
 mod group_codec;
 mod group_codec_failures;
 mod group_cycles;
 mod group_errors;
+mod group_faults;
 mod group_settle;
 mod group_slow;
 mod group_tags;

@@ -21,10 +21,10 @@ use tower_singleflight::{
 use crate::http::support::{Calls, app, get, get_with, millis, secs, send, send_all, spawn};
 
 /// The recorder of one test. Tests run on their own threads.
-struct Metrics(PrometheusHandle);
+pub(crate) struct Metrics(PrometheusHandle);
 
 impl Metrics {
-    fn install() -> (Self, ::metrics::LocalRecorderGuard<'static>) {
+    pub(crate) fn install() -> (Self, ::metrics::LocalRecorderGuard<'static>) {
         let recorder: &'static PrometheusRecorder = Box::leak(Box::new(PrometheusBuilder::new().build_recorder()));
         (Self(recorder.handle()), ::metrics::set_default_local_recorder(recorder))
     }
@@ -36,6 +36,10 @@ impl Metrics {
         let lines = text.lines().filter(|line| line.split(['{', ' ']).next() == Some(metric));
         let lines = lines.filter(|line| labels.iter().all(|label| has(line, label)));
         lines.map(|line| line.rsplit(' ').next().unwrap().parse::<f64>().unwrap()).sum()
+    }
+
+    pub(crate) fn stream_events(&self, event: &str) -> f64 {
+        self.sum("singleflight_streams_total", &[("event", event)])
     }
 
     /// Fails unless the metric has these series and no others.

@@ -1,13 +1,16 @@
 //! The exact number of executions and the total time in difficult cases. The handler takes a second.
 
+use std::sync::{Arc, Mutex};
+
 use axum::{Router, extract::Request};
-use http::StatusCode;
+use http::{Response, StatusCode};
 use tokio::time::{Instant, sleep};
-use tower_singleflight::{BypassReason, Outcome, Share};
+use tower::{Layer, ServiceExt, service_fn};
+use tower_singleflight::{BypassReason, Outcome, Share, SingleflightLayer, backend::Memory};
 
 use crate::http::support::{
-    Calls, URI, app, count_joined, count_led, fleet, get, is_hit, is_joined, join_all, layer, millis, outcome, secs,
-    send, send_all, spawn, text, texts,
+    BodyEnd, Calls, URI, app, count_joined, count_led, fleet, get, is_hit, is_joined, join_all, layer, millis, outcome,
+    secs, send, send_all, slow_body, spawn, text, texts,
 };
 
 /// Returns identical requests for these replicas in turn.
@@ -118,4 +121,35 @@ async fn errors_that_are_never_shared_release_requests_in_third_round() {
     assert_eq!(bodies.len(), 10);
     // 1, 1 and 8 requests.
     assert_eq!((calls.count(), start.elapsed()), (10, secs(3)));
+}
+
+/// Fails if the requests are released before the second failure, or if they form a queue after it.
+#[tokio::test(start_paused = true)]
+async fn unshareable_failure_runs_twice_and_then_once_per_request() {
+    for (failure, replicas) in ["error", "panic", "broken body"].into_iter().flat_map(|kind| [(kind, 1), (kind, 2)]) {
+        let start = Instant::now();
+        let started = Arc::new(Mutex::new(Vec::new()));
+        let log = Arc::clone(&started);
+        let handler = service_fn(move |_: Request| {
+            log.lock().unwrap().push(start.elapsed().as_secs());
+            async move {
+                sleep(secs(1)).await;
+                match failure {
+                    "error" => Err("expected"),
+                    "panic" => panic!("expected"),
+                    _ => Ok(Response::new(slow_body(&[], BodyEnd::Error))),
+                }
+            }
+        });
+        let memory = Memory::new();
+        let fleet = [(); 2].map(|()| SingleflightLayer::new(memory.replica(), "test").layer(handler.clone()));
+
+        let send = |number: usize| tokio::spawn(fleet[number % replicas].clone().oneshot(get("/report")));
+        let requests: Vec<_> = (0..10).map(send).collect();
+        for request in requests {
+            assert_eq!(request.await.is_err(), failure == "panic");
+        }
+
+        assert_eq!(*started.lock().unwrap(), [0, 1, 2, 2, 2, 2, 2, 2, 2, 2], "{failure}, {replicas} replicas");
+    }
 }

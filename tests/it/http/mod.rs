@@ -33,6 +33,7 @@ mod settle;
 mod sharing;
 mod slow_origin;
 mod stream;
+mod stream_faults;
 mod stream_followers;
 pub(crate) mod support;
 mod tags;

@@ -14,9 +14,12 @@ use http_body_util::{BodyExt, channel::Channel};
 use tokio::time::{Instant, sleep, timeout};
 use tower_singleflight::{Limits, Outcome, SingleflightLayer, backend::Memory};
 
-use crate::http::support::{
-    BodyEnd, Calls, URI, app, fleet, get, header, join_all, millis, outcome, secs, send, send_all, slow_body, spawn,
-    text, texts,
+use crate::{
+    http::support::{
+        BodyEnd, Calls, URI, app, fleet, get, header, join_all, millis, outcome, secs, send, send_all, slow_body,
+        spawn, text, texts,
+    },
+    monitoring::Metrics,
 };
 
 const CHUNK: usize = 64 << 10;
@@ -69,10 +72,11 @@ fn without_room(layer: SingleflightLayer) -> SingleflightLayer {
     layer.limits(Limits::new().max_body(1).max_buffered(1 << 20).max_spooled(0))
 }
 
-/// Fails if later requests join a body that has stalled, or if its followers stay with it.
+/// Fails if later requests join a body that has stalled, if its followers stay with it, or if the stall is not counted.
 #[tokio::test(start_paused = true)]
 async fn stalled_body_loses_only_its_own_client() {
     for limits in [Limits::new(), Limits::new().max_body(1)] {
+        let (metrics, _recorder) = Metrics::install();
         let calls = Calls::default();
         let fleet = fleet(
             |layer| layer.limits(limits.clone()),
@@ -97,6 +101,7 @@ async fn stalled_body_loses_only_its_own_client() {
             assert_eq!(text, "aab");
             assert!(time <= if visitor < 5 { secs(9) } else { secs(2) }, "visitor {visitor}: {time:?}");
         }
+        assert_eq!(metrics.stream_events("stalled"), 1.0);
     }
 }
 
@@ -228,14 +233,16 @@ async fn slow_leader_is_not_cut_and_its_follower_moves_on() {
     }
 }
 
-/// Fails if the follower of a body that cannot be reproduced hangs, or if the leader's client is cut for its sake.
+/// Fails if the follower of a body that cannot be reproduced hangs, if the leader's client is cut for its sake, or if that is not counted.
 #[tokio::test(start_paused = true)]
 async fn stalled_leader_keeps_a_body_that_cannot_be_reproduced() {
+    let (metrics, _recorder) = Metrics::install();
     let version = |call: usize| content((4 << 20) + call).slice(call..);
     let fleet = fleet(without_room, &Calls::default(), move |_, call| download(version(call), BodyEnd::Complete));
     let [leader, follower] = pair(&fleet, 0).await;
     assert!(bytes(follower).await.is_none());
     assert!(bytes(leader).await == Some(version(1)));
+    assert_eq!(metrics.stream_events("slow_leader"), 1.0);
 }
 
 /// Fails if a follower starts at byte zero although it can ask for the rest, or if it accepts the rest of another body.
@@ -305,6 +312,7 @@ async fn follower_is_not_left_in_silence_while_its_body_is_repeated() {
 /// Fails if a request takes the head of a short page that has stalled, or if those who have waited for it run one by one.
 #[tokio::test(start_paused = true)]
 async fn stalled_page_with_a_length_is_given_to_nobody() {
+    let (metrics, _recorder) = Metrics::install();
     let calls = Calls::default();
     let fleet = fleet(
         |layer| layer,
@@ -320,6 +328,7 @@ async fn stalled_page_with_a_length_is_given_to_nobody() {
     sleep(secs(1)).await;
     let responses = send_all((0..10).map(|client| (fleet[client % 2].clone(), get(URI)))).await;
     assert_eq!((texts(responses).await, calls.count()), (vec!["bb".to_owned(); 10], 2));
+    assert_eq!(metrics.stream_events("stalled"), 1.0);
 }
 
 /// Fails if the requests for a short page that always pauses wait for one execution after the other.

@@ -289,3 +289,15 @@ async fn flights_without_clients_are_cancelled_above_max_detached() {
     }
     assert_eq!((hits, calls.count()), (256, 344));
 }
+
+/// Fails if a request waits for longer than the default `body_timeout` for a body that it cannot follow.
+#[tokio::test(start_paused = true)]
+async fn slow_body_releases_waiting_requests_after_five_seconds() {
+    let layer = layer(&Memory::new()).stream_followers(false);
+    let app = app(&layer, &Calls::default(), |_, _| slow_body(&["a"; 20], BodyEnd::Complete));
+    let _leader = send(&app, get(URI)).await;
+
+    let start = Instant::now();
+    let follower = send(&app, get(URI)).await;
+    assert_eq!((outcome(&follower), start.elapsed()), (Outcome::Led, secs(5) + secs(1)), "its own call takes 1 s");
+}
