@@ -32,7 +32,7 @@ impl Contender {
         }
     }
 
-    /// Returns whether a complete run includes this part, which it must finish within 20 minutes.
+    /// Returns whether a complete run includes this part, which keeps it to about 20 minutes.
     pub fn enters(self, part: Part) -> bool {
         match self {
             Self::NoCache | Self::Ttl | Self::Everything => matches!(part, Part::FewWrites | Part::ManyWrites),
