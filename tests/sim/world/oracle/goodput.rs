@@ -115,7 +115,10 @@ impl Counts<'_> {
         let seconds = window.clone().step_by(1000).map(|start| self.arrivals(&(start..start + 1000)).len());
         let possible: f64 = seconds.map(|offered| scenario.capacity().min(offered as f64)).sum();
         let arrivals = self.arrivals(window);
-        let served = self.with[arrivals.clone()].iter().filter(|is_served| **is_served).count();
+        let by_arrival = self.with[arrivals.clone()].iter().filter(|is_served| **is_served).count();
+        // When a queue turns to newest first, the database has just spent up to a second of this window on earlier arrivals.
+        let is_answered = |request: &&Request| request.is_served() && window.contains(&request.ended_at());
+        let served = by_arrival.max(self.evidence.with.requests.iter().filter(is_answered).count());
 
         let text =
             format!("{served} of {} clients were served, and the database can serve {possible:.0}", arrivals.len());
@@ -136,6 +139,17 @@ impl Counts<'_> {
             _ => false,
         }) || self.has_lost_its_leader(&self.evidence.visits[number])
             || self.has_met_a_stall(&self.evidence.visits[number])
+            || self.was_overtaken_in_a_backlog(number)
+    }
+
+    /// New misses go first, so that latency recovers. That can cost a patient client who needs most of its patience in arrival order too.
+    fn was_overtaken_in_a_backlog(&self, number: usize) -> bool {
+        let Evidence { scenario, without, .. } = self.evidence;
+        let is_late =
+            |request: &Request| request.head.is_some_and(|head| head.at - request.start > scenario.patience / 2);
+        scenario.has(MaxExecutions)
+            && !scenario.has(ImpatientClients)
+            && without.requests.iter().any(|request| request.visit == number && is_late(request))
     }
 
     /// A stall shows only after some time. Until then a client may leave, or take the head of a body that nothing can continue.
