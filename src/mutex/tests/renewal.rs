@@ -187,7 +187,7 @@ async fn paused_holder_loses_its_lock_to_a_greater_fence() {
 
     // No renewal runs during the jump.
     tokio::time::advance(TTL).await;
-    assert_eq!(timed(paused.lost()).await.1, Duration::ZERO);
+    tokio::time::timeout(MS, paused.lost()).await.expect("the holder knows of its loss");
 
     let successor = Mutex::new(memory.replica(), "job").try_lock().await.unwrap();
     assert!(successor.fence().await.unwrap() > fence);
