@@ -12,6 +12,7 @@ use crate::{
     faulty_backend::{FaultyBackend, Link},
     group::{Counter, MS},
     http::support::{millis, secs},
+    monitoring::Metrics,
 };
 
 fn replicas<const N: usize>() -> ([FaultyBackend; N], [Group<usize>; N]) {
@@ -49,6 +50,25 @@ async fn paused_leader_is_replaced_when_its_lease_ends() {
         backends[0].state().link = Link::Hung;
 
         assert_eq!((follower.await.unwrap(), start.elapsed()), (2, millis(replaced_at)));
+    }
+}
+
+/// Fails if a lease that vanishes goes unnoticed, or if an invalidation raises the same alarm.
+#[tokio::test(start_paused = true)]
+async fn lease_counts_as_lost_unless_an_invalidation_explains_it() {
+    for (loses_notices, lost) in [(true, 1.0), (false, 0.0)] {
+        let (metrics, _recorder) = Metrics::install();
+        let (backends, groups) = replicas::<2>();
+        backends[0].state().loses_notices = loses_notices;
+        let leader = call(&groups[0], &Counter::default(), secs(1));
+
+        sleep(millis(100)).await;
+        groups[1].invalidate("key").await.unwrap();
+        leader.await.unwrap();
+        let memory = backends[0].state().memory.clone();
+        memory.drain(secs(10)).await;
+
+        assert_eq!(metrics.lease_events("lost"), lost);
     }
 }
 

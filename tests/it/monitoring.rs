@@ -42,6 +42,10 @@ impl Metrics {
         self.sum("singleflight_streams_total", &[("event", event)])
     }
 
+    pub(crate) fn lease_events(&self, event: &str) -> f64 {
+        self.sum("singleflight_leases_total", &[("event", event)])
+    }
+
     /// Fails unless the metric has these series and no others.
     #[track_caller]
     fn assert(&self, metric: &str, label: &str, expected: &[(&str, u32)]) {

@@ -27,7 +27,7 @@ use crate::{
 const USUAL_SEEDS: u64 = 40;
 
 /// Further seeds, which have once found a fault that the usual ones miss.
-const TELLING_SEEDS: [u64; 4] = [107, 368, 437_262_435, 470_738_369];
+const TELLING_SEEDS: [u64; 4] = [107, 368, 437_262_435, 832_846_658];
 
 /// The further features of the scenarios in which an episode or a step of [`LADDER`] runs alone.
 const COMPANY: [&[Feature]; 4] =

@@ -40,6 +40,8 @@ pub(super) struct StoreLink<T> {
     extended_to: Option<Instant>,
     /// Another replica leads, and has sent no notice yet. If this replica receives the lease now, it has taken over from a dead leader.
     awaits_notice: bool,
+    /// A renewal has found the lease gone, and no invalidation has explained that. Its notice can arrive after the reply.
+    has_lost_lease: bool,
 }
 
 /// Something that has arrived from the store.
@@ -53,7 +55,14 @@ pub(super) enum StoreEvent<T> {
 
 impl<T: Send + 'static> StoreLink<T> {
     pub(super) fn new(client: StoreClient<T>) -> Self {
-        Self { client, requests: Vec::new(), watch: None, extended_to: None, awaits_notice: false }
+        Self {
+            client,
+            requests: Vec::new(),
+            watch: None,
+            extended_to: None,
+            awaits_notice: false,
+            has_lost_lease: false,
+        }
     }
 
     /// Returns the client of another flight, which refreshes the record with this fence before it expires.
@@ -172,6 +181,7 @@ impl<T: Send + 'static> StoreLink<T> {
         match watch.poll_next(cx) {
             Poll::Ready(notice) => {
                 self.awaits_notice = false;
+                self.has_lost_lease &= !matches!(notice, Notice::Invalidated);
                 Some(StoreEvent::Notified(notice))
             }
             // Only polling registers the waker, so an offer that has arrived in between has woken nobody.
@@ -206,7 +216,7 @@ impl<T: Send + 'static> StoreLink<T> {
             StoreReply::Other(Input::Renewed(attempt, _, Some(Renewed::Lost)))
                 if flight.state().flight.leads(*attempt) =>
             {
-                lease(LeaseEvent::Lost);
+                self.has_lost_lease = true;
             }
             StoreReply::Other(_) => {}
         }
@@ -226,5 +236,13 @@ impl<T: Send + 'static> StoreLink<T> {
             self.extended_to = Some(now + EXTENSION);
         }
         is_extended
+    }
+}
+
+impl<T> Drop for StoreLink<T> {
+    fn drop(&mut self) {
+        if self.has_lost_lease {
+            lease(LeaseEvent::Lost);
+        }
     }
 }
