@@ -5,8 +5,8 @@ use std::collections::HashMap;
 use super::{Evidence, Symptom, Violation};
 use crate::{
     clock::{Ms, Time},
-    feature::Feature::*,
-    history::Request,
+    feature::{Feature, Feature::*},
+    history::{Fault, Request},
     log::{Level, Line},
 };
 
@@ -42,7 +42,13 @@ fn silences(evidence: &Evidence<'_>, others: &[Violation], warnings: &[&Line]) -
     // A full Redis still serves hits, so it degrades nothing until there is a miss.
     let outages =
         evidence.with.faults.iter().filter(|fault| fault.feature.disturbs_redis() && fault.feature != RedisFull);
-    let outages = outages.filter(|fault| fault.span.end - fault.span.start >= LASTING);
+    // A partition ends with its process.
+    let is_cut_short = |outage: &Fault| {
+        let start = outage.span.start..outage.span.start + LASTING;
+        let mut stops = evidence.faults(Feature::stops_a_replica, start, 0);
+        outage.process.is_some() && stops.any(|stop| stop.process == outage.process)
+    };
+    let outages = outages.filter(|fault| fault.span.end - fault.span.start >= LASTING && !is_cut_short(fault));
     let outages =
         outages.map(|fault| (fault.span.clone(), format!("{:?} began at {}", fault.feature, Time(fault.span.start))));
 

@@ -4,7 +4,7 @@ use super::{Evidence, RECOVERY, Symptom, Violation, splits_the_fleet};
 use crate::{
     clock::{Ms, Time},
     feature::Feature::*,
-    history::{Execution, Finish},
+    history::{End, Execution, Finish},
     page::Page,
 };
 
@@ -69,12 +69,9 @@ fn is_excused(evidence: &Evidence<'_>, first: &Execution, second: &Execution) ->
     let is_failing = |fault| matches!(fault, DatabaseErrors | BrokenBody | StalledBody);
     // Full buffers are an overload, in which misses bypass.
     let lacks_room = evidence.scenario.has(SmallBudgets) && evidence.scenario.has(SlowReaders);
-    // Requests that have waited for a flight in vain retry side by side, so that their wait has a bound.
-    let has_lost_a_flight = evidence.with.executions.iter().any(|execution| {
-        execution.page == first.page
-            && execution
-                .end
-                .is_some_and(|(end, finish)| finish == Finish::Cancelled && (span.start..=first.start).contains(&end))
+    // A flight can end with its clients. Requests that have waited for two in vain run side by side, so that their wait has a bound.
+    let has_lost_a_flight = evidence.with.requests.iter().any(|request| {
+        request.page == first.page && request.end.is_some_and(|(at, end)| end == End::GaveUp && span.contains(&at))
     });
     is_written
         || lacks_room

@@ -1,12 +1,12 @@
 //! Guarantee 1: no request receives a response that is not its own, that has expired, or that a write has outdated.
 
-use std::ops::Range;
+use std::{iter::successors, ops::Range};
 
 use super::{Evidence, RECOVERY, Symptom, Violation, splits_the_fleet};
 use crate::{
     clock::{Ms, Time},
     feature::{Feature, Feature::*},
-    history::{Change, End, Execution, FOREVER, Finish, Request},
+    history::{Change, End, Execution, FOREVER, Fault, Finish, Request},
     page::Page,
 };
 
@@ -152,7 +152,15 @@ fn is_excused(evidence: &Evidence<'_>, request: &Request, execution: &Execution,
     // A replica without Redis misses the writes of the others. So does a near cache while its replica is frozen.
     let waited = request.start..request.head.map_or(request.start, |head| head.at);
     let is_deaf = |fault: Feature| fault.disturbs_redis() || fault == Freeze && evidence.scenario.has(NearCache);
-    let is_missed = evidence.faults(is_deaf, waited, CATCH_UP).any(|fault| fault.span.start <= invalidating.end);
+    // Outages that follow each other leave no time to catch up, and count as one.
+    let began = |fault: &Fault| {
+        let earlier = |start: &Ms| {
+            let starts = evidence.faults(is_deaf, *start..*start, CATCH_UP).map(|fault| fault.span.start);
+            starts.min().filter(|earlier| earlier < start)
+        };
+        successors(Some(fault.span.start), earlier).any(|start| start <= invalidating.end)
+    };
+    let is_missed = evidence.faults(is_deaf, waited, CATCH_UP).any(began);
 
     // Work that has lost its lease, or never had one, does not learn of them either.
     let joinable = execution.ended_at().min(execution.head_at.unwrap_or(FOREVER) + JOIN_WITHOUT_LEASE);
