@@ -15,6 +15,9 @@ use crate::PATIENCE;
 /// The name under which the WebDriver protocol returns the id of an element.
 const ELEMENT: &str = "element-6066-11e4-a52e-4f735466cecf";
 
+/// The number of ports that ChromeDriver may find in use.
+const PORTS: usize = 10;
+
 /// A browser with one page. Dropping it ends its processes.
 pub struct Browser {
     driver: Child,
@@ -24,25 +27,37 @@ pub struct Browser {
     client: Client,
 }
 
+/// Returns ChromeDriver and its port, or `None` if that is in use: it chooses one for IPv6, and then needs the same for IPv4.
+fn start_driver() -> Option<(Child, u16)> {
+    let mut driver = Command::new("chromedriver")
+        .arg("--port=0")
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::null())
+        .spawn()
+        .expect("`chromedriver` cannot be started: install it, e.g. `apt-get install chromium chromium-driver`");
+
+    let mut output = BufReader::new(driver.stdout.take().expect("its output is piped"));
+    let mut printed = String::new();
+    let port = output.by_ref().lines().map_while(Result::ok).find_map(|line| {
+        printed += &line;
+        line.strip_prefix("ChromeDriver was started successfully on port ")?.trim_end_matches('.').parse().ok()
+    });
+    let Some(port) = port else {
+        let status = driver.wait();
+        assert!(printed.contains("port not available"), "ChromeDriver has ended with {status:?}: {printed}");
+        return None;
+    };
+
+    // The pipe stays open, because writing to a closed one would end the process.
+    driver.stdout = Some(output.into_inner());
+    Some((driver, port))
+}
+
 impl Browser {
     /// Starts a browser with an empty page.
     pub async fn start() -> Self {
-        let mut driver = Command::new("chromedriver")
-            .arg("--port=0")
-            .stdin(Stdio::null())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::null())
-            .spawn()
-            .expect("`chromedriver` cannot be started: install it, e.g. `apt-get install chromium chromium-driver`");
-        let mut output = BufReader::new(driver.stdout.take().expect("its output is piped"));
-        let port = output.by_ref().lines().find_map(|line| {
-            let port = line.ok()?.strip_prefix("ChromeDriver was started successfully on port ")?.to_owned();
-            port.trim_end_matches('.').parse().ok()
-        });
-        let port = port.expect("ChromeDriver prints its port");
-        // The pipe stays open, because writing to a closed one would end the process.
-        driver.stdout = Some(output.into_inner());
-
+        let (driver, port) = (0..PORTS).find_map(|_| start_driver()).expect("ChromeDriver finds a free port");
         let client = Client::builder().no_proxy().build().expect("the settings are valid");
         let mut browser = Self { driver, port, session: String::new(), client };
         let mut args = vec![
