@@ -129,7 +129,10 @@ fn key_is_poisoned_after_three_dead_leaders() {
     test(async || {
         let groups = replicas(&server, 2, |group| group.lease_ttl(lease)).await;
         let job = Job::held();
-        let calls: Vec<_> = groups.iter().flat_map(|group| callers(group, 10, "key", &job)).collect();
+        // Work without a lease does not serve a caller that arrives after its start. On the only worker, all join before any reply is read.
+        let (all, held) = (groups.clone(), job.clone());
+        let join = async move { all.iter().flat_map(|group| callers(group, 10, "key", &held)).collect::<Vec<_>>() };
+        let calls = tokio::spawn(join).await.unwrap();
         job.started(2).await;
         let refused = answers([strict(&groups[0], "other", &Job::quick()), strict(&groups[1], "key", &job)]).await;
         assert!(refused[0].is_ok() && refused[1].is_err(), "{refused:?}");
