@@ -10,12 +10,13 @@ use std::{
 
 use axum::{
     Json, Router,
-    extract::{Path, State},
+    extract::{Path, Request, State},
     http::HeaderMap,
     routing::{get, post},
 };
 use reqwest::Client;
-use tokio::{net::TcpListener, task::JoinSet};
+use tokio::{net::TcpListener, sync::watch, task::JoinSet};
+use tower::util::MapRequestLayer;
 use tower_singleflight::{Identity, Invalidation, SingleflightLayer, backend::Memory};
 
 const fn secs(secs: u64) -> Duration {
@@ -105,12 +106,19 @@ async fn search_ignores_tracking_and_order_and_health_is_untouched() {
 async fn users_share_only_with_themselves() {
     let per_user = Identity::new().partition_by(|request| request.headers.get("authorization").cloned());
     let layer = SingleflightLayer::new(Memory::new(), "profile").identity(per_user);
-    let profile = async |State(executions): State<Executions>, headers: HeaderMap| {
+    // Nothing is cached, so the work must last until all tabs have arrived.
+    let (arrivals, arrived) = watch::channel(0);
+    let count = MapRequestLayer::new(move |request: Request| {
+        arrivals.send_modify(|tabs| *tabs += 1);
+        request
+    });
+    let profile = async move |State(executions): State<Executions>, headers: HeaderMap| {
+        arrived.clone().wait_for(|tabs| *tabs == 40).await.unwrap();
         executions.work().await;
         headers["authorization"].to_str().unwrap().to_owned()
     };
     let executions = Executions::default();
-    let app = Router::new().route("/me", get(profile)).layer(layer).with_state(executions.clone());
+    let app = Router::new().route("/me", get(profile)).layer(layer).layer(count).with_state(executions.clone());
 
     let (client, url) = (Client::new(), format!("http://localhost:{}/me", start(app).await));
     let mut tabs = JoinSet::new();
