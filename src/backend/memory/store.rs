@@ -172,20 +172,24 @@ impl Store {
     ///
     /// Running work and the results of strict jobs stay: a job that is forgotten runs again.
     pub(super) fn make_room(&mut self) {
-        self.expire();
+        // The entries are large and many, so all of this takes one pass over them.
+        let now = self.now();
         let room = (self.capacity / 8).max(1);
         let excess = (self.entries.len() + room).saturating_sub(self.capacity);
-        if excess == 0 {
-            return;
+        let mut order = Vec::with_capacity(self.entries.len());
+        for (key, entry) in &mut self.entries {
+            entry.slot.expire(now);
+            let stays = entry.slot.is_led(now) || (entry.payload.is_some() && entry.tags.is_job());
+            if entry.slot.is_empty() || !stays {
+                order.push((entry.slot.expires(), key));
+            }
         }
 
-        let now = self.now();
-        let stays = |entry: &Entry| entry.slot.is_led(now) || (entry.payload.is_some() && entry.tags.is_job());
-        let removable = self.entries.iter().filter(|(_, entry)| !stays(entry));
-        let mut order: Vec<_> = removable.map(|(key, entry)| (entry.slot.expires(), key)).collect();
-        if order.len() > excess {
-            order.select_nth_unstable_by_key(excess, |(expires, _)| *expires);
-            order.truncate(excess);
+        // Expired entries have no time, and so come first.
+        let count = excess.max(order.iter().filter(|(expires, _)| expires.is_none()).count());
+        if order.len() > count {
+            order.select_nth_unstable_by_key(count, |(expires, _)| *expires);
+            order.truncate(count);
         }
 
         let removed: Vec<Key> = order.into_iter().map(|(_, key)| key.clone()).collect();
@@ -197,6 +201,7 @@ impl Store {
 
         // Otherwise each insert would search all entries again.
         self.limit = self.capacity.max(self.entries.len() + room);
+        self.unswept = self.entries.len().max(FEW);
     }
 
     pub(super) fn set_max_bytes(&mut self, bytes: usize) {
