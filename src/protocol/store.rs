@@ -46,6 +46,8 @@ struct State {
     leader: Option<Leader>,
     failures: u32,
     dead_leaders: u32,
+    /// When too many dead leaders are forgotten. The state itself may last as long as a record does.
+    poisoned_until: Instant,
     /// The last result could not be shared. A second one in a row makes the key uncacheable.
     is_suspect: bool,
     uncacheable_until: Instant,
@@ -183,16 +185,22 @@ impl Slot {
                 state.waiting.insert(inbox);
                 return Begun::Follow { fence: state.fence, left, watch: () };
             }
-            state.leader = None;
             // A living leader is late, or does not know that it leads.
             if lives != Some(true) {
                 state.failures += 1;
                 state.dead_leaders += 1;
             }
+            if state.dead_leaders >= DEAD_LEADERS {
+                state.poisoned_until = leader.deadline.after(retention);
+            }
+            state.leader = None;
         }
 
         if state.dead_leaders >= DEAD_LEADERS {
-            return Begun::Poisoned;
+            if state.poisoned_until > now {
+                return Begun::Poisoned;
+            }
+            (state.failures, state.dead_leaders) = (0, 0);
         }
         state.fence = Fence(now.as_micros().max(state.fence.next().0));
         state.leader = Some(Leader { owner: begin.owner, inbox, lease: begin.lease, deadline: now.after(begin.lease) });
@@ -429,6 +437,7 @@ impl State {
             leader: None,
             failures: 0,
             dead_leaders: 0,
+            poisoned_until: Instant::ZERO,
             is_suspect: false,
             uncacheable_until: Instant::ZERO,
             uncacheable_ttl: Duration::ZERO,

@@ -12,9 +12,10 @@ use crate::support::{
     Server, Stopwatch,
     calls::LONG,
     fleet::{
-        Job, MS, answers, assert_all, assert_coalesced, call, callers, group_key, replicas, strict, until_followed,
-        until_renewed,
+        APP, Job, MS, answers, assert_all, assert_coalesced, call, callers, group_key, replicas, strict,
+        until_followed, until_renewed,
     },
+    forge,
 };
 
 fn runtime() -> Runtime {
@@ -142,6 +143,12 @@ fn key_is_poisoned_after_three_dead_leaders() {
         let refused = answers([strict(&groups[0], "key", &job)]).await.remove(0).unwrap_err();
         assert!(refused.to_string().contains(&Uncoordinated::Poisoned.to_string()), "{refused}");
         assert_eq!(job.runs(), 2);
+
+        // The state outlives its retention, as it does beside a stored result.
+        let state = forge::name(APP, &group_key("key"), "s");
+        let _: i64 = server.run(&["HINCRBY", &state, "d", "-60000000"]).await;
+        let lasting = groups[0].clone().lease_ttl(LONG);
+        answers([strict(&lasting, "key", &Job::quick())]).await.remove(0).unwrap();
     });
 }
 

@@ -291,16 +291,16 @@ fn absent_leader_has_300_ms_to_reconnect() {
 
 /// The third lease ends after 18 s.
 ///
-/// Fails if the key is led again before a minute has passed since its last lease and its last record, or not after that.
+/// Fails if the key is led again before a minute has passed since its last lease, or if a stored record prolongs that.
 #[test]
-fn poison_ends_a_minute_after_the_last_lease_or_record() {
-    for (keep, ends) in [(0, 18 + 60), (3600, 3600 + 60)] {
+fn poison_ends_a_minute_after_the_last_lease() {
+    for keep in [0, 3600] {
         let mut table = Table::new();
         let start = table.now;
         table.slot.put(start, Lifetimes { keep: Duration::from_secs(keep), ..Lifetimes::default() }, STATE_RETENTION);
         assert_eq!(table.run_all("begin a, wait 6, begin b, wait 6, begin c, wait 6, begin d"), "poisoned");
 
-        table.now = start.after(Duration::from_secs(ends - 1));
+        table.now = start.after(Duration::from_secs(18 + 60 - 1));
         assert_eq!(table.run("begin d"), "poisoned");
         assert!(table.run_all("wait 1, begin d").starts_with("lead"), "kept for {keep} s");
     }

@@ -160,7 +160,11 @@ if state.f then
     end
   end
   if dead >= 3 then
-    return { POISONED }
+    -- The state itself may last as long as a record does.
+    if deadline + retention > now then
+      return { POISONED }
+    end
+    failures, dead = 0, 0
   end
   if failures > 0 or state.n then
     redis.call('HSET', KEYS[2], 'n', failures, 'k', dead)
