@@ -107,9 +107,9 @@ impl Revalidation {
         }
         let age = freshness.age.saturating_add(time_in_cache);
         let left = freshness.lifetime.saturating_add(freshness.stale_if_error).saturating_sub(age);
-        let past = age.saturating_sub(freshness.lifetime);
-        let freshness =
-            Freshness { age, stale_while_revalidate: past.saturating_add(left.min(pause)), ..freshness.clone() };
+        // The window counts from the expiry, which is still ahead if an early refresh has failed.
+        let stale_while_revalidate = age.saturating_add(left.min(pause)).saturating_sub(freshness.lifetime);
+        let freshness = Freshness { age, stale_while_revalidate, ..freshness.clone() };
         Some((self.stored().with_freshness(freshness), time_in_cache))
     }
 }

@@ -14,7 +14,7 @@ use tower_singleflight::{HttpCaching, Outcome, Share, SingleflightLayer, backend
 
 use crate::http::{
     origin::{OriginFleet, URI, get, is_stale, outcome, request, respond, respond_numbered, text},
-    support::{Calls, millis, secs},
+    support::{self, Calls, millis, secs},
 };
 
 /// Fails if the response to a request with `no-cache` is cached although the resource has changed meanwhile.
@@ -188,4 +188,23 @@ mod late_lease {
         assert_eq!(fleet.get(1).await.unwrap().status(), StatusCode::SERVICE_UNAVAILABLE);
         assert_eq!(text(fleet.get(1).await).await, "version 2");
     }
+}
+
+/// The handler takes a second, so the refresh starts 1.5 s before the expiry, and fails half a second before it.
+///
+/// Fails if the response that stands in for that failure is served beyond its lifetime.
+#[tokio::test(start_paused = true)]
+async fn failed_early_refresh_does_not_prolong_the_lifetime() {
+    let calls = Calls::default();
+    let status = |_: &_, call| if call == 1 { StatusCode::OK } else { StatusCode::INTERNAL_SERVER_ERROR };
+    let app = support::app(&support::layer().ttl(secs(10)), &calls, status);
+    let status = async || support::send(&app, support::get(support::URI)).await.status();
+    status().await;
+
+    sleep(millis(8600)).await;
+    assert_eq!([status().await, status().await, status().await], [StatusCode::OK; 3]);
+    sleep(millis(1300)).await;
+    assert_eq!((calls.count(), status().await), (2, StatusCode::OK));
+    sleep(millis(200)).await;
+    assert_eq!(status().await, StatusCode::INTERNAL_SERVER_ERROR);
 }
