@@ -176,7 +176,8 @@ impl Flight {
         if let Some((fence, at)) = self.landed
             && fence == record.fence
         {
-            stored = stored.max(at);
+            // Callers that joined while the notice was on its way have waited for this result. Not so if the process was paused meanwhile.
+            stored = at.clamp(stored, stored.after(self.timing.budget));
         }
 
         let origin = if self.followed > Fence::NONE { Origin::Elsewhere } else { Origin::Stored };

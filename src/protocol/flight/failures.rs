@@ -73,6 +73,12 @@ impl Flight {
         self.answer(callers, CallerAnswer::Uncoordinated(reason));
     }
 
+    /// Returns the number of a caller's rounds that are no reason to expect a failure: a brief one before any has occurred.
+    /// Such a round ends with a purge or with its clients, and has earned the caller a spare one.
+    fn harmless_rounds(&self, failures: u32) -> u8 {
+        (self.failures.was_brief && failures == 0 && self.failures.unshareable.is_none()).into()
+    }
+
     /// Returns how many callers run their work in the next round. `in_store` is the number of failures in a row in the fleet.
     pub(super) fn runner_count(&self, in_store: u32) -> usize {
         let failures = in_store.max(self.failures.in_a_row);
@@ -84,8 +90,9 @@ impl Flight {
             return 1;
         }
 
-        let outlasted = self.callers.values().map(|caller| caller.outlasted.min(RETRIED)).max();
-        failures.max(outlasted.unwrap_or(0).into()).clamp(1, MAX_RUNNERS) as usize
+        let outlasted = self.callers.values().map(|caller| caller.outlasted).max().unwrap_or(0);
+        let rounds = outlasted.saturating_sub(self.harmless_rounds(failures)).min(RETRIED);
+        failures.max(rounds.into()).clamp(1, MAX_RUNNERS) as usize
     }
 
     /// Chooses the callers whose work runs.
@@ -114,6 +121,7 @@ impl Flight {
             return Reason::Retry;
         };
         let before = lease.map_or(0, |lease| lease.failures).max(self.failures.in_a_row);
+        let retried = RETRIED + self.harmless_rounds(before);
         self.failures.in_a_row += 1;
         self.failures.unshareable = (!shareable || !only_fails).then_some(Uncoordinated::Poisoned);
         if others != Others::Wait {
@@ -127,7 +135,7 @@ impl Flight {
         if shareable && only_fails {
             let is_evident = before >= RETRIED.into() && self.callers.len() > FEW_CALLERS;
             let served =
-                self.callers_where(|_, caller| caller.joined <= started && (is_evident || caller.outlasted >= RETRIED));
+                self.callers_where(|_, caller| caller.joined <= started && (is_evident || caller.outlasted >= retried));
             self.failures.were_shared |= before >= RETRIED.into();
             self.answer(served, CallerAnswer::Value(Origin::Computed(runner)));
         }

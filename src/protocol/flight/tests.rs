@@ -180,6 +180,9 @@ fn flight_follows_its_transition_table() {
         ("join 1 & join 2, lead 1",                             "value",             "[1, 2] Value(Computed(1)); complete 1"),
         ("join 1 strict & join 2, lead 1",                      "value",             "[2] Value(Computed(1)); complete 1"),
         ("join 1 & join 2, lead 1",                             "for-waiters",       "[1, 2] Value(Computed(1)); complete 1 for waiters"),
+        // A late notice entitles the callers that joined before it, unless it is later than the budget.
+        ("join 1, follow 1, wait 900, join 2, landed 5",        "hit 2 age 900",     "[1, 2] Value(Elsewhere)"),
+        ("join 1, follow 1, wait 1100, join 2, landed 5",       "hit 2 age 1100",    "[1] Value(Elsewhere); begin 3"),
         // The third round of a caller is its last.
         ("join 1 & join 2 & join 3, follow 1, retry, follow 2 fence 6, wait 300, retry", "follow 3 fence 7", "work 2; work 3"),
         ("join 1 & join 2 & join 3, follow 1, retry, follow 2 fence 6, retry", "follow 3 fence 7", ""), // After a brief one.
@@ -188,6 +191,11 @@ fn flight_follows_its_transition_table() {
         ("join 1, follow 1, retry, follow 2 fence 6, join 2, wait 300, errors", "follow 3 fence 7", "[1] Uncoordinated(Poisoned)"),
         ("join 1 again, follow 1, wait 300, errors",            "follow 2 fence 6",  "[1] Uncoordinated(Poisoned)"),
         ("join 1 again, follow 1, wait 300, retry",             "follow 2 fence 6",  "work 1"),
+        // A brief round before any failure causes no second execution, and lets no failure be shared sooner.
+        ("join 1 again & join 2 again, follow 1, retry",        "lead 2",            "work 1"),
+        ("join 1 again & join 2 again, follow 1, retry, lead 2", "failure",          "[1] NotShared; abort 2 Retry"),
+        ("join 1 again & join 2 again, follow 1, retry",        "lead 2 failures 1", "work 1; work 2"),
+        ("join 1 again & join 2 again, follow 1, wait 300, retry", "lead 2",         "work 1; work 2"),
         ("join 1 & join 2, lead 1",                             "error",             "[1] NotShared; abort 1 Error"),
         ("join 1 & join 2, lead 1",                             "failure",           "[1] NotShared; abort 1 Retry"),
         ("join 1 & join 2, lead 1 failures 1",                  "failure",           "[1] NotShared; abort 1 Retry"),
