@@ -45,6 +45,9 @@ const GATHER: Duration = Duration::from_millis(750);
 /// The same after a purge, when those who came later wait in vain. A replica that needs longer is still served.
 const GATHER_PURGED: Duration = Duration::from_millis(100);
 
+/// The time after its expiry in which a body can still reach those who have waited for it.
+const LATE: Duration = Duration::from_millis(250);
+
 /// The time between two looks for somebody who waits in vain.
 const LOOK: Duration = Duration::from_secs(1);
 
@@ -104,10 +107,16 @@ pub(super) struct PartialResponse {
     /// Has no body.
     head: StoredResponse,
     received: Instant,
+    deadline: Option<Instant>,
     pub(super) hold: Hold,
 }
 
 impl PartialResponse {
+    /// Returns whether its flight should have ended by now. A request that has only just joined it may be newer than that.
+    pub(super) fn is_overdue(&self) -> bool {
+        has_passed(self.deadline)
+    }
+
     /// Returns the head, with its present age.
     pub(super) fn head(&self) -> StoredResponse {
         self.head.aged(self.received.elapsed())
@@ -117,8 +126,17 @@ impl PartialResponse {
 /// How the flight of a body has ended.
 pub(super) struct SharedBody {
     pub(super) recorded: Recorded,
-    /// It cannot be cached, but everybody who waited has received it.
-    pub(super) is_streamed: bool,
+    pub(super) reach: Reach,
+}
+
+/// Who has received a body that cannot be cached.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Reach {
+    /// It was not offered, or cannot get to other replicas.
+    Limited,
+    /// Another replica has not taken the offer. It is of the first release, or all its clients have left.
+    AllButAReplica,
+    All,
 }
 
 /// Records the rest of a body unless that has `ended`, and lets others follow it. Returns when no further request may join.
@@ -135,7 +153,7 @@ pub(super) async fn share_body(
     (head, lifetime): (&StoredResponse, Option<Duration>),
     start: &LeaderStart,
 ) -> Option<SharedBody> {
-    let unshared = |recorded| Some(SharedBody { recorded, is_streamed: false });
+    let unshared = |recorded| Some(SharedBody { recorded, reach: Reach::Limited });
     let is_over = |recorded: &Recorded| {
         matches!(recorded, Recorded::Complete(_) | Recorded::Broken)
             || following == Following::Never
@@ -165,6 +183,11 @@ pub(super) async fn share_body(
         fresh: lifetime
             .filter(|_| !is_stream)
             .map(|lifetime| lifetime.max(freshness.lifetime).saturating_sub(freshness.age)),
+        first_offer: if following == Following::AfterStatus {
+            storing.context.config.limits.body_timeout
+        } else {
+            FOLLOW_AFTER
+        },
         is_stream,
         hold: recording.hold(),
         outlet: None,
@@ -205,9 +228,9 @@ pub(super) async fn share_body(
             return unshared(recorded);
         }
     }
-    let is_streamed = broadcast.until_closed().await;
+    let reach = broadcast.until_closed().await;
     let recorded = if broadcast.hold.spool().is_stopped() { Recorded::Broken } else { recorded };
-    Some(SharedBody { recorded, is_streamed })
+    Some(SharedBody { recorded, reach })
 }
 
 struct Broadcast<'a> {
@@ -218,6 +241,8 @@ struct Broadcast<'a> {
     received: Instant,
     /// The time after `received` for which its headers declare it fresh.
     fresh: Option<Duration>,
+    /// The time after `received` by which it is offered, even if it has expired.
+    first_offer: Duration,
     /// The application shares it as a stream, in which silence is normal.
     is_stream: bool,
     hold: Hold,
@@ -250,7 +275,12 @@ impl Broadcast<'_> {
     }
 
     fn announce(&self) -> Served {
-        let partial = PartialResponse { head: self.head.clone(), received: self.received, hold: self.hold.clone() };
+        let partial = PartialResponse {
+            head: self.head.clone(),
+            received: self.received,
+            deadline: self.deadline(),
+            hold: self.hold.clone(),
+        };
         (self.start.announce)(Some(Announcement::new(partial, self.head.tags())))
     }
 
@@ -258,6 +288,8 @@ impl Broadcast<'_> {
     async fn gather(&mut self) -> Gathered {
         let limit = if self.is_purged() { GATHER_PURGED } else { GATHER };
         let here = timeout(limit, self.announce().all());
+        // Requests keep joining meanwhile, so a replica that does not answer must not hold an expired response open.
+        let limit = limit.min(self.time_left(self.kept_stale()).saturating_add(LATE));
         let (here, elsewhere) = tokio::join!(here, timeout(limit, self.gather_replicas()));
         match elsewhere.unwrap_or(Gathered::ReplicaWaits) {
             _ if self.is_purged() => Gathered::Closed,
@@ -269,7 +301,7 @@ impl Broadcast<'_> {
     async fn gather_replicas(&mut self) -> Gathered {
         let engine = &self.context.engine;
         let Some(fence) = self.start.fence else { return Gathered::All };
-        if engine.process_state().is_stopping() {
+        if engine.process_state().is_stopping() || has_passed(self.deadline()) {
             return Gathered::Closed;
         }
         if self.outlet.is_none() {
@@ -325,29 +357,44 @@ impl Broadcast<'_> {
         }
     }
 
+    /// Returns the time after which nobody may take the body. Timers end the flight before, unless the process is paused.
+    fn deadline(&self) -> Option<Instant> {
+        let expiry = self.fresh.map(|fresh| fresh.saturating_add(self.kept_stale()).max(self.first_offer));
+        let end = expiry.into_iter().chain(self.time_without_store()).min()?;
+        self.received.checked_add(end.saturating_add(LATE))
+    }
+
+    /// Returns for how long after its head a body without a lease is shared. An invalidation on another replica would go unnoticed, also
+    /// after the store is back.
+    fn time_without_store(&self) -> Option<Duration> {
+        (self.start.uncoordinated == Some(Uncoordinated::Unavailable))
+            .then_some(self.context.config.limits.body_timeout)
+    }
+
     /// Returns the time until the response has been stale for `stale`, by its own headers.
     fn time_left(&self, stale: Duration) -> Duration {
         self.fresh.map_or(Duration::MAX, |fresh| fresh.saturating_add(stale).saturating_sub(self.received.elapsed()))
     }
 
-    /// Keeps offering a body that will not be cached. Returns `false` if another replica waits for it in vain.
-    async fn until_closed(&mut self) -> bool {
+    /// Keeps offering a body that will not be cached.
+    async fn until_closed(&mut self) -> Reach {
         let spool = Arc::clone(self.hold.spool());
         let mut closing = pin!(timeout(self.join_window(), spool.until_closing()));
         loop {
             match self.gather().await {
                 Gathered::All if self.context.engine.is_untouched(&self.tags()) => {}
-                Gathered::All => return true,
-                gathered => return gathered == Gathered::Closed,
+                Gathered::All | Gathered::Closed => return Reach::All,
+                Gathered::ReplicaWaits if self.outlet.is_some() => return Reach::AllButAReplica,
+                Gathered::ReplicaWaits => return Reach::Limited,
             }
             tokio::select! {
                 biased;
-                () = self.context.engine.process_state().until_stopping() => return true,
+                () = self.context.engine.process_state().until_stopping() => return Reach::All,
                 is_followed = spool.until_stalled(), if !self.is_stream => {
                     if is_followed {
                         stream(StreamEvent::Stalled);
                     }
-                    return true;
+                    return Reach::All;
                 }
                 _ = &mut closing => break,
                 () = self.until_next_look(LOOK) => {}
@@ -356,18 +403,17 @@ impl Broadcast<'_> {
 
         // Requests that have just joined still wait for their confirmation.
         let _ = timeout(GATHER, self.announce().all()).await;
-        true
+        Reach::All
     }
 
     /// Returns for how long further requests may join.
     fn join_window(&self) -> Duration {
         let limits = &self.context.config.limits;
-        let window = match self.start.uncoordinated {
-            None => limits.join_window,
-            // An invalidation on another replica would go unnoticed, also after the store is back.
-            Some(Uncoordinated::Unavailable) => limits.join_window.min(limits.body_timeout),
+        let window = match (self.start.uncoordinated, self.time_without_store()) {
+            (None, _) => limits.join_window,
+            (_, Some(time)) => limits.join_window.min(time.saturating_sub(self.received.elapsed())),
             // Nothing can confirm later requests.
-            Some(_) => Duration::ZERO,
+            (Some(_), None) => Duration::ZERO,
         };
         // A late request must not receive what the cache would no longer serve.
         let window = self.context.engine.provisional(window, &self.start.window, &self.tags(), self.start.started);
@@ -398,6 +444,10 @@ impl Broadcast<'_> {
         let classify = |trailers| config.semantics.classify(self.head, &[0; 5], Some(&trailers));
         trailers.map(classify) == Some(ResponseClass::Shareable)
     }
+}
+
+fn has_passed(deadline: Option<Instant>) -> bool {
+    deadline.is_some_and(|deadline| deadline < Instant::now())
 }
 
 /// Returns the trailers of a body that consists of one message above `max_body`.

@@ -88,6 +88,9 @@ async fn open(
         None => {
             let partial =
                 announcement.value.downcast_ref::<PartialResponse>().expect("a leader announces nothing else");
+            if partial.is_overdue() {
+                return Err(Unreadable::Gone);
+            }
             (partial.head(), partial.hold.reader(), Source::JoinedHere)
         }
         Some(offer) => {

@@ -10,7 +10,7 @@ use http::{Response, StatusCode, request, response::Parts};
 use tokio::{sync::oneshot, time::Instant};
 
 use super::{
-    broadcast::{Following, LeaderStart, SharedBody, share_body},
+    broadcast::{Following, LeaderStart, Reach, SharedBody, share_body},
     ranges::part_index::PartRequest,
     respond::replay,
     revalidate::{Revalidation, renewed_head, send_conditional, with_own_headers},
@@ -599,14 +599,16 @@ impl Leader<'_> {
         (start.announce)(None);
 
         let shared = share_body(&self.storing, recording, ended, following, (&draft.stored, lifetime), start);
-        let Some(SharedBody { recorded, is_streamed }) = Box::pin(shared).await else { return WorkResult::Streamed };
+        let Some(SharedBody { recorded, reach }) = Box::pin(shared).await else { return WorkResult::Streamed };
         let verdict = unchecked.map_or(Verdict::Passed, |head| self.sharing.verdict(&head, &recorded));
         match recorded {
-            Recorded::OverLimit | Recorded::NoRoom if is_streamed => {
+            Recorded::OverLimit | Recorded::NoRoom if reach != Reach::Limited => {
                 if is_recorded {
                     self.storing.not_cached(if matches!(recorded, Recorded::NoRoom) { "no_room" } else { "too_large" });
                 }
-                WorkResult::Streamed
+                // The second such result in a row releases the replica that waits. Later requests can share again, so no time follows.
+                let releases = WorkResult::Uncacheable { ttl: Duration::ZERO, evicts: false };
+                if reach == Reach::All { WorkResult::Streamed } else { releases }
             }
             recorded => self.storing.result(draft, recorded, verdict),
         }

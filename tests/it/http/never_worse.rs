@@ -11,7 +11,7 @@ use axum::{
 use bytes::Bytes;
 use http::StatusCode;
 use http_body_util::{BodyExt, channel::Channel};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, advance, sleep, timeout};
 use tower_singleflight::{Limits, Outcome, SingleflightLayer, backend::Memory};
 
 use crate::{
@@ -161,6 +161,58 @@ async fn request_joins_a_body_only_while_it_is_fresh() {
         sleep(millis(400)).await;
         assert_eq!(outcome(&send(&fleet[replica], get(URI)).await), Outcome::Led);
     }
+}
+
+/// The body is silent, so its first offer is due when it expires. A request waits by then, but in a pause it may have arrived later.
+///
+/// Fails if a leader that was paused beyond that time still makes the offer, or if one that is on time does not.
+#[tokio::test(start_paused = true)]
+async fn paused_leader_does_not_offer_an_expired_body() {
+    for (pause, replica, executions) in [(1000, 0, 1), (2000, 0, 2), (1000, 1, 1), (2000, 1, 2)] {
+        let calls = Calls::default();
+        let headers = [("cache-control", "max-age=2, must-revalidate"), ("content-length", "4")];
+        let fleet = fleet(|layer| layer, &calls, move |_, _| (headers, pausing("a".into(), secs(4))));
+        let _leader = send(&fleet[0], get(URI)).await;
+        let follower = spawn(&fleet[replica], get(URI));
+
+        sleep(secs(1)).await;
+        advance(millis(pause)).await;
+        follower.await.unwrap();
+        assert_eq!(calls.count(), executions, "after {pause} ms on replica {replica}");
+    }
+}
+
+/// Fails if the flight stays open for as long as it would wait for that replica, although the body has expired.
+#[tokio::test(start_paused = true)]
+async fn replica_that_takes_no_offer_does_not_prolong_the_lifetime() {
+    let calls = Calls::default();
+    let headers = [("cache-control", "max-age=2, must-revalidate"), ("content-length", "4")];
+    let fleet = fleet(|layer| layer, &calls, move |_, _| (headers, pausing("a".into(), secs(4))));
+    let _leader = send(&fleet[0], get(URI)).await;
+    timeout(millis(100), send(&fleet[1], get(URI))).await.unwrap_err();
+
+    sleep(millis(2000 - 100 + 260)).await;
+    assert_eq!(outcome(&send(&fleet[0], get(URI)).await), Outcome::Led);
+}
+
+/// Such a replica is still listed as waiting, like one of the first release, which cannot read a stream.
+///
+/// Fails if that makes the key uncacheable, so that the requests of the next flight each run the handler.
+#[tokio::test(start_paused = true)]
+async fn replica_whose_clients_have_left_does_not_end_sharing() {
+    let calls = Calls::default();
+    let limits = |layer: SingleflightLayer| layer.limits(Limits::new().uncacheable_ttl(secs(60)).max_body(CHUNK));
+    let fleet = fleet(limits, &calls, |_, _| download(content(4 * CHUNK), BodyEnd::Complete));
+    for _ in 0..2 {
+        let leader = tokio::spawn(bytes(send(&fleet[0], get(URI)).await));
+        timeout(millis(100), send(&fleet[1], get(URI))).await.unwrap_err();
+        leader.await.unwrap().unwrap();
+        sleep(secs(3)).await;
+    }
+
+    let _leader = send(&fleet[0], get(URI)).await;
+    assert_eq!(outcome(&send(&fleet[1], get(URI)).await), Outcome::Joined { elsewhere: true });
+    assert_eq!(calls.count(), 3);
 }
 
 /// Fails if a request joins the body of a replica that stops, or if a finished drain ends sharing for good.

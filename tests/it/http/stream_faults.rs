@@ -72,20 +72,25 @@ async fn body_resumes_in_time_after_its_leader_dies_or_hangs() {
     assert_eq!(delays, [2800, 2800, 5500, 10_500]);
 }
 
-/// Fails if such a body stays open for the whole join window, although a write on another replica would go unnoticed.
+/// With the greater limit, the body proves too large after three seconds.
+///
+/// Fails if such a body stays open for the whole join window, although a write on another replica would go unnoticed, or if its five
+/// seconds do not count from its head.
 #[tokio::test(start_paused = true)]
 async fn body_is_joined_for_five_seconds_without_the_store() {
-    let backend = FaultyBackend::on(&Memory::new());
-    backend.state().link = Link::FailsAfter(Duration::ZERO);
-    let calls = Calls::default();
-    let layer = SingleflightLayer::new(backend, "test").limits(Limits::new().max_body(1));
-    let app = app(&layer, &calls, |_, _| slow_body(&["aa"; 20], BodyEnd::Complete));
-    tokio::spawn(text(send(&app, get(URI)).await));
-
-    for (pause, executions) in [(4990, 1), (20, 2)] {
-        sleep(millis(pause)).await;
+    for max_body in [1, 7] {
+        let backend = FaultyBackend::on(&Memory::new());
+        backend.state().link = Link::FailsAfter(Duration::ZERO);
+        let calls = Calls::default();
+        let layer = SingleflightLayer::new(backend, "test").limits(Limits::new().max_body(max_body));
+        let app = app(&layer, &calls, |_, _| slow_body(&["aa"; 20], BodyEnd::Complete));
         tokio::spawn(text(send(&app, get(URI)).await));
-        assert_eq!(calls.count(), executions);
+
+        for (pause, executions) in [(4990, 1), (20, 2)] {
+            sleep(millis(pause)).await;
+            tokio::spawn(text(send(&app, get(URI)).await));
+            assert_eq!(calls.count(), executions, "with a limit of {max_body}");
+        }
     }
 }
 
