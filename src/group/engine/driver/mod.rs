@@ -213,7 +213,13 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
         match answered.answer {
             CallerAnswer::Value(Origin::Stored) => self.refresh_early(&mut answered.waiters),
             CallerAnswer::Stale => self.worker.note_stale_answer(&mut answered, &self.results),
-            CallerAnswer::Uncoordinated(Uncoordinated::Poisoned) => self.flight.monitor.released(),
+            CallerAnswer::Uncoordinated(reason) => {
+                if reason == Uncoordinated::Poisoned {
+                    self.flight.monitor.released();
+                }
+                // These callers start their own work, and may be all the traffic there is.
+                self.flight.table.evict_surplus();
+            }
             _ => {}
         }
         self.results.answer(answered, &self.flight, self.worker.running_trace());
