@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::{
     task::JoinHandle,
-    time::{Instant, sleep},
+    time::{Instant, advance, sleep},
 };
 use tower_singleflight::{Group, backend::Memory};
 
@@ -160,6 +160,50 @@ async fn follower_finds_the_result_within_400_ms_without_a_notice() {
 
         assert_eq!((follower.await.unwrap(), start.elapsed()), (1, millis(found_at)));
     }
+}
+
+/// Without a TTL, the next flight of the leader's replica replaces the result that was kept for the follower.
+///
+/// Fails if the follower waits beyond its next check, or runs the work although that result is still there.
+#[tokio::test(start_paused = true)]
+async fn follower_that_misses_two_results_runs_its_work() {
+    for (has_second_flight, execution) in [(false, 1), (true, 3)] {
+        let (backends, groups) = replicas::<2>();
+        backends[1].state().loses_notices = true;
+        let counter = Counter::default();
+        let start = Instant::now();
+        let follower = start_flight(&groups, &counter, millis(100)).await.remove(0);
+
+        sleep(millis(200)).await;
+        if has_second_flight {
+            call(&groups[0], &counter, millis(100)).await.unwrap();
+        }
+
+        assert_eq!((follower.await.unwrap(), start.elapsed()), (execution, millis(401)));
+    }
+}
+
+/// Each turn of the runtime takes longer than the budget for the store.
+///
+/// Fails if the delay causes another execution, or if sharing takes more than one turn beyond those of the work.
+#[tokio::test(start_paused = true)]
+async fn saturated_runtime_adds_one_turn() {
+    async fn turns<T>(tasks: Vec<JoinHandle<T>>) -> usize {
+        let mut turns = 0;
+        while !tasks.iter().all(JoinHandle::is_finished) {
+            advance(millis(270)).await;
+            turns += 1;
+        }
+        turns
+    }
+
+    let (_, groups) = replicas::<2>();
+    let counter = Counter::default();
+    let alone = turns(vec![tokio::spawn(Counter::default().work(MS)())]).await;
+    let shared = turns((0..10).map(|caller| call(&groups[caller % 2], &counter, MS)).collect()).await;
+
+    assert_eq!(counter.runs(), 1);
+    assert!(shared <= alone + 1, "{shared} turns, and {alone} without the group");
 }
 
 /// The store loses its data right after the followers have checked, as in a flush or a failover.

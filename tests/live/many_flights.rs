@@ -2,11 +2,15 @@
 
 use std::{convert::Infallible, time::Duration};
 
-use tower_singleflight::{Group, backend::Redis, group::Source};
+use tower_singleflight::{
+    Group,
+    backend::{Extras, Redis},
+    group::Source,
+};
 
 use crate::support::{
     Proxy, Server,
-    calls::LONG,
+    calls::{LONG, follow, key, lead},
     fleet::{APP, Job, MS, answers, assert_all, call, group, group_key, strict, until, until_followed, until_renewed},
     forge,
 };
@@ -14,8 +18,12 @@ use crate::support::{
 const FLIGHTS: usize = 400;
 
 /// Connects with time limits that a busy machine does not reach.
+async fn connect(url: &str) -> Redis {
+    Redis::builder(APP).budget(LONG).command_timeout(LONG).connect(url).await.unwrap()
+}
+
 async fn patient(url: &str) -> Group<String> {
-    group(Redis::builder(APP).budget(LONG).command_timeout(LONG).connect(url).await.unwrap())
+    group(connect(url).await)
 }
 
 fn scripts(proxy: &Proxy) -> usize {
@@ -55,6 +63,22 @@ async fn waiting_flights_share_scripts() {
     proxies[0].refuse(true);
     proxies[0].cut();
     assert!(answers(following).await.iter().all(|shared| shared.source == Source::Led));
+}
+
+/// Fails if followers ask only about their leader's replica with fewer flights, or not with that many.
+#[tokio::test]
+async fn checks_are_batched_from_128_flights() {
+    let server = Server::start();
+    let (leader, follower) = (connect(&server.url()).await, connect(&server.url()).await);
+    let followed = key("followed");
+    let _leading = lead(&leader, &followed, 1).await;
+    let (fence, _following) = follow(&follower, &followed, 2).await;
+
+    let mut others = Vec::new();
+    for flights in 2..=128_u128 {
+        others.push(lead(&follower, &key(&flights.to_string()), 1 + flights).await);
+        assert_eq!(follower.check_leader(&followed, fence, None).await.is_some(), flights == 128, "{flights} flights");
+    }
 }
 
 /// Fails if the upkeep of a process grows with its flights, until it is late for all of them.

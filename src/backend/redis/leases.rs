@@ -86,6 +86,22 @@ struct Replica {
     asked: Instant,
 }
 
+impl Replica {
+    /// Returns whether a flight whose lease lasts `until` then need not ask.
+    fn vouches(&mut self, now: Instant, until: Instant) -> bool {
+        if until <= now + ALIVE || now >= self.seen + ALIVE {
+            return false;
+        }
+
+        // One flight asks in time for all others.
+        let asks = now >= self.asked + LINGER;
+        if asks {
+            self.asked = now;
+        }
+        !asks
+    }
+}
+
 #[derive(Clone, Copy)]
 enum Kind {
     Renewal,
@@ -149,19 +165,7 @@ impl Leases {
 
     /// Returns whether a flight need not ask: its lease lasts, and its leader's replica has just been seen.
     pub(super) fn vouches_for(&self, sign: &LeaderSign) -> bool {
-        let now = Instant::now();
-        let mut replicas = lock(&self.replicas);
-        let Some(replica) = replicas.get_mut(&sign.replica) else { return false };
-        if sign.until <= now + ALIVE || now >= replica.seen + ALIVE {
-            return false;
-        }
-
-        // One flight asks in time for all others.
-        let asks = now >= replica.asked + LINGER;
-        if asks {
-            replica.asked = now;
-        }
-        !asks
+        lock(&self.replicas).get_mut(&sign.replica).is_some_and(|replica| replica.vouches(Instant::now(), sign.until))
     }
 
     /// Asks whether the flight with this fence still runs, and knows this replica as its follower.
@@ -317,5 +321,23 @@ impl Drop for Batch {
         if !self.is_sent {
             self.leases.queue(self.kind).clear();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Other flights have always just seen the leader's replica. A flight that has missed its result finds it only by asking.
+    ///
+    /// Fails if it asks before its last check within the lease, or not even then.
+    #[test]
+    fn flight_among_many_asks_before_its_lease_ends() {
+        let start = Instant::now();
+        let until = start + Duration::from_secs(5);
+        let mut checks = (1..).map(|check| start + check * Duration::from_millis(400));
+
+        let first_question = checks.find(|&now| !Replica { seen: now, asked: now }.vouches(now, until));
+        assert_eq!(first_question, Some(start + Duration::from_millis(4800)));
     }
 }

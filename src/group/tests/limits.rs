@@ -88,9 +88,9 @@ async fn caller_above_total_limit_runs_its_own_work() {
     assert_eq!(waiting(&group), 0);
 }
 
-/// Fails if the default limit of a key is not the documented one, or if one key uses up the total.
+/// Fails if a default limit is not the documented one, or if one key uses up the total.
 #[tokio::test(start_paused = true)]
-async fn default_limit_admits_65_536_callers_per_key() {
+async fn default_limit_admits_65_536_callers_per_key_and_262_144_in_all() {
     let group = group(&Memory::new());
     calls(&group, "key", 1 + 65_536);
     calls(&group, "other", 2);
@@ -98,6 +98,13 @@ async fn default_limit_admits_65_536_callers_per_key() {
 
     assert_eq!(waiting(&group), 65_536 + 1);
     assert_eq!(group.run_with_source("key", || value(8, MS)).await, Ok(Shared { value: 8, source: OVERLOADED }));
+
+    for key in ["a", "b", "c"] {
+        calls(&group, key, 1 + 65_536);
+    }
+    settle().await;
+    assert_eq!(waiting(&group), 262_144);
+    assert_eq!(group.run_with_source("other", || value(8, MS)).await, Ok(Shared { value: 8, source: OVERLOADED }));
 }
 
 /// Fails if the limit of another group applies.

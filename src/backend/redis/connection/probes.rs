@@ -8,7 +8,11 @@ use tokio::{
 };
 
 use super::{Connection, endpoint::Endpoint};
-use crate::{backend::redis::data::purge_copy::PurgeCopy, monitor::BackendMonitor, sync::lock};
+use crate::{
+    backend::redis::{data::purge_copy::PurgeCopy, error::Failure},
+    monitor::BackendMonitor,
+    sync::lock,
+};
 
 /// The time between two probes.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -48,30 +52,43 @@ impl WriteProbe {
 
     /// Sends probes, until it is dropped.
     pub(crate) async fn run(&self, connection: &Connection, monitor: &BackendMonitor) {
-        let mut missing = 0;
-        loop {
+        let send = || async {
             let key = self.key();
             let mut probe = redis::cmd(if key.is_some() { "EVAL" } else { "PING" });
             if let Some(key) = key {
                 probe.arg(SCRIPT).arg(1).arg(key);
             }
+            connection.uncounted(&probe).await.map(drop)
+        };
+        let set_refusal = |refusal: Option<Failure>| {
+            refusal.iter().for_each(|refusal| refusal.report(monitor));
+            connection.health.set_refusal(refusal);
+        };
+        repeat_probe(send, set_refusal).await;
+    }
+}
 
-            match connection.uncounted(&probe).await {
-                Err(failure) if failure.refuses_writes => {
-                    failure.report(monitor);
-                    missing = RECOVERY;
-                    connection.health.set_refusal(Some(failure));
-                }
-                Ok(_) if missing > 0 => {
-                    missing -= 1;
-                    if missing == 0 {
-                        connection.health.set_refusal(None);
-                    }
-                }
-                _ => {}
+/// Sends probes for ever. Reports each refusal, and `None` when the server has recovered.
+async fn repeat_probe<F: Future<Output = Result<(), Failure>>>(
+    send: impl Fn() -> F,
+    set_refusal: impl Fn(Option<Failure>),
+) {
+    let mut missing = 0;
+    loop {
+        match send().await {
+            Err(failure) if failure.refuses_writes => {
+                missing = RECOVERY;
+                set_refusal(Some(failure));
             }
-            sleep(if missing > 0 { SHORT_INTERVAL } else { INTERVAL }).await;
+            Ok(()) if missing > 0 => {
+                missing -= 1;
+                if missing == 0 {
+                    set_refusal(None);
+                }
+            }
+            _ => {}
         }
+        sleep(if missing > 0 { SHORT_INTERVAL } else { INTERVAL }).await;
     }
 }
 
@@ -119,5 +136,41 @@ pub(crate) async fn send_pings(connection: &Connection, mut connected: watch::Re
                 Ok(()) = connected.changed() => {}
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::RefCell;
+
+    use tokio::time::timeout;
+
+    use super::*;
+    use crate::backend::ErrorKind;
+
+    /// The server refuses writes from just after a probe until 5.1 s, and each reply takes the whole default budget.
+    ///
+    /// Fails if hits continue for 2 s, or resume before the writers have had a second for their retries.
+    #[tokio::test(start_paused = true)]
+    async fn refused_probe_ends_hits_within_two_seconds() {
+        let start = Instant::now();
+        let send = || async {
+            let is_refused = (1..5100).contains(&start.elapsed().as_millis());
+            sleep(Duration::from_millis(250)).await;
+            if is_refused {
+                Err(Failure { refuses_writes: true, ..Failure::new(ErrorKind::Refused, "OOM") })
+            } else {
+                Ok(())
+            }
+        };
+        let changes = RefCell::new(Vec::new());
+        let set_refusal =
+            |refusal: Option<Failure>| changes.borrow_mut().push((refusal.is_some(), start.elapsed().as_millis()));
+
+        timeout(Duration::from_secs(20), repeat_probe(send, set_refusal)).await.unwrap_err();
+
+        let mut changes = changes.into_inner();
+        changes.dedup_by_key(|(is_refused, _)| *is_refused);
+        assert_eq!(changes, [(true, 1500), (false, 7000)]);
     }
 }
