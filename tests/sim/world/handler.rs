@@ -209,6 +209,12 @@ impl Shape {
     }
 }
 
+/// Returns how long the handler takes after its head to show whether the body of a page fits the default `max_body`.
+pub fn recording_time(scenario: &Scenario, page: Page) -> Ms {
+    let Shape { chunk, gap, is_declared, .. } = Shape::of(scenario, page);
+    if is_declared || page == Page::Feed { 0 } else { gap * ((1 << 20) / chunk) as Ms }
+}
+
 /// A body that is produced as it is read.
 pub struct PageBody(Option<Source>);
 

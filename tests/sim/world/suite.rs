@@ -27,7 +27,19 @@ use crate::{
 const USUAL_SEEDS: u64 = 40;
 
 /// Further seeds, which have once found a fault that the usual ones miss.
-const TELLING_SEEDS: [u64; 4] = [107, 368, 437_262_435, 832_846_658];
+const TELLING_SEEDS: [u64; 11] = [
+    107,
+    368,
+    2_934_612,
+    17_484_605,
+    122_456_994,
+    437_262_435,
+    832_846_658,
+    1_103_999_357,
+    1_896_766_834,
+    2_079_195_221,
+    4_263_404_722,
+];
 
 /// The further features of the scenarios in which an episode or a step of [`LADDER`] runs alone.
 const COMPANY: [&[Feature]; 4] =

@@ -75,7 +75,8 @@ fn of_page(evidence: &Evidence<'_>, page: Page, span: &Range<Ms>) -> Vec<Event> 
     if events.len() > 2 * ENDS + 1 {
         let skipped = ENDS..events.len() - ENDS;
         let gap = (events[ENDS].0, format!("... {} more requests", skipped.len()));
-        events.splice(skipped, [gap]);
+        let offending: Vec<_> = events[skipped.clone()].iter().filter(|(at, _)| *at == span.end).cloned().collect();
+        events.splice(skipped, [gap].into_iter().chain(offending));
     }
     events.extend(executions.flat_map(of_execution).filter(is_near));
 

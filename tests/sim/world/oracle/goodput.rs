@@ -6,6 +6,7 @@ use super::{Evidence, RECOVERY, Symptom, Violation};
 use crate::{
     clock::{Ms, Time},
     feature::Feature::*,
+    handler::recording_time,
     history::{History, Request},
     scenario::TRAFFIC,
     traffic::Visit,
@@ -25,6 +26,9 @@ const FAILOVER: [Ms; 2] = [5000, 10_000];
 
 /// The default of `body_timeout`: the longest time for which requests join a body that has stalled.
 const BODY_TIMEOUT: Ms = 5000;
+
+/// The wait after which the queue of a limit serves the newest first.
+const STANDING: Ms = 1000;
 
 pub fn check(evidence: &Evidence<'_>) -> Vec<Violation> {
     let counts =
@@ -97,7 +101,7 @@ impl Counts<'_> {
     fn counts_as_streamed(&self, number: usize) -> bool {
         let Evidence { visits, with, .. } = self.evidence;
         let Visit { at, page, .. } = visits[number];
-        let is_overload = |feature| matches!(feature, Crawler | Slowdown);
+        let is_overload = |feature| matches!(feature, Crawler | Slowdown | SlowReaders);
         let has_no_head = || !with.requests.iter().any(|request| request.visit == number && request.head.is_some());
         page.is_streamed() && !(self.evidence.has_fault(is_overload, at..at, RECOVERY) && has_no_head())
     }
@@ -111,9 +115,7 @@ impl Counts<'_> {
             return None;
         }
 
-        // Capacity that is idle in one second cannot serve the clients of another.
-        let seconds = window.clone().step_by(1000).map(|start| self.arrivals(&(start..start + 1000)).len());
-        let possible: f64 = seconds.map(|offered| scenario.capacity().min(offered as f64)).sum();
+        let possible = self.possible(window);
         let arrivals = self.arrivals(window);
         let by_arrival = self.with[arrivals.clone()].iter().filter(|is_served| **is_served).count();
         // When a queue turns to newest first, the database has just spent up to a second of this window on earlier arrivals.
@@ -123,6 +125,30 @@ impl Counts<'_> {
         let text =
             format!("{served} of {} clients were served, and the database can serve {possible:.0}", arrivals.len());
         is_too_few(served, possible).then_some(text)
+    }
+
+    /// Returns how many clients that arrive in a window the permits can serve in it without a queue. Idle permits cannot make up for a peak.
+    fn possible(&self, window: &Range<Ms>) -> f64 {
+        let Evidence { scenario, visits, with, .. } = self.evidence;
+        // A permit also covers the time in which the handler produces a body that may be cached.
+        let recording = with.executions.iter().filter_map(|execution| {
+            let start = execution.head_at?;
+            let end = (start + recording_time(scenario, execution.page)).min(execution.ended_at());
+            Some(end.min(window.end).saturating_sub(start.max(window.start)))
+        });
+        let free = 1.0 - recording.sum::<Ms>() as f64 / (scenario.pool as Ms * WINDOW) as f64;
+        let turn = 1000.0 / (scenario.capacity() * free.max(f64::EPSILON));
+
+        let mut busy_until = window.start as f64;
+        let served = visits[self.arrivals(window)].iter().filter(|visit| {
+            let end = busy_until.max(visit.at as f64) + turn;
+            let is_in_time = end <= window.end.min(visit.at + scenario.query) as f64;
+            if is_in_time {
+                busy_until = end;
+            }
+            is_in_time
+        });
+        served.count() as f64
     }
 
     /// Returns whether a visit has failed because its query did, because the user chose to shed load, or because it followed a replica
@@ -142,13 +168,13 @@ impl Counts<'_> {
             || self.was_overtaken_in_a_backlog(number)
     }
 
-    /// New misses go first, so that latency recovers. That can cost a patient client who needs most of its patience in arrival order too.
+    /// New misses overtake those that have waited for a second, so that latency recovers. That can cost a client who needs most of its
+    /// patience in arrival order too.
     fn was_overtaken_in_a_backlog(&self, number: usize) -> bool {
         let Evidence { scenario, without, .. } = self.evidence;
-        let is_late =
-            |request: &Request| request.head.is_some_and(|head| head.at - request.start > scenario.patience / 2);
+        let long = STANDING.max(scenario.patience / 2);
+        let is_late = |request: &Request| request.head.is_some_and(|head| head.at - request.start > long);
         scenario.has(MaxExecutions)
-            && !scenario.has(ImpatientClients)
             && without.requests.iter().any(|request| request.visit == number && is_late(request))
     }
 

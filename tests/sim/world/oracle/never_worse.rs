@@ -83,12 +83,13 @@ fn may_be_cut(evidence: &Evidence<'_>, request: &Request, execution: &Execution)
         return true;
     }
 
-    // A follower resumes with another execution, which helps only if that produces the same bytes.
+    // A follower resumes with another execution, which helps only if that succeeds and produces the same bytes.
     let is_changed = evidence.with.changes.iter().any(|change| {
         change.page == request.page && Some(change.visible) > execution.read_at && change.visible <= request.ended_at()
     });
     let varies = evidence.scenario.has(VaryingBodies) || request.page == Page::Feed || is_changed;
-    varies && (has_broken || has_lost_its_leader(evidence, request, execution))
+    let may_fail = evidence.has_fault(|fault| fault == DatabaseErrors, request.start..request.ended_at(), 0);
+    (varies || may_fail) && (has_broken || has_lost_its_leader(evidence, request, execution))
 }
 
 fn has_lost_its_leader(evidence: &Evidence<'_>, request: &Request, execution: &Execution) -> bool {

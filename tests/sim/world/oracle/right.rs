@@ -25,6 +25,12 @@ const CLOSING: Ms = 1000;
 /// The time for which a page may outlive a write that has failed after its commit.
 const AFTER_FAILED_WRITE: Ms = 1000;
 
+/// The time for which an expired result can still be joined: a streamed body, or any result on a replica that was frozen.
+const LATE: Ms = 250;
+
+/// The longest time for which the response to a write waits for its invalidation, with a margin.
+const BUDGET: Ms = 260;
+
 /// What the bounds for lags and failed writes grant beyond one execution time.
 const MARGIN: Ms = 300;
 
@@ -93,6 +99,9 @@ fn deadline(evidence: &Evidence<'_>, change: &Change, request: &Request, executi
         (Some((_, End::ReplicaGone)), _) | (_, None | Some(Finish::Cancelled)) => FOREVER,
         (Some((at, End::Whole | End::Error)), _) => at,
         // The client has left, and the write has continued without it.
+        _ if evidence.has_fault(Feature::disturbs_redis, write.ended_at()..write.ended_at(), 0) => {
+            write.ended_at() + BUDGET
+        }
         _ => write.ended_at() + evidence.round_trips(),
     };
     let delivered = acknowledged + if scenario.has(NearCache) { evidence.round_trips() } else { 0 };
@@ -128,7 +137,10 @@ fn may_replace_error(evidence: &Evidence<'_>, span: Range<Ms>) -> bool {
     let is_error = |fault| matches!(fault, DatabaseErrors | BrokenBody | StalledBody);
     // A stale copy also replaces a standing queue.
     let is_queue = |fault| evidence.scenario.has(MaxExecutions) && matches!(fault, Slowdown | Crowd | Crawler);
-    evidence.scenario.has(Shedding) || evidence.has_fault(|fault| is_error(fault) || is_queue(fault), span, 10_000)
+    let has_queued = evidence.with.log.iter().any(|line| line.at <= span.end && line.text.contains("misses queue for"));
+    evidence.scenario.has(Shedding)
+        || has_queued
+        || evidence.has_fault(|fault| is_error(fault) || is_queue(fault), span, 10_000)
 }
 
 /// Returns whether a fault has kept the invalidation from the replica of the request, within the bounds of the guarantees.
@@ -145,7 +157,8 @@ fn is_excused(evidence: &Evidence<'_>, request: &Request, execution: &Execution,
     {
         return true;
     }
-    if request.process == write.process {
+    // The writer holds nothing back for a write that has failed, because any client can cause one.
+    if request.process == write.process && write.finish() != Some(Finish::Failed) {
         return false;
     }
 
@@ -179,11 +192,19 @@ fn expired(evidence: &Evidence<'_>, request: &Request, execution: &Execution) ->
     let stale = scenario.stale_while_revalidate.max(if may_replace_error { scenario.stale_if_error } else { 0 });
     let is_disturbed = |kind: fn(Feature) -> bool| evidence.has_fault(kind, until_answered.clone(), 0);
     let is_shared_body = execution.page.is_streamed() || execution.stalled_at.is_some();
-    let delay = match is_shared_body && !is_declared {
-        true if is_disturbed(splits_the_fleet) => RECOVERY,
-        true => CLOSING,
-        false if is_disturbed(Feature::disturbs_redis) => CATCH_UP,
-        false => evidence.round_trips(),
+    let mut freezes = evidence.faults(|fault| fault == Freeze, until_answered.clone(), 0);
+    let delay = match is_shared_body {
+        true if !is_declared && is_disturbed(splits_the_fleet) => RECOVERY,
+        true if !is_declared => CLOSING,
+        // The offer of a frozen leader stays in Redis for its lease.
+        true if request.process != execution.process
+            && freezes.any(|fault| fault.process == Some(execution.process)) =>
+        {
+            RECOVERY
+        }
+        _ if is_disturbed(Feature::disturbs_redis) => CATCH_UP,
+        _ if is_shared_body || is_disturbed(|fault| fault == Freeze) => LATE + evidence.round_trips(),
+        _ => evidence.round_trips(),
     };
 
     // A body that may become a stale copy is recorded to its end, and can be joined meanwhile.
