@@ -132,7 +132,11 @@ async fn rerun(
     range: Option<HeaderMap>,
     reruns: u8,
 ) -> Option<Reply> {
-    let call = Call { waited: Duration::ZERO, ..submission.call.clone() };
+    let mut call = Call { waited: Duration::ZERO, ..submission.call.clone() };
+    // The client has its head, so a refusal would not be a quick 503, but the loss of its body.
+    if call.options.refuses_late {
+        call.options.wait_timeout = None;
+    }
     let answered = if range.is_some_and(|range| submission.request.ask_for_range(range)) {
         (Answer::Uncoordinated(work, Uncoordinated::Uncacheable), None)
     } else {

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use http::StatusCode;
 use http_body_util::{BodyExt, channel::Channel};
 use tokio::time::{Instant, advance, sleep, timeout};
-use tower_singleflight::{Limits, Outcome, SingleflightLayer, backend::Memory};
+use tower_singleflight::{Limits, Outcome, Overload, SingleflightLayer, backend::Memory};
 
 use crate::{
     http::support::{
@@ -103,6 +103,27 @@ async fn stalled_body_loses_only_its_own_client() {
         }
         assert_eq!(metrics.stream_events("stalled"), 1.0);
     }
+}
+
+/// The second execution is offered after 1.5 s. Fails if a follower that waits for it is shed in the middle of its body.
+#[tokio::test(start_paused = true)]
+async fn wait_timeout_does_not_cut_a_body_that_resumes() {
+    let calls = Calls::default();
+    let limits = Limits::new().wait_timeout(secs(1)).overload(Overload::Refuse { retry_after: secs(1) });
+    let fleet = fleet(
+        |layer| layer.limits(limits.clone()),
+        &calls,
+        |_, call| match call {
+            1 => slow_body(&["a", "b"], BodyEnd::Error),
+            _ => slow_body(&["a", "b", "c"], BodyEnd::Complete),
+        },
+    );
+    tokio::spawn(bytes(send(&fleet[0], get(URI)).await));
+    sleep(secs(1)).await;
+
+    let followers = pair(&fleet, 1).await.map(|response| tokio::spawn(text(response)));
+    assert_eq!(join_all(followers.into()).await, ["abc"; 2]);
+    assert_eq!(calls.count(), 2);
 }
 
 /// Fails if a follower gives up a body that only pauses, waits longer for it, or runs it again and again.

@@ -27,7 +27,7 @@ use crate::{
 const USUAL_SEEDS: u64 = 40;
 
 /// Further seeds, which have once found a fault that the usual ones miss.
-const TELLING_SEEDS: [u64; 11] = [
+const TELLING_SEEDS: [u64; 12] = [
     107,
     368,
     2_934_612,
@@ -38,6 +38,7 @@ const TELLING_SEEDS: [u64; 11] = [
     1_103_999_357,
     1_896_766_834,
     2_079_195_221,
+    2_312_842_494,
     4_263_404_722,
 ];
 
