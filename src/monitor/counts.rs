@@ -16,7 +16,10 @@ pub(crate) fn lease(event: LeaseEvent) {
         LeaseEvent::Lost => ("lost", "redis has lost the lease of running work: another replica may run it again"),
         LeaseEvent::TakenOver => ("taken_over", "another replica has stopped during its work: this one runs it again"),
         LeaseEvent::Superseded => ("superseded", "a key was invalidated while its work ran: the result is not stored"),
-        LeaseEvent::Poisoned => ("poisoned", "the work of a key has failed on several replicas in a row"),
+        LeaseEvent::Poisoned => (
+            "poisoned",
+            "the work of a key has failed several times in a row, or its leaders have died, so replicas no longer share it: look for errors or crashes of the handler",
+        ),
     };
     Series::new("singleflight_leases_total", &[("event", label)]).counter().increment(1);
     if MESSAGES.is_new(label) {
