@@ -80,6 +80,12 @@ fn of_page(evidence: &Evidence<'_>, page: Page, span: &Range<Ms>) -> Vec<Event> 
     }
     events.extend(executions.flat_map(of_execution).filter(is_near));
 
+    // A write to another page can still end the flight, through a tag or a purge of everything.
+    let writes = history.executions.iter().filter(|write| write.is_write && write.page != page);
+    let ends =
+        writes.map(|write| (write.ended_at(), format!("* PUT {} on process {} ends", write.page, write.process)));
+    events.extend(ends.filter(|(at, _)| *at + CONTEXT >= span.end && *at <= span.end));
+
     for change in history.changes.iter().filter(|change| change.page == page && change.committed <= span.end) {
         let write = &history.executions[change.execution];
         let answer =

@@ -5,7 +5,7 @@ use std::ops::Range;
 use super::{Evidence, RECOVERY, Symptom, Violation};
 use crate::{
     clock::{Ms, Time},
-    feature::Feature::*,
+    feature::{Feature, Feature::*},
     handler::recording_time,
     history::{History, Request},
     scenario::TRAFFIC,
@@ -192,15 +192,16 @@ impl Counts<'_> {
     fn has_lost_its_leader(&self, &Visit { at, page, .. }: &Visit) -> bool {
         let Evidence { scenario, with, .. } = self.evidence;
         let failover = FAILOVER[usize::from(page.is_streamed())];
-        let stops = with.faults.iter().filter(|fault| matches!(fault.feature, Freeze | Kill));
-        stops.filter(|fault| at < fault.span.start + failover).any(|fault| {
+        // A body that crosses Redis pauses with it, for longer than an impatient client waits.
+        let needs_redis = page.is_streamed() && scenario.has(ImpatientClients);
+        let is_stop = |feature: Feature| matches!(feature, Freeze | Kill) || needs_redis && feature.disturbs_redis();
+        let stops = with.faults.iter().filter(|fault| is_stop(fault.feature));
+        stops.filter(|fault| at < fault.span.start + fault.process.map_or(0, |_| failover)).any(|fault| {
             // Work continues for a while after its client has left.
             let was_open =
                 |request: &&Request| (request.start..=request.ended_at() + scenario.query).contains(&fault.span.start);
-            with.requests
-                .iter()
-                .filter(was_open)
-                .any(|request| request.page == page && Some(request.process) == fault.process)
+            let is_hit = |request: &Request| fault.process.is_none_or(|process| process == request.process);
+            with.requests.iter().filter(was_open).any(|request| request.page == page && is_hit(request))
         })
     }
 }
