@@ -455,14 +455,15 @@ impl<T: 'static> BeginRequest<T> {
                 pending = retries.pending_tags();
                 continue;
             }
-            if let Begun::Follow { .. } = begun
-                && let Some(purge) = pending.purge()
-            {
+            if matches!(begun, Begun::Follow { .. }) && pending.purge().is_some() {
                 // The failed purge may concern the followed work, whose tags are not known yet. That work may also be later than all
                 // purges that this process knew when the purge failed, so it is applied again here.
                 backend.extras().sync_purges().await;
-                let known = &backend.process_state().purges;
-                known.purge_here(&purge, known.last());
+                // Not if its retry has succeeded meanwhile. This copy would stay ahead of the store, and reject the results of others.
+                if let Some(purge) = retries.pending_tags().purge() {
+                    let known = &backend.process_state().purges;
+                    known.purge_here(&purge, known.last());
+                }
             }
 
             match &mut begun {
