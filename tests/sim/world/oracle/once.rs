@@ -69,9 +69,12 @@ fn is_excused(evidence: &Evidence<'_>, first: &Execution, second: &Execution) ->
     let is_failing = |fault| matches!(fault, DatabaseErrors | BrokenBody | StalledBody);
     // Full buffers are an overload, in which misses bypass.
     let lacks_room = evidence.scenario.has(SmallBudgets) && evidence.scenario.has(SlowReaders);
-    // A flight can end with its clients. Requests that have waited for two in vain run side by side, so that their wait has a bound.
+    // A flight can end with its clients, who give up or are shed. Requests that have waited for two in vain run side by side, so that
+    // their wait has a bound.
     let has_lost_a_flight = evidence.with.requests.iter().any(|request| {
-        request.page == first.page && request.end.is_some_and(|(at, end)| end == End::GaveUp && span.contains(&at))
+        let is_shed = request.head.is_some_and(|head| head.status == 503);
+        let has_left = |(at, end)| (end == End::GaveUp || is_shed) && span.contains(&at);
+        request.page == first.page && request.end.is_some_and(has_left)
     });
     is_written
         || lacks_room
