@@ -17,11 +17,12 @@ use tower_singleflight::{
 
 use self::ledger::Ledger;
 
-/// The time for which a worker that dies blocks the others.
-const TTL: Duration = Duration::from_millis(600);
+/// The time for which a worker that dies blocks the others. Redis has a tenth of it for each answer, so a much shorter one fails on a
+/// busy machine.
+const TTL: Duration = Duration::from_secs(3);
 
 /// The time that one entry of the ledger takes.
-const ENTRY: Duration = Duration::from_millis(400);
+const ENTRY: Duration = Duration::from_millis(1600);
 
 /// A worker, which would be a separate process in production.
 struct Worker {

@@ -169,12 +169,17 @@ async fn gather_stats_reports_holder_to_refused_client() {
 #[tokio::test]
 async fn mutex_example_prints_expected_lines() {
     let servers = [Server::start(), Server::start(), Server::start()];
-    for used in [0, 1, 3] {
+    let program = example::build().join("mutex");
+    // They mostly wait, so they run side by side.
+    let jobs = [0, 1, 3].map(|used| {
         let urls = servers[..used].iter().flat_map(|server| ["--redis".to_owned(), server.url()]);
-        let mut job = Command::new(example::build().join("mutex"));
-        let job = job.args(urls).stdin(Stdio::null()).kill_on_drop(true).output();
-        let result = timeout(PATIENCE, job).await.expect("the example ends").unwrap();
+        (used, tokio::spawn(Command::new(&program).args(urls).stdin(Stdio::null()).kill_on_drop(true).output()))
+    });
+
+    for (used, job) in jobs {
+        let result = timeout(PATIENCE, job).await.expect("the example ends").unwrap().unwrap();
+        let errors = String::from_utf8_lossy(&result.stderr);
         let output = String::from_utf8_lossy(&result.stdout);
-        assert!(result.status.success() && output.lines().count() == 14, "on {used}: {output}");
+        assert!(result.status.success() && output.lines().count() == 14, "on {used}: {errors}{output}");
     }
 }
