@@ -25,6 +25,9 @@ const BUDGET: Duration = Duration::from_millis(250);
 /// The upper limit for a wait of [`BUDGET`] on a busy machine.
 const MAX_WAIT: Duration = Duration::from_millis(900);
 
+/// The late answers after which callers no longer wait for Redis.
+const MAX_LATE: usize = 3;
+
 /// A busy machine can delay a few calls as well.
 const STALLS: usize = 3;
 
@@ -35,15 +38,21 @@ async fn delayed_calls(group: &Group<String>, end: Instant) -> Vec<Duration> {
 
 async fn delayed_calls_of(group: &Group<String>, end: Instant, key: impl Fn() -> String) -> Vec<Duration> {
     let mut delayed = Vec::new();
+    let mut is_behind_until = Instant::now();
     while Instant::now() < end {
         let start = Instant::now();
         let stopwatch = Stopwatch::start();
         assert_all(&answers([call(group, key(), &Job::quick())]).await, "run 1");
-        // A call during which the test hardly ran was delayed by the machine.
-        if start.elapsed() >= BUDGET - MS && stopwatch.elapsed() >= BUDGET / 5 {
-            delayed.push(start.elapsed());
-        }
+        let waited = start.elapsed();
         tokio::time::sleep(5 * MS).await;
+
+        if start.elapsed() > stopwatch.elapsed() + BUDGET / 5 {
+            is_behind_until = Instant::now() + BUDGET;
+        }
+        // After the machine has stalled, a call waits even for a Redis that is known to be slow, so that the runtime catches up.
+        if waited >= BUDGET - MS && (delayed.len() < MAX_LATE || start >= is_behind_until) {
+            delayed.push(waited);
+        }
     }
     delayed
 }
