@@ -14,6 +14,12 @@ use tower_singleflight::{
 use super::patient_redis;
 use crate::support::{Server, calls::LONG};
 
+/// Moves the deadline of each lease a second back. The clock of a machine can step back, which revives a lease that has just ended.
+const AGE_LEASES: &str = "
+    for _, key in ipairs(redis.call('KEYS', '*')) do
+      if redis.pcall('HEXISTS', key, 'd') == 1 then redis.call('HINCRBY', key, 'd', -1000000) end
+    end";
+
 fn any_operation(random: &mut StdRng) -> Operation {
     let owner = random.random_range(0..5);
     // Another request, the same with another multipart boundary, with the same bytes and no boundary, and twice the same.
@@ -59,6 +65,9 @@ async fn script_replies_as_the_model_does() {
             let expected = ranked(model.apply(&key, &operation, LONG).await.unwrap(), &mut model_fence);
             let reply = ranked(redis.apply(&key, &operation, LONG).await.unwrap(), &mut redis_fence);
             assert_eq!(reply, expected, "seed {seed}, step {step}: {operation:?}");
+            if let (Operation::Begin { lease: Duration::ZERO, .. }, Reply::Owned { .. }) = (&operation, &reply) {
+                let () = server.run(&["EVAL", AGE_LEASES, "0"]).await;
+            }
             seen.insert(discriminant(&reply));
         }
     }
