@@ -66,7 +66,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         ledger.written(2).await;
         let guard = operator.from_token(token).await?;
         ada.say(format_args!("loses the lock without notice: an operator releases it"));
-        guard.unlock().await
+        Ok(guard.unlock().await?)
     };
     let take_over = async {
         let second = bob.mutex.lock().await?;
@@ -74,12 +74,14 @@ async fn main() -> Result<(), Box<dyn Error>> {
         bob.work(&second, 3).await?;
         Ok::<_, Box<dyn Error>>(second)
     };
-    let (work, released, second) = tokio::join!(ada.work(&first, 4), release, take_over);
-    released?;
-    let second = second?;
-    if work.is_ok() {
-        return Err("ada should have lost the lock".into());
-    }
+    let lose = async {
+        match ada.work(&first, 4).await {
+            Ok(()) => Err("ada should have lost the lock".into()),
+            Err(_) => Ok(()),
+        }
+    };
+    let ((), (), second) = tokio::try_join!(lose, release, take_over)?;
+
     // A process that was paused, or a slow request, can still write.
     match ada.ledger.write(old_fence, 3) {
         Err(outdated) => ada.say(format_args!("writes late, and is refused: {outdated}")),
