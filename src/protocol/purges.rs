@@ -226,7 +226,7 @@ impl PurgeList {
     pub(crate) fn has_outlived(&self, tags: &Tags) -> bool {
         (self.everything..self.watermark).contains(&tags.last_purge)
             && tags.is_tagged()
-            && !tags.tags.iter().any(|tag| self.tags.contains_key(tag))
+            && !tags.tags.iter().any(|tag| self.tags.get(tag).is_some_and(|number| *number > self.everything))
     }
 
     /// Purges results, and returns the update for copies. `now` is the time of the store in microseconds.
@@ -256,11 +256,8 @@ impl PurgeList {
 
         self.last = self.last.max(update.last());
         self.everything = self.everything.max(update.everything);
+        // The tags below the watermark stay, because their windows may be open. After a flush, only the copies know them.
         self.watermark = self.watermark.max(update.watermark);
-        if self.watermark == self.last {
-            self.tags.clear();
-            self.marked.clear();
-        }
         let mut entries = update.tags.iter().copied().peekable();
         while let Some((tag, number)) = entries.next() {
             // A page that ends between a tag and its marker makes the write a removal, which is safe.
@@ -270,7 +267,12 @@ impl PurgeList {
             };
             let kind = kinds.into_iter().find(marks);
             if let Some(kind) = kind {
-                self.marked.entry(tag).or_default().note(kind, number.time());
+                let writes = self.marked.entry(tag).or_default();
+                // A series must not continue writes that the store has lost, because newer copies do not know them.
+                if writes.newest() <= self.watermark.time() && number > self.watermark {
+                    *writes = Writes::default();
+                }
+                writes.note(kind, number.time());
             }
             if kind.is_none_or(WriteKind::removes) {
                 let purged =

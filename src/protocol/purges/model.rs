@@ -24,6 +24,8 @@ enum Mutation {
     RestartsNumbers,
     /// After a loss, older results are valid.
     KeepsResultsAfterLoss,
+    /// After a loss, a copy forgets when its tags were written.
+    LossClosesWindows,
     /// A purge also concerns work that started after it.
     PurgesLaterWork,
     /// The watermark purges results without tags, as in the first release.
@@ -119,13 +121,15 @@ struct World {
     messages: [Vec<PurgeUpdate>; 2],
     running: HashMap<u8, Entry>,
     stored: HashMap<u8, Entry>,
+    /// The last purge of each tag that each replica has made, and added to its copy.
+    written: HashMap<(usize, Option<u8>), PurgeNumber>,
 }
 
 impl World {
     fn new(mutation: Option<Mutation>) -> Self {
         let (store, copies) = (PurgeList::of_store(), Default::default());
-        let (log, messages, running, stored) = Default::default();
-        let mut world = Self { mutation, now: 100, store, log, copies, messages, running, stored };
+        let (log, messages, running, stored, written) = Default::default();
+        let mut world = Self { mutation, now: 100, store, log, copies, messages, running, stored, written };
         world.restart();
         world
     }
@@ -153,6 +157,9 @@ impl World {
             update.previous = PurgeNumber(0);
         }
         self.copies[replica].apply(&update);
+        if self.is(Mutation::LossClosesWindows) && update == PurgeUpdate::restart(self.copies[replica].last()) {
+            self.copies[replica].tags.clear();
+        }
     }
 
     /// Compares the copy of a replica with the store, as each read does.
@@ -181,7 +188,7 @@ impl World {
         PurgeUpdate { previous, everything: self.store.everything, watermark: self.store.watermark, tags }
     }
 
-    /// Returns false if a read returns a purged result, or misses one that was not purged.
+    /// Returns false if a read returns a purged result or misses one that was not purged, or if work begins outside a known window.
     fn step(&mut self, event: &Event) -> bool {
         self.now += 1;
         match *event {
@@ -189,7 +196,9 @@ impl World {
                 self.compare(replica);
                 let tags = tag.map(|tag| Tag(tag.into())).into_iter().chain(is_job.then_some(Tag::JOB)).collect();
                 let tags = Tags { tags, last_purge: self.copies[replica].last() };
+                let known = self.copies[replica].writes(tags.tags.iter().copied()).newest();
                 self.running.insert(key, Entry { tags, is_purged: false, is_uncertain: false });
+                return self.written.get(&(replica, tag)).is_none_or(|number| known >= number.time());
             }
             Event::Finish { key } => {
                 if let Some(mut entry) = self.running.remove(&key) {
@@ -222,6 +231,9 @@ impl World {
                 self.log.push(update.clone());
                 self.messages.iter_mut().for_each(|messages| messages.push(update.clone()));
                 self.apply(replica, &update);
+                if tag.is_some() && self.copies[replica].last() == update.last() {
+                    self.written.insert((replica, tag), update.last());
+                }
                 if self.is(Mutation::EverythingForgetsTags) && tag.is_none() {
                     self.copies[replica].tags.clear();
                 }
@@ -297,6 +309,7 @@ fn model_finds_each_mutant() {
         ForgetsFloor,
         RestartsNumbers,
         KeepsResultsAfterLoss,
+        LossClosesWindows,
         PurgesLaterWork,
         WatermarkPurgesEverything,
         PurgesJobs,

@@ -65,3 +65,22 @@ fn restarted_list_purges_everything_but_jobs_without_tags() {
         assert!(!list.is_purged(&Tags { last_purge: list.last(), ..old }));
     }
 }
+
+/// Fails if a flush closes a window, or if a failing write after it only continues a series whose beginning newer replicas do not know.
+#[test]
+fn restarted_list_keeps_windows_and_ends_series() {
+    let tag = Tag::new("a");
+    for kind in [WriteKind::Removed, WriteKind::Accepted, WriteKind::Expired, WriteKind::Unknown] {
+        let mut list = PurgeList::of_store();
+        list.purge(100, &Purge::Tags(tag.entries(kind).collect()));
+        let before = list.writes([tag]);
+        assert!(list.apply(&PurgeUpdate::restart(PurgeNumber(200))));
+        assert_eq!(list.writes([tag]), before, "{kind:?}");
+
+        let result = tags(&["a"], list.last());
+        let expires = |list: &PurgeList| list.expiry(&result, Instant::from_micros(400)).is_some();
+        assert!(!list.is_purged(&result) && !expires(&list), "{kind:?}");
+        list.purge(300, &Purge::Tags(tag.entries(WriteKind::Unknown).collect()));
+        assert!(expires(&list), "{kind:?}");
+    }
+}

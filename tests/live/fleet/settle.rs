@@ -102,3 +102,26 @@ async fn window_arrives_after_an_outage() {
         until(true, async || read(reader, page).await == Some(1) && origin.database().recent_write.is_some()).await;
     }
 }
+
+/// Fails if a flush closes the window of a rule or a tag, so that the page from before the write stays for its TTL.
+#[tokio::test]
+async fn window_outlasts_a_flush() {
+    let server = Server::start_with(&[]);
+    let replicas = [connect(&server.url(), 0).await, connect(&server.url(), 0).await];
+    for page in ["/list?page=2", "/tagged"] {
+        let origin = Origin::default();
+        let apps = replicas.each_ref().map(|replica| origin.behind(&layer(replica, "flush", page).settle(HOUR)));
+        let [writer, reader] = &apps;
+        origin.commit(HOUR);
+        write(writer, "200").await;
+        assert_eq!(read(reader, page).await, Some(0), "{page}");
+        replicas[1].drain(PATIENCE).await;
+
+        let () = server.run(&["FLUSHALL"]).await;
+        assert_eq!(read(reader, page).await, Some(0), "{page}");
+        assert_eq!(origin.database().recent_write.is_some(), page != "/tagged", "{page}");
+
+        origin.database().lags_until = None;
+        until(Some(1), async || read(reader, page).await).await;
+    }
+}
