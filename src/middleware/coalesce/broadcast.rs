@@ -10,7 +10,7 @@
 use std::{future::pending, pin::pin, sync::Arc, time::Duration};
 
 use http::{HeaderMap, request::Parts};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::storing::Storing;
 use crate::{
@@ -47,6 +47,9 @@ const GATHER_PURGED: Duration = Duration::from_millis(100);
 
 /// The time after its expiry in which a body can still reach those who have waited for it.
 const LATE: Duration = Duration::from_millis(250);
+
+/// The time after a purge or its expiry in which a page can show that it has not stalled. Later requests wait in vain meanwhile.
+const LAST_CHANCE: Duration = Duration::from_millis(100);
 
 /// The time between two looks for somebody who waits in vain.
 const LOOK: Duration = Duration::from_secs(1);
@@ -204,7 +207,9 @@ pub(super) async fn share_body(
                 }
                 recorded => ended = Some(recorded),
             },
-            () = broadcast.until_moving() => {}
+            is_offered = broadcast.until_moving() => if !is_offered {
+                return None;
+            },
         }
     }
     let recorded = match ended {
@@ -319,14 +324,24 @@ impl Broadcast<'_> {
         if offered.is_current { Gathered::All } else { Gathered::Closed }
     }
 
-    /// Waits for another chunk, or until the flight must end.
-    async fn until_moving(&self) {
+    /// Waits for another chunk. Returns `false` if the flight must end without one, so that those who wait share another execution.
+    async fn until_moving(&self) -> bool {
+        let left = self.time_left(self.kept_stale());
+        // A page without a lifetime has no time in which it could show that it moves.
+        if left.is_zero() {
+            return true;
+        }
+
         let mut reader = self.hold.reader();
         reader.skip_to(u64::MAX);
+        let end = async {
+            self.until_next_look(left).await;
+            sleep(LAST_CHANCE).await;
+        };
         tokio::select! {
             biased;
-            _ = reader.next(1) => {}
-            () = self.until_next_look(self.time_left(self.kept_stale())) => {}
+            _ = reader.next(1) => true,
+            () = end => false,
         }
     }
 

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use http::StatusCode;
 use http_body_util::{BodyExt, channel::Channel};
 use tokio::time::{Instant, advance, sleep, timeout};
-use tower_singleflight::{Limits, Outcome, Overload, SingleflightLayer, backend::Memory};
+use tower_singleflight::{CacheTags, Handle, Limits, Outcome, Overload, SingleflightLayer, backend::Memory};
 
 use crate::{
     http::support::{
@@ -184,19 +184,19 @@ async fn request_joins_a_body_only_while_it_is_fresh() {
     }
 }
 
-/// The body is silent, so its first offer is due when it expires. A request waits by then, but in a pause it may have arrived later.
+/// The first offer is due with the second chunk. A request waits by then, but in a pause it may have arrived after the expiry.
 ///
 /// Fails if a leader that was paused beyond that time still makes the offer, or if one that is on time does not.
 #[tokio::test(start_paused = true)]
 async fn paused_leader_does_not_offer_an_expired_body() {
-    for (pause, replica, executions) in [(1000, 0, 1), (2000, 0, 2), (1000, 1, 1), (2000, 1, 2)] {
+    for (pause, replica, executions) in [(1400, 0, 1), (2400, 0, 2), (1400, 1, 1), (2400, 1, 2)] {
         let calls = Calls::default();
         let headers = [("cache-control", "max-age=2, must-revalidate"), ("content-length", "4")];
-        let fleet = fleet(|layer| layer, &calls, move |_, _| (headers, pausing("a".into(), secs(4))));
+        let fleet = fleet(|layer| layer, &calls, move |_, _| (headers, slow_body(&["a"; 4], BodyEnd::Complete)));
         let _leader = send(&fleet[0], get(URI)).await;
         let follower = spawn(&fleet[replica], get(URI));
 
-        sleep(secs(1)).await;
+        sleep(millis(600)).await;
         advance(millis(pause)).await;
         follower.await.unwrap();
         assert_eq!(calls.count(), executions, "after {pause} ms on replica {replica}");
@@ -402,6 +402,57 @@ async fn stalled_page_with_a_length_is_given_to_nobody() {
     let responses = send_all((0..10).map(|client| (fleet[client % 2].clone(), get(URI)))).await;
     assert_eq!((texts(responses).await, calls.count()), (vec!["bb".to_owned(); 10], 2));
     assert_eq!(metrics.stream_events("stalled"), 1.0);
+}
+
+/// Returns two replicas, and the handle of the second. Each page has the length 20, and `first` is the body of the first one.
+fn fleet_with_lengths(calls: &Calls, max_age: u64, first: fn() -> Body) -> ([Router; 2], Handle) {
+    let memory = Memory::new();
+    let layers = [memory.replica(), memory].map(|memory| SingleflightLayer::new(memory, "test").ttl(secs(60)));
+    let respond = move |_: &Request, call| {
+        let body = if call == 1 { first() } else { Body::from("b".repeat(20)) };
+        ([("content-length", 20)], [("cache-control", format!("max-age={max_age}"))], CacheTags::new(["page"]), body)
+    };
+    (layers.each_ref().map(|layer| app(layer, calls, respond)), layers[1].handle())
+}
+
+/// Fails if the requests that wait for a stalled page are given its head when its flight has to end.
+#[tokio::test(start_paused = true)]
+async fn stalled_page_is_given_to_nobody_when_it_expires_or_is_purged() {
+    for (max_age, purged_after) in [(1, None), (3, None), (60, Some(millis(200))), (60, Some(secs(2)))] {
+        let calls = Calls::default();
+        let (fleet, handle) = fleet_with_lengths(&calls, max_age, || slow_body(&["a"], BodyEnd::Stall));
+        let _stalled = send(&fleet[0], get(URI)).await;
+        let visit = |app: Router| tokio::spawn(async move { text(send(&app, get(URI)).await).await });
+        let visitors = fleet.iter().cycle().take(10).cloned().map(visit).collect();
+        if let Some(time) = purged_after {
+            sleep(time).await;
+            handle.purge_tag("page").await.unwrap();
+        }
+
+        let texts = timeout(millis(4500), join_all(visitors)).await.ok();
+        assert_eq!((texts, calls.count()), (Some(vec!["b".repeat(20); 10]), 2), "{max_age}, {purged_after:?}");
+    }
+}
+
+/// Fails if a purge makes a replica that waits for a slow page start again, although it moves.
+#[tokio::test(start_paused = true)]
+async fn moving_page_reaches_a_waiting_replica_after_a_purge() {
+    let calls = Calls::default();
+    let (fleet, handle) = fleet_with_lengths(&calls, 60, || {
+        let (mut sender, body) = Channel::<Bytes>::new(1);
+        tokio::spawn(async move {
+            for _ in 0..20 {
+                sleep(millis(60)).await;
+                sender.send_data("a".into()).await.unwrap();
+            }
+        });
+        Body::new(body)
+    });
+    let _leader = send(&fleet[0], get(URI)).await;
+    let follower = spawn(&fleet[1], get(URI));
+    sleep(millis(200)).await;
+    handle.purge_tag("page").await.unwrap();
+    assert_eq!((text(follower.await.unwrap()).await, calls.count()), ("a".repeat(20), 1));
 }
 
 /// Fails if the requests for a short page that always pauses wait for one execution after the other.
