@@ -27,7 +27,7 @@ use crate::{
 const USUAL_SEEDS: u64 = 40;
 
 /// Further seeds, which have once found a fault that the usual ones miss.
-const TELLING_SEEDS: [u64; 14] = [
+const TELLING_SEEDS: [u64; 15] = [
     107,
     368,
     2_934_612,
@@ -40,6 +40,7 @@ const TELLING_SEEDS: [u64; 14] = [
     2_079_195_221,
     2_312_842_494,
     2_312_843_306,
+    2_717_875_620,
     3_487_339_878,
     4_263_404_722,
 ];

@@ -193,7 +193,15 @@ fn expired(evidence: &Evidence<'_>, request: &Request, execution: &Execution) ->
     let is_disturbed = |kind: fn(Feature) -> bool| evidence.has_fault(kind, until_answered.clone(), 0);
     let is_shared_body = execution.page.is_streamed() || execution.stalled_at.is_some();
     let mut freezes = evidence.faults(|fault| fault == Freeze, until_answered.clone(), 0);
+    let mut partitions = evidence.faults(|fault| fault == Partition, until_answered.clone(), 0);
     let delay = match is_shared_body {
+        // The result of a leader that is cut off reaches Redis late, and its flight is open until then.
+        false
+            if request.process != execution.process
+                && partitions.any(|fault| fault.process == Some(execution.process)) =>
+        {
+            RECOVERY
+        }
         true if !is_declared && is_disturbed(splits_the_fleet) => RECOVERY,
         true if !is_declared => CLOSING,
         // The offer of a frozen leader stays in Redis for its lease.
