@@ -73,11 +73,12 @@ async fn renewals_are_sent_together() {
         // Spreads the locks over most of the time between two renewals.
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    let before = (proxy.exchanges(), proxy.commands().len());
-    until(true, async || proxy.commands().len() >= before.1 + 4 * LOCKS).await;
-    let (exchanges, renewals) = (proxy.exchanges() - before.0, proxy.commands().len() - before.1);
+    // Pings and reconnects may come in between.
+    let scripts = || proxy.commands().iter().filter(|command| command.starts_with("EVAL")).count();
+    let before = (proxy.exchanges(), scripts());
+    until(true, async || scripts() >= before.1 + 4 * LOCKS).await;
+    let (exchanges, renewals) = (proxy.exchanges() - before.0, scripts() - before.1);
     println!("{renewals} renewals of {LOCKS} locks were sent in {exchanges} exchanges");
-    assert!(proxy.commands()[before.1..].iter().all(|command| command.starts_with("EVAL")));
     assert!(exchanges <= renewals / 4, "{renewals} renewals in {exchanges} exchanges");
     assert!(guards.iter().all(|guard| guard.valid_until() > tokio::time::Instant::now()));
 }
