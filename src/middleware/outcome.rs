@@ -84,7 +84,7 @@ pub enum BypassReason {
     /// The request has no key: its host is ambiguous, or [`RequestKey::bypass`](super::RequestKey::bypass) was called.
     NoKey,
     /// The request was made from within the shared work for the same key, either through the same layer or by another service
-    /// that uses it, such as a gateway.
+    /// that uses it, such as a gateway. Or the request was left to an inner layer, and middleware answered it before it got there.
     Nested,
     /// A recent response for this key was uncacheable.
     Uncacheable,

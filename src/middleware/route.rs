@@ -175,9 +175,12 @@ const MAX_START_DELAY: Duration = Duration::from_millis(500);
 /// Returns whether a rule names a gRPC call as a write. A method that the layer coalesces is a read, even if a prefix covers it.
 pub(crate) fn is_grpc_write(config: &Config, calls: &CallKeys, head: &Parts) -> bool {
     let rules = &config.invalidation.rules;
-    !rules.is_empty()
-        && !calls.methods.iter().any(|method| method.matches(head.uri.path()))
-        && rules.of_write(&config.keys.layer, head).is_some()
+    !rules.is_empty() && !calls.lists(head) && rules.of_write(&config.keys.layer, head).is_some()
+}
+
+/// Returns whether a request calls a gRPC method that the layer lists, or that one of its rules names as a write.
+pub(crate) fn is_named_call(config: &Config, calls: &CallKeys, head: &Parts) -> bool {
+    head.method == Method::POST && is_grpc(&head.headers) && (calls.lists(head) || is_grpc_write(config, calls, head))
 }
 
 /// Returns the reason why a call bypasses, if its message is not needed to decide that. Otherwise the head is ready for [`grpc_call`].

@@ -20,6 +20,7 @@ mod fleet;
 mod foreign_data;
 mod gather_stats;
 mod greeter;
+mod guarded_routes;
 #[path = "../histories/mod.rs"]
 mod histories;
 mod hung;

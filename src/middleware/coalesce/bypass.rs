@@ -11,7 +11,7 @@ use crate::{
         context::Context,
         inner::{InnerRequest, InnerResponse, InnerResult, ReplyResult},
         outcome::{BypassReason, Outcome},
-        request::{classify::header_with_reason, nesting::offer_count},
+        request::{classify::header_with_reason, nesting::mark_bypass},
     },
     monitor::{ExecutionResult, MonitoredExecution, MonitoredRequest},
 };
@@ -70,6 +70,6 @@ pub(crate) fn count_alone(
     monitored.set_header(|| header_with_reason(&head.headers, &context.config.identity, reason));
     context.causes.inspect_bypass(&context.config, reason, head);
     let execution = monitored.call_alone(reason.text());
-    offer_count(&mut head.extensions, &execution);
+    mark_bypass(&mut head.extensions, context.position(), &execution);
     execution
 }

@@ -144,7 +144,10 @@ async fn rerun(
     };
     let (answer, waiter) = match open_stream(&context, &submission.key, &call, answered).await {
         Ok(stream) => {
-            return submission.request.selects(&stream.head)?.then(|| stream.follow(context, submission, reruns));
+            return submission
+                .request
+                .selects(context.depth(), &stream.head)?
+                .then(|| stream.follow(context, submission, reruns));
         }
         Err(answered) => answered,
     };
@@ -155,7 +158,7 @@ async fn rerun(
             _ => {
                 return submission
                     .request
-                    .selects(&stored)?
+                    .selects(context.depth(), &stored)?
                     .then(|| stored_to_response(&context.config, stored, source));
             }
         },

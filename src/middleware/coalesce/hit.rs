@@ -15,10 +15,7 @@ use crate::{
     middleware::{
         body::reply_body::Reply,
         context::Context,
-        request::{
-            conditions::RequestConditions,
-            nesting::{ancestor_flights, is_inside_own_flight},
-        },
+        request::{conditions::RequestConditions, nesting::ancestor_flights},
         response::stored::StoredResponse,
         warm_up::request::WarmUpRequest,
     },
@@ -29,8 +26,7 @@ use crate::{
 /// Returns `None` if a fresh response is not enough: the request has cache directives, warms the cache, or belongs to another layer.
 pub(crate) fn hit_key(context: &Context, base: &Key, conditions: &RequestConditions, head: &Parts) -> Option<Key> {
     let is_plain = accepts_any_fresh_response(context, conditions, &head.headers)
-        && !is_inside_own_flight(&head.extensions, base)
-        && !context.is_delegated(base)
+        && !context.position().has_inner_layer(head, base)
         && WarmUpRequest::of(&head.extensions).is_none();
     is_plain.then(|| context.variant_of(base, &head.headers))
 }
@@ -44,7 +40,7 @@ pub(crate) fn local_hit(
 ) -> Option<Reply> {
     let Hit { value, age, fence } = context.engine.reader.local(key)?;
     // A request that a gateway sends to refresh this very response must not receive it.
-    if !value.serves(headers) || is_refreshed_by(&ancestor_flights(headers, key), fence) {
+    if !value.serves(context.depth(), headers) || is_refreshed_by(&ancestor_flights(headers, key), fence) {
         return None;
     }
 
@@ -66,7 +62,9 @@ pub(crate) async fn remote_hit(
     headers: &HeaderMap,
 ) -> Result<Reply, Read<StoredResponse>> {
     match context.engine.reader.read(key, context.config.limits.options.wait_timeout).await {
-        Read::Fresh(Hit { value, age, .. }) if value.serves(headers) && !value.freshness().is_always_validated => {
+        Read::Fresh(Hit { value, age, .. })
+            if value.serves(context.depth(), headers) && !value.freshness().is_always_validated =>
+        {
             context.remember_variant(base, key, &value);
             Ok(not_modified_if_matches(conditions, stored_to_response(&context.config, value, Source::Hit { age })))
         }

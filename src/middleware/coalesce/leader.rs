@@ -100,7 +100,7 @@ impl Candidate {
                 let Self { context, key, request, part, has_credentials } = &self;
                 // The request selects another variant than the one to refresh. It continues with its own key.
                 let previous = start.previous.as_ref().filter(|_| start.refreshes);
-                if previous.is_some_and(|previous| request.selects(&previous.value) == Some(false)) {
+                if previous.is_some_and(|previous| request.selects(context.depth(), &previous.value) == Some(false)) {
                     return WorkResult::Declined;
                 }
                 let Some((request, headers)) = request.take() else { return WorkResult::Declined };
@@ -146,11 +146,11 @@ impl Leader<'_> {
         client: OwnClient,
         execution: &mut MonitoredExecution,
     ) -> WorkResult<StoredResponse> {
+        let flight = OuterFlight::start(&mut request.head, self.context.position());
         let mut cached = self.revalidation(start.previous.take());
         self.prepare_request(&mut request.head, &start, cached.as_mut());
         let start = LeaderStart::new(&self.context.config, start, &request.head, self.submitted);
 
-        let flight = OuterFlight::start(&mut request.head.extensions, self.context.address(), self.is_grpc(), self.key);
         let mut response: InnerResponse = match cached.as_ref().and_then(Revalidation::asked_about) {
             Some(stored) => Box::pin(send_conditional(request, stored.clone())),
             None => request.send(),
@@ -170,7 +170,7 @@ impl Leader<'_> {
         // Another layer with the same name may have stored it.
         let stores_no_cache = self.context.config.cache.stores_no_cache();
         let stored = stored.filter(|stored| stores_no_cache || !stored.value.freshness().is_always_validated)?;
-        Revalidation::new(stored, self.sharing.headers)
+        Revalidation::new(stored, self.context.depth(), self.sharing.headers)
     }
 
     /// Adds what the inner service needs: the validators of the cached response, the outcome, and the fence of the flight.
@@ -215,7 +215,7 @@ impl Leader<'_> {
         cached: Option<Revalidation>,
         client: OwnClient,
     ) -> WorkResult<StoredResponse> {
-        self.context.delegate(self.key);
+        self.context.position().uri_has_inner_layer(&self.sharing.method, self.key);
 
         let cached = cached.map(|cached| replay(&self.context.config, cached.stored().clone(), None));
         let response = Box::pin(async move {
@@ -352,7 +352,7 @@ impl Leader<'_> {
         head.status = StatusCode::GATEWAY_TIMEOUT;
         let stored = StoredResponse::new(&head, Freshness::default(), &[], None, Bytes::new(), None);
         client.respond(replay(&self.context.config, stored.clone(), None), Duration::ZERO, Forwarded::Stale);
-        WorkResult::Failed(Some(stored))
+        WorkResult::Failed(Some(stored.with_depth(self.context.depth())))
     }
 
     /// Records the body first if a failure can be in it or in the trailers, because the client must not have the head by then. Returns
@@ -410,7 +410,8 @@ impl Leader<'_> {
             return self.storing.uncacheable(matches!(cacheability, Cacheability::Uncacheable { evicts: true }));
         };
 
-        let stored = cached.stored().with_head(&renewed, freshness, targets, selection).with_tags(tags);
+        let stored = cached.stored().with_head(&renewed, freshness, targets, selection);
+        let stored = stored.with_tags(tags).with_depth(self.context.depth());
         self.list_part(&stored).await;
         respond(&stored, stored.freshness().fresh_for());
         if let Cacheability::WaitingOnly(_) = cacheability {
@@ -480,7 +481,11 @@ impl Leader<'_> {
         };
 
         let length = shared.length;
-        let draft = Draft { stored: shared.into_stored(config, &response.head), cacheability, replaces_cached };
+        let draft = Draft {
+            stored: shared.into_stored(config, self.context.depth(), &response.head),
+            cacheability,
+            replaces_cached,
+        };
         self.list_part(&draft.stored).await;
         match body {
             NewBody::Checked(checked) => self.deliver(response, *checked, draft),

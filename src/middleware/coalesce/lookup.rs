@@ -204,7 +204,7 @@ pub(crate) async fn find_stored(
     headers: &HeaderMap,
 ) -> Result<Option<Hit<StoredResponse>>, BackendUnavailable> {
     let local = context.engine.reader.local(&context.variant_of(base, headers));
-    if let Some(found) = local.filter(|found| found.value.serves(headers)) {
+    if let Some(found) = local.filter(|found| found.value.serves(context.depth(), headers)) {
         return Ok(Some(found));
     }
     if context.engine.is_slow(base) {
@@ -216,13 +216,10 @@ pub(crate) async fn find_stored(
             let Some(stored) = context.engine.get_at_any_age(&key).await.map_err(|_| BackendUnavailable)? else {
                 break;
             };
-            if stored.value.serves(headers) {
+            if stored.value.serves(context.depth(), headers) {
                 return Ok(for_later_requests(stored));
             }
             context.remember_variant(base, &key, &stored.value);
-            if stored.value.selection().is_none() {
-                break;
-            }
         }
         Ok(None)
     };
@@ -231,7 +228,7 @@ pub(crate) async fn find_stored(
 
 fn find_outage_copy(context: &Context, base: &Key, headers: &HeaderMap) -> Option<Hit<StoredResponse>> {
     let copy = context.engine.outage_copy(&context.variant_of(base, headers))?;
-    for_later_requests(copy).filter(|copy| copy.value.serves(headers))
+    for_later_requests(copy).filter(|copy| copy.value.serves(context.depth(), headers))
 }
 
 fn for_later_requests(stored: StoredValue<StoredResponse>) -> Option<Hit<StoredResponse>> {

@@ -10,6 +10,7 @@ use tokio::{sync::oneshot, time::Instant};
 
 use super::{
     bypass::{as_bypass, send_counted},
+    delegate::{Awaited, pass_on},
     follow::{Stream, open_stream},
     hit::{expects_remote_hit, remote_hit},
     leader::Candidate,
@@ -28,10 +29,7 @@ use crate::{
         context::Context,
         inner::{InnerRequest, PendingReply, ReplyResult},
         outcome::{BypassReason, Outcome, insert_outcome},
-        request::{
-            conditions::RequestConditions,
-            nesting::{ancestor_flights, is_inside_own_flight},
-        },
+        request::{conditions::RequestConditions, nesting::ancestor_flights},
         response::{cache_status::Forwarded, stored::StoredResponse},
         warm_up::request::WarmUpRequest,
     },
@@ -39,6 +37,9 @@ use crate::{
 };
 
 const HAS_REQUEST: &str = "a request is only used while no flight has it";
+
+/// A request that its flight releases within this time has not waited for slow work, so it can afford another flight.
+const PROMPT_RELEASE: Duration = Duration::from_millis(100);
 
 /// A request on its way through the flights of its key.
 pub(crate) struct Miss<'a> {
@@ -58,7 +59,7 @@ pub(crate) struct Miss<'a> {
 
 /// How a request continues after a flight that has no response for it.
 enum Detour {
-    /// The shared response was selected by other headers. The key of the right variant is known now.
+    /// The shared response was selected by other headers, or belongs to another layer. The key of the right variant is known now.
     Retry,
     /// An inner layer handles the request.
     Delegated(PendingReply<'static>),
@@ -85,12 +86,7 @@ impl<'a> Miss<'a> {
 
     /// Returns a cached response, that of another request, or its own.
     pub(crate) async fn answer(&mut self) -> ReplyResult {
-        if is_inside_own_flight(&self.head().extensions, &self.key) {
-            // The outer service of this layer has counted the request already.
-            self.monitored.delegate();
-            return Box::pin(self.bypass(BypassReason::Nested)).await;
-        }
-        if self.context.is_delegated(&self.key) {
+        if self.context.position().has_inner_layer(self.head(), &self.key) {
             return self.delegate().await;
         }
         if !accepts_any_fresh_response(self.context, &self.conditions, &self.head().headers)
@@ -127,8 +123,9 @@ impl<'a> Miss<'a> {
         mut first_read: Option<Box<(Key, Read<StoredResponse>)>>,
     ) -> ReplyResult {
         let mut lookups = 0..MAX_VARIANT_LOOKUPS;
+        let mut may_change_key = self.context.depth() > 0 && self.warm_up.is_none();
         while lookups.next().is_some() {
-            if self.context.is_delegated(&self.key) {
+            if self.context.position().has_inner_layer(self.head(), &self.key) {
                 return self.delegate().await;
             }
             let (variant, read) = match first_read.take() {
@@ -142,6 +139,14 @@ impl<'a> Miss<'a> {
             let detour = match self.join_or_lead(variant, read).await {
                 Step::Break(result) => return result,
                 Step::Continue(Detour::Retry) => continue,
+                // The unshareable responses may be the refusals that an outer layer has received under the same key.
+                Step::Continue(Detour::Bypass(BypassReason::Uncacheable))
+                    if may_change_key && self.started.elapsed() < PROMPT_RELEASE =>
+                {
+                    may_change_key = false;
+                    self.key = self.context.position().own_variant(&self.key);
+                    Detour::Retry
+                }
                 Step::Continue(detour) => detour,
             };
             match Box::pin(self.take_detour(detour)).await {
@@ -155,8 +160,12 @@ impl<'a> Miss<'a> {
     /// Reads the variant that the request selects, if that should be a hit. Otherwise returns its key for the flight.
     async fn read(&mut self) -> Result<Reply, (Key, Read<StoredResponse>)> {
         let Self { context, key, conditions, request, warm_up, .. } = self;
-        let headers = &request.as_ref().expect(HAS_REQUEST).head.headers;
+        let head = &request.as_ref().expect(HAS_REQUEST).head;
+        let headers = &head.headers;
         let variant = context.variant_of(key, headers);
+        if let Some(response) = Awaited::take(context, &variant, head) {
+            return Ok(not_modified_if_matches(conditions, response));
+        }
         if warm_up.is_some() || !expects_remote_hit(context, &variant, headers) {
             return Err((variant, Read::Skipped));
         }
@@ -249,6 +258,11 @@ impl<'a> Miss<'a> {
     /// Handles the response that a flight shares. Returns `None` if it is of no use, and the request can no longer be taken back.
     fn receive(&mut self, submission: &mut Submission, stored: StoredResponse, source: Source) -> Option<Step> {
         self.context.remember_variant(&self.key, &submission.key, &stored);
+        if !stored.belongs_to(self.context.depth()) {
+            self.request = Some(submission.request.reclaim()?);
+            self.expect_inner_layer(&submission.key, stored, source);
+            return Some(Step::Continue(Detour::Retry));
+        }
         if let Some(warm_up) = &self.warm_up {
             warm_up.shared(&stored);
         }
@@ -257,7 +271,7 @@ impl<'a> Miss<'a> {
         }
 
         // `Vary` may have selected the response by other headers than those of this request.
-        let is_own_variant = submission.request.selects(&stored) == Some(true);
+        let is_own_variant = submission.request.selects(self.context.depth(), &stored) == Some(true);
         if is_own_variant && !stored.freshness().is_always_validated {
             return Some(self.reply(stored_to_response(&self.context.config, stored, source)));
         }
@@ -265,10 +279,22 @@ impl<'a> Miss<'a> {
         Some(Step::Continue(if is_own_variant { Detour::Validate(stored) } else { Detour::Retry }))
     }
 
+    /// Prepares the request for the layer whose response it has received under `key`, if that is an inner one.
+    fn expect_inner_layer(&mut self, key: &Key, stored: StoredResponse, source: Source) {
+        if !stored.is_from_below(self.context.depth()) {
+            return;
+        }
+        let head = &mut self.request.as_mut().expect(HAS_REQUEST).head;
+        self.context.position().presume_inner_layer(head, &self.key);
+        if matches!(source, Source::JoinedHere | Source::JoinedElsewhere) && self.warm_up.is_none() {
+            Awaited::attach(&mut head.extensions, key.clone(), stored, source);
+        }
+    }
+
     /// Answers with a body that another request is still producing.
     fn follow(&mut self, submission: Submission, stream: Stream) -> Step {
         self.context.remember_variant(&self.key, &submission.key, &stream.head);
-        if submission.request.selects(&stream.head) != Some(true) {
+        if submission.request.selects(self.context.depth(), &stream.head) != Some(true) {
             return self.take_back(&submission, Detour::Retry);
         }
         self.reply(stream.follow(Arc::clone(self.context), submission, 0))
@@ -397,10 +423,10 @@ impl<'a> Miss<'a> {
     }
 
     /// Sends the request to an inner layer, which decides about it and counts it.
-    fn delegate(&mut self) -> impl Future<Output = ReplyResult> + use<> {
+    fn delegate(&mut self) -> PendingReply<'a> {
         self.monitored.delegate();
-        let response = self.take_as_sent().send();
-        async { Ok(response.await?.map(ReplyBody::untouched)) }
+        let request = self.take_as_sent();
+        pass_on(self.context, &self.key, request)
     }
 
     /// Returns the response for a request above a limit, or `None` if the layer lets it bypass.

@@ -5,6 +5,7 @@
 
 mod broadcast;
 pub(super) mod bypass;
+mod delegate;
 mod follow;
 pub(super) mod hit;
 mod leader;

@@ -50,8 +50,8 @@ pub(super) struct Revalidation {
 }
 
 impl Revalidation {
-    pub(super) fn new(mut cached: StoredValue<StoredResponse>, request: &HeaderMap) -> Option<Self> {
-        if !cached.value.serves(request) {
+    pub(super) fn new(mut cached: StoredValue<StoredResponse>, depth: usize, request: &HeaderMap) -> Option<Self> {
+        if !cached.value.serves(depth, request) {
             return None;
         }
         cached.value = cached.value.with_tags(cached.tags.tags.clone());

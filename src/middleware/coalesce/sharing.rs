@@ -278,9 +278,11 @@ impl Decision {
 
 impl SharedHead {
     /// Returns the copy of a new response, still without its body.
-    pub(crate) fn into_stored(self, config: &Config, head: &Parts) -> StoredResponse {
+    pub(crate) fn into_stored(self, config: &Config, depth: usize, head: &Parts) -> StoredResponse {
         let targets = config.cache.targeted_headers();
-        StoredResponse::new(head, self.freshness, targets, self.selection, Bytes::new(), None).with_tags(self.tags)
+        StoredResponse::new(head, self.freshness, targets, self.selection, Bytes::new(), None)
+            .with_tags(self.tags)
+            .with_depth(depth)
     }
 }
 

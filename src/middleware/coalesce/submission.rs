@@ -65,11 +65,11 @@ impl SubmittedRequest {
         Arc::new(Self(Mutex::new(State::Waiting(request))))
     }
 
-    /// Returns whether `Vary` lets this response answer the request, or `None` if the request was reclaimed.
-    pub(super) fn selects(&self, response: &StoredResponse) -> Option<bool> {
+    /// Returns whether a layer at this depth may answer the request with this response, or `None` if the request was reclaimed.
+    pub(super) fn selects(&self, depth: usize, response: &StoredResponse) -> Option<bool> {
         match &*lock(&self.0) {
-            State::Waiting(request) => Some(response.serves(&request.head.headers)),
-            State::Sent(headers) => Some(response.serves(headers)),
+            State::Waiting(request) => Some(response.serves(depth, &request.head.headers)),
+            State::Sent(headers) => Some(response.serves(depth, headers)),
             State::Reclaimed => None,
         }
     }

@@ -10,7 +10,7 @@ mod variants;
 use std::{
     collections::HashSet,
     fmt,
-    sync::{Arc, Mutex, atomic::AtomicBool},
+    sync::{Arc, Mutex, OnceLock, atomic::AtomicBool},
     time::Duration,
 };
 
@@ -27,9 +27,10 @@ use super::{
         storage::{Space, Storage},
     },
     config::Config,
-    request::route_name::route_name,
+    request::{position::Position, route_name::route_name},
     response::{
         selection::Selection,
+        semantics::ResponseSemantics,
         stored::{CodecWithAge, ResponseCodec, StoredResponse},
     },
     stream::Mirrors,
@@ -37,7 +38,7 @@ use super::{
 use crate::{
     backend::AnyBackend,
     codec::Codec,
-    group::{Budget, Engine, ExecutionLimit, Limiter, Recent, name_permit, release_permit},
+    group::{Budget, Engine, ExecutionLimit, Limiter, name_permit, release_permit},
     key::Key,
     monitor::Monitor,
     semantics::freshness::Freshness,
@@ -57,7 +58,9 @@ pub(crate) struct Context {
     pub(crate) refusals: Arc<Refusals>,
     #[cfg(feature = "admin")]
     pub(crate) known_variants: Arc<KnownVariants>,
-    delegated: Delegated,
+    position: Arc<Position>,
+    /// The same layer at the next depth. One layer can stand on a path several times.
+    deeper: OnceLock<Arc<Context>>,
     /// A response has allowed `stale-if-error`.
     pub(crate) has_copies_for_errors: Arc<AtomicBool>,
     /// The memory and the disk space of bodies, for all layers over one backend.
@@ -71,17 +74,6 @@ pub(crate) struct Context {
     pub(crate) abandoned_changes: Arc<Budget>,
     /// Keys that will be invalidated, because such a call was cancelled.
     pub(crate) cancelled_changes: Arc<Mutex<HashSet<Key>>>,
-}
-
-/// The keys that an inner layer handles.
-#[derive(Default)]
-struct Delegated(Recent<Key, ()>);
-
-/// A layer with other settings starts without them: it may be the inner one.
-impl Clone for Delegated {
-    fn clone(&self) -> Self {
-        Self::default()
-    }
 }
 
 /// What all layers over one backend handle share.
@@ -112,6 +104,7 @@ impl Context {
         let engine = Arc::new(engine.with_tags(|response: &StoredResponse| response.tags().to_vec()));
 
         Self {
+            position: new_position(&config, 0),
             config,
             monitor: engine.monitor.clone(),
             causes: Arc::default(),
@@ -120,7 +113,7 @@ impl Context {
             refusals: shared.refusals,
             #[cfg(feature = "admin")]
             known_variants: shared.known_variants,
-            delegated: Delegated::default(),
+            deeper: OnceLock::new(),
             has_copies_for_errors: Arc::default(),
             storage: shared.storage,
             mirrors: shared.mirrors,
@@ -129,6 +122,32 @@ impl Context {
             abandoned_changes: shared.abandoned_changes,
             cancelled_changes: shared.cancelled_changes,
         }
+    }
+
+    /// Changes the settings of a layer. Its clones and its services keep theirs.
+    pub(crate) fn configure(self: &mut Arc<Self>, set: impl FnOnce(&mut Config)) {
+        let context = Arc::make_mut(self);
+        set(&mut context.config);
+        context.position = new_position(&context.config, 0);
+        context.deeper = OnceLock::new();
+    }
+
+    /// Returns the context for a request that has passed `depth` layers with the same keys.
+    pub(crate) fn at_depth(self: &Arc<Self>, depth: usize) -> &Arc<Self> {
+        (0..depth).fold(self, |context, above| {
+            context.deeper.get_or_init(|| {
+                let position = new_position(&context.config, above + 1);
+                Arc::new(Self { position, deeper: OnceLock::new(), ..Self::clone(context) })
+            })
+        })
+    }
+
+    pub(crate) fn position(&self) -> &Arc<Position> {
+        &self.position
+    }
+
+    pub(crate) fn depth(&self) -> usize {
+        self.position.depth
     }
 
     /// Returns the limiter for a setting of this layer.
@@ -162,33 +181,20 @@ impl Context {
 
     /// Returns the key that has the response for a request with these headers.
     pub(crate) fn variant_of(&self, base: &Key, headers: &HeaderMap) -> Key {
-        self.variants.key_of(base, headers)
+        self.variants.key_of(self.position.substitute(base).as_ref().unwrap_or(base), headers)
     }
 
-    /// Remembers which headers selected the response that was found under `key`.
+    /// Remembers which headers selected the response that was found under `key`, or that it belongs to another layer.
     pub(crate) fn remember_variant(&self, base: &Key, key: &Key, stored: &StoredResponse) {
-        if let Some(selection) = stored.selection() {
+        if !stored.belongs_to(self.depth()) {
+            self.position.avoid(base);
+        } else if let Some(selection) = stored.selection() {
             self.remember_selection(base, key, selection);
         }
     }
 
     pub(crate) fn remember_selection(&self, base: &Key, key: &Key, selection: &Selection) {
-        self.variants.remember(base, key, selection);
-    }
-
-    /// Remembers that an inner layer handles requests for this key.
-    pub(crate) fn delegate(&self, base: &Key) {
-        self.delegated.0.lock().insert(base.primary().clone(), ());
-    }
-
-    /// Returns whether an inner layer handles requests for this key.
-    pub(crate) fn is_delegated(&self, base: &Key) -> bool {
-        self.delegated.0.lock_if_used().is_some_and(|keys| keys.get(base.primary()).is_some())
-    }
-
-    /// Returns a number that no other layer has at the same time.
-    pub(crate) fn address(&self) -> usize {
-        std::ptr::from_ref(self).addr()
+        self.variants.remember(self.position.substitute(base).as_ref().unwrap_or(base), key, selection);
     }
 
     /// Returns how long a response is kept: fresh, stale, or for revalidation.
@@ -229,6 +235,11 @@ impl Context {
     }
 }
 
+fn new_position(config: &Config, depth: usize) -> Arc<Position> {
+    let is_grpc = matches!(config.semantics, ResponseSemantics::Grpc(_));
+    Arc::new(Position::new(Arc::clone(&config.keys.layer), is_grpc, depth))
+}
+
 impl fmt::Debug for Context {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.config.fmt(f)
@@ -240,10 +251,7 @@ mod tests {
     use super::*;
     use crate::{
         backend::{Backend, Memory},
-        middleware::{
-            limits::Limits,
-            response::{http_caching::HttpCaching, semantics::ResponseSemantics},
-        },
+        middleware::{limits::Limits, response::http_caching::HttpCaching},
     };
 
     fn context(memory: Memory, limits: Limits) -> Context {

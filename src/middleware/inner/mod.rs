@@ -1,6 +1,6 @@
 //! The inner service, and where its types end.
 //!
-//! A local hit and a bypass keep the types of the application, and allocate nothing. Any other request becomes an [`InnerRequest`]. All
+//! A local hit and a bypass keep the types of the application, and need no boxed future. Any other request becomes an [`InnerRequest`]. All
 //! code behind that has no type parameters, so it is compiled once in this crate, and not again for each service of the application.
 
 mod empty;

@@ -287,7 +287,7 @@ impl GrpcSingleflightLayer {
 
     /// Services that exist already keep their settings.
     fn set(mut self, set: impl FnOnce(&mut Config)) -> Self {
-        set(&mut Arc::make_mut(&mut self.context).config);
+        self.context.configure(set);
         self
     }
 

@@ -356,7 +356,7 @@ impl<M> SingleflightLayer<M> {
 
     /// Services that exist already keep their settings.
     fn set(mut self, set: impl FnOnce(&mut Config)) -> Self {
-        set(&mut Arc::make_mut(&mut self.context).config);
+        self.context.configure(set);
         self
     }
 }

@@ -82,6 +82,11 @@ impl fmt::Display for MethodPattern {
 }
 
 impl CallKeys {
+    /// Returns whether the method of a call is one of those to coalesce.
+    pub(crate) fn lists(&self, head: &Parts) -> bool {
+        self.methods.iter().any(|method| method.matches(head.uri.path()))
+    }
+
     /// Returns the reason why a call bypasses, if its head is sufficient to decide that.
     pub(crate) fn bypass_reason(
         &self,

@@ -11,6 +11,7 @@ pub(super) mod identity;
 pub(super) mod key;
 pub(super) mod nesting;
 pub(super) mod pattern;
+pub(super) mod position;
 pub(super) mod query;
 pub(super) mod route_name;
 pub(super) mod route_pattern;

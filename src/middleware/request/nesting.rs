@@ -1,42 +1,59 @@
-//! Requests that reach a layer while another one leads a flight with them.
+//! Requests that reach a layer after they have passed another one.
 //!
 //! **Two layers on one path.** The outer one gives way, so that the settings of the inner one decide. If it already leads a flight for
-//! the request, it ends that flight without a result, and the client of the leader continues the same request.
+//! the request, it ends that flight without a result, and the client of the leader continues the same request. Every layer notes itself
+//! in each request that it sends on, which tells the inner one its depth. See `docs/internals/nesting.md`.
 //!
 //! **A gateway and its service.** If both layers have the same name and see the same URI, the service would wait for the flight of the
 //! gateway, which waits for the service. So the request of each leader has a header with the fence of its flight, and a part of the
 //! key's hash.
 
-use std::{pin::Pin, sync::Arc};
+use std::{mem, pin::Pin, sync::Arc};
 
-use http::{Extensions, HeaderMap, HeaderName, HeaderValue, Method, request::Parts};
+use http::{Extensions, HeaderMap, HeaderName, HeaderValue, request::Parts};
 use tokio::sync::SetOnce;
 
+use super::position::Position;
 use crate::{
     backend::Fence,
     group::Ancestors,
     key::Key,
     monitor::{Claim, IS_COUNTING, MonitoredExecution},
-    semantics::grpc::message::is_grpc,
 };
 
-/// The layers that lead a flight with a request. They are in its extensions, the outermost first.
-#[derive(Clone, Default)]
-struct OuterLayers(Vec<OuterLayer>);
-
+/// The layers that a request has passed. They are in its extensions.
 #[derive(Clone)]
-struct OuterLayer {
-    /// The address of its state.
-    layer: usize,
-    is_grpc: bool,
-    /// The primary key of the flight.
-    key: Key,
-    delegation: Arc<Delegation>,
+struct OuterLayers {
+    /// Apart from the others, so that a single layer needs no list.
+    nearest: Arc<Position>,
+    others: Vec<Arc<Position>>,
+    /// Set while one of them would coalesce the request, and waits to learn whether an inner layer decides instead.
+    delegation: Option<Arc<Delegation>>,
+}
+
+impl OuterLayers {
+    fn add(extensions: &mut Extensions, layer: &Arc<Position>, delegation: Option<Arc<Delegation>>) {
+        let nearest = Arc::clone(layer);
+        match extensions.get_mut::<Self>() {
+            Some(outer) => {
+                outer.others.push(mem::replace(&mut outer.nearest, nearest));
+                outer.delegation = delegation.or(outer.delegation.take());
+            }
+            None => drop(extensions.insert(Self { nearest, others: Vec::new(), delegation })),
+        }
+    }
+
+    fn iter(&self) -> impl Iterator<Item = &Arc<Position>> {
+        self.others.iter().chain([&self.nearest])
+    }
 }
 
 /// The agreement between an outer layer and an inner one.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Delegation {
+    is_grpc: bool,
+    /// The lines of [`FENCE`] that the request had before the outer layer added its own.
+    earlier_fences: usize,
     /// An inner layer has received the request. Several copies of a request can arrive there concurrently.
     requested: SetOnce<()>,
     /// The outer layer has ended its flight.
@@ -48,12 +65,27 @@ struct Delegation {
 pub(crate) struct OuterFlight(Arc<Delegation>);
 
 impl OuterFlight {
-    /// Marks a request that leads a flight for `key` and its variants.
-    pub(crate) fn start(extensions: &mut Extensions, layer: usize, is_grpc: bool, key: &Key) -> Self {
-        let delegation = Arc::<Delegation>::default();
-        let layer = OuterLayer { layer, is_grpc, key: key.primary().clone(), delegation: Arc::clone(&delegation) };
-        extensions.get_or_insert_default::<OuterLayers>().0.push(layer);
+    /// Marks a request that leads a flight, before [`add_flight`] adds its fence.
+    pub(crate) fn start(head: &mut Parts, layer: &Arc<Position>) -> Self {
+        let delegation = Arc::new(Delegation {
+            is_grpc: layer.is_grpc,
+            earlier_fences: count_fences(&head.headers),
+            requested: SetOnce::new(),
+            granted: SetOnce::new(),
+        });
+        OuterLayers::add(&mut head.extensions, layer, Some(Arc::clone(&delegation)));
         Self(delegation)
+    }
+
+    /// Marks a request that is left to an inner layer from the start, so that layer need not wait.
+    pub(crate) fn ended(head: &mut Parts, layer: &Arc<Position>) -> Self {
+        let flight = Self::start(head, layer);
+        let _ = flight.0.granted.set(());
+        flight
+    }
+
+    pub(crate) fn has_reached_inner_layer(&self) -> bool {
+        self.0.requested.initialized()
     }
 
     /// Returns the result of the request, or `None` if it has reached an inner layer.
@@ -72,54 +104,53 @@ impl Drop for OuterFlight {
     }
 }
 
-/// Lets an inner layer count a request that this one has not coalesced.
-pub(crate) fn offer_count(extensions: &mut Extensions, execution: &MonitoredExecution) {
+/// Marks a request that a layer sends on without coalescing it. An inner layer then counts it instead.
+pub(crate) fn mark_bypass(extensions: &mut Extensions, layer: &Arc<Position>, execution: &MonitoredExecution) {
+    OuterLayers::add(extensions, layer, None);
     if IS_COUNTING {
         extensions.insert(execution.claim());
     }
 }
 
-/// Returns a future that ends the flights of all outer layers, or `None` if there are none.
-pub(crate) fn end_outer_flights(
-    extensions: &mut Extensions,
-    layer: usize,
-) -> Option<Pin<Box<dyn Future<Output = ()> + Send>>> {
-    if IS_COUNTING && let Some(claim) = extensions.remove::<Claim>() {
+/// What a layer does with a request that it has just received.
+pub(crate) enum Arrival {
+    /// Handle it, below this many layers with the same keys.
+    Handle { depth: usize },
+    /// Send it on as it is, because an outer layer decides.
+    Pass,
+    /// Start again after this future, when the outer layer has ended its flight.
+    Wait(Pin<Box<dyn Future<Output = ()> + Send>>),
+}
+
+/// Takes a request over from the outer layers, unless `applies` says that the layer has no settings for it.
+pub(crate) fn arrive(head: &mut Parts, layer: &Arc<Position>, applies: &dyn Fn(&Parts) -> bool) -> Arrival {
+    let Some(outer) = head.extensions.get::<OuterLayers>() else { return Arrival::Handle { depth: 0 } };
+    let applies = applies(head);
+    // A layer for HTTP knows nothing about gRPC calls.
+    let takes_over = |from_grpc: bool| applies && (layer.is_grpc || !from_grpc);
+    if outer.delegation.as_ref().is_some_and(|delegation| !takes_over(delegation.is_grpc)) {
+        // The depth of further layers must not depend on whether the outer one has coalesced this request.
+        OuterLayers::add(&mut head.extensions, layer, None);
+        return Arrival::Pass;
+    }
+
+    outer.iter().filter(|outer| takes_over(outer.is_grpc)).for_each(|outer| outer.route_has_inner_layer(head));
+    let depth = outer.iter().filter(|outer| outer.shares_keys_with(layer)).count();
+    if IS_COUNTING && let Some(claim) = head.extensions.remove::<Claim>() {
         claim.take();
     }
-    let outer = extensions.get_mut::<OuterLayers>()?;
-    let (own, others) = std::mem::take(&mut outer.0).into_iter().partition(|outer| outer.layer == layer);
-    outer.0 = own;
-    let others: Vec<OuterLayer> = others;
-    if others.is_empty() {
-        return None;
+
+    let delegation = head.extensions.get_mut::<OuterLayers>().and_then(|outer| outer.delegation.take());
+    let Some(delegation) = delegation else { return Arrival::Handle { depth } };
+    // The outer flight would otherwise look like a gateway's refresh, which must not receive a hit.
+    truncate_fences(&mut head.headers, delegation.earlier_fences);
+    let _ = delegation.requested.set(());
+    if delegation.granted.initialized() {
+        return Arrival::Handle { depth };
     }
-    Some(Box::pin(async move {
-        for outer in others {
-            let _ = outer.delegation.requested.set(());
-            outer.delegation.granted.wait().await;
-        }
+    Arrival::Wait(Box::pin(async move {
+        delegation.granted.wait().await;
     }))
-}
-
-/// Returns whether layers for gRPC lead with a request that has reached one for HTTP. It then shares nothing.
-pub(crate) fn is_inside_grpc_flight(head: &Parts) -> bool {
-    let outer = head.extensions.get::<OuterLayers>();
-    outer.is_some_and(|outer| !outer.0.is_empty() && outer.0.iter().all(|outer| outer.is_grpc))
-}
-
-/// Returns whether layers for HTTP lead with a request that has reached one for gRPC, and is no call.
-///
-/// A client can claim that its request is a call. It is then not shared.
-pub(crate) fn is_inside_http_flight(head: &Parts) -> bool {
-    let outer = head.extensions.get::<OuterLayers>();
-    let is_call = head.method == Method::POST && is_grpc(&head.headers);
-    !is_call && outer.is_some_and(|outer| outer.0.iter().any(|outer| !outer.is_grpc))
-}
-
-/// Returns whether the same layer already leads with this request for `key` or another variant of it.
-pub(crate) fn is_inside_own_flight(extensions: &Extensions, key: &Key) -> bool {
-    extensions.get::<OuterLayers>().is_some_and(|outer| outer.0.iter().any(|outer| outer.key == *key.primary()))
 }
 
 /// The fences of the flights that wait for a request, each in its own line.
@@ -129,6 +160,18 @@ static FENCE: HeaderName = HeaderName::from_static("singleflight-fence");
 pub(crate) fn add_flight(headers: &mut HeaderMap, key: &Key, fence: Fence) {
     let value = HeaderValue::try_from(format!("{}-{:016x}", fence.0, short_hash(key)));
     headers.append(&FENCE, value.expect("digits are visible ASCII"));
+}
+
+fn count_fences(headers: &HeaderMap) -> usize {
+    headers.iter().filter(|(name, _)| **name == FENCE).count()
+}
+
+fn truncate_fences(headers: &mut HeaderMap, count: usize) {
+    if count_fences(headers) > count {
+        let kept: Vec<_> = headers.get_all(&FENCE).iter().take(count).cloned().collect();
+        headers.remove(&FENCE);
+        headers.extend(kept.into_iter().map(|line| (FENCE.clone(), line)));
+    }
 }
 
 /// Returns the last flights for `key` and its variants that wait for a request with these headers.

@@ -1,4 +1,4 @@
-//! The name under which shadow mode reports a request.
+//! The route of a request, and the name under which it is reported.
 
 use std::borrow::Cow;
 
@@ -22,11 +22,18 @@ pub(crate) fn route_name(head: &Parts, semantics: ResponseSemantics) -> (Cow<'_,
     if matches!(semantics, ResponseSemantics::Grpc(_)) && is_grpc(&head.headers) && path.len() <= MAX_METHOD {
         return (path.into(), false);
     }
-    #[cfg(feature = "axum")]
-    if let Some(route) = head.extensions.get::<axum::extract::MatchedPath>() {
-        return (route.as_str().into(), true);
-    }
-    (pattern_of(path).into(), false)
+    declared_route(head).map_or_else(|| (pattern_of(path).into(), false), |route| (route.into(), true))
+}
+
+/// Returns the route that a router has matched.
+#[cfg(feature = "axum")]
+pub(super) fn declared_route(head: &Parts) -> Option<&str> {
+    head.extensions.get().map(axum::extract::MatchedPath::as_str)
+}
+
+#[cfg(not(feature = "axum"))]
+pub(super) fn declared_route(_: &Parts) -> Option<&str> {
+    None
 }
 
 /// Guesses the route of a path, without the ids and tokens in it.

@@ -11,6 +11,9 @@
 //!
 //! This format is released, and a response of another `VERSION` is a cache miss for a replica. So old and new replicas share
 //! responses only while it stays the same. New data belongs in an optional field of the backend's record.
+//!
+//! The depth of the layer is the exception, because custom backends and the heads of streams must carry it too. It is written as the last
+//! of the targeted headers, `sf-depth-N`. Releases look for a header with that name in the response, and find none.
 
 use std::{sync::Arc, time::Duration};
 
@@ -35,6 +38,9 @@ use crate::{
 
 const VERSION: u8 = 4;
 
+/// The start of the name that stands for [`Head::depth`].
+const DEPTH: &str = "sf-depth-";
+
 /// A cached or shared response. Cloning is cheap.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct StoredResponse {
@@ -51,6 +57,8 @@ struct Head {
     selection: Option<Selection>,
     headers: HeaderMap,
     trailers: Option<HeaderMap>,
+    /// The depth of the layer that made the response. Releases up to a989087 store none.
+    depth: Option<usize>,
     /// Not encoded, because the backend's record contains them.
     tags: Vec<Tag>,
 }
@@ -70,7 +78,24 @@ impl StoredResponse {
         let status = head.status;
         let targeted_headers = targeted_headers.to_vec();
         let tags = Vec::new();
-        Self { head: Arc::new(Head { status, freshness, targeted_headers, selection, headers, trailers, tags }), body }
+        let head = Head { status, freshness, targeted_headers, selection, headers, trailers, depth: None, tags };
+        Self { head: Arc::new(head), body }
+    }
+
+    /// Reserves the response for the layers at this depth.
+    pub(crate) fn with_depth(mut self, depth: usize) -> Self {
+        Arc::make_mut(&mut self.head).depth = Some(depth);
+        self
+    }
+
+    /// Returns whether a layer at this depth may use the response. Any other one would skip or repeat the middleware in between.
+    pub(crate) fn belongs_to(&self, depth: usize) -> bool {
+        self.head.depth.is_none_or(|own| own == depth)
+    }
+
+    /// Returns whether a layer below this depth has made the response.
+    pub(crate) fn is_from_below(&self, depth: usize) -> bool {
+        self.head.depth > Some(depth)
     }
 
     pub(crate) fn with_tags(mut self, tags: Vec<Tag>) -> Self {
@@ -137,9 +162,9 @@ impl StoredResponse {
         self.head.selection.as_ref()
     }
 
-    /// Returns whether a request with these headers selects this response.
-    pub(crate) fn serves(&self, request: &HeaderMap) -> bool {
-        self.selection().is_none_or(|selection| selection.matches(request))
+    /// Returns whether a layer at this depth may give the response to a request with these headers.
+    pub(crate) fn serves(&self, depth: usize, request: &HeaderMap) -> bool {
+        self.belongs_to(depth) && self.selection().is_none_or(|selection| selection.matches(request))
     }
 
     /// Returns the status, the headers, the body and the trailers.
@@ -180,6 +205,7 @@ impl Codec<StoredResponse> for ResponseCodec {
     fn encode(&self, stored: &StoredResponse) -> Result<Bytes, CodecError> {
         let StoredResponse { head, body } = stored;
         let freshness = &head.freshness;
+        let depth = head.depth.map(|depth| format!("{DEPTH}{depth}"));
         let encoded = postcard::to_stdvec(&EncodedHead {
             status: head.status.as_u16(),
             times_ms: [freshness.age, freshness.lifetime, freshness.stale_while_revalidate, freshness.stale_if_error]
@@ -187,7 +213,7 @@ impl Codec<StoredResponse> for ResponseCodec {
             never_stale: freshness.never_stale,
             is_always_validated: freshness.is_always_validated,
             body_length: body.len() as u64,
-            targeted_headers: head.targeted_headers.iter().map(HeaderName::as_str).collect(),
+            targeted_headers: head.targeted_headers.iter().map(HeaderName::as_str).chain(depth.as_deref()).collect(),
             selection: head.selection.as_ref().map(Selection::encode),
             headers: lines(&head.headers),
             trailers: head.trailers.as_ref().map(lines),
@@ -223,12 +249,14 @@ impl ResponseCodec {
 
     fn decode_as(payload: Bytes, content: Content) -> Result<StoredResponse, CodecError> {
         let (head, body) = split(&payload).ok_or("the stored response has another version, or is truncated")?;
-        let (head, rest) = postcard::take_from_bytes::<EncodedHead<'_>>(head)?;
+        let (mut head, rest) = postcard::take_from_bytes::<EncodedHead<'_>>(head)?;
         if !rest.is_empty() || head.body_length != body.len() as u64 {
             return Err("the lengths in the stored response do not match its content".into());
         }
         let status = StatusCode::from_u16(head.status)?;
         let headers = header_map(head.headers)?;
+        let depth = head.targeted_headers.pop_if(|name| name.starts_with(DEPTH));
+        let depth = depth.map(|name| name[DEPTH.len()..].parse()).transpose()?;
         let targeted_headers =
             head.targeted_headers.into_iter().map(HeaderName::try_from).collect::<Result<Vec<_>, _>>()?;
         let directives = ResponseDirectives::of(&headers, &targeted_headers);
@@ -267,6 +295,7 @@ impl ResponseCodec {
                 selection,
                 headers,
                 trailers,
+                depth,
                 tags: Vec::new(),
             }),
             body: payload.slice_ref(body),

@@ -28,7 +28,7 @@ use super::{
     request::{
         body_key::BodyKey,
         grpc_key::CallKeys,
-        nesting::{end_outer_flights, is_inside_grpc_flight, is_inside_http_flight},
+        nesting::{Arrival, arrive},
         target::original,
     },
     route::{self, Route},
@@ -103,13 +103,11 @@ where
     fn call(&mut self, request: Request<B>) -> ResponseFuture<S, B, R> {
         let Self { inner, context, .. } = &*self;
         let (mut head, body) = request.into_parts();
-        // Rare cases first: an outer layer is already leading with this request, or this layer is not switched on.
-        if is_inside_grpc_flight(&head) {
-            return ResponseFuture::passed(inner.clone(), head, body);
-        }
-        if let Some(ended) = end_outer_flights(&mut head.extensions, context.address()) {
-            return ResponseFuture::after(ended, self.clone(), Request::from_parts(head, body));
-        }
+        let context = match arrive(&mut head, context.position(), &|_| true) {
+            Arrival::Handle { depth } => context.at_depth(depth),
+            Arrival::Pass => return ResponseFuture::passed(inner.clone(), head, body),
+            Arrival::Wait(ended) => return ResponseFuture::after(ended, self.clone(), Request::from_parts(head, body)),
+        };
         let is_body_empty = body.is_end_stream();
         let route = |head: &mut _| route::by_head(&context.config, head, is_body_empty);
         if let Some(unshared) = OffOrShadow::of(context) {
@@ -140,12 +138,11 @@ where
     fn call(&mut self, request: Request<B>) -> Self::Future {
         let Self { inner, context, traffic: HttpWithBody(body_key) } = &*self;
         let (mut head, body) = request.into_parts();
-        if is_inside_grpc_flight(&head) {
-            return ResponseFuture::passed(inner.clone(), head, RequestBody::untouched(body));
-        }
-        if let Some(ended) = end_outer_flights(&mut head.extensions, context.address()) {
-            return ResponseFuture::after(ended, self.clone(), Request::from_parts(head, body));
-        }
+        let context = match arrive(&mut head, context.position(), &|_| true) {
+            Arrival::Handle { depth } => context.at_depth(depth),
+            Arrival::Pass => return ResponseFuture::passed(inner.clone(), head, RequestBody::untouched(body)),
+            Arrival::Wait(ended) => return ResponseFuture::after(ended, self.clone(), Request::from_parts(head, body)),
+        };
         if let Some(unshared) = OffOrShadow::of(context) {
             return unshared.call_with_content(inner.clone(), head, body, body_key);
         }
@@ -154,7 +151,9 @@ where
             return dispatch(context, inner, head, RequestBody::untouched(body), route);
         }
 
-        let Self { inner, context, traffic: HttpWithBody(body_key) } = self.clone();
+        let context = Arc::clone(context);
+        let inner = inner.clone();
+        let body_key = body_key.clone();
         ResponseFuture::erased(Box::pin(async move {
             let mut monitored = context.monitor.request(|| original(&head).path());
             let (route, body) = route::by_content(&context, &body_key, &mut head, body).await;
@@ -183,12 +182,12 @@ where
     fn call(&mut self, request: Request<B>) -> Self::Future {
         let Self { inner, context, traffic: Grpc(calls) } = &*self;
         let (mut head, body) = request.into_parts();
-        if is_inside_http_flight(&head) {
-            return ResponseFuture::passed(inner.clone(), head, RequestBody::untouched(body));
-        }
-        if let Some(ended) = end_outer_flights(&mut head.extensions, context.address()) {
-            return ResponseFuture::after(ended, self.clone(), Request::from_parts(head, body));
-        }
+        let is_named = |head: &_| route::is_named_call(&context.config, calls, head);
+        let context = match arrive(&mut head, context.position(), &is_named) {
+            Arrival::Handle { depth } => context.at_depth(depth),
+            Arrival::Pass => return ResponseFuture::passed(inner.clone(), head, RequestBody::untouched(body)),
+            Arrival::Wait(ended) => return ResponseFuture::after(ended, self.clone(), Request::from_parts(head, body)),
+        };
         if let Some(unshared) = OffOrShadow::of(context) {
             return unshared.call_grpc(inner.clone(), head, body, calls);
         }
@@ -201,7 +200,9 @@ where
 
         // Counted from now rather than from the first poll: a server outside the layer measures the same time.
         let deadline = timeout(&head.headers).and_then(|time| Instant::now().checked_add(time));
-        let Self { inner, context, traffic: Grpc(calls) } = self.clone();
+        let context = Arc::clone(context);
+        let inner = inner.clone();
+        let calls = Arc::clone(calls);
         ResponseFuture::erased(Box::pin(async move {
             let mut monitored = context.monitor.request(|| original(&head).path());
             let result = async {
@@ -236,7 +237,7 @@ mod tests {
 
     /// Fails if a request waits for the flight that it leads itself, for example one for `HEAD` or for a variant.
     #[tokio::test(start_paused = true)]
-    async fn inner_layer_with_the_same_key_bypasses() {
+    async fn inner_layer_with_the_same_key_does_not_wait() {
         async fn handle<B>(_: Request<B>) -> Result<Response<Full<Bytes>>, Infallible> {
             Ok(Response::builder().header(VARY, "accept-language").body(Full::from("hello")).unwrap())
         }

@@ -21,7 +21,7 @@ use crate::{
             classify::is_unsafe,
             conditions::RequestConditions,
             grpc_key::CallKeys,
-            nesting::offer_count,
+            nesting::mark_bypass,
             route_name::route_name,
             target::original,
         },
@@ -173,7 +173,7 @@ impl<'a> OffOrShadow<'a> {
         let reason = BypassReason::of_mode(self.mode);
         let mut monitored = self.context.monitor.request(|| original(head).path());
         let execution = monitored.call_alone(reason.text());
-        offer_count(&mut head.extensions, &execution);
+        mark_bypass(&mut head.extensions, self.context.position(), &execution);
         Bypass { reason, context: None, monitored: Some((monitored, execution)), reporter }
     }
 

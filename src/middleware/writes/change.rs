@@ -25,7 +25,7 @@ use crate::{
         context::Context,
         inner::{InnerRequest, PendingReply, ReplyResult},
         outcome::{BypassReason, Outcome},
-        request::{body_key::ResponseCheck, nesting::offer_count},
+        request::{body_key::ResponseCheck, nesting::mark_bypass},
         response::{body_check::accept_decodable, semantics::ResponseSemantics},
     },
     monitor::{ExecutionResult, MonitoredExecution, in_current_span},
@@ -103,7 +103,7 @@ pub(crate) fn change(
     mut execution: MonitoredExecution,
 ) -> Change {
     let head = &mut request.head;
-    offer_count(&mut head.extensions, &execution);
+    mark_bypass(&mut head.extensions, context.position(), &execution);
     let is_on = mode == Mode::On;
     if is_on && is_rejection.is_some() {
         accept_decodable(&mut head.headers);

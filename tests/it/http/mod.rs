@@ -12,6 +12,7 @@ mod executions;
 mod flight;
 mod framing;
 mod graphql;
+mod guarded_routes;
 mod identity;
 mod invalidation;
 mod isolation;

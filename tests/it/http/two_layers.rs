@@ -10,7 +10,7 @@ use bytes::Bytes;
 use http::{HeaderMap, Request, StatusCode};
 use http_body_util::channel::Channel;
 use tokio::time::{Instant, sleep};
-use tower_singleflight::{HttpCaching, Limits, Outcome, SingleflightLayer, backend::Memory};
+use tower_singleflight::{GrpcSingleflightLayer, HttpCaching, Limits, Outcome, SingleflightLayer, backend::Memory};
 
 use crate::{
     grpc::support as grpc_support,
@@ -361,6 +361,22 @@ async fn http_and_grpc_layers_on_one_router_share_their_own_requests() {
             assert!(is_hit(&send(&app, request()).await), "{http_is_outside}");
         }
         assert_eq!(calls.count(), 2);
+    }
+}
+
+/// Fails if the outer layer gives way to an inner one that does not list the method.
+#[tokio::test(start_paused = true)]
+async fn grpc_layers_share_the_methods_that_they_list() {
+    for lists_outside in [true, false] {
+        let layer = GrpcSingleflightLayer::new(Memory::new(), "greeter");
+        let listing = layer.clone().methods(["/hello.Greeter/SayHello"]).ttl(secs(60));
+        let other = layer.methods(["/hello.Greeter/Other"]).ttl(secs(1));
+        let router = Router::new().route("/hello.Greeter/SayHello", post(async || grpc_support::ok("hello")));
+        let app = if lists_outside { router.layer(other).layer(listing) } else { router.layer(listing).layer(other) };
+
+        assert_eq!(outcome(&send(&app, grpc_support::say_hello("Ada")).await), Outcome::Led);
+        sleep(secs(30)).await;
+        assert!(is_hit(&send(&app, grpc_support::say_hello("Ada")).await), "{lists_outside}");
     }
 }
 

@@ -27,7 +27,7 @@ use crate::{
         context::Context,
         inner::ReplyResult,
         outcome::{BypassReason, Outcome},
-        request::{conditions::RequestConditions, nesting::is_inside_own_flight},
+        request::conditions::RequestConditions,
         warm_up::request::WarmUpRequest,
     },
     semantics::{
@@ -57,8 +57,7 @@ pub(crate) fn may_use_parts(context: &Context, base: &Key, conditions: &RequestC
         && has_use()
         && !conditions.only_if_cached
         && context.config.cache.request_directives(&head.headers) == RequestDirectives::default()
-        && !is_inside_own_flight(&head.extensions, base)
-        && !context.is_delegated(base)
+        && !context.position().has_inner_layer(head, base)
         && WarmUpRequest::of(&head.extensions).is_none()
 }
 

@@ -31,7 +31,7 @@ fn stored(
     let selection = headers.contains_key("b").then(|| Selection::of(names, &HeaderMap::new()));
     let targeted_headers = headers.keys().filter(|name| *name == "a").cloned().collect();
     let (trailers, tags) = (trailers.map(map_of), Vec::new());
-    let head = Head { status, freshness, targeted_headers, selection, headers, trailers, tags };
+    let head = Head { status, freshness, targeted_headers, selection, headers, trailers, depth: None, tags };
     StoredResponse { head: Arc::new(head), body: Bytes::copy_from_slice(body) }
 }
 
@@ -50,7 +50,8 @@ fn any_stored() -> impl Strategy<Value = StoredResponse> {
 
 proptest! {
     #[test]
-    fn encoded_response_decodes_to_itself(stored in any_stored()) {
+    fn encoded_response_decodes_to_itself(stored in any_stored(), depth in option::of(0..20_usize)) {
+        let stored = depth.into_iter().fold(stored, StoredResponse::with_depth);
         let payload = ResponseCodec.encode(&stored).unwrap();
         prop_assert_eq!(ResponseCodec.decode(payload).unwrap(), stored);
     }

@@ -1,0 +1,153 @@
+//! The position of a layer among the others on the path of a request, and what it has learned about the layers below it.
+//!
+//! This knowledge only saves waiting and round trips. A layer that lacks it, or has forgotten it, is kept from serving the response of
+//! another layer by the depth that is stored in that response.
+
+use std::sync::Arc;
+
+use http::{Method, request::Parts};
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+
+use super::route_name::declared_route;
+use crate::{group::Recent, key::Key};
+
+/// A layer at one depth.
+#[derive(Debug)]
+pub(crate) struct Position {
+    name: Arc<str>,
+    pub(super) is_grpc: bool,
+    /// The number of layers with the same keys that its requests have passed.
+    pub(crate) depth: usize,
+    routes: Recent<Id, RouteBelow>,
+    uris: Recent<Id, UriBelow>,
+    /// The keys under which a layer at another depth has stored a response.
+    taken: Recent<Key, ()>,
+}
+
+/// The hash of a method, with a route or the key of a URI. A collision only costs hits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+struct Id(u64);
+
+/// What a route has below this layer.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum RouteBelow {
+    InnerLayer,
+    /// Some of its requests succeed without reaching the inner layer, so each URI is judged separately.
+    Mixed,
+}
+
+/// Why a URI is left to an inner layer.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum UriBelow {
+    Reached,
+    /// An inner layer has stored its response, but perhaps in an earlier version of the application.
+    Presumed,
+}
+
+/// The route and the URI of a request that is passed on.
+pub(crate) struct Destination {
+    route: Option<Id>,
+    uri: Id,
+}
+
+impl Id {
+    fn new(method: &Method, target: &[u8]) -> Self {
+        let method = if method == Method::HEAD { "GET" } else { method.as_str() };
+        Self(xxh3_64_with_seed(target, xxh3_64(method.as_bytes())))
+    }
+
+    fn of_uri(method: &Method, key: &Key) -> Self {
+        Self::new(method, key.primary().canonical())
+    }
+}
+
+impl Position {
+    pub(crate) fn new(name: Arc<str>, is_grpc: bool, depth: usize) -> Self {
+        Self { name, is_grpc, depth, routes: Recent::default(), uris: Recent::default(), taken: Recent::default() }
+    }
+
+    /// Returns whether two layers can derive the same key.
+    pub(super) fn shares_keys_with(&self, other: &Self) -> bool {
+        self.name == other.name && self.is_grpc == other.is_grpc
+    }
+
+    /// Returns whether a request is expected to reach an inner layer.
+    pub(crate) fn has_inner_layer(&self, head: &Parts, key: &Key) -> bool {
+        let route = self.routes.lock_if_used().and_then(|routes| routes.get(&self.route(head)?).copied());
+        route == Some(RouteBelow::InnerLayer)
+            || self.uris.lock_if_used().is_some_and(|uris| uris.get(&Id::of_uri(&head.method, key)).is_some())
+    }
+
+    /// Notes that a request for this route has reached an inner layer.
+    pub(super) fn route_has_inner_layer(&self, head: &Parts) {
+        let Some(route) = self.route(head) else { return };
+        let mut routes = self.routes.lock();
+        if routes.get(&route).is_none() {
+            routes.insert(route, RouteBelow::InnerLayer);
+        }
+    }
+
+    /// Notes that a request for this key has reached an inner layer.
+    pub(crate) fn uri_has_inner_layer(&self, method: &Method, key: &Key) {
+        self.uris.lock().insert(Id::of_uri(method, key), UriBelow::Reached);
+    }
+
+    /// Notes that an inner layer has stored the response to a request.
+    ///
+    /// A layer that sees no routes would otherwise need a flight and a permit for each key, only to pass the request on to a hit. Unless it
+    /// has met an inner layer in this process, a deploy may have removed that layer, and nobody would coalesce the requests.
+    pub(crate) fn presume_inner_layer(&self, head: &Parts, key: &Key) {
+        let uri = Id::of_uri(&head.method, key);
+        if self.route(head).is_none()
+            && let Some(mut uris) = self.uris.lock_if_used()
+            && !uris.contains_key(&uri)
+        {
+            uris.insert(uri, UriBelow::Presumed);
+        }
+    }
+
+    pub(crate) fn destination(&self, head: &Parts, key: &Key) -> Destination {
+        Destination { route: self.route(head), uri: Id::of_uri(&head.method, key) }
+    }
+
+    /// Notes that a request that was passed on has reached an inner layer.
+    pub(crate) fn confirm(&self, destination: &Destination) {
+        self.uris.lock().insert(destination.uri, UriBelow::Reached);
+    }
+
+    /// Notes that a request that was passed on has succeeded without an inner layer, so that this layer handles the next one.
+    pub(crate) fn refute(&self, destination: &Destination) {
+        let mut uris = self.uris.lock();
+        // Middleware lets some clients through, and they must not receive the login page of the others.
+        if uris.get(&destination.uri) == Some(&UriBelow::Reached) {
+            return;
+        }
+        uris.remove(&destination.uri);
+        drop(uris);
+
+        if let Some(route) = destination.route {
+            self.routes.lock().insert(route, RouteBelow::Mixed);
+        }
+    }
+
+    /// Notes that a layer at another depth uses this key.
+    pub(crate) fn avoid(&self, key: &Key) {
+        self.taken.lock().insert(key.clone(), ());
+    }
+
+    /// Returns the key to use instead of one that is [avoided](Self::avoid).
+    pub(crate) fn substitute(&self, key: &Key) -> Option<Key> {
+        self.taken.lock_if_used()?.get(key)?;
+        Some(self.own_variant(key))
+    }
+
+    /// Returns a key that only layers at this depth use. It is a variant, so an invalidation of `key` covers it.
+    pub(crate) fn own_variant(&self, key: &Key) -> Key {
+        key.variant(format!("depth {}", self.depth))
+    }
+
+    fn route(&self, head: &Parts) -> Option<Id> {
+        let route = if self.is_grpc { head.uri.path() } else { declared_route(head)? };
+        Some(Id::new(&head.method, route.as_bytes()))
+    }
+}
