@@ -54,6 +54,22 @@ pub enum Command {
     Resolve { scope: String, key: String, body: Option<String> },
     /// Reads a settings file in JSON. -> `Option<String>`, the error
     Parse(Settings, String),
+
+    // Since a989087.
+    /// Applies the rules of [`Layer::Rules`] for a write. -> `()`
+    ApplyRules { method: String, path: String },
+    /// Invalidates a path of [`Layer::Rules`]. -> `()`
+    InvalidatePath(String),
+    /// -> `()`
+    Expire(Key),
+    /// -> `()`
+    ExpireTag(String),
+    /// Like `Run`, with `settle`. After a `RecentWrite`, the work appends " in a window" to its text. -> `Served<Value>`
+    RunSettling { key: Key, value: Value },
+    /// Like `Invalidate`, with `settle`. -> `()`
+    InvalidateSettling(Key),
+    /// The rules that the live page suggests for [`Layer::Journal`]. -> `Option<Vec<String>>`
+    SuggestedRules,
 }
 
 /// The layers of a replica. Each derives its keys, or stores its responses, in another way.
@@ -69,6 +85,8 @@ pub enum Layer {
     Ignoring,
     /// Has the host as it was sent in its key, and is nested below `/nested`.
     Nested,
+    /// A layer on the router, with a clone that has another TTL on `/ttl`, and a clone with `x-theme` in its key on `/keyed`.
+    Stacked,
     /// Follows `Cache-Control`, and caches ranges.
     HttpCaching,
     /// Has the whole request body in its key.
@@ -93,6 +111,18 @@ pub enum Layer {
     /// Has the settings in this JSON.
     FromFile(String),
     GrpcFromFile(String),
+
+    // Since a989087.
+    /// `Plain` with `everything()` and rules between routes, also nested below `/nested`.
+    Rules,
+    /// Has the rule `/shop.Prices/Set*=/shop.Prices/Get*,/shop.Cart/Total`.
+    GrpcRules,
+    /// Has a stale window and the rule `/items/{id}=/lists/{id}`. Its writes expire responses.
+    Expiring,
+    /// Has `settle` and the same rule. After a `RecentWrite`, its handler appends " in a window" to the body.
+    Settling,
+    /// Is in shadow mode, and keeps its findings for the live page.
+    Journal,
 }
 
 /// The types in the module `settings`.
@@ -102,6 +132,9 @@ pub enum Settings {
     Group,
     Grpc,
     Layer,
+
+    // Since a989087.
+    Idempotency,
 }
 
 /// A request for a response whose body is produced in parts.
@@ -152,6 +185,8 @@ pub enum Key {
     Pair(String, u64),
     /// A number, in the group with `version(2)`.
     Version2(u64),
+    /// A number, in the group with a stale window.
+    Stale(u64),
 
     // Since 0440891.
     /// A number, in shadow mode.

@@ -12,6 +12,7 @@ use support::Server;
 
 use crate::{
     commands::{Command, Held},
+    journal,
     observe::until,
     process::{Replica, Version},
     release::Release,
@@ -22,8 +23,8 @@ use crate::{
 /// and purge everything, whereas a deploy finds the same server.
 const RUN_ID: &str = "<run_id>";
 
-/// Fails if a key, a record, a response, the list of purges, a lock, an idempotency key, a fingerprint or a pool of permits changes its
-/// name or its format.
+/// Fails if a key, a record, a response, the list of purges, a lock, an idempotency key, a fingerprint, a pool of permits, the tag of
+/// a rule, a window, an expiry or the journal changes its name or its format.
 #[tokio::test]
 async fn fixtures_of_each_release_open_whole() {
     for release in Release::all() {
@@ -45,6 +46,9 @@ async fn record(release: Release) -> String {
     let server = Server::start_with(&[]);
     let replica = Replica::start(Version::Release(release), &server.url(), &[]).await;
     samples::write(&replica, release).await;
+    if release.includes("a989087") {
+        journal::write(&replica, &server).await;
+    }
 
     assert!(replica.ask::<bool>(Command::TryPrefixedLock).await);
     // A lock with a holder, and a caller in its queue.
@@ -63,6 +67,9 @@ async fn assert_open(commands: &Path, release: Release) {
     let checkout = Replica::start(Version::Checkout, &server.url(), &[]).await;
 
     samples::assert_open(&checkout, release).await;
+    if release.includes("a989087") {
+        journal::assert_open(&checkout, &server).await;
+    }
 
     // A pool under another name would give a limit twice its permits during a deploy.
     let recorded = commands.lines().filter_map(|line| line.split(' ').nth(1)).filter(|key| key.ends_with("}:e"));

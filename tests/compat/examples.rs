@@ -59,8 +59,9 @@ async fn released_flags_and_routes_exist() {
             if flags.is_empty() {
                 continue;
             }
-            // It is not built with the others, because it needs sqlx. The tier `postgres` runs it.
-            let accepted = if name == "payments" { declared_flags(&current) } else { flags_in_help(name).await };
+            // These are not built with the others, because they need sqlx. The tier `postgres` runs them.
+            let needs_sqlx = matches!(name, "blog" | "payments");
+            let accepted = if needs_sqlx { declared_flags(&current) } else { flags_in_help(name).await };
             let removed: Vec<_> = flags.difference(&accepted).collect();
             assert!(removed.is_empty(), "{name} of {release} has the flags {removed:?}");
         }
@@ -84,8 +85,9 @@ fn routes(source: &str) -> BTreeSet<&str> {
 /// Returns the flags that clap derives from the fields of a `Parser`.
 fn declared_flags(source: &str) -> BTreeSet<String> {
     let structs = source.split("#[derive(Parser)]").skip(1).map(|rest| rest.split("\n}").next().unwrap());
-    let fields =
-        structs.flat_map(str::lines).filter_map(|line| line.trim().trim_start_matches("pub ").split_once(": "));
+    let lines: Vec<_> = structs.flat_map(str::lines).map(str::trim).collect();
+    let lines = lines.windows(2).filter(|pair| pair[0] != "#[command(subcommand)]").map(|pair| pair[1]);
+    let fields = lines.filter_map(|line| line.trim_start_matches("pub ").split_once(": "));
     let is_name = |name: &&str| name.chars().all(|letter| letter.is_ascii_alphanumeric() || letter == '_');
     fields.map(|(name, _)| name).filter(is_name).map(|name| format!("--{}", name.replace('_', "-"))).collect()
 }
@@ -163,6 +165,23 @@ async fn pages_keeps_its_flags_and_routes() {
 }
 
 #[tokio::test]
+async fn production_keeps_its_variables_and_routes() {
+    let redis = Server::start_with(&[]);
+    let production =
+        Example::start_in("production", &[], &[("LISTEN", "127.0.0.1:0"), ("REDIS_URL", &redis.url())]).await;
+
+    let routes = [
+        ("GET", "/products", "", 200),
+        ("PUT", "/products/7", "cocoa", 200),
+        ("GET", "/products/7", "", 200),
+        ("DELETE", "/products/1", "", 200),
+        ("GET", "/products/1", "", 404),
+        ("GET", "/healthz", "", 200),
+    ];
+    assert_routes(&production.place, &routes).await;
+}
+
+#[tokio::test]
 async fn quickstart_keeps_its_route() {
     let mut quickstart = Command::new(example::build().join("quickstart"));
     let mut quickstart = quickstart.stdout(Stdio::piped()).kill_on_drop(true).spawn().unwrap();
@@ -196,6 +215,8 @@ async fn reverse_proxy_keeps_its_flags() {
         &format!("--policy origin {}", with_value(true)),
         &format!("--rfc {}", with_value(false)),
         "--mode on --outage-ttl-ms 1000 --max-executions 2 --share-streams --idempotency-scope x-account",
+        "--wait-timeout-ms 60000 --overload refuse --idempotency-scope x-account --idempotency-exempt 401,429",
+        "--overload bypass --invalidate-everything --invalidate /items/{id}=/items,/items/{id} --invalidate /login= --settle-ms 1000",
         "--mode off",
         "--mode shadow",
     ] {
@@ -251,11 +272,14 @@ async fn programs_keep_their_flags() {
         "replicas --topology single",
         "replicas --topology sentinel",
         "replicas --topology cluster",
+        "reverse-proxy --redis redis://127.0.0.1:1/ state ada 7",
+        "reverse-proxy --redis redis://127.0.0.1:1/ release ada 7",
+        "reverse-proxy --redis redis://127.0.0.1:1/ resolve ada 7 201 paid text/plain",
         "stream --redis redis://127.0.0.1:1/",
     ] {
         assert!(parses(line).await, "{line}");
     }
-    for line in ["group --no-such-flag", "replicas --topology no-such-value"] {
+    for line in ["group --no-such-flag", "replicas --topology no-such-value", "reverse-proxy no-such-command"] {
         assert!(!parses(line).await, "`--help` hides the error of `{line}`, so this test proves nothing");
     }
 }

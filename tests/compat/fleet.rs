@@ -55,6 +55,7 @@ in_both_roles! {
     purge_all_reaches_results_without_tags [] for Release::all();
     writes_reach_the_near_cache ["--near-cache"] for Release::all();
     lock_has_one_holder [] for Release::all();
+    nested_layers_share_hits_and_writes [] for Release::all();
 
     large_body_runs_on_each_version [] for Release::before("0440891");
 
@@ -65,12 +66,19 @@ in_both_roles! {
     attempt_of_a_dead_replica_is_not_repeated [] for Release::since("0440891");
     write_with_a_large_response_is_not_repeated [] for Release::since("0440891");
     invalidation_removes_the_fingerprint [] for Release::since("0440891");
+    multipart_retry_is_replayed [] for Release::since("0440891");
+
+    rules_reach_the_other [] for Release::since("a989087");
+    windows_reach_the_other [] for Release::since("a989087");
+    expiries_reach_the_other [] for Release::since("a989087");
+    failed_write_expires_the_pages_of_the_other [] for Release::since("a989087");
+    mismatch_names_the_writes_of_the_other [] for Release::since("a989087");
 }
 
-/// Fails if a release ignores an expiry, or if an expiry brings back a page that a release has removed.
+/// Fails if a release without expiries ignores one, or if an expiry brings back a page that such a release has removed.
 #[tokio::test]
-async fn expiry_is_a_removal_to_a_release() {
-    for release in Release::all() {
+async fn expiry_is_a_removal_to_an_earlier_release() {
+    for release in Release::before("a989087") {
         let servers = [Server::start_with(&[])];
         let fleet = MixedFleet::start(Version::pairs(release)[1], &servers, &servers[0].url(), &[]).await;
         let put = |path, status| Command::Request {

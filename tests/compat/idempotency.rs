@@ -20,6 +20,15 @@ fn payment(key: &str) -> Request {
     attempt("ada", key, "POST", "/payments", PAYMENT)
 }
 
+/// Returns a multipart request. Its file contains the delimiter `--first` inside a line, where it counts as content.
+fn upload(boundary: &str, text: &str) -> Request {
+    let part = format!("Content-Disposition: form-data; name=\"file\"\r\n\r\n{text} --first");
+    let mut upload =
+        attempt("ada", "upload", "POST", "/receipts", &format!("--{boundary}\r\n{part}\r\n--{boundary}--\r\n"));
+    upload.headers.push(("content-type".into(), format!("multipart/form-data; boundary={boundary}")));
+    upload
+}
+
 /// Requests with their stored responses.
 fn completed() -> Vec<(Request, Page)> {
     let headers = [("location", "/payments/7"), ("set-cookie", "a=1"), ("set-cookie", "b=2"), ("x-city", "Århus")];
@@ -85,7 +94,40 @@ pub async fn assert_open(replica: &Replica) {
     assert_replayed(send(payment("unknown")).await, &page(&[], "settled"));
 }
 
+/// Leaves a key with a multipart fingerprint, and a key whose response was too large.
+pub async fn write_since_a989087(replica: &Replica) {
+    send_upload(replica).await;
+    replica.request(&payment("not stored"), &page(&[], &"x".repeat(30_000))).await;
+}
+
+/// Fails if the hash without the boundary, its field, or the substitute for a large response change.
+pub async fn assert_open_since_a989087(replica: &Replica) {
+    assert_upload_is_replayed(replica, "second").await;
+    let retry = replica.request(&payment("not stored"), &page(&[], "a second effect")).await;
+    assert_problem(&retry.content, 500, "response-too-large");
+}
+
+async fn send_upload(replica: &Replica) {
+    replica.request(&upload("first", "a receipt"), &page(&[], "uploaded")).await;
+}
+
+/// Fails unless a retry with this boundary is replayed, and another file is refused.
+async fn assert_upload_is_replayed(replica: &Replica, boundary: &str) {
+    let send = async |text| replica.request(&upload(boundary, text), &page(&[], "a second effect")).await.content;
+    assert_replayed(send("a receipt").await, &page(&[], "uploaded"));
+    assert_problem(&send("another receipt").await, 422, "key-reused");
+}
+
 impl MixedFleet<'_> {
+    /// Fails if `b` does not recognize a multipart request that `a` has executed. Before a989087, a retry must keep its boundary.
+    pub async fn multipart_retry_is_replayed(&self) {
+        send_upload(&self.a).await;
+        assert_upload_is_replayed(&self.b, "first").await;
+        if self.release.includes("a989087") {
+            assert_upload_is_replayed(&self.b, "second").await;
+        }
+    }
+
     /// Fails if `b` does not wait for a running attempt of `a`, or if `a` does not tell it about the end.
     pub async fn duplicate_waits_for_the_first_attempt(&self) {
         let Self { a, b, .. } = self;

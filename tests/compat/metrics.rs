@@ -179,6 +179,7 @@ async fn serve_requests() {
         let _panics_once = tokio::spawn(get(&one, path)).await;
     }
     send(&one, "PUT", "/hot", ("accept", "*/*")).await;
+    send(&one, "PUT", "/error", ("accept", "*/*")).await;
     for header in [("cookie", "a=b"), ("cache-control", "no-store"), ("cache-control", "only-if-cached")] {
         send(&one, "GET", "/bypassed", header).await;
     }

@@ -8,7 +8,7 @@ use sha2::{Digest, Sha256};
 
 use crate::{
     commands::{Command, Key, Layer, Lines, Page, Request, Served, Value},
-    idempotency,
+    idempotency, invalidation,
     observe::until,
     permits,
     process::Replica,
@@ -200,6 +200,10 @@ pub async fn write(replica: &Replica, release: Release) {
         shadow::write(replica).await;
         permits::use_each_limit(replica, 200).await;
     }
+    if release.includes("a989087") {
+        idempotency::write_since_a989087(replica).await;
+        invalidation::write(replica).await;
+    }
 }
 
 /// Fails unless all that [`write`] has stored is a complete hit, and all that it has removed is a miss.
@@ -239,6 +243,10 @@ pub async fn assert_open(replica: &Replica, release: Release) {
         idempotency::assert_open(replica).await;
         shadow::assert_open(replica).await;
         permits::use_each_limit(replica, 300).await;
+    }
+    if release.includes("a989087") {
+        idempotency::assert_open_since_a989087(replica).await;
+        invalidation::assert_open(replica).await;
     }
 }
 

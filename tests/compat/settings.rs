@@ -2,11 +2,14 @@
 
 use std::{fmt::Debug, time::Duration};
 
+use axum::{Router, body::Body, http::StatusCode};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use support::Server;
+use tower::ServiceExt;
 use tower_singleflight::{
-    ExecutionLimit, Group, GrpcSingleflightLayer, HttpCaching, Identity, Limits, Mode, Overload, SingleflightLayer,
+    ExecutionLimit, Group, GrpcSingleflightLayer, HttpCaching, IdempotencyLayer, Identity, Limits, Mode, Overload,
+    SingleflightLayer,
     backend::{Memory, MemoryOrRedis, Redis},
     settings::BackendSettings,
 };
@@ -18,7 +21,7 @@ use crate::{
     samples::{GRPC, lines, page, request},
 };
 
-/// A settings file, and what the checkout makes of it and of the builder methods for which it stood in 0440891.
+/// A settings file, and what the checkout makes of it and of the builder methods for which it stood in its release.
 struct Sample {
     kind: Settings,
     file: Value,
@@ -33,7 +36,9 @@ async fn released_fields_are_accepted() {
     let checkout = Replica::start(Version::Checkout, &server.url(), &[]).await;
     for release in Release::since("0440891") {
         let replica = Replica::start(Version::Release(release), &server.url(), &[]).await;
-        for kind in [Settings::Backend, Settings::Group, Settings::Grpc, Settings::Layer] {
+        let idempotency = release.includes("a989087").then_some(Settings::Idempotency);
+        for kind in [Settings::Backend, Settings::Group, Settings::Grpc, Settings::Layer].into_iter().chain(idempotency)
+        {
             let mut paths = fields(&replica, kind, &[]).await;
             assert!(paths.len() > 5, "the error of {release} no longer lists the fields of {kind:?}");
             assert!(is_unknown(&checkout, kind, &["invented".into()]).await, "no error names an unknown field");
@@ -72,16 +77,44 @@ async fn error(replica: &Replica, kind: Settings, file: &Value) -> Option<String
 async fn released_files_keep_their_meaning() {
     let server = Server::start_with(&[]);
     let samples: Vec<_> = [layers(), grpc_layers(), groups(), backends(&server.url())].into_iter().flatten().collect();
+    let additions = additions_of_a989087();
 
     for release in Release::since("0440891") {
         let replica = Replica::start(Version::Release(release), &server.url(), &[]).await;
-        for Sample { kind, file, .. } in &samples {
+        for Sample { kind, file, .. } in samples.iter().chain(additions.iter().filter(|_| release.includes("a989087")))
+        {
             assert_eq!(error(&replica, *kind, file).await, None, "{release} refuses {file}");
         }
     }
-    for Sample { file, by_file, by_methods, .. } in samples {
+    for Sample { file, by_file, by_methods, .. } in samples.into_iter().chain(additions) {
         assert_eq!(by_file, by_methods, "{file}");
     }
+}
+
+/// Fails if one of these fields, which `Debug` does not show, no longer decides the response to a retry.
+#[tokio::test(start_paused = true)]
+async fn idempotency_files_keep_their_meaning() {
+    for (file, header, expected) in [
+        (json!({}), "x-no-key", (429, false)),
+        (json!({ "require_key": true }), "x-no-key", (400, false)),
+        (json!({}), "idempotency-key", (429, true)),
+        (json!({ "exempt": [401, 429] }), "idempotency-key", (429, false)),
+        (json!({ "max_request_body": 1 }), "idempotency-key", (413, false)),
+        (json!({ "max_response_body": 1 }), "idempotency-key", (500, true)),
+    ] {
+        let layer = idempotency_layer().settings(&serde_json::from_value(file.clone()).unwrap());
+        let app = Router::new().fallback(async || (StatusCode::TOO_MANY_REQUESTS, "later")).layer(layer);
+        let send =
+            || app.clone().oneshot(http::Request::post("/").header(header, "7").body(Body::from("pay")).unwrap());
+
+        axum::body::to_bytes(send().await.unwrap().into_body(), usize::MAX).await.unwrap();
+        let retry = send().await.unwrap();
+        assert_eq!((retry.status().as_u16(), retry.headers().contains_key("idempotent-replayed")), expected, "{file}");
+    }
+}
+
+fn idempotency_layer() -> IdempotencyLayer {
+    IdempotencyLayer::new(Memory::new(), "payments", |_| Some("ada"))
 }
 
 fn sample<S: DeserializeOwned, T: Debug>(
@@ -233,6 +266,45 @@ fn backends(url: &str) -> Vec<Sample> {
         sample(file, redis.connect_lazy(url).unwrap().into()),
         sample(json!({ "address": url, "application": "shop" }), MemoryOrRedis::connect_lazy(url, "shop").unwrap()),
         sample(json!({ "address": "memory://", "application": "shop", "budget": "1s" }), Memory::new().into()),
+    ]
+}
+
+/// Returns the fields and the notations that a989087 has added. `invalidation.rs` has the samples for the section `invalidation`.
+fn additions_of_a989087() -> Vec<Sample> {
+    let layer = || SingleflightLayer::new(Memory::new(), "pages").ttl(secs(77));
+    let grpc = || GrpcSingleflightLayer::new(Memory::new(), "grpc");
+    let group = || Group::<u8>::new(Memory::new(), "values");
+    let of_layer = |file, by_methods| sample(Settings::Layer, file, |settings| layer().settings(settings), by_methods);
+    let of_limits = |file, limits| of_layer(json!({ "limits": file }), layer().limits(limits));
+    let settle = || json!({ "settle": "9s" });
+    let idempotency = json!({
+        "require_key": true, "retention": "2h", "wait_timeout": "3s", "lease_ttl": "4s", "max_request_body": "5kB",
+        "max_response_body": "6KiB", "rerun_unknown": true, "exempt": "401, 429",
+    });
+    let keys = idempotency_layer().require_key(true).retention(secs(7200)).wait_timeout(secs(3)).lease_ttl(secs(4));
+    let keys = keys.max_request_body(5000).max_response_body(6144).rerun_unknown(true);
+
+    vec![
+        of_layer(settle(), layer().settle(secs(9))),
+        sample(Settings::Grpc, settle(), |settings| grpc().settings(settings), grpc().settle(secs(9))),
+        sample(Settings::Group, settle(), |settings| group().settings(settings), group().settle(secs(9))),
+        sample(Settings::Idempotency, idempotency, |settings| idempotency_layer().settings(settings), keys),
+        of_layer(json!({ "ttl": 0, "mode": false }), layer().ttl(Duration::ZERO).mode(Mode::Off)),
+        of_layer(json!({ "ttl": "", "http_caching": false }), layer()),
+        of_layer(json!({ "http_caching": true }), layer().http_caching(HttpCaching::new())),
+        of_layer(
+            json!({ "mode": "SHADOW", "max_executions": "20", "cache_status": "Yes", "stream_followers": 0 }),
+            layer().mode(Mode::Shadow).max_executions(20).cache_status(true).stream_followers(false),
+        ),
+        of_layer(
+            json!({ "identity": { "ignore_cookies": "_ga, _ga_*" } }),
+            layer().identity(Identity::new().ignore_cookies(["_ga", "_ga_*"])),
+        ),
+        of_limits(json!({ "overload": "refuse" }), Limits::new().overload(Overload::Refuse { retry_after: secs(1) })),
+        of_limits(
+            json!({ "max_body": "64k", "max_buffered": "64MB", "max_spooled": "1.5GiB" }),
+            Limits::new().max_body(64_000).max_buffered(64_000_000).max_spooled(3 << 29),
+        ),
     ]
 }
 

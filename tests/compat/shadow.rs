@@ -20,7 +20,7 @@ const MAGIC: &[u8] = b"\xfeshadow 1";
 
 /// What shadow mode has found for a call.
 #[derive(Debug, PartialEq, Eq)]
-enum Finding {
+pub enum Finding {
     NoFingerprint,
     Equal,
     Different,
@@ -60,7 +60,7 @@ fn is_sampled(number: u64) -> bool {
 }
 
 /// Executes a call, and waits until shadow mode has finished with it.
-async fn observe(replica: &Replica, call: &Command) -> Finding {
+pub async fn observe(replica: &Replica, call: &Command) -> Finding {
     let counters = [
         "singleflight_shadow_requests_total",
         "singleflight_shadow_comparisons_total",

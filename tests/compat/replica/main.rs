@@ -9,13 +9,15 @@
 mod commands;
 #[cfg(not(feature = "before-0440891"))]
 mod since_0440891;
+#[cfg(not(feature = "before-a989087"))]
+mod since_a989087;
 
 use std::{
     any::Any,
     convert::Infallible,
     future::ready,
     sync::{
-        self, Arc,
+        self, Arc, OnceLock,
         atomic::{AtomicU64, AtomicUsize, Ordering},
     },
     time::Duration,
@@ -27,7 +29,7 @@ use axum::{
     extract::State,
     http::{self, HeaderMap, HeaderName, HeaderValue, StatusCode},
     response::{IntoResponse, Response},
-    routing::{get, post},
+    routing::{any, get, post},
 };
 use http_body_util::BodyExt;
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
@@ -52,6 +54,8 @@ struct Replica {
     work: Arc<Work>,
     metrics: PrometheusHandle,
     retained: sync::Mutex<Vec<Box<dyn Any + Send>>>,
+    /// Built once, because what a layer remembers of earlier requests can decide which of the nested layers answers.
+    stacked: OnceLock<Router>,
 }
 
 /// The handler of all layers, and the work of the group.
@@ -80,7 +84,13 @@ async fn main() -> Result<(), BoxError> {
         .near_cache(if flags == ["--near-cache"] { 16 << 20 } else { 0 })
         .connect(url)
         .await?;
-    let replica = Arc::new(Replica { redis, work: Arc::default(), metrics, retained: sync::Mutex::default() });
+    let replica = Arc::new(Replica {
+        redis,
+        work: Arc::default(),
+        metrics,
+        retained: sync::Mutex::default(),
+        stacked: OnceLock::new(),
+    });
 
     let execute = async |State(replica): State<Arc<Replica>>, Json(command): Json<Command>| {
         replica.execute(command).await.unwrap_or_else(|error| Json(Err::<(), _>(format!("{error:?}"))).into_response())
@@ -170,6 +180,7 @@ impl Replica {
                 let page = Router::new().route("/page", get(handle)).with_state(Arc::clone(&self.work));
                 Router::new().nest("/nested", page.layer(self.layer("nested").key(|key| key.host())))
             }
+            Layer::Stacked => self.stacked.get_or_init(|| self.stacked_layers()).clone(),
             Layer::FirstWord => {
                 let first_word = BodyKey::by(|_, body| body.split(|byte| *byte == b' ').next().map(<[u8]>::to_vec));
                 app.layer(self.layer("first word").body_key(first_word))
@@ -195,6 +206,16 @@ impl Replica {
         })
     }
 
+    fn stacked_layers(&self) -> Router {
+        let layer = self.layer("stacked");
+        Router::new()
+            .route("/outer", any(handle))
+            .route("/ttl", any(handle).layer(layer.clone().ttl(DAY / 2)))
+            .route("/keyed", any(handle).layer(layer.clone().key(|key| key.header("x-theme"))))
+            .layer(layer)
+            .with_state(Arc::clone(&self.work))
+    }
+
     fn layer(&self, name: &str) -> SingleflightLayer {
         SingleflightLayer::new(self.redis.clone(), name).ttl(DAY).limits(limits())
     }
@@ -207,6 +228,7 @@ impl Replica {
     fn group_of(&self, key: &Key) -> Group<Value> {
         match key {
             Key::Version2(_) => self.group().version(2),
+            Key::Stale(_) => self.group().stale_while_revalidate(DAY),
             #[cfg(not(feature = "before-0440891"))]
             _ => self.group_since_0440891(key),
             #[cfg(feature = "before-0440891")]
@@ -234,7 +256,7 @@ impl Work {
 impl GroupKey for Key {
     fn add_to(&self, key: KeyBuilder) -> KeyBuilder {
         match self {
-            Self::Number(number) | Self::Version2(number) => number.add_to(key),
+            Self::Number(number) | Self::Version2(number) | Self::Stale(number) => number.add_to(key),
             Self::Shadow(number) | Self::Sampled(number) | Self::Limited(_, number) => number.add_to(key),
             Self::Negative(number) => number.add_to(key),
             Self::Text(text) => text.add_to(key),

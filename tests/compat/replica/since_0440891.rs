@@ -46,6 +46,9 @@ impl Replica {
             Command::Parse(Settings::Group, file) => reply(error::<GroupSettings>(&file)),
             Command::Parse(Settings::Grpc, file) => reply(error::<GrpcSettings>(&file)),
             Command::Parse(Settings::Layer, file) => reply(error::<LayerSettings>(&file)),
+            #[cfg(not(feature = "before-a989087"))]
+            other => self.execute_since_a989087(other).await?,
+            #[cfg(feature = "before-a989087")]
             other => return Err(format!("this release has no {other:?}").into()),
         })
     }
@@ -69,6 +72,9 @@ impl Replica {
                 let layer = GrpcSingleflightLayer::new(self.redis.clone(), "grpc file").limits(limits());
                 app.layer(layer.settings(&serde_json::from_str(&file)?))
             }
+            #[cfg(not(feature = "before-a989087"))]
+            other => self.service_since_a989087(other, app)?,
+            #[cfg(feature = "before-a989087")]
             other => return Err(format!("this release has no {other:?}").into()),
         })
     }
@@ -82,10 +88,10 @@ impl Replica {
         }
     }
 
-    /// Keeps a clone, because a replica leaves the pool of a limit when its last layer or group is dropped.
-    fn retain<T: Clone + Send + 'static>(&self, limited: T) -> T {
-        self.retained.lock().expect("nothing panics with this lock").push(Box::new(limited.clone()));
-        limited
+    /// Keeps a clone, because dropping the last layer or group leaves the pool of its limit, and discards the findings of shadow mode.
+    pub fn retain<T: Clone + Send + 'static>(&self, value: T) -> T {
+        self.retained.lock().expect("nothing panics with this lock").push(Box::new(value.clone()));
+        value
     }
 
     fn idempotency(&self) -> IdempotencyLayer {
@@ -148,6 +154,6 @@ fn limit(name: Option<String>) -> ExecutionLimit {
     name.map_or(PERMITS.into(), |name| ExecutionLimit::named(name, PERMITS))
 }
 
-fn error<T: DeserializeOwned>(file: &str) -> Option<String> {
+pub fn error<T: DeserializeOwned>(file: &str) -> Option<String> {
     serde_json::from_str::<T>(file).err().map(|error| error.to_string())
 }

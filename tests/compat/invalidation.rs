@@ -1,0 +1,316 @@
+//! The tags of rules, `settle` windows and expiries: a write on one version must have the same effect on the other.
+//!
+//! The fixtures contain these samples, so a sample cannot change once it is recorded.
+
+use serde_json::json;
+
+use self::Effect::{Expired, Fallback, Kept, Removed, Settling};
+use crate::{
+    commands::{Command, Key, Layer, Page, Request, Served, Value},
+    fleet::MixedFleet,
+    observe::until,
+    process::Replica,
+    samples::{GRPC, lines, page, request, value},
+};
+
+/// Writes, and their effect on results that were cached before them.
+struct Sample {
+    writes: Vec<Command>,
+    results: Vec<(Read, Effect)>,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Effect {
+    Kept,
+    Removed,
+    /// Removed, and the next execution sees a `RecentWrite`.
+    Settling,
+    /// Served stale until it is refreshed.
+    Expired,
+    /// Still replaces an error.
+    Fallback,
+}
+
+/// A way to read a cached result.
+#[derive(Debug)]
+enum Read {
+    Page(Request),
+    Variant(Request),
+    Reply(Request),
+    /// The value of a [`Key::Stale`], with its tags.
+    Value(u64, &'static [&'static str]),
+    SettlingValue(u64),
+}
+
+impl Read {
+    /// Returns the text that `replica` serves. If the work runs, it returns `text`.
+    async fn on(&self, replica: &Replica, text: &str) -> Served<String> {
+        let send = async |request, page| {
+            let Served { outcome, content } = replica.request(request, &page).await;
+            // Only a gRPC message starts with control characters, which encode its length.
+            Served { outcome, content: content.body.trim_start_matches(char::is_control).to_owned() }
+        };
+        let run = async |command| {
+            let Served::<Value> { outcome, content } = replica.ask(command).await;
+            replica.execute(Command::Drain).await;
+            Served { outcome, content: content.text }
+        };
+
+        match self {
+            Self::Page(request) => send(request, page(&[], text)).await,
+            Self::Variant(request) => send(request, page(&[("vary", "accept-language")], text)).await,
+            Self::Reply(request) => send(request, grpc_reply(text)).await,
+            Self::Value(key, tags) => run(Command::Run { key: Key::Stale(*key), value: value(text, tags) }).await,
+            Self::SettlingValue(key) => {
+                run(Command::RunSettling { key: Key::Number(*key), value: value(text, &[]) }).await
+            }
+        }
+    }
+
+    /// Returns the response of `replica` while its handler fails.
+    async fn during_an_outage(&self, replica: &Replica) -> Served<Page> {
+        let (Self::Page(request) | Self::Variant(request)) = self else { panic!("only pages replace errors") };
+        replica.request(request, &Page { status: 503, ..page(&[], "an error") }).await
+    }
+
+    async fn assert_shows(&self, effect: Effect, replica: &Replica) {
+        let expected = match effect {
+            Kept => ("hit", "old"),
+            Removed => ("led", "new"),
+            Settling => ("led", "new in a window"),
+            Expired => ("stale", "old"),
+            Fallback => return assert_eq!(self.during_an_outage(replica).await.content.body, "old", "{self:?}"),
+        };
+        let served = self.on(replica, "new").await;
+        assert_eq!((&*served.outcome, &*served.content), expected, "{self:?}");
+
+        if matches!(effect, Expired) {
+            let refreshed = Served { outcome: "hit".to_owned(), content: "new".to_owned() };
+            until(refreshed, async || self.on(replica, "new").await).await;
+        }
+    }
+}
+
+fn get(layer: &Layer, path: &str) -> Read {
+    Read::Page(request(layer.clone(), "GET", path, &[], ""))
+}
+
+fn variant(layer: &Layer, path: &str) -> Read {
+    Read::Variant(request(layer.clone(), "GET", path, &[("accept-language", "da")], ""))
+}
+
+fn put(layer: &Layer, path: &str, status: u16) -> Command {
+    Command::Request { request: request(layer.clone(), "PUT", path, &[], ""), page: Page { status, ..page(&[], "") } }
+}
+
+fn grpc_call(layer: &Layer, method: &str) -> Request {
+    request(layer.clone(), "POST", method, &[GRPC, ("te", "trailers")], "\0\0\0\0\x03ask")
+}
+
+fn grpc_reply(text: &str) -> Page {
+    let length = char::from(u8::try_from(text.len()).unwrap());
+    Page { trailers: lines(&[("grpc-status", "0")]), ..page(&[GRPC], &format!("\0\0\0\0{length}{text}")) }
+}
+
+/// Returns the sample for a layer with the rule of [`Layer::GrpcRules`].
+fn grpc_rule(layer: &Layer, effect: Effect) -> Sample {
+    let reply = |method| Read::Reply(grpc_call(layer, method));
+    Sample {
+        writes: vec![Command::Request { request: grpc_call(layer, "/shop.Prices/SetPrice"), page: grpc_reply("") }],
+        results: vec![
+            (reply("/shop.Prices/GetPrice"), effect),
+            (reply("/shop.Cart/Total"), effect),
+            (reply("/shop.Cart/Items"), Kept),
+        ],
+    }
+}
+
+fn rules() -> Vec<Sample> {
+    let layer = &Layer::Rules;
+    vec![
+        // `everything()` comes first, because it would hide the effects of the other rules.
+        Sample { writes: vec![put(layer, "/no-rule", 200)], results: vec![(get(layer, "/any"), Removed)] },
+        Sample {
+            writes: vec![
+                put(layer, "/articles/%C3%85rhus/favorite", 200),
+                put(layer, "/user", 200),
+                put(layer, "/uploads/a%2Fb", 200),
+                Command::ApplyRules { method: "POST".into(), path: "/articles/imported/favorite".into() },
+                Command::InvalidatePath("/about".into()),
+            ],
+            results: vec![
+                (get(layer, "/articles?limit=10"), Removed),
+                (get(layer, "/nested/articles"), Removed),
+                (variant(layer, "/articles/%c3%85rhus/"), Removed),
+                (get(layer, "/articles/imported"), Removed),
+                (get(layer, "/articles/other"), Kept),
+                (get(layer, "/profiles/ada"), Removed),
+                (get(layer, "/feeds/ada/new"), Removed),
+                (get(layer, "/files/a/b"), Removed),
+                (get(layer, "/files/a/c"), Kept),
+                (get(layer, "/about?print=1"), Removed),
+            ],
+        },
+        grpc_rule(&Layer::GrpcRules, Removed),
+    ]
+}
+
+fn windows() -> Vec<Sample> {
+    let layer = &Layer::Settling;
+    vec![Sample {
+        writes: vec![
+            put(layer, "/items/removed", 200),
+            put(layer, "/items/accepted", 202),
+            put(layer, "/variants", 200),
+            Command::InvalidateSettling(Key::Number(700)),
+        ],
+        results: vec![
+            (get(layer, "/items/removed"), Settling),
+            (get(layer, "/lists/removed"), Settling),
+            (get(layer, "/items/accepted"), Settling),
+            (get(layer, "/lists/accepted"), Settling),
+            (variant(layer, "/variants"), Settling),
+            (get(layer, "/items/other"), Kept),
+            (Read::SettlingValue(700), Settling),
+        ],
+    }]
+}
+
+fn expiries() -> Vec<Sample> {
+    let layer = &Layer::Expiring;
+    vec![Sample {
+        writes: vec![
+            put(layer, "/items/7", 200),
+            put(layer, "/variants", 200),
+            Command::Expire(Key::Stale(710)),
+            Command::ExpireTag("expired".into()),
+            // The expiry takes the place of the removal in the list of purges, but must not bring the value back.
+            Command::PurgeTag("removed first".into()),
+            Command::ExpireTag("removed first".into()),
+        ],
+        results: vec![
+            (get(layer, "/items/7"), Expired),
+            (get(layer, "/lists/7"), Expired),
+            (get(layer, "/lists/8"), Kept),
+            (variant(layer, "/variants"), Expired),
+            (Read::Value(710, &[]), Expired),
+            (Read::Value(711, &["expired"]), Expired),
+            (Read::Value(712, &["removed first"]), Removed),
+        ],
+    }]
+}
+
+fn failed_writes() -> Vec<Sample> {
+    let layer = &Layer::Rules;
+    vec![Sample {
+        writes: vec![put(&Layer::Plain, "/failed", 500), put(layer, "/uploads/failed", 500)],
+        results: vec![(get(&Layer::Plain, "/failed"), Fallback), (get(layer, "/files/failed"), Fallback)],
+    }]
+}
+
+/// Returns samples for the section `invalidation` of settings files, whose meaning `Debug` does not show.
+fn from_files() -> Vec<Sample> {
+    let file = |section| json!({ "ttl": "1day", "stale_while_revalidate": "1day", "invalidation": section });
+    let everything = &Layer::FromFile(file(json!({ "everything": true })).to_string());
+    let rules = json!({ "expire": true, "rules": "PUT /items/{id}=/lists,/lists/{id};/login=" });
+    let rules = &Layer::FromFile(file(rules).to_string());
+    let mut grpc = file(json!({ "expire": true, "rules": ["/shop.Prices/Set*=/shop.Prices/Get*,/shop.Cart/Total"] }));
+    grpc["methods"] = json!("/shop.Prices/Get*, /shop.Cart/*");
+
+    vec![
+        Sample {
+            writes: vec![put(everything, "/no-rule", 200), put(rules, "/items/7", 200)],
+            results: vec![
+                (get(everything, "/everything"), Removed),
+                (get(rules, "/lists/7"), Expired),
+                (get(rules, "/lists/8"), Kept),
+            ],
+        },
+        grpc_rule(&Layer::GrpcFromFile(grpc.to_string()), Expired),
+    ]
+}
+
+fn all() -> Vec<Sample> {
+    [rules(), windows(), expiries(), failed_writes(), from_files()].into_iter().flatten().collect()
+}
+
+fn results(samples: &[Sample]) -> impl Iterator<Item = &(Read, Effect)> {
+    samples.iter().flat_map(|sample| &sample.results)
+}
+
+/// Makes `reader` cache the results of each sample, and `writer` apply its writes.
+async fn apply(samples: &[Sample], reader: &Replica, writer: &Replica) {
+    for Sample { writes, results } in samples {
+        for (read, _) in results {
+            assert_eq!(read.on(reader, "old").await.outcome, "led", "{read:?}");
+            // Otherwise a result that was never stored, or has another key there, would pass for a removed one.
+            read.assert_shows(Kept, writer).await;
+        }
+
+        for write in writes {
+            writer.ask::<serde_json::Value>(write.clone()).await;
+        }
+        writer.execute(Command::Drain).await;
+    }
+}
+
+async fn assert_effects(samples: &[Sample], replica: &Replica) {
+    for (read, effect) in results(samples) {
+        read.assert_shows(*effect, replica).await;
+    }
+}
+
+pub async fn write(replica: &Replica) {
+    apply(&all(), replica, replica).await;
+}
+
+/// Fails if the hash of a rule's tag, a marker in the list of purges, the mark of an expired record or the times of writes change.
+pub async fn assert_open(replica: &Replica) {
+    assert_effects(&all(), replica).await;
+}
+
+impl MixedFleet<'_> {
+    /// Fails if `a` purges other tags than the responses of `b` have.
+    pub async fn rules_reach_the_other(&self) {
+        self.assert_writes_reach_b(&rules()).await;
+        self.assert_writes_reach_b(&from_files()).await;
+
+        // A layer that does not have the rule yet depends on the tags in the record.
+        let without_rules = get(&Layer::Plain, "/profiles/bob");
+        get(&Layer::Rules, "/profiles/bob").on(&self.a, "old").await;
+        without_rules.assert_shows(Kept, &self.b).await;
+        self.a.ask::<Served<Page>>(put(&Layer::Rules, "/user", 200)).await;
+        without_rules.assert_shows(Removed, &self.b).await;
+    }
+
+    /// Fails if `b` does not see a window that `a` has opened, or if the result that it stores meanwhile lasts for its whole TTL.
+    pub async fn windows_reach_the_other(&self) {
+        let samples = windows();
+        self.assert_writes_reach_b(&samples).await;
+
+        for (read, _) in results(&samples).filter(|(_, effect)| matches!(effect, Settling)) {
+            until("newer in a window".to_owned(), async || read.on(&self.a, "newer").await.content).await;
+        }
+    }
+
+    /// Fails if `b` ignores an expiry by `a`, or takes it for a removal.
+    pub async fn expiries_reach_the_other(&self) {
+        self.assert_writes_reach_b(&expiries()).await;
+    }
+
+    /// Fails if the pages of `b` stay fresh after a write has failed on `a`, or no longer replace errors.
+    pub async fn failed_write_expires_the_pages_of_the_other(&self) {
+        let samples = failed_writes();
+        apply(&samples, &self.b, &self.a).await;
+
+        for (read, _) in results(&samples) {
+            until("stale".to_owned(), async || read.during_an_outage(&self.b).await.outcome).await;
+        }
+        assert_effects(&samples, &self.b).await;
+    }
+
+    async fn assert_writes_reach_b(&self, samples: &[Sample]) {
+        apply(samples, &self.b, &self.a).await;
+        assert_effects(samples, &self.b).await;
+    }
+}

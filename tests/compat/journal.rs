@@ -1,0 +1,65 @@
+//! The journal of shadow mode, from which a replica learns the write routes that preceded a mismatch on any replica.
+
+use support::Server;
+
+use crate::{
+    commands::{Command, Layer},
+    fleet::MixedFleet,
+    observe::until,
+    process::Replica,
+    samples::{page, request},
+    shadow::{Finding, observe},
+};
+
+/// A fingerprint contains the names of the request's headers, so this name identifies its record.
+const HEADER: &str = "x-journal";
+
+fn read(text: &str) -> Command {
+    let request = request(Layer::Journal, "GET", "/articles", &[(HEADER, "1")], "");
+    Command::Request { request, page: page(&[], text) }
+}
+
+/// Leaves a fingerprint, and two later writes in the journal.
+pub async fn write(replica: &Replica, server: &Server) {
+    assert_eq!(observe(replica, &read("first")).await, Finding::NoFingerprint);
+
+    // Ages follow from TTLs, which a fixture restores one by one. An hour between the fingerprint and the writes keeps their order.
+    let fingerprint = record_with(server, HEADER).await.expect("the fingerprint is stored");
+    let left: u64 = server.run(&["PTTL", &fingerprint]).await;
+    let () = server.run(&["PEXPIRE", &fingerprint, &(left - 3_600_000).to_string()]).await;
+
+    add(replica, server, "POST", "/articles/7/favorite", "POST /articles/{id}/favorite").await;
+    add(replica, server, "PUT", "/user", "PUT /user").await;
+}
+
+/// Fails if a mismatch does not name the writes in the journal, or if a further route displaces them from its index.
+pub async fn assert_open(replica: &Replica, server: &Server) {
+    add(replica, server, "DELETE", "/comments/7", "DELETE /comments/{id}").await;
+    assert_eq!(observe(replica, &read("second")).await, Finding::Different);
+
+    let suggested = async || replica.ask::<Option<Vec<String>>>(Command::SuggestedRules).await;
+    until(true, async || suggested().await.is_some()).await;
+    let routes = ["DELETE /comments/{id}", "POST /articles/{id}/favorite", "PUT /user"];
+    assert_eq!(suggested().await.unwrap(), routes.map(|route| format!(r#".route("{route}", ["/articles"])"#)));
+}
+
+/// Sends a write, and waits until the index lists its route. `Command::Drain` does not wait for the journal.
+async fn add(replica: &Replica, server: &Server, method: &str, path: &str, route: &str) {
+    replica.request(&request(Layer::Journal, method, path, &[], ""), &page(&[], "")).await;
+    until(Some(route), async || record_with(server, route).await.map(|_| route)).await;
+}
+
+/// Returns the name of a record that contains `text`.
+async fn record_with(server: &Server, text: &str) -> Option<String> {
+    const FIND: &str = "for _, name in ipairs(redis.call('KEYS', 'sf2:shop:*:r')) do
+        if string.find(redis.call('GET', name), ARGV[1], 1, true) then return name end
+    end";
+    server.run(&["EVAL", FIND, "0", text]).await
+}
+
+impl MixedFleet<'_> {
+    pub async fn mismatch_names_the_writes_of_the_other(&self) {
+        write(&self.a, &self.servers[0]).await;
+        assert_open(&self.b, &self.servers[0]).await;
+    }
+}
