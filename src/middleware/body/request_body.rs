@@ -4,7 +4,7 @@ use std::{
     collections::VecDeque,
     fmt, mem,
     pin::Pin,
-    task::{Context, Poll},
+    task::{Context, Poll, Waker},
     time::Duration,
 };
 
@@ -142,6 +142,30 @@ impl<B: Body<Data = Bytes>> PartialBody<B> {
 impl<B: Body> RequestBody<B> {
     pub(crate) fn untouched(body: B) -> Self {
         Self(Kind::Untouched(body))
+    }
+
+    /// Polls a body once without waiting, and keeps the result for the inner service.
+    pub(crate) fn peeked(body: B) -> Self
+    where
+        B: Body<Data = Bytes>,
+    {
+        let mut body = Box::pin(body);
+        let mut chunks = VecDeque::new();
+
+        // No wakeup is lost, because the inner service polls with its own waker before it waits.
+        let tail = match body.as_mut().poll_frame(&mut Context::from_waker(Waker::noop())) {
+            Poll::Pending => Tail::Unread(body),
+            Poll::Ready(None) => Tail::End,
+            Poll::Ready(Some(Err(error))) => Tail::Error(error),
+            Poll::Ready(Some(Ok(frame))) => match frame.into_trailers() {
+                Ok(trailers) => Tail::Trailers(trailers),
+                Err(frame) => {
+                    chunks.extend(frame.into_data().ok());
+                    Tail::Unread(body)
+                }
+            },
+        };
+        Self(Kind::Read(PartialBody { chunks, tail }))
     }
 }
 

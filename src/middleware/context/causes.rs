@@ -91,6 +91,24 @@ impl Causes {
         );
     }
 
+    /// Says that reads bypass because the layer cannot tell whether a request body of this type is empty.
+    pub(crate) fn name_opaque_body(&self, config: &Config, body_type: &str) {
+        // hyper's own body always reports its end, so this client has really left its stream open.
+        if body_type.starts_with("hyper::") || !self.bypasses.is_due() {
+            return;
+        }
+        let layer = &config.keys.layer;
+        self.hints.write(
+            "opaque body",
+            Severity::Warning,
+            format_args!(
+                "requests bypass the layer {layer:?}, because their request body of type `{body_type}` does not report that it is \
+                 empty: put the middleware that wraps the body inside the layer; or, with the feature `axum`, add the layer in a \
+                 `Router::layer` call of its own, or put `MapRequestBodyLayer::new(axum::body::Body::new)` directly outside it"
+            ),
+        );
+    }
+
     /// Says that the rules and tags of a layer do not reach its backend.
     pub(crate) fn cannot_purge(&self, config: &Config) {
         let layer = &config.keys.layer;

@@ -132,6 +132,12 @@ pub(crate) fn content_reason(headers: &HeaderMap) -> Option<BypassReason> {
     has(header::RANGE).then_some(BypassReason::Range)
 }
 
+/// Returns whether the headers announce a request body. If they do not, the request may still have one.
+pub(crate) fn announces_content(headers: &HeaderMap) -> bool {
+    [header::EXPECT, header::TRANSFER_ENCODING, header::TRAILER].iter().any(|name| headers.contains_key(name))
+        || headers.get(header::CONTENT_LENGTH).is_some_and(|length| length != "0")
+}
+
 /// Returns whether the client accepts only a cached response.
 pub(crate) fn is_only_if_cached(headers: &HeaderMap) -> bool {
     list_contains(headers, header::CACHE_CONTROL, "only-if-cached")

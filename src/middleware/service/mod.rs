@@ -2,6 +2,7 @@
 
 mod dispatch;
 pub(super) mod future;
+mod hidden_end;
 mod unshared;
 
 use std::{
@@ -19,6 +20,7 @@ use tower::{BoxError, Service};
 use self::{
     dispatch::{dispatch, dispatch_after_body, finish_request},
     future::ResponseFuture,
+    hidden_end::{has_hidden_end, reveal_end},
     unshared::OffOrShadow,
 };
 use super::{
@@ -102,13 +104,13 @@ where
 
     fn call(&mut self, request: Request<B>) -> ResponseFuture<S, B, R> {
         let Self { inner, context, .. } = &*self;
-        let (mut head, body) = request.into_parts();
+        let (mut head, mut body) = request.into_parts();
         let context = match arrive(&mut head, context.position(), &|_| true) {
             Arrival::Handle { depth } => context.at_depth(depth),
             Arrival::Pass => return ResponseFuture::passed(inner.clone(), head, body),
             Arrival::Wait(ended) => return ResponseFuture::after(ended, self.clone(), Request::from_parts(head, body)),
         };
-        let is_body_empty = body.is_end_stream();
+        let is_body_empty = body.is_end_stream() || has_hidden_end(context, &head, &mut body);
         let route = |head: &mut _| route::by_head(&context.config, head, is_body_empty);
         if let Some(unshared) = OffOrShadow::of(context) {
             return unshared.call(inner.clone(), head, body, &route);
@@ -147,8 +149,9 @@ where
             return unshared.call_with_content(inner.clone(), head, body, body_key);
         }
         if !body_key.is_candidate(&head, &body.size_hint()) {
+            let body = reveal_end(context, &head, body);
             let route = route::without_content(&context.config, body_key, &mut head, body.is_end_stream());
-            return dispatch(context, inner, head, RequestBody::untouched(body), route);
+            return dispatch(context, inner, head, body, route);
         }
 
         let context = Arc::clone(context);

@@ -6,7 +6,10 @@ use bytes::Bytes;
 use http::request::Parts;
 use http_body::Body;
 
-use super::future::{Bypass, ResponseFuture};
+use super::{
+    future::{Bypass, ResponseFuture},
+    hidden_end::reveal_end,
+};
 use crate::{
     group::{Mode, Reporter, Shadow},
     key::Key,
@@ -81,9 +84,10 @@ impl<'a> OffOrShadow<'a> {
         B: Body<Data = Bytes, Error: Send + 'static> + Send + 'static,
     {
         if !self.needs_route(&head) || !body_key.is_candidate(&head, &body.size_hint()) {
+            let body = reveal_end(self.context, &head, body);
             let is_body_empty = body.is_end_stream();
             let route = |head: &mut _| route::without_content(&self.context.config, body_key, head, is_body_empty);
-            return self.call(inner, head, RequestBody::untouched(body), &route);
+            return self.call(inner, head, body, &route);
         }
 
         let context = Arc::clone(self.context);
