@@ -19,7 +19,9 @@ use std::{
 
 use axum::{
     BoxError, Router,
-    middleware::map_response_with_state,
+    extract::Request,
+    http::{StatusCode, header::AUTHORIZATION},
+    middleware::{map_request, map_response_with_state},
     routing::{get, post},
 };
 use clap::Parser;
@@ -27,7 +29,7 @@ use tokio::net::TcpListener;
 #[cfg(feature = "admin")]
 use tower_singleflight::admin::LivePage;
 use tower_singleflight::{
-    Limits, Mode, Mutex, SingleflightLayer, WarmUp,
+    Identity, Limits, Mode, Mutex, SingleflightLayer, WarmUp,
     backend::{Memory, MemoryOrRedis, Redis},
 };
 
@@ -65,8 +67,19 @@ async fn main() -> Result<(), BoxError> {
         None => singleflight,
     };
     let replica = Arc::new(Replica::new(flags.replica, Duration::from_millis(flags.work_ms), cleanup.label("cleanup")));
+
+    // The innermost layer decides, so each clone replaces the router's settings for its route.
+    let by_words = singleflight.clone().key(|key| key.only_query(["q"]));
+    let for_all_staff = singleflight.clone().identity(Identity::new().ignore_header("authorization"));
+    let staff = Router::new()
+        .route("/staff/report/{id}", get(replica::report))
+        .route_layer(for_all_staff)
+        // Outside the clone, so that it also runs for cache hits.
+        .route_layer(map_request(require_staff));
     let app = Router::new()
         .route("/report/{id}", get(replica::report).delete(replica::delete))
+        .route("/search", get(replica::search).layer(by_words))
+        .merge(staff)
         .route_layer(singleflight)
         .route_layer(map_response_with_state(Arc::clone(&replica), replica::count_outcome))
         // Layers apply only to the routes before them.
@@ -98,6 +111,13 @@ async fn main() -> Result<(), BoxError> {
     // Other replicas may wait for reports whose clients have left.
     backend.drain(Duration::from_secs(10)).await;
     Ok(())
+}
+
+/// Admits two fixed tokens. A real service verifies a signature or looks up a session here.
+async fn require_staff(request: Request) -> Result<Request, StatusCode> {
+    let token = request.headers().get(AUTHORIZATION);
+    let is_staff = token.is_some_and(|token| token == "Bearer ann" || token == "Bearer bob");
+    if is_staff { Ok(request) } else { Err(StatusCode::UNAUTHORIZED) }
 }
 
 /// Serves slow reports, and runs concurrent requests for the same report once on all replicas.

@@ -30,6 +30,13 @@ impl Replica {
     pub fn new(name: String, work: Duration, cleanup: tower_singleflight::Mutex) -> Self {
         Self { name, work, stats: Mutex::default(), cleanup }
     }
+
+    /// Returns the number of a new execution.
+    fn count_execution(&self) -> u64 {
+        let mut stats = self.stats.lock().unwrap();
+        stats.executions += 1;
+        stats.executions
+    }
 }
 
 /// The number of executions, and of requests by their outcome.
@@ -72,11 +79,7 @@ pub async fn report(
     Path(report): Path<u64>,
     Query(options): Query<Options>,
 ) -> Response {
-    let execution = {
-        let mut stats = replica.stats.lock().unwrap();
-        stats.executions += 1;
-        stats.executions
-    };
+    let execution = replica.count_execution();
     sleep(options.work_ms.map_or(replica.work, Duration::from_millis)).await;
     let body = Json(Report { report, replica: &replica.name, execution });
     match options.mode {
@@ -85,6 +88,26 @@ pub async fn report(
         Some(Mode::Private) => ([(CACHE_CONTROL, "private")], body).into_response(),
         Some(Mode::Panic) => panic!("the request has `mode=panic`"),
     }
+}
+
+/// The only query parameter that a search reads, and so the only one in its key.
+#[derive(Deserialize)]
+pub struct Search {
+    q: String,
+}
+
+#[derive(Serialize)]
+struct Found<'a> {
+    q: String,
+    replica: &'a str,
+    execution: u64,
+}
+
+/// Returns the result of a search after some work.
+pub async fn search(State(replica): State<Arc<Replica>>, Query(Search { q }): Query<Search>) -> Response {
+    let execution = replica.count_execution();
+    sleep(replica.work).await;
+    Json(Found { q, replica: &replica.name, execution }).into_response()
 }
 
 /// Deletes a report, if the client is authorized. The layer then invalidates the cached report on all replicas.
