@@ -7,6 +7,7 @@ mod compression;
 mod concurrency;
 mod hyper;
 mod rate;
+mod request_body;
 mod timeout;
 mod trace;
 
