@@ -47,6 +47,14 @@ pub(crate) fn local_hit(
     Some(not_modified_if_matches(conditions, stored_to_response(&context.config, value, Source::Hit { age })))
 }
 
+/// Warns if the request's `Accept` excludes the type of a hit.
+#[inline]
+pub(crate) fn inspect_hit(context: &Context, conditions: &RequestConditions, head: &Parts, hit: &Reply) {
+    if conditions.names_media_types {
+        context.causes.inspect_accept(&context.config, head, hit.status(), hit.headers());
+    }
+}
+
 /// Returns whether [`remote_hit`] is worth a round trip: this replica has seen the response, and it should still be fresh.
 pub(crate) fn expects_remote_hit(context: &Context, key: &Key, headers: &HeaderMap) -> bool {
     // Only a flight can tell whether a request from a gateway is part of the refresh of this very response.

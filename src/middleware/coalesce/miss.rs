@@ -12,7 +12,7 @@ use super::{
     bypass::{as_bypass, send_counted},
     delegate::{Awaited, pass_on},
     follow::{Stream, open_stream},
-    hit::{expects_remote_hit, remote_hit},
+    hit::{expects_remote_hit, inspect_hit, remote_hit},
     leader::Candidate,
     lookup::{Lookup, MAX_VARIANT_LOOKUPS, Standby, accepts_any_fresh_response, find_response, lookup},
     queued::{copy_instead_of_queue, or_copy},
@@ -104,7 +104,10 @@ impl<'a> Miss<'a> {
         let key = self.key.clone();
         let (conditions, headers) = self.conditions_and_headers();
         let result = match lookup(context, key, conditions, headers, &mut standby).await {
-            Lookup::Reply(response) => return Ok(response),
+            Lookup::Reply(response) => {
+                inspect_hit(context, &self.conditions, self.head(), &response);
+                return Ok(response);
+            }
             Lookup::Bypass(reason) if self.warm_up.is_some() => return Ok(self.refuse_warm_up(reason)),
             Lookup::Bypass(reason) => self.bypass(reason).await,
             Lookup::Coalesce(key) => {
@@ -131,7 +134,10 @@ impl<'a> Miss<'a> {
             let (variant, read) = match first_read.take() {
                 Some(read) => *read,
                 None => match self.read().await {
-                    Ok(hit) => return Ok(hit),
+                    Ok(hit) => {
+                        inspect_hit(self.context, &self.conditions, self.head(), &hit);
+                        return Ok(hit);
+                    }
                     Err(missed) => missed,
                 },
             };
@@ -273,6 +279,7 @@ impl<'a> Miss<'a> {
         // `Vary` may have selected the response by other headers than those of this request.
         let is_own_variant = submission.request.selects(self.context.depth(), &stored) == Some(true);
         if is_own_variant && !stored.freshness().is_always_validated {
+            self.inspect_shared(submission, &stored);
             return Some(self.reply(stored_to_response(&self.context.config, stored, source)));
         }
         self.request = Some(submission.request.reclaim()?);
@@ -297,7 +304,16 @@ impl<'a> Miss<'a> {
         if submission.request.selects(self.context.depth(), &stream.head) != Some(true) {
             return self.take_back(&submission, Detour::Retry);
         }
+        self.inspect_shared(&submission, &stream.head);
         self.reply(stream.follow(Arc::clone(self.context), submission, 0))
+    }
+
+    /// Warns if the request's `Accept` excludes the type of the response that a flight shares.
+    fn inspect_shared(&self, submission: &Submission, shared: &StoredResponse) {
+        if self.conditions.names_media_types {
+            let Context { config, causes, .. } = &**self.context;
+            submission.request.inspect(|head| causes.inspect_accept(config, head, shared.status(), shared.headers()));
+        }
     }
 
     /// Answers with the result of the request's own work. `outcome` applies unless the leader has chosen another one. `waiter` keeps

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use http::{HeaderMap, Method};
+use http::{HeaderMap, Method, request::Parts};
 use tokio::sync::oneshot;
 
 use crate::{
@@ -71,6 +71,13 @@ impl SubmittedRequest {
             State::Waiting(request) => Some(response.serves(depth, &request.head.headers)),
             State::Sent(headers) => Some(response.serves(depth, headers)),
             State::Reclaimed => None,
+        }
+    }
+
+    /// Calls `inspect` with the head of a request that was not sent.
+    pub(super) fn inspect(&self, inspect: impl FnOnce(&Parts)) {
+        if let State::Waiting(request) = &*lock(&self.0) {
+            inspect(&request.head);
         }
     }
 

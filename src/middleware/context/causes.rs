@@ -3,8 +3,8 @@
 use std::{collections::HashMap, sync::Mutex};
 
 use http::{
-    HeaderMap, HeaderName, HeaderValue,
-    header::{AUTHORIZATION, COOKIE},
+    HeaderMap, HeaderName, HeaderValue, StatusCode,
+    header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, COOKIE, VARY},
     request::Parts,
 };
 
@@ -24,7 +24,11 @@ use crate::{
         response::semantics::ResponseSemantics,
     },
     monitor::{Hints, Inspections, Severity},
-    semantics::grpc::message::{is_grpc, is_grpc_web},
+    semantics::{
+        accept::excludes,
+        grpc::message::{is_grpc, is_grpc_web},
+        headers::list_contains,
+    },
     sync::lock,
 };
 
@@ -44,6 +48,7 @@ pub(crate) struct Causes {
     unlisted: UnlistedCalls,
     bypasses: Inspections,
     misses: Inspections,
+    excluded_types: Inspections,
     /// The hash of the last value of each forwarded header, by the key of its URI.
     values: Mutex<HashMap<(Digest, HeaderName), u64>>,
 }
@@ -216,6 +221,31 @@ impl Causes {
                 );
             }
         }
+    }
+
+    /// Warns if a request receives another request's response, whose type it does not accept.
+    pub(crate) fn inspect_accept(&self, config: &Config, head: &Parts, status: StatusCode, response: &HeaderMap) {
+        // Error pages and redirects commonly have one type for all clients.
+        let Some(content_type) = response.get(CONTENT_TYPE).filter(|_| status.is_success()) else { return };
+        if !excludes(&head.headers, content_type.as_bytes())
+            || list_contains(response, VARY, "accept")
+            || !self.excluded_types.is_due()
+            || config.keys.added_headers(head).contains(&ACCEPT)
+        {
+            return;
+        }
+
+        let layer = &config.keys.layer;
+        let (route, _) = route_name(head, config.semantics);
+        self.hints.write(
+            "accept",
+            Severity::Warning,
+            format_args!(
+                "a request for {route:?} in the layer {layer:?} has received a shared response of type {content_type:?}, which its \
+                 header \"accept\" excludes, so `Vary: Accept` may be missing: if the handler reads that header, send `Vary: Accept` \
+                 or set `RequestKey::header(\"accept\")`"
+            ),
+        );
     }
 
     /// Warns of a header with tags that is so long that a proxy may refuse the response. `extension` carries the same tags.

@@ -157,6 +157,8 @@ pub(crate) struct Scan<'h> {
     pub(super) has_forwarding: bool,
     pub(crate) has_cache_control: bool,
     pub(crate) has_conditions: bool,
+    /// `Accept` is present, and is not just `*/*`.
+    pub(crate) names_media_types: bool,
     /// A header identifies a user.
     pub(crate) has_identity: bool,
     /// The client asks for an event stream.
@@ -175,6 +177,7 @@ impl<'h> Scan<'h> {
         match *name {
             header::HOST => self.has_several_hosts |= self.host.replace(line).is_some(),
             header::CACHE_CONTROL => self.has_cache_control = true,
+            header::ACCEPT => self.names_media_types |= line.as_bytes() != b"*/*",
             _ if is_condition(name) => self.has_conditions = true,
             _ => self.has_forwarding |= kind == HeaderKind::Forwarding,
         }

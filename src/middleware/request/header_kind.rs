@@ -129,7 +129,7 @@ impl HeaderKind {
             | "x-original-url"
             | "x-rewrite-url" => Self::Override,
             _ if identifies_user(name) => Self::Identity,
-            _ if contains_target(name) => Self::Forwarding,
+            _ if contains_target(name) || is_fragment_header(name) => Self::Forwarding,
             _ => Self::Other,
         }
     }
@@ -180,7 +180,7 @@ pub(crate) fn is_identity(name: &HeaderName) -> bool {
 
 /// Returns whether a header is [`HeaderKind::Forwarding`]. For most others, this is faster than to determine their kind.
 pub(crate) fn is_forwarding(name: &HeaderName) -> bool {
-    let may_be = || contains_target(name.as_str()) || name.as_str().contains(is_like_hyphen);
+    let may_be = || contains_target(name.as_str()) || selects_fragment(name) || name.as_str().contains(is_like_hyphen);
     match HeaderKind::of_standard(name) {
         Some(kind) => kind == HeaderKind::Forwarding,
         None => may_be() && HeaderKind::of(name) == HeaderKind::Forwarding,
@@ -189,7 +189,41 @@ pub(crate) fn is_forwarding(name: &HeaderName) -> bool {
 
 /// Returns whether a browser requests a part of a page with this header. Such requests are meant to have their own key.
 pub(crate) fn selects_fragment(name: &HeaderName) -> bool {
-    name.as_str().starts_with("hx-") || matches!(name.as_str(), "turbo-frame" | "x-pjax" | "x-requested-with")
+    is_fragment_header(name.as_str())
+}
+
+/// Few handlers list these headers in `Vary`. Inertia's protocol names only `X-Inertia` there, even for a partial reload.
+fn is_fragment_header(name: &str) -> bool {
+    // Not the whole prefix, because mobile gateways use it for the subscriber and the device.
+    if let Some(unpoly) = name.strip_prefix("x-up-") {
+        let option = unpoly.strip_prefix("fail-").unwrap_or(unpoly);
+        return matches!(option, "context" | "mode" | "origin-mode" | "target" | "validate" | "version");
+    }
+    name.starts_with("x-inertia-")
+        || name.starts_with("next-router-")
+        || matches!(
+            name,
+            "datastar-request"
+                | "fx-request"
+                | "hx-boosted"
+                | "hx-history-restore-request"
+                | "hx-request"
+                | "hx-request-type"
+                | "hx-target"
+                | "next-hmr-refresh"
+                | "next-url"
+                | "rsc"
+                | "turbo-frame"
+                | "x-alpine-request"
+                | "x-alpine-target"
+                | "x-barba"
+                | "x-inertia"
+                | "x-middleware-prefetch"
+                | "x-nextjs-data"
+                | "x-pjax"
+                | "x-pjax-container"
+                | "x-requested-with"
+        )
 }
 
 /// Returns whether a forwarding header may contain the path and the query of the request.
@@ -210,12 +244,6 @@ fn contains_target(name: &str) -> bool {
                 | "forwarded-host"
                 | "forwarded-proto"
                 | "front-end-https"
-                // Libraries for browsers request a part of a page, and few handlers send `Vary`.
-                | "hx-boosted"
-                | "hx-history-restore-request"
-                | "hx-request"
-                | "hx-target"
-                | "turbo-frame"
                 | "was-default-hostname"
                 | "wl-proxy-ssl"
         );
@@ -227,10 +255,8 @@ fn contains_target(name: &str) -> bool {
     let is_original = ["forwarded-", "original-", "envoy-original-"].iter().any(|start| rest.starts_with(start));
     // The address of the client is not part of the target.
     let is_address = last == "for" || rest.contains("-client-");
-    matches!(
-        rest,
-        "forwarded" | "http-destinationurl" | "http-host-override" | "pjax" | "requested-with" | "script-name"
-    ) || (is_original && !is_address)
+    matches!(rest, "forwarded" | "http-destinationurl" | "http-host-override" | "script-name")
+        || (is_original && !is_address)
 }
 
 /// Returns a line of `Forwarded` without the addresses of clients and proxies.

@@ -13,7 +13,7 @@ use crate::{
         body::reply_body::Reply,
         coalesce::{
             bypass::call_alone,
-            hit::{expects_remote_hit, hit_key, local_hit, remote_hit},
+            hit::{expects_remote_hit, hit_key, inspect_hit, local_hit, remote_hit},
             miss::Miss,
             ranges::{answer_with_parts, may_use_parts},
             respond::not_cached,
@@ -43,6 +43,7 @@ pub(super) fn dispatch<S: InnerService<B, R>, B: Send + 'static, R: InnerBody>(
         && let Some(key) = hit_key(context, base, conditions, &head)
     {
         if let Some(mut response) = local_hit(context, &key, conditions, &head.headers) {
+            inspect_hit(context, conditions, &head, &response);
             let monitored = finish_hit(context, &head, &mut response);
             return ResponseFuture::answered(response, monitored);
         }
@@ -63,7 +64,10 @@ pub(super) fn dispatch<S: InnerService<B, R>, B: Send + 'static, R: InnerBody>(
                 let mut monitored = context.monitor.request(|| original(&head).path());
                 let started = monitored.started();
                 let read = match remote_hit(&context, &base, &key, &conditions, &head.headers).await {
-                    Ok(response) => return finish_request(&context, monitored, Ok(response)),
+                    Ok(response) => {
+                        inspect_hit(&context, &conditions, &head, &response);
+                        return finish_request(&context, monitored, Ok(response));
+                    }
                     Err(read) => Box::new((key, read)),
                 };
 
@@ -90,6 +94,7 @@ pub(super) async fn dispatch_after_body<S: InnerService<B, R>, B: Send + 'static
         && let Some(key) = hit_key(context, base, conditions, &head)
         && let Some(response) = local_hit(context, &key, conditions, &head.headers)
     {
+        inspect_hit(context, conditions, &head, &response);
         return Ok(response);
     }
     answer_late(context, route, InnerRequest::new(inner, head, body), monitored).await

@@ -20,6 +20,7 @@ mod ladder;
 mod lagging;
 mod large;
 mod limits;
+mod negotiation;
 mod never_worse;
 mod no_cache;
 mod not_modified;
