@@ -4,7 +4,8 @@ use serde::Deserialize;
 
 use super::{
     invalidation::GrpcInvalidationSettings,
-    read::{List, Section, Setting, With, clearable},
+    list::List,
+    read::{Section, Setting, With, clearable},
     sections::{IdentitySettings, LimitSettings},
     values::{Code, Executions, Header, MaxSize, Method, Share, Time},
 };
@@ -60,12 +61,14 @@ impl GrpcSingleflightLayer {
         )]
         let layer = if ignores_host { self.key(|key| key.ignore_host()) } else { self };
         layer
-            .methods(settings.methods.items().iter().map(|path| path.0.as_str()))
-            .share_streams(settings.share_streams.items().iter().map(|path| path.0.as_str()))
-            .metadata(settings.metadata.items().iter().map(|name| name.0.as_str()))
+            .methods(settings.methods.items("methods").iter().map(|path| path.0.as_str()))
+            .share_streams(settings.share_streams.items("share_streams").iter().map(|path| path.0.as_str()))
+            .metadata(settings.metadata.items("metadata").iter().map(|name| name.0.as_str()))
             .with(&settings.mode, |layer, mode| layer.mode(*mode))
             .with(&settings.shadow_sample, |layer, share| layer.shadow_sample(share.0))
-            .with(&settings.share_codes, |layer, codes| layer.share_codes(codes.0.iter().map(|code| code.0)))
+            .with_some(settings.share_codes.list("share_codes"), |layer, codes| {
+                layer.share_codes(codes.iter().map(|code| code.0))
+            })
             .with(&settings.max_message, |layer, bytes| layer.max_message(bytes.0))
             .with(&settings.max_executions, |layer, limit| layer.max_executions(limit))
             .with(&settings.ttl, |layer, time| layer.ttl(time.0))

@@ -4,9 +4,10 @@ use serde::Deserialize;
 
 use super::{
     invalidation::InvalidationSettings,
-    read::{List, Section, Setting, Value, With},
+    list::List,
+    read::{Section, Setting, Value, With},
     sections::{IdentitySettings, LimitSettings},
-    values::{Executions, Header, PathPattern, Share, Time},
+    values::{Executions, Header, KeptParameter, PathPattern, Share, Time},
 };
 use crate::{
     group::Mode,
@@ -48,7 +49,7 @@ pub struct LayerSettings {
 struct KeySettings {
     headers: Setting<List<Header>>,
     ignore_query: Setting<List<String>>,
-    only_query: Setting<List<String>>,
+    only_query: Setting<List<KeptParameter>>,
     sort_query: Setting<bool>,
     ignore_forwarded: Setting<List<Header>>,
     path_patterns: Setting<List<PathPattern>>,
@@ -97,10 +98,7 @@ impl<M> SingleflightLayer<M> {
             .with(&settings.cache_status, |layer, is_on| layer.cache_status(*is_on))
             .with(&settings.stream_followers, |layer, is_on| layer.stream_followers(*is_on))
             .with(&settings.share_streams, |layer, is_on| layer.share_streams(*is_on))
-            .with(&settings.key, |layer, settings| {
-                let settings = settings.clone();
-                layer.key(move |key| settings.apply(key))
-            })
+            .with(&settings.key, |layer, settings| layer.key(settings.to_closure()))
             .with(&settings.http_caching, |layer, settings| {
                 layer.map_http_caching(|caching| (!settings.is_off).then(|| settings.apply(caching)))
             })
@@ -111,24 +109,36 @@ impl<M> SingleflightLayer<M> {
 }
 
 impl KeySettings {
-    fn apply<'a>(&self, key: RequestKey<'a>) -> RequestKey<'a> {
-        let key = self.headers.items().iter().fold(key, |key, name| key.header(&name.0));
-        let mut key = self.path_patterns.items().iter().fold(key, |key, pattern| key.path_pattern(&pattern.0));
-        // An empty list must leave the query as the client wrote it.
-        if !self.ignore_query.items().is_empty() {
-            key = key.ignore_query(self.ignore_query.items());
+    /// Reads the fields outside the closure, which would log their warnings for every request.
+    fn to_closure(&self) -> impl Fn(RequestKey<'_>) -> RequestKey<'_> + use<> {
+        let headers = self.headers.items("key.headers").to_vec();
+        let path_patterns = self.path_patterns.items("key.path_patterns").to_vec();
+        let ignore_query = self.ignore_query.items("key.ignore_query").to_vec();
+        let ignore_forwarded = self.ignore_forwarded.items("key.ignore_forwarded").to_vec();
+        let only_query = self.only_query.list("key.only_query").map(<[_]>::to_vec);
+        let sort_query = self.sort_query.is_on();
+        let host = self.host.is_on();
+        let ignore_host = self.ignore_host.is_on();
+
+        move |key| {
+            let key = headers.iter().fold(key, |key, name| key.header(&name.0));
+            let mut key = path_patterns.iter().fold(key, |key, pattern| key.path_pattern(&pattern.0));
+            // An empty list must leave the query as the client wrote it.
+            if !ignore_query.is_empty() {
+                key = key.ignore_query(&ignore_query);
+            }
+            if sort_query {
+                key = key.sort_query();
+            }
+            if host {
+                key = key.host();
+            }
+            if ignore_host {
+                key = key.ignore_host();
+            }
+            key.with_some(only_query.as_ref(), |key, names| key.only_query(names.iter().map(|name| name.0.as_str())))
+                .ignore_forwarded(ignore_forwarded.iter().map(|name| name.0.as_str()))
         }
-        if self.sort_query.is_on() {
-            key = key.sort_query();
-        }
-        if self.host.is_on() {
-            key = key.host();
-        }
-        if self.ignore_host.is_on() {
-            key = key.ignore_host();
-        }
-        key.with(&self.only_query, |key, names| key.only_query(&names.0))
-            .ignore_forwarded(self.ignore_forwarded.items().iter().map(|name| name.0.as_str()))
     }
 }
 
@@ -138,8 +148,8 @@ impl CachingSettings {
             .with(&self.max_ttl, |caching, time| caching.max_ttl(time.0))
             .with(&self.max_stale, |caching, time| caching.max_stale(time.0))
             .with(&self.revalidation_window, |caching, time| caching.revalidation_window(time.0))
-            .with(&self.targeted_headers, |caching, names| {
-                caching.targeted_headers(names.0.iter().map(|name| &*name.0))
+            .with_some(self.targeted_headers.list("http_caching.targeted_headers"), |caching, names| {
+                caching.targeted_headers(names.iter().map(|name| &*name.0))
             })
             .with(&self.heuristic_ttl, |caching, time| caching.heuristic_ttl(time.0))
             .with(&self.cache_errors, |caching, is_on| caching.cache_errors(*is_on))

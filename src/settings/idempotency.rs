@@ -3,7 +3,8 @@
 use serde::Deserialize;
 
 use super::{
-    read::{List, Setting, With},
+    list::List,
+    read::{Setting, With},
     values::{ErrorStatus, Lease, Limit, Size, Time},
 };
 use crate::middleware::idempotency::IdempotencyLayer;
@@ -35,8 +36,8 @@ impl IdempotencyLayer {
             .with(&settings.max_request_body, |layer, bytes| layer.max_request_body(bytes.0))
             .with(&settings.max_response_body, |layer, bytes| layer.max_response_body(bytes.0))
             .with(&settings.rerun_unknown, |layer, is_on| layer.rerun_unknown(*is_on))
-            .with(&settings.exempt, |layer, statuses| {
-                let statuses = statuses.0.clone();
+            .with_some(settings.exempt.list("exempt"), |layer, statuses| {
+                let statuses = statuses.to_vec();
                 layer.exempt(move |head| statuses.iter().any(|status| status.0 == u32::from(head.status.as_u16())))
             })
     }

@@ -2,7 +2,10 @@
 
 use serde::{Deserialize, Deserializer, de::Error};
 
-use super::read::{List, Section, Setting};
+use super::{
+    list::{Item, List, is_plain_name, is_plain_path},
+    read::{Section, Setting},
+};
 use crate::middleware::{GrpcSingleflightLayer, Invalidation, Rule};
 
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -27,6 +30,18 @@ struct RouteRule(Rule);
 #[derive(Clone, Debug)]
 struct MethodRule(Rule);
 
+impl Item for RouteRule {
+    fn is_plain(text: &str) -> bool {
+        text.split(['=', ',']).flat_map(str::split_whitespace).all(is_plain_path)
+    }
+}
+
+impl Item for MethodRule {
+    fn is_plain(text: &str) -> bool {
+        text.split(['=', ',']).map(str::trim).all(is_plain_name)
+    }
+}
+
 impl Section for InvalidationSettings {}
 
 impl Section for GrpcInvalidationSettings {}
@@ -34,14 +49,17 @@ impl Section for GrpcInvalidationSettings {}
 impl InvalidationSettings {
     pub(super) fn apply(&self, mut invalidation: Invalidation) -> Invalidation {
         invalidation.expires = self.expire.get().copied().unwrap_or(invalidation.expires);
-        invalidation.with_settings(self.everything.get().copied(), self.rules.items().iter().map(|rule| rule.0.clone()))
+        invalidation.with_settings(
+            self.everything.get().copied(),
+            self.rules.items("invalidation.rules").iter().map(|rule| rule.0.clone()),
+        )
     }
 }
 
 impl GrpcInvalidationSettings {
     pub(super) fn apply(&self, layer: GrpcSingleflightLayer) -> GrpcSingleflightLayer {
         let layer = self.expire.get().into_iter().fold(layer, |layer, expire| layer.expire_on_write(*expire));
-        self.rules.items().iter().fold(layer, |layer, rule| layer.rule(rule.0.clone()))
+        self.rules.items("invalidation.rules").iter().fold(layer, |layer, rule| layer.rule(rule.0.clone()))
     }
 }
 

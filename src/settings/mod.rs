@@ -37,6 +37,7 @@ mod http;
 #[cfg(feature = "idempotency")]
 mod idempotency;
 mod invalidation;
+mod list;
 mod read;
 mod sections;
 mod values;

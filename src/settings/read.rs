@@ -10,7 +10,7 @@ use serde::{
     de::{
         DeserializeOwned, DeserializeSeed, EnumAccess, Error, IgnoredAny, MapAccess, SeqAccess, Unexpected,
         VariantAccess, Visitor,
-        value::{self, MapAccessDeserializer, MapDeserializer, SeqAccessDeserializer, StrDeserializer},
+        value::{MapAccessDeserializer, MapDeserializer, SeqAccessDeserializer},
     },
 };
 
@@ -98,12 +98,6 @@ impl Setting<bool> {
     }
 }
 
-impl<T, const SEPARATOR: char> Setting<List<T, SEPARATOR>> {
-    pub(super) fn items(&self) -> &[T] {
-        self.get().map_or(&[], |list| &list.0)
-    }
-}
-
 impl<T> Default for Setting<T> {
     fn default() -> Self {
         Self { value: None, doubt: None }
@@ -150,7 +144,11 @@ pub(super) fn required<'de, D: Deserializer<'de>, T: Value>(deserializer: D) -> 
 /// Calls a setter if the file has a value for it.
 pub(super) trait With: Sized {
     fn with<V>(self, setting: &Setting<V>, set: impl FnOnce(Self, &V) -> Self) -> Self {
-        match setting.get() {
+        self.with_some(setting.get(), set)
+    }
+
+    fn with_some<V>(self, value: Option<V>, set: impl FnOnce(Self, V) -> Self) -> Self {
+        match value {
             Some(value) => set(self, value),
             None => self,
         }
@@ -159,35 +157,12 @@ pub(super) trait With: Sized {
 
 impl<T> With for T {}
 
-/// A list, or one string with separators. The items of a real list are never split.
-#[derive(Clone, Debug)]
-pub(super) struct List<T, const SEPARATOR: char = ','>(pub(super) Vec<T>);
-
-impl<T: DeserializeOwned, const SEPARATOR: char> Value for List<T, SEPARATOR> {
-    const EXPECTED: &str = "a list";
-
-    fn parse(text: &str) -> Result<Self, String> {
-        // As a name, the `false` of `only_query = false` would drop every real parameter from the key.
-        if matches!(text, "true" | "false") {
-            return Err(format!("{text} is not a list: name its items, or leave the field out"));
-        }
-
-        let items = text.split(SEPARATOR).map(str::trim).filter(|item| !item.is_empty());
-        let items = items.map(|item| T::deserialize(StrDeserializer::<value::Error>::new(item)));
-        items.collect::<Result<_, _>>().map(Self).map_err(|error| error.to_string())
-    }
-
-    fn from_list<'de, A: SeqAccess<'de>>(list: A) -> Result<Self, A::Error> {
-        Vec::deserialize(SeqAccessDeserializer::new(list)).map(Self)
-    }
-}
-
 /// Reads a list that an empty variable clears, for `deserialize_with`.
-pub(super) fn clearable<'de, D: Deserializer<'de>, T: DeserializeOwned>(
+pub(super) fn clearable<'de, D: Deserializer<'de>, T: Value + Default>(
     deserializer: D,
-) -> Result<Setting<List<T>>, D::Error> {
-    let list = Option::<NotNull<List<T>>>::deserialize(deserializer)?;
-    Ok(Setting { value: list.map(|list| list.0.value.unwrap_or(List(Vec::new()))), doubt: None })
+) -> Result<Setting<T>, D::Error> {
+    let list = Option::<NotNull<T>>::deserialize(deserializer)?;
+    Ok(Setting { value: list.map(|list| list.0.value.unwrap_or_default()), doubt: None })
 }
 
 /// A struct that derives `Deserialize`, and is a field of another one.

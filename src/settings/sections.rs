@@ -8,8 +8,9 @@ use serde::{
 };
 
 use super::{
-    read::{List, Section, Setting, Value, With, fields, unexpected},
-    values::{Cookie, Count, Header, Lease, Limit, MaxCount, MaxSize, Size, Time},
+    list::List,
+    read::{Section, Setting, Value, With, fields, unexpected},
+    values::{Cookie, Count, Header, IdentityHeader, Lease, Limit, MaxCount, MaxSize, Size, Time},
 };
 use crate::{
     middleware::{Identity, Limits, Overload},
@@ -19,7 +20,7 @@ use crate::{
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(super) struct IdentitySettings {
-    headers: Setting<List<Header>>,
+    headers: Setting<List<IdentityHeader>>,
     ignore_headers: Setting<List<Header>>,
     ignore_cookies: Setting<List<Cookie>>,
     rfc9111_authorization: Setting<bool>,
@@ -30,10 +31,15 @@ impl Section for IdentitySettings {}
 impl IdentitySettings {
     pub(super) fn apply(&self, identity: Identity) -> Identity {
         // A header in both lists identifies a user, which is the safe choice.
+        let identity = self
+            .ignore_headers
+            .items("identity.ignore_headers")
+            .iter()
+            .fold(identity, |identity, name| identity.ignore_header(&name.0));
         let identity =
-            self.ignore_headers.items().iter().fold(identity, |identity, name| identity.ignore_header(&name.0));
-        let identity = self.headers.items().iter().fold(identity, |identity, name| identity.header(&name.0));
-        let identity = identity.ignore_cookies(self.ignore_cookies.items().iter().map(|name| &name.0));
+            self.headers.items("identity.headers").iter().fold(identity, |identity, name| identity.header(&name.0.0));
+        let identity =
+            identity.ignore_cookies(self.ignore_cookies.items("identity.ignore_cookies").iter().map(|name| &name.0));
         if self.rfc9111_authorization.is_on() { identity.rfc9111_authorization() } else { identity }
     }
 }

@@ -5,7 +5,10 @@ use std::time::Duration;
 use http::HeaderName;
 use serde::{Deserialize, Deserializer, de::Error};
 
-use super::read::{Section, Setting, Value, required, unexpected};
+use super::{
+    list::{Item, is_plain_path},
+    read::{Section, Setting, Value, required, unexpected},
+};
 use crate::{
     group::{ExecutionLimit, MIN_LEASE_TTL, Mode, Sample},
     middleware::{is_cookie_name, is_method_pattern, is_path_pattern, is_shareable_code},
@@ -215,6 +218,72 @@ checked!(
 );
 #[cfg(feature = "idempotency")]
 checked!(ErrorStatus(u32), code, |status| (400..600).contains(status), "is not the status of an error: use 400 to 599");
+
+/// A query parameter in `only_query`.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(transparent)]
+pub(super) struct KeptParameter(pub(super) String);
+
+/// A header that identifies a user. A header in the key is different: it stops causing a bypass, so a guess could share more.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(transparent)]
+pub(super) struct IdentityHeader(pub(super) Header);
+
+impl Item for KeptParameter {
+    const SEPARATES_REQUESTS: bool = true;
+    const IS_ALLOWLIST: bool = true;
+
+    fn name(&self) -> Option<&str> {
+        Some(&self.0)
+    }
+}
+
+impl Item for IdentityHeader {
+    const SEPARATES_REQUESTS: bool = true;
+
+    fn name(&self) -> Option<&str> {
+        Some(&self.0.0)
+    }
+}
+
+impl Item for String {
+    fn name(&self) -> Option<&str> {
+        Some(self)
+    }
+}
+
+impl Item for Header {
+    fn name(&self) -> Option<&str> {
+        Some(&self.0)
+    }
+}
+
+impl Item for Cookie {
+    fn name(&self) -> Option<&str> {
+        Some(&self.0)
+    }
+}
+
+impl Item for Method {}
+
+impl Item for PathPattern {
+    fn is_plain(text: &str) -> bool {
+        is_plain_path(text)
+    }
+}
+
+impl Item for Code {
+    fn is_plain(text: &str) -> bool {
+        text.parse::<u32>().is_ok()
+    }
+}
+
+#[cfg(feature = "idempotency")]
+impl Item for ErrorStatus {
+    fn is_plain(text: &str) -> bool {
+        Code::is_plain(text)
+    }
+}
 
 fn code<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u32, D::Error> {
     let code: Setting<Count> = required(deserializer)?;

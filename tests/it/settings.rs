@@ -2,6 +2,7 @@
 
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
+use support::log::Log;
 use tower_singleflight::{
     ExecutionLimit, Group, GrpcSingleflightLayer, HttpCaching, Identity, Limits, Mode, Mutex, Overload,
     SingleflightLayer,
@@ -115,6 +116,92 @@ async fn grpc_layer_reads_its_methods() {
         let mut call = grpc::request(&[("x-region", region)], grpc::message("ada"));
         *call.uri_mut() = format!("http://{host}.test/hello.Greeter/SayHello").parse().unwrap();
         assert_eq!(is_hit(&grpc::send(&server, call).await), is_shared);
+    }
+}
+
+/// Returns whether the second of two requests is a hit, each with its URI and headers.
+async fn shares(file: Value, requests: [(&str, &[(&str, &str)]); 2]) -> bool {
+    let app = app(&layer().ttl(secs(60)).settings(&read(file)), &Calls::default(), call_number);
+    let [first, second] = requests.map(|(uri, headers)| request("GET", uri, headers, ""));
+    send(&app, first).await;
+    is_hit(&send(&app, second).await)
+}
+
+/// Fails if two searches share a page, or if the warning is missing or repeated for each request.
+#[tokio::test(start_paused = true)]
+async fn ambiguous_only_query_keeps_searches_apart() {
+    let log = Log::install();
+    let lists = [
+        r#"["q", "page"]"#,
+        "[q,page]",
+        "[q]",
+        "[ids[],q]",
+        "'q,page'",
+        "{q}",
+        "q page",
+        "q;page",
+        "q|page",
+        "q&page",
+        "- q\n- page",
+    ];
+    let others = ["off", "False", "null", "None", "~", "0", "\"\"", "${NAMES}", "$NAMES", "?q=", "q+page", "%71"];
+    // The last is `[q,page]` from a loader that splits variables at commas itself.
+    for form in lists.iter().chain(&others).map(|form| json!(form)).chain([json!(["[q", "page]"])]) {
+        let file = json!({ "key": { "only_query": form } });
+        assert!(!shares(file, [("/?q=tea", &[]), ("/?q=jam", &[])]).await, "{form}");
+        log.assert(&[&["WARN", "`key.only_query`"]]);
+    }
+    for form in lists {
+        let file = json!({ "key": { "only_query": form } });
+        assert!(shares(file, [("/?q=tea", &[]), ("/?q=tea&utm=1", &[])]).await, "{form}");
+    }
+}
+
+/// Fails if a guess at what was meant shares a response that the literal reading keeps apart.
+#[tokio::test(start_paused = true)]
+async fn ambiguous_list_never_shares_more() {
+    let log = Log::install();
+    for (section, field, form, uri, headers) in [
+        ("key", "only_query", "first name", "/?first+name=ada", &[][..]),
+        ("key", "only_query", "off", "/?off=10", &[]),
+        ("key", "ignore_query", "[a,b]", "/?a=1", &[]),
+        ("key", "ignore_forwarded", "'x-host'", "/", &[("x-host", "a")]),
+        ("identity", "ignore_cookies", "[a,b]", "/", &[("cookie", "a=1")]),
+        ("identity", "ignore_headers", "cookie|x-a", "/", &[("cookie", "a=1")]),
+        ("identity", "headers", "'x-a,x-b'", "/", &[("x-a", "ada")]),
+    ] {
+        assert!(!shares(json!({ section: { field: form } }), [("/", &[]), (uri, headers)]).await, "{field}");
+        // A request that bypasses has its own warning.
+        let name = format!("`{section}.{field}`");
+        assert_eq!(log.take().iter().filter(|line| line.contains(&name)).count(), 1, "{name}");
+    }
+}
+
+#[test]
+fn only_ambiguous_lists_are_logged() {
+    let log = Log::install();
+    let http: fn(Value) = |file| drop(layer().settings(&read(file)));
+    let grpc: fn(Value) = |file| drop(GrpcSingleflightLayer::new(Memory::new(), "test").settings(&read(file)));
+    for (apply, field, ambiguous, plain) in [
+        (http, "key.only_query", "[]", json!("ids[], filter[a][b], page[*, $top, dc:title, größe, n")),
+        (http, "key.only_query", ",", json!(["first name", "a,b", "a;b", "[0]"])),
+        (http, "key.only_query", "no", json!([])),
+        (http, "key.ignore_query", "off", json!(["off"])),
+        (http, "key.headers", "null", json!("x-a, x-b,")),
+        (http, "key.path_patterns", "/a;/b/{_id}", json!("/a;v=1/{_id}, /b/{*_rest}")),
+        (http, "key.path_patterns", "/a /b/{_id}", json!("/a")),
+        (http, "http_caching.targeted_headers", "none", json!("cdn-cache-control")),
+        (http, "invalidation.rules", "/a=/b|/c", json!("PUT /a/{id} = /a, /b; POST /b=")),
+        (grpc, "methods", "/a.B/Get;List", json!("/a.B/Get*, /a.B/List")),
+        (grpc, "share_streams", "/a.B/{Get}", json!("/a.B/*")),
+        (grpc, "metadata", "'x-a'", json!("x-a")),
+        (grpc, "invalidation.rules", "/a.B/Set=/a.B/Get List", json!("/a.B/Set = /a.B/Get, /a.B/List; /a.B/Add=")),
+    ] {
+        let file = |value| field.rsplit('.').fold(value, |value, name| json!({ name: value }));
+        apply(file(plain));
+        log.assert(&[]);
+        apply(file(json!(ambiguous)));
+        log.assert(&[&["WARN", &format!("`{field}`")]]);
     }
 }
 
