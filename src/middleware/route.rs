@@ -194,6 +194,7 @@ pub(crate) fn grpc_bypass_reason(context: &Context, calls: &CallKeys, head: &mut
     let reason = calls.bypass_reason(&config.keys, head, &config.identity, has_partition)?;
 
     cookies.restore(&mut head.headers);
+    config.inspect_method(head);
     causes.inspect_call(config, calls, head, reason);
     Some(reason)
 }

@@ -33,7 +33,7 @@ pub(crate) fn authority(head: &Parts, uri: &Uri) -> Option<String> {
 }
 
 /// Over HTTP/1 a server does not know the scheme, and therefore no default port: every port remains.
-fn normalize(authority: &Authority, scheme: Option<&Scheme>) -> Option<String> {
+pub(crate) fn normalize(authority: &Authority, scheme: Option<&Scheme>) -> Option<String> {
     if authority.as_str().contains('@') || authority.host().is_empty() {
         return None;
     }

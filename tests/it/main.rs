@@ -28,6 +28,7 @@ mod max_executions;
 mod memory;
 mod monitoring;
 mod never_silent;
+mod outgoing;
 mod overload;
 mod settings;
 mod shadow;

@@ -108,6 +108,7 @@ impl Candidate {
                 let config = &context.config;
                 #[cfg(feature = "admin")]
                 let host = crate::middleware::request::target::host_of(&request.head.uri, &headers);
+                config.inspect_method(&request.head);
                 context.causes.inspect_key(config, &request.head);
                 context.name_permit(&request.head);
                 let head = config.copy_head(&request.head);

@@ -65,6 +65,7 @@ pub(crate) struct OwnResponse {
 
 impl Shadowed {
     pub(crate) fn new(context: Arc<Context>, key: &Key, head: request::Parts, conditions: RequestConditions) -> Self {
+        context.config.inspect_method(&head);
         Self { context, base: shadow_key(key), head, conditions }
     }
 

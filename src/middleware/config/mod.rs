@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use self::{invalidation::Invalidation, scope::Scope, tags::TagConfig};
 use super::{
     limits::Limits,
-    request::{grpc_key::MethodPattern, identity::Identity, key::Keys},
+    request::{grpc_key::MethodPattern, grpc_names::MethodNames, identity::Identity, key::Keys},
     response::{cache_status::CacheStatus, caching::CacheConfig, semantics::ResponseSemantics},
 };
 use crate::{
@@ -39,6 +39,8 @@ pub(crate) struct Config {
     pub(super) stream_followers: bool,
     /// The gRPC methods whose server streams are shared.
     pub(super) stream_methods: Vec<MethodPattern>,
+    /// `None` in a layer for HTTP.
+    pub(super) method_names: Option<Arc<MethodNames>>,
     pub(super) cache_status: Option<CacheStatus>,
     pub(super) scope: Option<Scope>,
     pub(super) rollout: Rollout,
@@ -54,7 +56,7 @@ impl Config {
     /// Returns the defaults for a layer with this name.
     pub(super) fn new(name: &str, semantics: ResponseSemantics) -> Self {
         Self {
-            keys: Keys { layer: name.into(), refine: None, shares_streams: false },
+            keys: Keys { layer: name.into(), refine: None, shares_streams: false, is_outgoing: false },
             identity: Identity::default(),
             cache: CacheConfig::default(),
             tags: TagConfig::default(),
@@ -64,6 +66,7 @@ impl Config {
             semantics,
             stream_followers: true,
             stream_methods: Vec::new(),
+            method_names: None,
             cache_status: None,
             scope: None,
             rollout: Rollout::default(),
@@ -88,6 +91,13 @@ impl Config {
     /// Copies the head of a request, if the tags of its response depend on it.
     pub(super) fn copy_head(&self, head: &request::Parts) -> Option<Box<request::Parts>> {
         (self.tags.needs_request() || self.invalidation.collections).then(|| Box::new(head.clone()))
+    }
+
+    /// Warns of the misspelt gRPC methods that a call reveals. Hits skip this check.
+    pub(super) fn inspect_method(&self, head: &request::Parts) {
+        if let Some(names) = &self.method_names {
+            names.inspect(&self.keys.layer, head);
+        }
     }
 
     /// Returns whether a request calls a gRPC method whose stream is shared.

@@ -4,7 +4,7 @@ use std::{error::Error, fmt, str::FromStr};
 
 use http::Method;
 
-use crate::middleware::request::{classify::is_unsafe, route_pattern::RoutePattern};
+use crate::middleware::request::{classify::is_unsafe, grpc_key::MethodPattern, route_pattern::RoutePattern};
 
 /// A rule that names the routes which a write outdates, for [`Invalidation::rule`](crate::Invalidation::rule).
 ///
@@ -59,6 +59,11 @@ impl Rule {
     pub(crate) fn parse_methods(text: &str) -> Result<Self, InvalidRule> {
         let (write, reads) = sides(text)?;
         Self::of_methods(write, reads)
+    }
+
+    /// Returns the write and the reads of a rule between gRPC methods.
+    pub(crate) fn methods(&self) -> (Option<MethodPattern>, Vec<MethodPattern>) {
+        (self.write.to_method(), self.reads.iter().filter_map(RoutePattern::to_method).collect())
     }
 
     fn new(

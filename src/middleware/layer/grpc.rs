@@ -19,6 +19,8 @@ use crate::{
         limits::Limits,
         request::{
             grpc_key::{CallKeys, MethodPattern},
+            grpc_message::MessageKey,
+            grpc_names::{MethodNames, Role},
             identity::Identity,
             key::RequestKey,
         },
@@ -68,8 +70,12 @@ impl GrpcSingleflightLayer {
     ///
     /// If `name` is empty, or is not visible ASCII.
     pub fn new(backend: impl Backend, name: &str) -> Self {
-        let calls = CallKeys { methods: Vec::new(), metadata: Vec::new(), max_message: 64 << 10 };
-        let context = named(backend.into_any_backend(), name, ResponseSemantics::Grpc(ShareableCodes::default()));
+        let calls =
+            CallKeys { methods: Vec::new(), message_keys: Vec::new(), metadata: Vec::new(), max_message: 64 << 10 };
+        let backend = backend.into_any_backend();
+        let names = MethodNames::of_layer(&backend, name);
+        let mut context = named(backend, name, ResponseSemantics::Grpc(ShareableCodes::default()));
+        context.config.method_names = Some(names);
         Self { context: Arc::new(context), calls: Arc::new(calls) }
     }
 
@@ -82,7 +88,8 @@ impl GrpcSingleflightLayer {
     ///
     /// If a path is not in one of these forms.
     pub fn methods(self, paths: impl Strings) -> Self {
-        self.set_calls(|calls| calls.methods.extend(patterns("methods", paths)))
+        let methods = self.listed("methods", paths);
+        self.set_calls(|calls| calls.methods.extend(methods))
     }
 
     /// Adds server-streaming methods to coalesce, in the same form as [`methods`](Self::methods). They must be read-only.
@@ -95,7 +102,7 @@ impl GrpcSingleflightLayer {
     ///
     /// If a path is not in a form that [`methods`](Self::methods) accepts.
     pub fn share_streams(self, paths: impl Strings) -> Self {
-        let methods = patterns("share_streams", paths);
+        let methods = self.listed("share_streams", paths);
         self.set(|config| config.stream_methods.extend(methods.clone()))
             .set_calls(|calls| calls.methods.extend(methods))
     }
@@ -103,7 +110,8 @@ impl GrpcSingleflightLayer {
     /// Adds a rule: a call of the method `write` outdates all cached replies of the methods in `reads`, on all replicas.
     ///
     /// Paths have the same form as in [`methods`](Self::methods), and a method that is listed there never counts as a write. The client
-    /// receives the call's status only after the purge. A call that fails before its first message purges nothing.
+    /// receives the call's status only after the purge. A call that fails before its first message purges nothing. The layer logs
+    /// a warning if a call shows that a path is probably misspelt.
     ///
     /// ```
     /// # use tower_singleflight::{GrpcSingleflightLayer, backend::Memory};
@@ -123,6 +131,9 @@ impl GrpcSingleflightLayer {
     }
 
     pub(crate) fn rule(self, rule: Rule) -> Self {
+        let (write, reads) = rule.methods();
+        write.iter().for_each(|write| self.declare(Role::Write, write));
+        reads.iter().for_each(|read| self.declare(Role::Target, read));
         self.set(|config| config.invalidation.rules.add(rule))
     }
 
@@ -149,6 +160,38 @@ impl GrpcSingleflightLayer {
     /// ```
     pub fn key(self, key: impl Fn(RequestKey<'_>) -> RequestKey<'_> + Send + Sync + 'static) -> Self {
         self.set(|config| config.keys.add(key))
+    }
+
+    /// Keys the calls of `method` by what `key` returns for their head and encoded message. Default: the bytes of the message.
+    ///
+    /// Use it if equal messages have different encodings, as [with a `map` field](crate::docs::grpc_and_clients#keys-from-messages).
+    /// The result must cover everything in the message that the reply depends on. The host, method, metadata and
+    /// [identity](Self::identity) remain part of the key.
+    ///
+    /// A message is keyed by its bytes if `key` returns `None`, or if it is compressed, in which case `key` is not called. Such a key
+    /// never equals a derived one.
+    ///
+    /// `method` may end with `*`, and must also be listed in [`methods`](Self::methods) or [`share_streams`](Self::share_streams). If
+    /// several closures match a call, the last one applies.
+    ///
+    /// # Panics
+    ///
+    /// If `method` is not in a form that [`methods`](Self::methods) accepts.
+    pub fn message_key<T: AsRef<[u8]>>(
+        self,
+        method: &str,
+        key: impl Fn(&request::Parts, &[u8]) -> Option<T> + Send + Sync + 'static,
+    ) -> Self {
+        let pattern = self.pattern("message_key", Role::Keyed, method);
+        self.set_calls(|calls| calls.message_keys.push((pattern, MessageKey::new(method, key))))
+    }
+
+    /// Declares that the layer wraps a [client](crate::docs::grpc_and_clients#grpc-clients), like
+    /// [`SingleflightLayer::outgoing`](crate::SingleflightLayer::outgoing). The key then has the scheme, host and port of a call's URI.
+    ///
+    /// tonic's `Channel` adds its address only after the layer has seen the call, so add that address with [`RequestKey::part`].
+    pub fn outgoing(self) -> Self {
+        self.set(|config| config.keys.is_outgoing = true)
     }
 
     /// Sets the maximum size of a request message. A larger call bypasses the layer. Default: 64 KiB.
@@ -285,6 +328,26 @@ impl GrpcSingleflightLayer {
         self.set(|config| config.limits = map(config.limits.clone()))
     }
 
+    fn listed(&self, setting: &str, paths: impl Strings) -> Vec<MethodPattern> {
+        paths.into_iter().map(|path| self.pattern(setting, Role::Listed, path.as_ref())).collect()
+    }
+
+    /// Parses and [declares](Self::declare) a path.
+    fn pattern(&self, setting: &str, role: Role, path: &str) -> MethodPattern {
+        let Some(pattern) = MethodPattern::new(path) else {
+            panic!("`{setting}` needs paths such as \"/hello.Greeter/Say*\", and got {path:?}")
+        };
+        self.declare(role, &pattern);
+        pattern
+    }
+
+    /// Includes a method in the check for misspelt names.
+    fn declare(&self, role: Role, method: &MethodPattern) {
+        if let Some(names) = &self.context.config.method_names {
+            names.add(role, method);
+        }
+    }
+
     /// Services that exist already keep their settings.
     fn set(mut self, set: impl FnOnce(&mut Config)) -> Self {
         self.context.configure(set);
@@ -303,14 +366,6 @@ pub(crate) fn is_method_pattern(path: &str) -> bool {
 
 pub(crate) fn is_shareable_code(code: u32) -> bool {
     ShareableCodes::default().add(code)
-}
-
-fn patterns(setting: &str, paths: impl Strings) -> Vec<MethodPattern> {
-    let pattern = |path: &str| match MethodPattern::new(path) {
-        Some(pattern) => pattern,
-        None => panic!("`{setting}` needs paths such as \"/hello.Greeter/Say*\", and got {path:?}"),
-    };
-    paths.into_iter().map(|path| pattern(path.as_ref())).collect()
 }
 
 impl<S> Layer<S> for GrpcSingleflightLayer {

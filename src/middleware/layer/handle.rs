@@ -7,7 +7,7 @@ use http::{Method, Request, Uri, Version};
 use crate::{
     backend::{BackendError, ErrorKind, Purge, Tag, WriteKind},
     group::Mode,
-    middleware::{context::Context, response::semantics::ResponseSemantics},
+    middleware::{context::Context, request::target::to_origin_form, response::semantics::ResponseSemantics},
     monitor::invalidation,
 };
 
@@ -83,12 +83,13 @@ impl Handle {
             );
         }
         invalidation("application");
-        // As a server sees the request, and as a client sends it.
-        let mut key_of = |version| {
-            head.version = version;
-            keys.primary_of(&head)
-        };
-        let (Some(server), Some(client)) = (key_of(Version::HTTP_2), key_of(Version::HTTP_11)) else {
+        // As a client sends the request, and as it reaches a server.
+        let client = keys.primary_of(&head);
+        head.version = Version::HTTP_2;
+        if keys.is_outgoing {
+            to_origin_form(&mut head);
+        }
+        let (Some(server), Some(client)) = (keys.primary_of(&head), client) else {
             return refuse("needs a URI without user information");
         };
         let engine = &self.0.engine;

@@ -222,6 +222,22 @@ impl<M> SingleflightLayer<M> {
         self.set(|config| config.keys.add(key))
     }
 
+    /// Declares that the layer wraps a [client](crate::docs::grpc_and_clients#http-clients). The key then has the scheme, host and
+    /// port of the upstream, whatever the HTTP version, and writes and [`Handle::invalidate`] affect only that upstream.
+    ///
+    /// Without this setting, an HTTP/2 request looks like one that a server has received, so all upstreams on `localhost` and
+    /// private IP addresses share their responses.
+    ///
+    /// A layer on the server does not treat an outgoing layer as an inner layer, even if a handler forwards its request.
+    ///
+    /// ```
+    /// # use tower_singleflight::{SingleflightLayer, backend::Memory};
+    /// let layer = SingleflightLayer::new(Memory::new(), "rates-api").outgoing();
+    /// ```
+    pub fn outgoing(self) -> Self {
+        self.set(|config| config.keys.is_outgoing = true)
+    }
+
     /// Sets which requests identify a user, and which users share responses: see [`Identity`].
     pub fn identity(self, identity: Identity) -> Self {
         self.set(|config| config.identity = identity)

@@ -13,6 +13,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::{
     classify::{Content, header_reason},
+    grpc_message::MessageKey,
     identity::Identity,
     key::{Keys, bounded},
     target::original,
@@ -33,6 +34,7 @@ const DOMAIN: &str = "grpc call 3";
 #[derive(Clone, Debug)]
 pub(crate) struct CallKeys {
     pub(crate) methods: Vec<MethodPattern>,
+    pub(crate) message_keys: Vec<(MethodPattern, MessageKey)>,
     pub(crate) metadata: Vec<HeaderName>,
     pub(crate) max_message: usize,
 }
@@ -40,8 +42,8 @@ pub(crate) struct CallKeys {
 /// The path of a method, or a prefix of paths.
 #[derive(Clone, Debug)]
 pub(crate) struct MethodPattern {
-    path: Box<str>,
-    is_prefix: bool,
+    pub(super) path: Box<str>,
+    pub(super) is_prefix: bool,
     /// Shared by its clones.
     has_matched: Arc<AtomicBool>,
 }
@@ -120,8 +122,14 @@ impl CallKeys {
             let path = uri.path_and_query().map_or("", |path| path.as_str());
             key.part(bounded(path.as_bytes()))
         });
-        // The message starts with the flag for compression.
-        let key = key.part(Sha256::digest(message)).part(codes.to_bytes());
+        let message_key = self.message_keys.iter().rfind(|(method, _)| method.matches(head.uri.path()));
+        let key = match message_key.and_then(|(_, key)| key.derive(&keys.layer, head, message)) {
+            // This mark is shorter than a digest, so a replica without the closure never has the same key.
+            Some(digest) => key.part("derived").part(digest),
+            // The message starts with the flag for compression.
+            None => key.part(Sha256::digest(message)),
+        };
+        let key = key.part(codes.to_bytes());
         let metadata = self.metadata.iter().map(HeaderName::as_str);
         let key = ["content-type", "grpc-encoding"]
             .into_iter()

@@ -12,7 +12,7 @@ use super::{
     identity::Identity,
     pattern::{captures, is_valid},
     query::{decoded, is_named, name},
-    target::{host, mount, original, plain_host, sent_authorities, strips},
+    target::{host, mount, original, overrides_host, plain_host, sent_authorities, strips, upstream},
 };
 use crate::{
     key::{Digest, Key, KeyBuilder},
@@ -39,7 +39,8 @@ const DOMAIN: &str = "http request 4";
 /// **Host.** `localhost` and private IP addresses count as a single host, regardless of port, because that is how individual
 /// replicas are addressed. Other hosts are used as sent: `shop.example:8443` and `Shop.example` are variants of `shop.example`,
 /// because a handler may put them into links. If writes arrive on a different host than reads, use
-/// [`ignore_host`](Self::ignore_host). In an HTTP/1 client, the key uses the scheme, host and port of the absolute URI.
+/// [`ignore_host`](Self::ignore_host). Around a client, set [`outgoing`](crate::SingleflightLayer::outgoing), so
+/// that the key has the scheme, host and port of the upstream.
 ///
 /// **Proxies.** By default, the key includes the headers that proxies use to forward or rewrite the scheme, host or path:
 ///
@@ -72,6 +73,7 @@ pub struct RequestKey<'a> {
     headers: Vec<HeaderName>,
     variant: Option<KeyBuilder>,
     bypasses: bool,
+    is_outgoing: bool,
 }
 
 impl<'a> RequestKey<'a> {
@@ -82,7 +84,24 @@ impl<'a> RequestKey<'a> {
             Some(host) => host,
             None => host(head, uri)?,
         };
-        Some(Self {
+        Some(Self::with_target(head, scan, uri, host))
+    }
+
+    /// Returns the key of a request that a client sends, or `None` if its host is ambiguous.
+    #[inline(never)]
+    fn outgoing(head: &'a Parts, scan: Scan<'a>) -> Option<Self> {
+        // A forwarded request still has the `OriginalUri` of the server that received it, which the upstream never sees.
+        let mut key = Self::with_target(head, scan, &head.uri, upstream(head)?.into());
+        key.is_outgoing = true;
+        if overrides_host(head) {
+            key.add_host();
+        }
+        Some(key)
+    }
+
+    #[inline]
+    fn with_target(head: &'a Parts, scan: Scan<'a>, uri: &'a Uri, host: Cow<'a, str>) -> Self {
+        Self {
             head,
             uri,
             scan,
@@ -93,7 +112,8 @@ impl<'a> RequestKey<'a> {
             headers: Vec::new(),
             variant: None,
             bypasses: false,
-        })
+            is_outgoing: false,
+        }
     }
 
     /// Returns the head of the request, for example to read the extensions.
@@ -305,7 +325,7 @@ impl<'a> RequestKey<'a> {
     fn add_rewritten(&mut self) -> Option<()> {
         let seen = &self.head.uri;
         let mount = mount(self.head);
-        if std::ptr::eq(seen, self.uri) && mount.is_none() {
+        if std::ptr::eq(seen, self.uri) && (mount.is_none() || self.is_outgoing) {
             return Some(());
         }
         let plain = mount.map_or(seen == self.uri, |mount| strips(mount, self.uri, seen));
@@ -357,6 +377,8 @@ pub(crate) struct Keys {
     pub(crate) refine: Option<Arc<Refine>>,
     /// Requests for event streams have keys too.
     pub(crate) shares_streams: bool,
+    /// The layer wraps a client.
+    pub(crate) is_outgoing: bool,
 }
 
 impl Keys {
@@ -370,7 +392,7 @@ impl Keys {
 
     /// Returns the key of a request before it is finished, or `None` if its host is ambiguous.
     fn start<'a>(&self, head: &'a Parts, scan: Scan<'a>) -> Option<RequestKey<'a>> {
-        let key = RequestKey::new(head, scan)?;
+        let key = if self.is_outgoing { RequestKey::outgoing(head, scan) } else { RequestKey::new(head, scan) }?;
         Some(match &self.refine {
             Some(refine) => refine(key),
             None => key,
@@ -428,7 +450,7 @@ impl Keys {
 
     /// Returns what the application has made of the key of a gRPC call, or `None` if the call has no key.
     pub(crate) fn of_call<'a>(&self, head: &'a Parts) -> Option<CallKey<'a>> {
-        if self.refine.is_none() {
+        if self.refine.is_none() && !self.is_outgoing {
             return Some(CallKey { host: host(head, original(head))?, variant: None });
         }
         let key = self.start(head, Scan::of(&head.headers)).filter(|key| !key.bypasses)?;

@@ -4,8 +4,11 @@ pub(super) mod body_key;
 pub(super) mod classify;
 pub(super) mod conditions;
 pub(super) mod grpc_key;
+pub(super) mod grpc_message;
 #[expect(clippy::disallowed_methods, reason = "measures the time without a matching call")]
 pub(super) mod grpc_methods;
+pub(super) mod grpc_names;
+mod grpc_spelling;
 pub(super) mod header_kind;
 pub(super) mod identity;
 pub(super) mod key;

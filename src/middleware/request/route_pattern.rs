@@ -63,6 +63,15 @@ impl RoutePattern {
         Some(pattern)
     }
 
+    /// The inverse of [`of_method`](Self::of_method).
+    pub(crate) fn to_method(&self) -> Option<MethodPattern> {
+        match self.pieces() {
+            [Piece::Literal(path)] => MethodPattern::new(&String::from_utf8_lossy(path)),
+            [Piece::Literal(path), Piece::Suffix] => MethodPattern::new(&(String::from_utf8_lossy(path) + "*")),
+            _ => None,
+        }
+    }
+
     fn push_literal(&mut self, text: &str) {
         if !text.is_empty() {
             self.0.push(Piece::Literal(normalized(text).into_owned()));

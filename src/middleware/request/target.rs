@@ -7,7 +7,10 @@ use std::{borrow::Cow, net::IpAddr};
 use http::{Extensions, HeaderValue, Uri, Version, header::HOST, request::Parts};
 
 use super::pattern::captures;
-use crate::semantics::{authority::authority, headers::single_line};
+use crate::semantics::{
+    authority::{authority, normalize},
+    headers::single_line,
+};
 
 /// Returns the part of the key that stands for the host, or `None` if a handler may read another host than this layer.
 ///
@@ -55,6 +58,30 @@ pub(super) fn plain_host<'a>(version: Version, uri: &Uri, line: Option<&'a Heade
     // No IP address ends with a letter, if it has no brackets.
     let is_name = host != "localhost" && last.is_ascii_alphabetic();
     Some(if !is_name && is_internal(host) { "" } else { host }.into())
+}
+
+/// Like [`host`], for a request that is known to be outgoing, so that its HTTP version does not matter.
+pub(super) fn upstream(head: &Parts) -> Option<String> {
+    let uri = &head.uri;
+    match uri.authority() {
+        Some(authority) => Some(origin(uri, &normalize(authority, uri.scheme())?)),
+        // A client of a single connection names its server in `Host`, or not at all.
+        None if head.headers.contains_key(HOST) => authority(head, uri),
+        None => Some(String::new()),
+    }
+}
+
+/// Returns whether `Host` names another server than the URI does.
+pub(super) fn overrides_host(head: &Parts) -> bool {
+    sent_authorities(head, &head.uri).nth(1).is_some() && authority(head, &head.uri).is_none()
+}
+
+/// Moves the authority of the URI into `Host`, as a client of a single connection sends it.
+pub(crate) fn to_origin_form(head: &mut Parts) {
+    if let Some(host) = head.uri.authority().and_then(|authority| authority.as_str().parse().ok()) {
+        head.headers.insert(HOST, host);
+        head.uri = head.uri.path_and_query().cloned().map(Uri::from).unwrap_or_default();
+    }
 }
 
 /// Returns the scheme of `uri`, followed by `authority`.

@@ -20,6 +20,7 @@ type Next = Option<Result<Frame<Bytes>, BoxError>>;
 
 /// Returns a reply that purges the targets of its call before it ends.
 pub(super) async fn purge_before_status(target: Arc<Target>, response: Response<AnyBody>) -> Response<AnyBody> {
+    target.context.config.inspect_method(&target.head);
     if response.status().is_server_error() || is_server_failure(response.headers()) {
         target.doubt(&HeaderMap::new(), None).await;
         return response;

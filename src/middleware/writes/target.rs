@@ -28,7 +28,7 @@ use crate::{
         context::Context,
         request::{
             body_key::ResponseCheck,
-            target::{is_from_client, original, set_uri},
+            target::{is_from_client, original, set_uri, to_origin_form},
         },
         response::{body_check::decode, caching::declared_length, semantics::ResponseSemantics},
         route::{self, Route},
@@ -260,6 +260,9 @@ impl Target {
         if let Ok(uri) = Uri::from_parts(parts) {
             set_uri(head, uri);
         }
+        if self.context.config.keys.is_outgoing && self.head.uri.authority().is_none() {
+            to_origin_form(head);
+        }
     }
 
     /// Returns the URI in a header of the request or the response, if it has the same origin: "A cache MUST NOT [invalidate] if the origin [..]
@@ -270,7 +273,8 @@ impl Target {
         let own = &self.head.uri;
         let host = self.head.headers.get(HOST).and_then(|host| host.to_str().ok());
         let has_same_host = own.authority().map(Authority::as_str).or(host).is_some_and(|own| *authority == own);
-        let has_same_scheme = !is_from_client(self.head.version, own) || uri.scheme() == own.scheme();
+        let is_client = self.context.config.keys.is_outgoing || is_from_client(self.head.version, own);
+        let has_same_scheme = !is_client || own.scheme().is_none() || uri.scheme() == own.scheme();
         (has_same_host && has_same_scheme).then_some(uri)
     }
 }

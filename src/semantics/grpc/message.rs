@@ -63,6 +63,11 @@ pub(crate) fn is_single_message(body: &[u8]) -> bool {
     MessagePrefix::of([body]).message_length() == Some(body.len() as u64) && body[0] <= 1
 }
 
+/// Returns a single message without its prefix, or `None` if it is compressed.
+pub(crate) fn uncompressed(message: &[u8]) -> Option<&[u8]> {
+    message.get(PREFIX..).filter(|_| message[0] == 0)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -3,6 +3,8 @@
 mod calls;
 mod deadlines;
 mod failures;
+mod message_keys;
+mod misspelt;
 mod rules;
 mod settings;
 mod streams;

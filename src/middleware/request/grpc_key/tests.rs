@@ -3,11 +3,16 @@ use http::Request;
 use super::*;
 
 fn keys(layer: &str) -> Keys {
-    Keys { layer: layer.into(), refine: None, shares_streams: false }
+    Keys { layer: layer.into(), refine: None, shares_streams: false, is_outgoing: false }
 }
 
 fn calls() -> CallKeys {
-    CallKeys { methods: Vec::new(), metadata: vec!["x-tenant".parse().unwrap()], max_message: 99 }
+    CallKeys {
+        methods: Vec::new(),
+        message_keys: Vec::new(),
+        metadata: vec!["x-tenant".parse().unwrap()],
+        max_message: 99,
+    }
 }
 
 const URI: &str = "http://a.test/hello.Greeter/Say";

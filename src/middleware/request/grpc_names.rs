@@ -1,0 +1,185 @@
+//! Warns of gRPC methods in rules and in `message_key` that have no effect, usually because they are misspelt.
+//!
+//! A write can be rare, so the absence of calls proves nothing. Each warning needs a similar call, or settings that contradict each other.
+
+use std::{
+    collections::{HashMap, HashSet},
+    fmt,
+    sync::{
+        Arc, Mutex, Weak,
+        atomic::{AtomicBool, Ordering},
+    },
+};
+
+use http::request::Parts;
+
+use super::{
+    grpc_key::MethodPattern,
+    grpc_spelling::{Likeness, likeness},
+    target::original,
+};
+use crate::{
+    backend::AnyBackend,
+    monitor::{Hints, Severity},
+    sync::lock,
+};
+
+/// The maximum length of a path that is inspected.
+const MAX_PATH: usize = 200;
+
+/// The number of inspected paths at which all are forgotten. Clients can invent paths.
+const MAX_PATHS: usize = 1024;
+
+/// The setting in which a method is named.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) enum Role {
+    /// In `methods` or `share_streams`.
+    Listed,
+    /// The write of a rule.
+    Write,
+    /// A method that a rule invalidates.
+    Target,
+    /// In `message_key`.
+    Keyed,
+}
+
+/// The methods in the settings of all layers with one name. One layer may list a method that the rule of another targets.
+#[derive(Default)]
+pub(crate) struct MethodNames {
+    /// Spares the lock if all methods are merely listed.
+    needs_check: AtomicBool,
+    state: Mutex<State>,
+    hints: Hints,
+}
+
+#[derive(Default)]
+struct ByLayer(Mutex<HashMap<Box<str>, Weak<MethodNames>>>);
+
+#[derive(Default)]
+struct State {
+    names: Vec<Name>,
+    /// Each path is inspected once. Sampling calls instead would miss a rare write among health checks.
+    inspected: HashSet<Box<str>>,
+}
+
+struct Name {
+    role: Role,
+    method: MethodPattern,
+    has_matched: bool,
+}
+
+impl MethodNames {
+    pub(crate) fn of_layer(backend: &AnyBackend, layer: &str) -> Arc<Self> {
+        let layers = backend.process_state().get::<ByLayer>();
+        let mut layers = lock(&layers.0);
+        layers.get(layer).and_then(Weak::upgrade).unwrap_or_else(|| {
+            let names = Arc::default();
+            layers.retain(|_, names| names.strong_count() > 0);
+            layers.insert(layer.into(), Arc::downgrade(&names));
+            names
+        })
+    }
+
+    pub(crate) fn add(&self, role: Role, method: &MethodPattern) {
+        let mut state = lock(&self.state);
+        if !state.contains(role, method) {
+            state.names.push(Name { role, method: method.clone(), has_matched: false });
+            state.inspected.clear();
+            self.needs_check.fetch_or(role != Role::Listed, Ordering::Relaxed);
+        }
+    }
+
+    /// Warns of the mistakes that a call reveals.
+    pub(crate) fn inspect(&self, layer: &str, head: &Parts) {
+        let path = head.uri.path();
+        if !self.needs_check.load(Ordering::Relaxed) || path.len() > MAX_PATH {
+            return;
+        }
+        let mut state = lock(&self.state);
+        if state.inspected.contains(path) {
+            return;
+        }
+        if state.inspected.len() == MAX_PATHS {
+            state.inspected.clear();
+        }
+        state.inspected.insert(path.into());
+
+        for name in &mut state.names {
+            name.has_matched |= name.method.matches(path) || name.method.matches(original(head).path());
+        }
+        let mistake = |name: &Name| Some((name.role, name.method.to_string(), state.mistake(name, path)?));
+        let mistakes: Vec<_> = state.names.iter().filter_map(mistake).collect();
+        drop(state);
+
+        for (role, method, mistake) in mistakes {
+            let setting = if role == Role::Keyed { "`message_key`" } else { "a rule" };
+            let message = format!("the method {method:?} in {setting} of the layer {layer:?} {mistake}");
+            self.hints.write((role, method), Severity::Warning, format_args!("{message}"));
+        }
+    }
+}
+
+impl fmt::Debug for MethodNames {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("MethodNames").finish_non_exhaustive()
+    }
+}
+
+impl State {
+    /// Returns what is wrong with a name and how to fix it, as far as a call of `path` shows.
+    fn mistake(&self, name: &Name, path: &str) -> Option<String> {
+        const REMEDY: &str = "write it as \"/package.Service/Method\", spelt as in the .proto file";
+
+        let method = &name.method;
+        let is_read = self.covers(Role::Listed, path);
+        match name.role {
+            Role::Write if is_read && !method.is_prefix && method.matches(path) => {
+                Some("invalidates nothing, because it is also listed as a read: remove it from `methods`".to_owned())
+            }
+            Role::Write if !is_read && self.is_misspelling(name, path) => Some(format!(
+                "has matched no call so far, while calls of {path:?} skip that rule: {REMEDY}, or give the other method its own rule"
+            )),
+            Role::Write | Role::Listed => None,
+            // A mistake that is repeated in `methods` is reported for that setting.
+            _ if self.contains(Role::Listed, method) => None,
+            _ if is_read && self.is_misspelling(name, path) => {
+                Some(format!("does not match the cached method {path:?}: {REMEDY}"))
+            }
+            _ if self.is_unlisted(name) => {
+                Some(format!("has no effect, because `methods` does not list it: {REMEDY}, or list it"))
+            }
+            _ => None,
+        }
+    }
+
+    fn is_misspelling(&self, name: &Name, path: &str) -> bool {
+        !name.has_matched
+            && match likeness(&name.method, path) {
+                Likeness::Misspelt => true,
+                Likeness::Sibling => !self.covers(name.role, path),
+                Likeness::Unrelated => false,
+            }
+    }
+
+    fn is_unlisted(&self, name: &Name) -> bool {
+        let method = &name.method;
+        let service = method.path.trim_end_matches(|letter| letter != '/');
+        // A rule may target a service that another process caches.
+        let is_local =
+            name.role == Role::Keyed || self.methods(Role::Listed).any(|listed| listed.path.starts_with(service));
+        is_local
+            && !self.methods(Role::Listed).any(|listed| listed.matches(&method.path) || method.matches(&listed.path))
+    }
+
+    fn covers(&self, role: Role, path: &str) -> bool {
+        self.methods(role).any(|method| method.matches(path))
+    }
+
+    fn contains(&self, role: Role, method: &MethodPattern) -> bool {
+        self.methods(role).any(|other| other.path == method.path && other.is_prefix == method.is_prefix)
+    }
+
+    fn methods(&self, role: Role) -> impl Iterator<Item = &MethodPattern> {
+        self.names.iter().filter(move |name| name.role == role).map(|name| &name.method)
+    }
+}
