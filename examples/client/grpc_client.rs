@@ -23,7 +23,7 @@ type Transport = BoxCloneSyncService<Request<Body>, Response<ResponseBody<Body>>
 
 pub fn new(singleflight: GrpcSingleflightLayer, channel: Channel) -> GreeterClient<Transport> {
     let transport = ServiceBuilder::new()
-        .layer(singleflight.methods(["/greeter.Greeter/SayHello"]))
+        .layer(singleflight.outgoing().methods(["/greeter.Greeter/SayHello"]))
         .map_request(|request: Request<RequestBody<Body>>| {
             UPSTREAM_REQUESTS.fetch_add(1, Ordering::Relaxed);
             request.map(Body::new)

@@ -20,7 +20,7 @@ pub type HttpClient = BoxCloneSyncService<Request<Empty<Bytes>>, Response<Respon
 
 pub fn new(singleflight: SingleflightLayer) -> HttpClient {
     // The upstream decides how long its responses are cached. The application may ask for a fresh one with `no-cache`.
-    let singleflight = singleflight.http_caching(HttpCaching::new().request_directives(true));
+    let singleflight = singleflight.outgoing().http_caching(HttpCaching::new().request_directives(true));
     let client = ServiceBuilder::new()
         .layer(singleflight)
         .map_request(authorize)

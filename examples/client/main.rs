@@ -76,7 +76,9 @@ async fn main() -> Result<(), BoxError> {
 }
 
 fn layers(backend: impl Backend + Clone) -> (SingleflightLayer, GrpcSingleflightLayer) {
-    (SingleflightLayer::new(backend.clone(), "upstream"), GrpcSingleflightLayer::new(backend, "greeter"))
+    // The layer cannot see the address of a `Channel`, so each gRPC upstream needs its own name.
+    let grpc = GrpcSingleflightLayer::new(backend.clone(), "greeter");
+    (SingleflightLayer::new(backend, "upstream"), grpc)
 }
 
 /// Sends requests concurrently, and prints their outcomes.

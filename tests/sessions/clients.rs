@@ -1,19 +1,31 @@
-//! The recipes for reqwest and reqwest-middleware, against an API that sends no `Cache-Control`.
+//! The recipes for reqwest and reqwest-middleware.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicUsize, Ordering},
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Duration,
 };
 
-use axum::{Router, extract::State, response::Redirect, routing::get};
+use axum::{
+    Router,
+    extract::State,
+    response::{IntoResponse, Redirect},
+    routing::get,
+};
+use http::{HeaderMap, StatusCode, Uri, header::AUTHORIZATION};
+use reqwest::{Client, Method, Request, Response};
 use tokio::{net::TcpListener, task::JoinSet};
-use tower_singleflight::{SingleflightLayer, backend::Memory};
+use tower_singleflight::{HttpCaching, Share, SingleflightLayer, backend::Memory};
 
-use self::recipe::{Coalesce, execute};
+use self::recipe::SharedClient;
 
 mod recipe;
 
 const CALLERS: usize = 10;
+
+const HOUR: Duration = Duration::from_secs(3600);
 
 /// Starts an API, and returns its URL and its number of executions.
 async fn api() -> (String, Arc<AtomicUsize>) {
@@ -21,26 +33,31 @@ async fn api() -> (String, Arc<AtomicUsize>) {
     let rates = async |State(executions): State<Arc<AtomicUsize>>| {
         format!("rates {}", executions.fetch_add(1, Ordering::Relaxed))
     };
-    let app = Router::new()
-        .route("/latest", get(async || Redirect::temporary("/today")))
-        .route("/today", get(rates).post(async |body: String| body))
-        .with_state(Arc::clone(&executions));
+    let app =
+        Router::new().route("/today", get(rates).post(async |body: String| body)).with_state(Arc::clone(&executions));
+    (serve(app).await, executions)
+}
+
+async fn serve(app: Router) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     tokio::spawn(async { axum::serve(listener, app).await });
-    (url, executions)
+    url
+}
+
+async fn fetch(client: &SharedClient, method: Method, url: &str) -> Response {
+    client.execute(Request::new(method, url.parse().unwrap())).await.unwrap()
 }
 
 /// Sends concurrent requests, which all join their flight before the runtime polls a socket.
 async fn assert_coalesced<F>(get: impl Fn(String) -> F)
 where
-    F: Future<Output = reqwest::Response> + Send + 'static,
+    F: Future<Output = Response> + Send + 'static,
 {
     let (url, executions) = api().await;
-    let responses = (0..CALLERS).map(|_| get(format!("{url}/latest"))).collect::<JoinSet<_>>().join_all().await;
+    let responses = (0..CALLERS).map(|_| get(format!("{url}/today"))).collect::<JoinSet<_>>().join_all().await;
     for response in responses {
         assert_eq!(response.url().as_str(), format!("{url}/today"));
-        assert!(!response.headers().contains_key("x-final-url"));
         assert_eq!(response.text().await.unwrap(), "rates 0");
     }
     assert_eq!(executions.load(Ordering::Relaxed), 1);
@@ -52,18 +69,20 @@ fn layer() -> SingleflightLayer {
 
 #[tokio::test]
 async fn reqwest_coalesces_and_keeps_the_url() {
-    let (layer, client) = (layer(), reqwest::Client::new());
+    let client = SharedClient::new(Client::new(), "ada", layer());
     assert_coalesced(|url| {
-        let (layer, client) = (layer.clone(), client.clone());
-        async move { execute(&layer, client.clone(), client.get(url).build().unwrap()).await.unwrap() }
+        let client = client.clone();
+        async move { fetch(&client, Method::GET, &url).await }
     })
     .await;
 }
 
 #[tokio::test]
 async fn reqwest_middleware_coalesces_and_keeps_the_url() {
-    let reqwest = reqwest::Client::new();
-    let client = reqwest_middleware::ClientBuilder::new(reqwest.clone()).with(Coalesce(layer(), reqwest)).build();
+    let reqwest = Client::new();
+    let client = reqwest_middleware::ClientBuilder::new(reqwest.clone())
+        .with(SharedClient::new(reqwest, "ada", layer()))
+        .build();
     assert_coalesced(|url| {
         let request = client.get(url);
         async { request.send().await.unwrap() }
@@ -77,9 +96,84 @@ async fn reqwest_middleware_coalesces_and_keeps_the_url() {
     );
 }
 
+/// Fails if an account receives the response of another, has no hits of its own, or misses another account's write.
+#[tokio::test]
+async fn reqwest_separates_accounts_with_default_headers() {
+    let show = async |State(executions): State<Arc<AtomicUsize>>, headers: HeaderMap| {
+        format!("{} {}", headers[AUTHORIZATION].to_str().unwrap(), executions.fetch_add(1, Ordering::Relaxed))
+    };
+    let url = serve(Router::new().route("/", get(show).put("saved")).with_state(Arc::default())).await;
+    let layer = layer().ttl(HOUR);
+
+    for (account, method, expected) in [
+        ("ada", Method::GET, "ada 0"),
+        ("bob", Method::GET, "bob 1"),
+        ("ada", Method::GET, "ada 0"),
+        ("ada", Method::PUT, "saved"),
+        ("bob", Method::GET, "bob 2"),
+    ] {
+        let headers = HeaderMap::from_iter([(AUTHORIZATION, account.parse().unwrap())]);
+        let client = Client::builder().default_headers(headers).build().unwrap();
+        let client = SharedClient::new(client, account, layer.clone());
+        assert_eq!(fetch(&client, method, &url).await.text().await.unwrap(), expected);
+    }
+}
+
+/// Fails if any setting lets a later or a waiting request receive the former target, or if `url()` loses the target.
+#[tokio::test]
+async fn reqwest_follows_a_redirect_that_moves() {
+    let latest = async |State(version): State<Arc<AtomicUsize>>| {
+        let target = format!("/v{}", version.fetch_add(1, Ordering::Relaxed));
+        ([("cache-control", "no-store")], Redirect::temporary(&target))
+    };
+    let release =
+        async |uri: Uri| ([("cache-control", "max-age=3600"), ("cdn-cache-control", "max-age=3600")], uri.to_string());
+
+    for layer in [
+        layer().ttl(HOUR),
+        layer().share(|_| Share::For(HOUR)),
+        layer().http_caching(HttpCaching::new()),
+        layer().http_caching(HttpCaching::new().targeted_headers(["cdn-cache-control"])),
+    ] {
+        let app = Router::new().route("/latest", get(latest)).fallback(release).with_state(Arc::default());
+        let url = serve(app).await + "/latest";
+        let client = SharedClient::new(Client::new(), "ada", layer);
+        let read = async || {
+            let response = fetch(&client, Method::GET, &url).await;
+            let path = response.url().path().to_owned();
+            assert_eq!(response.text().await.unwrap(), path);
+            path
+        };
+
+        let (first, second) = tokio::join!(read(), read());
+        assert_ne!(first, second);
+        assert_eq!(read().await, "/v2");
+    }
+}
+
+/// Fails if a 304 from the target of a new redirect confirms the response that was cached before it.
+#[tokio::test]
+async fn reqwest_does_not_revalidate_across_a_redirect() {
+    const HEADERS: [(&str, &str); 2] = [("cache-control", "no-cache"), ("etag", "\"1\"")];
+    let old = async |State(calls): State<Arc<AtomicUsize>>| match calls.fetch_add(1, Ordering::Relaxed) {
+        0 => (HEADERS, "old").into_response(),
+        _ => Redirect::temporary("/new").into_response(),
+    };
+    let new = async |headers: HeaderMap| match headers.contains_key("if-none-match") {
+        true => (StatusCode::NOT_MODIFIED, HEADERS, ""),
+        false => (StatusCode::OK, HEADERS, "new"),
+    };
+    let url = serve(Router::new().route("/", get(old)).route("/new", get(new)).with_state(Arc::default())).await;
+    let client = SharedClient::new(Client::new(), "ada", layer().http_caching(HttpCaching::new().store_no_cache(true)));
+
+    for expected in ["old", "new", "new"] {
+        assert_eq!(fetch(&client, Method::GET, &url).await.text().await.unwrap(), expected);
+    }
+}
+
 /// Fails if the guide shows other code than is tested here.
 #[test]
-fn guide_has_the_recipe() {
+fn guide_has_the_recipes() {
     let code = |text: &str| {
         text.lines()
             .filter(|line| !line.starts_with("//!"))
@@ -88,7 +182,10 @@ fn guide_has_the_recipe() {
             .replace(' ', "")
     };
     let guide = code(include_str!("../../docs/grpc-and-clients.md"));
-    let recipe = code(include_str!("clients/recipe.rs"));
-    let (reqwest, middleware) = recipe.split_at(recipe.find("///Addit").unwrap());
-    assert!(guide.contains(reqwest) && guide.contains(middleware));
+    let recipe = include_str!("clients/recipe.rs");
+    let (reqwest, middleware) = recipe.split_at(recipe.find("/// Add it").unwrap());
+    let grpc = [include_str!("grpc/channel.rs"), include_str!("grpc/map.rs"), include_str!("grpc/one_service.rs")];
+    for recipe in [reqwest, middleware].into_iter().chain(grpc) {
+        assert!(guide.contains(&code(recipe)), "{recipe}");
+    }
 }

@@ -2,6 +2,7 @@
 
 mod clients;
 mod errors;
+mod grpc;
 mod grpc_web;
 mod loaders;
 mod prometheus;

@@ -1,41 +1,68 @@
 //! The code of the guide.
 
-use reqwest::{Body, Client, Request, Response, ResponseBuilderExt};
+use http::{HeaderValue, StatusCode, header};
+use reqwest::{Body, Client, Request, Response, ResponseBuilderExt, Url};
 use tower::{Layer, ServiceExt, service_fn};
 use tower_singleflight::SingleflightLayer;
 
-/// Sends a request like `Client::execute`, through the layer.
-pub(super) async fn execute(layer: &SingleflightLayer, client: Client, request: Request) -> reqwest::Result<Response> {
-    let send = service_fn(move |request: http::Request<Body>| {
-        let sent = Request::try_from(request).map(|request| client.execute(request));
-        async {
-            let mut response = sent?.await?;
-            // A shared response has no extensions, so the URL after redirects travels in a header.
-            let url = response.url().as_str().parse().expect("a URL is ASCII");
-            response.headers_mut().insert("x-final-url", url);
-            reqwest::Result::Ok(http::Response::<Body>::from(response))
-        }
-    });
-    let requested = request.url().clone();
-    let (mut head, body) = layer.layer(send).oneshot(request.try_into()?).await?.into_parts();
-
-    let url = head.headers.remove("x-final-url").and_then(|url| url.to_str().ok()?.parse().ok());
-    let with_url = http::Response::builder().url(url.unwrap_or(requested)).body(()).expect("it has no headers");
-    head.extensions.extend(with_url.into_parts().0.extensions);
-    Ok(http::Response::from_parts(head, Body::wrap(body)).into())
+#[derive(Clone)]
+pub(super) struct SharedClient {
+    client: Client,
+    layer: SingleflightLayer,
 }
 
-/// Add it last, with a clone of the client: `ClientBuilder::new(client.clone()).with(Coalesce(layer, client))`.
-pub(super) struct Coalesce(pub(super) SingleflightLayer, pub(super) Client);
+impl SharedClient {
+    /// Only clients with the same `account` share responses.
+    pub(super) fn new(client: Client, account: &str, layer: SingleflightLayer) -> Self {
+        let account = account.to_owned();
+        Self { client, layer: layer.outgoing().key(move |key| key.part(&account)) }
+    }
 
+    /// Sends a request like `Client::execute`, through the layer.
+    pub(super) async fn execute(&self, request: Request) -> reqwest::Result<Response> {
+        let client = self.client.clone();
+        let service = self.layer.layer(service_fn(move |request| send(client.clone(), request)));
+        let requested = request.url().clone();
+        let (mut head, body) = service.oneshot(request.try_into()?).await?.into_parts();
+
+        let url = head.extensions.remove::<Url>().unwrap_or(requested);
+        let with_url = http::Response::builder().url(url).body(()).expect("it has no headers");
+        head.extensions.extend(with_url.into_parts().0.extensions);
+        Ok(http::Response::from_parts(head, Body::wrap(body)).into())
+    }
+}
+
+async fn send(client: Client, request: http::Request<Body>) -> reqwest::Result<http::Response<Body>> {
+    let request = Request::try_from(request)?;
+    let requested = request.url().clone();
+    let retry = request.try_clone().filter(|request| request.method().is_safe());
+    let mut response = client.execute(request).await?;
+    if *response.url() == requested {
+        return Ok(response.into());
+    }
+
+    // The target of a redirect cannot confirm the cached response of another URL.
+    if let Some(mut retry) = retry.filter(|_| response.status() == StatusCode::NOT_MODIFIED) {
+        retry.headers_mut().remove(header::IF_NONE_MATCH);
+        retry.headers_mut().remove(header::IF_MODIFIED_SINCE);
+        response = client.execute(retry).await?;
+    }
+    // The layer never shares a response with `Vary: *`, whatever its settings.
+    response.headers_mut().append(header::VARY, HeaderValue::from_static("*"));
+    let url = response.url().clone();
+    response.extensions_mut().insert(url);
+    Ok(response.into())
+}
+
+/// Add it last: `ClientBuilder::new(client.clone()).with(SharedClient::new(client, account, layer))`.
 #[async_trait::async_trait]
-impl reqwest_middleware::Middleware for Coalesce {
+impl reqwest_middleware::Middleware for SharedClient {
     async fn handle(
         &self,
         request: Request,
         _: &mut http::Extensions,
         _: reqwest_middleware::Next<'_>,
     ) -> reqwest_middleware::Result<Response> {
-        Ok(execute(&self.0, self.1.clone(), request).await?)
+        Ok(self.execute(request).await?)
     }
 }

@@ -1,0 +1,17 @@
+//! The code of the guide.
+
+use std::time::Duration;
+
+use tonic::{
+    server::NamedService,
+    service::{LayerExt, Layered},
+};
+use tower_singleflight::{
+    GrpcSingleflightLayer,
+    middleware::{Grpc, Singleflight},
+};
+
+/// `Server::builder().add_service(cached(PricesServer::new(prices), layer)).add_service(StockServer::new(stock))`
+pub(super) fn cached<S: NamedService>(prices: S, layer: GrpcSingleflightLayer) -> Layered<Singleflight<S, Grpc>, S> {
+    layer.methods(["/shop.Prices/GetPrice"]).ttl(Duration::from_secs(300)).named_layer(prices)
+}
