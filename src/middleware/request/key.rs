@@ -11,7 +11,7 @@ use super::{
     header_kind::{is_forwarding, may_contain_query, without_addresses},
     identity::Identity,
     pattern::{captures, is_valid},
-    query::{decoded, is_named, name},
+    query::SelectedQuery,
     target::{host, mount, original, overrides_host, plain_host, sent_authorities, strips, upstream},
 };
 use crate::{
@@ -67,7 +67,7 @@ pub struct RequestKey<'a> {
     /// Takes the place of the path, with the values of its parameters.
     pattern: Option<(Box<str>, Vec<&'a str>)>,
     /// The pairs that count, if that is not the whole query.
-    query: Option<Vec<&'a str>>,
+    query: Option<SelectedQuery<'a>>,
     unforwarded: Vec<&'a HeaderName>,
     /// The headers that the application has added.
     headers: Vec<HeaderName>,
@@ -165,24 +165,21 @@ impl<'a> RequestKey<'a> {
     /// Removes query parameters from the key by name. A trailing `*` matches any suffix, as in `utm_*`.
     pub fn ignore_query(self, names: impl Strings) -> Self {
         let names: Vec<_> = names.into_iter().collect();
-        self.select_query(|pair| !names.iter().any(|name| is_named(pair, name.as_ref())))
+        self.select_query(|query| query.ignore(&names))
     }
 
     /// Keeps only these query parameters in the key. A trailing `*` matches any suffix.
     ///
-    /// `only_query([])` removes the whole query.
+    /// `only_query([])` removes the whole query. A later call replaces an earlier one, so a clone of a layer can name more parameters.
+    /// A name without `*` also overrides an earlier [`ignore_query`](Self::ignore_query).
     pub fn only_query(self, names: impl Strings) -> Self {
         let names: Vec<_> = names.into_iter().collect();
-        self.select_query(|pair| names.iter().any(|name| is_named(pair, name.as_ref())))
+        self.select_query(|query| query.only(&names))
     }
 
     /// Ignores the order of the query parameters. Repeated parameters keep their order.
     pub fn sort_query(self) -> Self {
-        let mut key = self.select_query(|_| true);
-        if let Some(pairs) = &mut key.query {
-            pairs.sort_by_cached_key(|pair| decoded(name(pair).as_bytes()).collect::<Vec<_>>());
-        }
-        key
+        self.select_query(SelectedQuery::sort)
     }
 
     /// Ignores path parameters whose name starts with `_`, as in `/users/{id}/avatar/{_version}`.
@@ -249,7 +246,7 @@ impl<'a> RequestKey<'a> {
             }
         };
         // A URI without the parameters that are removed has the same key for all layers of this name.
-        let selected = self.query.as_ref().map(|pairs| pairs.join("&"));
+        let selected = self.query.as_ref().map(SelectedQuery::text);
         let query = selected.as_deref().map_or(self.uri.query(), |query| Some(query).filter(|query| !query.is_empty()));
         let key = match query {
             None => key,
@@ -312,9 +309,9 @@ impl<'a> RequestKey<'a> {
         }
         let (Some(pairs), Some(sent)) = (&self.query, self.uri.query()) else { return line.into() };
         match line.strip_suffix(sent.as_bytes()).and_then(|rest| rest.strip_suffix(b"?")) {
-            Some(path) if may_contain_query(name) && !path.contains(&b'?') => match pairs.as_slice() {
-                [] => path.into(),
-                pairs => [path, b"?", pairs.join("&").as_bytes()].concat().into(),
+            Some(path) if may_contain_query(name) && !path.contains(&b'?') => match pairs.text().as_str() {
+                "" => path.into(),
+                pairs => [path, b"?", pairs.as_bytes()].concat().into(),
             },
             _ => line.into(),
         }
@@ -346,12 +343,8 @@ impl<'a> RequestKey<'a> {
         Some(())
     }
 
-    fn select_query(mut self, counts: impl Fn(&str) -> bool) -> Self {
-        let pairs = self.query.unwrap_or_else(|| {
-            let query = self.uri.query().unwrap_or_default();
-            query.split('&').filter(|pair| !pair.is_empty()).collect()
-        });
-        self.query = Some(pairs.into_iter().filter(|pair| counts(pair)).collect());
+    fn select_query(mut self, select: impl FnOnce(&mut SelectedQuery<'a>)) -> Self {
+        select(self.query.get_or_insert_with(|| SelectedQuery::all(self.uri.query().unwrap_or_default())));
         self
     }
 

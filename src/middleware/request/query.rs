@@ -1,11 +1,60 @@
 //! The parameters of a query.
 
-pub(super) fn name(pair: &str) -> &str {
+/// The parameters of a query, and which of them are part of the key.
+#[derive(Clone, Debug)]
+pub(super) struct SelectedQuery<'a>(Vec<Parameter<'a>>);
+
+#[derive(Clone, Debug)]
+struct Parameter<'a> {
+    pair: &'a str,
+    is_listed: bool,
+    is_ignored: bool,
+}
+
+impl<'a> SelectedQuery<'a> {
+    pub(super) fn all(query: &'a str) -> Self {
+        let pairs = query.split('&').filter(|pair| !pair.is_empty());
+        Self(pairs.map(|pair| Parameter { pair, is_listed: true, is_ignored: false }).collect())
+    }
+
+    pub(super) fn ignore(&mut self, names: &[impl AsRef<str>]) {
+        for parameter in &mut self.0 {
+            parameter.is_ignored |= names.iter().any(|name| is_named(parameter.pair, name.as_ref()));
+        }
+    }
+
+    /// Replaces an earlier list. A name without a wildcard counts even if it was ignored, because the handler evidently reads it.
+    pub(super) fn only(&mut self, names: &[impl AsRef<str>]) {
+        for parameter in &mut self.0 {
+            parameter.is_listed = false;
+            for name in names.iter().map(AsRef::as_ref).filter(|name| is_named(parameter.pair, name)) {
+                parameter.is_listed = true;
+                parameter.is_ignored &= name.ends_with('*');
+            }
+        }
+    }
+
+    pub(super) fn sort(&mut self) {
+        self.0.sort_by_cached_key(|parameter| decoded(name(parameter.pair).as_bytes()).collect::<Vec<_>>());
+    }
+
+    /// Returns the query as it appears in the key.
+    pub(super) fn text(&self) -> String {
+        let mut text = String::with_capacity(self.0.iter().map(|parameter| parameter.pair.len() + 1).sum());
+        for parameter in self.0.iter().filter(|parameter| parameter.is_listed && !parameter.is_ignored) {
+            text.extend([parameter.pair, "&"]);
+        }
+        text.pop();
+        text
+    }
+}
+
+fn name(pair: &str) -> &str {
     pair.split_once('=').map_or(pair, |(name, _)| name)
 }
 
 /// Returns whether a parameter has this name, decoded as a handler does it: `%70age=2` is a `page`.
-pub(super) fn is_named(pair: &str, pattern: &str) -> bool {
+fn is_named(pair: &str, pattern: &str) -> bool {
     let mut name = decoded(name(pair).as_bytes());
     match pattern.strip_suffix('*') {
         Some(prefix) => prefix.bytes().all(|byte| name.next() == Some(byte)),
