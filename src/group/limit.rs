@@ -9,6 +9,9 @@ use std::sync::Arc;
 /// number converts to a limit named after its layer or group. [Protecting the database](crate::docs::database#everything-is-cold)
 /// describes the queue and its bounds.
 ///
+/// If a clone sets another plain number, it gets separate permits and leaves the first limit as it is. The log then asks you to
+/// [name](Self::named) it, so that replicas keep sharing those permits when a deploy changes the number.
+///
 /// ```
 /// # #[cfg(feature = "json")] {
 /// use tower_singleflight::{ExecutionLimit, Group, SingleflightLayer, backend::Memory};

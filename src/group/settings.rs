@@ -153,8 +153,8 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     /// If it is zero.
     #[must_use]
     pub fn max_executions(self, limit: impl Into<ExecutionLimit>) -> Self {
-        let limiter = self.engine.limiter(limit.into(), &String::from_utf8_lossy(&self.config.name));
-        self.set(|config| config.limiter = Some(limiter))
+        let engine = self.engine.clone();
+        self.set(|config| engine.set_limit(&mut config.limiter, limit.into(), &String::from_utf8_lossy(&config.name)))
     }
 
     /// Sets the schema version of `T`. Values that were cached under another version are ignored. Default: 1.

@@ -91,6 +91,10 @@ impl Limiter {
         })))
     }
 
+    pub(super) fn limit(&self) -> u64 {
+        lock(&self.0.state).share.limit()
+    }
+
     pub(super) fn set_limit(&self, executions: u64) {
         self.0.change(|state, now| state.share.set_limit(now, executions));
         // An idle replica reports too, so that the others know the size of the fleet.

@@ -91,6 +91,7 @@ pub(crate) struct Engine<T> {
     pub(crate) monitor: Monitor,
     /// Whether this engine uses the outage cache of the backend.
     pub(super) has_copies: bool,
+    pub(super) own_limit: Arc<state::OwnLimit>,
 }
 
 impl<T> Clone for Engine<T> {
@@ -107,6 +108,7 @@ impl<T> Clone for Engine<T> {
             history: self.history.clone(),
             monitor: self.monitor.clone(),
             has_copies: self.has_copies,
+            own_limit: self.own_limit.clone(),
         }
     }
 }
@@ -136,6 +138,7 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
             history: None,
             monitor,
             has_copies: true,
+            own_limit: Arc::default(),
             backend,
             codec,
         }
@@ -151,9 +154,11 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         Self { tags: Arc::new(tags), ..self }
     }
 
-    /// Returns the limiter for a setting of the layer or group with this name.
-    pub(crate) fn limiter(&self, limit: ExecutionLimit, name: &str) -> Arc<Limiter> {
-        EngineState::of(&self.backend).limiter(&self.backend, limit, name)
+    /// Replaces the limiter of the layer or group with this name.
+    pub(crate) fn set_limit(&self, limiter: &mut Option<Arc<Limiter>>, limit: ExecutionLimit, name: &str) {
+        // The former number is a conflict only if someone else still uses it.
+        *limiter = None;
+        *limiter = Some(EngineState::of(&self.backend).limiter(&self.backend, limit, name, &self.own_limit));
     }
 
     /// Returns the cache for outages, if the backend has one.

@@ -6,14 +6,24 @@ use std::{
 };
 
 use super::{limiter::Limiter, retries::RetryQueue};
-use crate::{backend::AnyBackend, group::limit::ExecutionLimit, sync::lock};
+use crate::{
+    backend::AnyBackend,
+    group::limit::ExecutionLimit,
+    monitor::{Hints, Severity},
+    sync::lock,
+};
 
 /// The entry of this module in the [`ProcessState`](crate::backend::ProcessState).
 #[derive(Default)]
 pub(in crate::group) struct EngineState {
     pub(in crate::group) retries: Arc<RetryQueue>,
     limiters: Mutex<HashMap<Arc<str>, Weak<Limiter>>>,
+    hints: Hints,
 }
+
+/// The limiter that a layer or group, or one of its clones, has made from a plain number.
+#[derive(Default)]
+pub(in crate::group) struct OwnLimit(Mutex<Weak<Limiter>>);
 
 impl EngineState {
     pub(in crate::group) fn of(backend: &AnyBackend) -> Arc<Self> {
@@ -21,17 +31,56 @@ impl EngineState {
     }
 
     /// Returns the limiter of this process for a limit. `owner` is the name of the layer or group.
-    pub(super) fn limiter(&self, backend: &AnyBackend, limit: ExecutionLimit, owner: &str) -> Arc<Limiter> {
-        let name = limit.name.unwrap_or_else(|| owner.into());
+    pub(super) fn limiter(
+        &self,
+        backend: &AnyBackend,
+        limit: ExecutionLimit,
+        owner: &str,
+        own: &OwnLimit,
+    ) -> Arc<Limiter> {
         let executions = limit.executions as u64;
+        if let Some(name) = limit.name {
+            return self.named(backend, name, executions);
+        }
 
+        let mut own = lock(&own.0);
+        let Some(first) = own.upgrade().map(|first| first.limit()).filter(|first| *first != executions) else {
+            let limiter = self.named(backend, owner.into(), executions);
+            *own = Arc::downgrade(&limiter);
+            return limiter;
+        };
+
+        // One pool cannot have two sizes. Replicas agree on this name only while they have the same numbers in the same order.
+        self.hints.write(
+            (owner, executions),
+            Severity::Warning,
+            format_args!(
+                "clones of {owner:?} have a `max_executions` of {first} and of {executions}, so the second has separate permits, which \
+                 replicas with another version or number do not share: give it a name with `ExecutionLimit::named`"
+            ),
+        );
+        self.named(backend, format!("{owner}/{executions}").into(), executions)
+    }
+
+    fn named(&self, backend: &AnyBackend, name: Arc<str>, executions: u64) -> Arc<Limiter> {
         let mut limiters = lock(&self.limiters);
         limiters.retain(|_, limiter| limiter.strong_count() > 0);
         let known = limiters.get(&name).and_then(Weak::upgrade);
         let limiter = known.unwrap_or_else(|| Limiter::new(backend, &name, executions));
-        limiters.insert(name, Arc::downgrade(&limiter));
+        limiters.insert(Arc::clone(&name), Arc::downgrade(&limiter));
         drop(limiters);
 
+        let former = limiter.limit();
+        if former != executions {
+            self.hints.write(
+                &name,
+                Severity::Warning,
+                format_args!(
+                    "the limit {name:?} changes from {former} to {executions} for all layers and groups that use it: for separate \
+                     limits, pass different names to `ExecutionLimit::named`"
+                ),
+            );
+        }
         limiter.set_limit(executions);
         limiter
     }

@@ -38,7 +38,7 @@ use super::{
 use crate::{
     backend::AnyBackend,
     codec::Codec,
-    group::{Budget, Engine, ExecutionLimit, Limiter, name_permit, release_permit},
+    group::{Budget, Engine, ExecutionLimit, name_permit, release_permit},
     key::Key,
     monitor::Monitor,
     semantics::freshness::Freshness,
@@ -150,9 +150,10 @@ impl Context {
         self.position.depth
     }
 
-    /// Returns the limiter for a setting of this layer.
-    pub(crate) fn limiter(&self, limit: ExecutionLimit) -> Arc<Limiter> {
-        self.engine.limiter(limit, &self.config.keys.layer)
+    /// Replaces the `max_executions` of a layer.
+    pub(crate) fn set_limit(self: &mut Arc<Self>, limit: ExecutionLimit) {
+        let engine = Arc::clone(&self.engine);
+        self.configure(|config| engine.set_limit(&mut config.limiter, limit, &config.keys.layer));
     }
 
     /// Warns of settings that undo `max_executions`.

@@ -306,9 +306,9 @@ impl GrpcSingleflightLayer {
     /// # Panics
     ///
     /// If the limit is zero.
-    pub fn max_executions(self, limit: impl Into<ExecutionLimit>) -> Self {
-        let limiter = self.context.limiter(limit.into());
-        self.set(|config| config.limiter = Some(limiter))
+    pub fn max_executions(mut self, limit: impl Into<ExecutionLimit>) -> Self {
+        self.context.set_limit(limit.into());
+        self
     }
 
     /// Propagates task-local values into calls that outlive their request, like

@@ -264,9 +264,9 @@ impl<M> SingleflightLayer<M> {
     /// # Panics
     ///
     /// If the limit is zero.
-    pub fn max_executions(self, limit: impl Into<ExecutionLimit>) -> Self {
-        let limiter = self.context.limiter(limit.into());
-        self.set(|config| config.limiter = Some(limiter))
+    pub fn max_executions(mut self, limit: impl Into<ExecutionLimit>) -> Self {
+        self.context.set_limit(limit.into());
+        self
     }
 
     /// Streams a large or slow body to the waiting requests on all replicas while it is being produced. This applies to a body
