@@ -16,8 +16,10 @@ use super::{
         body_key::{BodyKey, NoKey, ResponseCheck},
         classify::{Content, content_reason, is_only_if_cached, is_unsafe, scan, scan_headers},
         conditions::RequestConditions,
+        effect::Effect,
         grpc_key::CallKeys,
         header_kind::is_identity,
+        sent_headers::SentHeaders,
     },
     response::semantics::ResponseSemantics,
 };
@@ -49,7 +51,7 @@ pub(crate) fn by_head(config: &Config, head: &mut Parts, is_body_empty: bool) ->
     if config.invalidation.is_enabled && is_unsafe(&head.method) {
         return Route::Write(None);
     }
-    let cookies = config.identity.remove_ambiguous_cookies(&mut head.headers);
+    let cookies = config.identity.remove_ambiguous_cookies(head);
     let partition = config.identity.partition(head);
     let key = scan(head, is_body_empty, &config.identity, partition.is_some()).and_then(|scan| {
         let key = config.tag_key(head, config.keys.of(head, &config.identity, scan)?);
@@ -60,7 +62,7 @@ pub(crate) fn by_head(config: &Config, head: &mut Parts, is_body_empty: bool) ->
         Ok((key, scan.has_conditions, scan.has_cache_control, scan.names_media_types))
     });
     if key.is_err() {
-        cookies.restore(&mut head.headers);
+        cookies.restore(head);
     }
     match key {
         Ok((key, has_conditions, has_cache_control, names_media_types)) => {
@@ -69,7 +71,9 @@ pub(crate) fn by_head(config: &Config, head: &mut Parts, is_body_empty: bool) ->
             conditions.names_media_types = names_media_types;
             conditions.has_credentials = config.identity.has_credentials(&head.headers);
             if config.cache.http.as_ref().is_some_and(|http| http.normalizes) {
-                normalize(&mut head.headers, is_identity);
+                for (name, sent) in normalize(&mut head.headers, is_identity) {
+                    SentHeaders::note(head, name, sent);
+                }
             }
             Route::Coalesce(key, conditions)
         }
@@ -110,7 +114,7 @@ pub(crate) async fn by_content<B: Body<Data = Bytes>>(
 /// `content` is `None` if it is too long, too slow, or has trailers.
 fn by_read_content(context: &Context, body_key: &BodyKey, head: &mut Parts, content: Option<&Bytes>) -> Route {
     let config = &context.config;
-    let cookies = config.identity.remove_ambiguous_cookies(&mut head.headers);
+    let cookies = config.identity.remove_ambiguous_cookies(head);
     let partition = config.identity.partition(head);
     let scan = scan_headers(&head.headers, &config.identity, partition.is_some(), Content::Read);
     let only_if_cached = is_only_if_cached(&head.headers);
@@ -121,6 +125,12 @@ fn by_read_content(context: &Context, body_key: &BodyKey, head: &mut Parts, cont
         Some(content) => body_key.of(head, content),
         None => Err(NoKey::Unknown),
     };
+    if matches!(key, Err(NoKey::Write | NoKey::Unknown)) {
+        // A read in the same batch must not hide this request, even if this layer invalidates nothing itself.
+        Effect::note_write(&mut head.extensions);
+    } else {
+        Effect::note_read(&mut head.extensions);
+    }
     let key = match key {
         Ok(key) => key,
         Err(no_key) => {
@@ -137,7 +147,7 @@ fn by_read_content(context: &Context, body_key: &BodyKey, head: &mut Parts, cont
                 }
             };
             let is_rejection = body_key.rejection_check().filter(|_| matches!(no_key, NoKey::Unknown));
-            cookies.restore(&mut head.headers);
+            cookies.restore(head);
             return match may_write {
                 true if config.invalidation.is_enabled => Route::Write(is_rejection),
                 false if only_if_cached => Route::NotCached,
@@ -152,7 +162,7 @@ fn by_read_content(context: &Context, body_key: &BodyKey, head: &mut Parts, cont
     });
     head.method = method;
     if target.is_err() {
-        cookies.restore(&mut head.headers);
+        cookies.restore(head);
     }
     match target {
         Ok(target) => {
@@ -177,8 +187,7 @@ const MAX_START_DELAY: Duration = Duration::from_millis(500);
 
 /// Returns whether a rule names a gRPC call as a write. A method that the layer coalesces is a read, even if a prefix covers it.
 pub(crate) fn is_grpc_write(config: &Config, calls: &CallKeys, head: &Parts) -> bool {
-    let rules = &config.invalidation.rules;
-    !rules.is_empty() && !calls.lists(head) && rules.of_write(&config.keys.layer, head).is_some()
+    config.family.rules().is_some_and(|rules| !calls.lists(head) && rules.of_write(&config.keys.layer, head).is_some())
 }
 
 /// Returns whether a request calls a gRPC method that the layer lists, or that one of its rules names as a write.
@@ -189,11 +198,11 @@ pub(crate) fn is_named_call(config: &Config, calls: &CallKeys, head: &Parts) -> 
 /// Returns the reason why a call bypasses, if its message is not needed to decide that. Otherwise the head is ready for [`grpc_call`].
 pub(crate) fn grpc_bypass_reason(context: &Context, calls: &CallKeys, head: &mut Parts) -> Option<BypassReason> {
     let Context { config, causes, .. } = context;
-    let cookies = config.identity.remove_ambiguous_cookies(&mut head.headers);
+    let cookies = config.identity.remove_ambiguous_cookies(head);
     let has_partition = config.identity.partition(head).is_some();
     let reason = calls.bypass_reason(&config.keys, head, &config.identity, has_partition)?;
 
-    cookies.restore(&mut head.headers);
+    cookies.restore(head);
     config.inspect_method(head);
     causes.inspect_call(config, calls, head, reason);
     Some(reason)

@@ -8,7 +8,11 @@ use http::{
 /// Changes the headers of a request into their usual form, so that requests which mean the same select the same response.
 ///
 /// The inner service receives this form. Otherwise a client could send an unusual one, and others would receive the response to it.
-pub(crate) fn normalize(headers: &mut HeaderMap, is_kept: impl Fn(&HeaderName) -> bool) {
+/// Returns the changed headers with their former lines.
+pub(crate) fn normalize(
+    headers: &mut HeaderMap,
+    is_kept: impl Fn(&HeaderName) -> bool,
+) -> Vec<(HeaderName, Vec<HeaderValue>)> {
     let has_repeated = headers.len() > headers.keys_len();
     let may_change = |(name, line): &(&HeaderName, &HeaderValue)| {
         let line = line.as_bytes();
@@ -18,6 +22,8 @@ pub(crate) fn normalize(headers: &mut HeaderMap, is_kept: impl Fn(&HeaderName) -
     let mut names: Vec<_> = headers.iter().filter(may_change).map(|(name, _)| name.clone()).collect();
     names.dedup();
     names.retain(|name| !is_kept(name));
+
+    let mut changed = Vec::new();
     for name in names {
         // "A recipient MAY combine multiple field lines within a field section that have the same field name into one field line" (§5.3).
         let lines: Vec<_> = headers.get_all(&name).iter().map(HeaderValue::as_bytes).collect();
@@ -29,9 +35,11 @@ pub(crate) fn normalize(headers: &mut HeaderMap, is_kept: impl Fn(&HeaderName) -
         let line = elements.join(&b", "[..]);
         if lines.len() > 1 || *lines[0] != *line {
             let line = HeaderValue::from_bytes(&line).expect("parts of valid lines make a valid line");
+            changed.push((name.clone(), headers.get_all(&name).iter().cloned().collect()));
             headers.insert(name, line);
         }
     }
+    changed
 }
 
 /// Returns the languages with the highest quality in a request, in lower case.

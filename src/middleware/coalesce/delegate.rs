@@ -16,7 +16,7 @@ use crate::{
         context::Context,
         inner::{InnerRequest, PendingReply},
         outcome::{BypassReason, Outcome},
-        request::nesting::OuterFlight,
+        request::{nesting::OuterFlight, sent_headers::SentHeaders},
         response::stored::StoredResponse,
     },
     sync::lock,
@@ -27,6 +27,7 @@ pub(super) fn pass_on<'a>(context: &'a Context, key: &Key, mut request: Box<Inne
     let position = context.position();
     let destination = position.destination(&request.head, key);
     let flight = OuterFlight::ended(&mut request.head, position);
+    SentHeaders::restore(&mut request.head);
     let response = request.send();
 
     Box::pin(async move {

@@ -33,7 +33,7 @@ use crate::{
             refusals::{Client, Refusal},
         },
         inner::{AnyError, InnerRequest, InnerResponse, InnerResult},
-        outcome::{Outcome, insert_outcome},
+        outcome::{BypassReason, Outcome, insert_outcome},
         request::{
             nesting::{OuterFlight, add_flight},
             target::original,
@@ -147,7 +147,9 @@ impl Leader<'_> {
         client: OwnClient,
         execution: &mut MonitoredExecution,
     ) -> WorkResult<StoredResponse> {
-        let flight = OuterFlight::start(&mut request.head, self.context.position());
+        let position = self.context.position();
+        let destination = position.destination(&request.head, self.key);
+        let flight = OuterFlight::start(&mut request.head, position);
         let mut cached = self.revalidation(start.previous.take());
         self.prepare_request(&mut request.head, &start, cached.as_mut());
         let start = LeaderStart::new(&self.context.config, start, &request.head, self.submitted);
@@ -156,7 +158,10 @@ impl Leader<'_> {
             Some(stored) => Box::pin(send_conditional(request, stored.clone())),
             None => request.send(),
         };
-        let Some(result) = flight.run(&mut response).await else {
+        let Some(result) = flight.run(&mut response, position, &destination).await else {
+            if flight.has_reached_inner_layer() {
+                position.confirm(&destination);
+            }
             return self.delegate(flight, response, cached, client);
         };
         // The body may still call inner layers, which must not end this flight any more.
@@ -208,7 +213,7 @@ impl Leader<'_> {
         }
     }
 
-    /// Ends the flight without a result, because the request has reached an inner layer. Its client continues to wait for `response`.
+    /// Ends the flight without a result, because an inner layer decides. Its client continues to wait for `response`.
     fn delegate(
         &self,
         flight: OuterFlight,
@@ -216,11 +221,11 @@ impl Leader<'_> {
         cached: Option<Revalidation>,
         client: OwnClient,
     ) -> WorkResult<StoredResponse> {
-        self.context.position().uri_has_inner_layer(&self.sharing.method, self.key);
-
         let cached = cached.map(|cached| replay(&self.context.config, cached.stored().clone(), None));
         let response = Box::pin(async move {
-            let response = response.await?;
+            let mut response = response.await?;
+            // Middleware may have answered before the inner layer.
+            response.extensions_mut().get_or_insert(Outcome::Bypassed(BypassReason::Nested));
             Ok(match cached {
                 // The condition is that of this layer, and not of the client.
                 Some(cached) if response.status() == StatusCode::NOT_MODIFIED => cached,

@@ -38,9 +38,6 @@ use crate::{
 
 const HAS_REQUEST: &str = "a request is only used while no flight has it";
 
-/// A request that its flight releases within this time has not waited for slow work, so it can afford another flight.
-const PROMPT_RELEASE: Duration = Duration::from_millis(100);
-
 /// A request on its way through the flights of its key.
 pub(crate) struct Miss<'a> {
     pub(super) context: &'a Arc<Context>,
@@ -145,9 +142,10 @@ impl<'a> Miss<'a> {
             let detour = match self.join_or_lead(variant, read).await {
                 Step::Break(result) => return result,
                 Step::Continue(Detour::Retry) => continue,
-                // The unshareable responses may be the refusals that an outer layer has received under the same key.
+                // The unshareable responses may be the refusals that an outer layer has received under the same key. A request that
+                // has waited no longer than the backend may take can afford another flight.
                 Step::Continue(Detour::Bypass(BypassReason::Uncacheable))
-                    if may_change_key && self.started.elapsed() < PROMPT_RELEASE =>
+                    if may_change_key && self.started.elapsed() < self.context.engine.budget() =>
                 {
                     may_change_key = false;
                     self.key = self.context.position().own_variant(&self.key);

@@ -205,7 +205,7 @@ impl Sharing<'_> {
     fn tags(&self, head: &Parts, renewed: &[Tag]) -> Result<Vec<Tag>, UnknownTags> {
         let of_rules = self.key.tags();
         let mut known: Vec<_> = renewed.iter().copied().filter(|tag| !of_rules.contains(&tag.0)).collect();
-        if self.config.invalidation.collections
+        if self.config.family.has_collections()
             && let Some(request) = self.head
         {
             known.extend(parent_tags(self.key, original(request).path()));

@@ -36,7 +36,7 @@ pub struct Invalidation {
     pub(crate) is_enabled: bool,
     pub(crate) collections: bool,
     pub(crate) expires: bool,
-    pub(crate) rules: Rules,
+    pub(crate) rules: Arc<Rules>,
     also: Option<Arc<Also>>,
 }
 
@@ -45,7 +45,7 @@ type Also = dyn Fn(&Parts) -> Vec<Uri> + Send + Sync;
 
 impl Default for Invalidation {
     fn default() -> Self {
-        Self { is_enabled: true, collections: false, expires: false, rules: Rules::default(), also: None }
+        Self { is_enabled: true, collections: false, expires: false, rules: Arc::default(), also: None }
     }
 }
 
@@ -71,7 +71,7 @@ impl Invalidation {
     /// If called on [`none`](Self::none).
     pub fn everything(mut self) -> Self {
         assert!(self.is_enabled, "`Invalidation::none` disables `everything`: use `Invalidation::new`");
-        self.rules.everything = true;
+        Arc::make_mut(&mut self.rules).everything = true;
         self
     }
 
@@ -79,7 +79,8 @@ impl Invalidation {
     ///
     /// Patterns have axum's syntax, and `write` may start with a method, as in `"PUT /users/{id}"`. A parameter in `reads` takes the
     /// value of the write's parameter with the same name, and matches any value if there is none. Paths are compared after
-    /// percent-decoding. Inside `Router::nest`, a pattern matches with or without the prefix. All matching rules apply.
+    /// percent-decoding. Inside `Router::nest`, a pattern matches with or without the prefix. All matching rules apply, including
+    /// those on other clones of the layer.
     ///
     /// # Panics
     ///
@@ -99,7 +100,7 @@ impl Invalidation {
     /// If called on [`none`](Self::none).
     pub fn rule(mut self, rule: Rule) -> Self {
         assert!(self.is_enabled, "`Invalidation::none` disables rules: use `Invalidation::new`");
-        self.rules.add(rule);
+        Arc::make_mut(&mut self.rules).add(rule);
         self
     }
 
@@ -116,7 +117,7 @@ impl Invalidation {
     /// Applies a settings file, which must not cause a panic.
     pub(crate) fn with_settings(mut self, everything: Option<bool>, mut rules: impl Iterator<Item = Rule>) -> Self {
         if self.is_enabled {
-            self.rules.everything = everything.unwrap_or(self.rules.everything);
+            Arc::make_mut(&mut self.rules).everything = everything.unwrap_or(self.rules.everything);
             return rules.fold(self, Self::rule);
         }
         if everything == Some(true) || rules.next().is_some() {
@@ -125,9 +126,9 @@ impl Invalidation {
         self
     }
 
-    /// Returns whether the application has said what its writes change.
+    /// Returns whether the application has said what its writes change, other than by rules.
     pub(crate) fn is_customized(&self) -> bool {
-        !self.rules.is_empty() || self.also.is_some() || self.collections
+        self.also.is_some() || self.collections
     }
 
     /// Also invalidates everything below a path that `DELETE`, `MOVE` or `COPY` removes or replaces, as for WebDAV collections.

@@ -1,5 +1,6 @@
 //! The settings of a layer.
 
+pub(super) mod family;
 pub(super) mod invalidation;
 pub(super) mod rule;
 mod rules;
@@ -12,13 +13,14 @@ use std::sync::Arc;
 use http::request;
 use tokio::time::Instant;
 
-use self::{invalidation::Invalidation, scope::Scope, tags::TagConfig};
+use self::{family::Family, invalidation::Invalidation, scope::Scope, tags::TagConfig};
 use super::{
     limits::Limits,
     request::{grpc_key::MethodPattern, grpc_names::MethodNames, identity::Identity, key::Keys},
     response::{cache_status::CacheStatus, caching::CacheConfig, semantics::ResponseSemantics},
 };
 use crate::{
+    backend::Tag,
     group::{Call, CallKind, Limiter, Rollout},
     key::Key,
 };
@@ -34,9 +36,12 @@ pub(crate) struct Config {
     /// Enforces `max_executions`.
     pub(super) limiter: Option<Arc<Limiter>>,
     pub(super) invalidation: Invalidation,
+    pub(super) family: Family,
     pub(super) semantics: ResponseSemantics,
     /// Waiting requests receive a slow or large body while it is produced.
     pub(super) stream_followers: bool,
+    /// The gRPC methods that the layer lists.
+    pub(super) methods: Vec<MethodPattern>,
     /// The gRPC methods whose server streams are shared.
     pub(super) stream_methods: Vec<MethodPattern>,
     /// `None` in a layer for HTTP.
@@ -63,7 +68,9 @@ impl Config {
             limits: Limits::default(),
             limiter: None,
             invalidation: Invalidation::default(),
+            family: Family::default(),
             semantics,
+            methods: Vec::new(),
             stream_followers: true,
             stream_methods: Vec::new(),
             method_names: None,
@@ -83,14 +90,34 @@ impl Config {
         }
     }
 
-    /// Gives the key of a read the tags with which the layer's rules purge its response.
+    /// Gives the key of a read the tags with which the rules of its family purge its response.
     pub(super) fn tag_key(&self, head: &request::Parts, key: Key) -> Key {
-        self.invalidation.rules.tag_key(&self.keys.layer, head, key)
+        match self.family.rules() {
+            Some(rules) => rules.tag_key(&self.keys.layer, head, key),
+            None => key,
+        }
+    }
+
+    /// Returns the tags that rules purge after a write, or `None` if none applies.
+    ///
+    /// `everything` covers only writes that pass this layer, and a rule on another clone does not lift it. Tags that the handler names do.
+    pub(super) fn tags_of_write(&self, head: &request::Parts, has_named_tags: bool) -> Option<Vec<Tag>> {
+        let layer = &self.keys.layer;
+        let own = &self.invalidation.rules;
+        match own.of_everything(layer) {
+            Some(everything) if !has_named_tags && own.of_write(layer, head).is_none() => Some(vec![everything]),
+            _ => self.family.rules()?.of_write(layer, head),
+        }
+    }
+
+    /// Must follow each change of the settings.
+    pub(super) fn update_family(&mut self) {
+        self.family.update(&self.keys, self.limits.options.settle, &self.invalidation);
     }
 
     /// Copies the head of a request, if the tags of its response depend on it.
     pub(super) fn copy_head(&self, head: &request::Parts) -> Option<Box<request::Parts>> {
-        (self.tags.needs_request() || self.invalidation.collections).then(|| Box::new(head.clone()))
+        (self.tags.needs_request() || self.family.has_collections()).then(|| Box::new(head.clone()))
     }
 
     /// Warns of the misspelt gRPC methods that a call reveals. Hits skip this check.

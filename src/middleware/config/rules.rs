@@ -52,16 +52,24 @@ impl Rules {
         self.rules.push(rule);
     }
 
+    /// Adds the rules of another layer.
+    pub(super) fn include(&mut self, other: &Self) {
+        self.everything |= other.everything;
+        for rule in &other.rules {
+            let is_same =
+                |known: &Rule| known.method == rule.method && known.write == rule.write && known.reads == rule.reads;
+            if !self.rules.iter().any(is_same) {
+                self.add(rule.clone());
+            }
+        }
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         !self.everything && self.rules.is_empty()
     }
 
     /// Gives the key of a read the tags of its response. They also count for a record that was stored without them.
     pub(crate) fn tag_key(&self, layer: &str, head: &Parts, key: Key) -> Key {
-        if self.is_empty() {
-            return key;
-        }
-
         let mut tags = Vec::from_iter(self.of_everything(layer));
         for path in paths(head) {
             // Many servers show the same page with and without a trailing slash.

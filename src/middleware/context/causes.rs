@@ -81,8 +81,8 @@ impl Causes {
     pub(crate) fn inspect_write(&self, config: &Config) {
         let cache = &config.cache;
         let caches = !cache.ttl.is_zero() || !cache.stale_while_revalidate.is_zero() || cache.http.is_some();
-        if !caches || config.invalidation.is_customized() || config.tags.is_used() || config.rollout.mode() == Mode::Off
-        {
+        let has_rules = config.family.rules().is_some() || config.invalidation.is_customized();
+        if !caches || has_rules || config.tags.is_used() || config.rollout.mode() == Mode::Off {
             return;
         }
         let layer = &config.keys.layer;

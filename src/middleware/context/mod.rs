@@ -26,7 +26,7 @@ use super::{
         reply_body::ReplyBody,
         storage::{Space, Storage},
     },
-    config::Config,
+    config::{Config, family::Families},
     request::{position::Position, route_name::route_name},
     response::{
         selection::Selection,
@@ -95,7 +95,9 @@ pub(crate) struct LayersState {
 }
 
 impl Context {
-    pub(crate) fn new(backend: AnyBackend, config: Config) -> Self {
+    pub(crate) fn new(backend: AnyBackend, mut config: Config) -> Self {
+        config.family = backend.process_state().get::<Families>().get(&config.keys.layer, config.semantics);
+        config.update_family();
         let shared = Arc::unwrap_or_clone(backend.process_state().get::<LayersState>());
 
         let codec: Arc<dyn Codec<StoredResponse>> =
@@ -128,6 +130,7 @@ impl Context {
     pub(crate) fn configure(self: &mut Arc<Self>, set: impl FnOnce(&mut Config)) {
         let context = Arc::make_mut(self);
         set(&mut context.config);
+        context.config.update_family();
         context.position = new_position(&context.config, 0);
         context.deeper = OnceLock::new();
     }
@@ -238,7 +241,7 @@ impl Context {
 
 fn new_position(config: &Config, depth: usize) -> Arc<Position> {
     let is_grpc = matches!(config.semantics, ResponseSemantics::Grpc(_));
-    Arc::new(Position::new(Arc::clone(&config.keys.layer), is_grpc, depth))
+    Arc::new(Position::new(&config.keys, is_grpc, config.methods.clone(), depth))
 }
 
 impl fmt::Debug for Context {

@@ -134,7 +134,7 @@ impl GrpcSingleflightLayer {
         let (write, reads) = rule.methods();
         write.iter().for_each(|write| self.declare(Role::Write, write));
         reads.iter().for_each(|read| self.declare(Role::Target, read));
-        self.set(|config| config.invalidation.rules.add(rule))
+        self.set(|config| Arc::make_mut(&mut config.invalidation.rules).add(rule))
     }
 
     /// Adds metadata to the key, for handlers that read it.
@@ -356,6 +356,7 @@ impl GrpcSingleflightLayer {
 
     fn set_calls(mut self, set: impl FnOnce(&mut CallKeys)) -> Self {
         set(Arc::make_mut(&mut self.calls));
+        self.context.configure(|config| config.methods.clone_from(&self.calls.methods));
         self
     }
 }

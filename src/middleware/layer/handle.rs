@@ -5,9 +5,12 @@ use std::{fmt, sync::Arc};
 use http::{Method, Request, Uri, Version};
 
 use crate::{
-    backend::{BackendError, ErrorKind, Purge, Tag, WriteKind},
+    backend::{BackendError, ErrorKind, Purge, Tag, Write, WriteKind},
     group::Mode,
-    middleware::{context::Context, request::target::to_origin_form, response::semantics::ResponseSemantics},
+    middleware::{
+        config::family::WrittenKeys, context::Context, request::target::to_origin_form,
+        response::semantics::ResponseSemantics,
+    },
     monitor::invalidation,
 };
 
@@ -82,20 +85,29 @@ impl Handle {
                 "needs a URI with a host, because the host is part of the key: https://shop.example/products/7",
             );
         }
-        invalidation("application");
+
         // As a client sends the request, and as it reaches a server.
-        let client = keys.primary_of(&head);
-        head.version = Version::HTTP_2;
-        if keys.is_outgoing {
-            to_origin_form(&mut head);
+        let mut written = WrittenKeys::new();
+        for version in [Version::HTTP_11, Version::HTTP_2] {
+            head.version = version;
+            if version == Version::HTTP_2 && keys.is_outgoing {
+                to_origin_form(&mut head);
+            }
+            if keys.primary_of(&head).is_none() {
+                return refuse("needs a URI without user information");
+            }
+            self.0.config.family.add_keys(&head, &mut written);
         }
-        let (Some(server), Some(client)) = (keys.primary_of(&head), client) else {
-            return refuse("needs a URI without user information");
-        };
-        let engine = &self.0.engine;
-        let write = self.0.config.limits.options.write(self.1);
-        let (server, client) = tokio::join!(engine.write(&server, write), engine.write(&client, write));
-        server.and(client)
+
+        invalidation("application");
+        // Each write starts immediately, so they run concurrently.
+        let start = |(key, settle)| self.0.engine.write(&key, Write { kind: self.1, settle });
+        let writes: Vec<_> = written.into_iter().map(start).collect();
+        let mut result = Ok(());
+        for write in writes {
+            result = result.and(write.await);
+        }
+        result
     }
 
     /// Applies the layer's [rules](crate::Invalidation::route) as if a write with this method and path had succeeded, for writes that
@@ -122,10 +134,7 @@ impl Handle {
         head.method = method;
         head.uri = uri_of(path)?;
 
-        let rules = &self.0.config.invalidation.rules;
-        let layer = &self.0.config.keys.layer;
-        let Some(tags) = rules.of_write(layer, &head).or_else(|| rules.of_everything(layer).map(|tag| vec![tag]))
-        else {
+        let Some(tags) = self.0.config.tags_of_write(&head, false) else {
             let message = format!("no rule of this layer matches {} {path}: add one, or set `everything`", head.method);
             return Err(BackendError::new(ErrorKind::Config, message));
         };
@@ -152,7 +161,8 @@ impl Handle {
     /// If the future is dropped, the purge continues.
     pub async fn invalidate_path(&self, path: &str) -> Result<(), BackendError> {
         let config = &self.0.config;
-        let Some(tag) = config.invalidation.rules.of_path(&config.keys.layer, uri_of(path)?.path()) else {
+        let uri = uri_of(path)?;
+        let Some(tag) = config.family.rules().and_then(|rules| rules.of_path(&config.keys.layer, uri.path())) else {
             let message = format!("no rule of this layer has {path} as a target: add one, or set `everything`");
             return Err(BackendError::new(ErrorKind::Config, message));
         };

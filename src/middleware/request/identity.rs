@@ -11,7 +11,7 @@ use http::{
 };
 use sha2::{Digest as _, Sha256};
 
-use super::header_kind::HeaderKind;
+use super::{header_kind::HeaderKind, sent_headers::SentHeaders};
 use crate::{key::Key, semantics::headers::header_name};
 
 /// Configures which requests identify a user, and which users may share responses.
@@ -145,12 +145,13 @@ impl Identity {
     }
 
     /// Removes the ignored cookies in which a server may find another cookie, such as `_ga=1, sid=2`.
-    pub(crate) fn remove_ambiguous_cookies(&self, headers: &mut HeaderMap) -> SentCookies {
+    pub(crate) fn remove_ambiguous_cookies(&self, head: &mut Parts) -> SentCookies {
+        let headers = &mut head.headers;
         let ignored = &self.ignored_cookies;
         if ignored.is_empty()
             || !headers.get_all(COOKIE).iter().any(|line| cookies::has_ambiguous(ignored, line.as_bytes()))
         {
-            return SentCookies(Vec::new());
+            return SentCookies { are_changed: false };
         }
 
         let sent: Vec<_> = headers.get_all(COOKIE).iter().cloned().collect();
@@ -162,7 +163,8 @@ impl Identity {
                 headers.append(COOKIE, rest);
             }
         }
-        SentCookies(sent)
+        SentHeaders::note(head, COOKIE, sent);
+        SentCookies { are_changed: true }
     }
 
     /// Returns the names of the cookies in a line that are not ignored, and `None` for text without a valid name.
@@ -242,16 +244,17 @@ impl Identity {
     }
 }
 
-/// The `Cookie` lines as the client sent them. Empty if nothing was removed.
+/// Undoes [`Identity::remove_ambiguous_cookies`].
 #[must_use]
-pub(crate) struct SentCookies(Vec<HeaderValue>);
+pub(crate) struct SentCookies {
+    are_changed: bool,
+}
 
 impl SentCookies {
     /// Gives a request that shares nothing its cookies back.
-    pub(crate) fn restore(self, headers: &mut HeaderMap) {
-        if !self.0.is_empty() {
-            headers.remove(COOKIE);
-            headers.extend(self.0.into_iter().map(|line| (COOKIE, line)));
+    pub(crate) fn restore(self, head: &mut Parts) {
+        if self.are_changed {
+            SentHeaders::restore(head);
         }
     }
 }

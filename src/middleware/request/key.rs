@@ -383,6 +383,12 @@ impl Keys {
         });
     }
 
+    /// Returns whether two layers of one name are known to derive the same key for each URI.
+    pub(crate) fn is_same(&self, other: &Self) -> bool {
+        let closure = |keys: &Self| keys.refine.as_ref().map(|refine| Arc::as_ptr(refine).addr());
+        closure(self) == closure(other) && self.is_outgoing == other.is_outgoing
+    }
+
     /// Returns the key of a request before it is finished, or `None` if its host is ambiguous.
     fn start<'a>(&self, head: &'a Parts, scan: Scan<'a>) -> Option<RequestKey<'a>> {
         let key = if self.is_outgoing { RequestKey::outgoing(head, scan) } else { RequestKey::new(head, scan) }?;

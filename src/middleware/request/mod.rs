@@ -3,6 +3,7 @@
 pub(super) mod body_key;
 pub(super) mod classify;
 pub(super) mod conditions;
+pub(super) mod effect;
 pub(super) mod grpc_key;
 pub(super) mod grpc_message;
 #[expect(clippy::disallowed_methods, reason = "measures the time without a matching call")]
@@ -18,4 +19,5 @@ pub(super) mod position;
 pub(super) mod query;
 pub(super) mod route_name;
 pub(super) mod route_pattern;
+pub(super) mod sent_headers;
 pub(super) mod target;

@@ -13,7 +13,11 @@ use std::{mem, pin::Pin, sync::Arc};
 use http::{Extensions, HeaderMap, HeaderName, HeaderValue, request::Parts};
 use tokio::sync::SetOnce;
 
-use super::position::Position;
+use super::{
+    effect::Effect,
+    position::{Destination, Position},
+    sent_headers::SentHeaders,
+};
 use crate::{
     backend::Fence,
     group::Ancestors,
@@ -88,12 +92,20 @@ impl OuterFlight {
         self.0.requested.initialized()
     }
 
-    /// Returns the result of the request, or `None` if it has reached an inner layer.
-    pub(crate) async fn run<F: Future + Unpin>(&self, request: &mut F) -> Option<F::Output> {
+    /// Returns the result of the request, or `None` if it or another request for its route has reached an inner layer.
+    ///
+    /// The other request may hold a slot of a concurrency limit for which this one waits, and need the lease or the permit of this flight.
+    pub(crate) async fn run<F: Future + Unpin>(
+        &self,
+        request: &mut F,
+        layer: &Position,
+        destination: &Destination,
+    ) -> Option<F::Output> {
         tokio::select! {
             biased;
             result = request => Some(result),
             _ = self.0.requested.wait() => None,
+            () = layer.finds_inner_layer(destination) => None,
         }
     }
 }
@@ -125,10 +137,22 @@ pub(crate) enum Arrival {
 /// Takes a request over from the outer layers, unless `applies` says that the layer has no settings for it.
 pub(crate) fn arrive(head: &mut Parts, layer: &Arc<Position>, applies: &dyn Fn(&Parts) -> bool) -> Arrival {
     let Some(outer) = head.extensions.get::<OuterLayers>() else { return Arrival::Handle { depth: 0 } };
+    // A proxy may forward the extensions of its request, and the call to its upstream is still a part of its handler.
+    if layer.is_outgoing && !outer.nearest.is_outgoing {
+        head.extensions.remove::<OuterLayers>();
+        head.extensions.remove::<Claim>();
+        head.extensions.remove::<Effect>();
+        head.extensions.remove::<SentHeaders>();
+        return Arrival::Handle { depth: 0 };
+    }
+
     let applies = applies(head);
+    let is_listed = applies && layer.lists(head);
+    // Otherwise a rule with a prefix could make the outer layer's read a write.
+    let is_listed_outside = layer.is_grpc && !is_listed && outer.iter().any(|outer| outer.lists(head));
     // A layer for HTTP knows nothing about gRPC calls.
     let takes_over = |from_grpc: bool| applies && (layer.is_grpc || !from_grpc);
-    if outer.delegation.as_ref().is_some_and(|delegation| !takes_over(delegation.is_grpc)) {
+    if is_listed_outside || outer.delegation.as_ref().is_some_and(|delegation| !takes_over(delegation.is_grpc)) {
         // The depth of further layers must not depend on whether the outer one has coalesced this request.
         OuterLayers::add(&mut head.extensions, layer, None);
         return Arrival::Pass;
@@ -139,6 +163,10 @@ pub(crate) fn arrive(head: &mut Parts, layer: &Arc<Position>, applies: &dyn Fn(&
     if IS_COUNTING && let Some(claim) = head.extensions.remove::<Claim>() {
         claim.take();
     }
+    if is_listed {
+        Effect::note_read(&mut head.extensions);
+    }
+    SentHeaders::restore(head);
 
     let delegation = head.extensions.get_mut::<OuterLayers>().and_then(|outer| outer.delegation.take());
     let Some(delegation) = delegation else { return Arrival::Handle { depth } };

@@ -5,10 +5,11 @@
 
 use std::sync::Arc;
 
-use http::{Method, request::Parts};
+use http::{Method, header::HOST, request::Parts};
+use tokio::sync::Notify;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use super::route_name::declared_route;
+use super::{grpc_key::MethodPattern, key::Keys, route_name::declared_route, target::original};
 use crate::{group::Recent, key::Key};
 
 /// A layer at one depth.
@@ -16,9 +17,14 @@ use crate::{group::Recent, key::Key};
 pub(crate) struct Position {
     name: Arc<str>,
     pub(super) is_grpc: bool,
+    pub(super) is_outgoing: bool,
+    /// The gRPC methods that it lists.
+    methods: Vec<MethodPattern>,
     /// The number of layers with the same keys that its requests have passed.
     pub(crate) depth: usize,
     routes: Recent<Id, RouteBelow>,
+    /// Wakes the flights of a route when it turns out to have an inner layer.
+    watched: Recent<Id, Arc<Notify>>,
     uris: Recent<Id, UriBelow>,
     /// The keys under which a layer at another depth has stored a response.
     taken: Recent<Key, ()>,
@@ -46,7 +52,7 @@ enum UriBelow {
 
 /// The route and the URI of a request that is passed on.
 pub(crate) struct Destination {
-    route: Option<Id>,
+    route: Id,
     uri: Id,
 }
 
@@ -59,11 +65,41 @@ impl Id {
     fn of_uri(method: &Method, key: &Key) -> Self {
         Self::new(method, key.primary().canonical())
     }
+
+    /// Stands in for the route where no router has matched one: the host and the path, without the values of its ids.
+    fn of_shape(head: &Parts) -> Self {
+        let uri = original(head);
+        let host = uri.host().map(str::as_bytes).or_else(|| Some(head.headers.get(HOST)?.as_bytes()));
+        let Self(site) = Self::new(&head.method, host.unwrap_or_default());
+        let segments = uri.path().split('/').map(|segment| if is_id(segment) { "/" } else { segment });
+        Self(segments.fold(site, |hash, segment| xxh3_64_with_seed(segment.as_bytes(), hash)))
+    }
+}
+
+/// Returns whether a path segment is a number or a token. Mistaking the name of a route for one would leave its first burst uncoalesced.
+fn is_id(segment: &str) -> bool {
+    let digits = segment.bytes().filter(u8::is_ascii_digit).count();
+    digits > 0 && digits == segment.len() || digits >= 3 && segment.len() >= 8
 }
 
 impl Position {
-    pub(crate) fn new(name: Arc<str>, is_grpc: bool, depth: usize) -> Self {
-        Self { name, is_grpc, depth, routes: Recent::default(), uris: Recent::default(), taken: Recent::default() }
+    pub(crate) fn new(keys: &Keys, is_grpc: bool, methods: Vec<MethodPattern>, depth: usize) -> Self {
+        Self {
+            name: Arc::clone(&keys.layer),
+            is_grpc,
+            is_outgoing: keys.is_outgoing,
+            methods,
+            depth,
+            routes: Recent::default(),
+            watched: Recent::default(),
+            uris: Recent::default(),
+            taken: Recent::default(),
+        }
+    }
+
+    /// Returns whether the layer lists the gRPC method of a request.
+    pub(super) fn lists(&self, head: &Parts) -> bool {
+        self.methods.iter().any(|method| method.matches(head.uri.path()))
     }
 
     /// Returns whether two layers can derive the same key.
@@ -73,23 +109,48 @@ impl Position {
 
     /// Returns whether a request is expected to reach an inner layer.
     pub(crate) fn has_inner_layer(&self, head: &Parts, key: &Key) -> bool {
-        let route = self.routes.lock_if_used().and_then(|routes| routes.get(&self.route(head)?).copied());
+        let route = self.routes.lock_if_used().and_then(|routes| routes.get(&self.route_or_shape(head)).copied());
         route == Some(RouteBelow::InnerLayer)
             || self.uris.lock_if_used().is_some_and(|uris| uris.get(&Id::of_uri(&head.method, key)).is_some())
     }
 
     /// Notes that a request for this route has reached an inner layer.
     pub(super) fn route_has_inner_layer(&self, head: &Parts) {
-        let Some(route) = self.route(head) else { return };
-        let mut routes = self.routes.lock();
-        if routes.get(&route).is_none() {
-            routes.insert(route, RouteBelow::InnerLayer);
+        // Middleware may have rewritten the path since this layer saw it, so its shape is of no use here.
+        if let Some(route) = self.route(head) {
+            self.add_route(route);
         }
     }
 
-    /// Notes that a request for this key has reached an inner layer.
-    pub(crate) fn uri_has_inner_layer(&self, method: &Method, key: &Key) {
-        self.uris.lock().insert(Id::of_uri(method, key), UriBelow::Reached);
+    fn add_route(&self, route: Id) {
+        let mut routes = self.routes.lock();
+        if routes.get(&route).is_some() {
+            return;
+        }
+        routes.insert(route, RouteBelow::InnerLayer);
+        drop(routes);
+
+        let flights = self.watched.lock().remove(&route);
+        flights.inspect(|(_, flights)| flights.notify_waiters());
+    }
+
+    /// Completes when the route of a request is known to have an inner layer.
+    pub(super) async fn finds_inner_layer(&self, destination: &Destination) {
+        let route = destination.route;
+        let flights = {
+            let mut watched = self.watched.lock();
+            watched.get(&route).cloned().unwrap_or_else(|| {
+                let flights = Arc::default();
+                watched.insert(route, Arc::clone(&flights));
+                flights
+            })
+        };
+
+        // Created before the check, so that it cannot miss a route that is added in between.
+        let added = flights.notified();
+        if self.routes.lock_if_used().is_none_or(|routes| routes.get(&route) != Some(&RouteBelow::InnerLayer)) {
+            added.await;
+        }
     }
 
     /// Notes that an inner layer has stored the response to a request.
@@ -107,12 +168,13 @@ impl Position {
     }
 
     pub(crate) fn destination(&self, head: &Parts, key: &Key) -> Destination {
-        Destination { route: self.route(head), uri: Id::of_uri(&head.method, key) }
+        Destination { route: self.route_or_shape(head), uri: Id::of_uri(&head.method, key) }
     }
 
-    /// Notes that a request that was passed on has reached an inner layer.
+    /// Notes that a request has reached an inner layer.
     pub(crate) fn confirm(&self, destination: &Destination) {
         self.uris.lock().insert(destination.uri, UriBelow::Reached);
+        self.add_route(destination.route);
     }
 
     /// Notes that a request that was passed on has succeeded without an inner layer, so that this layer handles the next one.
@@ -125,9 +187,7 @@ impl Position {
         uris.remove(&destination.uri);
         drop(uris);
 
-        if let Some(route) = destination.route {
-            self.routes.lock().insert(route, RouteBelow::Mixed);
-        }
+        self.routes.lock().insert(destination.route, RouteBelow::Mixed);
     }
 
     /// Notes that a layer at another depth uses this key.
@@ -144,6 +204,10 @@ impl Position {
     /// Returns a key that only layers at this depth use. It is a variant, so an invalidation of `key` covers it.
     pub(crate) fn own_variant(&self, key: &Key) -> Key {
         key.variant(format!("depth {}", self.depth))
+    }
+
+    fn route_or_shape(&self, head: &Parts) -> Id {
+        self.route(head).unwrap_or_else(|| Id::of_shape(head))
     }
 
     fn route(&self, head: &Parts) -> Option<Id> {

@@ -23,6 +23,7 @@ use crate::{
             body_key::{BodyKey, ResponseCheck},
             classify::is_unsafe,
             conditions::RequestConditions,
+            effect::Effect,
             grpc_key::CallKeys,
             nesting::mark_bypass,
             route_name::route_name,
@@ -54,7 +55,8 @@ impl<'a> OffOrShadow<'a> {
 
     /// Returns whether a request needs its route: for shadow mode, or because it may be a write.
     fn needs_route(self, head: &Parts) -> bool {
-        self.shadow().is_some() || self.context.config.invalidation.is_enabled && is_unsafe(&head.method)
+        let invalidates = || self.context.config.invalidation.is_enabled || Effect::is_awaited(&head.extensions);
+        self.shadow().is_some() || is_unsafe(&head.method) && invalidates()
     }
 
     /// Sends a request whose head decides its `route`.

@@ -25,7 +25,7 @@ use crate::{
         context::Context,
         inner::{InnerRequest, PendingReply, ReplyResult},
         outcome::{BypassReason, Outcome},
-        request::{body_key::ResponseCheck, nesting::mark_bypass},
+        request::{body_key::ResponseCheck, effect::Effect, nesting::mark_bypass},
         response::{body_check::accept_decodable, semantics::ResponseSemantics},
     },
     monitor::{ExecutionResult, MonitoredExecution, in_current_span},
@@ -39,6 +39,7 @@ pub(crate) struct Change {
     call: Option<PendingReply<'static>>,
     /// The inner service has received the request.
     is_sent: Arc<AtomicBool>,
+    effect: Effect,
 }
 
 impl Future for Change {
@@ -58,6 +59,7 @@ impl Drop for Change {
     fn drop(&mut self) {
         if let Some(call) = self.call.take()
             && self.is_sent.load(Ordering::Relaxed)
+            && !self.effect.is_read()
             && let Ok(runtime) = Runtime::try_current()
         {
             let context = &self.target.context;
@@ -78,11 +80,14 @@ struct Unfinished {
     /// `None` once the call has ended.
     target: Option<Arc<Target>>,
     is_sent: Arc<AtomicBool>,
+    effect: Effect,
 }
 
 impl Drop for Unfinished {
     fn drop(&mut self) {
-        if let Some(target) = self.target.as_ref().filter(|_| self.is_sent.load(Ordering::Relaxed)) {
+        if let Some(target) =
+            self.target.as_ref().filter(|_| self.is_sent.load(Ordering::Relaxed) && !self.effect.is_read())
+        {
             target.doubt_later();
         }
     }
@@ -92,7 +97,8 @@ impl Drop for Unfinished {
 const MAX_ABANDONED: Duration = Duration::from_secs(60);
 
 /// Sends a request that may change its URI, and invalidates the cached responses before the client receives a 2xx or 3xx. After a
-/// 5xx or an error they only expire.
+/// 5xx or an error they only expire. If an inner layer finds that the request is a read, they stay as they are.
+///
 /// With `is_rejection`, the body of the response can show that nothing has changed. Unless the `mode` is "on", the request and the
 /// response stay as they are, and nothing is stored.
 pub(crate) fn change(
@@ -110,16 +116,22 @@ pub(crate) fn change(
     }
     let is_call = head.method == Method::POST && is_grpc(&head.headers);
     let target = Arc::new(Target { context, head: head.clone() });
+    let effect = Effect::note_write(&mut head.extensions);
     let is_sent = Arc::new(AtomicBool::new(false));
     let changed = Arc::clone(&target);
     let response = request.send_noting(Arc::clone(&is_sent));
-    let unfinished = Unfinished { target: Some(Arc::clone(&target)), is_sent: Arc::clone(&is_sent) };
+    let unfinished =
+        Unfinished { target: Some(Arc::clone(&target)), is_sent: Arc::clone(&is_sent), effect: effect.clone() };
     // Its client may leave.
     let call = Box::pin(in_current_span(async move {
         let mut unfinished = unfinished;
         let started = Instant::now();
         let response = response.await;
         execution.set(ExecutionResult::of_bypass(&response));
+        if unfinished.effect.is_read() {
+            return Ok(response?.map(ReplyBody::untouched));
+        }
+
         // A gRPC call changes no page.
         let is_grpc_layer = matches!(changed.context.config.semantics, ResponseSemantics::Grpc(_));
         let response = match response {
@@ -164,7 +176,7 @@ pub(crate) fn change(
         let cache_status = changed.context.config.cache_status.as_ref().filter(|_| is_on);
         Ok(with_outcome(response, outcome, Duration::ZERO, cache_status))
     }));
-    Change { target, call: Some(call), is_sent }
+    Change { target, call: Some(call), is_sent, effect }
 }
 
 #[cfg(test)]

@@ -1,7 +1,6 @@
 //! The cached responses that a request invalidates.
 
 use std::{
-    collections::HashSet,
     panic::{AssertUnwindSafe, catch_unwind},
     sync::Arc,
     time::Duration,
@@ -17,11 +16,12 @@ use tokio::{runtime::Handle as Runtime, time::sleep};
 
 use super::shadowed::note_write;
 use crate::{
-    backend::{Purge, Tag, WriteKind},
+    backend::{Purge, Tag, Write, WriteKind},
     key::Key,
     middleware::{
         body::{frames::AnyBody, recorder::Recorded, reply_body::Reply},
         config::{
+            family::WrittenKeys,
             tag_extensions::PurgeTags,
             tags::{collection_tag, invalidated_tags, purged_tags},
         },
@@ -68,7 +68,7 @@ impl Target {
         let status = StatusCode::INTERNAL_SERVER_ERROR;
         let tags = self.tags(status, response, named).unwrap_or_else(|| self.tags_of_rules(named));
         let is_http = matches!(self.context.config.semantics, ResponseSemantics::Http);
-        let keys = if is_http { self.keys(status, response) } else { HashSet::new() };
+        let keys = if is_http { self.keys(status, response) } else { WrittenKeys::new() };
         self.apply(WriteKind::Unknown, keys, Some(tags)).await;
     }
 
@@ -89,9 +89,9 @@ impl Target {
     }
 
     /// Applies a write to keys and tags concurrently. Without `tags`, they are unreadable.
-    async fn apply(&self, kind: WriteKind, keys: HashSet<Key>, tags: Option<Vec<Tag>>) {
-        let write = self.context.config.limits.options.write(kind);
-        let start = |key| {
+    async fn apply(&self, kind: WriteKind, keys: WrittenKeys, tags: Option<Vec<Tag>>) {
+        let start = |(key, settle)| {
+            let write = Write { kind, settle };
             let engine = Arc::clone(&self.context.engine);
             self.context.engine.unfinished.spawn(async move { engine.write_within_budget(&key, write).await })
         };
@@ -145,10 +145,7 @@ impl Target {
 
     /// Returns the tags of the targets of this request's rules. The handler's own list counts as a rule.
     fn tags_of_rules(&self, named: Option<&PurgeTags>) -> Vec<Tag> {
-        let rules = &self.context.config.invalidation.rules;
-        let layer = &self.context.config.keys.layer;
-        let everything = || rules.of_everything(layer).filter(|_| named.is_none()).into_iter().collect();
-        rules.of_write(layer, &self.head).unwrap_or_else(everything)
+        self.context.config.tags_of_write(&self.head, named.is_some()).unwrap_or_default()
     }
 
     /// Returns the tags to purge: those of rules, of the handler, of `Cache-Group-Invalidation`, and of collections. Returns `None` if that
@@ -156,12 +153,12 @@ impl Target {
     fn tags(&self, status: StatusCode, response: &HeaderMap, named: Option<&PurgeTags>) -> Option<Vec<Tag>> {
         let mut tags = self.tags_of_rules(named);
         let collections = self.removed_collections(status, response);
-        if (named.is_some() || response.contains_key(CACHE_GROUP_INVALIDATION) || !collections.is_empty())
-            && let Some(key) = self.key_of(|_| {})
-        {
-            tags.extend(invalidated_tags(&key, response)?);
-            tags.extend(named.into_iter().flat_map(|named| purged_tags(&key, named)));
-            tags.extend(collections.iter().filter_map(|uri| collection_tag(&key, uri.path())));
+        if named.is_some() || response.contains_key(CACHE_GROUP_INVALIDATION) || !collections.is_empty() {
+            for (key, _) in &self.keys_with([]) {
+                tags.extend(invalidated_tags(key, response)?);
+                tags.extend(named.into_iter().flat_map(|named| purged_tags(key, named)));
+                tags.extend(collections.iter().filter_map(|uri| collection_tag(key, uri.path())));
+            }
         }
         Some(tags)
     }
@@ -187,7 +184,8 @@ impl Target {
     ///
     /// Any client can cause this, so it happens once a second at most.
     async fn remove_after_a_second(&self) {
-        let Some(key) = self.key_of(|_| {}) else { return };
+        let keys = self.keys_with([]);
+        let Some((key, _)) = keys.first() else { return };
         let cancelled = || lock(&self.context.cancelled_changes);
         // Each method can have its own rules.
         let write = key.variant(self.head.method.as_str());
@@ -195,7 +193,9 @@ impl Target {
             sleep(Duration::from_secs(1)).await;
             cancelled().remove(&write);
             if matches!(self.context.config.semantics, ResponseSemantics::Http) {
-                self.context.engine.invalidate_within_budget(&key).await;
+                for (key, _) in &keys {
+                    self.context.engine.invalidate_within_budget(key).await;
+                }
             }
             self.purge_by_rules().await;
         }
@@ -222,9 +222,8 @@ impl Target {
         }
     }
 
-    /// Returns the keys to invalidate after this response. All cached responses for a URI are variants of one key.
-    pub(super) fn keys(&self, status: StatusCode, response: &HeaderMap) -> HashSet<Key> {
-        let own = self.key_of(|_| {});
+    /// Returns the keys to invalidate after this response. In each layer, all responses for a URI are variants of one key.
+    pub(super) fn keys(&self, status: StatusCode, response: &HeaderMap) -> WrittenKeys {
         // RFC 9111 §4.4 permits more. But the client often chooses where it is redirected, for example after a login.
         let headers = [(LOCATION, status == StatusCode::CREATED), (CONTENT_LOCATION, status.is_success())];
         let headers = headers.into_iter().filter(|(_, counts)| *counts);
@@ -232,16 +231,23 @@ impl Target {
         let locations = locations.chain(self.destination(status, response));
         // If the application panics here, the request has still succeeded. The panic hook has reported it.
         let further = catch_unwind(AssertUnwindSafe(|| self.context.config.invalidation.further_uris(&self.head)));
-        let uris = locations.chain(further.unwrap_or_default());
-        own.into_iter().chain(uris.filter_map(|uri| self.key_of(|head| self.redirect(head, uri)))).collect()
+        self.keys_with(locations.chain(further.unwrap_or_default()))
     }
 
-    /// Returns the key of a `GET` like this request, after a change.
-    fn key_of(&self, change: impl FnOnce(&mut Parts)) -> Option<Key> {
-        let mut head = self.head.clone();
-        head.method = Method::GET;
-        change(&mut head);
-        catch_unwind(AssertUnwindSafe(|| self.context.config.keys.primary_of(&head))).ok().flatten()
+    /// Returns the keys of a `GET` like this request, for its own URI and for `others`.
+    fn keys_with(&self, others: impl IntoIterator<Item = Uri>) -> WrittenKeys {
+        let family = &self.context.config.family;
+        let mut keys = WrittenKeys::new();
+        let mut get = self.head.clone();
+        get.method = Method::GET;
+
+        family.add_keys(&get, &mut keys);
+        for uri in others {
+            let mut get = get.clone();
+            self.redirect(&mut get, uri);
+            family.add_keys(&get, &mut keys);
+        }
+        keys
     }
 
     /// Changes the URI of a request. Without a host the new URI has the host of the request.

@@ -27,6 +27,7 @@ mod not_modified;
 pub(crate) mod origin;
 mod outdated;
 mod ranges;
+mod refinements;
 mod request_ids;
 mod revalidate;
 mod rules;

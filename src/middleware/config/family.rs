@@ -1,0 +1,164 @@
+//! The layers with one name and protocol over one backend handle.
+//!
+//! A write and the reads that it invalidates often pass different clones of a layer. So a write uses the keys and rules of the whole family,
+//! and a read has the tags of all its rules. A layer joins when it is configured, because axum may wrap a handler only for its first request.
+
+use std::{
+    collections::HashMap,
+    panic::{AssertUnwindSafe, catch_unwind},
+    sync::{
+        Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, Weak,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use http::request::Parts;
+
+use super::{invalidation::Invalidation, rules::Rules};
+use crate::{
+    key::Key,
+    middleware::{
+        request::{key::Keys, route_name::route_name},
+        response::semantics::ResponseSemantics,
+    },
+    monitor::{Hints, Severity},
+    sync::lock,
+};
+
+/// The distinct keys that a write invalidates, each with the longest `settle` of the layers that read it.
+pub(crate) type WrittenKeys = Vec<(Key, Duration)>;
+
+/// The families over one backend handle, by their name and by whether they are for gRPC.
+#[derive(Default)]
+pub(crate) struct Families(Mutex<HashMap<(String, bool), Weak<Shared>>>);
+
+/// A family, as one of its layers holds it.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Family {
+    shared: Arc<Shared>,
+    own: Option<Arc<Member>>,
+}
+
+#[derive(Debug, Default)]
+struct Shared {
+    members: Mutex<Vec<Weak<Member>>>,
+    /// The rules of all members together.
+    rules: RwLock<Rules>,
+    /// Lets a hit skip the lock if there are no rules.
+    has_rules: AtomicBool,
+    has_collections: AtomicBool,
+    hints: Hints,
+}
+
+/// The settings of a layer that concern the others. Clones that leave them unchanged are one member.
+#[derive(Debug)]
+struct Member {
+    keys: Keys,
+    settle: Duration,
+    rules: Arc<Rules>,
+    collections: bool,
+}
+
+impl Families {
+    pub(crate) fn get(&self, name: &str, semantics: ResponseSemantics) -> Family {
+        let mut families = lock(&self.0);
+        families.retain(|_, family| family.strong_count() > 0);
+
+        let entry = families.entry((name.into(), matches!(semantics, ResponseSemantics::Grpc(_)))).or_default();
+        let shared = entry.upgrade().unwrap_or_default();
+        *entry = Arc::downgrade(&shared);
+        Family { shared, own: None }
+    }
+}
+
+impl Family {
+    /// Tells the other layers the current settings of this one.
+    pub(super) fn update(&mut self, keys: &Keys, settle: Duration, invalidation: &Invalidation) {
+        let own = self.own.as_deref();
+        let collections = invalidation.collections;
+        let has_same_rules =
+            own.is_some_and(|own| Arc::ptr_eq(&own.rules, &invalidation.rules) && own.collections == collections);
+        if has_same_rules && own.is_some_and(|own| own.keys.is_same(keys) && own.settle == settle) {
+            return;
+        }
+
+        let rules = Arc::clone(&invalidation.rules);
+        let member = Member { keys: keys.clone(), settle, rules, collections };
+        let member = Arc::downgrade(self.own.insert(Arc::new(member)));
+
+        let mut members = lock(&self.shared.members);
+        members.retain(|member| member.strong_count() > 0);
+        members.push(member);
+        // Under the lock, so that concurrent updates cannot lose each other's rules.
+        if !has_same_rules {
+            self.shared.merge_rules(members.iter().filter_map(Weak::upgrade).collect());
+        }
+    }
+
+    /// Returns the rules of all layers together, if there are any.
+    pub(crate) fn rules(&self) -> Option<RwLockReadGuard<'_, Rules>> {
+        let Shared { rules, has_rules, .. } = &*self.shared;
+        has_rules.load(Ordering::Relaxed).then(|| rules.read().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    pub(crate) fn has_collections(&self) -> bool {
+        self.shared.has_collections.load(Ordering::Relaxed)
+    }
+
+    /// Adds the key that each layer derives for the URI of a `GET`, beginning with this layer's.
+    pub(crate) fn add_keys(&self, head: &Parts, written: &mut WrittenKeys) {
+        let Some(own) = &self.own else { return };
+        // The closures of the application run without the lock.
+        let members: Vec<_> = lock(&self.shared.members).iter().filter_map(Weak::upgrade).collect();
+        let others = members.iter().filter(|member| !Arc::ptr_eq(member, own));
+
+        for member in [own].into_iter().chain(others) {
+            let Some(key) = self.key_of(member, head) else { continue };
+            match written.iter_mut().find(|(known, _)| *known == key) {
+                Some((_, settle)) => *settle = member.settle.max(*settle),
+                None => written.push((key, member.settle.max(own.settle))),
+            }
+        }
+    }
+
+    fn key_of(&self, member: &Member, head: &Parts) -> Option<Key> {
+        let derive = || catch_unwind(AssertUnwindSafe(|| member.keys.primary_of(head))).ok();
+        if member.keys.refine.is_none() || self.own.as_ref().is_some_and(|own| own.keys.is_same(&member.keys)) {
+            return derive()?;
+        }
+
+        // The closure of another route may unwrap what only that route's middleware provides. That must not end the process.
+        let key = if cfg!(panic = "unwind") { derive() } else { None };
+        if key.is_none() {
+            let layer = &member.keys.layer;
+            let (route, _) = route_name(head, ResponseSemantics::Http);
+            let cause =
+                if cfg!(panic = "unwind") { "has panicked for it" } else { "is not called with `panic = \"abort\"`" };
+            self.shared.hints.write(
+                "key closure",
+                Severity::Warning,
+                format_args!(
+                    "a write to {route:?} may miss responses of the layer {layer:?}, because the `key` closure of another clone {cause}: \
+                     put each clone on the writes of its route too, and let closures return `key.bypass()` instead of panicking"
+                ),
+            );
+        }
+        key?
+    }
+}
+
+impl Shared {
+    fn merge_rules(&self, mut members: Vec<Arc<Member>>) {
+        self.has_collections.store(members.iter().any(|member| member.collections), Ordering::Relaxed);
+
+        members.sort_by_key(|member| Arc::as_ptr(&member.rules));
+        members.dedup_by_key(|member| Arc::as_ptr(&member.rules));
+        let mut merged = Rules::default();
+        members.iter().for_each(|member| merged.include(&member.rules));
+
+        let has_rules = !merged.is_empty();
+        *self.rules.write().unwrap_or_else(PoisonError::into_inner) = merged;
+        self.has_rules.store(has_rules, Ordering::Relaxed);
+    }
+}

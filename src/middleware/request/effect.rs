@@ -1,0 +1,46 @@
+//! Whether a request that an outer layer takes for a write is a read after all, such as a search whose body is its key.
+
+use std::sync::{Arc, Mutex};
+
+use http::Extensions;
+
+use crate::sync::lock;
+
+/// How a layer and the layers below it have classified a request. It travels in the request, because an error or a cancellation has no response.
+#[derive(Clone)]
+pub(crate) struct Effect {
+    is_read_here: bool,
+    /// There are several if middleware retries the request or splits a batch.
+    below: Arc<Mutex<Vec<Self>>>,
+}
+
+impl Effect {
+    pub(crate) fn note_write(extensions: &mut Extensions) -> Self {
+        Self::note(extensions, false)
+    }
+
+    pub(crate) fn note_read(extensions: &mut Extensions) {
+        if Self::is_awaited(extensions) {
+            Self::note(extensions, true);
+        }
+    }
+
+    /// Returns whether an outer layer takes the request for a write.
+    pub(crate) fn is_awaited(extensions: &Extensions) -> bool {
+        extensions.get::<Self>().is_some()
+    }
+
+    /// Returns whether each copy of the request was a read for the innermost layer that it has reached.
+    pub(crate) fn is_read(&self) -> bool {
+        let below = lock(&self.below);
+        if below.is_empty() { self.is_read_here } else { below.iter().all(Self::is_read) }
+    }
+
+    fn note(extensions: &mut Extensions, is_read_here: bool) -> Self {
+        let effect = Self { is_read_here, below: Arc::default() };
+        if let Some(outer) = extensions.insert(effect.clone()) {
+            lock(&outer.below).push(effect.clone());
+        }
+        effect
+    }
+}
