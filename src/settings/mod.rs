@@ -23,7 +23,7 @@
 //! ```
 //!
 //! - Each field has the same name and meaning as the builder method that it calls. A missing field leaves its setting unchanged,
-//!   and a list adds to what the code has set. Settings that take closures can only be set in code.
+//!   and a list adds to what the code has set, except that `only_query` replaces it. `outgoing` and closures can only be set in code.
 //! - Durations are strings with units: `"250ms"`, `"5s"`, `"1m 30s"`, `"2h"`. Sizes are numbers of bytes, or have a unit: `"64MB"`, `"64MiB"`.
 //! - Any value can be a string, a list can be separated by commas, and an empty variable leaves its setting unchanged. The
 //!   [reference](crate::docs::configuration#settings-from-a-file) has the details.

@@ -49,8 +49,8 @@ const DOMAIN: &str = "http request 4";
 /// - `Forwarded`, without the addresses in `for` and `by`;
 /// - `CF-Visitor`, `CloudFront-Forwarded-Proto`, `Disguised-Host`, `Fastly-SSL`, `Fly-Forwarded-Port`, `Fly-Forwarded-Ssl`,
 ///   `Front-End-Https`, `WAS-Default-Hostname`, `WL-Proxy-SSL`, `X-HTTP-Host-Override` and `X-Script-Name`;
-/// - `HX-Request`, `HX-Target`, `HX-Boosted`, `HX-History-Restore-Request`, `Turbo-Frame`, `X-PJAX` and `X-Requested-With`, which
-///   browsers send to request a page fragment;
+/// - the headers with which htmx, Turbo, Inertia and similar libraries request a
+///   [page fragment](crate::docs::keys#page-fragments-and-content-negotiation);
 /// - headers with `_` or `.` in their name, because some servers treat those characters as `-`.
 ///
 /// Remove them with [`ignore_forwarded`](Self::ignore_forwarded). If one of them splits requests for the same URI into different
