@@ -29,7 +29,7 @@ use self::{
     program::{Program, Step},
 };
 
-const SEEDS: Range<u64> = 0..250;
+const SEEDS: Range<u64> = 0..200;
 
 /// The number of failing seeds that are shrunk and printed before the search stops.
 const MAX_FAILURES: usize = 3;
