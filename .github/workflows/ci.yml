@@ -31,7 +31,7 @@ jobs:
               . -> target/lint
               fuzz -> ../target/fuzz
           - name: unit
-            run: ./test lib it default sessions examples doc bare
+            run: ./test lib it programs default sessions examples doc bare
           - name: models
             run: ./test models
           - name: sim

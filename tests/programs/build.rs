@@ -119,6 +119,7 @@ fn new_layer(backend: &Memory, name: &str) -> SingleflightLayer {
     SingleflightLayer::new(backend.clone(), name).ttl(TTL)
 }
 
+#[expect(clippy::redundant_closure_for_method_calls, reason = "a path to the method is not generic over its lifetime")]
 fn configure(program: &Program, layer: SingleflightLayer, settings: &[Setting]) -> SingleflightLayer {
     settings.iter().fold(layer, |layer, &setting| match setting {
         Setting::Ttl(seconds) => layer.ttl(Duration::from_secs(seconds)),
