@@ -171,7 +171,7 @@ impl<'a> RequestKey<'a> {
     /// Keeps only these query parameters in the key. A trailing `*` matches any suffix.
     ///
     /// `only_query([])` removes the whole query. A later call replaces an earlier one, so a clone of a layer can name more parameters.
-    /// A name without `*` also overrides an earlier [`ignore_query`](Self::ignore_query).
+    /// It also overrides an earlier [`ignore_query`](Self::ignore_query), unless that names the parameter more precisely.
     pub fn only_query(self, names: impl Strings) -> Self {
         let names: Vec<_> = names.into_iter().collect();
         self.select_query(|query| query.only(&names))

@@ -8,29 +8,28 @@ pub(super) struct SelectedQuery<'a>(Vec<Parameter<'a>>);
 struct Parameter<'a> {
     pair: &'a str,
     is_listed: bool,
-    is_ignored: bool,
+    /// The [`precision`] of the name that ignores it.
+    ignored: Option<usize>,
 }
 
 impl<'a> SelectedQuery<'a> {
     pub(super) fn all(query: &'a str) -> Self {
         let pairs = query.split('&').filter(|pair| !pair.is_empty());
-        Self(pairs.map(|pair| Parameter { pair, is_listed: true, is_ignored: false }).collect())
+        Self(pairs.map(|pair| Parameter { pair, is_listed: true, ignored: None }).collect())
     }
 
     pub(super) fn ignore(&mut self, names: &[impl AsRef<str>]) {
         for parameter in &mut self.0 {
-            parameter.is_ignored |= names.iter().any(|name| is_named(parameter.pair, name.as_ref()));
+            parameter.ignored = parameter.ignored.max(precision(parameter.pair, names));
         }
     }
 
-    /// Replaces an earlier list. A name without a wildcard counts even if it was ignored, because the handler evidently reads it.
+    /// Replaces an earlier list. An ignored parameter counts again, unless it was ignored by a more precise name.
     pub(super) fn only(&mut self, names: &[impl AsRef<str>]) {
         for parameter in &mut self.0 {
-            parameter.is_listed = false;
-            for name in names.iter().map(AsRef::as_ref).filter(|name| is_named(parameter.pair, name)) {
-                parameter.is_listed = true;
-                parameter.is_ignored &= name.ends_with('*');
-            }
+            let listed = precision(parameter.pair, names);
+            parameter.is_listed = listed.is_some();
+            parameter.ignored.take_if(|ignored| listed >= Some(*ignored));
         }
     }
 
@@ -41,12 +40,18 @@ impl<'a> SelectedQuery<'a> {
     /// Returns the query as it appears in the key.
     pub(super) fn text(&self) -> String {
         let mut text = String::with_capacity(self.0.iter().map(|parameter| parameter.pair.len() + 1).sum());
-        for parameter in self.0.iter().filter(|parameter| parameter.is_listed && !parameter.is_ignored) {
+        for parameter in self.0.iter().filter(|parameter| parameter.is_listed && parameter.ignored.is_none()) {
             text.extend([parameter.pair, "&"]);
         }
         text.pop();
         text
     }
+}
+
+/// Ranks the best of the names that match a parameter: a whole name, or else the longest prefix.
+fn precision(pair: &str, names: &[impl AsRef<str>]) -> Option<usize> {
+    let matching = names.iter().map(AsRef::as_ref).filter(|name| is_named(pair, name));
+    matching.map(|name| name.strip_suffix('*').map_or(usize::MAX, str::len)).max()
 }
 
 fn name(pair: &str) -> &str {
