@@ -155,6 +155,7 @@ impl Shared {
         members.sort_by_key(|member| Arc::as_ptr(&member.rules));
         members.dedup_by_key(|member| Arc::as_ptr(&member.rules));
         let mut merged = Rules::default();
+        merged.spans_routers = members.len() > 1;
         members.iter().for_each(|member| merged.include(&member.rules));
 
         let has_rules = !merged.is_empty();

@@ -26,6 +26,8 @@ const EVERYTHING: &[u8] = b"everything";
 pub(crate) struct Rules {
     /// A write without a rule outdates all responses.
     pub(super) everything: bool,
+    /// The rules come from different layers, so one may be relative to a nested router that the layer of its target does not see.
+    pub(super) spans_routers: bool,
     rules: Vec<Rule>,
     /// The distinct targets of all rules.
     targets: Vec<Target>,
@@ -72,13 +74,13 @@ impl Rules {
     pub(crate) fn tag_key(&self, layer: &str, head: &Parts, key: Key) -> Key {
         let mut tags = Vec::from_iter(self.of_everything(layer));
         for path in paths(head) {
-            // Many servers show the same page with and without a trailing slash.
-            let trimmed = path.strip_suffix(b"/");
-            for Target { pattern, bound } in &self.targets {
-                if let Some(mut parameters) = pattern.captures(&path).or_else(|| pattern.captures(trimmed?)) {
-                    parameters.retain(|(name, _)| bound.iter().any(|bound| bound == name));
-                    tags.push(target_tag(layer, pattern, &parameters));
-                }
+            self.add_target_tags(layer, b"", &path, &mut tags);
+        }
+        if self.spans_routers && !self.targets.is_empty() {
+            let path = normalized(original(head).path());
+            for end in (1..=path.len()).filter(|end| path.get(*end).is_none_or(|byte| *byte == b'/')) {
+                let (prefix, rest) = path.split_at(end);
+                self.add_target_tags(layer, prefix, if rest.is_empty() { b"/" } else { rest }, &mut tags);
             }
         }
         if tags.is_empty() {
@@ -91,15 +93,30 @@ impl Rules {
         key.with_tags(tags.iter().map(|tag| tag.0).collect())
     }
 
+    /// Adds the tags of the targets that match `path` in a router that is nested at `prefix`.
+    fn add_target_tags(&self, layer: &str, prefix: &[u8], path: &[u8], tags: &mut Vec<Tag>) {
+        // Many servers show the same page with and without a trailing slash.
+        let trimmed = path.strip_suffix(b"/");
+        for Target { pattern, bound } in &self.targets {
+            if let Some(mut parameters) = pattern.captures(path).or_else(|| pattern.captures(trimmed?)) {
+                parameters.retain(|(name, _)| bound.iter().any(|bound| bound == name));
+                tags.push(target_tag(layer, prefix, pattern, &parameters));
+            }
+        }
+    }
+
     /// Returns the tags that the rules for a write purge, or `None` if it has no rule.
     pub(crate) fn of_write(&self, layer: &str, head: &Parts) -> Option<Vec<Tag>> {
         let applies = |method: &Option<Method>| method.as_ref().is_none_or(|method| *method == head.method);
+        let prefix = self.spans_routers.then(|| nest_prefix(head)).flatten();
         let mut tags: Option<Vec<Tag>> = None;
         for path in paths(head).filter(|_| !self.rules.is_empty()) {
             for rule in self.rules.iter().filter(|rule| applies(&rule.method)) {
                 if let Some(parameters) = rule.write.captures(&path) {
-                    tags.get_or_insert_default()
-                        .extend(rule.reads.iter().map(|read| target_tag(layer, read, &parameters)));
+                    let tags = tags.get_or_insert_default();
+                    for prefix in [&b""[..]].into_iter().chain(prefix.as_deref()) {
+                        tags.extend(rule.reads.iter().map(|read| target_tag(layer, prefix, read, &parameters)));
+                    }
                 }
             }
         }
@@ -126,8 +143,17 @@ fn paths(head: &Parts) -> impl Iterator<Item = Cow<'_, [u8]>> {
     [sent].into_iter().chain(seen).map(normalized)
 }
 
-fn target_tag(layer: &str, pattern: &RoutePattern, parameters: &[(&str, &[u8])]) -> Tag {
+/// Returns what a nested router has removed from the path.
+fn nest_prefix(head: &Parts) -> Option<Cow<'_, [u8]>> {
+    let sent = original(head).path();
+    let seen = head.uri.path();
+    let prefix = sent.strip_suffix(seen).or((seen == "/").then_some(sent))?;
+    (!prefix.is_empty()).then(|| normalized(prefix))
+}
+
+fn target_tag(layer: &str, prefix: &[u8], pattern: &RoutePattern, parameters: &[(&str, &[u8])]) -> Tag {
     let mut name = Vec::with_capacity(64);
+    name.extend_from_slice(prefix);
     for piece in pattern.pieces() {
         let value = parameters.iter().find(|(name, _)| piece.name() == Some(name));
         name.extend_from_slice(match (piece, value) {
