@@ -11,14 +11,14 @@ use crate::{
         context::Context,
         inner::{InnerRequest, InnerResponse, InnerResult, ReplyResult},
         outcome::{BypassReason, Outcome},
-        request::{classify::header_with_reason, nesting::mark_bypass},
+        request::{advice::Advice, classify::header_with_reason, nesting::mark_bypass},
     },
     monitor::{ExecutionResult, MonitoredExecution, MonitoredRequest},
 };
 
 /// Sends a request, and passes its response on as it is.
 pub(crate) async fn call_alone(
-    context: &Context,
+    context: &Arc<Context>,
     mut request: Box<InnerRequest>,
     reason: BypassReason,
     monitored: &mut MonitoredRequest,
@@ -62,13 +62,17 @@ pub(super) fn send_counted<S: FnOnce(Box<InnerRequest>) -> InnerResponse + Send 
 
 /// Counts a call that is about to start, and names the header that causes it.
 pub(crate) fn count_alone(
-    context: &Context,
+    context: &Arc<Context>,
     head: &mut Parts,
     reason: BypassReason,
     monitored: &mut MonitoredRequest,
 ) -> MonitoredExecution {
     monitored.set_header(|| header_with_reason(&head.headers, &context.config.identity, reason));
-    context.causes.inspect_bypass(&context.config, reason, head);
+    if context.causes.is_bypass_due(&context.config, reason) && !context.position().is_route_passed_on(head) {
+        let context = Arc::clone(context);
+        let copy = head.clone();
+        Advice::defer(&mut head.extensions, move || context.causes.name_all(&context.config, &copy, &[]));
+    }
     let execution = monitored.call_alone(reason.text());
     mark_bypass(&mut head.extensions, context.position(), &execution);
     execution

@@ -56,12 +56,17 @@ pub(crate) struct Causes {
 impl Causes {
     /// Names the headers and cookies because of which an HTTP request bypasses, if a setting can change that.
     pub(crate) fn inspect_bypass(&self, config: &Config, reason: BypassReason, head: &Parts) {
-        if matches!(config.semantics, ResponseSemantics::Http) && self.is_due(reason) {
+        if self.is_bypass_due(config, reason) {
             self.name_all(config, head, &[]);
         }
     }
 
-    /// The same for a gRPC call. One of an unlisted method may show that a listed one is misspelt.
+    /// Counts a bypass of an HTTP request, and returns whether to [name](Self::name_all) its causes.
+    pub(crate) fn is_bypass_due(&self, config: &Config, reason: BypassReason) -> bool {
+        matches!(config.semantics, ResponseSemantics::Http) && self.is_due(reason)
+    }
+
+    /// Names the causes of the bypass of a gRPC call. One of an unlisted method may show that a listed one is misspelt.
     pub(crate) fn inspect_call(&self, config: &Config, calls: &CallKeys, head: &Parts, reason: BypassReason) {
         if reason == BypassReason::Method && is_grpc(&head.headers) {
             self.unlisted.inspect(&config.keys.layer, &self.hints, &calls.methods, head.uri.path());
@@ -114,6 +119,24 @@ impl Causes {
         );
     }
 
+    /// Warns of a write without a rule whose only layer lacks the `everything` on which other clones rely.
+    pub(crate) fn inspect_lone_write(&self, config: &Config, write: &Parts) {
+        let layer = &config.keys.layer;
+        let has_everything = config.family.rules().is_some_and(|rules| rules.of_everything(layer).is_some());
+        if !has_everything || config.tags_of_write(write, false).is_some() {
+            return;
+        }
+        let (route, _) = route_name(write, config.semantics);
+        self.hints.write(
+            "lacks everything",
+            Severity::Warning,
+            format_args!(
+                "a write to {route:?} has no rule and invalidates only its own URI, because only other clones of the layer {layer:?} have \
+                 `everything()`: add it to the `Invalidation` of this clone too, or give the write a rule"
+            ),
+        );
+    }
+
     /// Says that the rules and tags of a layer do not reach its backend.
     pub(crate) fn cannot_purge(&self, config: &Config) {
         let layer = &config.keys.layer;
@@ -131,7 +154,7 @@ impl Causes {
         matches!(reason, BypassReason::Identity | BypassReason::Override) && self.bypasses.is_due()
     }
 
-    fn name_all(&self, config: &Config, head: &Parts, metadata: &[HeaderName]) {
+    pub(crate) fn name_all(&self, config: &Config, head: &Parts, metadata: &[HeaderName]) {
         let Config { keys, identity, .. } = config;
         let layer = &keys.layer;
         let in_key = keys.added_headers(head);

@@ -219,8 +219,8 @@ impl<M> SingleflightLayer<M> {
 
     /// Customizes the cache key, which decides which requests count as identical (see [`RequestKey`]). Repeated calls accumulate.
     ///
-    /// The closure also receives the head of each write to any clone of this layer, as a `GET`, to find the key to invalidate. If something
-    /// that it needs is missing, it should return [`RequestKey::bypass`] rather than panic.
+    /// The closure also receives the head of each write to any clone of this layer, as a `GET`, to find the key to invalidate. A write may
+    /// lack the extensions of a read, so set the host, path and query first, and then call [`RequestKey::bypass`] if one is missing.
     pub fn key(self, key: impl Fn(RequestKey<'_>) -> RequestKey<'_> + Send + Sync + 'static) -> Self {
         self.set(|config| config.keys.add(key))
     }

@@ -30,6 +30,11 @@ impl Effect {
         extensions.get::<Self>().is_some()
     }
 
+    /// Returns whether an inner layer has classified the write that had these extensions.
+    pub(crate) fn has_inner_layer(extensions: &Extensions) -> bool {
+        extensions.get::<Self>().is_some_and(|effect| !lock(&effect.below).is_empty())
+    }
+
     /// Returns whether each copy of the request was a read for the innermost layer that it has reached.
     pub(crate) fn is_read(&self) -> bool {
         let below = lock(&self.below);

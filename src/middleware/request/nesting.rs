@@ -14,6 +14,7 @@ use http::{Extensions, HeaderMap, HeaderName, HeaderValue, request::Parts};
 use tokio::sync::SetOnce;
 
 use super::{
+    advice::Advice,
     effect::Effect,
     position::{Destination, Position},
     sent_headers::SentHeaders,
@@ -162,6 +163,9 @@ pub(crate) fn arrive(head: &mut Parts, layer: &Arc<Position>, applies: &dyn Fn(&
     let depth = outer.iter().filter(|outer| outer.shares_keys_with(layer)).count();
     if IS_COUNTING && let Some(claim) = head.extensions.remove::<Claim>() {
         claim.take();
+    }
+    if applies {
+        Advice::cancel(&mut head.extensions);
     }
     if is_listed {
         Effect::note_read(&mut head.extensions);

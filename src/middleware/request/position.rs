@@ -9,8 +9,12 @@ use http::{Method, header::HOST, request::Parts};
 use tokio::sync::Notify;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use super::{grpc_key::MethodPattern, key::Keys, route_name::declared_route, target::original};
+use super::{grpc_key::MethodPattern, key::Keys, pattern::captures, route_name::declared_route, target::original};
 use crate::{group::Recent, key::Key};
+
+/// The number of paths after which a pattern of an inner router stands for all that match it. It may also match a route without an inner
+/// layer, whose first burst would then not be coalesced, so it is used only where learning path by path does not end.
+const MANY_PATHS: usize = 8;
 
 /// A layer at one depth.
 #[derive(Debug)]
@@ -23,6 +27,8 @@ pub(crate) struct Position {
     /// The number of layers with the same keys that its requests have passed.
     pub(crate) depth: usize,
     routes: Recent<Id, RouteBelow>,
+    /// The patterns under which `GET` requests have reached an inner layer, each with the number of its shapes.
+    patterns: Recent<String, usize, 256>,
     /// Wakes the flights of a route when it turns out to have an inner layer.
     watched: Recent<Id, Arc<Notify>>,
     uris: Recent<Id, UriBelow>,
@@ -58,8 +64,7 @@ pub(crate) struct Destination {
 
 impl Id {
     fn new(method: &Method, target: &[u8]) -> Self {
-        let method = if method == Method::HEAD { "GET" } else { method.as_str() };
-        Self(xxh3_64_with_seed(target, xxh3_64(method.as_bytes())))
+        Self(xxh3_64_with_seed(target, xxh3_64(method.as_str().as_bytes())))
     }
 
     fn of_uri(method: &Method, key: &Key) -> Self {
@@ -91,6 +96,7 @@ impl Position {
             methods,
             depth,
             routes: Recent::default(),
+            patterns: Recent::default(),
             watched: Recent::default(),
             uris: Recent::default(),
             taken: Recent::default(),
@@ -109,29 +115,52 @@ impl Position {
 
     /// Returns whether a request is expected to reach an inner layer.
     pub(crate) fn has_inner_layer(&self, head: &Parts, key: &Key) -> bool {
-        let route = self.routes.lock_if_used().and_then(|routes| routes.get(&self.route_or_shape(head)).copied());
-        route == Some(RouteBelow::InnerLayer)
+        self.is_route_passed_on(head)
             || self.uris.lock_if_used().is_some_and(|uris| uris.get(&Id::of_uri(&head.method, key)).is_some())
     }
 
-    /// Notes that a request for this route has reached an inner layer.
+    /// Returns whether all requests for a route are expected to reach an inner layer.
+    #[inline]
+    pub(crate) fn is_route_passed_on(&self, head: &Parts) -> bool {
+        let Some(routes) = self.routes.lock_if_used() else { return false };
+        let known = routes.get(&self.route_or_shape(head)).copied();
+        drop(routes);
+        known.map_or_else(|| self.matches_pattern(head), |route| route == RouteBelow::InnerLayer)
+    }
+
+    fn matches_pattern(&self, head: &Parts) -> bool {
+        let path = original(head).path();
+        let matches = |(pattern, paths): (&String, &usize)| *paths >= MANY_PATHS && captures(pattern, path).is_some();
+        head.method == Method::GET && self.route(head).is_none() && self.patterns.lock().iter().any(matches)
+    }
+
+    /// Notes that a request has reached an inner layer, which may see a route although this layer has seen none.
     pub(super) fn route_has_inner_layer(&self, head: &Parts) {
-        // Middleware may have rewritten the path since this layer saw it, so its shape is of no use here.
         if let Some(route) = self.route(head) {
             self.add_route(route);
         }
+        if self.add_route(Id::of_shape(head))
+            && head.method == Method::GET
+            && let Some(pattern) = declared_route(head).filter(|pattern| pattern.contains('{'))
+        {
+            let mut patterns = self.patterns.lock();
+            let paths = patterns.get(pattern).map_or(1, |paths| paths.saturating_add(1));
+            patterns.insert(pattern.into(), paths);
+        }
     }
 
-    fn add_route(&self, route: Id) {
+    /// Returns whether the route is new.
+    fn add_route(&self, route: Id) -> bool {
         let mut routes = self.routes.lock();
         if routes.get(&route).is_some() {
-            return;
+            return false;
         }
         routes.insert(route, RouteBelow::InnerLayer);
         drop(routes);
 
         let flights = self.watched.lock().remove(&route);
         flights.inspect(|(_, flights)| flights.notify_waiters());
+        true
     }
 
     /// Completes when the route of a request is known to have an inner layer.
@@ -188,6 +217,7 @@ impl Position {
         drop(uris);
 
         self.routes.lock().insert(destination.route, RouteBelow::Mixed);
+        self.patterns.lock().clear();
     }
 
     /// Notes that a layer at another depth uses this key.

@@ -115,8 +115,8 @@ pub(crate) fn change(
         accept_decodable(&mut head.headers);
     }
     let is_call = head.method == Method::POST && is_grpc(&head.headers);
-    let target = Arc::new(Target { context, head: head.clone() });
     let effect = Effect::note_write(&mut head.extensions);
+    let target = Arc::new(Target { context, head: head.clone() });
     let is_sent = Arc::new(AtomicBool::new(false));
     let changed = Arc::clone(&target);
     let response = request.send_noting(Arc::clone(&is_sent));

@@ -71,7 +71,8 @@ async fn seconds_for(apps: &[Router], path: &str, count: usize) -> u64 {
 /// Fails if a parameter that the last `only_query` names is missing from the key, or if other query settings are forgotten.
 #[tokio::test(start_paused = true)]
 async fn later_only_query_replaces_an_earlier_one() {
-    let cases: [(Refine, &str, bool); 6] = [
+    let cases: [(Refine, &str, bool); 7] = [
+        (|key| key.ignore_query(["f_*"]), "page=1&q=tea&f_size=1", false),
         (|key| key.only_query(["page"]), "page=1&q=jam", false),
         (|key| key.only_query([]), "page=2&q=tea", false),
         (|key| key.ignore_query(["q"]), "page=1&q=jam", false),
@@ -310,4 +311,95 @@ async fn slow_middleware_between_layers_holds_no_permit() {
     assert_eq!(seconds_for(&apps, "pages", 20).await, 2);
     spawn(&apps[0], get("http://a.test/pages/top")).await.unwrap();
     assert!(is_cached(&apps[0], "http://a.test/pages/top").await);
+}
+
+/// Fails if a layer around a router learns nothing from signed-in requests, so that refused clients use up the permits.
+#[tokio::test(start_paused = true)]
+async fn refusals_between_layers_hold_no_permit() {
+    let layer = layer().max_executions(1);
+    let authenticate = map_request(async |request: Request| {
+        sleep(secs(1)).await;
+        if request.headers().contains_key("authorization") { Ok(request) } else { Err(StatusCode::UNAUTHORIZED) }
+    });
+    let router = Router::new().route("/pages/{id}", page().layer(layer.clone())).layer(authenticate);
+    let apps = [Router::new().fallback_service(layer.layer(router))];
+
+    send(&apps[0], get_with("http://a.test/pages/77", "authorization", "Bearer a")).await;
+    assert_eq!(seconds_for(&apps, "pages", 20).await, 1);
+}
+
+/// Fails if a layer that sees no routes takes a permit for each new slug, or keeps passing on a route beside the slugs.
+#[tokio::test(start_paused = true)]
+async fn route_with_slugs_is_learned_behind_a_service() {
+    let layer = layer().ttl(secs(60));
+    let router = Router::new().route("/{slug}", page().layer(layer.clone())).route("/top", page());
+    let app = Router::new().nest_service("/pages", router).route("/slow", slow()).layer(layer.max_executions(1));
+    let slug = |letter| get(&format!("http://a.test/pages/{letter}"));
+    for letter in 'a'..='m' {
+        send(&app, slug(letter)).await;
+    }
+
+    let _slow = spawn(&app, get("http://a.test/slow"));
+    sleep(millis(100)).await;
+    timeout(millis(100), send(&app, slug('z'))).await.expect("it needs no permit");
+
+    for _ in 0..2 {
+        send(&app, get("http://a.test/pages/top")).await;
+    }
+    assert!(is_cached(&app, "http://a.test/pages/top").await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn layer_for_head_leaves_get_to_the_outer_layer() {
+    let [app, _] = replicas(|layer| {
+        let head = axum::routing::head(async || ()).layer(layer.clone().mode(Mode::Off));
+        Router::new().route("/list", page().merge(head)).layer(layer)
+    });
+    send(&app, request("HEAD", LIST, &[], Body::empty())).await;
+    send(&app, get(LIST)).await;
+    assert!(is_cached(&app, LIST).await);
+}
+
+/// Fails if a rule without the prefix misses a read whose only layer is outside `nest`, or reaches below another prefix.
+#[tokio::test(start_paused = true)]
+async fn rule_inside_nest_reaches_the_layer_outside() {
+    let [one, other] = replicas(|layer| {
+        let rule = Invalidation::new().route("/{id}", ["/", "/{id}/reviews"]);
+        let save = post(async || ()).layer(layer.clone().invalidation(rule));
+        let items = Router::new().route("/{id}", save).route("/", page()).route("/{id}/reviews", page());
+        Router::new().nest("/a", items.clone()).nest("/b", items).layer(layer)
+    });
+    for (path, is_target) in [("a", true), ("a/7/reviews", true), ("a/8/reviews", false), ("b/7/reviews", false)] {
+        let uri = format!("http://a.test/{path}");
+        assert_eq!(is_invalidated(&one, &uri, write(&other, "http://a.test/a/7")).await, is_target, "{path}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn write_that_misses_the_everything_of_other_clones_is_named() {
+    let log = Log::install();
+    let layer = layer().ttl(secs(60)).invalidation(Invalidation::new().everything());
+    let writes = layer.clone().invalidation(Invalidation::new().route("/search", []));
+    let app = Router::new().fallback(async || ()).layer(writes);
+
+    write(&app, SEARCH).await;
+    write(&app.clone().layer(layer.clone()), LIST).await;
+    log.assert(&[]);
+    write(&app, LIST).await;
+    let [line] = <[String; 1]>::try_from(log.take()).unwrap();
+    assert!(line.contains("everything()") && line.contains("/list"), "{line}");
+}
+
+/// Fails if the outer layer advises to ignore a credential although the inner one shares the request. That advice would expose other routes.
+#[tokio::test(start_paused = true)]
+async fn bypass_of_an_outer_layer_is_not_logged() {
+    let log = Log::install();
+    let [app, _] = replicas(|layer| {
+        let shared = layer.clone().identity(Identity::new().ignore_cookies(["sid"]));
+        Router::new().route("/list", page().layer(shared)).route("/search", page()).layer(layer)
+    });
+    send(&app, get_with(LIST, "cookie", "sid=1")).await;
+    log.assert(&[]);
+    send(&app, get_with(SEARCH, "cookie", "sid=1")).await;
+    assert_eq!(log.take().len(), 1);
 }

@@ -96,7 +96,12 @@ async fn change_is_not_polled_again_after_a_panic() {
         panic!("the handler panics")
     });
     let target = target(Request::put(URI));
-    let mut change = Change { target, call: Some(Box::pin(call)), is_sent: Arc::new(true.into()) };
+    let mut change = Change {
+        effect: Effect::note_write(&mut http::Extensions::new()),
+        target,
+        call: Some(Box::pin(call)),
+        is_sent: Arc::new(true.into()),
+    };
     let polled = poll_fn(|cx| {
         let poll = AssertUnwindSafe(|| Pin::new(&mut change).poll(cx));
         Poll::Ready(catch_unwind(poll))

@@ -1,0 +1,33 @@
+//! Advice about a bypass, which is logged only if no inner layer takes the request over.
+//!
+//! The inner layer may well share the request. Ignoring its credential in the outer layer would then gain nothing, and expose other routes.
+
+use std::sync::{Arc, Mutex};
+
+use http::Extensions;
+
+use crate::sync::lock;
+
+/// Writes to the log when the request that carries it is dropped.
+pub(crate) struct Advice(Mutex<Option<Box<dyn FnOnce() + Send>>>);
+
+impl Advice {
+    pub(crate) fn defer(extensions: &mut Extensions, log: impl FnOnce() + Send + 'static) {
+        extensions.insert(Arc::new(Self(Mutex::new(Some(Box::new(log))))));
+    }
+
+    pub(super) fn cancel(extensions: &mut Extensions) {
+        if let Some(advice) = extensions.remove::<Arc<Self>>() {
+            lock(&advice.0).take();
+        }
+    }
+}
+
+impl Drop for Advice {
+    fn drop(&mut self) {
+        // It calls closures of the application, and a second panic would abort the process.
+        if let Some(log) = lock(&self.0).take().filter(|_| !std::thread::panicking()) {
+            log();
+        }
+    }
+}
