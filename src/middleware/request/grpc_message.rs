@@ -1,6 +1,6 @@
 //! Keys that the application derives from gRPC messages.
 
-use std::{fmt, sync::Arc};
+use std::{fmt, panic::RefUnwindSafe, sync::Arc};
 
 use http::request::Parts;
 use sha2::{Digest as _, Sha256};
@@ -22,6 +22,9 @@ pub(crate) struct MessageKey {
     compressed: Arc<Inspections>,
     hints: Arc<Hints>,
 }
+
+/// The public marker `Grpc` contains this type, and was released as unwind safe. The marker gives no access to the closure.
+impl RefUnwindSafe for MessageKey {}
 
 impl MessageKey {
     pub(crate) fn new<T: AsRef<[u8]>>(
