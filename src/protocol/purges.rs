@@ -11,17 +11,24 @@
 //!
 //! The number of a purge is also its time, from which the [window](super::writes) of its tag counts. A write that is more than a removal is
 //! two entries in a row: its tag, and a *marker* for its kind. Released replicas ignore the marker, and so take an expiry for a removal.
+//! The store has each entry once, so it moves the numbers of a tag's earlier expiries to a few entries for [spans](History).
 
-use std::collections::HashMap;
+use std::{
+    cell::LazyCell,
+    collections::{BTreeSet, HashMap},
+};
 
 use sha2::{Digest as _, Sha256};
 
 use super::{
     time,
-    writes::{WriteKind, Writes},
+    writes::{History, WriteKind, Writes},
 };
 
 type Instant = time::Instant<time::Store>;
+
+/// The number of spans that the store keeps for the earlier writes of one marker. `entries.lua` has the same value.
+const SPANS: u8 = 4;
 
 /// A tag of a result: the first 64 bits of the SHA-256 of its name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -46,6 +53,15 @@ impl Tag {
     /// The marker for a removal follows nothing. It keeps the number of the last removal when an expiry takes the place of the tag.
     pub(crate) fn marker(self, kind: WriteKind) -> Self {
         Self(self.0.wrapping_add(0x1f83_d9ab_fb41_bd6b * kind as u64))
+    }
+
+    /// Returns the entries for the first and the last write of one of this marker's spans, whose slots count from 1.
+    fn span(self, slot: u8) -> [Self; 2] {
+        [2 * slot - 1, 2 * slot].map(|offset| {
+            let mut bytes = self.0.to_be_bytes();
+            bytes[7] = bytes[7].wrapping_add(offset);
+            Self(u64::from_be_bytes(bytes))
+        })
     }
 
     /// Returns the entries for a write to this tag.
@@ -152,6 +168,39 @@ impl PurgeUpdate {
     }
 }
 
+/// The entries of an update, for finding the earlier expiries of its tags.
+struct Entries {
+    previous: PurgeNumber,
+    sorted: BTreeSet<(Tag, PurgeNumber)>,
+}
+
+impl Entries {
+    /// Adds the expiries of a tag from before its write with this number to its history.
+    fn add_earlier(&self, tag: Tag, number: PurgeNumber, history: &mut History) {
+        // A tag can be in an update many times, and must not add the same entries each time.
+        let repeated = self.sorted.range((tag, PurgeNumber(0))..(tag, number)).next_back();
+        let since = repeated.map_or(PurgeNumber(0), |(_, number)| *number);
+
+        for kind in WriteKind::EXPIRING {
+            let marker = tag.marker(kind);
+            let spans = (1..=SPANS).flat_map(|slot| marker.span(slot).into_iter().zip([false, true]));
+            let mut writes = Vec::new();
+            for (entry, ends_span) in spans.chain([(marker, false)]) {
+                // Each entry has the number of a marker, which is one more than the number of its write.
+                let earlier = self.sorted.range((entry, since)..=(entry, number));
+                writes.extend(earlier.map(|(_, at)| (PurgeNumber(at.0.saturating_sub(1)), ends_span)));
+            }
+            writes.sort_unstable();
+
+            let mut previous = self.previous;
+            for (at, ends_span) in writes {
+                history.note(kind, if ends_span { previous.min(at) } else { at }.time(), at.time());
+                previous = at;
+            }
+        }
+    }
+}
+
 /// The purges of an application.
 #[derive(Clone, Debug, Default)]
 pub struct PurgeList {
@@ -163,7 +212,7 @@ pub struct PurgeList {
     /// The last removal of each tag.
     tags: HashMap<Tag, PurgeNumber>,
     /// The other writes.
-    marked: HashMap<Tag, Writes>,
+    marked: HashMap<Tag, History>,
 }
 
 impl PurgeList {
@@ -217,7 +266,7 @@ impl PurgeList {
         let mut writes = Writes::default();
         for tag in tags {
             writes.note(WriteKind::Removed, self.last_removal(tag).max(lacking).time());
-            self.marked.get(&tag).inspect(|marked| writes.include(marked));
+            self.marked.get(&tag).inspect(|marked| writes.include(marked.writes()));
         }
         writes
     }
@@ -258,6 +307,8 @@ impl PurgeList {
         self.everything = self.everything.max(update.everything);
         // The tags below the watermark stay, because their windows may be open. After a flush, only the copies know them.
         self.watermark = self.watermark.max(update.watermark);
+        let all =
+            LazyCell::new(|| Entries { previous: update.previous, sorted: update.tags.iter().copied().collect() });
         let mut entries = update.tags.iter().copied().peekable();
         while let Some((tag, number)) = entries.next() {
             // A page that ends between a tag and its marker makes the write a removal, which is safe.
@@ -267,12 +318,13 @@ impl PurgeList {
             };
             let kind = kinds.into_iter().find(marks);
             if let Some(kind) = kind {
-                let writes = self.marked.entry(tag).or_default();
+                let history = self.marked.entry(tag).or_default();
                 // A series must not continue writes that the store has lost, because newer copies do not know them.
-                if writes.newest() <= self.watermark.time() && number > self.watermark {
-                    *writes = Writes::default();
+                if history.writes().newest() <= self.watermark.time() && number > self.watermark {
+                    *history = History::default();
                 }
-                writes.note(kind, number.time());
+                all.add_earlier(tag, number, history);
+                history.note(kind, number.time(), number.time());
             }
             if kind.is_none_or(WriteKind::removes) {
                 let purged =
@@ -289,13 +341,13 @@ impl PurgeList {
 
     /// Forgets all tags but this number of the newest ones.
     fn keep_newest(&mut self, count: usize) {
-        let newest = |writes: &Writes| PurgeNumber(writes.newest().as_micros());
+        let newest = |history: &History| PurgeNumber(history.writes().newest().as_micros());
         let mut numbers: Vec<_> = self.tags.values().copied().chain(self.marked.values().map(newest)).collect();
         let Some(forgotten) = numbers.len().checked_sub(count + 1) else { return };
         let (_, newest_forgotten, _) = numbers.select_nth_unstable(forgotten);
         self.watermark = self.watermark.max(*newest_forgotten);
         self.tags.retain(|_, number| *number > self.watermark);
-        self.marked.retain(|_, writes| newest(writes) > self.watermark);
+        self.marked.retain(|_, history| newest(history) > self.watermark);
     }
 }
 

@@ -6,11 +6,13 @@
 //!
 //! Some writes also *expire* the results from before them, instead of removing them.
 
+mod history;
 #[cfg(test)]
 mod tests;
 
 use core::time::Duration;
 
+pub use self::history::History;
 use super::{
     lease::{Lifetimes, RecordInfo},
     time,
@@ -42,6 +44,12 @@ pub enum WriteKind {
 }
 
 impl WriteKind {
+    /// All kinds, in the order of their numbers.
+    pub const ALL: [Self; 4] = [Self::Removed, Self::Accepted, Self::Expired, Self::Unknown];
+
+    /// The kinds that keep the older results.
+    pub const EXPIRING: [Self; 2] = [Self::Expired, Self::Unknown];
+
     /// Returns whether no caller may receive the older results any longer.
     pub fn removes(self) -> bool {
         matches!(self, Self::Removed | Self::Accepted)
@@ -80,23 +88,15 @@ impl Write {
 pub struct Writes {
     /// In the order of [`WriteKind`].
     last: [Instant; 4],
-    /// The first writes of the last two series of unknown outcome, the later one first. A series has no gap of [`GRACE`].
-    series: [Instant; 2],
 }
 
 impl Default for Writes {
     fn default() -> Self {
-        Self::from_micros([0; 6])
+        Self { last: [Instant::ZERO; 4] }
     }
 }
 
 impl Writes {
-    /// Returns the writes with these times, in the order in which `write.lua` stores them.
-    pub fn from_micros(times: [u64; 6]) -> Self {
-        let [removed, accepted, expired, unknown, series, earlier] = times.map(Instant::from_micros);
-        Self { last: [removed, accepted, expired, unknown], series: [series, earlier] }
-    }
-
     fn last(&self, kind: WriteKind) -> Option<Instant> {
         Some(self.last[kind as usize - 1]).filter(|at| *at > Instant::ZERO)
     }
@@ -108,13 +108,11 @@ impl Writes {
 
     /// Adds a write. Returns whether it affects the results from before it.
     ///
+    /// Writes of unknown outcome form a *series* while they are less than [`GRACE`] apart.
     /// A write that continues a series does not: the results from before the series expire already, and the later ones are fresh for
     /// [`GRACE`] only. So failing writes neither postpone an expiry, nor end one flight after the other.
     pub fn note(&mut self, kind: WriteKind, at: Instant) -> bool {
         let continues = kind == WriteKind::Unknown && self.last(kind).is_some_and(|last| at.since(last) < GRACE);
-        if kind == WriteKind::Unknown && !continues {
-            self.series = [at, self.series[0]];
-        }
         let last = &mut self.last[kind as usize - 1];
         *last = at.max(*last);
         !continues
@@ -127,18 +125,9 @@ impl Writes {
         }
     }
 
-    /// Returns when a result expires whose work `began` then, if a later write expires it.
-    pub fn expiry(&self, began: Instant, now: Instant) -> Option<Instant> {
-        // The number of a purge can be ahead of the clock.
-        let expired = self.last(WriteKind::Expired).filter(|at| began < *at).map(|at| at.min(now));
-        let unknown = self.series.into_iter().filter(|at| began < *at).map(|at| at.after(GRACE));
-        unknown.chain(expired).min()
-    }
-
     /// Returns the writes in whose window work `began`, each with its age at that time.
     fn open(&self, began: Instant, settle: Duration) -> impl Iterator<Item = (WriteKind, Duration)> {
-        let kinds = [WriteKind::Removed, WriteKind::Accepted, WriteKind::Expired, WriteKind::Unknown];
-        let ages = kinds.into_iter().filter_map(move |kind| Some((kind, began.since(self.last(kind)?))));
+        let ages = WriteKind::ALL.into_iter().filter_map(move |kind| Some((kind, began.since(self.last(kind)?))));
         ages.filter(move |&(kind, age)| age < Write { kind, settle }.window())
     }
 

@@ -4,6 +4,7 @@ mod absent_leaders;
 mod attacks;
 mod bursts;
 mod dead_leaders;
+mod expiries;
 mod faults;
 mod hung;
 mod idempotency;

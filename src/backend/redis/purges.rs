@@ -146,23 +146,23 @@ impl PurgeStore {
         let purges = &self.local.purges;
         let _turn = purges.skipped_lock.lock().await;
         if let Some(until) = purges.known.read(|list| list.lacks(tags).then(|| list.skipped())) {
-            self.copy_purges_between(tags.last_purge, until).await?;
+            self.copy_purges_since(tags.last_purge).await?;
             purges.known.change(|list| list.has_fetched(tags.last_purge, until));
         }
         Ok(())
     }
 
-    /// Copies the purges after `previous`, at least up to `until`, a page at a time.
-    pub(super) async fn copy_purges_between(
-        &self,
-        mut previous: PurgeNumber,
-        until: PurgeNumber,
-    ) -> Result<(), Failure> {
+    /// Copies the purges after `previous`. All pages form one update, because only the last entry of a tag identifies its earlier expiries.
+    async fn copy_purges_since(&self, previous: PurgeNumber) -> Result<(), Failure> {
+        let mut tags = Vec::new();
+        let mut copied = previous;
         loop {
-            let (page, _) = self.page_of_purges(previous).await?;
-            self.local.purges.known.apply(&page);
-            previous = page.last();
-            if page.tags.len() < PAGE || previous >= until {
+            let (page, _) = self.page_of_purges(copied).await?;
+            copied = page.last();
+            tags.extend_from_slice(&page.tags);
+            // A writer may add entries as fast as they are read.
+            if page.tags.len() < PAGE || tags.len() >= 2 * PurgeList::CAPACITY {
+                self.local.purges.known.apply(&PurgeUpdate { previous, tags, ..page });
                 return Ok(());
             }
         }
@@ -237,7 +237,7 @@ impl PurgeStore {
         let window = u64::try_from(WINDOW.as_micros()).unwrap_or(u64::MAX);
         let (watermark, skipped) = purges.known.read(|list| (list.watermark(), list.skipped()));
         let since = PurgeNumber(purges.last().0.saturating_sub(window)).max(skipped);
-        purges.last() == watermark || self.copy_purges_between(since, PurgeNumber(u64::MAX)).await.is_ok()
+        purges.last() == watermark || self.copy_purges_since(since).await.is_ok()
     }
 }
 

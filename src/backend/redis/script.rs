@@ -43,6 +43,7 @@ script!(
     "scripts/superseded.lua",
     "scripts/copies.lua",
     "scripts/invalidation.lua",
+    "scripts/spans.lua",
     "scripts/write.lua"
 );
 script!(
@@ -61,7 +62,7 @@ script!(PERMITS, "scripts/permits.lua");
 script!(ATTEMPTS, "scripts/attempts.lua");
 script!(CHECK, "scripts/check.lua");
 script!(RESTART, "scripts/purges.lua", "scripts/restart.lua");
-script!(PURGE, "scripts/purges.lua", "scripts/purge.lua");
+script!(PURGE, "scripts/purges.lua", "scripts/entries.lua", "scripts/spans.lua", "scripts/purge.lua");
 script!(PURGES_SINCE, "scripts/purges.lua", "scripts/purges_since.lua");
 script!(LOCK_ACQUIRE, "scripts/lock.lua", "scripts/lock_acquire.lua");
 script!(LOCK_EXTEND, "scripts/lock.lua", "scripts/lock_extend.lua");

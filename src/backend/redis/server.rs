@@ -262,17 +262,17 @@ impl Server {
     /// Returns a record that was invalidated, with its shortened fresh time, if it was only expired.
     async fn unless_removed(&self, key: &Key, mut found: Found) -> Result<Option<Found>, Failure> {
         let mut read = redis::cmd("HMGET");
-        read.arg(self.local.names.state(key.primary())).arg(&["t", "v", "y", "h"]);
+        read.arg(self.local.names.state(key.primary())).arg(&["v", "y", "h", "t", "e3", "e4"]);
         let [state, clock] = self.commands.reads([read, redis::cmd("TIME")]).await?;
         let (Value::Array(state), Ok((seconds, micros))) = (state, redis::from_redis_value_ref::<(u64, u64)>(&clock))
         else {
             return Ok(None);
         };
-        let Ok([writes, epoch, expired, removed]) = <[Value; 4]>::try_from(state) else { return Ok(None) };
+        let Ok([epoch, expired, removed, writes @ ..]) = <[Value; 6]>::try_from(state) else { return Ok(None) };
         if key.is_variant() && (epoch != expired || found.fence <= epoch_in(removed)) {
             return Ok(None);
         }
-        expire(&mut found, body(writes), seconds.saturating_mul(1_000_000).saturating_add(micros));
+        expire(&mut found, &writes, seconds.saturating_mul(1_000_000).saturating_add(micros));
         Ok(Some(found))
     }
 
@@ -412,7 +412,8 @@ impl Server {
                 EXPIRED => {
                     if let Some(mut found) = found(seen(&reply, 1)?) {
                         let now = number(&reply, 3)?;
-                        expire(&mut found, body_at(reply, 4), now);
+                        let writes = reply.as_sequence().and_then(|values| values.get(4)?.as_sequence());
+                        expire(&mut found, writes.unwrap_or_default(), now);
                         return Ok(Begun::Hit(found));
                     }
                 }

@@ -1,5 +1,7 @@
 //! The bounds of the window, for every lag, execution time and rhythm of failing writes on a grid.
 
+use proptest::prelude::*;
+
 use super::*;
 use crate::protocol::lease::Fence;
 
@@ -55,7 +57,7 @@ fn only_accepted_and_unknown_writes_have_a_window_by_default() {
 #[test]
 fn failing_writes_expire_a_page_within_a_second_at_any_rate() {
     for gap in [10, 130, 500, 990, 1000, 1010, 1700, 4000, 6000] {
-        let mut writes = Writes::default();
+        let mut history = History::default();
         let mut began = Instant::from_micros(1);
         let mut fresh_until = began.after(HOUR);
         let mut unseen = None;
@@ -63,18 +65,46 @@ fn failing_writes_expire_a_page_within_a_second_at_any_rate() {
         for tick in (0..30_000).step_by(10) {
             let now = WRITTEN.after(tick * MS);
             if tick % gap == 0 {
-                writes.note(WriteKind::Unknown, now);
+                history.note(WriteKind::Unknown, now, now);
                 unseen = unseen.or(Some(now));
             }
-            if writes.expiry(began, now).map_or(fresh_until, |expiry| expiry.min(fresh_until)) <= now {
+            if history.expiry(began, now).map_or(fresh_until, |expiry| expiry.min(fresh_until)) <= now {
                 began = now;
-                fresh_until = now.after(writes.limit(now, Duration::ZERO, LONG).usable());
+                fresh_until = now.after(history.writes().limit(now, Duration::ZERO, LONG).usable());
                 unseen = None;
                 executions += 1;
             }
             assert!(unseen.is_none_or(|write| now.since(write) < GRACE), "a write every {gap} ms, at {tick} ms");
         }
         assert!((1..=30).contains(&executions), "a write every {gap} ms: {executions} executions");
+    }
+}
+
+/// Returns the times of writes whose pauses range from a millisecond to minutes, in any order.
+fn shuffled_times() -> impl Strategy<Value = Vec<Instant>> {
+    let add = |at: &mut Instant, exponent: u32| {
+        *at = at.after(MS * (1 << exponent));
+        Some(*at)
+    };
+    let exponents = prop::collection::vec(0..18_u32, 1..60);
+    exponents.prop_map(move |exponents| exponents.into_iter().scan(WRITTEN, add).collect::<Vec<_>>()).prop_shuffle()
+}
+
+proptest! {
+    /// Fails if a forgotten or late expiry postpones the end of a result, or expires one that began after the last write.
+    #[test]
+    fn result_expires_no_later_than_its_first_expiry(times in shuffled_times()) {
+        let now = WRITTEN.after(100 * HOUR);
+        let mut history = History::default();
+        for &at in &times {
+            history.note(WriteKind::Expired, at, at);
+        }
+
+        for began in times.iter().flat_map(|at| [at.before(MS / 2), *at]) {
+            let first = times.iter().copied().filter(|at| began < *at).min();
+            let expiry = history.expiry(began, now);
+            prop_assert!((first.map(|_| began)..=first).contains(&expiry), "{began:?}: {expiry:?}, not {first:?}");
+        }
     }
 }
 

@@ -1,25 +1,58 @@
 //! The times of the last writes to a key, as `write.lua` stores them in its state.
 
 use bytes::Bytes;
+use redis::Value;
 
 use crate::{
     backend::Found,
-    protocol::{time::Instant, writes::Writes},
+    protocol::{
+        time::{Instant, Store},
+        writes::{History, WriteKind, Writes},
+    },
 };
 
-/// Reads the field. Returns `None` if it is missing or malformed.
+fn times_in(field: &[u8]) -> impl Iterator<Item = Instant<Store>> {
+    field.as_chunks().0.iter().map(|time| Instant::from_micros(u64::from_be_bytes(*time)))
+}
+
+/// Reads the field `t`. Returns `None` if it is missing or malformed.
 pub(crate) fn writes_in(field: Option<Bytes>) -> Option<Writes> {
-    let field = field?;
-    let (times, []) = field.as_chunks() else { return None };
-    Some(Writes::from_micros(<[[u8; 8]; 6]>::try_from(times).ok()?.map(u64::from_be_bytes)))
+    let field = field.filter(|field| field.len() == 48)?;
+    let mut writes = Writes::default();
+    for (kind, at) in WriteKind::ALL.into_iter().zip(times_in(&field)) {
+        writes.note(kind, at);
+    }
+    Some(writes)
+}
+
+/// Reads the expiries in the fields `t`, `e3` and `e4`.
+fn history_in(fields: &[Value]) -> History {
+    let [last, expired, unknown] = [0, 1, 2].map(|index| match fields.get(index) {
+        Some(Value::BulkString(field)) => times_in(field).collect(),
+        _ => Vec::new(),
+    });
+
+    let mut history = History::default();
+    for (kind, spans) in WriteKind::EXPIRING.into_iter().zip([expired, unknown]) {
+        for &[first, last] in spans.as_chunks().0 {
+            history.note(kind, first, last);
+        }
+    }
+    // Released replicas write no spans, but only the last expiry and the starts of the last two series.
+    if let [_, _, expired, _, series, earlier] = last[..] {
+        for (kind, at) in [(WriteKind::Expired, expired), (WriteKind::Unknown, earlier), (WriteKind::Unknown, series)] {
+            history.note(kind, at, at);
+        }
+    }
+    history
 }
 
 /// Shortens the fresh time of a record that a write has expired. `now` is the time of the server in microseconds.
-pub(crate) fn expire(found: &mut Found, field: Option<Bytes>, now: u64) {
+pub(crate) fn expire(found: &mut Found, fields: &[Value], now: u64) {
     let now = Instant::from_micros(now);
     // The time of a write can equal the greatest fence that it expires.
     let began = Instant::from_micros(found.fence.0 - 1);
     // If the state was evicted, the record may have expired as soon as it was stored.
-    let expiry = writes_in(field).and_then(|writes| writes.expiry(began, now)).unwrap_or(Instant::ZERO);
+    let expiry = history_in(fields).expiry(began, now).unwrap_or(Instant::ZERO);
     found.expire(expiry, now);
 }

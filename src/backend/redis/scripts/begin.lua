@@ -21,7 +21,7 @@
 --         {4, fence, age}                                    stale, and another replica refreshes it
 --         {5, us}                                            uncacheable for this time
 --         {6}                                                poisoned: too many leaders failed or died
---         {7, fence, age, now (us), last writes or nothing}  expired by a write; nothing was changed
+--         {7, fence, age, now (us), {t, e3, e4}}             expired by a write; nothing was changed
 -- Ages are in milliseconds.
 
 -- Most misses find neither a record nor a state. They take the lease as the end of this script does, but with one command less, and
@@ -55,7 +55,7 @@ if usable then
     record.fresh = tonumber(ARGV[12])
   elseif record.is_expired or record.fence <= floor then
     -- The caller works out when it has expired, as it does for an expiry by tag.
-    return { EXPIRED, record.fence, record.age, math.floor(now), ours('HGET', primary or KEYS[2], 't') or nil }
+    return { EXPIRED, record.fence, record.age, math.floor(now), ours('HMGET', primary or KEYS[2], 't', 'e3', 'e4') }
   end
   local followed = tonumber(ARGV[7] or 0)
   local is_fresh = record.age < record.fresh and record.fence ~= tonumber(ARGV[8])

@@ -15,6 +15,7 @@
 --   g  greatest fence of all variants, never below the floor
 --   j  inboxes of replicas with flights of variants since the last invalidation, each followed by a space
 --   t  times of the last writes that open a window: see write.lua
+--   e3 spans of the expiries, each with two times of 8 bytes; e4 has those of the writes of unknown outcome
 --   y  the floor as the last expiry has left it. While it equals v, the records of variants above h are only expired
 --   h  the floor of the last removal before that
 --

@@ -1,7 +1,7 @@
 -- Shared by the scripts that invalidate a key: inserted after copies.lua. Their first arguments are the channel prefix and the database.
 
 -- Removes the record `name` and those of its variants, and ends their flights. With `keeps`, the record is marked as expired instead.
--- Returns the fence of the invalidation, and the rest of the lifetime of the record (us).
+-- Returns the fence of the invalidation, and the header that the record had.
 local function invalidate(now, name, key, primary, digest, replayed, keeps)
   local channel, database = ARGV[1], ARGV[2]
   local record = seen(name)
@@ -39,5 +39,5 @@ local function invalidate(now, name, key, primary, digest, replayed, keeps)
   if has_variants then
     tell(state[6], channel, message(5, digest, 0))
   end
-  return math.floor(fence), record and record.left or 0
+  return math.floor(fence), record
 end

@@ -11,20 +11,49 @@ local list = read(known)
 -- The first write, for a full server. It changes nothing.
 redis.call('ZREMRANGEBYSCORE', KEYS[2], '-inf', '(0')
 
--- Returns the number of an entry, or 0. The documented permissions have no `ZSCORE`.
-local function listed(entry)
-  return tonumber(redis.call('ZADD', KEYS[2], 'XX', 'INCR', '0', entry) or 0)
+-- Moves the number of a marker to its spans, before a new write takes the marker. No two entries may have the same number, because
+-- copies read the list in pages.
+local function keep_earlier(marker, number)
+  local spans, free = {}, nil
+  for slot = 1, SPANS do
+    local first_entry, last_entry = span_entries(marker, slot)
+    -- The watermark may have passed the first write.
+    local first, last = listed(first_entry), listed(last_entry)
+    if first + last > 0 then
+      spans[#spans + 1] = { slot = slot, first = first, last = math.max(first, last) }
+    else
+      free = free or slot
+    end
+  end
+
+  if not free then
+    table.sort(spans, function(one, other) return one.last < other.last end)
+    spans[#spans + 1] = { first = number, last = number }
+    local grown, removed = forget_pause(spans, clock())
+    redis.call('ZREMRANGEBYSCORE', KEYS[2], int(grown.last), int(grown.last))
+    local _, last_entry = span_entries(marker, grown.slot)
+    redis.call('ZADD', KEYS[2], int(grown.last), last_entry)
+    free = removed.slot
+  end
+  if free then
+    redis.call('ZADD', KEYS[2], int(number), (span_entries(marker, free)))
+  end
 end
 
-local tags = {}
+local tags, is_repeated = {}, {}
 for index = 5, #ARGV do
   local entry = ARGV[index]
   local tag = string.sub(entry, 1, 8)
   if #entry == 32 then
-    local marker, number = string.sub(entry, 9, 16), listed(tag)
-    -- The expiry takes the place of the tag's last write. If that was a removal, it must still count.
-    if number > 0 and listed(marker) ~= number + 1 and listed(string.sub(entry, 17, 24)) ~= number + 1 then
+    local marker = string.sub(entry, 9, 16)
+    local number = is_repeated[tag] and 0 or listed(tag)
+    local earlier = number > 0 and listed(marker) or 0
+    is_repeated[tag] = true
+    -- The expiry takes the place of the tag's last write, which must still count. After a removal, no result needs earlier expiries.
+    if number > 0 and earlier ~= number + 1 and listed(string.sub(entry, 17, 24)) ~= number + 1 then
       redis.call('ZADD', KEYS[2], int(number), string.sub(entry, 25, 32))
+    elseif earlier > 0 then
+      keep_earlier(marker, earlier)
     end
     tags[#tags + 1] = tag
     tags[#tags + 1] = marker

@@ -1,0 +1,163 @@
+//! The stale window of a page counts from its first expiry, however many follow.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use axum::{Router, body::Body, extract::Request, response::Response};
+use http_body_util::BodyExt;
+use support::MS;
+use tokio::time::sleep;
+use tower::ServiceExt;
+use tower_singleflight::{Invalidation, SingleflightLayer, backend::Memory};
+
+use crate::rig::{Endpoint, MOMENT, Server};
+
+const STALE: Duration = Duration::from_secs(10);
+
+/// A write with this status expires its pages.
+const OK: u16 = 200;
+
+/// A write with this status has an unknown outcome.
+const FAILED: u16 = 500;
+
+/// The paths of a write and of the page that it expires: by its key, as a variant, and by the tag of a rule.
+const TARGETS: [(&str, &str); 3] = [("/key", "/key"), ("/variant", "/variant"), ("/rule", "/list")];
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Reader {
+    InMemory,
+    Running,
+    /// It starts after the writes.
+    Late,
+    /// It starts after the writes, and skips them because the list of purges is long.
+    Skipping,
+}
+
+const READERS: [Reader; 4] = [Reader::InMemory, Reader::Running, Reader::Late, Reader::Skipping];
+
+/// A service whose pages show the number of writes so far.
+struct Shop {
+    server: Server,
+    reader: Reader,
+    writes: Arc<AtomicU64>,
+    app: Router,
+}
+
+impl Shop {
+    async fn start(reader: Reader) -> Self {
+        let server = Server::start();
+        let layer = match reader {
+            Reader::InMemory => SingleflightLayer::new(Memory::new(), "shop"),
+            _ => SingleflightLayer::new(server.connect().await, "shop"),
+        };
+        if reader == Reader::Skipping {
+            layer.handle().purge_tags((0..1000).map(|number| number.to_string())).await.unwrap();
+        }
+        let writes = Arc::default();
+        Self { server, reader, app: app(layer, Arc::clone(&writes)), writes }
+    }
+
+    /// Sends writes, each with its status and followed by a pause in milliseconds.
+    async fn write(&self, path: &str, writes: &[(u16, u32)]) {
+        for &(status, pause) in writes {
+            self.writes.fetch_add(1, Relaxed);
+            let request = Request::put(path).extension(status).body(Body::empty()).unwrap();
+            assert_eq!(self.app.clone().oneshot(request).await.unwrap().status(), status);
+            sleep(pause * MS).await;
+        }
+    }
+
+    async fn serves_current(&self, path: &str) -> bool {
+        let app = match self.reader {
+            Reader::InMemory | Reader::Running => self.app.clone(),
+            _ => app(SingleflightLayer::new(self.server.connect().await, "shop"), Arc::clone(&self.writes)),
+        };
+        let response = app.clone().oneshot(Request::get(path).body(Body::empty()).unwrap()).await.unwrap();
+        let page = response.collect().await.unwrap().to_bytes();
+        sleep(3 * MOMENT).await;
+        page == self.writes.load(Relaxed).to_string()
+    }
+}
+
+fn app(layer: SingleflightLayer, writes: Arc<AtomicU64>) -> Router {
+    let handler = async move |request: Request| {
+        let mut response = Response::builder().status(request.extensions().get().copied().unwrap_or(OK));
+        if request.uri() == "/variant" {
+            response = response.header("vary", "accept-language");
+        }
+        response.body(Body::from(writes.load(Relaxed).to_string())).unwrap()
+    };
+    let invalidation = Invalidation::new().route("/rule", ["/list"]).expire();
+    Router::new()
+        .fallback(handler)
+        .layer(layer.ttl(100 * STALE).stale_while_revalidate(STALE).invalidation(invalidation))
+}
+
+/// Fails if a later write restarts the stale window, whatever the kinds and the number of the writes.
+#[tokio::test(start_paused = true)]
+async fn page_stays_outdated_after_further_expiries() {
+    let histories: [&[(u16, u32)]; 6] = [
+        &[(OK, 10_100), (OK, 0)],
+        &[(OK, 10_100), (FAILED, 0)],
+        &[(FAILED, 11_100), (OK, 0)],
+        &[(OK, 510); 20],
+        &[(FAILED, 1110); 10],
+        &[(FAILED, 555); 20],
+    ];
+    let mut revived = Vec::new();
+    for reader in READERS {
+        let shop = Shop::start(reader).await;
+        for (written, page) in TARGETS {
+            assert!(shop.serves_current(page).await);
+            for (index, writes) in histories.iter().enumerate() {
+                shop.write(written, writes).await;
+                if !shop.serves_current(page).await {
+                    revived.push((reader, page, index));
+                }
+
+                // Replaces a provisional page, which would end by itself.
+                sleep(6000 * MS).await;
+                shop.serves_current(page).await;
+            }
+        }
+    }
+    assert_eq!(revived, []);
+}
+
+/// Fails if many expiries make a replica forget the pause before them, so that it takes the stale window for over.
+#[tokio::test(start_paused = true)]
+async fn hot_page_is_served_stale_after_frequent_or_bunched_expiries() {
+    for reader in READERS {
+        let shop = Shop::start(reader).await;
+        for (written, page) in TARGETS {
+            assert!(shop.serves_current(page).await);
+            for (quiet, count, pause) in
+                [(30, 1, 0), (20, 20, 1), (0, 20, 400), (15, 2, 4000), (11, 12, 1), (11, 6, 1500)]
+            {
+                sleep(Duration::from_secs(quiet)).await;
+                shop.write(written, &vec![(OK, pause); count]).await;
+                assert!(!shop.serves_current(page).await, "{reader:?} waits for {page} after {count} × {pause} ms");
+                assert!(shop.serves_current(page).await, "{reader:?} does not refresh {page}");
+            }
+        }
+    }
+}
+
+/// Fails if an expiry takes itself for the first one because Redis has evicted the times of the earlier ones.
+#[tokio::test(start_paused = true)]
+async fn page_stays_outdated_after_its_state_is_evicted() {
+    let shop = Shop::start(Reader::Running).await;
+    assert!(shop.serves_current("/key").await);
+    shop.write("/key", &[(OK, 10_100)]).await;
+
+    for state in shop.server.keys().iter().filter(|name| name.ends_with(":s")) {
+        shop.server.call(&["UNLINK", state]);
+    }
+    shop.write("/key", &[(OK, 0)]).await;
+    assert!(shop.serves_current("/key").await);
+}
