@@ -3,8 +3,8 @@
 use std::{fmt, ops::Deref, sync::Arc, time::Duration};
 
 use super::{
-    BackendError, Begin, Completed, Fence, Found, Owner, ProcessState, Purge, Reason, Record, Renewed, Watch, Write,
-    WriteKind,
+    BackendError, Begin, Completed, Fence, Found, Ledger, Owner, ProcessState, Purge, Reason, Record, Renewed, Watch,
+    Write, WriteKind,
     extras::{Extras, Handover, Pending, Reply},
 };
 use crate::{key::Key, monitor::cannot_settle, protocol::lease::Begun};
@@ -47,6 +47,10 @@ impl AnyBackend {
 
     pub(crate) fn extras(&self) -> &dyn Extras {
         &*self.0.extras
+    }
+
+    pub(crate) fn ledger(&self) -> &Arc<Ledger> {
+        &self.process_state().ledger
     }
 
     /// Returns whether [`read_known`](Self::read_known) would send a read.

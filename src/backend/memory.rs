@@ -123,7 +123,7 @@ impl Memory {
                 watches: watches.clone(),
                 calls: calls.clone(),
                 ports: ports.clone(),
-                purges: Arc::clone(&process_state.purges),
+                purges: Arc::clone(&process_state.ledger.purges),
                 #[cfg(feature = "admin")]
                 process: Arc::downgrade(&process_state.process),
             };
@@ -273,10 +273,10 @@ impl Extras for Memory {
         let entry = entries.get_mut(key)?;
         let now = Store::time_since(*origin);
         entry.include_tags_of(key);
-        entry.apply_expiry(purges, now);
+        entry.apply_purges(purges, now);
         let RecordInfo { fence, age, lifetimes } = entry.slot.get(now)?;
         let is_fresh = age < lifetimes.fresh && age <= fresh_until_refresh(&lifetimes, entry.cost);
-        let payload = entry.payload.as_ref().filter(|_| is_fresh && !purges.is_purged(&entry.tags))?;
+        let payload = entry.payload.as_ref().filter(|_| is_fresh)?;
         Some(AtHand { fence, age, now: None, payload: Arc::clone(payload) })
     }
 

@@ -35,6 +35,7 @@ pub(crate) mod hooked;
 mod interface;
 #[expect(clippy::disallowed_methods, reason = "measures the time since a renewal")]
 mod kept_lease;
+mod ledger;
 pub(crate) mod lock;
 mod memory;
 mod memory_or_redis;
@@ -55,6 +56,8 @@ pub mod redis;
 #[doc(hidden)]
 pub mod transport;
 mod watch;
+#[expect(clippy::disallowed_methods, reason = "measures the age of receipts")]
+pub(crate) mod write_log;
 #[expect(clippy::disallowed_methods, reason = "continues the clock of the store")]
 mod written;
 
@@ -62,6 +65,7 @@ mod written;
 use self::interface::BUDGET;
 #[cfg(feature = "redis")]
 pub(crate) use self::memory_or_redis::is_memory;
+use self::purges::KnownPurges;
 #[cfg(feature = "redis")]
 pub use self::redis::Redis;
 pub use self::{
@@ -76,8 +80,8 @@ pub use self::{
 };
 pub(crate) use self::{
     backoff::Backoff,
+    ledger::Ledger,
     patient_timer::{PatientTimer, patient_timeout},
-    purges::KnownPurges,
     written::Written,
 };
 #[doc(hidden)]
@@ -86,7 +90,10 @@ pub use self::{
     extras::{Extras, Handover, Superseded},
     kept_lease::{KeptLease, LeaderSign},
 };
-pub(crate) use crate::protocol::writes::{Write, WriteKind};
+pub(crate) use crate::protocol::{
+    validity::{Provenance, Stamp, Subject, Use, Validity, Windows, WriteNumber},
+    writes::{Write, WriteKind},
+};
 pub use crate::{
     monitor::TraceId,
     protocol::{

@@ -17,7 +17,7 @@ use quick_cache::{Weighter, sync::Cache};
 use tokio::time::Instant;
 
 use super::{
-    AtHand, Fence, Found, KnownPurges, Lifetimes, Record, Tags,
+    AtHand, Fence, Found, Ledger, Lifetimes, Provenance, Record, Subject, Tags, Use, Validity,
     at_hand::KeptPayload,
     outage::{Mark, OutageCache},
     record::fresh_until_refresh,
@@ -172,7 +172,7 @@ impl NearCache {
         let Some(until) = stored.checked_add(fresh_until_refresh(&found.lifetimes, found.cost)) else { return };
         if until > Instant::now() || self.outage.is_some() && found.is_usable() {
             let Found { fence, lifetimes, cost, .. } = *found;
-            let mark = Mark { at: sent, known };
+            let mark = Mark { at: sent, known, provenance: Provenance::Store };
             let tags = found.tags.clone();
             let payload = KeptPayload::new(found.payload.clone());
             let copy = NearCopy { mark, counter, fence, stored, until, lifetimes, cost, tags, payload };
@@ -181,12 +181,15 @@ impl NearCache {
     }
 
     /// Returns the copy of a record, if it is a hit.
-    pub(super) fn get(&self, key: &Key, purges: &KnownPurges) -> Option<AtHand> {
+    pub(super) fn get(&self, key: &Key, ledger: &Ledger) -> Option<AtHand> {
         let copy = self.serves_hits.then(|| self.copies.get(key))??;
         let now = Instant::now();
         // Read first: the other numbers are then at least as new as this proof.
         let usable_until = time::Instant::from_micros(self.usable_until.load(Ordering::Acquire));
-        if copy.mark.known != self.known(copy.counter) || copy.until <= now || !purges.is_untouched(&copy.tags) {
+        if copy.mark.known != self.known(copy.counter)
+            || copy.until <= now
+            || ledger.judge(Subject::Result(&copy.tags, Provenance::Store), Use::NearHit) != Validity::Current
+        {
             if self.outage.is_none() {
                 self.remove(key, &copy);
             }
@@ -233,7 +236,7 @@ impl OutageCache for NearCache {
     fn mark(&self, key: &Key) -> Mark {
         let connections = self.connections.load(Ordering::Acquire);
         let changes = self.outage.as_ref().map_or(0, |outage| outage.writes.get(counter_of(key.primary_digest())));
-        Mark { at: Instant::now(), known: Known { connections, changes } }
+        Mark { at: Instant::now(), known: Known { connections, changes }, provenance: Provenance::Store }
     }
 
     fn keep(&self, key: &Key, mark: Mark, record: Record) {
@@ -253,7 +256,7 @@ impl OutageCache for NearCache {
         // Read first: a write that comes after the following checks then also ends a result that stands in for this copy.
         let writes = outage.writes.get(copy.counter);
         let proved = *lock(&outage.proved);
-        let Mark { mut at, known } = copy.mark;
+        let Mark { mut at, known, provenance } = copy.mark;
 
         let is_stored = copy.fence != Fence::NONE;
         if is_stored && known.connections == proved.connections {
@@ -274,7 +277,7 @@ impl OutageCache for NearCache {
         let tags = copy.tags.clone();
         let payload = copy.payload.bytes().clone();
         let found = Found { fence, age, lifetimes, cost, trace: None, tags, payload };
-        Some((found, Mark { at, known: Known { changes: writes, ..known } }))
+        Some((found, Mark { at, known: Known { changes: writes, ..known }, provenance }))
     }
 
     fn end(&self, key: &Key) {

@@ -4,7 +4,7 @@
 
 use tokio::time::Instant;
 
-use super::{Found, Record};
+use super::{Found, Provenance, Record};
 use crate::{key::Key, protocol::near::Known};
 
 /// Copies of results in the memory of this process. They are read only after the store has failed to answer.
@@ -15,7 +15,7 @@ pub trait OutageCache: Send + Sync {
     /// Keeps a result that the store has not received.
     fn keep(&self, key: &Key, mark: Mark, record: Record);
 
-    /// Returns the copy at any age within its lifetimes, unless it has ended. The caller checks the purges.
+    /// Returns the copy at any age within its lifetimes, unless it has ended. The caller asks for a verdict.
     ///
     /// The mark is for a result that only stands in for this copy, and is therefore no more current.
     fn recall(&self, key: &Key) -> Option<(Found, Mark)>;
@@ -29,4 +29,5 @@ pub trait OutageCache: Send + Sync {
 pub struct Mark {
     pub(super) at: Instant,
     pub(super) known: Known,
+    pub(crate) provenance: Provenance,
 }

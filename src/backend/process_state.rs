@@ -10,7 +10,7 @@ use std::{
 use tokio::{sync::watch, time::timeout};
 use tokio_util::task::TaskTracker;
 
-use super::purges::KnownPurges;
+use super::ledger::Ledger;
 #[cfg(feature = "redis")]
 use crate::monitor::BackendMonitor;
 #[cfg(feature = "admin")]
@@ -27,7 +27,7 @@ pub struct ProcessState {
     pub(crate) unfinished: TaskTracker,
     /// The number of reasons to expect the end of the process: a shutdown that has begun, and each drain that runs.
     stops: Arc<watch::Sender<usize>>,
-    pub(crate) purges: Arc<KnownPurges>,
+    pub(crate) ledger: Arc<Ledger>,
     pub(crate) codec_monitor: Arc<CodecMonitor>,
     #[cfg(feature = "redis")]
     pub(super) backend_monitor: Arc<BackendMonitor>,
@@ -52,7 +52,7 @@ impl Default for ProcessState {
         Self {
             unfinished,
             stops: Arc::new(watch::Sender::new(0)),
-            purges: Arc::default(),
+            ledger: Arc::default(),
             codec_monitor: Arc::default(),
             #[cfg(feature = "redis")]
             backend_monitor: Arc::default(),

@@ -1,4 +1,4 @@
-//! The purges that this process knows.
+//! The purges that the store has reported to this process.
 
 use std::sync::{
     RwLock,
@@ -7,11 +7,11 @@ use std::sync::{
 
 use tokio::sync::Notify;
 
-use super::{Found, Written, written::StoreClock};
+use super::written::StoreClock;
 use crate::{
     monitor::purge_overflow,
     protocol::{
-        purges::{Purge, PurgeList, PurgeNumber, PurgeUpdate, Tag, Tags},
+        purges::{PurgeList, PurgeNumber, PurgeUpdate, Tags},
         time,
     },
     sync::{read_lock, write_lock},
@@ -26,7 +26,8 @@ pub(crate) struct KnownPurges {
     everything: AtomicU64,
     /// Tells the age of a purge from its number. `None` before the first purge by tag is known.
     clock: RwLock<Option<StoreClock>>,
-    changed: Notify,
+    /// Wakes those who wait for a verdict to change.
+    pub(super) changed: Notify,
 }
 
 impl KnownPurges {
@@ -45,54 +46,9 @@ impl KnownPurges {
         read(&read_lock(&self.list))
     }
 
-    /// Purges results in this process only, because the store did not answer. `previous` is the last purge from before the request.
-    pub(crate) fn purge_here(&self, purge: &Purge, previous: PurgeNumber) {
-        self.change(|list| list.purge_copy(purge, previous));
-    }
-
-    /// Returns whether a result was purged after its work started, as far as this process knows.
-    pub(crate) fn is_purged(&self, tags: &Tags) -> bool {
-        if tags.tags.is_empty() {
-            return tags.last_purge < self.everything();
-        }
-        self.read(|list| is_purged_in(list, tags))
-    }
-
-    /// Waits until a result [is purged](Self::is_purged).
-    pub(crate) async fn until_purged(&self, tags: &Tags) {
-        loop {
-            let changed = self.changed.notified();
-            if self.is_purged(tags) {
-                return;
-            }
-            changed.await;
-        }
-    }
-
-    /// Returns whether a result was neither purged nor expired after its work started.
-    pub(crate) fn is_untouched(&self, tags: &Tags) -> bool {
-        if tags.tags.is_empty() {
-            return !self.is_purged(tags);
-        }
-        self.read(|list| !is_purged_in(list, tags) && list.expiry(tags, time::Instant::ZERO).is_none())
-    }
-
-    /// Shortens the fresh time of a result, if one of its tags was expired after its work started.
-    pub(crate) fn apply_expiry(&self, found: &mut Found) {
-        // Most results have no expiry, and need no clock.
-        if found.tags.tags.is_empty() || self.read(|list| list.expiry(&found.tags, time::Instant::ZERO)).is_none() {
-            return;
-        }
-        let Some(now) = read_lock(&self.clock).map(StoreClock::now) else { return };
-        if let Some(expiry) = self.read(|list| list.expiry(&found.tags, now)) {
-            found.expire(expiry, now);
-        }
-    }
-
-    /// Returns the last writes to any of these tags.
-    pub(crate) fn written(&self, tags: impl ExactSizeIterator<Item = Tag>) -> Option<Written> {
-        let clock = (tags.len() > 0).then(|| *read_lock(&self.clock))??;
-        Some(Written { writes: self.read(|list| list.writes(tags)), clock })
+    /// Returns the time of the store. As long as it has reported none, all its purges count as long ago.
+    pub(super) fn now(&self) -> time::Instant<time::Store> {
+        read_lock(&self.clock).map_or(time::Instant::from_micros(u64::MAX), StoreClock::now)
     }
 
     /// Notes the time of the store. Call this before the purges that came with it are added.
@@ -122,11 +78,9 @@ impl KnownPurges {
     }
 }
 
-/// Returns whether a result was purged, and reports it if only the overflow of the list has ended its lifetime.
-pub(super) fn is_purged_in(list: &PurgeList, tags: &Tags) -> bool {
-    let is_purged = list.is_purged(tags);
-    if is_purged && list.has_outlived(tags) {
+/// Reports a removed result, if only the overflow of the list has ended its lifetime.
+pub(super) fn report_overflow(list: &PurgeList, tags: &Tags) {
+    if list.has_outlived(tags) {
         purge_overflow(PurgeList::CAPACITY);
     }
-    is_purged
 }

@@ -69,7 +69,7 @@ impl Found {
     }
 
     /// Ends the fresh time at `expiry`.
-    pub(super) fn expire(&mut self, expiry: time::Instant<time::Store>, now: time::Instant<time::Store>) {
+    pub(crate) fn expire(&mut self, expiry: time::Instant<time::Store>, now: time::Instant<time::Store>) {
         RecordInfo { age: self.age, lifetimes: self.lifetimes, .. } = writes::expire(self.info(), expiry, now);
     }
 

@@ -1,11 +1,8 @@
-//! The recent writes to a key or to some tags, on the clock of this process.
-
-use std::time::Duration;
+//! The recent writes to a key, on the clock of this process.
 
 use tokio::time::Instant;
 
-use super::Lifetimes;
-use crate::protocol::{time, writes::Writes};
+use crate::protocol::{time, validity::KeyWrites, writes::Writes};
 
 /// The clock of the store, continued from a time that it has reported. It is behind by the time that the report was on its way, which
 /// only makes a window longer.
@@ -37,18 +34,8 @@ pub(crate) struct Written {
 }
 
 impl Written {
-    /// Returns when the store has reported them.
-    pub(crate) fn known_at(&self) -> Instant {
-        self.clock.received
-    }
-
-    /// See [`Writes::recent`].
-    pub(crate) fn recent(&self, began: Instant, settle: Duration) -> Option<Duration> {
-        self.writes.recent(self.clock.at(began), settle)
-    }
-
-    /// See [`Writes::limit`].
-    pub(crate) fn limit(&self, began: Instant, settle: Duration, lifetimes: Lifetimes) -> Lifetimes {
-        self.writes.limit(self.clock.at(began), settle, lifetimes)
+    /// Returns them for work that `began` then.
+    pub(crate) fn before(&self, began: Instant) -> KeyWrites {
+        KeyWrites { writes: self.writes, known_at: self.clock.reported, began: self.clock.at(began) }
     }
 }

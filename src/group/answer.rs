@@ -10,12 +10,16 @@ use tokio::{
 use super::{Window, mode::Mode, recent_write::RecentWrite};
 pub use crate::protocol::flight::Uncoordinated;
 use crate::{
-    backend::{Fence, Found, PurgeNumber, Tag, Tags, TraceId},
+    backend::{Fence, Found, Provenance, Stamp, Subject, Tag, Tags, TraceId},
+    key::Key,
     monitor::{ExecutionResult, MonitoredExecution, RequestOutcome, WorkTrace},
 };
 
 /// The work of one caller. It runs at most once, in a separate task or within the caller.
 pub(crate) type Work<T> = Box<dyn FnOnce(Start<T>) -> Pin<Box<dyn Future<Output = WorkResult<T>> + Send>> + Send>;
+
+/// Returns the tags of a value.
+pub(crate) type TagsOf<T> = dyn Fn(&T) -> Vec<Tag> + Send + Sync;
 
 pub(super) type Panic = Box<dyn Any + Send>;
 
@@ -32,8 +36,6 @@ pub(crate) struct Start<T> {
     pub(crate) uncoordinated: Option<Uncoordinated>,
     /// The fence of the flight, unless the work runs without coordination.
     pub(crate) fence: Option<Fence>,
-    /// The last purge before the work.
-    pub(crate) last_purge: PurgeNumber,
     /// Set if the work begins in the window of a write to its key, or to a tag of its key.
     pub(crate) recent_write: Option<RecentWrite>,
     /// The writes that preceded the work.
@@ -56,7 +58,6 @@ impl<T> Start<T> {
             refreshes: false,
             uncoordinated: None,
             fence: None,
-            last_purge: PurgeNumber::default(),
             recent_write: None,
             window: Window::default(),
             announce: Box::new(|_| Served(None)),
@@ -85,11 +86,16 @@ pub(crate) struct StoredValue<T> {
     /// The duration of the work.
     pub(crate) cost: Duration,
     pub(crate) tags: Tags,
+    pub(crate) provenance: Provenance,
     /// The trace of the work that returned it.
     pub(crate) trace: Option<TraceId>,
 }
 
 impl<T> StoredValue<T> {
+    pub(crate) fn subject(&self) -> Subject<'_, Key> {
+        Subject::Result(&self.tags, self.provenance)
+    }
+
     /// Returns the source for a caller that receives it now, fresh or stale.
     #[expect(clippy::disallowed_methods, reason = "measures its age")]
     pub(crate) fn source(&self) -> Source {
@@ -121,16 +127,17 @@ pub(crate) struct Announcement {
     /// Its type is known to the work and its callers only. For the offer of another replica, it is the [`Found`] head.
     pub(crate) value: Arc<dyn Any + Send + Sync>,
     pub(super) tags: Tags,
+    pub(super) provenance: Provenance,
 }
 
 impl Announcement {
-    /// Returns an announcement with the tags of the result.
-    pub(crate) fn new(value: impl Any + Send + Sync, tags: &[Tag]) -> Self {
-        Self { value: Arc::new(value), tags: Tags { tags: tags.to_vec(), ..Tags::default() } }
+    /// Returns an announcement of an execution, with the tags of its result.
+    pub(crate) fn new(value: impl Any + Send + Sync, tags: &[Tag], window: &Window) -> Self {
+        Self { value: Arc::new(value), tags: window.tags(tags.to_vec()), provenance: window.provenance() }
     }
 
     pub(super) fn of_offer(head: Found) -> Self {
-        Self { tags: head.tags.clone(), value: Arc::new(head) }
+        Self { tags: head.tags.clone(), value: Arc::new(head), provenance: Provenance::Store }
     }
 
     /// Returns the head, if another replica has offered this.
@@ -209,16 +216,15 @@ pub(crate) enum Answer<T> {
     /// The caller is strict, and its work could be a second execution.
     Refused(Uncoordinated),
     /// The result may have been invalidated or purged before the caller arrived. The caller joins again with its work.
-    Outdated(Work<T>, EarlierPurges),
+    Outdated(Work<T>, Arrival),
 }
 
-/// What a caller's replica knows about the purges that were acknowledged before the caller arrived.
+/// The writes that had returned before a caller arrived.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum EarlierPurges {
-    /// It knew this one then. Messages about further ones may have been on their way.
-    AtLeast(PurgeNumber),
-    /// It has asked the store since, which knew none after this one.
-    AtMost(PurgeNumber),
+pub(crate) struct Arrival {
+    pub(crate) stamp: Stamp,
+    /// The store was asked since. Until then, messages about further purges may have been on their way.
+    pub(crate) is_complete: bool,
 }
 
 /// A stored value with its age. Those of a `HitReader` are fresh.

@@ -23,10 +23,10 @@ use tokio::{
 
 use super::{
     answer::{Hit, MissedRead, Read},
-    engine::{nesting::is_led_here, patience::within_budget, retries::RetryQueue, state::EngineState, table::Table},
+    engine::{nesting::is_led_here, patience::within_budget, table::Table},
 };
 use crate::{
-    backend::{AnyBackend, KnownPurges},
+    backend::{AnyBackend, Ledger, Provenance, Subject, Use, Validity},
     codec::Codec,
     key::Key,
     sync::lock,
@@ -41,8 +41,7 @@ pub(crate) struct HitReader<T> {
     codec: Arc<dyn Codec<T>>,
     flights: Arc<Table<T>>,
     reads: Arc<Reads<T>>,
-    retries: Arc<RetryQueue>,
-    purges: Arc<KnownPurges>,
+    ledger: Arc<Ledger>,
 }
 
 /// The keys that this process is reading.
@@ -70,8 +69,7 @@ struct OwnRead {
 impl<T: Clone + Send + Sync + 'static> HitReader<T> {
     pub(super) fn new(backend: AnyBackend, codec: Arc<dyn Codec<T>>) -> Self {
         let state = backend.process_state();
-        let retries = Arc::clone(&EngineState::of(&backend).retries);
-        Self { flights: state.get(), reads: state.get(), retries, purges: Arc::clone(&state.purges), backend, codec }
+        Self { flights: state.get(), reads: state.get(), ledger: Arc::clone(&state.ledger), backend, codec }
     }
 
     /// Returns the value of `key`, if it is fresh and in the memory of this process.
@@ -81,8 +79,12 @@ impl<T: Clone + Send + Sync + 'static> HitReader<T> {
 
     /// Also returns the time of the lookup, if the backend has read the clock for it.
     pub(super) fn local_with_time(&self, key: &Key) -> Option<(Hit<T>, Option<Instant>)> {
+        // Before the lookup, or a write that is delivered in between would go unnoticed.
+        if self.ledger.judge(Subject::Unread(key), Use::NearHit) != Validity::Current {
+            return None;
+        }
         let found = self.backend.extras().at_hand(key)?;
-        if self.needs_new_value(key) {
+        if is_led_here(&*self.flights, key) {
             return None;
         }
 
@@ -92,12 +94,7 @@ impl<T: Clone + Send + Sync + 'static> HitReader<T> {
 
     /// Returns whether [`read`](Self::read) is likely to find a value. Otherwise the caller joins the flight of the key.
     pub(crate) fn expects_hit(&self, key: &Key) -> bool {
-        self.backend.is_known_fresh(key) && !self.needs_new_value(key) && !self.flights.is_busy(key)
-    }
-
-    /// Returns whether a write to `key` has not reached the backend yet, or the caller is itself the work of `key`.
-    fn needs_new_value(&self, key: &Key) -> bool {
-        self.retries.may_concern(key) || is_led_here(&*self.flights, key)
+        self.backend.is_known_fresh(key) && !is_led_here(&*self.flights, key) && !self.flights.is_busy(key)
     }
 
     /// Reads the value of `key` with a command that is sent after this call. Gives up after `wait_timeout`.
@@ -152,8 +149,8 @@ impl<T: Clone + Send + Sync + 'static> HitReader<T> {
 
     /// Sends one read, and waits for it within the budget of the backend.
     async fn send(self: Arc<Self>, key: Key) -> Read<Bytes> {
-        // A write may have failed while the callers waited for the previous read.
-        if self.retries.may_concern(&key) {
+        let provenance = Provenance::Read(self.ledger.log.last());
+        if self.ledger.judge(Subject::Unread(&key), Use::Hit) != Validity::Current {
             return Read::Skipped;
         }
 
@@ -171,8 +168,15 @@ impl<T: Clone + Send + Sync + 'static> HitReader<T> {
         // The backend has forgotten the record since `expects_hit`, and has sent nothing.
         let Some(reply) = reply else { return Read::Skipped };
 
+        // The backend has applied any expiry to the record.
+        let is_valid = |tags: &_| {
+            !matches!(
+                self.ledger.judge(Subject::Result(tags, provenance), Use::Hit),
+                Validity::Removed | Validity::AskStore
+            )
+        };
         match reply {
-            Ok(Some(found)) if found.is_fresh() && !self.purges.is_purged(&found.tags) => {
+            Ok(Some(found)) if found.is_fresh() && is_valid(&found.tags) => {
                 let expires_soon = found.expires_soon();
                 let hit = Hit { value: found.payload, age: found.age, fence: found.fence };
                 if expires_soon { Read::ExpiresSoon(hit) } else { Read::Fresh(hit) }

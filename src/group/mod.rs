@@ -56,7 +56,7 @@ mod tests;
 mod unshared;
 
 #[cfg(feature = "admin")]
-pub(crate) use self::engine::{purges::purge, retries::is_retried};
+pub(crate) use self::engine::retries::{is_retried, purge};
 pub(crate) use self::{
     answer::{Announce, Announcement, Answer, Hit, Read, Served, Start, StoredValue, Work, WorkResult},
     budget::{Budget, Reservation},

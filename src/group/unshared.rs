@@ -5,9 +5,9 @@ use std::{collections::HashMap, hash::Hash, sync::Arc};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
-    answer::{Shared, Source},
+    answer::{Shared, Source, TagsOf},
     config::Config,
-    engine::{Engine, purges::TagsOf},
+    engine::Engine,
     mode::Mode,
     shadow::{Fingerprint, Observed, Reporter, Sharing, shadow_key},
 };

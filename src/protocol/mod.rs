@@ -19,4 +19,5 @@ pub mod purges;
 pub mod quorum;
 pub mod store;
 pub mod time;
+pub mod validity;
 pub mod writes;

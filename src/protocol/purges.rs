@@ -242,7 +242,7 @@ impl PurgeList {
     }
 
     /// Returns whether a result with these tags was purged after its work started, or may have been in a part that this copy lacks.
-    pub fn is_purged(&self, tags: &Tags) -> bool {
+    pub(super) fn is_purged(&self, tags: &Tags) -> bool {
         let is_later = |tag: &Tag| self.last_removal(*tag) > tags.last_purge;
         (tags.last_purge < self.everything && !tags.is_job())
             || (tags.last_purge < self.watermark.max(self.skipped) && tags.is_tagged())
@@ -255,12 +255,12 @@ impl PurgeList {
     }
 
     /// Returns when a result with these tags expires, if one of them was expired after its work started.
-    pub fn expiry(&self, tags: &Tags, now: Instant) -> Option<Instant> {
+    pub(super) fn expiry(&self, tags: &Tags, now: Instant) -> Option<Instant> {
         tags.tags.iter().filter_map(|tag| self.marked.get(tag)?.expiry(tags.last_purge.time(), now)).min()
     }
 
     /// Returns the last writes to any of these tags. A purge of everything is none: its window would cause several cold starts.
-    pub fn writes(&self, tags: impl IntoIterator<Item = Tag>) -> Writes {
+    pub(super) fn writes(&self, tags: impl IntoIterator<Item = Tag>) -> Writes {
         // A purge that this copy lacks may concern any tag.
         let lacking = if self.watermark > self.everything { self.watermark.max(self.skipped) } else { self.skipped };
         let mut writes = Writes::default();
@@ -285,14 +285,6 @@ impl PurgeList {
         let update = PurgeUpdate::of_tags(self.last, tags);
         self.apply(&update);
         update
-    }
-
-    /// Purges results in a copy only, because the store did not answer. `previous` is the last purge from before the request.
-    ///
-    /// All tags have one number, so that it stays below those of later purges in the store, which are times.
-    pub fn purge_copy(&mut self, purge: &Purge, previous: PurgeNumber) {
-        let number = PurgeNumber(previous.0 + 1);
-        self.apply(&PurgeUpdate::of_tags(previous, purge.tags().iter().map(|tag| (*tag, number)).collect()));
     }
 
     /// Adds the purges of an update. Returns `false`, and changes nothing, if this copy has missed earlier ones.

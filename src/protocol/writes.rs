@@ -132,12 +132,12 @@ impl Writes {
     }
 
     /// Returns the age of the last write in whose window work `began`.
-    pub fn recent(&self, began: Instant, settle: Duration) -> Option<Duration> {
+    pub(super) fn recent(&self, began: Instant, settle: Duration) -> Option<Duration> {
         self.open(began, settle).map(|(_, age)| age).min()
     }
 
     /// Returns the lifetimes of a result whose work `began` then. It is kept as long as before, so that it can replace an error.
-    pub fn limit(&self, began: Instant, settle: Duration, lifetimes: Lifetimes) -> Lifetimes {
+    pub(super) fn limit(&self, began: Instant, settle: Duration, lifetimes: Lifetimes) -> Lifetimes {
         self.open(began, settle).fold(lifetimes, |lifetimes, (kind, age)| {
             let fresh = if kind == WriteKind::Unknown { age.max(GRACE) } else { age.saturating_add(MARGIN) };
             // An expiry promises that no caller waits.

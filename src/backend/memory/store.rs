@@ -10,7 +10,7 @@ use std::{
 use bytes::Bytes;
 
 use crate::{
-    backend::purges::is_purged_in,
+    backend::purges::report_overflow,
     backend::{
         Found, KnownPurges, Lifetimes, Notice, Purge, PurgeNumber, Record, Tags, TraceId, Watches, Write, Written,
         at_hand::KeptPayload,
@@ -26,6 +26,7 @@ use crate::{
         purges::PurgeList,
         store::{Notices, Slot},
         time,
+        validity::{Knowledge, Provenance, Subject, Use, Validity, judge},
         writes::Writes,
     },
 };
@@ -365,17 +366,16 @@ impl Entry {
     }
 
     pub(super) fn apply_purges(&mut self, purges: &PurgeList, now: time::Instant<time::Store>) {
-        let is_purged =
-            if self.payload.is_some() { is_purged_in(purges, &self.tags) } else { purges.is_purged(&self.tags) };
-        if is_purged {
-            self.remove_record();
-        }
-        self.apply_expiry(purges, now);
-    }
-
-    pub(super) fn apply_expiry(&mut self, purges: &PurgeList, now: time::Instant<time::Store>) {
-        if let Some(expiry) = purges.expiry(&self.tags, now) {
-            self.slot.shorten(now, expiry);
+        let known = Knowledge { list: purges, own: None, is_key_pending: false, now: || now };
+        match judge::<Key>(&Subject::Result(&self.tags, Provenance::Store), Use::Hit, &known) {
+            Validity::Removed => {
+                if self.payload.is_some() {
+                    report_overflow(purges, &self.tags);
+                }
+                self.remove_record();
+            }
+            Validity::Expired { at, now } => self.slot.shorten(now, at),
+            _ => {}
         }
     }
 

@@ -46,7 +46,7 @@ fn change(world: &Shared, key: &Key) -> usize {
 async fn read(world: Shared, cache: Arc<NearCache>, key: Key) {
     loop {
         pause(&world, 50).await;
-        if let Some(copy) = cache.get(&key, &KnownPurges::default()) {
+        if let Some(copy) = cache.get(&key, &Ledger::default()) {
             let version = copy.value(|payload| str::from_utf8(&payload).unwrap().parse::<usize>().ok()).unwrap();
             let mut world = world.borrow_mut();
             for (at, is_own) in &world.replaced[version..] {
@@ -164,7 +164,7 @@ fn copy_for_outages() -> (Arc<NearCache>, NearInbox, Key) {
 async fn copy_serves_an_outage_for_its_ttl_after_the_last_proof() {
     for (knows_purges, seconds) in [(true, 14), (false, 10)] {
         let (start, (cache, inbox, key)) = (Instant::now(), copy_for_outages());
-        assert!(cache.get(&key, &KnownPurges::default()).is_none(), "it is no hit without a near cache");
+        assert!(cache.get(&key, &Ledger::default()).is_none(), "it is no hit without a near cache");
         sleep(Duration::from_secs(5)).await;
         inbox.proved(cache.local(start + Duration::from_secs(4)), knows_purges);
 

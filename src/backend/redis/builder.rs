@@ -13,6 +13,7 @@ use super::{
         address::{self, Address, Topology},
         dialer::{AddressMap, Dialer},
         endpoint::Endpoint,
+        reconnect::ConnectionEvents,
         tls::Tls,
     },
     credentials::{CredentialSource, Credentials},
@@ -407,9 +408,10 @@ impl RedisBuilder {
         let monitor = Arc::clone(&process_state.backend_monitor);
         #[cfg(feature = "admin")]
         process_state.process.set_backend(&application, names.database(), Arc::clone(&monitor));
-        let purges = Arc::new(PurgeCopy::new(Arc::clone(&process_state.purges), &names, is_cluster));
+        let purges = Arc::new(PurgeCopy::new(Arc::clone(&process_state.ledger.purges), &names, is_cluster));
         let local = Local {
             names,
+            ledger: Arc::clone(&process_state.ledger),
             purges,
             near: NearCache::new(near_cache).map(Arc::new),
             settings,
@@ -427,9 +429,12 @@ impl RedisBuilder {
         let dialer = Dialer::new(address, tls, address_map);
         #[cfg(feature = "__simulation")]
         let dialer = dialer.on(self.simulated);
-        let endpoint =
-            Endpoint::new(address, dialer, credentials, &settings, Arc::clone(&monitor), restart_check(&local.names));
-        let recent_writes = Arc::clone(&endpoint.events.recent_writes);
+        let events = ConnectionEvents {
+            monitor: Arc::clone(&monitor),
+            write_log: Arc::clone(&local.ledger.log),
+            ..ConnectionEvents::default()
+        };
+        let endpoint = Endpoint::new(address, dialer, credentials, &settings, events, restart_check(&local.names));
         let servers = if is_cluster {
             Servers::Cluster(Cluster::new(address, endpoint, local.clone()))
         } else {
@@ -446,9 +451,9 @@ impl RedisBuilder {
             AbortOnDropHandle::new(tokio::spawn(async move { monitor.report_recoveries(check).await }))
         };
 
-        let due = recent_writes.subscribe();
+        let due = local.ledger.log.subscribe();
         let purges = Arc::new(PurgeStore { local: local.clone(), servers: Arc::clone(&servers) });
-        let client = Arc::new(Client { process_state, local, servers, purges, recent_writes, _recoveries: recoveries });
+        let client = Arc::new(Client { process_state, local, servers, purges, _recoveries: recoveries });
         tokio::spawn(replay_writes(Arc::downgrade(&client), due));
         Ok(Redis(client))
     }

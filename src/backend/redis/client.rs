@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{
-    data::recent_writes::RecentWrites,
+    error::Failure,
     leases::MANY_FLIGHTS,
     local::Local,
     purges::PurgeStore,
@@ -18,7 +18,7 @@ use super::{
 use crate::{
     backend::{
         BackendError, Begin, Begun, ErrorKind, Fence, Found, Owner, ProcessState, PurgeNumber, Reason, Record, Renewed,
-        Tag, Write, WriteKind,
+        Tag, Validity, Write, WriteKind, WriteNumber, write_log::Receipt,
     },
     key::Key,
 };
@@ -29,7 +29,6 @@ pub(super) struct Client {
     pub(super) local: Local,
     pub(super) servers: Arc<Servers>,
     pub(super) purges: Arc<PurgeStore>,
-    pub(super) recent_writes: Arc<RecentWrites>,
     pub(super) _recoveries: AbortOnDropHandle<()>,
 }
 
@@ -50,13 +49,13 @@ impl Client {
             // The caller must give back a lease after an error.
             let mut begun = begun.map_err(|failure| if has_led { failure.after_possible_effect() } else { failure })?;
             has_led |= matches!(begun, Begun::Lead { .. });
-            let found = match &begun {
+            let mut found = match &mut begun {
                 Begun::Hit(found) | Begun::Stale(found) | Begun::Lead { previous: Some(found), .. } => Some(found),
                 _ => None,
             };
             // The reply may show another purge. The work must know all purges from before its start.
-            let checked = match found {
-                Some(found) => self.purges.is_purged(found).await.map(|is_purged| is_purged.then_some(found.fence)),
+            let checked = match &mut found {
+                Some(found) => self.judge(found).await.map(|is_kept| (!is_kept).then_some(found.fence)),
                 // On a cluster, the head is on another server. A follower needs it to know which purges came before its callers, and
                 // so does the successor of a dead leader.
                 None if self.local.is_cluster() && begin.expects_record != has_led => {
@@ -71,7 +70,7 @@ impl Client {
 
             match checked {
                 Ok(Some(fence)) => verdict.purged = fence,
-                Ok(None) => match self.apply_expiry(&mut begun, &begin) {
+                Ok(None) => match Self::misfit(&begun, &begin) {
                     // The script has not known the fresh time, unless this is the record that it was told about.
                     Some(expired) if expired.0 != verdict.expired.0 => verdict.expired = expired,
                     _ => return Ok(begun),
@@ -89,15 +88,22 @@ impl Client {
         }
     }
 
-    /// Shortens the fresh time of the record in a reply, if one of its tags has expired. Returns its fence and its fresh time if the
-    /// reply does not fit the record, after that or after an expiry of its key.
-    fn apply_expiry(&self, begun: &mut Begun, begin: &Begin) -> Option<(Fence, Duration)> {
+    /// Applies the verdict to a record that was just read. Returns `false` if it was removed.
+    async fn judge(&self, found: &mut Found) -> Result<bool, Failure> {
+        let validity = self.purges.judge(found).await?;
+        if let Validity::Expired { at, now } = validity {
+            found.expire(at, now);
+        }
+        Ok(validity != Validity::Removed)
+    }
+
+    /// Returns the fence and the fresh time of the record in a reply, if the reply no longer fits it after an expiry.
+    fn misfit(begun: &Begun, begin: &Begin) -> Option<(Fence, Duration)> {
         let is_hit = matches!(begun, Begun::Hit(_));
         let is_lead = matches!(begun, Begun::Lead { .. });
         let (Begun::Hit(found) | Begun::Stale(found) | Begun::Lead { previous: Some(found), .. }) = begun else {
             return None;
         };
-        self.local.purges.known.apply_expiry(found);
 
         let is_followed = begin.followed > Fence::NONE && found.fence >= begin.followed;
         let fits = if is_hit {
@@ -111,16 +117,21 @@ impl Client {
     pub(super) async fn write(&self, key: &Key, write: Write) -> Result<(), BackendError> {
         // An expiry that fails must not end the copies for outages.
         let _change = write.kind.removes().then(|| self.local.invalidate_near_copies(key));
-        let recent = self.recent_writes.start();
+        let sent = self.local.ledger.log.last();
         if let Some(fence) = on_server!(self.route(key), |server| server.write(key, write))? {
-            recent.invalidated(key, fence);
+            self.acknowledged(sent, key, fence);
             drop(self.local.invalidate_near_copies(key));
         }
         Ok(())
     }
 
+    /// Keeps a write that has removed everything below `fence`, for a replay.
+    pub(super) fn acknowledged(&self, sent: WriteNumber, key: &Key, fence: Fence) {
+        self.local.ledger.log.acknowledged(sent, [Receipt::Key(key.clone(), fence)]);
+    }
+
     pub(super) async fn purge(&self, tags: &[Tag], kind: WriteKind) -> Result<(), BackendError> {
-        Ok(self.purges.purge(tags, kind, &self.recent_writes).await?)
+        Ok(self.purges.purge(tags, kind).await?)
     }
 
     pub(super) async fn renew(
@@ -148,9 +159,8 @@ impl Client {
 
     pub(super) async fn unless_purged(&self, key: &Key, found: Option<Found>) -> Result<Option<Found>, BackendError> {
         if let Some(mut found) = found
-            && !self.purges.is_purged(&found).await?
+            && self.judge(&mut found).await?
         {
-            self.local.purges.known.apply_expiry(&mut found);
             return Ok(Some(found));
         }
         self.local.known.remove(key.digest());

@@ -180,8 +180,8 @@ impl Backend for Redis {
     async fn invalidate(&self, key: &Key) -> Result<(), BackendError> {
         let _change = self.0.local.invalidate_near_copies(key);
         let invalidate = async {
-            let write = self.0.recent_writes.start();
-            write.invalidated(key, on_server!(self.0.route(key), |server| server.invalidate(key, None))?);
+            let sent = self.0.local.ledger.log.last();
+            self.0.acknowledged(sent, key, on_server!(self.0.route(key), |server| server.invalidate(key, None))?);
             Ok(())
         };
         time_round_trip("invalidate", invalidate, label).await
@@ -192,8 +192,8 @@ impl Backend for Redis {
         let put = async {
             self.0.purges.copy_purges_for_any_key().await?;
             self.0.set_last_purge(&mut record);
-            let write = self.0.recent_writes.start();
-            write.invalidated(key, on_server!(self.0.route(key), |server| server.put(key, &record))?);
+            let sent = self.0.local.ledger.log.last();
+            self.0.acknowledged(sent, key, on_server!(self.0.route(key), |server| server.put(key, &record))?);
             Ok(())
         };
         time_round_trip("put", put, label).await
@@ -234,8 +234,8 @@ impl Extras for Redis {
     }
 
     fn at_hand(&self, key: &Key) -> Option<AtHand> {
-        let Local { near, purges, .. } = &self.0.local;
-        near.as_ref()?.get(key, &purges.known).filter(|_| !purges.is_outdated(purges.gaps()))
+        let Local { near, purges, ledger, .. } = &self.0.local;
+        near.as_ref()?.get(key, ledger).filter(|_| !purges.is_outdated(purges.gaps()))
     }
 
     fn upkeep_interval(&self) -> Duration {

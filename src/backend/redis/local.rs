@@ -13,7 +13,7 @@ use super::data::{known_records::KnownRecords, names::Names, purge_copy::PurgeCo
 use crate::monitor::{Fleet, Process};
 use crate::{
     backend::{
-        Found, Watches,
+        Found, Ledger, Watches,
         lock::LockMessage,
         near_cache::{Change, NearCache, NearRead},
         transport::Ports,
@@ -42,6 +42,7 @@ pub(super) struct Local {
     pub(super) lock_watches: Watches<LockMessage>,
     pub(super) ports: Ports,
     pub(super) known: Arc<KnownRecords>,
+    pub(super) ledger: Arc<Ledger>,
     pub(super) purges: Arc<PurgeCopy>,
     pub(super) awaited: Arc<Awaited>,
     pub(super) near: Option<Arc<NearCache>>,

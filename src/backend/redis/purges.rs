@@ -6,18 +6,17 @@ use redis::{Cmd, Value};
 
 use super::{
     connection::reply::body,
-    data::{
-        message::purge_of,
-        names::Names,
-        recent_writes::{RecentWrites, WINDOW},
-    },
+    data::{message::purge_of, names::Names},
     error::Failure,
     local::Local,
     script,
     topology::{Route, Servers, on_server, slot::slot_of},
 };
 use crate::{
-    backend::{ErrorKind, Found, PurgeNumber, Tag, Tags, WriteKind, patient_timeout},
+    backend::{
+        ErrorKind, Found, Provenance, PurgeNumber, Subject, Tag, Tags, Use, Validity, WriteKind, patient_timeout,
+        write_log::{Receipt, WINDOW},
+    },
     protocol::purges::{PurgeList, PurgeUpdate},
 };
 
@@ -48,12 +47,13 @@ impl PurgeStore {
         self.servers.route(|| slot_of(&self.local.names.purges()[0]))
     }
 
-    /// Returns whether a record was purged.
-    pub(super) async fn is_purged(self: &Arc<Self>, found: &Found) -> Result<bool, Failure> {
+    /// Returns the verdict on a record, after fetching the purges that it needs.
+    pub(super) async fn judge(self: &Arc<Self>, found: &Found) -> Result<Validity, Failure> {
+        let judge = || self.local.ledger.judge(Subject::Result(&found.tags, Provenance::Store), Use::Hit);
         let purges = &self.local.purges;
         if !found.tags.is_tagged() {
             self.copy_purges_for_any_key().await?;
-            return Ok(purges.known.is_purged(&found.tags));
+            return Ok(judge());
         }
 
         if self.local.is_cluster() {
@@ -66,7 +66,7 @@ impl PurgeStore {
             let tags = found.tags.clone();
             in_task(async move { store.fetch_skipped_purges(&tags).await }).await?;
         }
-        Ok(purges.known.is_purged(&found.tags))
+        Ok(judge())
     }
 
     /// Learns all purges that were acknowledged before this call, unless their server fails.
@@ -180,19 +180,15 @@ impl PurgeStore {
         Ok((page, last))
     }
 
-    pub(super) async fn purge(
-        self: &Arc<Self>,
-        tags: &[Tag],
-        kind: WriteKind,
-        recent_writes: &RecentWrites,
-    ) -> Result<(), Failure> {
+    pub(super) async fn purge(self: &Arc<Self>, tags: &[Tag], kind: WriteKind) -> Result<(), Failure> {
         for tags in tags.chunks(PAGE) {
             let entries: Vec<_> = tags.iter().flat_map(|tag| arguments(*tag, kind)).collect();
-            let write = recent_writes.start();
+            let sent = self.local.ledger.log.last();
             if let Some(update) = self.send_purge(&entries).await? {
                 // Without their markers: a lost expiry is replayed as a removal, because an earlier removal may be lost with it.
                 let step = if kind == WriteKind::Removed { 1 } else { 2 };
-                write.purged(&update.tags.into_iter().step_by(step).collect::<Vec<_>>());
+                let receipts = update.tags.into_iter().step_by(step).map(|(tag, number)| Receipt::Tag(tag, number));
+                self.local.ledger.log.acknowledged(sent, receipts);
             }
         }
         // Messages of earlier purges may be on their way.

@@ -9,10 +9,9 @@ use tokio::{sync::watch, task::JoinSet, time::timeout};
 
 use super::{
     client::Client,
-    data::recent_writes::Write,
     topology::{Servers, on_server, slot::slot_of},
 };
-use crate::backend::Backoff;
+use crate::backend::{Backoff, write_log::Receipt};
 
 /// The number of keys that are replayed in one script, or concurrently if the server is sharded.
 const CONCURRENT: usize = 128;
@@ -30,9 +29,9 @@ pub(super) async fn replay_writes(client: Weak<Client>, mut due: watch::Receiver
             let Some(client) = client.upgrade() else { return };
             due.mark_unchanged();
             let slot_of_purges = slot_of(&client.local.names.purges()[0]);
-            let (writes, suspect) = client.recent_writes.take_due(failed, |write| match write {
-                Write::Key(key, _) => client.slot(key),
-                Write::Tag(..) => slot_of_purges,
+            let (writes, suspect) = client.local.ledger.log.take_due(failed, |write| match write {
+                Receipt::Key(key, _) => client.slot(key),
+                Receipt::Tag(..) => slot_of_purges,
             });
             _unfinished = (!writes.is_empty()).then(|| client.process_state.unfinished.token());
 
@@ -40,7 +39,7 @@ pub(super) async fn replay_writes(client: Weak<Client>, mut due: watch::Receiver
             let copy = async { needs_purges && !client.purges.copy_recent_purges().await };
             (failed, lacks_purges) = tokio::join!(replay(&client, writes), copy);
             if failed.is_empty() && !lacks_purges {
-                client.recent_writes.set_replayed();
+                client.local.ledger.log.set_replayed();
                 break;
             }
 
@@ -51,19 +50,19 @@ pub(super) async fn replay_writes(client: Weak<Client>, mut due: watch::Receiver
 }
 
 /// Replays writes, the newest first. Returns those that have failed.
-async fn replay(client: &Arc<Client>, writes: Vec<Write>) -> Vec<Write> {
+async fn replay(client: &Arc<Client>, writes: Vec<Receipt>) -> Vec<Receipt> {
     let mut keys = Vec::new();
     let mut tags = Vec::new();
     let mut failed = Vec::new();
     for write in writes {
         match write {
-            Write::Key(key, fence) => keys.push((key, fence)),
-            Write::Tag(tag, number) => tags.push((tag, number)),
+            Receipt::Key(key, fence) => keys.push((key, fence)),
+            Receipt::Tag(tag, number) => tags.push((tag, number)),
         }
     }
 
     if client.purges.replay_purges(&tags).await.is_err() {
-        failed.extend(tags.into_iter().map(|(tag, number)| Write::Tag(tag, number)));
+        failed.extend(tags.into_iter().map(|(tag, number)| Receipt::Tag(tag, number)));
     }
 
     for batch in keys.rchunks(CONCURRENT) {
@@ -82,7 +81,7 @@ async fn replay(client: &Arc<Client>, writes: Vec<Write>) -> Vec<Write> {
             let client = Arc::clone(client);
             async move {
                 let replayed = on_server!(client.route(&key), |server| server.invalidate(&key, Some(fence)));
-                replayed.is_err().then_some(Write::Key(key, fence))
+                replayed.is_err().then_some(Receipt::Key(key, fence))
             }
         });
         failed.extend(replays.collect::<JoinSet<_>>().join_all().await.into_iter().flatten());

@@ -25,7 +25,7 @@ use super::{
     window::Window,
 };
 use crate::{
-    backend::{Lifetimes, Tags, outage::Mark},
+    backend::{Lifetimes, Provenance, Tags, outage::Mark},
     group::{
         answer::{Answer, Panic, SharedError, Source, WorkResult},
         budget::Budget,
@@ -73,6 +73,7 @@ pub(super) struct Ended<T> {
     pub(super) error: Option<SharedError>,
     pub(super) panic: Option<Panic>,
     pub(super) tags: Tags,
+    pub(super) provenance: Provenance,
     pub(super) trace: WorkTrace,
 }
 
@@ -119,6 +120,7 @@ impl<T: Send + 'static> Execution<T> {
             error: None,
             panic: None,
             tags: self.tags,
+            provenance: self.window.provenance(),
             trace: self.trace,
         };
         let outcome = match result {

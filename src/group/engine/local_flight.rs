@@ -17,7 +17,7 @@ use super::{
 };
 use crate::{
     backend::{KeptLease, PurgeNumber},
-    group::answer::{Announce, Announcement, Answer, EarlierPurges, Served, Work},
+    group::answer::{Announce, Announcement, Answer, Served, Work},
     key::Key,
     monitor::{CallerSpan, Monitor},
     protocol::{
@@ -121,22 +121,13 @@ impl<T> LocalFlight<T> {
     }
 
     /// Returns the function with which the work of `caller` announces an intermediate result. It notifies `announces` first.
-    /// `last_purge` is the last one before the work started.
-    pub(crate) fn announce(
-        self: &Arc<Self>,
-        caller: CallerId,
-        announces: Arc<Notify>,
-        last_purge: PurgeNumber,
-    ) -> Announce
+    pub(crate) fn announce(self: &Arc<Self>, caller: CallerId, announces: Arc<Notify>) -> Announce
     where
         T: Send + 'static,
     {
         let flight = Arc::clone(self);
-        Box::new(move |mut announced| {
+        Box::new(move |announced| {
             announces.notify_one();
-            if let Some(announced) = &mut announced {
-                announced.tags.last_purge = last_purge;
-            }
             let open = announced.is_some();
             let (_previous, served) = flight.update(|state| {
                 let input = Some(Input::Announced { caller, open });
@@ -238,15 +229,16 @@ impl<T> FlightState<T> {
 
     /// Returns the last caller so far, unless the store was asked for the purges after each waiting one had arrived.
     pub(crate) fn unsure_of_purges(&self) -> Option<CallerId> {
-        let is_unsure = |waiter: &Waiter<T>| matches!(waiter.joining.earlier_purges, EarlierPurges::AtLeast(_));
+        let is_unsure = |waiter: &Waiter<T>| !waiter.joining.arrival.is_complete;
         self.waiters.values().any(is_unsure).then_some(self.last_caller)
     }
 
     /// Notes that no purge after `last_purge` was acknowledged before the callers up to `last_caller` arrived.
     pub(crate) fn learn_purges(&mut self, last_caller: CallerId, last_purge: PurgeNumber) {
         for waiter in self.waiters.values_up_to(last_caller) {
-            if matches!(waiter.joining.earlier_purges, EarlierPurges::AtLeast(_)) {
-                waiter.joining.earlier_purges = EarlierPurges::AtMost(last_purge);
+            let arrival = &mut waiter.joining.arrival;
+            if !mem::replace(&mut arrival.is_complete, true) {
+                arrival.stamp.purge = last_purge;
             }
         }
     }

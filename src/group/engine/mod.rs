@@ -12,7 +12,6 @@ mod outage;
 pub(super) mod patience;
 mod permit_slot;
 pub(super) mod permitted;
-pub(super) mod purges;
 mod refresh_pauses;
 pub(super) mod retries;
 pub(super) mod state;
@@ -45,24 +44,22 @@ use self::{
     outage::Copies,
     patience::within_budget,
     permit_slot::NestedCall,
-    purges::{Purges, TagsOf, purge},
-    retries::{RetryQueue, is_retried},
+    retries::{flush_key, flush_purges, purge, purge_within_budget, retry_key, write_key},
     state::EngineState,
     store_client::{StoreClient, decode},
     table::{Table, TableFlight},
     waiter::{Joining, Message, Waiter},
-    window::Window,
 };
 use super::{
-    answer::{Answer, EarlierPurges, Hit, MissedRead, Read, Shared, Source, StoredValue, Uncoordinated, Work},
+    answer::{Answer, Arrival, Hit, MissedRead, Read, Shared, Source, StoredValue, TagsOf, Uncoordinated, Work},
     batch::BatchTicket,
     hit::HitReader,
     limit::ExecutionLimit,
 };
 use crate::{
     backend::{
-        AnyBackend, BackendError, ErrorKind, Fence, Found, KnownPurges, Lifetimes, Purge, Record, Tag, Tags, Write,
-        WriteKind, patient_timeout, transport::Transport,
+        AnyBackend, BackendError, ErrorKind, Fence, Found, Ledger, Provenance, Purge, Record, Subject, Tag, Tags, Use,
+        Validity, Write, WriteKind, transport::Transport,
     },
     codec::Codec,
     key::Key,
@@ -83,8 +80,7 @@ pub(crate) struct Engine<T> {
     pub(super) table: Arc<Table<T>>,
     /// The tasks that must end before the process does.
     pub(crate) unfinished: TaskTracker,
-    pub(super) retries: Arc<RetryQueue>,
-    pub(super) purges: Arc<KnownPurges>,
+    pub(crate) ledger: Arc<Ledger>,
     pub(super) tags: Arc<TagsOf<T>>,
     /// Decides whether work is polled inline. `None` if it never is.
     pub(super) history: Option<Arc<WorkHistory>>,
@@ -102,8 +98,7 @@ impl<T> Clone for Engine<T> {
             reader: self.reader.clone(),
             table: self.table.clone(),
             unfinished: self.unfinished.clone(),
-            retries: self.retries.clone(),
-            purges: self.purges.clone(),
+            ledger: self.ledger.clone(),
             tags: self.tags.clone(),
             history: self.history.clone(),
             monitor: self.monitor.clone(),
@@ -132,8 +127,7 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
             reader: Arc::new(HitReader::new(backend.clone(), Arc::clone(&codec))),
             table,
             unfinished: state.unfinished.clone(),
-            retries: Arc::clone(&EngineState::of(&backend).retries),
-            purges: Arc::clone(&state.purges),
+            ledger: Arc::clone(&state.ledger),
             tags: Arc::new(|_| Vec::new()),
             history: None,
             monitor,
@@ -167,11 +161,7 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         let backend = self.backend.clone();
         let codec = Arc::clone(&self.codec);
         let table = Arc::clone(&self.table);
-        Some(Copies { backend, codec, purges: self.flight_purges(), table })
-    }
-
-    fn flight_purges(&self) -> Purges<T> {
-        Purges { known: Arc::clone(&self.purges), tags: Arc::clone(&self.tags) }
+        Some(Copies { backend, codec, tags: Arc::clone(&self.tags), table })
     }
 
     /// Joins or leads the flight of `key`.
@@ -216,8 +206,8 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
 
         let joined = Instant::now();
         match self.join(key, work, call, ticket, self.joining(Weak::new()), miss).await {
-            (Answer::Outdated(work, earlier_purges), Some(waiter)) => {
-                let joining = Joining { earlier_purges, rejoins: true, nested: Weak::new() };
+            (Answer::Outdated(work, arrival), Some(waiter)) => {
+                let joining = Joining { arrival, rejoins: true, nested: Weak::new() };
                 Box::pin(self.join_again(waiter, work, call, joined, joining)).await
             }
             answered => answered,
@@ -236,8 +226,8 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
     ) -> (Answer<T>, Option<WaiterHandle<T>>) {
         let joined = Instant::now();
         let answered = match self.join(key, work, call, ticket, self.joining(Arc::downgrade(&nested)), miss).await {
-            (Answer::Outdated(work, earlier_purges), Some(waiter)) => {
-                let joining = Joining { earlier_purges, rejoins: true, nested: Arc::downgrade(&nested) };
+            (Answer::Outdated(work, arrival), Some(waiter)) => {
+                let joining = Joining { arrival, rejoins: true, nested: Arc::downgrade(&nested) };
                 self.join_again(waiter, work, call, joined, joining).await
             }
             answered => answered,
@@ -256,7 +246,7 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
     }
 
     fn joining(&self, nested: Weak<NestedCall>) -> Joining {
-        Joining { earlier_purges: EarlierPurges::AtLeast(self.purges.last()), rejoins: false, nested }
+        Joining { arrival: Arrival { stamp: self.ledger.stamp(), is_complete: false }, rejoins: false, nested }
     }
 
     /// Joins until the caller receives a result that was neither invalidated nor purged before its call.
@@ -274,15 +264,15 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
             let joined = Instant::now();
             drop(waiter);
             // The next flight takes this caller for confirmed, so it must bring along all purges that this process has learned of.
-            if let EarlierPurges::AtLeast(last) = &mut joining.earlier_purges {
-                *last = self.purges.last();
+            if !joining.arrival.is_complete {
+                joining.arrival.stamp.purge = self.ledger.stamp().purge;
             }
 
             let answered = self.join(key, work, &call, None, joining.clone(), None).await;
             call.waited += joined.elapsed();
             match answered {
                 (Answer::Outdated(again, learned), Some(next)) => {
-                    (waiter, work, joining.earlier_purges) = (next, again, learned);
+                    (waiter, work, joining.arrival) = (next, again, learned);
                 }
                 answered => return answered,
             }
@@ -372,7 +362,7 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
     }
 
     fn store_client(&self, key: &Key, timing: Timing) -> StoreClient<T> {
-        StoreClient::new(self.backend.clone(), Arc::clone(&self.codec), key.clone(), timing, Arc::clone(&self.retries))
+        StoreClient::new(self.backend.clone(), Arc::clone(&self.codec), key.clone(), timing)
     }
 
     fn driver(
@@ -383,7 +373,8 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
     ) -> Driver<T> {
         let worker = Worker::new(&local.key, self.copies().map(Arc::new), history);
         let flight = TableFlight { local, table: Arc::clone(&self.table) };
-        Driver::new(flight, store, worker, Results::new(self.flight_purges()), self.unfinished.token())
+        let results = Results::new(Arc::clone(&self.ledger), Arc::clone(&self.tags));
+        Driver::new(flight, store, worker, results, self.unfinished.token())
     }
 
     /// Waits for an answer. After `time_left` the caller is refused, or its own work may run. That repeats after each `wait_timeout`.
@@ -422,21 +413,6 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
     /// Returns the transport on which streams reach other replicas, if the backend has one.
     pub(crate) fn transport(&self) -> Option<Arc<dyn Transport>> {
         self.backend.extras().transport()
-    }
-
-    /// Returns whether this process knows a purge of a result with these tags.
-    pub(crate) fn is_purged(&self, tags: &Tags) -> bool {
-        self.purges.is_purged(tags)
-    }
-
-    /// Returns whether this process knows neither a purge nor an expiry of a result with these tags.
-    pub(crate) fn is_untouched(&self, tags: &Tags) -> bool {
-        self.purges.is_untouched(tags)
-    }
-
-    /// Returns for how much of the time `fresh` new callers may receive a result, given the writes before its work `began`.
-    pub(crate) fn provisional(&self, fresh: Duration, window: &Window, tags: &Tags, began: Instant) -> Duration {
-        window.limit(Lifetimes { fresh, ..Lifetimes::default() }, tags, began, &self.purges).fresh
     }
 
     /// Returns how long a caller waits for the store.
@@ -483,7 +459,7 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
     /// Stores a record, and invalidates the running flights of the key and its variants.
     pub(crate) async fn put(&self, key: &Key, record: Record) -> Result<(), BackendError> {
         self.end_outage_copies(key);
-        let result = self.retries.write(&self.backend, key, Write::REMOVAL, self.backend.put(key, record)).await;
+        let result = write_key(&self.backend, key, Write::REMOVAL, self.backend.put(key, record)).await;
         self.invalidate_flights(key);
         result
     }
@@ -557,7 +533,7 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         let primary = key.clone();
         self.unfinished.spawn(async move {
             let command = engine.backend.write(&primary, write);
-            let result = engine.retries.write(&engine.backend, &primary, write, command).await;
+            let result = write_key(&engine.backend, &primary, write, command).await;
             if ends_flights {
                 engine.invalidate_flights(&primary);
             }
@@ -588,23 +564,17 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
     ///
     /// Returns `false` if the backend does not support purges.
     pub(crate) async fn purge_within_budget(&self, purge: Purge, kind: WriteKind) -> bool {
-        let previous = self.purges.last();
-        let Some(result) = patient_timeout(self.backend.budget(), self.purge(purge.clone(), kind)).await else {
-            if kind.removes() {
-                self.purges.purge_here(&purge, previous);
-            }
-            return true;
-        };
-        result.err().is_none_or(|error| is_retried(&self.backend, &error))
+        purge_within_budget(&self.backend, purge, kind).await
     }
 
     /// Like [`write`](Self::write), without an error, and returns within the budget of the store.
     ///
     /// After a removal, the flights of this process are invalidated in any case.
     pub(crate) async fn write_within_budget(&self, key: &Key, write: Write) {
+        let number = self.ledger.log.next();
         if self.within_budget(key, self.write(key, write)).await.is_none() && write.kind.removes() {
             // The write is acknowledged now, so this process must not read the old value while the command is on its way.
-            self.retries.add_key(&self.backend, key, Write::REMOVAL);
+            retry_key(&self.backend, key, Write::REMOVAL, number);
             self.invalidate_flights(key);
         }
     }
@@ -616,14 +586,15 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
 
     /// Reads a record, after the writes that concern it and have failed before. Otherwise this process would return the old value.
     async fn read(&self, key: &Key) -> Result<Option<Found>, BackendError> {
-        let mut is_flushed = !self.retries.concerns(key) || Box::pin(self.retries.flush(&self.backend, key)).await;
+        let mut is_flushed = flush_key(&self.backend, key).await;
         while is_flushed {
-            let pending = self.retries.pending_tags();
-            let found = self.backend.get(key).await?;
-            if !found.as_ref().is_some_and(|found| pending.concern(&found.tags)) {
-                return Ok(found);
+            let provenance = Provenance::Read(self.ledger.log.last());
+            let Some(found) = self.backend.get(key).await? else { return Ok(None) };
+            match self.ledger.judge(Subject::Result(&found.tags, provenance), Use::Hit) {
+                Validity::AskStore => is_flushed = flush_purges(&self.backend).await,
+                Validity::Removed => return Ok(None),
+                _ => return Ok(Some(found)),
             }
-            is_flushed = Box::pin(self.retries.flush_purges(&self.backend)).await;
         }
         Err(BackendError::new(ErrorKind::Unavailable, "the last change of this value has not reached the store"))
     }

@@ -8,19 +8,19 @@ use super::{
     call::{Call, CallKind},
     execution::{Ended, Marks},
     permitted::queue_and_run,
-    purges::Purges,
     store_client::decode,
     table::Table,
     waiter::Waiter,
+    window::Window,
 };
 use crate::{
     backend::{
-        AnyBackend, Fence, Lifetimes, Record, Tags,
+        AnyBackend, Fence, Lifetimes, Record, Subject, Tags, Use, Validity,
         outage::{Mark, OutageCache},
     },
     codec::Codec,
     group::{
-        answer::{Start, StoredValue, Uncoordinated, Work, WorkResult},
+        answer::{Start, StoredValue, TagsOf, Uncoordinated, Work, WorkResult},
         options::{DETACHED, Options},
     },
     key::Key,
@@ -32,7 +32,7 @@ use crate::{
 pub(super) struct Copies<T> {
     pub(super) backend: AnyBackend,
     pub(super) codec: Arc<dyn Codec<T>>,
-    pub(super) purges: Purges<T>,
+    pub(super) tags: Arc<TagsOf<T>>,
     pub(super) table: Arc<Table<T>>,
 }
 
@@ -68,10 +68,23 @@ impl<T: Clone + Send + Sync + 'static> Copies<T> {
     }
 
     pub(super) fn recall(&self, key: &Key) -> Option<Recalled<T>> {
-        let (mut found, mark) = self.cache().recall(key).filter(|(found, _)| !self.purges.is_purged(&found.tags))?;
-        self.purges.known.apply_expiry(&mut found);
-        let stored = StoredValue { is_outage_copy: true, ..decode(&*self.codec, &found)? };
+        let (mut found, mark) = self.cache().recall(key)?;
+        let provenance = mark.provenance;
+        match self.backend.ledger().judge(Subject::Result(&found.tags, provenance), Use::Outage) {
+            Validity::Removed => return None,
+            Validity::Expired { at, now } => found.expire(at, now),
+            _ => {}
+        }
+
+        let stored = StoredValue { is_outage_copy: true, provenance, ..decode(&*self.codec, &found)? };
         Some(Recalled { stored, is_usable: found.is_usable(), mark })
+    }
+
+    /// Returns the mark for work that starts now.
+    fn mark(&self, key: &Key, window: &Window) -> Mark {
+        let mut mark = self.cache().mark(key);
+        mark.provenance = window.provenance();
+        mark
     }
 
     fn keep(&self, key: &Key, mark: Mark, value: &T, lifetimes: Lifetimes, cost: Duration, tags: Tags) {
@@ -127,9 +140,9 @@ impl<T: Clone + Send + Sync + 'static> FlightCopies<T> {
     }
 
     /// Returns the marks for work that starts now.
-    pub(super) fn start(&mut self) -> Box<Marks> {
+    pub(super) fn start(&mut self, window: &Window) -> Box<Marks> {
         Box::new(Marks {
-            start: self.copies.cache().mark(&self.key),
+            start: self.copies.mark(&self.key, window),
             previous: self.recalled.take().map(|copy| copy.mark),
         })
     }
@@ -182,10 +195,10 @@ impl<T: Clone + Send + Sync + 'static> Refresh<T> {
         let Self { copies, key, has_failed } = &mut self;
         let pauses = &copies.table.refresh_pauses;
         let started = Instant::now();
-        let mark = copies.cache().mark(key);
-        let last_purge = copies.purges.last();
+        let window = Window { stamp: copies.backend.ledger().stamp(), ..Window::default() };
+        let mark = copies.mark(key, &window);
         // A write may have ended the copy while this waited for a permit, and the work must not return it then. Purges after
-        // `last_purge` are noticed through the tags of the result.
+        // the stamp are noticed through the tags of the result.
         if copies.recall(key).is_none() {
             return;
         }
@@ -194,7 +207,7 @@ impl<T: Clone + Send + Sync + 'static> Refresh<T> {
             previous: Some(old.stored),
             refreshes: true,
             uncoordinated: Some(Uncoordinated::Unavailable),
-            last_purge,
+            window: window.clone(),
             ..Start::without_flight()
         };
         *has_failed = true;
@@ -206,7 +219,7 @@ impl<T: Clone + Send + Sync + 'static> Refresh<T> {
                 pauses.succeeded(key.digest(), started);
                 let mark = if pauses.contains(key.digest()) { old.mark } else { mark };
                 let lifetimes = Lifetimes { fresh, stale, keep: fresh.saturating_add(stale).saturating_add(keep) };
-                let tags = Tags { tags: (copies.purges.tags)(&value), last_purge };
+                let tags = window.tags((copies.tags)(&value));
                 copies.keep(key, mark, &value, lifetimes, started.elapsed().max(earlier_cost), tags);
             }
             WorkResult::Uncacheable { evicts: true, .. } => copies.cache().end(key),

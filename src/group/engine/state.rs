@@ -5,7 +5,7 @@ use std::{
     sync::{Arc, Mutex, Weak},
 };
 
-use super::{limiter::Limiter, retries::RetryQueue};
+use super::limiter::Limiter;
 use crate::{
     backend::AnyBackend,
     group::limit::ExecutionLimit,
@@ -16,7 +16,6 @@ use crate::{
 /// The entry of this module in the [`ProcessState`](crate::backend::ProcessState).
 #[derive(Default)]
 pub(in crate::group) struct EngineState {
-    pub(in crate::group) retries: Arc<RetryQueue>,
     limiters: Mutex<HashMap<Arc<str>, Weak<Limiter>>>,
     hints: Hints,
 }

@@ -7,12 +7,12 @@ use tokio::time::{Instant, sleep, timeout};
 use super::{
     execution::Ended,
     local_flight::AskedLease,
-    retries::{PendingTags, RetryQueue},
+    retries::{flush_key, flush_purges},
 };
 use crate::{
     backend::{
-        AnyBackend, Backoff, Begin, Completed, ErrorKind, Fence, Found, Handover, LeaderSign, Lifetimes, Owner, Reason,
-        Record, Renewed, Superseded, Uncacheable, Watch,
+        AnyBackend, Backoff, Begin, Completed, ErrorKind, Fence, Found, Handover, LeaderSign, Lifetimes, Owner,
+        Provenance, Reason, Record, Renewed, Subject, Superseded, Tags, Uncacheable, Use, Validity, Watch, WriteNumber,
     },
     codec::Codec,
     group::answer::{MissedRead, StoredValue},
@@ -39,7 +39,6 @@ pub(super) struct StoreClient<T> {
     pub(super) timing: Timing,
     /// The backend's interval of upkeep, as of the last begin or renewal.
     interval: Duration,
-    retries: Arc<RetryQueue>,
     /// A random number. The owner of an attempt is its sum with the number of the attempt.
     first_owner: u128,
     /// The fresh record that the flight refreshes early, or [`Fence::NONE`].
@@ -112,40 +111,23 @@ pub(super) fn decode<T: 'static>(codec: &dyn Codec<T>, found: &Found) -> Option<
         expires_soon: found.expires_soon(),
         cost: found.cost,
         tags: found.tags.clone(),
+        provenance: Provenance::Store,
         trace: found.trace,
     })
 }
 
 impl<T: Send + 'static> StoreClient<T> {
-    pub(super) fn new(
-        backend: AnyBackend,
-        codec: Arc<dyn Codec<T>>,
-        key: Key,
-        timing: Timing,
-        retries: Arc<RetryQueue>,
-    ) -> Self {
+    pub(super) fn new(backend: AnyBackend, codec: Arc<dyn Codec<T>>, key: Key, timing: Timing) -> Self {
         let first_owner = rand::random();
         let refreshes = Fence::NONE;
-        Self {
-            backend,
-            codec,
-            key,
-            timing,
-            interval: Duration::ZERO,
-            retries,
-            first_owner,
-            refreshes,
-            leader: None,
-            miss: None,
-        }
+        Self { backend, codec, key, timing, interval: Duration::ZERO, first_owner, refreshes, leader: None, miss: None }
     }
 
     /// Returns the client of another flight, which refreshes the record with this fence before it expires.
     pub(super) fn refreshing(&self, fence: Fence) -> Self {
         let backend = self.backend.clone();
         let codec = self.codec.clone();
-        let retries = self.retries.clone();
-        Self { refreshes: fence, ..Self::new(backend, codec, self.key.clone(), self.timing, retries) }
+        Self { refreshes: fence, ..Self::new(backend, codec, self.key.clone(), self.timing) }
     }
 
     /// Returns the time limits for the next begin or renewal, which depend on the number of flights in this process.
@@ -183,7 +165,6 @@ impl<T: Send + 'static> StoreClient<T> {
         let request = BeginRequest {
             backend: self.backend.clone(),
             codec: Arc::clone(&self.codec),
-            retries: Arc::clone(&self.retries),
             key: self.key.clone(),
             attempt,
             begin: Begin { owner, lease, followed, refreshes: self.refreshes, expects_record },
@@ -196,15 +177,15 @@ impl<T: Send + 'static> StoreClient<T> {
             if !request.may_be_sent(miss).await {
                 return request.unanswered(false);
             }
-            let pending = request.retries.pending_tags();
-            if let Some(reply) = request.read_instead(has_read, spares_stale, &pending).await {
+            let sent = request.backend.ledger().log.last();
+            if let Some(reply) = request.read_instead(has_read, spares_stale, sent).await {
                 return reply;
             }
 
             // The lease is kept from before the request, because a busy runtime may read the answer after the lease has ended.
             let kept = request.backend.extras().keep_lease(&request.key, owner, lease, max_work);
             *lock(&asked_lease) = kept.map(|lease| (attempt, lease));
-            request.send(pending).await
+            request.send(sent).await
         })
     }
 
@@ -384,7 +365,6 @@ impl<T: Send + 'static> StoreClient<T> {
 struct BeginRequest<T> {
     backend: AnyBackend,
     codec: Arc<dyn Codec<T>>,
-    retries: Arc<RetryQueue>,
     key: Key,
     attempt: Attempt,
     begin: Begin,
@@ -402,14 +382,19 @@ impl<T: 'static> BeginRequest<T> {
             let _ = late_read.changed().await;
             return false;
         }
-        !self.retries.concerns(&self.key) || Box::pin(self.retries.flush(&self.backend, &self.key)).await
+        flush_key(&self.backend, &self.key).await
+    }
+
+    /// Returns whether a purge of this process must reach the store before the record with these tags can be judged.
+    fn awaits_purge(&self, tags: &Tags, sent: WriteNumber) -> bool {
+        self.backend.ledger().judge(Subject::Result(tags, Provenance::Read(sent)), Use::Hit) == Validity::AskStore
     }
 
     /// Answers with a plain read if the record should be fresh, or if a stale one must not be refreshed now.
-    async fn read_instead(&self, has_read: bool, spares_stale: bool, pending: &PendingTags) -> Option<StoreReply<T>> {
+    async fn read_instead(&self, has_read: bool, spares_stale: bool, sent: WriteNumber) -> Option<StoreReply<T>> {
         let Self { backend, key, .. } = self;
         let reply = |found: Found| {
-            let value = (!pending.concern(&found.tags)).then(|| decode(&*self.codec, &found))??;
+            let value = (!self.awaits_purge(&found.tags, sent)).then(|| decode(&*self.codec, &found))??;
             let begun = if found.is_fresh() { Begun::Hit(found.info()) } else { Begun::Stale(found.info()) };
             Some(StoreReply::Begun { attempt: self.attempt, begun: Ok(begun), value: Some(value), watch: None })
         };
@@ -430,8 +415,8 @@ impl<T: 'static> BeginRequest<T> {
     }
 
     /// Sends the begin, and sends it again after a record that is unusable has been removed.
-    async fn send(&self, mut pending: PendingTags) -> StoreReply<T> {
-        let Self { backend, retries, key, .. } = self;
+    async fn send(&self, mut sent: WriteNumber) -> StoreReply<T> {
+        let Self { backend, key, .. } = self;
         let mut has_invalidated = false;
         loop {
             let mut value = None;
@@ -448,22 +433,14 @@ impl<T: 'static> BeginRequest<T> {
             };
 
             // A purge of this record has failed. A leader only drops the record, and any other caller sends the purge first.
-            if value.take_if(|value| pending.concern(&value.tags)).is_some() && !matches!(begun, Begun::Lead { .. }) {
-                if !Box::pin(retries.flush_purges(backend)).await {
+            if value.take_if(|value| self.awaits_purge(&value.tags, sent)).is_some()
+                && !matches!(begun, Begun::Lead { .. })
+            {
+                if !flush_purges(backend).await {
                     return self.unanswered(false);
                 }
-                pending = retries.pending_tags();
+                sent = backend.ledger().log.last();
                 continue;
-            }
-            if matches!(begun, Begun::Follow { .. }) && pending.purge().is_some() {
-                // The failed purge may concern the followed work, whose tags are not known yet. That work may also be later than all
-                // purges that this process knew when the purge failed, so it is applied again here.
-                backend.extras().sync_purges().await;
-                // Not if its retry has succeeded meanwhile. This copy would stay ahead of the store, and reject the results of others.
-                if let Some(purge) = retries.pending_tags().purge() {
-                    let known = &backend.process_state().purges;
-                    known.purge_here(&purge, known.last());
-                }
             }
 
             match &mut begun {

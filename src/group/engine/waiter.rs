@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{
     group::{
-        answer::{Answer, EarlierPurges, Work},
+        answer::{Answer, Arrival, Work},
         batch::BatchTicket,
         budget::Reservation,
     },
@@ -58,7 +58,7 @@ pub(super) struct WorkTerms {
 /// The circumstances in which a caller joins a flight.
 #[derive(Clone)]
 pub(crate) struct Joining {
-    pub(crate) earlier_purges: EarlierPurges,
+    pub(crate) arrival: Arrival,
     /// The caller comes from a superseded flight of the key. It arrived before this flight existed, so each request to the store
     /// confirms it.
     pub(crate) rejoins: bool,

@@ -2,9 +2,8 @@
 
 use super::*;
 use crate::{
-    backend::PurgeNumber,
     group::{
-        answer::EarlierPurges,
+        answer::Arrival,
         engine::{table::Table, waiter::Joining},
     },
     monitor::Monitor,
@@ -15,7 +14,7 @@ use crate::{
 async fn announced_work_continues_until_last_caller_leaves() {
     let engine = engine(Memory::new());
     let key = Key::builder("test").finish();
-    let announcement = Announcement::new("partial", &[]);
+    let announcement = Announcement::new("partial", &[], &Window::default());
     let held = Arc::downgrade(&announcement.value);
     let first = Arc::new(std::sync::Mutex::new(Some(announcement)));
     let call = || {
@@ -64,7 +63,7 @@ async fn announcement_reaches_caller_that_joined_before_its_end() {
         let sender = sender.clone();
         let work: Work<u64> = Box::new(move |start| {
             Box::pin(async move {
-                (start.announce)(Some(Announcement::new("partial", &[])));
+                (start.announce)(Some(Announcement::new("partial", &[], &Window::default())));
                 drop(sender.send(start.announce));
                 pending().await
             })
@@ -88,7 +87,7 @@ fn announcement_of_cancelled_work_is_ignored() {
     let table = Table::<u64>::default();
     let work: Work<u64> = Box::new(|_| Box::pin(pending()));
     let joining = Joining {
-        earlier_purges: EarlierPurges::AtLeast(PurgeNumber::default()),
+        arrival: Arrival { stamp: engine.ledger.stamp(), is_complete: false },
         rejoins: false,
         nested: std::sync::Weak::new(),
     };
@@ -96,7 +95,7 @@ fn announcement_of_cancelled_work_is_ignored() {
     let caller = engine.waiter(work, &call, None, joining);
     let joined = table.join(Key::builder("test").finish(), &Monitor::new("test"), caller, &call, Duration::ZERO);
     let Ok((waiter, _)) = joined else { panic!() };
-    let announce = waiter.flight.announce(7, Arc::default(), PurgeNumber::default());
-    announce(Some(Announcement::new("cancelled", &[])));
+    let announce = waiter.flight.announce(7, Arc::default());
+    announce(Some(Announcement::new("cancelled", &[], &Window::default())));
     assert!(waiter.flight.state().announced.is_none());
 }

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::storing::Storing;
 use crate::{
-    backend::{Fence, PurgeNumber, Tags},
+    backend::{Fence, Lifetimes, Subject, Tags, Use, Validity},
     group::{Announce, Announcement, Served, Start, Uncoordinated, Window},
     key::Key,
     middleware::{
@@ -71,7 +71,6 @@ pub(super) struct LeaderStart {
     pub(super) announce: Announce,
     pub(super) fence: Option<Fence>,
     pub(super) uncoordinated: Option<Uncoordinated>,
-    pub(super) last_purge: PurgeNumber,
     window: Window,
     pub(super) trace: Option<WorkTrace>,
     pub(super) started: Instant,
@@ -86,7 +85,7 @@ pub(super) struct LeaderStart {
 impl LeaderStart {
     /// Returns the start of a request that is sent now.
     pub(super) fn new(config: &Config, start: Start<StoredResponse>, head: &Parts, submitted: Instant) -> Self {
-        let Start { announce, fence, uncoordinated, last_purge, window, trace, refreshes, .. } = start;
+        let Start { announce, fence, uncoordinated, window, trace, refreshes, .. } = start;
         let is_for_cache = refreshes || WarmUpRequest::of(&head.extensions).is_some();
         let is_stream_call = config.is_stream_call(head);
         let started = Instant::now();
@@ -94,7 +93,6 @@ impl LeaderStart {
             announce,
             fence,
             uncoordinated,
-            last_purge,
             window,
             trace,
             started,
@@ -267,16 +265,29 @@ enum Gathered {
 
 impl Broadcast<'_> {
     fn tags(&self) -> Tags {
-        Tags { tags: self.head.tags().to_vec(), last_purge: self.start.last_purge }
+        self.start.window.tags(self.head.tags().to_vec())
+    }
+
+    /// Returns the verdict on keeping the body for this time.
+    fn judge(&self, fresh: Duration) -> Validity {
+        let lifetimes = Lifetimes { fresh, ..Lifetimes::default() };
+        self.start.window.judge(&self.context.engine.ledger, &self.tags(), &lifetimes, self.start.started)
     }
 
     fn is_purged(&self) -> bool {
-        self.context.engine.is_purged(&self.tags())
+        self.judge(Duration::ZERO) == Validity::Removed
+    }
+
+    /// Returns whether no write concerns a request that joins now.
+    fn is_current(&self) -> bool {
+        let ledger = &self.context.engine.ledger;
+        ledger.judge(Subject::Result(&self.tags(), self.start.window.provenance()), Use::Join(ledger.stamp()))
+            == Validity::Current
     }
 
     /// Waits until it is time to offer the body again: after `pause`, or after a purge, for which later requests must not wait.
     async fn until_next_look(&self, pause: Duration) {
-        let _ = timeout(pause, self.context.engine.process_state().purges.until_purged(&self.tags())).await;
+        let _ = timeout(pause, self.context.engine.ledger.until(|| self.is_purged())).await;
     }
 
     fn announce(&self) -> Served {
@@ -286,7 +297,7 @@ impl Broadcast<'_> {
             deadline: self.deadline(),
             hold: self.hold.clone(),
         };
-        (self.start.announce)(Some(Announcement::new(partial, self.head.tags())))
+        (self.start.announce)(Some(Announcement::new(partial, self.head.tags(), &self.start.window)))
     }
 
     /// Offers the body, and waits until everybody has taken it.
@@ -397,7 +408,7 @@ impl Broadcast<'_> {
         let mut closing = pin!(timeout(self.join_window(), spool.until_closing()));
         loop {
             match self.gather().await {
-                Gathered::All if self.context.engine.is_untouched(&self.tags()) => {}
+                Gathered::All if self.is_current() => {}
                 Gathered::All | Gathered::Closed => return Reach::All,
                 Gathered::ReplicaWaits if self.outlet.is_some() => return Reach::AllButAReplica,
                 Gathered::ReplicaWaits => return Reach::Limited,
@@ -431,7 +442,7 @@ impl Broadcast<'_> {
             (Some(_), None) => Duration::ZERO,
         };
         // A late request must not receive what the cache would no longer serve.
-        let window = self.context.engine.provisional(window, &self.start.window, &self.tags(), self.start.started);
+        let window = if let Validity::Provisional(limited) = self.judge(window) { limited.fresh } else { window };
         let window = window.min(self.time_left(Duration::ZERO));
         // The flight would take the stream for work that hangs.
         window.min(limits.options.max_work.saturating_sub(self.start.started.elapsed() + 2 * GATHER))

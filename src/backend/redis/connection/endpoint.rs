@@ -29,7 +29,7 @@ use crate::{
             topology::sentinels::Sentinels,
         },
     },
-    monitor::{BackendMonitor, ConnectionMonitor},
+    monitor::ConnectionMonitor,
     sync::lock,
 };
 
@@ -82,11 +82,10 @@ impl Endpoint {
         dialer: Dialer,
         credentials: Option<CredentialSource>,
         settings: &RedisSettings,
-        monitor: Arc<BackendMonitor>,
+        events: ConnectionEvents,
         restart_check: Cmd,
     ) -> Self {
         let RedisSettings { connect_timeout, command_timeout, .. } = *settings;
-        let events = ConnectionEvents { monitor, ..ConnectionEvents::default() };
         let sentinels = Sentinels::new(address, &dialer, credentials.as_ref(), connect_timeout, &events).map(Arc::new);
         let name = match &address.topology {
             Topology::Sentinel { primary } => format!("the primary {primary:?}"),

@@ -11,10 +11,8 @@ use super::pulse::Pulse;
 use crate::{
     backend::{
         Backoff, ErrorKind, patient_timeout,
-        redis::{
-            data::recent_writes::RecentWrites,
-            error::{CommandOutcome, Failure},
-        },
+        redis::error::{CommandOutcome, Failure},
+        write_log::WriteLog,
     },
     monitor::{BackendMonitor, ConnectionMonitor},
 };
@@ -131,15 +129,15 @@ pub(crate) struct ConnectionEvents {
     /// A connection to one of the servers was lost, or cannot be made. Its slots may have moved.
     pub(crate) failed: Arc<Notify>,
     /// Learns of each connection to any of the servers, and of the changes of a cluster. Each may follow a loss of writes.
-    pub(crate) recent_writes: Arc<RecentWrites>,
+    pub(crate) write_log: Arc<WriteLog>,
     pub(crate) pulse: Pulse,
 }
 
 impl ConnectionEvents {
     /// Returns separate events, whose failures and connections are reported together with these.
     pub(crate) fn for_other_server(&self) -> Self {
-        let Self { monitor, failed, recent_writes, pulse, .. } = self.clone();
-        Self { monitor, failed, recent_writes, pulse, ..Self::default() }
+        let Self { monitor, failed, write_log, pulse, .. } = self.clone();
+        Self { monitor, failed, write_log, pulse, ..Self::default() }
     }
 }
 
@@ -212,7 +210,7 @@ impl ReconnectBackoff {
     fn made(&self) {
         self.monitor.made();
         self.events.made.send_replace(());
-        self.events.recent_writes.connected();
+        self.events.write_log.connected();
     }
 
     /// Publishes the state after a connection made at `since` was lost, and waits until the next attempt is due.

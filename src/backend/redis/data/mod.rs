@@ -6,7 +6,5 @@ pub(super) mod known_records;
 pub(super) mod message;
 pub(super) mod names;
 pub(super) mod purge_copy;
-#[expect(clippy::disallowed_methods, reason = "measures the age of writes")]
-pub(super) mod recent_writes;
 pub(super) mod record;
 pub(super) mod writes;

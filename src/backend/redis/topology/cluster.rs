@@ -259,7 +259,7 @@ async fn supervise(
                 publish.send_replace(ConnectionState::Connected(Arc::clone(&map)));
                 if !old.servers.is_empty() {
                     let moved = (0..SLOTS).filter(|slot| old.host_of(*slot) != map.host_of(*slot));
-                    endpoint.events.recent_writes.moved(moved.collect());
+                    endpoint.events.write_log.moved(moved.collect());
                     // Messages about keys that have moved arrive elsewhere.
                     retry_all(&local).await;
                 }

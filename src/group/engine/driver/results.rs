@@ -3,22 +3,22 @@
 //! The protocol decides who receives which kind of answer, but knows neither values nor tags. So the last check is here: a caller must not
 //! receive a value that was purged before it arrived.
 
-use std::sync::Arc;
+use std::{mem, sync::Arc};
 
 use super::action::Answered;
 use crate::{
-    backend::{Fence, Found, PurgeNumber, Tags},
+    backend::{Fence, Found, Ledger, Provenance, PurgeNumber, Subject, Use, Validity},
     group::{
-        answer::{Announcement, Answer, EarlierPurges, Source, StoredValue, Work},
+        answer::{Announcement, Answer, Arrival, Source, StoredValue, TagsOf, Work},
         engine::{
             execution::Ended,
             local_flight::LocalFlight,
-            purges::Purges,
             store_client::StoreReply,
             table::TableFlight,
             waiter::{Joining, Waiter},
         },
     },
+    key::Key,
     monitor::{CallerSpan, RequestOutcome, WorkTrace},
     protocol::{
         flight::{CallerAnswer, CallerId, Input, Origin},
@@ -36,23 +36,28 @@ pub(in crate::group::engine) struct Results<T> {
     stale: Option<Box<StoredValue<T>>>,
     /// The newest offer of another replica.
     offer: Option<Box<Announcement>>,
-    purges: Purges<T>,
+    pub(super) ledger: Arc<Ledger>,
+    tags: Arc<TagsOf<T>>,
     /// The newest purge that was known when the store first answered a begin. No newer one was acknowledged before this flight existed.
     first_purges: Option<PurgeNumber>,
 }
 
 impl<T: Clone + Send + 'static> Results<T> {
-    pub(in crate::group::engine) fn new(purges: Purges<T>) -> Self {
-        Self { ended: None, found: None, stale: None, offer: None, purges, first_purges: None }
+    pub(in crate::group::engine) fn new(ledger: Arc<Ledger>, tags: Arc<TagsOf<T>>) -> Self {
+        Self { ended: None, found: None, stale: None, offer: None, ledger, tags, first_purges: None }
     }
 
     /// Returns the results of another flight, which refreshes a value of this one.
     pub(super) fn for_refresh(&self) -> Self {
-        Self::new(self.purges.clone())
+        Self::new(Arc::clone(&self.ledger), Arc::clone(&self.tags))
     }
 
-    pub(super) fn purges(&self) -> &Purges<T> {
-        &self.purges
+    /// Adds the tags of the value to a result.
+    pub(super) fn add_tags(&self, ended: &mut Ended<T>) {
+        if let Some((value, _)) = &ended.value {
+            let known = mem::replace(&mut ended.tags.tags, (self.tags)(value));
+            ended.tags.tags.extend(known);
+        }
     }
 
     pub(super) fn ended(&self) -> Option<&Ended<T>> {
@@ -74,18 +79,18 @@ impl<T: Clone + Send + 'static> Results<T> {
     /// Returns the fence of the value from the store, if it should be refreshed before it expires.
     pub(super) fn expiring_fence(&self) -> Option<Fence> {
         let found = self.found.as_ref()?;
-        (found.expires_soon && !self.purges.is_purged(&found.tags)).then_some(found.fence)
+        (found.expires_soon && self.ledger.judge(found.subject(), Use::Hit) != Validity::Removed).then_some(found.fence)
     }
 
     /// Keeps the value in a reply. If its request has asked for the purges, the callers up to `asked_for` now know them.
     pub(super) fn note_reply(&mut self, reply: StoreReply<T>, asked_for: Option<CallerId>, flight: &LocalFlight<T>) {
         if let Some(last_caller) = asked_for.filter(|_| reply.confirms()) {
-            flight.state().learn_purges(last_caller, self.purges.last());
+            flight.state().learn_purges(last_caller, self.ledger.stamp().purge);
         }
 
         let StoreReply::Begun { begun, value, .. } = reply else { return };
         if begun.is_ok() {
-            self.first_purges.get_or_insert_with(|| self.purges.last());
+            self.first_purges.get_or_insert_with(|| self.ledger.stamp().purge);
         }
         match begun {
             Ok(Begun::Hit(_)) => self.found = value.map(Box::new),
@@ -111,7 +116,8 @@ impl<T: Clone + Send + 'static> Results<T> {
     pub(super) fn note_offer(&mut self, head: Found, flight: &TableFlight<T>) {
         let known = self.offer.as_ref().and_then(|known| known.offer());
         let takes = |waiter: &Waiter<T>| {
-            waiter.terms.kind.is_request() && !self.purges.is_outdated(&head.tags, waiter.joining.earlier_purges)
+            waiter.terms.kind.is_request()
+                && self.may_receive(Subject::Result(&head.tags, Provenance::Store), waiter.joining.arrival)
         };
         if known.is_some_and(|known| known.fence > head.fence) || !flight.state().waiters.values().any(takes) {
             return;
@@ -128,13 +134,14 @@ impl<T: Clone + Send + 'static> Results<T> {
         for (caller, Waiter { work, terms, joining, answer: sender, reservation, ticket, unserved: _unserved }) in
             waiters
         {
-            let earlier_purges = self.earlier_purges(&joining);
-            let tags = self.lasting_tags(answer, announced.as_ref());
+            let arrival = self.arrival(&joining);
+            let is_valid =
+                || self.lasting(answer, announced.as_ref()).is_none_or(|value| self.may_receive(value, arrival));
             let answer = match work {
-                Some(work) if answer == CallerAnswer::Outdated => Answer::Outdated(work, earlier_purges),
-                Some(work) if tags.is_some_and(|tags| self.purges.is_outdated(tags, earlier_purges)) => {
+                Some(work) if answer == CallerAnswer::Outdated => Answer::Outdated(work, arrival),
+                Some(work) if !is_valid() => {
                     flight.supersede();
-                    Answer::Outdated(work, earlier_purges)
+                    Answer::Outdated(work, arrival)
                 }
                 work => self.value_for(caller, work, answer, announced.as_ref()),
             };
@@ -146,13 +153,18 @@ impl<T: Clone + Send + 'static> Results<T> {
         }
     }
 
-    /// Returns what is known about the purges before a caller arrived.
-    fn earlier_purges(&self, joining: &Joining) -> EarlierPurges {
-        match (joining.earlier_purges, self.first_purges) {
-            // A begin that was sent before such a caller joined has confirmed it, without telling it about the purges.
-            (EarlierPurges::AtLeast(known), Some(first)) if joining.rejoins => EarlierPurges::AtLeast(first.max(known)),
-            (known, _) => known,
+    fn may_receive(&self, value: Subject<'_, Key>, caller: Arrival) -> bool {
+        self.ledger.judge(value, Use::Join(caller.stamp)) != Validity::Removed
+    }
+
+    /// Returns what is known about the writes before a caller arrived.
+    fn arrival(&self, joining: &Joining) -> Arrival {
+        let mut arrival = joining.arrival;
+        // A begin that was sent before such a caller joined has confirmed it, without telling it about the purges.
+        if let Some(first) = self.first_purges.filter(|_| joining.rejoins && !arrival.is_complete) {
+            arrival.stamp.purge = arrival.stamp.purge.max(first);
         }
+        arrival
     }
 
     /// Returns the answer for a caller. `work` is its own, unless it has started.
@@ -210,14 +222,17 @@ impl<T: Clone + Send + 'static> Results<T> {
         }
     }
 
-    /// Returns the tags of a value that was read or announced some time ago. It can be purged meanwhile.
-    fn lasting_tags<'a>(&'a self, answer: CallerAnswer, announced: Option<&'a Announcement>) -> Option<&'a Tags> {
+    /// Returns the value of an answer, if it was read or announced some time ago. It can be purged meanwhile.
+    fn lasting<'a>(&'a self, answer: CallerAnswer, announced: Option<&'a Announcement>) -> Option<Subject<'a, Key>> {
+        let of_announcement = |announced: &'a Announcement| Subject::Result(&announced.tags, announced.provenance);
         match answer {
-            CallerAnswer::Stale => self.stale.as_ref().map(|stale| &stale.tags),
-            CallerAnswer::Announced => announced.map(|announced| &announced.tags),
-            CallerAnswer::Offered => self.offer.as_ref().map(|offer| &offer.tags),
-            CallerAnswer::Value(Origin::Computed(_) | Origin::Landed) => self.ended.as_ref().map(|ended| &ended.tags),
-            CallerAnswer::Value(Origin::Stored | Origin::Elsewhere) => self.found.as_ref().map(|found| &found.tags),
+            CallerAnswer::Stale => self.stale.as_deref().map(StoredValue::subject),
+            CallerAnswer::Announced => announced.map(of_announcement),
+            CallerAnswer::Offered => self.offer.as_deref().map(of_announcement),
+            CallerAnswer::Value(Origin::Computed(_) | Origin::Landed) => {
+                self.ended.as_ref().map(|ended| Subject::Result(&ended.tags, ended.provenance))
+            }
+            CallerAnswer::Value(Origin::Stored | Origin::Elsewhere) => self.found.as_deref().map(StoredValue::subject),
             _ => None,
         }
     }

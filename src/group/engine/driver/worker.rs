@@ -16,7 +16,7 @@ use super::{
     results::Results,
 };
 use crate::{
-    backend::{Notice, Tag, Tags, Written},
+    backend::{Ledger, Notice, Tag, Use, Validity, Written},
     group::{
         answer::{Start, StoredValue},
         batch::BatchPlace,
@@ -28,7 +28,6 @@ use crate::{
             local_flight::{FlightState, LocalFlight},
             outage::{Copies, FlightCopies},
             permit_slot::{PermitGuard, PermitSlot},
-            purges::Purges,
             store_client::StoreReply,
             table::TableFlight,
             waiter::Waiter,
@@ -209,7 +208,7 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
     ) {
         match step {
             WorkStep::Recall => self.recall(flight, results),
-            WorkStep::Run(chosen) => self.run(chosen, flight, results.purges(), waker),
+            WorkStep::Run(chosen) => self.run(chosen, flight, &results.ledger, waker),
         }
     }
 
@@ -227,29 +226,29 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
     }
 
     /// Starts work: within its caller, inline, or in a task.
-    fn run(&mut self, chosen: ChosenWork<T>, flight: &TableFlight<T>, purges: &Purges<T>, waker: &Waker) {
+    fn run(&mut self, chosen: ChosenWork<T>, flight: &TableFlight<T>, ledger: &Ledger, waker: &Waker) {
         let ChosenWork { caller, work, kind, settle, mut led, span, lease, poller, permit } = chosen;
         let is_job = kind == CallKind::Job;
         let refreshes = self.refreshes();
         let uncoordinated = lease.and_then(Result::err);
-        let marks = self.outage.as_mut().filter(|_| !is_job).map(|outage| outage.start());
+        let window = Window { stamp: ledger.stamp(), settle, of_key: self.written.clone() };
+        let marks = self.outage.as_mut().filter(|_| !is_job).map(|outage| outage.start(&window));
 
-        // The work may return the previous value. It is checked after `last_purge` is read, so that no purge falls between the two.
-        let last_purge = purges.last();
-        let previous = self.previous.as_ref().map(|old| old.value.clone()).filter(|old| !purges.is_purged(&old.tags));
+        // The work may return the previous value. It is judged after the stamp is taken, so that no purge falls between the two.
+        let previous = self.previous.as_ref().map(|old| &old.value);
+        let previous =
+            previous.filter(|old| ledger.judge(old.subject(), Use::InsteadOfError) != Validity::Removed).cloned();
         let announces = Arc::default();
         let trace = span.work(flight.monitor.name(), || flight.key.digest(), refreshes);
         let started = Instant::now();
-        let window = Window { settle, of_key: self.written.clone() };
         let start = Start {
             previous,
             refreshes,
             uncoordinated,
             fence: lease.and_then(Result::ok),
-            last_purge,
-            recent_write: window.recent_write(&flight.key, started, &purges.known),
+            recent_write: window.recent_write(ledger, &flight.key, started),
             window: window.clone(),
-            announce: flight.local.announce(caller, Arc::clone(&announces), last_purge),
+            announce: flight.local.announce(caller, Arc::clone(&announces)),
             trace: Some(trace.clone()),
         };
 
@@ -277,7 +276,7 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
             None => Running::start(work, &flight.local, is_inline.then_some(waker)),
         };
 
-        let tags = Tags { tags: is_job.then_some(Tag::JOB).into_iter().collect(), last_purge };
+        let tags = window.tags(is_job.then_some(Tag::JOB).into_iter().collect());
         self.executions.push(Execution {
             caller,
             task,
@@ -314,7 +313,7 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
         execution.started = execution.started.max(self.query_start().unwrap_or(execution.started));
         let Execution { caller, started, refreshes, .. } = execution;
         let marks = execution.marks.take();
-        let window = mem::take(&mut execution.window);
+        let window = execution.window.clone();
         let (mut ended, outcome) = execution.end(result);
 
         let pauses = &flight.table.refresh_pauses;
@@ -325,15 +324,17 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
         }
 
         // Before the flight learns of the result, because it must not store one that was purged while the work ran.
-        if results.purges().tag(&mut ended) {
-            lease(LeaseEvent::Superseded);
-            flight.supersede();
-        }
-        // A stale value that replaces an error keeps its pause, or each caller would try again.
-        if let Some((_, lifetimes)) = &mut ended.value
-            && !(lifetimes.fresh.is_zero() && pauses.contains(flight.key.digest()))
-        {
-            *lifetimes = window.limit(*lifetimes, &ended.tags, started, &results.purges().known);
+        results.add_tags(&mut ended);
+        let full = ended.value.as_ref().map(|(_, lifetimes)| *lifetimes).unwrap_or_default();
+        match (window.judge(&results.ledger, &ended.tags, &full, started), &mut ended.value) {
+            (Validity::Removed, _) => {
+                lease(LeaseEvent::Superseded);
+                flight.supersede();
+            }
+            // A stale value that replaces an error keeps its pause, or each caller would try again.
+            (Validity::Provisional(_), _) if full.fresh.is_zero() && pauses.contains(flight.key.digest()) => {}
+            (Validity::Provisional(limited), Some((_, lifetimes))) => *lifetimes = limited,
+            _ => {}
         }
         if let Some(history) = &self.history {
             history.record(ended.cost, ended.value.is_some() && !flight.state().work_waits);

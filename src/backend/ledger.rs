@@ -1,0 +1,96 @@
+//! All that this process knows about writes, and the only way to a [verdict](crate::protocol::validity) from it.
+
+use std::{sync::Arc, time::Duration};
+
+use super::{
+    Purge, WriteKind,
+    purges::{KnownPurges, report_overflow},
+    write_log::WriteLog,
+};
+use crate::{
+    key::Key,
+    protocol::validity::{self, Knowledge, OwnPurges, Provenance, Stamp, Subject, Use, Validity, Windows, WriteNumber},
+};
+
+/// The purges that the store has reported, and the writes of this process.
+#[derive(Debug, Default)]
+pub(crate) struct Ledger {
+    pub(super) purges: Arc<KnownPurges>,
+    pub(crate) log: Arc<WriteLog>,
+}
+
+impl Ledger {
+    /// Returns the present moment. Work that starts now sees the data of all writes up to it.
+    pub(crate) fn stamp(&self) -> Stamp {
+        Stamp { own: self.log.last(), purge: self.purges.last() }
+    }
+
+    /// Returns whether a result may be used in this way.
+    ///
+    /// While no write is pending, a hit takes no lock, except that it shares the list with other readers if it has tags and is older
+    /// than the last purge.
+    #[inline]
+    pub(crate) fn judge(&self, subject: Subject<'_, Key>, usage: Use<'_>) -> Validity {
+        let since = match (&subject, usage) {
+            (_, Use::Join(arrival, ..)) => Some(arrival.own),
+            (Subject::Result(_, Provenance::Read(sent)), _) => Some(*sent),
+            _ => None,
+        };
+        // The log is read before the list, because a purge enters the list before it leaves the log.
+        let is_quiet = self.log.is_quiet(since);
+        if is_quiet && validity::is_plainly_current(&subject, usage, || [self.purges.last(), self.purges.everything()])
+        {
+            return Validity::Current;
+        }
+        self.look_up(&subject, usage, is_quiet)
+    }
+
+    fn look_up(&self, subject: &Subject<'_, Key>, usage: Use<'_>, is_quiet: bool) -> Validity {
+        let judge = |own: Option<&OwnPurges>, is_key_pending| {
+            self.purges.read(|list| {
+                let known = Knowledge { list, own, is_key_pending, now: || self.purges.now() };
+                let validity = validity::judge(subject, usage, &known);
+                if let (Subject::Result(tags, _), Validity::Removed) = (subject, validity) {
+                    report_overflow(list, tags);
+                }
+                validity
+            })
+        };
+        if is_quiet {
+            return judge(None, false);
+        }
+
+        let key = if let Subject::Unread(key) = subject { Some(*key) } else { None };
+        self.log.read(key, |own, is_key_pending| judge(Some(own), is_key_pending))
+    }
+
+    /// Waits until a condition on a verdict holds. It is checked after each purge.
+    pub(crate) async fn until(&self, holds: impl Fn() -> bool) {
+        loop {
+            let changed = self.purges.changed.notified();
+            if holds() {
+                return;
+            }
+            changed.await;
+        }
+    }
+
+    /// Returns the age of the last write to a key, or to a tag of its rules, in whose window its work begins.
+    pub(crate) fn recent_write(&self, key: &Key, windows: &Windows) -> Option<Duration> {
+        if key.tags().is_empty() && windows.of_key.is_none() {
+            return None;
+        }
+        self.purges.read(|list| validity::recent_write(key.tags(), windows, list, self.purges.now()))
+    }
+
+    /// Notes that the purge with this number has failed, or that its writer waits no longer.
+    pub(crate) fn purge_pending(&self, purge: &Purge, kind: WriteKind, number: WriteNumber) {
+        self.log.purge_pending(purge, kind, number);
+        self.purges.changed.notify_waiters();
+    }
+
+    /// Notes that the store has acknowledged the removal with this number, which covers all earlier ones.
+    pub(crate) fn purge_delivered(&self, purge: &Purge, number: WriteNumber) {
+        self.log.purge_delivered(purge, number, self.purges.last());
+    }
+}

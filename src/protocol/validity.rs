@@ -1,0 +1,225 @@
+//! The one verdict on a result: whether the writes that this process knows of permit a use of it.
+//!
+//! A store applies a write to a *key* by itself, so it never returns the older result. Everything else is decided here: writes to tags,
+//! the windows after writes, and the writes of this process that the store has not acknowledged.
+
+use core::time::Duration;
+use std::collections::BTreeMap;
+
+use super::{
+    lease::Lifetimes,
+    purges::{PurgeList, PurgeNumber, Tag, Tags},
+    time,
+    writes::Writes,
+};
+
+type Instant = time::Instant<time::Store>;
+
+/// A position in the log of this process's writes. It never leaves the process.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct WriteNumber(pub u64);
+
+/// The writes that a process knew of at one moment.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Stamp {
+    /// The last purge that the store had reported.
+    pub purge: PurgeNumber,
+    /// The end of the process's own log.
+    pub own: WriteNumber,
+}
+
+/// Where a result comes from.
+#[derive(Clone, Copy, Debug)]
+pub enum Provenance {
+    /// Work of this process, which began at this position of the log.
+    Work(WriteNumber),
+    /// The reply to a read that was sent at this position.
+    Read(WriteNumber),
+    /// The store or another replica, some time ago.
+    Store,
+}
+
+/// What a verdict is about.
+#[derive(Debug)]
+pub enum Subject<'a, K> {
+    /// Whatever the store has under this key.
+    Unread(&'a K),
+    /// A result with these tags.
+    Result(&'a Tags, Provenance),
+}
+
+/// What is about to happen to a result.
+#[derive(Clone, Copy, Debug)]
+pub enum Use<'a> {
+    /// It is served from the store, fresh or stale.
+    Hit,
+    /// A copy in this process is served without asking the store.
+    NearHit,
+    /// A flight gives it to a caller who arrived at this moment.
+    Join(Stamp),
+    /// Its work has ended, and it is stored with these lifetimes.
+    Store(&'a Lifetimes, &'a Windows),
+    /// It is revalidated, or replaces an error.
+    InsteadOfError,
+    /// A copy in this process is served because the store does not answer.
+    Outage,
+}
+
+/// The verdict.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Validity {
+    /// The lifetimes of its record apply.
+    Current,
+    /// It may be stored only with these shorter lifetimes.
+    Provisional(Lifetimes),
+    /// Its fresh time ends early, and its stale windows count from then.
+    Expired {
+        /// The end of the fresh time.
+        at: Instant,
+        /// The time of the verdict.
+        now: Instant,
+    },
+    /// It must not be used.
+    Removed,
+    /// Only the store can tell, once it has received the pending writes of this process.
+    AskStore,
+}
+
+/// The start of an execution, for the windows of the writes before it.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Windows {
+    /// The longest lag of the database.
+    pub settle: Duration,
+    /// The time since the work began.
+    pub elapsed: Duration,
+    /// The writes to its key. The writes to its tags are in the list of purges.
+    pub of_key: Option<KeyWrites>,
+}
+
+/// The writes to a key that came with its lease.
+#[derive(Clone, Copy, Debug)]
+pub struct KeyWrites {
+    /// Their times.
+    pub writes: Writes,
+    /// The time of the lease.
+    pub known_at: Instant,
+    /// The start of the work.
+    pub began: Instant,
+}
+
+/// The purges of this process that have returned to their writers without an acknowledgement of the store.
+#[derive(Debug, Default)]
+pub struct OwnPurges {
+    /// The last such purge of each tag, until the store has it.
+    pub pending: BTreeMap<Tag, WriteNumber>,
+    /// The moment at which the last pending purge was delivered.
+    pub delivered: Stamp,
+}
+
+/// What a process knows about writes.
+#[derive(Debug)]
+pub struct Knowledge<'a, Clock> {
+    /// The purges that the store has reported.
+    pub list: &'a PurgeList,
+    /// `None` if no purge of this process is relevant.
+    pub own: Option<&'a OwnPurges>,
+    /// A removal of the key of a [`Subject::Unread`] is pending, or a purge of everything.
+    pub is_key_pending: bool,
+    /// Returns the time of the store. Most verdicts need no clock.
+    pub now: Clock,
+}
+
+/// Returns whether a result may be used in this way.
+#[inline]
+pub fn judge<K>(subject: &Subject<'_, K>, usage: Use<'_>, known: &Knowledge<'_, impl Fn() -> Instant>) -> Validity {
+    let &Subject::Result(tags, provenance) = subject else { return judge_unread(usage, known) };
+
+    // A write concerns only the callers that arrive after it. Otherwise frequent writes would starve those who wait.
+    let has_later_purge = match usage {
+        Use::Join(arrival) => purges_before(arrival, provenance, known.own) > tags.last_purge,
+        _ => true,
+    };
+    if has_later_purge && known.list.is_purged(tags) {
+        return Validity::Removed;
+    }
+    if known.own.is_some_and(|own| own.concern(tags, provenance, usage)) {
+        return if matches!(usage, Use::Hit | Use::NearHit) { Validity::AskStore } else { Validity::Removed };
+    }
+
+    let is_expired = has_later_purge && known.list.expiry(tags, Instant::ZERO).is_some();
+    let expiry = is_expired.then(&known.now).and_then(|now| Some((known.list.expiry(tags, now)?, now)));
+    match (usage, expiry) {
+        (Use::Store(lifetimes, windows), _) => judge_new(tags, *lifetimes, windows, known),
+        (_, None) => Validity::Current,
+        (Use::NearHit, Some(_)) => Validity::AskStore,
+        (_, Some((at, now))) => Validity::Expired { at, now },
+    }
+}
+
+/// Returns whether [`judge`] would find a subject current in any list with this last purge and this last purge of everything, if no
+/// write is pending. Two numbers can be read without a lock.
+#[inline]
+pub fn is_plainly_current<K>(
+    subject: &Subject<'_, K>,
+    usage: Use<'_>,
+    head: impl FnOnce() -> [PurgeNumber; 2],
+) -> bool {
+    let Subject::Result(tags, _) = subject else { return true };
+    let [last, everything] = head();
+    !matches!(usage, Use::Store(..) | Use::InsteadOfError)
+        && tags.last_purge >= if tags.is_tagged() { last } else { everything }
+}
+
+/// Returns the age of the last write to a key or its `tags` in whose window work begins `now`.
+pub fn recent_write(tags: &[u64], windows: &Windows, list: &PurgeList, now: Instant) -> Option<Duration> {
+    let of_key = windows.of_key.and_then(|key| key.writes.recent(key.began, windows.settle));
+    let of_tags = list.writes(tags.iter().copied().map(Tag)).recent(now.before(windows.elapsed), windows.settle);
+    of_key.into_iter().chain(of_tags).min()
+}
+
+fn judge_unread<Clock>(usage: Use<'_>, known: &Knowledge<'_, Clock>) -> Validity {
+    // A local hit does not show its tags, so there is no second verdict.
+    let is_purge_pending = matches!(usage, Use::NearHit) && known.own.is_some_and(|own| !own.pending.is_empty());
+    if known.is_key_pending || is_purge_pending { Validity::AskStore } else { Validity::Current }
+}
+
+/// Shortens the lifetimes of a new result whose work began in the window of a write.
+fn judge_new(tags: &Tags, full: Lifetimes, windows: &Windows, known: &Knowledge<'_, impl Fn() -> Instant>) -> Validity {
+    // A job must not run again.
+    if tags.is_job() {
+        return Validity::Current;
+    }
+
+    // The writes to the key are known as of the lease. A series of failing writes may have continued while the work was queued.
+    let mut limited = windows.of_key.map_or(full, |key| key.writes.limit(key.known_at, windows.settle, full));
+    if tags.is_tagged() {
+        let began = (known.now)().before(windows.elapsed);
+        limited = known.list.writes(tags.tags.iter().copied()).limit(began, windows.settle, limited);
+    }
+    if limited.usable() < full.usable() { Validity::Provisional(limited) } else { Validity::Current }
+}
+
+/// Returns the last purge that may have returned to its writer before a caller arrived.
+fn purges_before(arrival: Stamp, provenance: Provenance, own: Option<&OwnPurges>) -> PurgeNumber {
+    let has_seen_own_writes = matches!(provenance, Provenance::Work(began) if began >= arrival.own);
+    // A purge that was pending at the arrival has received its number only since.
+    let delivered = own.map(|own| own.delivered).filter(|at| at.own > arrival.own && !has_seen_own_writes);
+    delivered.map_or(arrival.purge, |at| at.purge.max(arrival.purge))
+}
+
+impl OwnPurges {
+    /// Returns whether a result may be older than a purge of this process that the list does not show.
+    fn concern(&self, tags: &Tags, provenance: Provenance, usage: Use<'_>) -> bool {
+        let everything = (!tags.is_job()).then_some(&Tag::EVERYTHING);
+        let last = tags.tags.iter().chain(everything).filter_map(|tag| self.pending.get(tag)).max();
+        match (provenance, usage) {
+            (Provenance::Work(began), Use::Join(arrival)) if began >= arrival.own => false,
+            (Provenance::Work(began), _) => last.is_some_and(|last| *last > began),
+            // A custom backend has no list, which would show a purge that was delivered during the read.
+            (Provenance::Read(sent), _) if self.delivered.purge == PurgeNumber::default() => {
+                last.is_some() || tags.is_tagged() && self.delivered.own > sent
+            }
+            (Provenance::Read(_) | Provenance::Store, _) => last.is_some(),
+        }
+    }
+}
