@@ -46,11 +46,17 @@ fn command(program: &str, directory: &Path) -> Command {
 
 impl Postgres {
     pub fn start(max_connections: usize) -> Self {
+        Self::start_with(max_connections, "")
+    }
+
+    /// Starts a server with these additional lines of configuration.
+    pub fn start_with(max_connections: usize, settings: &str) -> Self {
         let directory = TempDir::new().unwrap();
         let created =
             command("initdb", directory.path()).args(["--no-sync", "--auth=trust", "--username=shop"]).status();
         assert!(created.expect("PostgreSQL is installed: run `./test postgres`").success());
 
+        fs::write(directory.path().join("postgresql.auto.conf"), settings).unwrap();
         Self::serve(directory, max_connections)
     }
 

@@ -11,7 +11,7 @@ use axum::{
     response::IntoResponse,
     routing::get,
 };
-use sqlx::{PgPool, query_scalar, raw_sql};
+use sqlx::{PgPool, postgres::PgListener, query_scalar, raw_sql};
 use support::{LONG, MS, Server, postgres::Postgres, wait::Polling};
 use tokio::{
     io::copy_bidirectional,
@@ -28,6 +28,8 @@ const GUIDE: &str = include_str!("../../../docs/database.md");
 /// So that the speed of the machine decides nothing.
 const PATIENCE: Duration = Duration::from_secs(60);
 
+const TABLE: &str = "CREATE TABLE products (id int PRIMARY KEY, name text)";
+
 /// A service that caches its pages for an hour, and never sees a write.
 struct Shop {
     app: Router,
@@ -38,14 +40,15 @@ struct Shop {
 
 impl Shop {
     async fn start() -> Self {
-        let postgres = Postgres::start(30);
+        let postgres = Postgres::start_with(30, "max_prepared_transactions = 1");
         let pool = PgPool::connect(&postgres.url).await.unwrap();
         let redis = Server::start();
         let routes = Router::new().route("/products", get(list)).route("/products/{id}", get(product));
         let app = routes.layer(layer(&redis).await).with_state(pool.clone());
 
         let shop = Self { app, pool, redis, postgres };
-        shop.execute("CREATE TABLE products (id int PRIMARY KEY, name text); CREATE ROLE listener LOGIN").await;
+        shop.execute(TABLE).await;
+        shop.execute("CREATE ROLE listener LOGIN").await;
         shop.execute("INSERT INTO products VALUES (1, 'hat'), (2, 'shoe')").await;
         shop.execute(block("sql")).await;
         shop
@@ -64,6 +67,28 @@ impl Shop {
 
     async fn execute(&self, sql: &str) {
         raw_sql(sql).execute(&self.pool).await.unwrap();
+    }
+
+    async fn execute_without_trigger(&self, sql: &str) {
+        self.execute("ALTER TABLE products DISABLE TRIGGER purge").await;
+        self.execute(sql).await;
+        self.execute("ALTER TABLE products ENABLE ALWAYS TRIGGER purge").await;
+    }
+
+    /// Executes a write that changes a cached page, and returns how many messages about purges Redis has published for it.
+    async fn messages_for(&self, sql: &str, path: &str, expected: &str) -> usize {
+        assert_ne!(self.read(path).await, expected);
+        self.redis.run::<()>(&["CONFIG", "RESETSTAT"]).await;
+        self.execute(sql).await;
+
+        // A read could miss the cache, and so show the write before its purge.
+        let count = async || {
+            let stats: String = self.redis.run(&["INFO", "commandstats"]).await;
+            stats.split_once("cmdstat_publish:calls=")?.1.split_once(',')?.0.parse().ok()
+        };
+        polling().until(true, async || count().await.is_some()).await;
+        self.await_page(path, expected).await;
+        count().await.unwrap()
     }
 
     async fn read(&self, path: &str) -> String {
@@ -138,13 +163,14 @@ async fn listener_purges_the_tags_of_each_write() {
 
     // A change without a notification shows only if its page is purged along with others.
     assert_eq!(shop.read("/products/1").await, "cap");
-    shop.execute("SET LOCAL session_replication_role = replica; UPDATE products SET name = 'fez' WHERE id = 1").await;
+    shop.execute_without_trigger("UPDATE products SET name = 'fez' WHERE id = 1").await;
     assert_eq!(shop.read("/products").await, "fez shoe");
 
     for (write, page, before, after, list) in [
         ("UPDATE products SET name = 'boot' WHERE id = 2", "/products/2", "shoe", "boot", "fez boot"),
         ("INSERT INTO products VALUES (3, 'sock')", "/products/3", "", "sock", "fez boot sock"),
         ("DELETE FROM products WHERE id = 2", "/products/2", "boot", "", "fez sock"),
+        ("UPDATE products SET id = 2 WHERE id = 3", "/products/2", "", "sock", "fez sock"),
     ] {
         assert_eq!(shop.read(page).await, before);
         shop.execute(write).await;
@@ -152,6 +178,79 @@ async fn listener_purges_the_tags_of_each_write() {
         shop.await_page("/products", list).await;
     }
     assert_eq!(shop.read("/products/1").await, "cap");
+}
+
+/// Fails if the listener purges once per notification, or misses a row of a bulk change.
+#[tokio::test]
+async fn listener_purges_once_per_transaction() {
+    let shop = Shop::start().await;
+    shop.execute_without_trigger("INSERT INTO products SELECT generate_series(3, 5000), 'sock'").await;
+    shop.listen(shop.postgres.port).await;
+
+    let one_purge = shop.messages_for("UPDATE products SET name = 'boot' WHERE id = 2", "/products/2", "boot").await;
+    for (write, page, after) in [
+        ("UPDATE products SET name = 'clog' WHERE id <= 500", "/products/500", "clog"),
+        ("UPDATE products SET name = 'mule'", "/products/4000", "mule"),
+        ("TRUNCATE products", "/products/2", ""),
+    ] {
+        assert_eq!(shop.messages_for(write, page, after).await, one_purge, "{write}");
+    }
+}
+
+/// Fails if the trigger notifies for each row of a bulk change, or counts rows per statement or per connection.
+#[tokio::test]
+async fn trigger_bounds_the_notifications_of_a_transaction() {
+    let shop = Shop::start().await;
+    let mut listener = PgListener::connect(&shop.postgres.url).await.unwrap();
+    listener.listen("purge").await.unwrap();
+    let mut writer = shop.postgres.connect().await;
+
+    for (write, expected) in [
+        ("INSERT INTO products SELECT generate_series(3, 5000), 'sock'", (1002, true)),
+        ("UPDATE products SET name = 'clog' WHERE id <= 1000", (1001, false)),
+        ("DO $$ BEGIN FOR n IN 1..5000 LOOP DELETE FROM products WHERE id = n; END LOOP; END $$", (1002, true)),
+    ] {
+        raw_sql(&format!("{write}; NOTIFY purge, 'end'")).execute(&mut writer).await.unwrap();
+        let mut tags = Vec::new();
+        loop {
+            match listener.recv().await.unwrap().payload() {
+                "end" => break,
+                tag => tags.push(tag.to_owned()),
+            }
+        }
+        assert_eq!((tags.len(), tags.contains(&"*".into())), expected, "{write}");
+    }
+}
+
+/// Fails without `ENABLE ALWAYS`, and with triggers per statement, which a subscriber does not fire for rows.
+#[tokio::test]
+async fn trigger_fires_on_a_logical_subscriber() {
+    let shop = Shop::start().await;
+    shop.listen(shop.postgres.port).await;
+    let publisher = Postgres::start_with(10, "wal_level = logical");
+    let mut writer = publisher.connect().await;
+    raw_sql(&format!("{TABLE}; CREATE PUBLICATION shop FOR TABLE products")).execute(&mut writer).await.unwrap();
+    // The launcher would otherwise wait for up to 5 s before it starts the subscription's worker.
+    shop.execute("ALTER SYSTEM SET wal_retrieve_retry_interval = 50").await;
+    shop.execute("SELECT pg_reload_conf()").await;
+    let url = &publisher.url;
+    shop.execute(&format!("CREATE SUBSCRIPTION shop CONNECTION '{url}' PUBLICATION shop WITH (copy_data = false)"))
+        .await;
+
+    assert_eq!(shop.read("/products/3").await, "");
+    for (write, after) in [("INSERT INTO products VALUES (3, 'sock')", "sock"), ("TRUNCATE products", "")] {
+        raw_sql(write).execute(&mut writer).await.unwrap();
+        shop.await_page("/products/3", after).await;
+    }
+}
+
+/// Fails if the guide states a cost that the trigger no longer has.
+#[tokio::test]
+async fn trigger_prevents_a_prepared_transaction() {
+    let shop = Shop::start().await;
+    let write = raw_sql("BEGIN; DELETE FROM products; PREPARE TRANSACTION 'order'");
+    let error = write.execute(&shop.pool).await.unwrap_err();
+    assert!(error.to_string().contains("NOTIFY"), "{error}");
 }
 
 /// Fails if the listener does not come back, or does not purge what it has missed.

@@ -1,6 +1,6 @@
 //! The listener in `docs/database.md`.
 
-use std::{convert::Infallible, error::Error, time::Duration};
+use std::{collections::HashSet, convert::Infallible, error::Error, iter, time::Duration};
 
 use sqlx::{Executor, postgres::PgListener};
 use tokio::time::{sleep, timeout};
@@ -25,10 +25,19 @@ async fn listen(url: &str, cache: &Handle) -> Result<Infallible, Box<dyn Error +
     let _ = cache.purge_all().await;
     loop {
         // `recv` would reconnect silently, and hide the gap.
-        match timeout(HEARTBEAT, listener.try_recv()).await {
-            Ok(received) => _ = cache.purge_tag(received?.ok_or("connection closed")?.payload()).await,
-            // Only a query reveals a connection that the network has dropped.
-            Err(_) => _ = timeout(HEARTBEAT, listener.execute("SELECT 1")).await??,
+        let first = match timeout(HEARTBEAT, listener.try_recv()).await {
+            Ok(received) => Some(received?.ok_or("connection closed")?),
+            Err(_) => None,
+        };
+        // A query buffers all pending notifications, and reveals a connection that the network has dropped.
+        timeout(HEARTBEAT, listener.execute("SELECT 1")).await??;
+        let batch = first.into_iter().chain(iter::from_fn(|| listener.next_buffered()));
+        let tags: HashSet<_> = batch.map(|notification| notification.payload().to_owned()).collect();
+
+        if tags.contains("*") {
+            let _ = cache.purge_all().await;
+        } else if !tags.is_empty() {
+            let _ = cache.purge_tags(tags).await;
         }
     }
 }
