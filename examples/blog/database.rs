@@ -49,6 +49,10 @@ impl Database {
     }
 }
 
+/// Marks a request whose page may have been written recently, even without a `RecentWrite`.
+#[derive(Clone)]
+pub struct FromPrimary;
+
 /// The server that a read uses: the standby if there is one, unless it may still lack a write to this page.
 pub struct Reader {
     pool: PgPool,
@@ -69,6 +73,7 @@ impl FromRequestParts<Database> for Reader {
     async fn from_request_parts(request: &mut Parts, database: &Database) -> Result<Self, Infallible> {
         let is_recently_written = request.extensions.get::<RecentWrite>().is_some();
         let pool = match &database.standby {
+            _ if request.extensions.get::<FromPrimary>().is_some() => &database.primary,
             Some(standby) if !(standby.primary_after_write && is_recently_written) => &standby.pool,
             _ => &database.primary,
         };

@@ -2,11 +2,16 @@
 
 use std::{num::NonZeroUsize, time::Duration};
 
-use axum::{Router, http::header::AUTHORIZATION, middleware::map_response, response::Response};
+use axum::{
+    Router,
+    http::header::AUTHORIZATION,
+    middleware::{map_request, map_response},
+    response::Response,
+};
 use clap::ValueEnum;
 use tower_singleflight::{CacheTags, Identity, Invalidation, PurgeTags, SingleflightLayer, backend::Redis};
 
-use crate::database::Database;
+use crate::{database::Database, tags_and_rules};
 
 pub const TTL: Duration = Duration::from_secs(3600);
 
@@ -22,6 +27,8 @@ pub enum Step {
     Rules,
     /// A write outdates the pages that show what it has changed.
     Tags,
+    /// For a standby: routes that rely on tags read from the primary, and rules cover the others.
+    TagsAndRules,
 }
 
 /// Puts the layer in front of the routes.
@@ -38,6 +45,7 @@ pub fn cache(
         // With tags, `everything` still covers a new handler that returns none.
         Step::Everything | Step::Tags => Invalidation::new().everything(),
         Step::Rules => rules(),
+        Step::TagsAndRules => tags_and_rules::invalidation(),
     };
     let layer = SingleflightLayer::new(redis, "pages")
         .ttl(TTL)
@@ -53,7 +61,11 @@ pub fn cache(
         None => layer,
     };
 
-    let routes = if step == Step::Tags { routes } else { routes.layer(map_response(without_tags)) };
+    let routes = match step {
+        Step::Tags => routes,
+        Step::TagsAndRules => routes.route_layer(map_request(tags_and_rules::choose_server)),
+        _ => routes.layer(map_response(without_tags)),
+    };
     routes.layer(layer)
 }
 

@@ -5,6 +5,7 @@ mod comments;
 pub mod database;
 pub mod ladder;
 mod page;
+mod tags_and_rules;
 mod users;
 
 use axum::{

@@ -46,11 +46,12 @@ impl Contender {
     /// Returns the lines of its configuration and of the code that it needs to invalidate pages.
     pub fn lines(self) -> usize {
         let purge = include_str!("caches/purge.rs");
+        let own = include_str!("caches/singleflight.rs");
+        let ladder = include_str!("../../../examples/blog/ladder.rs");
         let files: &[_] = match self {
             Self::NoCache => &[],
-            Self::Ttl | Self::Everything | Self::Rules | Self::Tags => {
-                &[include_str!("caches/singleflight.rs"), include_str!("../../../examples/blog/ladder.rs")]
-            }
+            Self::Ttl | Self::Everything | Self::Rules => &[own, ladder],
+            Self::Tags => &[own, ladder, include_str!("../../../examples/blog/tags_and_rules.rs")],
             Self::TowerHttpCache | Self::TowerHttpCacheMemory => &[
                 include_str!("caches/tower_http_cache.rs"),
                 include_str!("../../peers/common/src/sync_body.rs"),

@@ -34,7 +34,7 @@ pub async fn serve(Flags { contender, address, redis, primary, standby }: Flags)
         Contender::Ttl => singleflight::cache(routes, Step::Ttl, &redis).await,
         Contender::Everything => singleflight::cache(routes, Step::Everything, &redis).await,
         Contender::Rules => singleflight::cache(routes, Step::Rules, &redis).await,
-        Contender::Tags => singleflight::cache(routes, Step::Tags, &redis).await,
+        Contender::Tags => singleflight::cache(routes, Step::TagsAndRules, &redis).await,
         Contender::TowerHttpCache => tower_http_cache::in_tiers(peers.purge_after_writes(routes), &redis).await,
         Contender::TowerHttpCacheMemory => tower_http_cache::in_memory(peers.purge_after_writes(routes)),
         Contender::Hitbox => hitbox::cache(peers.purge_after_writes(routes), &redis),

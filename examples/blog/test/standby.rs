@@ -63,14 +63,21 @@ impl Servers {
         Self { primary, standby, on_primary, on_standby }
     }
 
-    /// Returns whether the standby shows the article with this body. Its table may not have arrived yet.
+    /// Returns whether the standby shows the article with this body.
     async fn has_applied(&self, body: &str) -> bool {
         let shown = query_scalar::<_, String>("SELECT body FROM articles").fetch_one(&self.on_standby).await;
-        shown.is_ok_and(|shown| shown == body)
+        shown.unwrap() == body
     }
 
-    async fn await_applied(&self, body: &str) {
-        Polling { timeout: PATIENCE, max_interval: 20 * MS }.until(true, async || self.has_applied(body).await).await;
+    /// Waits until the standby has applied all commits so far.
+    async fn catch_up(&self) {
+        let position: String =
+            query_scalar("SELECT pg_current_wal_flush_lsn()::text").fetch_one(&self.on_primary).await.unwrap();
+        let has_arrived = async || {
+            let query = query_scalar("SELECT pg_last_wal_replay_lsn() >= $1::pg_lsn").bind(&position);
+            query.fetch_one(&self.on_standby).await.unwrap()
+        };
+        Polling { timeout: PATIENCE, max_interval: 20 * MS }.until(true, has_arrived).await;
     }
 
     async fn pause_standby(&self) {
@@ -90,7 +97,7 @@ impl<'a> Blog<'a> {
         let rows = "INSERT INTO users VALUES ('ada', 'first bio');
                     INSERT INTO articles (slug, author, topic, body) VALUES ('hello', 'ada', 'rust', 'draft')";
         raw_sql(rows).execute(&servers.on_primary).await.unwrap();
-        servers.await_applied("draft").await;
+        servers.catch_up().await;
         Self { fleet, servers }
     }
 
@@ -193,6 +200,63 @@ async fn settle_ends_old_pages_and_the_primary_avoids_them() {
 
     // A page that the edits have not outdated still comes from the standby.
     servers.pause_standby().await;
+    raw_sql("UPDATE users SET bio = 'second bio'").execute(&servers.on_primary).await.unwrap();
+    assert!(blog.read(0, "/profiles/ada").await.contains("first bio"));
+}
+
+/// Returns how many pages differ from those on the primary after a write, which the standby does not apply.
+async fn outdated_pages(blog: &Blog<'_>, reference: &Fleet, (method, uri, form): (Method, &str, &str)) -> usize {
+    let pages = [
+        "/articles",
+        "/articles/hello?full",
+        "/articles/hello/comments?full",
+        "/search?q=draft",
+        "/topics",
+        "/profiles/ada",
+    ];
+    let reads =
+        pages.map(|uri| Request { replica: 1, method: Method::GET, uri: uri.into(), user: None, form: String::new() });
+    for read in &reads {
+        blog.fleet.send(read).await;
+    }
+
+    blog.servers.pause_standby().await;
+    let write = Request { replica: 0, method, uri: uri.into(), user: Some("ada"), form: form.into() };
+    assert_eq!(blog.fleet.send(&write).await.0, StatusCode::NO_CONTENT, "{write:?}");
+    let mut outdated = 0;
+    for read in &reads {
+        outdated += usize::from(blog.fleet.send(read).await != reference.send(read).await);
+    }
+    blog.servers.resume_standby().await;
+    outdated
+}
+
+/// Fails if a route stays on the standby although a write reaches it only by a tag, or if no route stays there.
+#[tokio::test]
+async fn tags_and_rules_hide_the_lag_after_each_write() {
+    let servers = Servers::start().await;
+    let reference = Fleet::start(&["--step", "no-layer"], &servers.primary).await;
+    let start =
+        async |step| Blog::start(&["--step", step, "--settle-ms", SETTLE_MS, "--primary-after-write"], &servers).await;
+
+    let edit = (Method::PUT, "/articles/hello", "topic=go&body=final");
+    assert_eq!(outdated_pages(&start("tags").await, &reference, edit.clone()).await, 4, "tags alone show the lag");
+
+    for write in [
+        edit,
+        (Method::POST, "/articles", "slug=second&topic=go&body=draft"),
+        (Method::PUT, "/articles/hello/favorite", ""),
+        (Method::POST, "/articles/hello/comments", "body=nice"),
+        (Method::PUT, "/user", "bio=new"),
+        (Method::DELETE, "/articles/hello", ""),
+    ] {
+        // New replicas and a new Redis, because the window of an earlier write would hide a missing rule.
+        assert_eq!(outdated_pages(&start("tags-and-rules").await, &reference, write.clone()).await, 0, "{write:?}");
+    }
+
+    let blog = start("tags-and-rules").await;
+    servers.pause_standby().await;
+    blog.edit(0, "final").await;
     raw_sql("UPDATE users SET bio = 'second bio'").execute(&servers.on_primary).await.unwrap();
     assert!(blog.read(0, "/profiles/ada").await.contains("first bio"));
 }
