@@ -15,7 +15,7 @@ use http::request::Parts;
 
 use super::{
     grpc_key::MethodPattern,
-    grpc_spelling::{Likeness, likeness},
+    spelling::{Likeness, likeness},
     target::original,
 };
 use crate::{

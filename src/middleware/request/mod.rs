@@ -10,7 +10,6 @@ pub(super) mod grpc_message;
 #[expect(clippy::disallowed_methods, reason = "measures the time without a matching call")]
 pub(super) mod grpc_methods;
 pub(super) mod grpc_names;
-mod grpc_spelling;
 pub(super) mod header_kind;
 pub(super) mod identity;
 pub(super) mod key;
@@ -21,4 +20,5 @@ pub(super) mod query;
 pub(super) mod route_name;
 pub(super) mod route_pattern;
 pub(super) mod sent_headers;
+mod spelling;
 pub(super) mod target;
