@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use super::{
     body::request_body::{BodyProgress, PartialBody, RequestBody},
     config::Config,
-    context::Context,
+    context::{Context, rule_checks::inspect_grpc_call},
     outcome::BypassReason,
     request::{
         body_key::{BodyKey, NoKey, ResponseCheck},
@@ -49,6 +49,7 @@ pub(crate) enum Route {
 /// Decides where an HTTP request goes whose content is not part of its key. If it is coalesced, its head is then as a leader sends it.
 pub(crate) fn by_head(config: &Config, head: &mut Parts, is_body_empty: bool) -> Route {
     if config.invalidation.is_enabled && is_unsafe(&head.method) {
+        inspect_grpc_call(config, head);
         return Route::Write(None);
     }
     let cookies = config.identity.remove_ambiguous_cookies(head);
@@ -187,7 +188,7 @@ const MAX_START_DELAY: Duration = Duration::from_millis(500);
 
 /// Returns whether a rule names a gRPC call as a write. A method that the layer coalesces is a read, even if a prefix covers it.
 pub(crate) fn is_grpc_write(config: &Config, calls: &CallKeys, head: &Parts) -> bool {
-    config.family.rules().is_some_and(|rules| !calls.lists(head) && rules.of_write(&config.keys.layer, head).is_some())
+    config.family.rules().is_some_and(|rules| !calls.lists(head) && rules.matching(head).next().is_some())
 }
 
 /// Returns whether a request calls a gRPC method that the layer lists, or that one of its rules names as a write.

@@ -49,7 +49,7 @@ impl Site {
     pub fn behind(&self, layer: SingleflightLayer) -> Router {
         let site = self.clone();
         let handler = any(move |request| site.clone().handle(request));
-        Router::new().route("/{*path}", handler).layer(layer)
+        Router::new().fallback(handler).layer(layer)
     }
 
     async fn handle(self, request: Request) -> Response {

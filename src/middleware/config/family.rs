@@ -5,21 +5,31 @@
 
 use std::{
     collections::HashMap,
+    fmt,
+    hash::Hash,
     panic::{AssertUnwindSafe, catch_unwind},
     sync::{
-        Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, Weak,
+        Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, Weak,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
 };
 
-use http::request::Parts;
+use http::{Method, request::Parts};
 
-use super::{invalidation::Invalidation, rules::Rules};
+use super::{
+    invalidation::Invalidation,
+    rule::Rule,
+    rules::Rules,
+    survey::{Correction, Survey},
+};
 use crate::{
+    backend::Tag,
     key::Key,
     middleware::{
-        request::{key::Keys, route_name::route_name},
+        request::{
+            grpc_names::MethodNames, key::Keys, paths::Paths, route_name::route_name, route_pattern::RoutePattern,
+        },
         response::semantics::ResponseSemantics,
     },
     monitor::{Hints, Severity},
@@ -48,6 +58,9 @@ struct Shared {
     /// Lets a hit skip the lock if there are no rules.
     has_rules: AtomicBool,
     has_collections: AtomicBool,
+    /// Locked after `rules`, and never by a hit.
+    survey: Mutex<Survey>,
+    method_names: MethodNames,
     hints: Hints,
 }
 
@@ -93,7 +106,66 @@ impl Family {
         // Under the lock, so that concurrent updates cannot lose each other's rules.
         if !has_same_rules {
             self.shared.merge_rules(members.iter().filter_map(Weak::upgrade).collect());
+            drop(members);
+            self.name_foreign_patterns(&keys.layer, &invalidation.rules);
         }
+    }
+
+    fn name_foreign_patterns(&self, layer: &str, rules: &Rules) {
+        for pattern in rules.all().iter().flat_map(Rule::patterns).filter(|pattern| pattern.is_foreign) {
+            let written = pattern.written.text();
+            let guesses: Vec<_> = pattern.guesses.iter().map(RoutePattern::text).collect();
+            self.warn(
+                ("foreign", written),
+                format_args!(
+                    "the pattern \"{written}\" in a rule of the layer {layer:?} does not have axum's syntax, so the layer guesses that it \
+                     means {guesses:?}, where `*` is any text: list each route separately, with `{{id}}` for a segment and `{{*rest}}` \
+                     for the rest of the path, or percent-encode the characters that are literal"
+                ),
+            );
+        }
+    }
+
+    /// Logs a warning, unless a layer of the family has logged one for this cause.
+    pub(crate) fn warn(&self, cause: impl Hash, message: fmt::Arguments<'_>) {
+        self.shared.hints.write(cause, Severity::Warning, message);
+    }
+
+    pub(crate) fn method_names(&self) -> &MethodNames {
+        &self.shared.method_names
+    }
+
+    /// Returns what requests have shown about the [rules](Self::rules), unless those consist of `everything` alone.
+    pub(crate) fn survey(&self, rules: &Rules) -> Option<MutexGuard<'_, Survey>> {
+        (!rules.all().is_empty()).then(|| lock(&self.shared.survey))
+    }
+
+    /// Returns the ways in which the layers could see a request for a path.
+    pub(super) fn paths_of<'a>(&self, path: &'a str) -> Vec<Paths<'a>> {
+        lock(&self.shared.survey).paths_of(path)
+    }
+
+    /// Returns the tags of the targets of a write, or `None` if no rule matches it. A suspect target also purges the route that it resembles.
+    pub(super) fn target_tags(
+        &self,
+        layer: &str,
+        rules: &Rules,
+        method: &Method,
+        paths: Paths<'_>,
+    ) -> Option<Vec<Tag>> {
+        let mut tags = rules.of_write(layer, method, paths)?;
+        let corrections = lock(&self.shared.survey).corrections(layer, method, paths);
+        for Correction { target, meant, tag } in corrections {
+            tags.push(tag);
+            self.warn(
+                ("target", &target),
+                format_args!(
+                    "the target {target:?} in a rule of the layer {layer:?} has matched no request so far, while the similar {meant:?} \
+                     is read and may stay outdated: correct the target, or list both"
+                ),
+            );
+        }
+        Some(tags)
     }
 
     /// Returns the rules of all layers together, if there are any.
@@ -135,9 +207,7 @@ impl Family {
             let (route, _) = route_name(head, ResponseSemantics::Http);
             let cause =
                 if cfg!(panic = "unwind") { "has panicked for it" } else { "is not called with `panic = \"abort\"`" };
-            self.shared.hints.write(
-                "key closure",
-                Severity::Warning,
+            self.warn("key closure",
                 format_args!(
                     "a write to {route:?} may miss responses of the layer {layer:?}, because the `key` closure of another clone {cause}: \
                      put each clone on the writes of its route too, and let closures return `key.bypass()` instead of panicking"
@@ -158,6 +228,7 @@ impl Shared {
         merged.spans_routers = members.len() > 1;
         members.iter().for_each(|member| merged.include(&member.rules));
 
+        lock(&self.survey).restart(&merged);
         let has_rules = !merged.is_empty();
         *self.rules.write().unwrap_or_else(PoisonError::into_inner) = merged;
         self.has_rules.store(has_rules, Ordering::Relaxed);

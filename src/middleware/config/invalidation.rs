@@ -62,7 +62,7 @@ impl Invalidation {
 
     /// Makes a successful write without a rule outdate all responses of the layers with this name, on all hosts.
     ///
-    /// A write has a rule if it matches a [`route`](Self::route) or returns [`PurgeTags`](crate::PurgeTags). Other layers, groups and
+    /// A write has a rule if a [`route`](Self::route) names it, or if it returns [`PurgeTags`](crate::PurgeTags). Other layers, groups and
     /// locks are not affected. Responses stay cached only between two such writes, so this alone suits services with few of them.
     /// Every response gets a tag, so on Redis Cluster a hit needs a second round trip.
     ///
@@ -81,6 +81,9 @@ impl Invalidation {
     /// value of the write's parameter with the same name, and matches any value if there is none. Paths are compared after
     /// percent-decoding. Inside `Router::nest`, a pattern matches with or without the prefix. All matching rules apply, including
     /// those on other clones of the layer.
+    ///
+    /// Where axum has matched a route, the rule cancels [`everything`](Self::everything) only if `write` is that whole route, with the
+    /// prefix of `nest` and with any names for its parameters. After any other match both apply, and the log gives the full pattern.
     ///
     /// # Panics
     ///

@@ -3,8 +3,10 @@
 pub(super) mod family;
 pub(super) mod invalidation;
 pub(super) mod rule;
-mod rules;
+mod rule_pattern;
+pub(super) mod rules;
 pub(super) mod scope;
+mod survey;
 pub(super) mod tag_extensions;
 pub(super) mod tags;
 
@@ -16,7 +18,7 @@ use tokio::time::Instant;
 use self::{family::Family, invalidation::Invalidation, scope::Scope, tags::TagConfig};
 use super::{
     limits::Limits,
-    request::{grpc_key::MethodPattern, grpc_names::MethodNames, identity::Identity, key::Keys},
+    request::{grpc_key::MethodPattern, identity::Identity, key::Keys, nesting::passed_layers, paths::Paths},
     response::{cache_status::CacheStatus, caching::CacheConfig, semantics::ResponseSemantics},
 };
 use crate::{
@@ -36,6 +38,8 @@ pub(crate) struct Config {
     /// Enforces `max_executions`.
     pub(super) limiter: Option<Arc<Limiter>>,
     pub(super) invalidation: Invalidation,
+    /// `invalidation` has replaced a value with `everything`, on which the layer that this one was cloned from may still rely.
+    pub(super) had_everything: bool,
     pub(super) family: Family,
     pub(super) semantics: ResponseSemantics,
     /// Waiting requests receive a slow or large body while it is produced.
@@ -44,8 +48,8 @@ pub(crate) struct Config {
     pub(super) methods: Vec<MethodPattern>,
     /// The gRPC methods whose server streams are shared.
     pub(super) stream_methods: Vec<MethodPattern>,
-    /// `None` in a layer for HTTP.
-    pub(super) method_names: Option<Arc<MethodNames>>,
+    /// The layer has a `body_key` that finds no writes among `POST` requests.
+    pub(super) reads_all_posts: bool,
     pub(super) cache_status: Option<CacheStatus>,
     pub(super) scope: Option<Scope>,
     pub(super) rollout: Rollout,
@@ -68,12 +72,13 @@ impl Config {
             limits: Limits::default(),
             limiter: None,
             invalidation: Invalidation::default(),
+            had_everything: false,
             family: Family::default(),
             semantics,
             methods: Vec::new(),
             stream_followers: true,
             stream_methods: Vec::new(),
-            method_names: None,
+            reads_all_posts: false,
             cache_status: None,
             scope: None,
             rollout: Rollout::default(),
@@ -103,11 +108,50 @@ impl Config {
     /// `everything` covers only writes that pass this layer, and a rule on another clone does not lift it. Tags that the handler names do.
     pub(super) fn tags_of_write(&self, head: &request::Parts, has_named_tags: bool) -> Option<Vec<Tag>> {
         let layer = &self.keys.layer;
-        let own = &self.invalidation.rules;
-        match own.of_everything(layer) {
-            Some(everything) if !has_named_tags && own.of_write(layer, head).is_none() => Some(vec![everything]),
-            _ => self.family.rules()?.of_write(layer, head),
+        let rules = self.family.rules()?;
+        if let Some(mut survey) = self.family.survey(&rules) {
+            survey.note_request(&rules, head);
         }
+        let mut tags = self.family.target_tags(layer, &rules, &head.method, Paths::of(head));
+
+        let own = &*self.invalidation.rules;
+        let inherits = self.had_everything && !own.everything && !self.has_passed_everything(head);
+        let deciding = if inherits { &rules } else { own };
+        if let Some(everything) = deciding.of_everything(layer)
+            && !has_named_tags
+            && deciding.naming(head).next().is_none()
+        {
+            tags.get_or_insert_default().push(everything);
+        }
+        tags
+    }
+
+    /// Returns whether a write has passed a layer with this name that has `everything`.
+    pub(super) fn has_passed_everything(&self, head: &request::Parts) -> bool {
+        passed_layers(head, &self.keys.layer).any(|layer| layer.has_everything)
+    }
+
+    /// Like [`tags_of_write`](Self::tags_of_write), for a write that has passed neither a router nor a particular clone.
+    pub(super) fn tags_of_job(&self, head: &request::Parts) -> Option<Vec<Tag>> {
+        let layer = &self.keys.layer;
+        let mut tags = self.tags_of_write(head, false);
+
+        let rules = self.family.rules()?;
+        let nested = self.family.paths_of(head.uri.path()).into_iter().filter(|paths| paths.seen != paths.sent);
+        for of_nested in nested.filter_map(|paths| self.family.target_tags(layer, &rules, &head.method, paths)) {
+            tags.get_or_insert_default().extend(of_nested);
+        }
+
+        let mut tags = tags.or_else(|| Some(vec![rules.of_everything(layer)?]))?;
+        tags.sort_unstable();
+        tags.dedup();
+        Some(tags)
+    }
+
+    /// Returns the tags of all responses for a path, or `None` if the layers do not track it.
+    pub(super) fn tags_of_path(&self, path: &str) -> Option<Vec<Tag>> {
+        let rules = self.family.rules()?;
+        self.family.paths_of(path).into_iter().find_map(|paths| rules.of_path(&self.keys.layer, paths))
     }
 
     /// Must follow each change of the settings.
@@ -122,9 +166,7 @@ impl Config {
 
     /// Warns of the misspelt gRPC methods that a call reveals. Hits skip this check.
     pub(super) fn inspect_method(&self, head: &request::Parts) {
-        if let Some(names) = &self.method_names {
-            names.inspect(&self.keys.layer, head);
-        }
+        self.family.method_names().inspect(&self.keys.layer, head);
     }
 
     /// Returns whether a request calls a gRPC method whose stream is shared.

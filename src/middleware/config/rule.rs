@@ -4,7 +4,8 @@ use std::{error::Error, fmt, str::FromStr};
 
 use http::Method;
 
-use crate::middleware::request::{classify::is_unsafe, grpc_key::MethodPattern, route_pattern::RoutePattern};
+use super::rule_pattern::RulePattern;
+use crate::middleware::request::{classify::is_unsafe, grpc_key::MethodPattern, route_pattern::Parameters};
 
 /// A rule that names the routes which a write outdates, for [`Invalidation::rule`](crate::Invalidation::rule).
 ///
@@ -21,8 +22,8 @@ use crate::middleware::request::{classify::is_unsafe, grpc_key::MethodPattern, r
 #[derive(Clone, Debug)]
 pub struct Rule {
     pub(super) method: Option<Method>,
-    pub(super) write: RoutePattern,
-    pub(super) reads: Vec<RoutePattern>,
+    pub(crate) write: RulePattern,
+    pub(crate) reads: Vec<RulePattern>,
 }
 
 /// The error for a malformed [`Rule`].
@@ -37,7 +38,7 @@ impl Rule {
             None => (None, write),
         };
         let pattern = |text: &str| {
-            RoutePattern::of_route(text).ok_or_else(|| {
+            RulePattern::of_route(text).ok_or_else(|| {
                 InvalidRule(format!(
                     "{text:?} is not a route such as \"/users/{{id}}\" or \"/files/{{*path}}\", without a host or a query"
                 ))
@@ -49,7 +50,7 @@ impl Rule {
     /// Returns a rule between gRPC methods.
     pub(crate) fn of_methods(write: &str, reads: impl IntoIterator<Item: AsRef<str>>) -> Result<Self, InvalidRule> {
         let pattern = |text: &str| {
-            RoutePattern::of_method(text)
+            RulePattern::of_method(text)
                 .ok_or_else(|| InvalidRule(format!("{text:?} is not a method such as \"/hello.Greeter/Say*\"")))
         };
         Self::new(Some(Method::POST), write, reads, pattern)
@@ -63,14 +64,29 @@ impl Rule {
 
     /// Returns the write and the reads of a rule between gRPC methods.
     pub(crate) fn methods(&self) -> (Option<MethodPattern>, Vec<MethodPattern>) {
-        (self.write.to_method(), self.reads.iter().filter_map(RoutePattern::to_method).collect())
+        let method = |pattern: &RulePattern| MethodPattern::new(pattern.written.text());
+        (method(&self.write), self.reads.iter().filter_map(method).collect())
+    }
+
+    /// Returns the write and the targets.
+    pub(super) fn patterns(&self) -> impl Iterator<Item = &RulePattern> {
+        [&self.write].into_iter().chain(&self.reads)
+    }
+
+    pub(super) fn has_method(&self, method: &Method) -> bool {
+        self.method.as_ref().is_none_or(|own| own == method)
+    }
+
+    /// Returns the parameters of a write to a normalized path, or `None` if the rule does not apply to it.
+    pub(super) fn covers<'a>(&'a self, method: &Method, path: &'a [u8]) -> Option<Parameters<'a>> {
+        self.has_method(method).then(|| self.write.covers(path))?
     }
 
     fn new(
         method: Option<Method>,
         write: &str,
         reads: impl IntoIterator<Item: AsRef<str>>,
-        pattern: impl Fn(&str) -> Result<RoutePattern, InvalidRule>,
+        pattern: impl Fn(&str) -> Result<RulePattern, InvalidRule>,
     ) -> Result<Self, InvalidRule> {
         let write = pattern(write)?;
         let reads = reads.into_iter().map(|read| pattern(read.as_ref())).collect::<Result<_, _>>()?;

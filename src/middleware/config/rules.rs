@@ -8,13 +8,14 @@ use std::borrow::Cow;
 use http::{Method, request::Parts};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use super::rule::Rule;
+use super::{rule::Rule, rule_pattern::RulePattern};
 use crate::{
     backend::Tag,
     key::Key,
     middleware::request::{
-        route_pattern::{ENCODED_SLASH, Piece, RoutePattern, normalized},
-        target::original,
+        paths::Paths,
+        route_name::whole_route,
+        route_pattern::{ENCODED_SLASH, RoutePattern, normalized},
     },
 };
 
@@ -25,7 +26,7 @@ const EVERYTHING: &[u8] = b"everything";
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Rules {
     /// A write without a rule outdates all responses.
-    pub(super) everything: bool,
+    pub(crate) everything: bool,
     /// The rules come from different layers, so one may be relative to a nested router that the layer of its target does not see.
     pub(super) spans_routers: bool,
     rules: Vec<Rule>,
@@ -43,12 +44,13 @@ struct Target {
 
 impl Rules {
     pub(crate) fn add(&mut self, rule: Rule) {
-        for read in &rule.reads {
-            let names = read.pieces().iter().filter_map(Piece::name);
-            let bound = names.filter(|name| rule.write.has_parameter(name)).map(str::to_owned).collect();
-            let target = Target { pattern: read.clone(), bound };
-            if !self.targets.contains(&target) {
-                self.targets.push(target);
+        for read in rule.reads.iter().flat_map(RulePattern::readings) {
+            for write in rule.write.readings() {
+                let bound = read.names().filter(|name| write.names().any(|supplied| supplied == *name));
+                let target = Target { pattern: read.clone(), bound: bound.map(str::to_owned).collect() };
+                if !self.targets.contains(&target) {
+                    self.targets.push(target);
+                }
             }
         }
         self.rules.push(rule);
@@ -70,53 +72,84 @@ impl Rules {
         !self.everything && self.rules.is_empty()
     }
 
+    pub(super) fn all(&self) -> &[Rule] {
+        &self.rules
+    }
+
     /// Gives the key of a read the tags of its response. They also count for a record that was stored without them.
     pub(crate) fn tag_key(&self, layer: &str, head: &Parts, key: Key) -> Key {
+        let paths = Paths::of(head);
         let mut tags = Vec::from_iter(self.of_everything(layer));
-        for path in paths(head) {
-            self.add_target_tags(layer, b"", &path, &mut tags);
-        }
-        if self.spans_routers && !self.targets.is_empty() {
-            let path = normalized(original(head).path());
-            for end in (1..=path.len()).filter(|end| path.get(*end).is_none_or(|byte| *byte == b'/')) {
-                let (prefix, rest) = path.split_at(end);
-                self.add_target_tags(layer, prefix, if rest.is_empty() { b"/" } else { rest }, &mut tags);
-            }
-        }
+        self.add_target_tags(layer, paths, &mut tags);
         if tags.is_empty() {
             return key;
         }
 
-        tags.extend(paths(head).map(|path| tag(layer, &path)));
+        tags.extend(paths.normalized().map(|path| tag(layer, &path)));
         tags.sort_unstable();
         tags.dedup();
         key.with_tags(tags.iter().map(|tag| tag.0).collect())
     }
 
-    /// Adds the tags of the targets that match `path` in a router that is nested at `prefix`.
-    fn add_target_tags(&self, layer: &str, prefix: &[u8], path: &[u8], tags: &mut Vec<Tag>) {
-        // Many servers show the same page with and without a trailing slash.
-        let trimmed = path.strip_suffix(b"/");
-        for Target { pattern, bound } in &self.targets {
-            if let Some(mut parameters) = pattern.captures(path).or_else(|| pattern.captures(trimmed?)) {
-                parameters.retain(|(name, _)| bound.iter().any(|bound| bound == name));
-                tags.push(target_tag(layer, prefix, pattern, &parameters));
+    fn add_target_tags(&self, layer: &str, paths: Paths<'_>, tags: &mut Vec<Tag>) {
+        self.for_each_view(paths, |prefix, path| {
+            for Target { pattern, bound } in &self.targets {
+                if let Some(mut parameters) = pattern.covers(path) {
+                    parameters.retain(|(name, _)| bound.iter().any(|bound| bound == name));
+                    tags.push(target_tag(layer, prefix, pattern, &parameters));
+                }
+            }
+        });
+    }
+
+    /// Calls `visit` with each path of a read that targets are compared with, after the prefix that their tags then have.
+    pub(super) fn for_each_view(&self, paths: Paths<'_>, mut visit: impl FnMut(&[u8], &[u8])) {
+        if self.targets.is_empty() {
+            return;
+        }
+
+        paths.normalized().for_each(|path| visit(b"", &path));
+        if self.spans_routers {
+            let path = normalized(paths.sent);
+            for end in (1..=path.len()).filter(|end| path.get(*end).is_none_or(|byte| *byte == b'/')) {
+                let (prefix, rest) = path.split_at(end);
+                visit(prefix, if rest.is_empty() { b"/" } else { rest });
             }
         }
     }
 
-    /// Returns the tags that the rules for a write purge, or `None` if it has no rule.
-    pub(crate) fn of_write(&self, layer: &str, head: &Parts) -> Option<Vec<Tag>> {
-        let applies = |method: &Option<Method>| method.as_ref().is_none_or(|method| *method == head.method);
-        let prefix = self.spans_routers.then(|| nest_prefix(head)).flatten();
+    /// Returns the rules that match a write as they are written, and are for its whole route if axum has matched one.
+    ///
+    /// Only these rules cancel `everything`. The author of any other matching rule may not have thought of this handler.
+    pub(crate) fn naming(&self, head: &Parts) -> impl Iterator<Item = &Rule> {
+        let paths = Paths::of(head);
+        self.rules.iter().filter(move |rule| {
+            let pattern = &rule.write.written;
+            let is_same = |route| RoutePattern::of_route(route).is_some_and(|route| route.shape() == pattern.shape());
+            rule.has_method(&head.method)
+                && paths.normalized().any(|path| pattern.captures(&path).is_some())
+                && whole_route(head).is_none_or(is_same)
+        })
+    }
+
+    /// Returns the rules whose targets a write purges.
+    pub(crate) fn matching(&self, head: &Parts) -> impl Iterator<Item = &Rule> {
+        let paths = Paths::of(head);
+        let matches = move |rule: &&Rule| paths.normalized().any(|path| rule.covers(&head.method, &path).is_some());
+        self.rules.iter().filter(matches)
+    }
+
+    /// Returns the tags that the rules for a write purge, or `None` if none matches.
+    pub(super) fn of_write(&self, layer: &str, method: &Method, paths: Paths<'_>) -> Option<Vec<Tag>> {
+        let prefix = self.spans_routers.then(|| paths.nest_prefix()).flatten();
         let mut tags: Option<Vec<Tag>> = None;
-        for path in paths(head).filter(|_| !self.rules.is_empty()) {
-            for rule in self.rules.iter().filter(|rule| applies(&rule.method)) {
-                if let Some(parameters) = rule.write.captures(&path) {
-                    let tags = tags.get_or_insert_default();
-                    for prefix in [&b""[..]].into_iter().chain(prefix.as_deref()) {
-                        tags.extend(rule.reads.iter().map(|read| target_tag(layer, prefix, read, &parameters)));
-                    }
+        for path in paths.normalized() {
+            for rule in &self.rules {
+                let Some(parameters) = rule.covers(method, &path) else { continue };
+                let tags = tags.get_or_insert_default();
+                for prefix in [&b""[..]].into_iter().chain(prefix.as_deref()) {
+                    let reads = rule.reads.iter().flat_map(RulePattern::readings);
+                    tags.extend(reads.map(|read| target_tag(layer, prefix, read, &parameters)));
                 }
             }
         }
@@ -128,42 +161,34 @@ impl Rules {
         self.everything.then(|| tag(layer, EVERYTHING))
     }
 
-    /// Returns the tag of all responses for a path, or `None` if they do not have it.
-    pub(crate) fn of_path(&self, layer: &str, path: &str) -> Option<Tag> {
-        let path = normalized(path);
-        let is_tagged = self.everything || self.targets.iter().any(|target| target.pattern.captures(&path).is_some());
-        is_tagged.then(|| tag(layer, &path))
+    /// Returns the tags of all responses for a path with and without a trailing slash, or `None` if they have no tags.
+    pub(super) fn of_path(&self, layer: &str, paths: Paths<'_>) -> Option<Vec<Tag>> {
+        let mut of_targets = Vec::new();
+        self.add_target_tags(layer, paths, &mut of_targets);
+
+        let path = normalized(paths.sent);
+        let path = path.strip_suffix(b"/").unwrap_or(&path);
+        (self.everything || !of_targets.is_empty()).then(|| vec![tag(layer, path), tag(layer, &[path, b"/"].concat())])
     }
 }
 
-/// Returns the path as the client sent it, and as a nested router sees it.
-fn paths(head: &Parts) -> impl Iterator<Item = Cow<'_, [u8]>> {
-    let sent = original(head).path();
-    let seen = Some(head.uri.path()).filter(|seen| *seen != sent);
-    [sent].into_iter().chain(seen).map(normalized)
+/// Adds the tag of a target for the whole route to a key that has tags, so that a rule which this process lacks finds the response.
+///
+/// Only misses call this. A hit finds the tag in its record.
+pub(crate) fn tag_route(layer: &str, head: &Parts, key: Key) -> Key {
+    // Without parameters, the route has the tag of its path.
+    let route = whole_route(head).filter(|route| !key.tags().is_empty() && route.contains('{'));
+    let Some(route) = route.and_then(RoutePattern::of_route) else { return key };
+
+    let Tag(tag) = target_tag(layer, b"", &route, &[]);
+    let Err(index) = key.tags().binary_search(&tag) else { return key };
+    let mut tags = key.tags().to_vec();
+    tags.insert(index, tag);
+    key.with_tags(tags.into())
 }
 
-/// Returns what a nested router has removed from the path.
-fn nest_prefix(head: &Parts) -> Option<Cow<'_, [u8]>> {
-    let sent = original(head).path();
-    let seen = head.uri.path();
-    let prefix = sent.strip_suffix(seen).or((seen == "/").then_some(sent))?;
-    (!prefix.is_empty()).then(|| normalized(prefix))
-}
-
-fn target_tag(layer: &str, prefix: &[u8], pattern: &RoutePattern, parameters: &[(&str, &[u8])]) -> Tag {
-    let mut name = Vec::with_capacity(64);
-    name.extend_from_slice(prefix);
-    for piece in pattern.pieces() {
-        let value = parameters.iter().find(|(name, _)| piece.name() == Some(name));
-        name.extend_from_slice(match (piece, value) {
-            (Piece::Literal(text), _) => text,
-            (_, Some((_, value))) => value,
-            (Piece::Segment(_), None) => b"{}",
-            (Piece::Rest(_) | Piece::Suffix, None) => b"{*}",
-        });
-    }
-    tag(layer, &name)
+pub(super) fn target_tag(layer: &str, prefix: &[u8], pattern: &RoutePattern, parameters: &[(&str, &[u8])]) -> Tag {
+    tag(layer, &pattern.fill(prefix, parameters))
 }
 
 /// Every hit computes these, so the hash is a fast one. A collision only purges too much.

@@ -119,24 +119,6 @@ impl Causes {
         );
     }
 
-    /// Warns of a write without a rule whose only layer lacks the `everything` on which other clones rely.
-    pub(crate) fn inspect_lone_write(&self, config: &Config, write: &Parts) {
-        let layer = &config.keys.layer;
-        let has_everything = config.family.rules().is_some_and(|rules| rules.of_everything(layer).is_some());
-        if !has_everything || config.tags_of_write(write, false).is_some() {
-            return;
-        }
-        let (route, _) = route_name(write, config.semantics);
-        self.hints.write(
-            "lacks everything",
-            Severity::Warning,
-            format_args!(
-                "a write to {route:?} has no rule and invalidates only its own URI, because only other clones of the layer {layer:?} have \
-                 `everything()`: add it to the `Invalidation` of this clone too, or give the write a rule"
-            ),
-        );
-    }
-
     /// Says that the rules and tags of a layer do not reach its backend.
     pub(crate) fn cannot_purge(&self, config: &Config) {
         let layer = &config.keys.layer;

@@ -5,6 +5,7 @@ mod causes;
 mod known_variants;
 #[expect(clippy::disallowed_methods, reason = "measures for how long a page has refused")]
 pub(super) mod refusals;
+pub(super) mod rule_checks;
 mod variants;
 
 use std::{
@@ -41,7 +42,7 @@ use crate::{
     group::{Budget, Engine, ExecutionLimit, name_permit, release_permit},
     key::Key,
     monitor::Monitor,
-    semantics::freshness::Freshness,
+    semantics::{freshness::Freshness, tags::CACHE_GROUP_INVALIDATION},
 };
 
 /// A page that is fresh for a second is often requested again a few seconds later.
@@ -169,6 +170,16 @@ impl Context {
         }
     }
 
+    /// Compares the rules with a request that is neither a hit nor a write.
+    pub(crate) fn check_rules_for_read(&self, head: &mut Parts) {
+        rule_checks::inspect_read(&self.config, &self.position, head);
+    }
+
+    /// Compares the rules with a successful HTTP write whose handler has returned no `PurgeTags`.
+    pub(crate) fn check_rules_for_write(&self, head: &Parts, response: &HeaderMap) {
+        rule_checks::inspect_write(&self.config, &self.position, head, response.contains_key(CACHE_GROUP_INVALIDATION));
+    }
+
     /// Lists the permit of the current work under the route of its request.
     pub(crate) fn name_permit(&self, head: &Parts) {
         if let Some(limiter) = &self.config.limiter {
@@ -241,7 +252,10 @@ impl Context {
 
 fn new_position(config: &Config, depth: usize) -> Arc<Position> {
     let is_grpc = matches!(config.semantics, ResponseSemantics::Grpc(_));
-    Arc::new(Position::new(&config.keys, is_grpc, config.methods.clone(), depth))
+    let mut position = Position::new(&config.keys, is_grpc, config.methods.clone(), depth);
+    position.has_rules = !config.invalidation.rules.is_empty();
+    position.has_everything = config.invalidation.rules.everything;
+    Arc::new(position)
 }
 
 impl fmt::Debug for Context {

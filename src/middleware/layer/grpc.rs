@@ -20,7 +20,7 @@ use crate::{
         request::{
             grpc_key::{CallKeys, MethodPattern},
             grpc_message::MessageKey,
-            grpc_names::{MethodNames, Role},
+            grpc_names::Role,
             identity::Identity,
             key::RequestKey,
         },
@@ -72,10 +72,7 @@ impl GrpcSingleflightLayer {
     pub fn new(backend: impl Backend, name: &str) -> Self {
         let calls =
             CallKeys { methods: Vec::new(), message_keys: Vec::new(), metadata: Vec::new(), max_message: 64 << 10 };
-        let backend = backend.into_any_backend();
-        let names = MethodNames::of_layer(&backend, name);
-        let mut context = named(backend, name, ResponseSemantics::Grpc(ShareableCodes::default()));
-        context.config.method_names = Some(names);
+        let context = named(backend.into_any_backend(), name, ResponseSemantics::Grpc(ShareableCodes::default()));
         Self { context: Arc::new(context), calls: Arc::new(calls) }
     }
 
@@ -343,9 +340,7 @@ impl GrpcSingleflightLayer {
 
     /// Includes a method in the check for misspelt names.
     fn declare(&self, role: Role, method: &MethodPattern) {
-        if let Some(names) = &self.context.config.method_names {
-            names.add(role, method);
-        }
+        self.context.config.family.method_names().add(role, method);
     }
 
     /// Services that exist already keep their settings.

@@ -114,6 +114,9 @@ impl Handle {
     /// the layer does not see. Without a matching rule, [`everything`](crate::Invalidation::everything) applies. For gRPC, pass `POST`
     /// and the path of the method.
     ///
+    /// Write the path as clients send it. A rule that omits the prefix of `nest` matches it once this process has served a miss or a
+    /// write below that prefix. There is no router here, so any rule for the full path cancels `everything`.
+    ///
     /// Only the rule's targets are outdated. For the write's own URI, list it among them or call [`invalidate`](Self::invalidate).
     ///
     /// # Errors
@@ -134,14 +137,15 @@ impl Handle {
         head.method = method;
         head.uri = uri_of(path)?;
 
-        let Some(tags) = self.0.config.tags_of_write(&head, false) else {
+        let Some(tags) = self.0.config.tags_of_job(&head) else {
             let message = format!("no rule of this layer matches {} {path}: add one, or set `everything`", head.method);
             return Err(BackendError::new(ErrorKind::Config, message));
         };
         if tags.is_empty() { Ok(()) } else { self.0.engine.purge(Purge::Tags(tags), self.1).await }
     }
 
-    /// Invalidates the cached responses for a path with any host, query, variant and user, on all replicas.
+    /// Invalidates the cached responses for a path with any host, query, variant and user, on all replicas. As in a rule, percent-encoding
+    /// and a trailing slash make no difference.
     ///
     /// The layer tracks a path only if it is the target of a [rule](crate::Invalidation::route), or if
     /// [`everything`](crate::Invalidation::everything) is set, so that other layers pay nothing for it.
@@ -160,13 +164,11 @@ impl Handle {
     ///
     /// If the future is dropped, the purge continues.
     pub async fn invalidate_path(&self, path: &str) -> Result<(), BackendError> {
-        let config = &self.0.config;
-        let uri = uri_of(path)?;
-        let Some(tag) = config.family.rules().and_then(|rules| rules.of_path(&config.keys.layer, uri.path())) else {
+        let Some(tags) = self.0.config.tags_of_path(uri_of(path)?.path()) else {
             let message = format!("no rule of this layer has {path} as a target: add one, or set `everything`");
             return Err(BackendError::new(ErrorKind::Config, message));
         };
-        self.0.engine.purge(Purge::Tags(vec![tag]), self.1).await
+        self.0.engine.purge(Purge::Tags(tags), self.1).await
     }
 
     /// Purges all responses with a [tag](crate::middleware::SingleflightLayer::tags), on all replicas and in all groups and layers of the

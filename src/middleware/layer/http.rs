@@ -89,6 +89,7 @@ impl SingleflightLayer {
             Some(is_failure) => self.failure_if(is_failure),
             None => self,
         };
+        let layer = layer.set(|config| config.reads_all_posts = body_key.knows_no_writes());
         SingleflightLayer { context: layer.context, traffic: HttpWithBody(body_key) }
     }
 }
@@ -247,8 +248,14 @@ impl<M> SingleflightLayer<M> {
     }
 
     /// Sets which cached responses a successful `POST`, `PUT`, `PATCH` or `DELETE` invalidates: see [`Invalidation`].
+    ///
+    /// This replaces the earlier value. But if that had [`everything`](Invalidation::everything), and another clone still has it, it
+    /// keeps applying to the writes without a rule, and the log says so.
     pub fn invalidation(self, invalidation: Invalidation) -> Self {
-        self.set(|config| config.invalidation = invalidation)
+        self.set(|config| {
+            config.had_everything |= config.invalidation.rules.everything;
+            config.invalidation = invalidation;
+        })
     }
 
     /// Sets timeouts and memory limits: see [`Limits`].

@@ -10,7 +10,10 @@ use std::{
 
 use tokio::time::Instant;
 
-use super::grpc_key::MethodPattern;
+use super::{
+    grpc_key::MethodPattern,
+    spelling::{Likeness, likeness},
+};
 use crate::monitor::{Hints, Inspections, Severity};
 
 /// A method is reported after this many calls of unlisted ones, or after [`PATIENCE`], unless a call shows the mistake earlier.
@@ -39,7 +42,7 @@ impl UnlistedCalls {
         let is_overdue = count >= CALLS || self.first.get_or_init(Instant::now).elapsed() >= PATIENCE;
 
         for method in methods.iter().filter(|method| !method.has_matched()) {
-            if is_overdue || is_similar(&method.to_string(), path) {
+            if is_overdue || likeness(method, path).name == Likeness::Same {
                 hints.write(
                     ("method", method.to_string()),
                     Severity::Warning,
@@ -51,12 +54,4 @@ impl UnlistedCalls {
             }
         }
     }
-}
-
-/// Returns whether a pattern would match a path but for the package, the case or underscores.
-fn is_similar(pattern: &str, path: &str) -> bool {
-    let plain =
-        |text: &str| text.rsplit('.').next().unwrap_or(text).trim_start_matches('/').replace('_', "").to_lowercase();
-    let (pattern, path) = (plain(pattern), plain(path));
-    pattern.strip_suffix('*').map_or(pattern == path, |prefix| path.starts_with(prefix))
 }

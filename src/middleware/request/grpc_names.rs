@@ -3,10 +3,10 @@
 //! A write can be rare, so the absence of calls proves nothing. Each warning needs a similar call, or settings that contradict each other.
 
 use std::{
-    collections::{HashMap, HashSet},
+    collections::HashSet,
     fmt,
     sync::{
-        Arc, Mutex, Weak,
+        Mutex,
         atomic::{AtomicBool, Ordering},
     },
 };
@@ -19,7 +19,6 @@ use super::{
     target::original,
 };
 use crate::{
-    backend::AnyBackend,
     monitor::{Hints, Severity},
     sync::lock,
 };
@@ -53,9 +52,6 @@ pub(crate) struct MethodNames {
 }
 
 #[derive(Default)]
-struct ByLayer(Mutex<HashMap<Box<str>, Weak<MethodNames>>>);
-
-#[derive(Default)]
 struct State {
     names: Vec<Name>,
     /// Each path is inspected once. Sampling calls instead would miss a rare write among health checks.
@@ -69,17 +65,6 @@ struct Name {
 }
 
 impl MethodNames {
-    pub(crate) fn of_layer(backend: &AnyBackend, layer: &str) -> Arc<Self> {
-        let layers = backend.process_state().get::<ByLayer>();
-        let mut layers = lock(&layers.0);
-        layers.get(layer).and_then(Weak::upgrade).unwrap_or_else(|| {
-            let names = Arc::default();
-            layers.retain(|_, names| names.strong_count() > 0);
-            layers.insert(layer.into(), Arc::downgrade(&names));
-            names
-        })
-    }
-
     pub(crate) fn add(&self, role: Role, method: &MethodPattern) {
         let mut state = lock(&self.state);
         if !state.contains(role, method) {
@@ -153,9 +138,10 @@ impl State {
     }
 
     fn is_misspelling(&self, name: &Name, path: &str) -> bool {
+        let likeness = likeness(&name.method, path);
         !name.has_matched
-            && match likeness(&name.method, path) {
-                Likeness::Misspelt => true,
+            && match likeness.name.max(likeness.package) {
+                Likeness::Same | Likeness::Misspelt => true,
                 Likeness::Sibling => !self.covers(name.role, path),
                 Likeness::Unrelated => false,
             }

@@ -53,6 +53,12 @@ impl OuterLayers {
     }
 }
 
+/// Returns the HTTP layers with this name that have sent a request on.
+pub(crate) fn passed_layers<'a>(head: &'a Parts, name: &str) -> impl Iterator<Item = &'a Position> {
+    let layers = head.extensions.get::<OuterLayers>().into_iter().flat_map(OuterLayers::iter);
+    layers.map(Arc::as_ref).filter(move |layer| *layer.name == *name && !layer.is_grpc)
+}
+
 /// The agreement between an outer layer and an inner one.
 #[derive(Debug)]
 struct Delegation {

@@ -3,7 +3,10 @@
 //! This knowledge only saves waiting and round trips. A layer that lacks it, or has forgotten it, is kept from serving the response of
 //! another layer by the depth that is stored in that response.
 
-use std::sync::Arc;
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering},
+};
 
 use http::{Method, header::HOST, request::Parts};
 use tokio::sync::Notify;
@@ -19,13 +22,18 @@ const MANY_PATHS: usize = 8;
 /// A layer at one depth.
 #[derive(Debug)]
 pub(crate) struct Position {
-    name: Arc<str>,
+    pub(super) name: Arc<str>,
     pub(super) is_grpc: bool,
     pub(super) is_outgoing: bool,
     /// The gRPC methods that it lists.
     methods: Vec<MethodPattern>,
     /// The number of layers with the same keys that its requests have passed.
     pub(crate) depth: usize,
+    /// Its own `Invalidation` has a rule or `everything`.
+    pub(crate) has_rules: bool,
+    pub(crate) has_everything: bool,
+    /// It has received a request with a matched route, so it stands inside a router.
+    sees_routes: AtomicBool,
     routes: Recent<Id, RouteBelow>,
     /// The patterns under which `GET` requests have reached an inner layer, each with the number of its shapes.
     patterns: Recent<String, usize, 256>,
@@ -82,7 +90,7 @@ impl Id {
 }
 
 /// Returns whether a path segment is a number or a token. Mistaking the name of a route for one would leave its first burst uncoalesced.
-fn is_id(segment: &str) -> bool {
+pub(crate) fn is_id(segment: &str) -> bool {
     let digits = segment.bytes().filter(u8::is_ascii_digit).count();
     digits > 0 && digits == segment.len() || digits >= 3 && segment.len() >= 8
 }
@@ -95,12 +103,25 @@ impl Position {
             is_outgoing: keys.is_outgoing,
             methods,
             depth,
+            has_rules: false,
+            has_everything: false,
+            sees_routes: AtomicBool::new(false),
             routes: Recent::default(),
             patterns: Recent::default(),
             watched: Recent::default(),
             uris: Recent::default(),
             taken: Recent::default(),
         }
+    }
+
+    /// Notes whether a request has a matched route. Returns `true` if it has none, although earlier requests had one.
+    pub(crate) fn note_route(&self, head: &Parts) -> bool {
+        let has_route = declared_route(head).is_some();
+        let sees_routes = self.sees_routes.load(Ordering::Relaxed);
+        if has_route && !sees_routes {
+            self.sees_routes.store(true, Ordering::Relaxed);
+        }
+        sees_routes && !has_route
     }
 
     /// Returns whether the layer lists the gRPC method of a request.

@@ -22,7 +22,17 @@ pub(crate) fn route_name(head: &Parts, semantics: ResponseSemantics) -> (Cow<'_,
     if matches!(semantics, ResponseSemantics::Grpc(_)) && is_grpc(&head.headers) && path.len() <= MAX_METHOD {
         return (path.into(), false);
     }
-    declared_route(head).map_or_else(|| (pattern_of(path).into(), false), |route| (route.into(), true))
+    whole_route(head).map_or_else(|| (pattern_of(path).into(), false), |route| (route.into(), true))
+}
+
+/// Returns the matched route as a rule names it, with the prefixes of nested routers.
+pub(crate) fn whole_route(head: &Parts) -> Option<&str> {
+    let mut route = declared_route(head)?;
+    // A router behind a catch-all receives the whole path, but axum still appends its route to the catch-all.
+    while let Some(end) = route.find("/{*").and_then(|start| Some(start + route[start..].find("}/")?)) {
+        route = &route[end + 1..];
+    }
+    Some(route)
 }
 
 /// Returns the route that a router has matched.

@@ -1,121 +1,101 @@
-//! The patterns in invalidation rules. They are parsed once, and compared with paths after percent-decoding.
+//! A [pattern](super::pattern) that is parsed once, and compared with paths after percent-decoding.
 
 use std::borrow::Cow;
 
-use super::{grpc_key::MethodPattern, pattern::is_valid, query::decoded};
+use super::{
+    grpc_key::MethodPattern,
+    pattern::{Piece, is_match, is_valid, pieces},
+    query::decoded,
+};
 
-/// A route in axum's syntax, or a gRPC method.
+/// A route in axum's syntax, or a prefix of paths.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct RoutePattern(Vec<Piece>);
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Piece {
-    /// In the form of [`normalized`].
-    Literal(Vec<u8>),
-    /// `{name}`: the rest of a segment.
-    Segment(String),
-    /// `{*name}`: the rest of the path.
-    Rest(String),
-    /// The `*` after the prefix of a gRPC method, which may match nothing.
-    Suffix,
+pub(crate) struct RoutePattern {
+    text: Box<str>,
+    /// Literals are [`normalized`].
+    pieces: Vec<Piece<Vec<u8>, String>>,
 }
 
 /// The names of parameters, and their values in a path.
 pub(crate) type Parameters<'a> = Vec<(&'a str, &'a [u8])>;
 
 impl RoutePattern {
-    /// Returns `None` if the route is malformed, or could never match what its author meant.
-    pub(crate) fn of_route(mut route: &str) -> Option<Self> {
-        // `/:id`, `/<id>` and `/*rest` are parameters in other routers, and in axum before 0.8.
-        let is_foreign = route.contains("/:") || route.contains("/*") || route.contains("/<");
-        if !is_valid(route) || is_foreign || route.contains(['?', '#']) || route.contains(char::is_whitespace) {
-            return None;
-        }
-
-        let mut pattern = Self(Vec::new());
-        while let Some(at) = route.find(['{', '}']) {
-            let (brace, after) = route[at..].split_at(1);
-            if let Some(after) = after.strip_prefix(brace) {
-                pattern.push_literal(&route[..=at]);
-                route = after;
-                continue;
-            }
-            pattern.push_literal(&route[..at]);
-            let (name, after) = after.split_once('}')?;
-            if pattern.has_parameter(name.trim_start_matches('*')) {
-                return None;
-            }
-            pattern.0.push(
-                name.strip_prefix('*').map_or_else(|| Piece::Segment(name.into()), |name| Piece::Rest(name.into())),
-            );
-            route = after;
-        }
-        pattern.push_literal(route);
-        Some(pattern)
+    /// Returns `None` if the route is malformed.
+    pub(crate) fn of_route(route: &str) -> Option<Self> {
+        let pieces = pieces(route).map(|piece| piece.map(|text| normalized(text).into_owned(), |name| (*name).into()));
+        is_valid(route).then(|| Self { text: route.into(), pieces: pieces.collect() })
     }
 
     /// Returns `None` if `method` is not like `/package.Service/Method` or `/package.Service/Get*`.
     pub(crate) fn of_method(method: &str) -> Option<Self> {
-        MethodPattern::new(method)?;
-        let mut pattern = Self(Vec::new());
-        pattern.push_literal(method.trim_end_matches('*'));
-        pattern.0.extend(method.ends_with('*').then_some(Piece::Suffix));
-        Some(pattern)
+        let MethodPattern { path, is_prefix, .. } = MethodPattern::new(method)?;
+        let pattern = Self { pieces: vec![Piece::Literal(normalized(&path).into_owned())], text: path };
+        Some(if is_prefix { pattern.into_prefix() } else { pattern })
     }
 
-    /// The inverse of [`of_method`](Self::of_method).
-    pub(crate) fn to_method(&self) -> Option<MethodPattern> {
-        match self.pieces() {
-            [Piece::Literal(path)] => MethodPattern::new(&String::from_utf8_lossy(path)),
-            [Piece::Literal(path), Piece::Suffix] => MethodPattern::new(&(String::from_utf8_lossy(path) + "*")),
+    /// Returns the pattern for all paths that start like this one.
+    pub(crate) fn into_prefix(mut self) -> Self {
+        self.pieces.push(Piece::Suffix);
+        Self { text: format!("{}*", self.text).into(), ..self }
+    }
+
+    pub(crate) fn text(&self) -> &str {
+        &self.text
+    }
+
+    /// Returns the names of the parameters.
+    pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
+        self.pieces.iter().filter_map(|piece| match piece {
+            Piece::Segment(name) | Piece::Rest(name) => Some(name.as_str()),
             _ => None,
-        }
+        })
     }
 
-    fn push_literal(&mut self, text: &str) {
-        if !text.is_empty() {
-            self.0.push(Piece::Literal(normalized(text).into_owned()));
-        }
-    }
-
-    pub(crate) fn pieces(&self) -> &[Piece] {
-        &self.0
-    }
-
-    pub(crate) fn has_parameter(&self, name: &str) -> bool {
-        self.0.iter().any(|piece| piece.name() == Some(name))
+    pub(crate) fn is_catch_all(&self) -> bool {
+        matches!(self.pieces.last(), Some(Piece::Rest(_)))
     }
 
     /// Returns the parameters in a [`normalized`] path, or `None` if it does not match.
-    pub(crate) fn captures<'a>(&'a self, mut path: &'a [u8]) -> Option<Parameters<'a>> {
+    #[inline]
+    pub(crate) fn captures<'a>(&'a self, path: &'a [u8]) -> Option<Parameters<'a>> {
+        let pieces = self.pieces.iter().map(|piece| piece.map(Vec::as_slice, String::as_str));
         let mut parameters = Vec::new();
-        for piece in &self.0 {
-            let (name, end) = match piece {
-                Piece::Literal(text) => {
-                    path = path.strip_prefix(text.as_slice())?;
-                    continue;
-                }
-                Piece::Suffix => return Some(parameters),
-                Piece::Segment(name) => (name, path.iter().position(|byte| *byte == b'/').unwrap_or(path.len())),
-                Piece::Rest(name) => (name, path.len()),
-            };
-            if end == 0 {
-                return None;
-            }
-            parameters.push((name.as_str(), &path[..end]));
-            path = &path[end..];
-        }
-        path.is_empty().then_some(parameters)
+        is_match(pieces, path, |name, value| parameters.push((name, &path[value]))).then_some(parameters)
     }
-}
 
-impl Piece {
-    /// Returns the name of a parameter.
-    pub(crate) fn name(&self) -> Option<&str> {
-        match self {
-            Self::Segment(name) | Self::Rest(name) => Some(name),
-            Self::Literal(_) | Self::Suffix => None,
+    /// Like [`captures`](Self::captures), but the path may have a trailing slash, with which many servers show the same resource.
+    #[inline]
+    pub(crate) fn covers<'a>(&'a self, path: &'a [u8]) -> Option<Parameters<'a>> {
+        self.captures(path).or_else(|| self.captures(path.strip_suffix(b"/")?))
+    }
+
+    /// Returns the path below `prefix` with these values, and with a nameless placeholder for each other parameter.
+    pub(crate) fn fill(&self, prefix: &[u8], parameters: &[(&str, &[u8])]) -> Vec<u8> {
+        let value = |wanted: &str| parameters.iter().find(|(name, _)| *name == wanted).map(|(_, value)| *value);
+        let mut path = Vec::with_capacity(64);
+        path.extend_from_slice(prefix);
+        for piece in &self.pieces {
+            path.extend_from_slice(match piece {
+                Piece::Literal(text) => text,
+                Piece::Segment(name) => value(name).unwrap_or(b"{}"),
+                Piece::Rest(name) => value(name).unwrap_or(b"{*}"),
+                Piece::Suffix | Piece::Malformed => b"{*}",
+            });
         }
+        path
+    }
+
+    /// Returns whether this pattern is `route`, with or without a prefix.
+    pub(crate) fn ends(&self, route: &str) -> bool {
+        Self::of_route(route).is_some_and(|route| route.shape().ends_with(&self.shape()))
+    }
+
+    /// Returns what identifies a route. That excludes the names of its parameters, and trailing slashes, which axum adds to the root of
+    /// a router inside `nest_service`.
+    pub(crate) fn shape(&self) -> Vec<u8> {
+        let mut shape = self.fill(b"", &[]);
+        while shape.pop_if(|byte| *byte == b'/').is_some() {}
+        shape
     }
 }
 

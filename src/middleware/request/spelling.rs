@@ -1,20 +1,29 @@
-//! Compares the spelling of a gRPC method in a setting with the path of a call that it does not match.
+//! Compares the spelling of a gRPC method or a route in a setting with the path of a request that it does not match.
 
 use super::grpc_key::MethodPattern;
 
 /// How close two names are, from the closest to the most distant.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Likeness {
-    /// No API has both names, as with `set_price` or `SetPirce` beside `SetPrice`.
+    /// They differ at most in case and punctuation, as `set_price` and `SetPrice` do.
+    Same,
+    /// No API has both names, as with `SetPirce` beside `SetPrice`.
     Misspelt,
     /// Both names could exist, as with `SetPrices` beside `SetPrice`, or with two versions of a package.
     Sibling,
     Unrelated,
 }
 
-pub(super) fn likeness(pattern: &MethodPattern, path: &str) -> Likeness {
+/// How close a method in a setting is to that of a call.
+pub(super) struct MethodLikeness {
+    pub(super) package: Likeness,
+    /// The service and the method together.
+    pub(super) name: Likeness,
+}
+
+pub(super) fn likeness(pattern: &MethodPattern, path: &str) -> MethodLikeness {
     let (Some(written), Some(called)) = (Path::parse(&pattern.path), Path::parse(path)) else {
-        return Likeness::Unrelated;
+        return MethodLikeness { package: Likeness::Unrelated, name: Likeness::Unrelated };
     };
 
     let package = match written.package {
@@ -26,7 +35,36 @@ pub(super) fn likeness(pattern: &MethodPattern, path: &str) -> Likeness {
     let prefixes = words.map(|(end, _)| compare(written.method, &called.method[..end]));
     let method = prefixes.fold(compare(written.method, called.method), Likeness::min);
 
-    package.max(compare(written.service, called.service)).max(method)
+    MethodLikeness { package, name: compare(written.service, called.service).max(method) }
+}
+
+/// Returns `pattern` with the spelling of `path`, if they differ only by typos. `route` is the route that has matched the path.
+pub(crate) fn respelt_route(pattern: &str, path: &str, route: Option<&str>) -> Option<String> {
+    let [pattern, path, route] = [pattern, path, route.unwrap_or_default()]
+        .map(|text| text.split('/').filter(|segment| !segment.is_empty()).collect::<Vec<_>>());
+    // Inside a nested router, the path lacks the first segments of its route.
+    let route = &route[route.len().saturating_sub(path.len())..];
+
+    let mut respelt = String::new();
+    for (index, &written) in pattern.iter().enumerate() {
+        let requested = *path.get(index)?;
+        let meant = match route.get(index).filter(|declared| declared.contains('{')) {
+            _ if written == requested || written.contains('{') => written,
+            // `$id` means `{id}`. Any other literal is one value of the parameter.
+            Some(parameter) if compare(written, parameter) == Likeness::Same => parameter,
+            None if is_typo(written, requested) => requested,
+            _ => return None,
+        };
+        respelt.extend(["/", meant]);
+    }
+    Some(respelt)
+}
+
+/// Versions, ids and language codes differ by one character on purpose.
+fn is_typo(written: &str, requested: &str) -> bool {
+    let is_word = |segment: &str| segment.len() > 2 && !segment.contains(char::is_numeric);
+    let limit = if is_word(written) && is_word(requested) { Likeness::Sibling } else { Likeness::Same };
+    written.is_ascii() && compare(written, requested) <= limit
 }
 
 struct Path<'a> {
@@ -53,7 +91,7 @@ fn compare(written: &str, called: &str) -> Likeness {
     let end = written[start..].iter().rev().zip(called[start..].iter().rev()).take_while(|(a, b)| a == b).count();
 
     match (&written[start..written.len() - end], &called[start..called.len() - end]) {
-        ([], []) => Likeness::Misspelt,
+        ([], []) => Likeness::Same,
         ([a, b], [c, d]) if a == d && b == c => Likeness::Misspelt,
         ([extra], []) | ([], [extra]) if end == 0 || *extra == b's' || extra.is_ascii_digit() => Likeness::Sibling,
         ([_], []) | ([], [_]) => Likeness::Misspelt,

@@ -143,17 +143,17 @@ fn sent_uri<'a>(seen: &'a Uri, _: &'a Extensions) -> &'a Uri {
 
 /// Returns the pattern of the prefix that routers have removed.
 #[cfg(feature = "axum")]
-pub(super) fn mount(head: &Parts) -> Option<&str> {
+pub(crate) fn mount(head: &Parts) -> Option<&str> {
     head.extensions.get::<axum::extract::NestedPath>().map(axum::extract::NestedPath::as_str)
 }
 
 #[cfg(not(feature = "axum"))]
-pub(super) fn mount(_: &Parts) -> Option<&str> {
+pub(crate) fn mount(_: &Parts) -> Option<&str> {
     None
 }
 
 /// Returns the path for a router nested at `mount` sees, or `None` if the router does not match `path`.
-fn path_below<'p>(mount: &str, path: &'p str) -> Option<&'p str> {
+pub(crate) fn path_below<'p>(mount: &str, path: &'p str) -> Option<&'p str> {
     let mount = mount.trim_end_matches('/');
     let end = path.match_indices('/').nth(mount.matches('/').count()).map_or(path.len(), |(end, _)| end);
     let (prefix, rest) = path.split_at(end);

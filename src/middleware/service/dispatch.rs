@@ -18,6 +18,7 @@ use crate::{
             ranges::{answer_with_parts, may_use_parts},
             respond::not_cached,
         },
+        config::rules::tag_route,
         context::Context,
         inner::{InnerBody, InnerRequest, InnerService, PendingReply, ReplyResult},
         outcome::{BypassReason, Outcome},
@@ -55,6 +56,7 @@ pub(super) fn dispatch<S: InnerService<B, R>, B: Send + 'static, R: InnerBody>(
     let inner = inner.clone();
     match (route, remote_key) {
         (Route::Bypass(reason), _) => {
+            context.check_rules_for_read(&mut head);
             let bypass = Bypass::new(context, &mut head, reason);
             ResponseFuture::bypassed(inner, head, body, bypass)
         }
@@ -68,9 +70,10 @@ pub(super) fn dispatch<S: InnerService<B, R>, B: Send + 'static, R: InnerBody>(
                         inspect_hit(&context, &conditions, &head, &response);
                         return finish_request(&context, monitored, Ok(response));
                     }
-                    Err(read) => Box::new((key, read)),
+                    Err(read) => Box::new((tag_route(&context.config.keys.layer, &head, key), read)),
                 };
 
+                let base = prepare_miss(&context, &mut head, base);
                 let request = InnerRequest::new(inner, head, body);
                 let result =
                     after_read(Miss::new(&context, base, conditions, request, started, &mut monitored), read).await;
@@ -126,15 +129,22 @@ fn after_read(mut miss: Miss<'_>, read: Box<(Key, Read<StoredResponse>)>) -> Pen
     Box::pin(async move { miss.try_variants(Some(read)).await })
 }
 
+/// Does the work for rules that hits are spared, and returns the key with all its tags.
+fn prepare_miss(context: &Context, head: &mut Parts, key: Key) -> Key {
+    context.check_rules_for_read(head);
+    tag_route(&context.config.keys.layer, head, key)
+}
+
 async fn follow_route(
     context: &Arc<Context>,
     route: Route,
-    request: Box<InnerRequest>,
+    mut request: Box<InnerRequest>,
     started: Instant,
     monitored: &mut MonitoredRequest,
 ) -> ReplyResult {
     match route {
         Route::Coalesce(key, conditions) => {
+            let key = prepare_miss(context, &mut request.head, key);
             let uses_parts = may_use_parts(context, &key, &conditions, &request.head);
             let mut miss = Miss::new(context, key, conditions, request, started, monitored);
             if uses_parts { Box::pin(answer_with_parts(&mut miss)).await } else { miss.answer().await }
@@ -143,7 +153,10 @@ async fn follow_route(
             let execution = monitored.call_alone(BypassReason::Method.text());
             change(Arc::clone(context), Mode::On, request, is_rejection, execution).await
         }
-        Route::Bypass(reason) => call_alone(context, request, reason, monitored).await,
+        Route::Bypass(reason) => {
+            context.check_rules_for_read(&mut request.head);
+            call_alone(context, request, reason, monitored).await
+        }
         Route::NotCached => Ok(not_cached()),
     }
 }

@@ -166,6 +166,9 @@ impl<'a> OffOrShadow<'a> {
 
     /// Counts a request that is no write, and lets shadow mode observe it if it would be coalesced.
     fn observe(self, head: &mut Parts, routed: Option<(Route, Parts)>) -> Bypass {
+        if routed.is_some() {
+            self.context.check_rules_for_read(head);
+        }
         let reporter = routed.and_then(|(route, copy)| {
             match route {
                 Route::Coalesce(key, conditions) => return self.shadow_flight(&key, copy, conditions),

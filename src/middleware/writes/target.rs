@@ -28,7 +28,6 @@ use crate::{
         context::Context,
         request::{
             body_key::ResponseCheck,
-            effect::Effect,
             target::{is_from_client, original, set_uri, to_origin_form},
         },
         response::{body_check::decode, caching::declared_length, semantics::ResponseSemantics},
@@ -52,9 +51,9 @@ impl Target {
         note_write(&self.context, &self.head);
         if named.is_none() && !response.contains_key(CACHE_GROUP_INVALIDATION) {
             self.context.causes.inspect_write(&self.context.config);
-            if self.context.depth() == 0 && !Effect::has_inner_layer(&self.head.extensions) {
-                self.context.causes.inspect_lone_write(&self.context.config, &self.head);
-            }
+        }
+        if named.is_none() {
+            self.context.check_rules_for_write(&self.head, response);
         }
         self.context.causes.inspect_tags(&self.context.config, response, CACHE_GROUP_INVALIDATION, "PurgeTags");
 

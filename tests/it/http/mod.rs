@@ -28,6 +28,7 @@ mod ranges;
 mod refinements;
 mod request_ids;
 mod revalidate;
+mod rule_mistakes;
 mod rules;
 mod settings;
 mod settle;

@@ -187,6 +187,18 @@ impl BodyKey {
         may_read && !is_call && !head.headers.contains_key(EXPECT) && length <= self.max_body as u64
     }
 
+    /// Returns whether every request that has a valid body counts as a read.
+    pub(crate) fn knows_no_writes(&self) -> bool {
+        match self.kind {
+            Kind::Digest => true,
+            #[cfg(feature = "json")]
+            Kind::Json(_) => true,
+            Kind::Closure(_) => false,
+            #[cfg(feature = "graphql")]
+            Kind::GraphQl => false,
+        }
+    }
+
     /// Returns what distinguishes a request with this content from others for the same URI.
     pub(crate) fn of(&self, head: &Parts, content: &Bytes) -> Result<Key, NoKey> {
         let key = self.kind.key(head, content)?;

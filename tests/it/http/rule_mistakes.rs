@@ -1,0 +1,288 @@
+//! Rules that do not say what their author meant. They cost hits or a warning, and leave no outdated response in silence.
+
+use axum::{
+    Router,
+    routing::{MethodRouter, any},
+};
+use http::Method;
+use support::log::Log;
+use tower::Layer;
+use tower_singleflight::{BodyKey, Invalidation, SingleflightLayer, backend::Memory};
+
+use super::support::{get, is_hit, request, secs, send};
+
+const PAGES: [&str; 4] = ["/books", "/books/1?full", "/books/2", "/about"];
+
+fn everything() -> Invalidation {
+    Invalidation::new().everything()
+}
+
+fn layer(invalidation: Invalidation) -> SingleflightLayer {
+    layer_on(Memory::new(), invalidation)
+}
+
+fn layer_on(memory: Memory, invalidation: Invalidation) -> SingleflightLayer {
+    SingleflightLayer::new(memory, "library").ttl(secs(60)).invalidation(invalidation)
+}
+
+fn page() -> MethodRouter {
+    any(async || "page")
+}
+
+fn library() -> Router {
+    let routes = ["/books", "/books/", "/books/{id}", "/books/import", "/about"];
+    routes.into_iter().fold(Router::new(), |router, route| router.route(route, page()))
+}
+
+async fn call(app: &Router, method: &str, uri: &str) {
+    assert!(send(app, request(method, uri, &[], "")).await.status().is_success(), "{method} {uri}");
+}
+
+/// Caches the pages below `prefix`, and returns those that are misses after `change`.
+async fn lost(app: &Router, prefix: &str, change: impl Future) -> Vec<&'static str> {
+    let is_cached = async |page| is_hit(&send(app, get(&format!("{prefix}{page}"))).await);
+    for page in PAGES {
+        assert!(is_cached(page).await || is_cached(page).await, "{page} is not cached");
+    }
+    change.await;
+
+    let mut lost = Vec::new();
+    for page in PAGES {
+        if !is_cached(page).await {
+            lost.push(page);
+        }
+    }
+    lost
+}
+
+/// Like [`lost`] for a `PUT`. It is sent twice, so that a repeated warning shows.
+async fn lost_by_put(app: &Router, prefix: &str, path: &str) -> Vec<&'static str> {
+    let uri = format!("{prefix}{path}");
+    let first = lost(app, prefix, call(app, "PUT", &uri)).await;
+    assert_eq!(lost(app, prefix, call(app, "PUT", &uri)).await, first);
+    first
+}
+
+/// Fails if a rule takes the write of another route, or if the names of parameters count.
+#[tokio::test(start_paused = true)]
+async fn rule_cancels_everything_only_for_its_whole_route() {
+    let log = Log::install();
+    for (write, path, advice) in [
+        ("/books/{isbn}", "/books/1", None),
+        ("PUT /books/import", "/books/import", None),
+        ("/books/{id}", "/books/import", Some("\"PUT /books/import\"")),
+        ("/books/{*rest}", "/books/1", Some("\"PUT /books/{id}\"")),
+        ("/books/1", "/books/1", Some("\"PUT /books/{id}\"")),
+        ("/books/import", "/books/%69mport", Some("\"PUT /books/{id}\"")),
+        ("/books", "/books/", Some("\"PUT /books/\"")),
+    ] {
+        let app = library().layer(layer(everything().route(write, ["/books"])));
+        let lost = lost_by_put(&app, "", path).await;
+        assert_eq!(lost, if advice.is_some() { &PAGES } else { &PAGES[..1] }, "{write} {path}");
+        log.assert(advice.as_ref().map(std::slice::from_ref).as_slice());
+    }
+}
+
+/// Fails if a rule without the prefix cancels `everything`, or if the pattern in the log does not.
+#[tokio::test(start_paused = true)]
+async fn rule_needs_the_prefix_of_nest_to_cancel_everything() {
+    let log = Log::install();
+    let apps: [fn(SingleflightLayer) -> Router; 3] = [
+        |layer| Router::new().nest("/{city}", library().layer(layer)),
+        |layer| Router::new().nest_service("/{city}", library().layer(layer)),
+        |layer| Router::new().nest("/{city}", library()).layer(layer),
+    ];
+    for app in apps {
+        let relative = app(layer(everything().route("PUT /books/{id}", ["/books"])));
+        assert_eq!(lost_by_put(&relative, "/oslo", "/books/1").await, PAGES);
+        log.assert(&[&["\"PUT /{city}/books/{id}\""]]);
+
+        let full = app(layer(everything().route("PUT /{city}/books/{id}", ["/{city}/books"])));
+        assert_eq!(lost_by_put(&full, "/oslo", "/books/1").await, ["/books"]);
+        log.assert(&[]);
+    }
+}
+
+/// Fails if a rule is useless without a matched route, or with the odd ones that axum reports for a router inside a service.
+#[tokio::test(start_paused = true)]
+async fn rule_cancels_everything_behind_a_service() {
+    let log = Log::install();
+    let layer = || layer(everything().route("/books", ["/about"]));
+    let books = Router::new().route("/", page()).route("/{id}", page());
+    let shared = layer();
+    for app in [
+        Router::new().fallback_service(layer().layer(library())),
+        Router::new().route_service("/{*all}", library().layer(layer()).into_service()),
+        Router::new().route("/about", page().layer(shared.clone())).nest_service("/books", books.layer(shared)),
+    ] {
+        assert_eq!(lost_by_put(&app, "", "/books").await, ["/books", "/about"]);
+    }
+    log.assert(&[]);
+}
+
+/// Fails if a pattern of another router purges nothing, or goes unnoticed.
+#[tokio::test(start_paused = true)]
+async fn foreign_pattern_works_and_is_named() {
+    let log = Log::install();
+    for (target, expected) in [
+        ("/books*", &PAGES[..3]),
+        ("/books/[id]", &PAGES[1..2]),
+        ("/books/${id}", &PAGES[1..2]),
+        ("/books/[...all]", &PAGES[1..3]),
+        ("/books/[[...all]]", &PAGES[..3]),
+        ("/books/.*", &PAGES[1..3]),
+        (r"/books/(\d+)", &PAGES[1..3]),
+        ("/books/%s", &PAGES[1..3]),
+        ("/{all...}", &PAGES),
+        ("/books;/books/{id}", &PAGES[..2]),
+    ] {
+        let app = library().layer(layer(Invalidation::new().route("/books/{id}", [target])));
+        assert_eq!(lost_by_put(&app, "", "/books/1").await, expected, "{target}");
+        log.assert(&[&[target, "syntax"]]);
+    }
+
+    // A guess is no reason to cancel `everything`.
+    for (invalidation, expected) in [(Invalidation::new(), &PAGES[1..2]), (everything(), &PAGES)] {
+        let app = Router::new().fallback(page()).layer(layer(invalidation.route("/books/[id]", ["/books/{id}"])));
+        assert_eq!(lost_by_put(&app, "", "/books/1").await, expected);
+        log.assert(&[&["/books/[id]", "syntax"]]);
+    }
+}
+
+/// Fails if a trailing slash in a rule makes it useless.
+#[tokio::test(start_paused = true)]
+async fn pattern_matches_without_its_trailing_slash() {
+    let app = library().layer(layer(Invalidation::new().route("/books/{id}/", ["/books/", "/books/{id}/"])));
+    assert_eq!(lost_by_put(&app, "", "/books/1").await, PAGES[..2]);
+}
+
+/// Fails if a typo leaves the route outdated that `everything` had covered.
+#[tokio::test(start_paused = true)]
+async fn misspelt_target_is_named_and_its_route_purged() {
+    let log = Log::install();
+    for (target, meant, expected) in [
+        ("/v1/book", "\"/v1/books\"", &PAGES[..1]),
+        ("/V1/Books", "\"/v1/books\"", &PAGES[..1]),
+        ("/books", "\"/v1/books\"", &PAGES[..1]),
+        ("/v1/boosk/{id}", "\"/v1/books/{id}\"", &PAGES[1..2]),
+        ("/v1/books/$id", "\"/v1/books/{id}\"", &PAGES[1..2]),
+        ("/v1/book/{any}", "\"/v1/books/{any}\"", &PAGES[1..3]),
+    ] {
+        let app = Router::new().nest("/v1", library()).layer(layer(everything().route("/v1/books/{id}", [target])));
+        assert_eq!(lost_by_put(&app, "/v1", "/books/1").await, expected, "{target}");
+        log.assert(&[&[target, meant]]);
+    }
+
+    let proxy = Router::new().fallback(page()).layer(layer(everything().route("/books/{id}", ["/book/{id}"])));
+    assert_eq!(lost_by_put(&proxy, "", "/books/1").await, PAGES[1..2]);
+    log.assert(&[&["/book/{id}", "/books/{id}"]]);
+}
+
+/// Fails if a target counts as a mistake merely because it is unusual, is rarely read, or has a similar neighbour.
+#[tokio::test(start_paused = true)]
+async fn correct_targets_are_not_named() {
+    let log = Log::install();
+    let targets = ["/books", "/book", "/abouts", "/about2", "/books/3", "/feed/", "/$metadata", "/c++", "/a;v", "/%2A"];
+    let app = library().route("/abouts", page()).route("/old/books/{id}", page());
+    let app = app.layer(layer(everything().route("/books/{id}", targets)));
+    send(&app, request("GET", "/abouts", &[("cache-control", "no-store")], "")).await;
+
+    assert_eq!(lost_by_put(&app, "", "/old/books/1").await, PAGES);
+    assert_eq!(lost_by_put(&app, "", "/books/1").await, ["/books"]);
+    log.assert(&[]);
+}
+
+/// Fails if a rule that can never apply goes unnoticed, or if one that other requests or layers apply is named.
+#[tokio::test(start_paused = true)]
+async fn rule_for_a_request_that_is_no_write_is_named() {
+    let log = Log::install();
+    let ruled = || layer(Invalidation::new().route("POST /books", ["/about"]));
+    let [alone, inner, outer] = [ruled(), ruled(), ruled()];
+    let none = |layer: &SingleflightLayer| layer.clone().invalidation(Invalidation::none());
+    for (app, content_type, cause) in [
+        (library().layer(ruled().body_key(BodyKey::digest())), "text/plain", Some("`body_key`")),
+        (library().layer(ruled()), "application/grpc", Some("GrpcSingleflightLayer")),
+        (library().layer(none(&alone)), "text/plain", Some("Invalidation::none")),
+        (library().layer(ruled().body_key(BodyKey::by(|_, _| Some("query")))), "text/plain", None),
+        (library().layer(inner.clone()).layer(none(&inner)), "text/plain", None),
+        (library().layer(none(&outer)).layer(outer), "text/plain", None),
+    ] {
+        for body in ["a", "b"] {
+            send(&app, request("POST", "/books", &[("content-type", content_type)], body)).await;
+        }
+        log.assert(cause.as_ref().map(std::slice::from_ref).as_slice());
+    }
+}
+
+/// Fails if a scanner empties the cache in silence, or if a layer that never sees routes is taken for a fallback.
+#[tokio::test(start_paused = true)]
+async fn write_to_a_fallback_is_named_once() {
+    let log = Log::install();
+    let app = library().fallback(page()).layer(layer(everything()));
+    assert_eq!(lost_by_put(&app, "", "/wp-login.php").await, PAGES);
+    log.assert(&[&["matches no route", "route_layer"]]);
+
+    let remedied = library().fallback(page()).route_layer(layer(everything()));
+    assert_eq!(lost_by_put(&remedied, "", "/wp-login.php").await, [""; 0]);
+    let layer = layer(everything());
+    let around = Router::new().fallback_service(layer.layer(library().layer(layer.clone())));
+    assert_eq!(lost_by_put(&around, "", "/books/1").await, PAGES);
+    log.assert(&[]);
+}
+
+/// Fails if the rule that a clone sets for one write leaves responses outdated after its other writes.
+#[tokio::test(start_paused = true)]
+async fn clone_keeps_the_everything_of_its_original() {
+    let log = Log::install();
+    let layer = layer(everything());
+    let clone = layer.clone().invalidation(Invalidation::new().route("/loans/{id}", ["/books"]));
+    let loans = Router::new().route("/loans/{id}", page()).route("/loans/all", page());
+    let app = library().layer(layer).merge(loans.layer(clone.clone()).layer(clone));
+
+    assert_eq!(lost_by_put(&app, "", "/loans/1").await, ["/books"]);
+    log.assert(&[]);
+    assert_eq!(lost_by_put(&app, "", "/loans/all").await, PAGES);
+    log.assert(&[&["/loans/all", "everything()"]]);
+}
+
+/// Fails if `everything` misses a new layer with the same name in silence.
+#[tokio::test(start_paused = true)]
+async fn inner_layer_is_covered_or_named() {
+    let log = Log::install();
+    let app = |handle: fn(&Memory) -> Memory| {
+        let memory = Memory::new();
+        let reads = library().layer(layer_on(handle(&memory), Invalidation::new()));
+        reads.route("/loans", page()).layer(layer_on(memory, everything()))
+    };
+    assert_eq!(lost_by_put(&app(Memory::clone), "", "/loans").await, PAGES);
+    log.assert(&[]);
+    lost_by_put(&app(Memory::replica), "", "/loans").await;
+    log.assert(&[&["backend handle", "everything()"]]);
+}
+
+/// Fails if a target that matches any value misses the responses of a service that lacks the rule.
+#[tokio::test(start_paused = true)]
+async fn rule_reaches_a_service_with_only_everything() {
+    let memory = Memory::new();
+    let writer = library().layer(layer_on(memory.replica(), everything().route("/books/import", ["/books/{any}"])));
+    let reader = library().layer(layer_on(memory, everything()));
+    assert_eq!(lost(&reader, "", call(&writer, "PUT", "/books/import")).await, PAGES[1..3]);
+}
+
+/// Fails if a job needs another spelling of a path than a rule or a request does.
+#[tokio::test(start_paused = true)]
+async fn handle_matches_paths_as_rules_do() {
+    let layer = layer(Invalidation::new().route("/books/{id}", ["/books", "/books/{id}"]));
+    let handle = layer.handle();
+    let app = Router::new().nest("/{city}", library().layer(layer));
+    for path in ["/books/1", "/books/1/", "/books/%31", "/oslo/books/1", "/oslo/books/%31/"] {
+        assert_eq!(lost(&app, "/oslo", async { handle.invalidate_path(path).await.unwrap() }).await, PAGES[1..2]);
+        let write = async { handle.apply_rules(Method::PUT, path).await.unwrap() };
+        assert_eq!(lost(&app, "/oslo", write).await, PAGES[..2], "{path}");
+    }
+    assert!(handle.invalidate_path("/oslo/about").await.is_err());
+
+    call(&app, "GET", "/oslo/books/").await;
+    handle.invalidate_path("/books").await.unwrap();
+    assert!(!is_hit(&send(&app, get("/oslo/books/")).await));
+}
