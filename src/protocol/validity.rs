@@ -7,10 +7,10 @@ use core::time::Duration;
 use std::collections::BTreeMap;
 
 use super::{
-    lease::Lifetimes,
+    lease::{Lifetimes, RecordInfo},
     purges::{PurgeList, PurgeNumber, Tag, Tags},
     time,
-    writes::Writes,
+    writes::{Writes, expire},
 };
 
 type Instant = time::Instant<time::Store>;
@@ -55,8 +55,8 @@ pub enum Use<'a> {
     Hit,
     /// A copy in this process is served without asking the store.
     NearHit,
-    /// A flight gives it to a caller who arrived at this moment.
-    Join(Stamp),
+    /// A flight gives it to a caller who arrived at this moment. A body that is still being produced has no record.
+    Join(Stamp, Option<&'a RecordInfo>),
     /// Its work has ended, and it is stored with these lifetimes.
     Store(&'a Lifetimes, &'a Windows),
     /// It is revalidated, or replaces an error.
@@ -136,7 +136,7 @@ pub fn judge<K>(subject: &Subject<'_, K>, usage: Use<'_>, known: &Knowledge<'_, 
 
     // A write concerns only the callers that arrive after it. Otherwise frequent writes would starve those who wait.
     let has_later_purge = match usage {
-        Use::Join(arrival) => purges_before(arrival, provenance, known.own) > tags.last_purge,
+        Use::Join(arrival, _) => purges_before(arrival, provenance, known.own) > tags.last_purge,
         _ => true,
     };
     if has_later_purge && known.list.is_purged(tags) {
@@ -149,9 +149,14 @@ pub fn judge<K>(subject: &Subject<'_, K>, usage: Use<'_>, known: &Knowledge<'_, 
     let is_expired = has_later_purge && known.list.expiry(tags, Instant::ZERO).is_some();
     let expiry = is_expired.then(&known.now).and_then(|now| Some((known.list.expiry(tags, now)?, now)));
     match (usage, expiry) {
-        (Use::Store(lifetimes, windows), _) => judge_new(tags, *lifetimes, windows, known),
+        (Use::Store(lifetimes, windows), _) => judge_new(tags, *lifetimes, windows, expiry, known),
         (_, None) => Validity::Current,
         (Use::NearHit, Some(_)) => Validity::AskStore,
+        (Use::Join(_, record), Some((at, now)))
+            if at <= now && !record.is_some_and(|record| expire(*record, at, now).is_usable()) =>
+        {
+            Validity::Removed
+        }
         (_, Some((at, now))) => Validity::Expired { at, now },
     }
 }
@@ -183,8 +188,14 @@ fn judge_unread<Clock>(usage: Use<'_>, known: &Knowledge<'_, Clock>) -> Validity
     if known.is_key_pending || is_purge_pending { Validity::AskStore } else { Validity::Current }
 }
 
-/// Shortens the lifetimes of a new result whose work began in the window of a write.
-fn judge_new(tags: &Tags, full: Lifetimes, windows: &Windows, known: &Knowledge<'_, impl Fn() -> Instant>) -> Validity {
+/// Shortens the lifetimes of a new result whose work began in the window of a write, or before an `expiry`.
+fn judge_new(
+    tags: &Tags,
+    full: Lifetimes,
+    windows: &Windows,
+    expiry: Option<(Instant, Instant)>,
+    known: &Knowledge<'_, impl Fn() -> Instant>,
+) -> Validity {
     // A job must not run again.
     if tags.is_job() {
         return Validity::Current;
@@ -195,6 +206,10 @@ fn judge_new(tags: &Tags, full: Lifetimes, windows: &Windows, known: &Knowledge<
     if tags.is_tagged() {
         let began = (known.now)().before(windows.elapsed);
         limited = known.list.writes(tags.tags.iter().copied()).limit(began, windows.settle, limited);
+    }
+    // Readers end the fresh time, but cannot count a stale window from before the record was stored.
+    if let Some((at, now)) = expiry {
+        limited = Lifetimes { stale: limited.stale.saturating_sub(now.since(at)), keep: full.total(), ..limited };
     }
     if limited.usable() < full.usable() { Validity::Provisional(limited) } else { Validity::Current }
 }
@@ -213,7 +228,7 @@ impl OwnPurges {
         let everything = (!tags.is_job()).then_some(&Tag::EVERYTHING);
         let last = tags.tags.iter().chain(everything).filter_map(|tag| self.pending.get(tag)).max();
         match (provenance, usage) {
-            (Provenance::Work(began), Use::Join(arrival)) if began >= arrival.own => false,
+            (Provenance::Work(began), Use::Join(arrival, _)) if began >= arrival.own => false,
             (Provenance::Work(began), _) => last.is_some_and(|last| *last > began),
             // A custom backend has no list, which would show a purge that was delivered during the read.
             (Provenance::Read(sent), _) if self.delivered.purge == PurgeNumber::default() => {

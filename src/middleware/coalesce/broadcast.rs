@@ -281,7 +281,7 @@ impl Broadcast<'_> {
     /// Returns whether no write concerns a request that joins now.
     fn is_current(&self) -> bool {
         let ledger = &self.context.engine.ledger;
-        ledger.judge(Subject::Result(&self.tags(), self.start.window.provenance()), Use::Join(ledger.stamp()))
+        ledger.judge(Subject::Result(&self.tags(), self.start.window.provenance()), Use::Join(ledger.stamp(), None))
             == Validity::Current
     }
 

@@ -5,9 +5,11 @@
 
 use std::{mem, sync::Arc};
 
+use tokio::time::Instant;
+
 use super::action::Answered;
 use crate::{
-    backend::{Fence, Found, Ledger, Provenance, PurgeNumber, Subject, Use, Validity},
+    backend::{Fence, Found, Ledger, Lifetimes, Provenance, PurgeNumber, Subject, Use, Validity},
     group::{
         answer::{Announcement, Answer, Arrival, Source, StoredValue, TagsOf, Work},
         engine::{
@@ -22,9 +24,12 @@ use crate::{
     monitor::{CallerSpan, RequestOutcome, WorkTrace},
     protocol::{
         flight::{CallerAnswer, CallerId, Input, Origin},
-        lease::Begun,
+        lease::{Begun, RecordInfo},
     },
 };
+
+/// A value that may have been invalidated since it was produced, and its record if it is complete.
+type Lasting<'a> = (Subject<'a, Key>, Option<RecordInfo>);
 
 /// The last results of one flight.
 pub(in crate::group::engine) struct Results<T> {
@@ -117,7 +122,7 @@ impl<T: Clone + Send + 'static> Results<T> {
         let known = self.offer.as_ref().and_then(|known| known.offer());
         let takes = |waiter: &Waiter<T>| {
             waiter.terms.kind.is_request()
-                && self.may_receive(Subject::Result(&head.tags, Provenance::Store), waiter.joining.arrival)
+                && self.may_receive((Subject::Result(&head.tags, Provenance::Store), None), waiter.joining.arrival)
         };
         if known.is_some_and(|known| known.fence > head.fence) || !flight.state().waiters.values().any(takes) {
             return;
@@ -153,8 +158,8 @@ impl<T: Clone + Send + 'static> Results<T> {
         }
     }
 
-    fn may_receive(&self, value: Subject<'_, Key>, caller: Arrival) -> bool {
-        self.ledger.judge(value, Use::Join(caller.stamp)) != Validity::Removed
+    fn may_receive(&self, (value, record): Lasting<'_>, caller: Arrival) -> bool {
+        self.ledger.judge(value, Use::Join(caller.stamp, record.as_ref())) != Validity::Removed
     }
 
     /// Returns what is known about the writes before a caller arrived.
@@ -223,16 +228,25 @@ impl<T: Clone + Send + 'static> Results<T> {
     }
 
     /// Returns the value of an answer, if it was read or announced some time ago. It can be purged meanwhile.
-    fn lasting<'a>(&'a self, answer: CallerAnswer, announced: Option<&'a Announcement>) -> Option<Subject<'a, Key>> {
-        let of_announcement = |announced: &'a Announcement| Subject::Result(&announced.tags, announced.provenance);
+    fn lasting<'a>(&'a self, answer: CallerAnswer, announced: Option<&'a Announcement>) -> Option<Lasting<'a>> {
+        let record = |since: Instant, lifetimes| RecordInfo { fence: Fence::NONE, age: since.elapsed(), lifetimes };
+        let of_announcement =
+            |announced: &'a Announcement| (Subject::Result(&announced.tags, announced.provenance), None);
+        let of_stored = |stored: &'a StoredValue<T>| {
+            let lifetimes = Lifetimes { fresh: stored.fresh, stale: stored.stale, ..Lifetimes::default() };
+            (stored.subject(), Some(record(stored.stored_at, lifetimes)))
+        };
+        let of_work = |ended: &'a Ended<T>| {
+            let record = ended.value.as_ref().map(|(_, lifetimes)| record(ended.at, *lifetimes));
+            (Subject::Result(&ended.tags, ended.provenance), record)
+        };
+
         match answer {
-            CallerAnswer::Stale => self.stale.as_deref().map(StoredValue::subject),
+            CallerAnswer::Stale => self.stale.as_deref().map(of_stored),
             CallerAnswer::Announced => announced.map(of_announcement),
             CallerAnswer::Offered => self.offer.as_deref().map(of_announcement),
-            CallerAnswer::Value(Origin::Computed(_) | Origin::Landed) => {
-                self.ended.as_ref().map(|ended| Subject::Result(&ended.tags, ended.provenance))
-            }
-            CallerAnswer::Value(Origin::Stored | Origin::Elsewhere) => self.found.as_deref().map(StoredValue::subject),
+            CallerAnswer::Value(Origin::Computed(_) | Origin::Landed) => self.ended.as_deref().map(of_work),
+            CallerAnswer::Value(Origin::Stored | Origin::Elsewhere) => self.found.as_deref().map(of_stored),
             _ => None,
         }
     }
