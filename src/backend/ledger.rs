@@ -94,3 +94,6 @@ impl Ledger {
         self.log.purge_delivered(purge, number, self.purges.last());
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -70,12 +70,14 @@ impl Found {
 
     /// Ends the fresh time at `expiry`.
     pub(crate) fn expire(&mut self, expiry: time::Instant<time::Store>, now: time::Instant<time::Store>) {
+        self.tags.set_provisional();
         RecordInfo { age: self.age, lifetimes: self.lifetimes, .. } = writes::expire(self.info(), expiry, now);
     }
 
     /// Returns the result with the fresh time that an earlier [`expire`](Self::expire) has left it.
     #[cfg(feature = "redis")]
-    pub(super) fn expired_at(self, fresh: Duration) -> Self {
+    pub(super) fn expired_at(mut self, fresh: Duration) -> Self {
+        self.tags.set_provisional();
         Self {
             age: self.age.max(Duration::from_micros(1)),
             lifetimes: Lifetimes { fresh, keep: self.lifetimes.total(), ..self.lifetimes },

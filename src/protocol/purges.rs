@@ -41,6 +41,14 @@ impl Tag {
     /// Marks the result of a strict job among its tags. Its number is arbitrary, and stored.
     pub(crate) const JOB: Self = Self(0x4be0_c79a_15d2_83e7);
 
+    /// Marks a result whose lifetimes a write has shortened. Redis stores it as a field of the record, which the releases skip.
+    pub(crate) const PROVISIONAL: Self = Self(0x6a09_e667_f3bc_c908);
+
+    /// Returns whether this describes a result, and cannot be purged.
+    pub(crate) fn is_mark(self) -> bool {
+        self == Self::JOB || self == Self::PROVISIONAL
+    }
+
     /// Returns the tag with this name.
     pub fn new(name: impl AsRef<[u8]>) -> Self {
         let hash: [u8; 32] = Sha256::digest(name).into();
@@ -98,7 +106,16 @@ impl Tags {
 
     /// Returns whether a purge by tag can concern the result.
     pub(crate) fn is_tagged(&self) -> bool {
-        self.tags.iter().any(|tag| *tag != Tag::JOB)
+        self.tags.iter().any(|tag| !tag.is_mark())
+    }
+
+    /// Returns whether a write has shortened the lifetimes of the result.
+    pub(crate) fn is_provisional(&self) -> bool {
+        self.tags.contains(&Tag::PROVISIONAL)
+    }
+
+    pub(crate) fn set_provisional(&mut self) {
+        self.include(&[Tag::PROVISIONAL.0]);
     }
 
     /// Adds the tags that are missing.

@@ -61,6 +61,8 @@ pub enum Use<'a> {
     Store(&'a Lifetimes, &'a Windows),
     /// It is revalidated, or replaces an error.
     InsteadOfError,
+    /// It replaces the wait for a permit, or the refusal at its end.
+    InsteadOfQueue,
     /// A copy in this process is served because the store does not answer.
     Outage,
 }
@@ -79,6 +81,8 @@ pub enum Validity {
         /// The time of the verdict.
         now: Instant,
     },
+    /// A write has shortened its lifetimes, but it serves until its original expiry, so that an outage of the database does not cost it.
+    StandIn,
     /// It must not be used.
     Removed,
     /// Only the store can tell, once it has received the pending writes of this process.
@@ -150,6 +154,7 @@ pub fn judge<K>(subject: &Subject<'_, K>, usage: Use<'_>, known: &Knowledge<'_, 
     let expiry = is_expired.then(&known.now).and_then(|now| Some((known.list.expiry(tags, now)?, now)));
     match (usage, expiry) {
         (Use::Store(lifetimes, windows), _) => judge_new(tags, *lifetimes, windows, expiry, known),
+        (Use::InsteadOfError, _) if is_expired || tags.is_provisional() => Validity::StandIn,
         (_, None) => Validity::Current,
         (Use::NearHit, Some(_)) => Validity::AskStore,
         (Use::Join(_, record), Some((at, now)))

@@ -183,13 +183,12 @@ impl Freshness {
         Self { lifetime, stale_while_revalidate: Duration::ZERO, stale_if_error: Duration::ZERO, ..self }
     }
 
-    /// Makes the response fresh for `fresh` at most, and stale for `stale` after that. It replaces errors as long as before.
+    /// Makes the response fresh for `fresh` at most, and stale for `stale` after that.
     pub(crate) fn shortened_to(self, fresh: Duration, stale: Duration) -> Self {
         let lifetime = self.lifetime.min(self.age.saturating_add(fresh));
         let stale_while_revalidate =
             self.stale_while_revalidate.min(self.age.saturating_sub(lifetime).saturating_add(stale));
-        let stale_if_error = self.stale_if_error.saturating_add(self.lifetime - lifetime);
-        Self { lifetime, stale_while_revalidate, stale_if_error, ..self }
+        Self { lifetime, stale_while_revalidate, ..self }
     }
 
     /// Returns whether the response can replace an error.

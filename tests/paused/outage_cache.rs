@@ -243,3 +243,18 @@ async fn layer_marks_its_outage_hits() {
         assert_eq!(text(send("GET", any).await).await, "run 2");
     }
 }
+
+/// Fails if the refresh of a copy ignores the window of a write, and keeps what a lagging database has returned.
+#[tokio::test(start_paused = true)]
+async fn refresh_of_a_copy_is_provisional_in_a_window() {
+    let server = Server::start();
+    let group = replica(&server).await.tags(|_| ["all"]).stale_while_revalidate(LONG).settle(10_000 * MS);
+    until_hit(&group, "key", "old").await;
+    group.expire_tags(["all"]).await.unwrap();
+    server.kill();
+
+    for (database, served) in [("lagging", "old"), ("new", "lagging"), ("new", "new")] {
+        assert_eq!(run(&group, "key", database).await.value, served);
+        sleep(1000 * MS).await;
+    }
+}

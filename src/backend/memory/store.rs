@@ -306,7 +306,10 @@ impl Store {
         let now = self.now();
         let Some(entry) = self.entries.get_mut(key) else { return };
         let notices = match expiry {
-            Some(expiry) => entry.slot.expire_at(now, expiry, STATE_RETENTION),
+            Some(expiry) => {
+                entry.tags.set_provisional();
+                entry.slot.expire_at(now, expiry, STATE_RETENTION)
+            }
             None => {
                 entry.payload = None;
                 entry.slot.invalidate(now, STATE_RETENTION)
@@ -374,7 +377,10 @@ impl Entry {
                 }
                 self.remove_record();
             }
-            Validity::Expired { at, now } => self.slot.shorten(now, at),
+            Validity::Expired { at, now } => {
+                self.tags.set_provisional();
+                self.slot.shorten(now, at);
+            }
             _ => {}
         }
     }

@@ -104,12 +104,13 @@ impl<T: Clone + Send + Sync + 'static> Copies<T> {
         let Some(refresh) = Refresh::start(self, key) else { return };
         let Some(work) = caller.work.take() else { return };
 
+        let settle = caller.terms.settle;
         let limiter = caller.terms.queueing.as_ref().map(|queueing| Arc::clone(queueing.limiter()));
         // A refresh is dropped rather than run beyond the limit.
         let options = Options { refuses_late: true, wait_timeout: Some(DETACHED), ..Options::default() };
         let call = Call::new(CallKind::Plain, options);
         tokio::spawn(async move {
-            let run = || timeout(DETACHED, async move { refresh.run(old, work).await });
+            let run = || timeout(DETACHED, async move { refresh.run(old, work, settle).await });
             match &limiter {
                 Some(limiter) => drop(queue_and_run(limiter, &call, Priority::Refresh, run).await),
                 None => drop(run().await),
@@ -191,11 +192,12 @@ impl<T: Clone + Send + Sync + 'static> Refresh<T> {
         is_new.then(|| Self { copies: Arc::clone(copies), key: key.clone(), has_failed: false })
     }
 
-    async fn run(mut self, old: Recalled<T>, work: Work<T>) {
+    async fn run(mut self, old: Recalled<T>, work: Work<T>, settle: Duration) {
         let Self { copies, key, has_failed } = &mut self;
         let pauses = &copies.table.refresh_pauses;
         let started = Instant::now();
-        let window = Window { stamp: copies.backend.ledger().stamp(), ..Window::default() };
+        let ledger = copies.backend.ledger();
+        let window = Window { stamp: ledger.stamp(), settle, of_key: None };
         let mark = copies.mark(key, &window);
         // A write may have ended the copy while this waited for a permit, and the work must not return it then. Purges after
         // the stamp are noticed through the tags of the result.
@@ -207,6 +209,7 @@ impl<T: Clone + Send + Sync + 'static> Refresh<T> {
             previous: Some(old.stored),
             refreshes: true,
             uncoordinated: Some(Uncoordinated::Unavailable),
+            recent_write: window.recent_write(ledger, key, started),
             window: window.clone(),
             ..Start::without_flight()
         };
@@ -217,9 +220,18 @@ impl<T: Clone + Send + Sync + 'static> Refresh<T> {
         match result {
             WorkResult::Value { value, fresh, stale, keep, earlier_cost } => {
                 pauses.succeeded(key.digest(), started);
-                let mark = if pauses.contains(key.digest()) { old.mark } else { mark };
-                let lifetimes = Lifetimes { fresh, stale, keep: fresh.saturating_add(stale).saturating_add(keep) };
-                let tags = window.tags((copies.tags)(&value));
+                let stands_in = pauses.contains(key.digest());
+                let mark = if stands_in { old.mark } else { mark };
+                let mut lifetimes = Lifetimes { fresh, stale, keep: fresh.saturating_add(stale).saturating_add(keep) };
+                let mut tags = window.tags((copies.tags)(&value));
+                match window.judge(ledger, &tags, &lifetimes, started) {
+                    Validity::Removed => return,
+                    Validity::Provisional(limited) if !stands_in => {
+                        lifetimes = limited;
+                        tags.set_provisional();
+                    }
+                    _ => {}
+                }
                 copies.keep(key, mark, &value, lifetimes, started.elapsed().max(earlier_cost), tags);
             }
             WorkResult::Uncacheable { evicts: true, .. } => copies.cache().end(key),

@@ -176,7 +176,7 @@ impl Leader<'_> {
         // Another layer with the same name may have stored it.
         let stores_no_cache = self.context.config.cache.stores_no_cache();
         let stored = stored.filter(|stored| stores_no_cache || !stored.value.freshness().is_always_validated)?;
-        Revalidation::new(stored, self.context.depth(), self.sharing.headers)
+        Revalidation::new(stored, self.context, self.sharing.headers)
     }
 
     /// Adds what the inner service needs: the validators of the cached response, the outcome, and the fence of the flight.

@@ -6,6 +6,7 @@ use http::HeaderMap;
 
 use super::respond::{from_cached_get, not_cached, not_modified_if_matches, stored_to_response};
 use crate::{
+    backend::Use,
     group::{Ancestors, Hit, Source, StoredValue, is_refreshed_by},
     key::Key,
     middleware::{
@@ -59,7 +60,7 @@ impl Standby {
 /// A cached response for a request.
 pub(crate) enum CacheLookup {
     Usable(StoredResponse, Source),
-    /// A stale response that only replaces an error.
+    /// A stale response that only replaces an error or a queue, whichever it was looked up for.
     OnError(StoredResponse, Source),
     /// A response that is cached or in flight does not fulfil the request's `Cache-Control`.
     Refused,
@@ -85,7 +86,7 @@ pub(crate) async fn lookup(
 ) -> Lookup {
     let directives = context.config.cache.request_directives(headers);
     if conditions.looks_first() {
-        let found = find(context, &base, headers, &directives).await;
+        let found = find(context, &base, headers, &directives, Use::InsteadOfError).await;
         if let Some(response) = from_get(context, (&base, headers), conditions, found, standby) {
             return Lookup::Reply(response);
         }
@@ -100,7 +101,7 @@ pub(crate) async fn lookup(
     let base = if conditions.is_head { base.variant("HEAD") } else { base };
     let buffers_are_full = context.buffers_are_full();
     if buffers_are_full || directives != RequestDirectives::default() {
-        match find(context, &base, headers, &directives).await {
+        match find(context, &base, headers, &directives, Use::InsteadOfQueue).await {
             CacheLookup::Usable(stored, source) => {
                 let response = stored_to_response(&context.config, stored, source);
                 return Lookup::Reply(not_modified_if_matches(conditions, response));
@@ -150,7 +151,7 @@ pub(crate) async fn find_response(
     headers: &HeaderMap,
 ) -> Option<Reply> {
     let directives = context.config.cache.request_directives(headers);
-    let (stored, source) = match find(context, base, headers, &directives).await {
+    let (stored, source) = match find(context, base, headers, &directives, Use::InsteadOfQueue).await {
         CacheLookup::Usable(stored, source) => (stored, source),
         // The refusal would be an error.
         CacheLookup::OnError(stored, source) if context.config.limits.options.refuses_late => (stored, source),
@@ -165,12 +166,13 @@ pub(crate) async fn find(
     base: &Key,
     headers: &HeaderMap,
     request: &RequestDirectives,
+    usage: Use<'_>,
 ) -> CacheLookup {
     // A response in flight was requested before this request came.
     let otherwise = if request.no_cache { CacheLookup::Refused } else { CacheLookup::Nothing };
-    let found = match find_stored(context, base, headers).await {
+    let found = match find_stored(context, base, headers, usage).await {
         Ok(found) => found.map(|found| (found, false)),
-        Err(BackendUnavailable) => find_outage_copy(context, base, headers).map(|found| (found, true)),
+        Err(BackendUnavailable) => find_outage_copy(context, base, headers, usage).map(|found| (found, true)),
     };
     let Some((Hit { value, age, fence }, is_outage_copy)) = found else { return otherwise };
 
@@ -202,6 +204,7 @@ pub(crate) async fn find_stored(
     context: &Context,
     base: &Key,
     headers: &HeaderMap,
+    usage: Use<'_>,
 ) -> Result<Option<Hit<StoredResponse>>, BackendUnavailable> {
     let local = context.engine.reader.local(&context.variant_of(base, headers));
     if let Some(found) = local.filter(|found| found.value.serves(context.depth(), headers)) {
@@ -217,7 +220,7 @@ pub(crate) async fn find_stored(
                 break;
             };
             if stored.value.serves(context.depth(), headers) {
-                return Ok(for_later_requests(stored));
+                return Ok(for_later_requests(context, stored, usage));
             }
             context.remember_variant(base, &key, &stored.value);
         }
@@ -226,12 +229,16 @@ pub(crate) async fn find_stored(
     context.engine.within_budget(base, find).await.unwrap_or(Err(BackendUnavailable))
 }
 
-fn find_outage_copy(context: &Context, base: &Key, headers: &HeaderMap) -> Option<Hit<StoredResponse>> {
+fn find_outage_copy(context: &Context, base: &Key, headers: &HeaderMap, usage: Use<'_>) -> Option<Hit<StoredResponse>> {
     let copy = context.engine.outage_copy(&context.variant_of(base, headers))?;
-    for_later_requests(copy).filter(|copy| copy.value.serves(context.depth(), headers))
+    for_later_requests(context, copy, usage).filter(|copy| copy.value.serves(context.depth(), headers))
 }
 
-fn for_later_requests(stored: StoredValue<StoredResponse>) -> Option<Hit<StoredResponse>> {
-    let StoredValue { value, stored_at, fence, for_waiters, .. } = stored.shortened();
+fn for_later_requests(
+    context: &Context,
+    stored: StoredValue<StoredResponse>,
+    usage: Use<'_>,
+) -> Option<Hit<StoredResponse>> {
+    let StoredValue { value, stored_at, fence, for_waiters, .. } = stored.judged(context, usage)?;
     (!for_waiters).then(|| Hit { value, age: stored_at.elapsed(), fence })
 }

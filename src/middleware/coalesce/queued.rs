@@ -1,4 +1,4 @@
-//! A request in a standing queue for permits. It may never be served, so a copy that may replace an error is the better answer.
+//! A request in a standing queue for permits. It may never be served, so a copy within `stale_if_error` is the better answer.
 
 use std::{
     future::pending,
@@ -17,6 +17,7 @@ use super::{
     respond::stored_to_response,
 };
 use crate::{
+    backend::Use,
     key::Key,
     middleware::{body::reply_body::Reply, context::Context},
 };
@@ -50,7 +51,7 @@ pub(super) fn copy_instead_of_queue<'a>(
         }
 
         let directives = config.cache.request_directives(&headers);
-        match Box::pin(find(context, &base, &headers, &directives)).await {
+        match Box::pin(find(context, &base, &headers, &directives, Use::InsteadOfQueue)).await {
             CacheLookup::Usable(stored, source) | CacheLookup::OnError(stored, source) => {
                 Box::new(stored_to_response(config, stored, source))
             }

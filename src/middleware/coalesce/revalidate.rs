@@ -11,11 +11,12 @@ use http::{
 
 use super::respond::replay;
 use crate::{
-    backend::Fence,
+    backend::{Fence, Use, Validity},
     group::StoredValue,
     middleware::{
         body::reply_body::Reply,
         config::Config,
+        context::Context,
         inner::{InnerRequest, InnerResult},
         response::stored::StoredResponse,
     },
@@ -31,14 +32,36 @@ use crate::{
 const STORING: Duration = Duration::from_millis(10);
 
 impl StoredValue<StoredResponse> {
-    /// Gives the response the lifetimes of its record, which are shorter if it is provisional or a write has expired it.
-    pub(crate) fn shortened(mut self) -> Self {
-        let freshness = self.value.freshness();
-        let usable = freshness.fresh_for().saturating_add(freshness.stale_for());
-        if !self.for_waiters && self.fresh.saturating_add(self.stale).saturating_add(STORING) < usable {
-            self.value = self.value.with_freshness(freshness.clone().shortened_to(self.fresh, self.stale));
+    /// Gives the response the lifetimes of its record, and the window in which it replaces an error or a queue. Returns `None` if it
+    /// was removed.
+    pub(crate) fn judged(mut self, context: &Context, usage: Use<'_>) -> Option<Self> {
+        if self.for_waiters {
+            return Some(self);
         }
-        self
+
+        let declared = self.value.freshness();
+        // The records of the releases do not say that they are provisional.
+        let usable = declared.fresh_for().saturating_add(declared.stale_for());
+        if self.value.is_from_release() && self.fresh.saturating_add(self.stale).saturating_add(STORING) < usable {
+            self.tags.set_provisional();
+        }
+
+        let mut freshness = declared.clone().shortened_to(self.fresh, self.stale);
+        freshness.stale_if_error = match (context.engine.ledger.judge(self.subject(), usage), usage) {
+            (Validity::Removed, _) => return None,
+            (Validity::StandIn, _) => declared.stale_if_error.saturating_add(declared.lifetime - freshness.lifetime),
+            // A response that has stood in for an error was stored again with the longer window above, which is only for errors.
+            (_, Use::InsteadOfQueue) if declared.never_stale => Duration::ZERO,
+            (_, Use::InsteadOfQueue) => {
+                let chosen = self.value.directives().stale_if_error.unwrap_or_default();
+                declared.stale_if_error.min(chosen.max(context.config.cache.stale_if_error))
+            }
+            _ => declared.stale_if_error,
+        };
+        if freshness != *declared {
+            self.value = self.value.with_freshness(freshness);
+        }
+        Some(self)
     }
 }
 
@@ -50,12 +73,12 @@ pub(super) struct Revalidation {
 }
 
 impl Revalidation {
-    pub(super) fn new(mut cached: StoredValue<StoredResponse>, depth: usize, request: &HeaderMap) -> Option<Self> {
-        if !cached.value.serves(depth, request) {
+    pub(super) fn new(mut cached: StoredValue<StoredResponse>, context: &Context, request: &HeaderMap) -> Option<Self> {
+        if !cached.value.serves(context.depth(), request) {
             return None;
         }
-        cached.value = cached.value.with_tags(cached.tags.tags.clone());
-        Some(Self { cached: cached.shortened(), is_conditional: false })
+        cached.value = cached.value.with_tags(cached.tags.tags.iter().copied().filter(|tag| !tag.is_mark()).collect());
+        Some(Self { cached: cached.judged(context, Use::InsteadOfError)?, is_conditional: false })
     }
 
     /// Asks the inner service with the request whether the cached response is still valid.

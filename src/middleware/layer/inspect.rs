@@ -16,7 +16,7 @@ use serde::Serialize;
 
 use super::handle::Handle;
 use crate::{
-    backend::{BackendError, ProcessState},
+    backend::{BackendError, ProcessState, Use},
     group::StoredValue,
     key::Key,
     middleware::{
@@ -202,7 +202,8 @@ async fn cached(context: &Context, key: Key) -> Result<Option<Inspection>, Backe
     let (mut best, mut variants) = (None::<(u8, &str, CachedResponse)>, Vec::new());
     let unknown = if known.iter().any(|(known, _)| *known == key) { None } else { Some((key, Vec::new())) };
     for (key, headers) in unknown.into_iter().chain(known) {
-        let Some(stored) = context.engine.get_at_any_age(&key).await?.filter(|stored| !stored.for_waiters) else {
+        let stored = context.engine.get_at_any_age(&key).await?.filter(|stored| !stored.for_waiters);
+        let Some(stored) = stored.and_then(|stored| stored.judged(context, Use::InsteadOfError)) else {
             continue;
         };
         if !headers.is_empty() {
@@ -222,7 +223,6 @@ async fn cached(context: &Context, key: Key) -> Result<Option<Inspection>, Backe
 }
 
 fn state(context: &Context, stored: StoredValue<StoredResponse>) -> (u8, &'static str, CachedResponse) {
-    let stored = stored.shortened();
     let (age, freshness) = (stored.stored_at.elapsed(), stored.value.freshness().clone());
     let fresh = freshness.fresh_for();
     let (rank, state, end) = match freshness.reuse(age, &RequestDirectives::default()) {

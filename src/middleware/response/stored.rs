@@ -93,6 +93,15 @@ impl StoredResponse {
         self.head.depth.is_none_or(|own| own == depth)
     }
 
+    /// Returns whether a release up to a989087 has stored the response.
+    pub(crate) fn is_from_release(&self) -> bool {
+        self.head.depth.is_none()
+    }
+
+    pub(crate) fn directives(&self) -> ResponseDirectives {
+        ResponseDirectives::of(&self.head.headers, &self.head.targeted_headers)
+    }
+
     /// Returns whether a layer below this depth has made the response.
     pub(crate) fn is_from_below(&self, depth: usize) -> bool {
         self.head.depth > Some(depth)

@@ -14,7 +14,9 @@ use tokio::{
     time::{Instant, sleep},
 };
 use tower::{Layer, ServiceExt, service_fn};
-use tower_singleflight::{Limits, Outcome, SingleflightLayer, backend::Memory, settings::LayerSettings};
+use tower_singleflight::{
+    Limits, Outcome, SingleflightLayer, backend::Memory, middleware::Overload, settings::LayerSettings,
+};
 
 use super::support::secs;
 use crate::fleet::{Fleet, backends};
@@ -205,6 +207,74 @@ async fn provisional_response_expires_for_head_requests() {
         let head = request(Method::HEAD, "/item").body(Body::empty()).unwrap();
         let response = cached.reader.clone().oneshot(head).await.unwrap();
         assert_eq!(matches!(response.extensions().get(), Some(Outcome::Hit { .. })), is_hit);
+    }
+}
+
+/// Fails if a page counts as provisional only when the window has cut off a noticeable part of its TTL.
+#[tokio::test(start_paused = true)]
+async fn barely_provisional_page_replaces_errors_until_its_ttl() {
+    let origin = Origin::default();
+    let app = origin.behind(&SingleflightLayer::new(Memory::new(), "brief").ttl(205 * MS).settle(secs(10)));
+    sleep(MS).await;
+    write(&app, "200").await;
+    read(&app, "/item").await;
+
+    sleep(202 * MS).await;
+    origin.state().is_down = true;
+    let head = request(Method::HEAD, "/item").body(Body::empty()).unwrap();
+    let response = app.oneshot(head).await.unwrap();
+    assert!(matches!(response.extensions().get(), Some(Outcome::Stale { .. })), "{response:?}");
+}
+
+/// Fails if a page from a lagging database is served for as long as a queue stands, also once it has replaced an error.
+#[tokio::test(start_paused = true)]
+async fn provisional_page_replaces_a_queue_only_within_stale_if_error() {
+    for (page, window) in PAGES.into_iter().flat_map(|page| [(page, secs(0)), (page, secs(15))]) {
+        for has_replaced_an_error in [false, true] {
+            let limits = Limits::new().wait_timeout(300 * MS).overload(Overload::Refuse { retry_after: secs(1) });
+            let set = |layer: SingleflightLayer| {
+                layer.limits(limits.clone()).settle(secs(5)).max_executions(1).stale_if_error(window)
+            };
+            let CachedPage { origin, writer, reader, .. } = CachedPage::new(page, set).await;
+            origin.database.write(300 * MS);
+            write(&writer, "200").await;
+            assert_eq!(read(&reader, page).await, Some(0));
+            sleep(secs(1)).await;
+            if has_replaced_an_error {
+                origin.state().is_down = true;
+                assert_eq!(read(&reader, page).await, Some(0));
+            }
+
+            origin.state().work = secs(50);
+            tokio::spawn(async move { read(&writer, "/slow").await });
+            sleep(secs(11)).await;
+            assert_eq!(read(&reader, page).await, (!window.is_zero()).then_some(0), "{page}");
+            sleep(secs(4)).await;
+            assert_eq!(read(&reader, page).await, None, "{page} with {window:?}, {has_replaced_an_error}");
+        }
+    }
+}
+
+/// Fails if a request joins an execution that an expiry has outdated, or if the stale window counts from the end of that execution.
+#[tokio::test(start_paused = true)]
+async fn execution_from_before_an_expiry_serves_nobody_after_the_stale_window() {
+    for page in PAGES {
+        for (stale, arrival) in [(0, 1), (1, 2), (4, 5)].map(|(stale, arrival)| (secs(stale), secs(arrival))) {
+            let origin = Origin::default();
+            origin.state().work = secs(4);
+            let set =
+                |layer| configure(layer, page).invalidation(lagging::rules().expire()).stale_while_revalidate(stale);
+            let Fleet { apps: [first, second], .. } = Fleet::new(set, |layer, _| origin.behind(layer));
+
+            let late = async {
+                sleep(secs(1)).await;
+                origin.database.write(Duration::ZERO);
+                write(&second, "200").await;
+                sleep(arrival).await;
+                tokio::join!(read(&first, page), read(&second, page))
+            };
+            assert_eq!(tokio::join!(read(&first, page), late), (Some(0), (Some(1), Some(1))), "{page} with {stale:?}");
+        }
     }
 }
 

@@ -30,6 +30,7 @@
 //! | 2 | the length of the payload without its [compression](super::compression): 4 bytes |
 //! | 128 | the id of the trace of the work: 16 bytes |
 //! | 129 | the last purge before the work, and the tags: 8 bytes each |
+//! | 130 | none: the record is provisional, because a write has shortened its lifetimes |
 //!
 //! The key itself is not stored, because it can contain private data, such as a token in a URL.
 //!
@@ -98,6 +99,9 @@ const TRACE_FIELD: usize = FIELD_HEADER + 16;
 /// The number of the field that contains the tags.
 const TAGS: u8 = 129;
 
+/// The number of the field that stands for [`Tag::PROVISIONAL`].
+const PROVISIONAL: u8 = 130;
+
 /// The first number of an optional field.
 const FIRST_OPTIONAL: u8 = 128;
 
@@ -134,11 +138,16 @@ pub(crate) fn encoded_len(record: &Record) -> usize {
 }
 
 fn fields_len(record: &Record) -> usize {
-    KEY_FIELD + record.trace.map_or(0, |_| TRACE_FIELD) + FIELD_HEADER + tags_len(&record.tags)
+    let provisional = if record.tags.is_provisional() { FIELD_HEADER } else { 0 };
+    provisional + KEY_FIELD + record.trace.map_or(0, |_| TRACE_FIELD) + FIELD_HEADER + tags_len(&record.tags)
 }
 
 fn tags_len(tags: &Tags) -> usize {
-    8 + 8 * tags.tags.len()
+    8 + 8 * stored_tags(tags).count()
+}
+
+fn stored_tags(tags: &Tags) -> impl Iterator<Item = &Tag> {
+    tags.tags.iter().filter(|tag| **tag != Tag::PROVISIONAL)
 }
 
 /// Encodes a record.
@@ -173,7 +182,11 @@ pub(crate) fn encode(key: &Key, fence: Fence, record: &Record) -> Vec<u8> {
     bytes.push(TAGS);
     bytes.extend_from_slice(&(tags_len(&record.tags) as u32).to_be_bytes());
     bytes.extend_from_slice(&record.tags.last_purge.0.to_be_bytes());
-    record.tags.tags.iter().for_each(|tag| bytes.extend_from_slice(&tag.0.to_be_bytes()));
+    stored_tags(&record.tags).for_each(|tag| bytes.extend_from_slice(&tag.0.to_be_bytes()));
+    if record.tags.is_provisional() {
+        bytes.push(PROVISIONAL);
+        bytes.extend_from_slice(&0_u32.to_be_bytes());
+    }
     bytes.extend_from_slice(payload);
     seal(&mut bytes);
     bytes
@@ -287,6 +300,7 @@ fn parse_fields(mut fields: &[u8]) -> Option<Fields> {
             UNCOMPRESSED => uncompressed = Some(u32::from_be_bytes(value.try_into().ok()?) as usize),
             TRACE => trace = value.try_into().ok().and_then(TraceId::from_bytes),
             TAGS => tags = parse_tags(value)?,
+            PROVISIONAL => tags.set_provisional(),
             _ if field >= FIRST_OPTIONAL => {}
             _ => return None,
         }

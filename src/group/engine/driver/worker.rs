@@ -333,7 +333,10 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
             }
             // A stale value that replaces an error keeps its pause, or each caller would try again.
             (Validity::Provisional(_), _) if full.fresh.is_zero() && pauses.contains(flight.key.digest()) => {}
-            (Validity::Provisional(limited), Some((_, lifetimes))) => *lifetimes = limited,
+            (Validity::Provisional(limited), Some((_, lifetimes))) => {
+                *lifetimes = limited;
+                ended.tags.set_provisional();
+            }
             _ => {}
         }
         if let Some(history) = &self.history {

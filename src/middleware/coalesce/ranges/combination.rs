@@ -12,6 +12,7 @@ use http_body_util::BodyExt;
 
 use super::part_index::Representation;
 use crate::{
+    backend::Use,
     group::{Reservation, Source},
     key::Key,
     middleware::{
@@ -87,7 +88,8 @@ impl Combination {
         let mut found = Vec::new();
         let mut parts = Vec::new();
         for part in chosen.into_iter().map(|index| &listed.parts[index]) {
-            let lookup = find(context, &part.id.key(base), request, &RequestDirectives::default()).await;
+            let lookup =
+                find(context, &part.id.key(base), request, &RequestDirectives::default(), Use::InsteadOfError).await;
             let CacheLookup::Usable(stored, Source::Hit { age }) = lookup else { return None };
             let range = ContentRange::of(stored.status(), stored.headers())?;
             if range != within(part.bytes.clone()) || range.length() != stored.body().len() as u64 {

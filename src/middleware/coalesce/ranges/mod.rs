@@ -21,6 +21,7 @@ use super::{
     respond::{bad_gateway, not_modified_if_matches, with_outcome},
 };
 use crate::{
+    backend::Use,
     key::Key,
     middleware::{
         body::reply_body::Reply,
@@ -68,7 +69,7 @@ pub(crate) async fn answer_with_parts(miss: &mut Miss<'_>) -> ReplyResult {
     let mut standby = Standby::none();
     let (conditions, headers) = miss.conditions_and_headers();
     if conditions.has_range() {
-        let whole = find(context, &base, headers, &RequestDirectives::default()).await;
+        let whole = find(context, &base, headers, &RequestDirectives::default(), Use::InsteadOfError).await;
         let is_cached = matches!(whole, CacheLookup::Usable(_, source) if source.fresh_age().is_some());
         if let Some(response) = from_get(context, (&base, headers), conditions, whole, &mut standby) {
             return Ok(response);
@@ -149,7 +150,10 @@ async fn plan(
 ) -> RangePlan {
     let has_range = conditions.has_range();
     // A whole response can be revalidated, or replace an error.
-    if !has_range && (listed.parts.is_empty() || matches!(find_stored(context, base, request).await, Ok(Some(_)))) {
+    if !has_range
+        && (listed.parts.is_empty()
+            || matches!(find_stored(context, base, request, Use::InsteadOfError).await, Ok(Some(_))))
+    {
         return RangePlan::Usual;
     }
     let (mut removed, now) =

@@ -145,7 +145,7 @@ fn unknown_required_field_is_a_miss() {
 #[test]
 fn unknown_optional_field_is_skipped() {
     let key = field(KEY, key(b"a").sha256());
-    let several = [key.clone(), field(128, b""), field(130, b"value"), field(255, &[0xff; 300])];
+    let several = [key.clone(), field(128, b""), field(199, b"value"), field(255, &[0xff; 300])];
     for fields in [&[key, field(200, b"value")][..], &several] {
         assert_eq!(found(with_fields(fields)), found(encoded()));
     }
