@@ -38,8 +38,6 @@ pub(crate) struct Config {
     /// Enforces `max_executions`.
     pub(super) limiter: Option<Arc<Limiter>>,
     pub(super) invalidation: Invalidation,
-    /// `invalidation` has replaced a value with `everything`, on which the layer that this one was cloned from may still rely.
-    pub(super) had_everything: bool,
     pub(super) family: Family,
     pub(super) semantics: ResponseSemantics,
     /// Waiting requests receive a slow or large body while it is produced.
@@ -72,7 +70,6 @@ impl Config {
             limits: Limits::default(),
             limiter: None,
             invalidation: Invalidation::default(),
-            had_everything: false,
             family: Family::default(),
             semantics,
             methods: Vec::new(),
@@ -115,11 +112,9 @@ impl Config {
         let mut tags = self.family.target_tags(layer, &rules, &head.method, Paths::of(head));
 
         let own = &*self.invalidation.rules;
-        let inherits = self.had_everything && !own.everything && !self.has_passed_everything(head);
-        let deciding = if inherits { &rules } else { own };
-        if let Some(everything) = deciding.of_everything(layer)
+        if let Some(everything) = own.of_everything(layer)
             && !has_named_tags
-            && deciding.naming(head).next().is_none()
+            && own.naming(head).next().is_none()
         {
             tags.get_or_insert_default().push(everything);
         }

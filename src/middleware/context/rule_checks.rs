@@ -129,7 +129,7 @@ pub(super) fn inspect_write(config: &Config, position: &Position, head: &Parts, 
     }
 
     let is_covered = has_everything || config.has_passed_everything(head) || Effect::has_inner_layer(&head.extensions);
-    if rules.everything && !is_covered && (config.had_everything || !has_header) {
+    if rules.everything && !is_covered && !has_header {
         name_lack_of_everything(config, head);
     }
 }
@@ -167,12 +167,10 @@ fn inspect_prefix(config: &Config, rules: &Rules, method: &Method, route: &str) 
 fn name_lack_of_everything(config: &Config, write: &Parts) {
     let layer = &config.keys.layer;
     let (route, _) = route_name(write, config.semantics);
-    let effect =
-        if config.had_everything { "still invalidates all responses" } else { "may leave other URIs outdated" };
     config.family.warn(
-        ("lacks everything", effect),
+        "lacks everything",
         format_args!(
-            "a write to {route:?} has no rule for its route and {effect}, because only other clones of the layer {layer:?} have \
+            "a write to {route:?} has no rule for its route and may leave other URIs outdated, because only other clones of the layer {layer:?} have \
              `everything()`: add it to the `Invalidation` of this clone too, or give the write a rule"
         ),
     );

@@ -248,14 +248,8 @@ impl<M> SingleflightLayer<M> {
     }
 
     /// Sets which cached responses a successful `POST`, `PUT`, `PATCH` or `DELETE` invalidates: see [`Invalidation`].
-    ///
-    /// This replaces the earlier value. But if that had [`everything`](Invalidation::everything), and another clone still has it, it
-    /// keeps applying to the writes without a rule, and the log says so.
     pub fn invalidation(self, invalidation: Invalidation) -> Self {
-        self.set(|config| {
-            config.had_everything |= config.invalidation.rules.everything;
-            config.invalidation = invalidation;
-        })
+        self.set(|config| config.invalidation = invalidation)
     }
 
     /// Sets timeouts and memory limits: see [`Limits`].

@@ -230,9 +230,9 @@ async fn write_to_a_fallback_is_named_once() {
     log.assert(&[]);
 }
 
-/// Fails if the rule that a clone sets for one write leaves responses outdated after its other writes.
+/// Fails if a clone cannot replace `everything`, or if its writes without a rule then go unreported.
 #[tokio::test(start_paused = true)]
-async fn clone_keeps_the_everything_of_its_original() {
+async fn clone_that_drops_everything_is_named() {
     let log = Log::install();
     let layer = layer(everything());
     let clone = layer.clone().invalidation(Invalidation::new().route("/loans/{id}", ["/books"]));
@@ -241,7 +241,7 @@ async fn clone_keeps_the_everything_of_its_original() {
 
     assert_eq!(lost_by_put(&app, "", "/loans/1").await, ["/books"]);
     log.assert(&[]);
-    assert_eq!(lost_by_put(&app, "", "/loans/all").await, PAGES);
+    assert_eq!(lost_by_put(&app, "", "/loans/all").await, ["/books"]);
     log.assert(&[&["/loans/all", "everything()"]]);
 }
 
