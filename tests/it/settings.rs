@@ -201,7 +201,12 @@ fn only_ambiguous_lists_are_logged() {
         apply(file(plain));
         log.assert(&[]);
         apply(file(json!(ambiguous)));
-        log.assert(&[&["WARN", &format!("`{field}`")]]);
+        let warning = ["WARN", &format!("`{field}`")];
+        if ambiguous == "/a=/b|/c" {
+            log.assert(&[&warning, &["WARN", "does not have axum's syntax"]]);
+        } else {
+            log.assert(&[&warning]);
+        }
     }
 }
 
