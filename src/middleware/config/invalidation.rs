@@ -11,7 +11,7 @@ use crate::{middleware::strings::Strings, monitor::warn_of_setting};
 ///
 /// By default, a write invalidates its own URI on all replicas. It also invalidates the `Location` of a 201 and the
 /// `Content-Location` of a 2xx, if they are on the same host. Only a 2xx or 3xx response removes them (RFC 9111 §4.4).
-/// `MOVE` and `COPY` also invalidate their `Destination`.
+/// `MOVE` and `COPY` also invalidate their `Destination`. A write that streams its response invalidates again when the body ends.
 ///
 /// Lists and other related pages stay as they are until you add [`everything`](Self::everything), a [`route`](Self::route), or
 /// [`PurgeTags`](crate::PurgeTags): see the [guide](crate::docs::invalidation).
@@ -19,7 +19,7 @@ use crate::{middleware::strings::Strings, monitor::warn_of_setting};
 /// If the response to the write lists [tags](crate::middleware::SingleflightLayer::tags) in a `Cache-Group-Invalidation` header (RFC 9875),
 /// the responses with those tags are purged too, provided they have the same host and layer name.
 ///
-/// After a 5xx, an error, a panic or a cancellation, the outcome of the write is unknown. The same responses then
+/// After a 5xx, a 408, an error, a panic or a cancellation, the outcome of the write is unknown. The same responses then
 /// [expire after a second](crate::docs::invalidation#writes-of-unknown-outcome), and still replace errors.
 ///
 /// ```

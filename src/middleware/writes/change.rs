@@ -10,23 +10,38 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use http::{HeaderMap, Method};
+use http::{HeaderMap, Method, Response, response};
+use http_body::Body;
+use http_body_util::BodyExt;
 use tokio::{
     runtime::Handle as Runtime,
     time::{Instant, timeout},
 };
 
-use super::{call::purge_before_status, posted::store_posted, target::Target};
+use super::{
+    call::purge_before_status,
+    ending::{End, ReadAhead},
+    posted::store_posted,
+    target::{Target, is_unknown_outcome},
+};
 use crate::{
     group::Mode,
     middleware::{
-        body::reply_body::ReplyBody,
+        body::{
+            frames::AnyBody,
+            recorder::Recorded,
+            reply_body::{Reply, ReplyBody},
+        },
         coalesce::respond::with_outcome,
         context::Context,
         inner::{InnerRequest, PendingReply, ReplyResult},
         outcome::{BypassReason, Outcome},
         request::{body_key::ResponseCheck, effect::Effect, nesting::mark_bypass},
-        response::{body_check::accept_decodable, semantics::ResponseSemantics},
+        response::{
+            body_check::{accept_decodable, decode},
+            caching::declared_length,
+            semantics::ResponseSemantics,
+        },
     },
     monitor::{ExecutionResult, MonitoredExecution, in_current_span},
     semantics::{freshness::ResponseTime, grpc::message::is_grpc, shareable::is_stream},
@@ -96,8 +111,15 @@ impl Drop for Unfinished {
 /// The maximum time for which a call continues without its client.
 const MAX_ABANDONED: Duration = Duration::from_secs(60);
 
+/// How long the head of a response waits for a body of unknown length. A compressed or proxied one needs a moment, and a stream must not
+/// be held up.
+const BRIEF_WAIT: Duration = Duration::from_millis(5);
+
+/// The same for a body that is hardly ever a stream, because it has a length or is meant for the cache.
+const LONG_WAIT: Duration = Duration::from_millis(100);
+
 /// Sends a request that may change its URI, and invalidates the cached responses before the client receives a 2xx or 3xx. After a
-/// 5xx or an error they only expire. If an inner layer finds that the request is a read, they stay as they are.
+/// 5xx, a 408 or an error they only expire. If an inner layer finds that the request is a read, they stay as they are.
 ///
 /// With `is_rejection`, the body of the response can show that nothing has changed. Unless the `mode` is "on", the request and the
 /// response stay as they are, and nothing is stored.
@@ -148,27 +170,24 @@ pub(crate) fn change(
         let status = response.status();
         let may_have_changed =
             (status.is_success() || status.is_redirection()) && !(is_call && is_grpc(response.headers()));
-        let response = match is_rejection {
-            _ if is_grpc_layer => {
-                Box::pin(purge_before_status(Arc::clone(&changed), response)).await.map(ReplyBody::untouched)
+        let response = if is_grpc_layer {
+            Box::pin(purge_before_status(Arc::clone(&changed), response)).await.map(ReplyBody::untouched)
+        } else if !may_have_changed {
+            if is_unknown_outcome(status) && !is_call {
+                Box::pin(changed.doubt(response.headers(), response.extensions().get())).await;
             }
-            Some(is_rejection) if may_have_changed && !is_stream(response.headers()) => {
-                Box::pin(changed.invalidate_unless(is_rejection, response)).await
-            }
-            _ => {
-                if may_have_changed {
-                    changed.invalidate(status, response.headers(), response.extensions().get()).await;
-                } else if status.is_server_error() && !is_call {
-                    Box::pin(changed.doubt(response.headers(), response.extensions().get())).await;
-                }
-                // An inner layer has decided about the response by its own settings.
-                let is_decided = response.extensions().get::<Outcome>().is_some();
-                match changed.equivalent_get(status, response.headers()) {
-                    Some(get) if is_on && !is_decided => {
-                        Box::pin(store_posted(&changed.context, get, response, time, execution.target())).await
-                    }
-                    _ => response.map(ReplyBody::untouched),
-                }
+            response.map(ReplyBody::untouched)
+        } else if let Some(is_rejection) = is_rejection.filter(|_| !is_stream(response.headers())) {
+            Box::pin(invalidate_unless(&changed, is_rejection, response)).await
+        } else {
+            // An inner layer has decided about the response by its own settings.
+            let is_decided = response.extensions().get::<Outcome>().is_some();
+            let get = changed.equivalent_get(status, response.headers()).filter(|_| is_on && !is_decided);
+            let (response, is_complete) = Box::pin(invalidate(&changed, response, get.is_some())).await;
+            // The end of a streamed body invalidates its own URI again.
+            match get.filter(|_| is_complete) {
+                Some(get) => Box::pin(store_posted(&changed.context, get, response, time, execution.target())).await,
+                None => response.map(ReplyBody::untouched),
             }
         };
         unfinished.target = None;
@@ -177,6 +196,56 @@ pub(crate) fn change(
         Ok(with_outcome(response, outcome, Duration::ZERO, cache_status))
     }));
     Change { target, call: Some(call), is_sent, effect }
+}
+
+/// Reads the body of a response, and invalidates the cached responses unless it is a rejection.
+async fn invalidate_unless(target: &Arc<Target>, is_rejection: ResponseCheck, response: Response<AnyBody>) -> Reply {
+    let (head, body) = response.into_parts();
+    let (body, recorded) = target.context.record_whole(body, declared_length(&head).ok().flatten()).await;
+
+    let Recorded::Complete((data, _)) = recorded else {
+        let (response, _) = invalidate(target, Response::from_parts(head, body.boxed_unsync()), false).await;
+        return response.map(ReplyBody::untouched);
+    };
+    let max_body = target.context.config.limits.max_body;
+    if !decode(&head.headers, &data, max_body).is_some_and(|data| is_rejection(&head, &data)) {
+        target.invalidate(&head).await;
+    }
+    Response::from_parts(head, body)
+}
+
+/// Invalidates after a successful response, and returns whether its body was complete by then. If not, its end invalidates again.
+async fn invalidate(
+    target: &Arc<Target>,
+    response: Response<AnyBody>,
+    is_for_cache: bool,
+) -> (Response<AnyBody>, bool) {
+    let (head, body) = response.into_parts();
+    if body.is_end_stream() {
+        target.invalidate(&head).await;
+        return (Response::from_parts(head, body), true);
+    }
+
+    let mut body = ReadAhead::new(body, declared_length(&head).ok().flatten());
+    let is_complete =
+        body.completes_within(if is_for_cache || body.has_length() { LONG_WAIT } else { BRIEF_WAIT }).await;
+    let body = if is_complete {
+        body.boxed_unsync()
+    } else {
+        let changed = Arc::clone(target);
+        let head = head.clone();
+        body.ending_with(target.context.engine.unfinished.clone(), |end| invalidate_again(changed, head, end))
+    };
+    target.invalidate(&head).await;
+    (Response::from_parts(head, body), is_complete)
+}
+
+async fn invalidate_again(target: Arc<Target>, response: response::Parts, end: End) {
+    target.invalidate(&response).await;
+    // The handler may go on without its body, and commit later.
+    if !matches!(end, End::Complete { .. }) {
+        target.doubt(&response.headers, response.extensions.get()).await;
+    }
 }
 
 #[cfg(test)]

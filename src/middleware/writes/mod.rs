@@ -2,6 +2,7 @@
 
 mod call;
 pub(super) mod change;
+mod ending;
 mod posted;
 mod shadowed;
 mod target;

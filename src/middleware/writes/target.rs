@@ -7,9 +7,10 @@ use std::{
 };
 
 use http::{
-    HeaderMap, HeaderName, Method, Response, StatusCode, Uri, Version,
+    HeaderMap, HeaderName, Method, StatusCode, Uri, Version,
     header::{CONTENT_LENGTH, CONTENT_LOCATION, EXPECT, HOST, LOCATION, TRAILER, TRANSFER_ENCODING},
     request::Parts,
+    response,
     uri::Authority,
 };
 use tokio::{runtime::Handle as Runtime, time::sleep};
@@ -19,18 +20,14 @@ use crate::{
     backend::{Purge, Tag, Write, WriteKind},
     key::Key,
     middleware::{
-        body::{frames::AnyBody, recorder::Recorded, reply_body::Reply},
         config::{
             family::WrittenKeys,
             tag_extensions::PurgeTags,
             tags::{collection_tag, invalidated_tags, purged_tags},
         },
         context::Context,
-        request::{
-            body_key::ResponseCheck,
-            target::{is_from_client, original, set_uri, to_origin_form},
-        },
-        response::{body_check::decode, caching::declared_length, semantics::ResponseSemantics},
+        request::target::{is_from_client, original, set_uri, to_origin_form},
+        response::semantics::ResponseSemantics,
         route::{self, Route},
     },
     monitor::invalidation,
@@ -46,7 +43,11 @@ pub(super) struct Target {
 
 impl Target {
     /// Invalidates the cached responses after this response, also if the future is dropped after its first poll.
-    pub(super) async fn invalidate(&self, status: StatusCode, response: &HeaderMap, named: Option<&PurgeTags>) {
+    pub(super) async fn invalidate(&self, response: &response::Parts) {
+        let status = response.status;
+        let named = response.extensions.get();
+        let response = &response.headers;
+
         invalidation("request");
         note_write(&self.context, &self.head);
         if named.is_none() && !response.contains_key(CACHE_GROUP_INVALIDATION) {
@@ -61,7 +62,7 @@ impl Target {
         self.apply(kind, self.keys(status, response), self.tags(status, response, named)).await;
     }
 
-    /// Lets the cached responses expire after a write of unknown outcome. `response` has the headers of its 5xx, if there is one.
+    /// Lets the cached responses expire after a write of unknown outcome. `response` has the headers of its response, if any.
     pub(super) async fn doubt(&self, response: &HeaderMap, named: Option<&PurgeTags>) {
         // A custom backend could only remove the responses, and a failing origin must not cost them.
         if !self.context.engine.has_windows() {
@@ -107,20 +108,6 @@ impl Target {
             // If the backend panics for one key, the others are still invalidated.
             let _ = task.await;
         }
-    }
-
-    /// Reads the body of a response, and invalidates the cached responses unless it is a rejection.
-    pub(super) async fn invalidate_unless(&self, is_rejection: ResponseCheck, response: Response<AnyBody>) -> Reply {
-        let (head, body) = response.into_parts();
-        let (body, recorded) = self.context.record_whole(body, declared_length(&head).ok().flatten()).await;
-        let max_body = self.context.config.limits.max_body;
-        let is_rejected = matches!(&recorded, Recorded::Complete((data, _))
-            if decode(&head.headers, data, max_body).is_some_and(|data| is_rejection(&head, &data)));
-
-        if !is_rejected {
-            self.invalidate(head.status, &head.headers, head.extensions.get()).await;
-        }
-        Response::from_parts(head, body)
     }
 
     /// Purges what the rules name for this request, whatever its response is.
@@ -286,6 +273,11 @@ impl Target {
         let has_same_scheme = !is_client || own.scheme().is_none() || uri.scheme() == own.scheme();
         (has_same_host && has_same_scheme).then_some(uri)
     }
+}
+
+/// Returns whether a write with this status may have committed although it has failed. Timeout middleware answers with a 408.
+pub(super) fn is_unknown_outcome(status: StatusCode) -> bool {
+    status.is_server_error() || status == StatusCode::REQUEST_TIMEOUT
 }
 
 /// Returns whether a response confirms a change of other URIs. A handler that ignores the method sends its page, or a redirect.
