@@ -101,12 +101,18 @@ impl Key {
 
     /// Returns the canonical form of the first `count` parts.
     pub(crate) fn first_parts(&self, count: usize) -> &[u8] {
-        let mut rest = self.canonical();
-        for _ in 0..count {
-            let Some((length, after)) = rest.split_first_chunk() else { break };
-            rest = after.get(u32::from_be_bytes(*length) as usize..).unwrap_or_default();
-        }
-        &self.canonical()[..self.canonical().len() - rest.len()]
+        &self.canonical()[..self.parts().take(count).map(|part| size_of::<u32>() + part.len()).sum()]
+    }
+
+    /// Returns the parts of the primary key.
+    pub(crate) fn parts(&self) -> impl Iterator<Item = &[u8]> {
+        let mut rest = self.primary().canonical();
+        std::iter::from_fn(move || {
+            let (length, after) = rest.split_first_chunk()?;
+            let part;
+            (part, rest) = after.split_at_checked(u32::from_be_bytes(*length) as usize)?;
+            Some(part)
+        })
     }
 
     /// Returns the SHA-256 of the [canonical form](Self::canonical). Computed once per key.

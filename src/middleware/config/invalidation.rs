@@ -11,7 +11,8 @@ use crate::{middleware::strings::Strings, monitor::warn_of_setting};
 ///
 /// By default, a write invalidates its own URI on all replicas. It also invalidates the `Location` of a 201 and the
 /// `Content-Location` of a 2xx, if they are on the same host. Only a 2xx or 3xx response removes them (RFC 9111 §4.4).
-/// `MOVE` and `COPY` also invalidate their `Destination`. A write that streams its response invalidates again when the body ends.
+/// Any other `Location` loses only a cached redirect, 404 or 410. `MOVE` and `COPY` also invalidate their `Destination`. A write that
+/// streams its response invalidates again when the body ends.
 ///
 /// Lists and other related pages stay as they are until you add [`everything`](Self::everything), a [`route`](Self::route), or
 /// [`PurgeTags`](crate::PurgeTags): see the [guide](crate::docs::invalidation).

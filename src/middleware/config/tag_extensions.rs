@@ -22,8 +22,8 @@ pub struct CacheTags(Vec<String>);
 /// Purges the responses with these [tags](CacheTags) after a successful write, before its client receives the response.
 ///
 /// The purge reaches all replicas, and covers the responses with the same host and layer name. A write that returns it counts as having
-/// a rule, so [`Invalidation::everything`](crate::Invalidation::everything) does not apply. Return `PurgeTags::default()` from a write
-/// that changes no other page.
+/// a rule, so it replaces [`Invalidation::everything`](crate::Invalidation::everything), and in a layer with that setting it covers all
+/// hosts. Return `PurgeTags::default()` from a write that changes no other page.
 ///
 /// ```
 /// # #[cfg(feature = "axum")] {

@@ -8,13 +8,18 @@ use std::{
     },
 };
 
-use http::{HeaderMap, HeaderName, request, response};
+use http::{HeaderMap, HeaderName, StatusCode, request, response};
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::tag_extensions::{CacheTags, PurgeTags};
 use crate::{
     backend::Tag,
     key::Key,
-    middleware::request::{key::site, query::decoded},
+    middleware::request::{
+        key::{Keys, layer_of, path_of, site},
+        query::decoded,
+        route_pattern::normalized,
+    },
     semantics::tags::{CACHE_GROUP_INVALIDATION, CACHE_GROUPS, Separator, groups, tags},
 };
 
@@ -23,6 +28,10 @@ const MAX_TAGS: usize = 500;
 
 /// The number of segments up to which collections are told apart.
 const MAX_DEPTH: usize = 16;
+
+/// The number of distinct tags for the redirects of a layer. Clients choose where a login redirects them, and must not fill the list of
+/// purges with that.
+const REDIRECT_TAGS: u64 = 4096;
 
 /// A response header that contains tags, for [`SingleflightLayer::tag_header`](crate::middleware::SingleflightLayer::tag_header).
 #[derive(Clone, Debug)]
@@ -93,7 +102,7 @@ impl TagConfig {
 
     /// Returns the tags of a response, and those of the response that it renews. `key` is that of its request.
     ///
-    /// There are two for each name: one for the application, and one for other responses of the same host.
+    /// There are three for each name, one for each scope of a purge: the application, the layer, and one host of the layer.
     pub(crate) fn of(
         &self,
         key: &Key,
@@ -105,7 +114,7 @@ impl TagConfig {
         let mut add = |name: &[u8]| {
             count += 1;
             if count <= MAX_TAGS {
-                all.extend([Tag::new(name), tag_of_host(key, name)]);
+                all.extend([Tag::new(name), tag_of_layer(key, name), tag_of_host(key, name)]);
             }
         };
         for group in groups(&response.headers, CACHE_GROUPS).map_err(|_| UnknownTags)? {
@@ -123,9 +132,12 @@ impl TagConfig {
         if count > 0 && !self.is_used() {
             self.has_seen_tags.store(true, Ordering::Relaxed);
         }
+        if response.status.is_redirection() || matches!(response.status, StatusCode::NOT_FOUND | StatusCode::GONE) {
+            all.push(redirect_tag(key));
+        }
         all.sort_unstable();
         all.dedup();
-        if count <= MAX_TAGS && all.len() <= 2 * MAX_TAGS { Ok(all) } else { Err(UnknownTags) }
+        if count <= MAX_TAGS && all.len() <= 3 * MAX_TAGS { Ok(all) } else { Err(UnknownTags) }
     }
 
     /// Returns the headers that clients do not receive.
@@ -158,6 +170,19 @@ pub(crate) fn purged_tags(key: &Key, tags: &PurgeTags) -> impl Iterator<Item = T
     tags.iter().map(|name| tag_of_host(key, name.as_bytes()))
 }
 
+/// The same for all hosts of a layer. The records of releases up to `a989087` lack these tags.
+pub(crate) fn purged_tags_on_all_hosts(keys: &Keys, tags: &PurgeTags) -> impl Iterator<Item = Tag> {
+    let root = keys.root();
+    tags.iter().map(move |name| tag_of_layer(&root, name.as_bytes()))
+}
+
+/// Returns the tag of the responses which say that the path of a key has moved or is gone, on any host and with any query.
+pub(crate) fn redirect_tag(key: &Key) -> Tag {
+    let path = xxh3_64(&normalized(&String::from_utf8_lossy(&path_of(key))));
+    // No name of a tag is this, because names are UTF-8.
+    tag_of_layer(key, &[&[0xff][..], &(path % REDIRECT_TAGS).to_be_bytes()].concat())
+}
+
 /// Returns the tags of the collections that contain a path, the outermost one first. `key` is that of its URI.
 pub(crate) fn parent_tags(key: &Key, path: &str) -> impl Iterator<Item = Tag> {
     let parents = path.match_indices('/').skip(1).take(MAX_DEPTH).map(|(end, _)| &path.as_bytes()[..end]);
@@ -168,6 +193,12 @@ pub(crate) fn parent_tags(key: &Key, path: &str) -> impl Iterator<Item = Tag> {
 /// Returns the tag of all paths below this one.
 pub(crate) fn collection_tag(key: &Key, path: &str) -> Option<Tag> {
     parent_tags(key, &format!("{}/", path.trim_end_matches('/'))).last()
+}
+
+/// Returns the tag of this name for the layer of a key, on all hosts.
+fn tag_of_layer(key: &Key, name: &[u8]) -> Tag {
+    // In the tag of a host, a length follows the layer, and never begins with this byte.
+    Tag::new([layer_of(key), &[0xff], name].concat())
 }
 
 /// Returns the tag of this name for the layer and the host of a key: "They both share the same URI origin" (RFC 9875 §2.1).

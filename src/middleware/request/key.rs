@@ -23,6 +23,9 @@ use crate::{
 /// The version of the key's layout. Replicas with different layouts share nothing, so it must stay as it was released.
 const DOMAIN: &str = "http request 4";
 
+/// The number of parts that precede the path in a key.
+const DOMAIN_LAYER_AND_HOST: usize = 3;
+
 /// The cache key of a request. Two requests with equal keys get the same response.
 ///
 /// By default it consists of the layer's name and the request's host name, path and query, as the client sent them. To customize
@@ -389,6 +392,11 @@ impl Keys {
         closure(self) == closure(other) && self.is_outgoing == other.is_outgoing
     }
 
+    /// Returns what all keys of this layer for HTTP begin with.
+    pub(crate) fn root(&self) -> Key {
+        Key::builder(DOMAIN).part(&*self.layer).finish()
+    }
+
     /// Returns the key of a request before it is finished, or `None` if its host is ambiguous.
     fn start<'a>(&self, head: &'a Parts, scan: Scan<'a>) -> Option<RequestKey<'a>> {
         let key = if self.is_outgoing { RequestKey::outgoing(head, scan) } else { RequestKey::new(head, scan) }?;
@@ -469,9 +477,20 @@ impl fmt::Debug for Keys {
     }
 }
 
+/// Returns the parts of a key that stand for the layer and its protocol.
+pub(crate) fn layer_of(key: &Key) -> &[u8] {
+    const DOMAIN_AND_LAYER: usize = 2;
+    key.first_parts(DOMAIN_AND_LAYER)
+}
+
+/// Returns the path in the key of an HTTP request, or the pattern and the values that stand for it.
+pub(crate) fn path_of(key: &Key) -> Vec<u8> {
+    let parts = key.parts().skip(DOMAIN_LAYER_AND_HOST);
+    parts.take_while(|part| *part != b"query").flatten().copied().collect()
+}
+
 /// Returns the parts of a key that stand for the layer and the host. Keys of gRPC calls begin in the same way.
 pub(crate) fn site(key: &Key) -> &[u8] {
-    const DOMAIN_LAYER_AND_HOST: usize = 3;
     key.first_parts(DOMAIN_LAYER_AND_HOST)
 }
 

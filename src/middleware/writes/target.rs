@@ -23,7 +23,7 @@ use crate::{
         config::{
             family::WrittenKeys,
             tag_extensions::PurgeTags,
-            tags::{collection_tag, invalidated_tags, purged_tags},
+            tags::{collection_tag, invalidated_tags, purged_tags, purged_tags_on_all_hosts, redirect_tag},
         },
         context::Context,
         request::target::{is_from_client, original, set_uri, to_origin_form},
@@ -138,10 +138,18 @@ impl Target {
         self.context.config.tags_of_write(&self.head, named.is_some()).unwrap_or_default()
     }
 
-    /// Returns the tags to purge: those of rules, of the handler, of `Cache-Group-Invalidation`, and of collections. Returns `None` if that
-    /// header cannot be read.
+    /// Returns the tags to purge: those of rules, of the handler, of `Cache-Group-Invalidation`, of collections, and of redirects.
+    /// Returns `None` if that header cannot be read.
     fn tags(&self, status: StatusCode, response: &HeaderMap, named: Option<&PurgeTags>) -> Option<Vec<Tag>> {
         let mut tags = self.tags_of_rules(named);
+        tags.extend(self.outdated_redirects(status, response));
+
+        // The handler's tags replace `everything`, so they must reach as far.
+        let config = &self.context.config;
+        if let Some(named) = named.filter(|_| config.invalidation.rules.everything) {
+            tags.extend(purged_tags_on_all_hosts(&config.keys, named));
+        }
+
         let collections = self.removed_collections(status, response);
         if named.is_some() || response.contains_key(CACHE_GROUP_INVALIDATION) || !collections.is_empty() {
             for (key, _) in &self.keys_with([]) {
@@ -151,6 +159,16 @@ impl Target {
             }
         }
         Some(tags)
+    }
+
+    /// Returns the tags of a cached redirect or 404 at the `Location` of a successful write, which says that the resource is there now.
+    fn outdated_redirects(&self, status: StatusCode, response: &HeaderMap) -> Vec<Tag> {
+        // A 201 invalidates whatever its `Location` has.
+        let counts = (status.is_success() || status.is_redirection()) && status != StatusCode::CREATED;
+        let location = self.location(response, &LOCATION).filter(|_| counts && self.context.engine.has_windows());
+        let mut keys = WrittenKeys::new();
+        self.add_keys(location, &mut keys);
+        keys.iter().map(|(key, _)| redirect_tag(key)).collect()
     }
 
     /// Returns the URIs whose members were deleted or replaced (RFC 4918 §9.6.1, §9.8.4, §9.9.2).
@@ -201,8 +219,7 @@ impl Target {
         if self.location(response, &CONTENT_LOCATION)?.path_and_query() != original(&self.head).path_and_query() {
             return None;
         }
-        let mut head = self.head.clone();
-        head.method = Method::GET;
+        let mut head = self.as_get();
         for name in [CONTENT_LENGTH, EXPECT, TRAILER, TRANSFER_ENCODING] {
             head.headers.remove(name);
         }
@@ -226,18 +243,25 @@ impl Target {
 
     /// Returns the keys of a `GET` like this request, for its own URI and for `others`.
     fn keys_with(&self, others: impl IntoIterator<Item = Uri>) -> WrittenKeys {
-        let family = &self.context.config.family;
         let mut keys = WrittenKeys::new();
+        self.context.config.family.add_keys(&self.as_get(), &mut keys);
+        self.add_keys(others, &mut keys);
+        keys
+    }
+
+    /// Adds the keys of a `GET` like this request, for other URIs.
+    fn add_keys(&self, uris: impl IntoIterator<Item = Uri>, keys: &mut WrittenKeys) {
+        for uri in uris {
+            let mut get = self.as_get();
+            self.redirect(&mut get, uri);
+            self.context.config.family.add_keys(&get, keys);
+        }
+    }
+
+    fn as_get(&self) -> Parts {
         let mut get = self.head.clone();
         get.method = Method::GET;
-
-        family.add_keys(&get, &mut keys);
-        for uri in others {
-            let mut get = get.clone();
-            self.redirect(&mut get, uri);
-            family.add_keys(&get, &mut keys);
-        }
-        keys
+        get
     }
 
     /// Changes the URI of a request. Without a host the new URI has the host of the request.
@@ -264,7 +288,7 @@ impl Target {
     /// Returns the URI in a header of the request or the response, if it has the same origin: "A cache MUST NOT [invalidate] if the origin [..]
     /// differs" (RFC 9111 §4.4). A server does not know the scheme.
     pub(super) fn location(&self, headers: &HeaderMap, name: &HeaderName) -> Option<Uri> {
-        let uri: Uri = headers.get(name)?.to_str().ok()?.parse().ok()?;
+        let uri = Uri::try_from(headers.get(name)?.as_bytes()).ok()?;
         let Some(authority) = uri.authority() else { return Some(uri) };
         let own = &self.head.uri;
         let host = self.head.headers.get(HOST).and_then(|host| host.to_str().ok());

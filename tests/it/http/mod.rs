@@ -46,3 +46,4 @@ mod unshared;
 mod vary;
 mod warm_up;
 mod withdrawn;
+mod write_outcomes;
