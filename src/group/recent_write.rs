@@ -9,7 +9,7 @@ tokio::task_local! {
 /// Says that what the work is about to read was written recently, so a standby may not show it yet. Read from the primary then.
 ///
 /// A layer adds this to the extensions of a request while the [window](crate::docs::invalidation#when-the-database-lags) of its URI or of one
-/// of its rules is open. The work of a [`Group`](crate::Group) asks [`current`](Self::current). Requests that bypass the cache never have
+/// of its rules is open. Code below the handler, and the work of a [`Group`](crate::Group), ask [`current`](Self::current). Requests that bypass the cache never have
 /// it, and a purge by tag does not cause it, because tags are known only after the work.
 ///
 /// ```
@@ -29,14 +29,22 @@ impl RecentWrite {
         self.0
     }
 
-    /// Returns the recent write to the key whose work calls this. It is `None` outside the work of a [`Group`](crate::Group), in tasks that
-    /// the work spawns, and in the query of [`run_many`](crate::Group::run_many).
+    /// Returns the recent write to the request or the key whose work calls this.
+    ///
+    /// In a handler and in the body of its response, it equals the extension of the request. The work of a [`Group`](crate::Group) sees a
+    /// write to its own key, or else that of its caller. The query of [`run_many`](crate::Group::run_many) sees only the latter. It is `None`
+    /// in tasks that you spawn.
     pub fn current() -> Option<Self> {
         CURRENT.try_with(|current| *current).ok().flatten()
     }
 
-    /// Runs the work of a group.
-    pub(super) fn scope<F: Future>(current: Option<Self>, work: F) -> impl Future<Output = F::Output> {
+    /// Runs work that sees this as the [`current`](Self::current) write.
+    pub(crate) fn scope<F: Future>(current: Option<Self>, work: F) -> impl Future<Output = F::Output> {
         CURRENT.scope(current, work)
+    }
+
+    /// Like [`scope`](Self::scope), for one step of the work.
+    pub(crate) fn during<R>(self, step: impl FnOnce() -> R) -> R {
+        CURRENT.sync_scope(Some(self), step)
     }
 }

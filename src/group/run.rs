@@ -312,11 +312,15 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
         E: Send + 'static,
     {
         let monitor = self.engine.monitor.clone();
+        let of_caller = RecentWrite::current();
         let load = Arc::new(Mutex::new(move |ids| {
             let mut execution = monitor.execution(|| "", None);
-            let query = load(ids);
+            let query = match of_caller {
+                Some(written) => written.during(|| load(ids)),
+                None => load(ids),
+            };
             async move {
-                let values = query.await;
+                let values = RecentWrite::scope(of_caller, query).await;
                 execution.set(if values.is_ok() { ExecutionResult::Shared } else { ExecutionResult::Failed });
                 values.map(Vec::from_iter)
             }
@@ -485,10 +489,11 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
         let config = Arc::clone(&self.config);
         let monitor = self.engine.monitor.clone();
         let key = key.clone();
+        let of_caller = RecentWrite::current();
         let work: Work<T> = Box::new(move |start| {
             // The query of a batch is counted once, for all its ids.
             let mut execution = (run.kind() != CallKind::Batch).then(|| monitor.execution(|| "", Some(&key)));
-            let result = RecentWrite::scope(start.recent_write, work());
+            let result = RecentWrite::scope(start.recent_write.or(of_caller), work());
             Box::pin(async move {
                 let result = match result.await {
                     Ok(value) => config.result(value),

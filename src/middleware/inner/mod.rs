@@ -4,6 +4,7 @@
 //! code behind that has no type parameters, so it is compiled once in this crate, and not again for each service of the application.
 
 mod empty;
+mod written;
 
 use std::{
     any::Any,
@@ -22,8 +23,9 @@ use http_body::Body;
 use http_body_util::BodyExt;
 use tower::{BoxError, Service};
 
-use self::empty::empty_body;
+use self::{empty::empty_body, written::after_write};
 use super::body::{frames::AnyBody, reply_body::Reply};
+use crate::group::RecentWrite;
 
 /// A service that a layer can wrap. It takes request bodies of type `B`, and returns response bodies of type `R`.
 pub(super) trait InnerService<B, R>:
@@ -88,7 +90,12 @@ impl InnerRequest {
 
     /// Waits until the service is ready, and calls it.
     pub(super) fn send(self) -> InnerResponse {
-        self.target.send(self.head, None)
+        let written = self.head.extensions.get::<RecentWrite>().copied();
+        let response = self.target.send(self.head, None);
+        match written {
+            Some(written) => Box::pin(after_write(written, response)),
+            None => response,
+        }
     }
 
     /// Like [`send`](Self::send), and sets `is_sent` once the service has received the request.

@@ -1,17 +1,21 @@
-//! A handler that reads a `task_local!` of outer middleware.
+//! A handler that reads a `task_local!`: one of outer middleware, or the current `RecentWrite`.
 
 use std::{
+    convert::Infallible,
     pin::pin,
     task::{Context, Waker},
 };
 
 use axum::{
-    Router,
+    Extension, Router,
+    body::Body,
     extract::Request,
     middleware::{Next, from_fn},
+    routing::get as on_get,
 };
+use http_body_util::BodyExt;
 use tokio::time::{Instant, sleep};
-use tower_singleflight::SingleflightLayer;
+use tower_singleflight::{Group, RecentWrite, SingleflightLayer, backend::Memory, codec::Postcard};
 
 use crate::http::support::{Calls, URI, app, call_number, get, get_with, layer, millis, secs, send, spawn, text};
 
@@ -69,4 +73,28 @@ async fn work_continues_for_others_when_its_request_is_not_polled() {
     assert_eq!(text(send(&app, get(URI)).await).await, "call 1");
     assert!(start.elapsed() <= secs(2), "{:?}", start.elapsed());
     assert_eq!(text(stalled.await).await, "call 1");
+}
+
+/// Fails if code below the handler would read from a standby, although the request says that its page was just written.
+#[tokio::test(start_paused = true)]
+async fn current_recent_write_agrees_with_the_extension() {
+    let group = Group::<bool>::with_codec(Memory::new(), "below", Postcard);
+    let page = async move |written: Option<Extension<RecentWrite>>| {
+        let written = written.map(|Extension(written)| written);
+        let agrees = move || RecentWrite::current() == written;
+        let in_group = group.run(1_u64, async move || Ok::<_, Infallible>(agrees())).await.unwrap();
+        let in_batch =
+            group.run_many([2_u64], move |_| async move { Ok::<_, Infallible>([(2, agrees())]) }).await.unwrap();
+
+        let seen = format!("{} {} {in_group} {}", written.is_some(), agrees(), in_batch[&2]);
+        let body =
+            Body::from(seen).map_frame(move |frame| frame.map_data(|data| if agrees() { data } else { "".into() }));
+        Body::new(body)
+    };
+    let layer = layer().ttl(secs(60)).settle(secs(5));
+    let app = Router::new().route("/report", on_get(page).put(async || ())).layer(layer);
+
+    assert_eq!(text(send(&app, get(URI)).await).await, "false true true true");
+    send(&app, Request::put(URI).body(Body::empty()).unwrap()).await;
+    assert_eq!(text(send(&app, get(URI)).await).await, "true true true true");
 }
