@@ -54,6 +54,7 @@ mod shadow;
 #[expect(clippy::disallowed_methods, reason = "the tests measure on a paused clock")]
 mod tests;
 mod unshared;
+mod used_tags;
 
 #[cfg(feature = "admin")]
 pub(crate) use self::engine::retries::{is_retried, purge};
@@ -73,6 +74,7 @@ pub(crate) use self::{
     recent::Recent,
     rollout::Rollout,
     shadow::{Fingerprint, Observed, Reporter, Sample, Shadow, Sharing, shadow_key},
+    used_tags::UsedTags,
 };
 pub use self::{
     answer::{Shared, Source, Uncoordinated},

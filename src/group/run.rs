@@ -23,6 +23,7 @@ use super::{
     key::GroupKey,
     recent_write::RecentWrite,
     unshared::Unshared,
+    used_tags::UsedTags,
 };
 use crate::{
     backend::{BackendError, Lifetimes, Purge, Record, Tag, WriteKind},
@@ -173,7 +174,8 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
         Fut: Future<Output = Result<T, E>> + Send + 'static,
         E: Send + 'static,
     {
-        self.call(self.key(key), || async { work().await }, Run::Plain, None).await.map_err(error_of_work)
+        let shared = self.call(self.key(key), || async { work().await }, Run::Plain, None).await;
+        shared.inspect(|shared| self.note_use(&shared.value)).map_err(error_of_work)
     }
 
     /// Like [`run`](Self::run), but callers waiting in this process also receive the work's error.
@@ -219,7 +221,7 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
             restore: |error| error.downcast().ok(),
         };
         let shared = self.call(self.key(key), || async { work().await.map_err(Arc::new) }, kind, None).await;
-        shared.map(|shared| shared.value).map_err(error_of_work)
+        shared.map(|shared| shared.value).inspect(|value| self.note_use(value)).map_err(error_of_work)
     }
 
     /// Like [`run`](Self::run), but fails closed: it returns an error rather than risk running the work twice, and waits until
@@ -256,7 +258,7 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
             work().await
         };
         match self.call(self.key(key), work, Run::Strict, None).await {
-            Ok(shared) => Ok(shared.value),
+            Ok(shared) => Ok(shared.value).inspect(|value| self.note_use(value)),
             Err(StrictError::Refused(reason)) if started.load(Ordering::Relaxed) => Err(StrictError::NotStored(reason)),
             Err(error) => Err(error),
         }
@@ -361,6 +363,7 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
                 values.extend(next_query(None)(missing).await?.into_iter().filter(|(id, _)| wanted.contains(id)));
             }
         }
+        values.values().for_each(|value| self.note_use(value));
         Ok(values)
     }
 
@@ -630,7 +633,12 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
         if self.unshared().is_some() {
             return Ok(None);
         }
-        self.engine.get(&self.key(key)).await
+        Ok(self.engine.get(&self.key(key)).await?.inspect(|shared| self.note_use(&shared.value)))
+    }
+
+    /// Lets the layer around a handler check that its response has the tags of this value.
+    fn note_use(&self, value: &T) {
+        UsedTags::note(&self.config.name, || (self.engine.tags)(value));
     }
 
     /// Returns `None` in the mode "on".

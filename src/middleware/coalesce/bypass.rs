@@ -8,7 +8,10 @@ use super::respond::with_outcome;
 use crate::{
     middleware::{
         body::reply_body::ReplyBody,
-        context::Context,
+        context::{
+            Context,
+            tag_checks::{inspect_ignored_purge, route_of_bypass},
+        },
         inner::{InnerRequest, InnerResponse, InnerResult, ReplyResult},
         outcome::{BypassReason, Outcome},
         request::{advice::Advice, classify::header_with_reason, nesting::mark_bypass},
@@ -24,8 +27,12 @@ pub(crate) async fn call_alone(
     monitored: &mut MonitoredRequest,
 ) -> ReplyResult {
     let mut execution = count_alone(context, &mut request.head, reason, monitored);
+    let route = route_of_bypass(&context.config, &request.head);
     let response = request.send().await;
     execution.set(ExecutionResult::of_bypass(&response));
+    if let (Some(route), Ok(response)) = (route, &response) {
+        inspect_ignored_purge(&context.config, &route, response.extensions());
+    }
     as_bypass(context, response, reason)
 }
 

@@ -20,7 +20,7 @@ use super::{
 };
 use crate::{
     backend::Fence,
-    group::{Start, StoredValue, UNKNOWN_FLIGHT, Uncoordinated, Work, WorkResult},
+    group::{Start, StoredValue, UNKNOWN_FLIGHT, Uncoordinated, UsedTags, Work, WorkResult},
     key::Key,
     middleware::{
         body::{
@@ -31,11 +31,13 @@ use crate::{
         context::{
             Context,
             refusals::{Client, Refusal},
+            tag_checks::{inspect_ignored_purge, inspect_used_tags},
         },
         inner::{AnyError, InnerRequest, InnerResponse, InnerResult},
         outcome::{BypassReason, Outcome, insert_outcome},
         request::{
             nesting::{OuterFlight, add_flight},
+            route_name::KeptRoute,
             target::original,
         },
         response::{
@@ -147,18 +149,21 @@ impl Leader<'_> {
         client: OwnClient,
         execution: &mut MonitoredExecution,
     ) -> WorkResult<StoredResponse> {
+        let config = &self.context.config;
+        let route = KeptRoute::of(&request.head, config.semantics);
         let position = self.context.position();
         let destination = position.destination(&request.head, self.key);
         let flight = OuterFlight::start(&mut request.head, position);
         let mut cached = self.revalidation(start.previous.take());
         self.prepare_request(&mut request.head, &start, cached.as_mut());
-        let start = LeaderStart::new(&self.context.config, start, &request.head, self.submitted);
+        let start = LeaderStart::new(config, start, &request.head, self.submitted);
 
         let mut response: InnerResponse = match cached.as_ref().and_then(Revalidation::asked_about) {
             Some(stored) => Box::pin(send_conditional(request, stored.clone())),
             None => request.send(),
         };
-        let Some(result) = flight.run(&mut response, position, &destination).await else {
+        let (result, used) = UsedTags::of(flight.run(&mut response, position, &destination)).await;
+        let Some(result) = result else {
             if flight.has_reached_inner_layer() {
                 position.confirm(&destination);
             }
@@ -167,8 +172,20 @@ impl Leader<'_> {
         // The body may still call inner layers, which must not end this flight any more.
         drop(flight);
 
+        let answered = result.as_ref().ok();
+        answered.inspect(|response| inspect_ignored_purge(config, &route, response.extensions()));
+        // After any other status, the result may be a response of an earlier execution.
+        let is_new = answered.is_some_and(|response| response.status().is_success());
+
         // Boxed, so that this future stays small while it waits for the inner service.
-        Box::pin(self.conclude(result, cached, client, start, execution)).await
+        let result = Box::pin(self.conclude(result, cached, client, start, execution)).await;
+        if let WorkResult::Value { value, fresh, stale, .. } = &result
+            && is_new
+            && !fresh.saturating_add(*stale).is_zero()
+        {
+            inspect_used_tags(config, &route, &used, value.tags());
+        }
+        result
     }
 
     /// Returns the stored response, if this request can use it.

@@ -6,6 +6,7 @@ mod known_variants;
 #[expect(clippy::disallowed_methods, reason = "measures for how long a page has refused")]
 pub(super) mod refusals;
 pub(super) mod rule_checks;
+pub(super) mod tag_checks;
 mod variants;
 
 use std::{

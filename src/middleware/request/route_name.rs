@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use http::request::Parts;
+use http::{request::Parts, uri::PathAndQuery};
 
 use super::target::original;
 use crate::{middleware::response::semantics::ResponseSemantics, semantics::grpc::message::is_grpc};
@@ -19,20 +19,60 @@ const MAX_METHOD: usize = 200;
 /// Returns the route of a request, and whether the application has declared it.
 pub(crate) fn route_name(head: &Parts, semantics: ResponseSemantics) -> (Cow<'_, str>, bool) {
     let path = original(head).path();
-    if matches!(semantics, ResponseSemantics::Grpc(_)) && is_grpc(&head.headers) && path.len() <= MAX_METHOD {
+    if is_method(head, semantics) {
         return (path.into(), false);
     }
     whole_route(head).map_or_else(|| (pattern_of(path).into(), false), |route| (route.into(), true))
 }
 
+fn is_method(head: &Parts, semantics: ResponseSemantics) -> bool {
+    matches!(semantics, ResponseSemantics::Grpc(_))
+        && is_grpc(&head.headers)
+        && original(head).path().len() <= MAX_METHOD
+}
+
+/// The route of a request whose head is gone by the time that a warning needs its [name](route_name). Making one allocates nothing.
+pub(crate) enum KeptRoute {
+    #[cfg(feature = "axum")]
+    Declared(axum::extract::MatchedPath),
+    Method(Option<PathAndQuery>),
+    Path(Option<PathAndQuery>),
+}
+
+impl KeptRoute {
+    pub(crate) fn of(head: &Parts, semantics: ResponseSemantics) -> Self {
+        let path = || original(head).path_and_query().cloned();
+        if is_method(head, semantics) {
+            return Self::Method(path());
+        }
+        #[cfg(feature = "axum")]
+        if let Some(route) = head.extensions.get::<axum::extract::MatchedPath>() {
+            return Self::Declared(route.clone());
+        }
+        Self::Path(path())
+    }
+
+    pub(crate) fn name(&self) -> Cow<'_, str> {
+        match self {
+            #[cfg(feature = "axum")]
+            Self::Declared(route) => without_catch_alls(route.as_str()).into(),
+            Self::Method(path) => path.as_ref().map_or("", PathAndQuery::path).into(),
+            Self::Path(path) => pattern_of(path.as_ref().map_or("", PathAndQuery::path)).into(),
+        }
+    }
+}
+
 /// Returns the matched route as a rule names it, with the prefixes of nested routers.
 pub(crate) fn whole_route(head: &Parts) -> Option<&str> {
-    let mut route = declared_route(head)?;
-    // A router behind a catch-all receives the whole path, but axum still appends its route to the catch-all.
+    declared_route(head).map(without_catch_alls)
+}
+
+/// A router behind a catch-all receives the whole path, but axum still appends its route to the catch-all.
+fn without_catch_alls(mut route: &str) -> &str {
     while let Some(end) = route.find("/{*").and_then(|start| Some(start + route[start..].find("}/")?)) {
         route = &route[end + 1..];
     }
-    Some(route)
+    route
 }
 
 /// Returns the route that a router has matched.

@@ -23,10 +23,13 @@ use crate::{
             tap::Tap,
         },
         coalesce::{bypass::count_alone, respond::add_outcome, shadowed::Shadowed},
-        context::Context,
+        context::{
+            Context,
+            tag_checks::{inspect_ignored_purge, route_of_bypass},
+        },
         inner::{AnyError, InnerBody, InnerRequest, PendingReply},
         outcome::{BypassReason, Outcome},
-        request::target::original,
+        request::{route_name::KeptRoute, target::original},
     },
     monitor::{ExecutionResult, MonitoredExecution, MonitoredRequest},
 };
@@ -57,8 +60,10 @@ where
 /// What happens to the response of a request that bypasses.
 pub(super) struct Bypass {
     pub(super) reason: BypassReason,
-    /// `None` if the headers of the response stay as they are.
-    pub(super) context: Option<Arc<Context>>,
+    pub(super) context: Arc<Context>,
+    pub(super) changes_headers: bool,
+    /// `None` if the layer has nothing to say about the `PurgeTags` of the response.
+    pub(super) route: Option<KeptRoute>,
     /// `None` after the response has arrived.
     pub(super) monitored: Option<(MonitoredRequest, MonitoredExecution)>,
     /// Receives the response in shadow mode.
@@ -70,8 +75,14 @@ impl Bypass {
     pub(super) fn new(context: &Arc<Context>, head: &mut request::Parts, reason: BypassReason) -> Self {
         let mut monitored = context.monitor.request(|| original(head).path());
         let execution = count_alone(context, head, reason, &mut monitored);
-        let context = context.config.changes_headers().then(|| Arc::clone(context));
-        Self { reason, context, monitored: Some((monitored, execution)), reporter: None }
+        Self {
+            reason,
+            context: Arc::clone(context),
+            changes_headers: context.config.changes_headers(),
+            route: route_of_bypass(&context.config, head),
+            monitored: Some((monitored, execution)),
+            reporter: None,
+        }
     }
 
     fn count(&mut self, result: ExecutionResult) {
@@ -84,7 +95,11 @@ impl Bypass {
     /// Adds the reason to the head of the response. Returns the tap for its body, if shadow mode observes that.
     fn finish(&mut self, head: &mut response::Parts, is_body_empty: bool) -> Option<Box<Tap>> {
         let tap = self.reporter.take().and_then(|reporter| Shadowed::tap(reporter, head, is_body_empty));
-        let config = self.context.as_ref().map(|context| &context.config);
+        if let Some(route) = &self.route {
+            inspect_ignored_purge(&self.context.config, route, &head.extensions);
+        }
+
+        let config = self.changes_headers.then_some(&self.context.config);
         if let Some(config) = config {
             config.tags.remove_headers(&mut head.headers);
         }

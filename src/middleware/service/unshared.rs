@@ -16,7 +16,7 @@ use crate::{
     middleware::{
         body::request_body::RequestBody,
         coalesce::shadowed::Shadowed,
-        context::Context,
+        context::{Context, tag_checks::route_of_bypass},
         inner::{InnerBody, InnerRequest, InnerService, PendingReply},
         outcome::BypassReason,
         request::{
@@ -166,6 +166,7 @@ impl<'a> OffOrShadow<'a> {
 
     /// Counts a request that is no write, and lets shadow mode observe it if it would be coalesced.
     fn observe(self, head: &mut Parts, routed: Option<(Route, Parts)>) -> Bypass {
+        let route = routed.as_ref().and_then(|_| route_of_bypass(&self.context.config, head));
         if routed.is_some() {
             self.context.check_rules_for_read(head);
         }
@@ -183,7 +184,8 @@ impl<'a> OffOrShadow<'a> {
         let mut monitored = self.context.monitor.request(|| original(head).path());
         let execution = monitored.call_alone(reason.text());
         mark_bypass(&mut head.extensions, self.context.position(), &execution);
-        Bypass { reason, context: None, monitored: Some((monitored, execution)), reporter }
+        let context = Arc::clone(self.context);
+        Bypass { reason, context, changes_headers: false, route, monitored: Some((monitored, execution)), reporter }
     }
 
     fn shadow_flight(self, key: &Key, head: Parts, conditions: RequestConditions) -> Option<Reporter<Shadowed>> {

@@ -9,11 +9,17 @@ use super::{
     ending::{End, ReadAhead},
     target::{Target, is_unknown_outcome},
 };
-use crate::{middleware::body::frames::AnyBody, semantics::grpc::response::is_server_failure};
+use crate::{
+    middleware::{body::frames::AnyBody, context::tag_checks::inspect_ignored_purge, request::route_name::KeptRoute},
+    semantics::grpc::response::is_server_failure,
+};
 
 /// Returns a reply that purges the targets of its call before it ends.
 pub(super) async fn purge_before_status(target: Arc<Target>, response: Response<AnyBody>) -> Response<AnyBody> {
-    target.context.config.inspect_method(&target.head);
+    let config = &target.context.config;
+    config.inspect_method(&target.head);
+    inspect_ignored_purge(config, &KeptRoute::of(&target.head, config.semantics), response.extensions());
+
     if is_unknown_outcome(response.status()) || is_server_failure(response.headers()) {
         target.doubt(&HeaderMap::new(), None).await;
         return response;

@@ -38,6 +38,7 @@ mod stream;
 mod stream_faults;
 mod stream_followers;
 pub(crate) mod support;
+mod tag_mistakes;
 mod tags;
 mod task_locals;
 mod tower;
