@@ -15,7 +15,7 @@ use tokio::{
     time::Instant,
 };
 
-use super::engine::nesting::LedKeys;
+use super::engine::{nesting::LedKeys, yield_to_shutdown};
 use crate::{backend::patient_timeout, monitor::in_current_span};
 
 /// The number of ids that a batch reads or stores at a time. The commands of other callers wait behind no more than these.
@@ -168,17 +168,20 @@ impl<E: Send + 'static> Query<E> {
     pub(super) async fn into_error(mut self) -> E {
         match self.failures.recv().await {
             Some(Ok(error)) => error,
-            Some(Err(panicked)) => resume(panicked),
-            None => resume(self.task.await.expect_err("a failed query reports its error")),
+            Some(Err(panicked)) => resume(panicked).await,
+            None => resume(self.task.await.expect_err("a failed query reports its error")).await,
         }
     }
 }
 
 /// Continues the panic of a task in its caller.
-pub(super) fn resume(error: JoinError) -> ! {
+pub(super) async fn resume(error: JoinError) -> ! {
     match error.try_into_panic() {
         Ok(panic) => resume_unwind(panic),
-        Err(_) => panic!("the tokio runtime was shut down while a batch was loaded"),
+        Err(_) => {
+            yield_to_shutdown().await;
+            panic!("the tokio runtime was shut down while a batch was loaded")
+        }
     }
 }
 

@@ -58,6 +58,8 @@ mod used_tags;
 
 #[cfg(feature = "admin")]
 pub(crate) use self::engine::retries::{is_retried, purge};
+#[cfg(feature = "idempotency")]
+pub(crate) use self::engine::yield_to_shutdown;
 pub(crate) use self::{
     answer::{Announce, Announcement, Answer, Hit, Read, Served, Start, StoredValue, Work, WorkResult},
     budget::{Budget, Reservation},

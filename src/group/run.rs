@@ -401,7 +401,10 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
 
         let mut late = Vec::new();
         while let Some(call) = calls.join_next().await {
-            let (id, result) = call.unwrap_or_else(|panicked| resume(panicked));
+            let (id, result) = match call {
+                Ok(ended) => ended,
+                Err(error) => resume(error).await,
+            };
             match result.map_err(error_of_work) {
                 Ok(shared) => drop(values.insert(id, shared.value)),
                 Err(NotLoaded::Absent) => {}
@@ -458,7 +461,8 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
                 }
             }
         }
-        Err(StrictError::Work(own_error.try_recv().unwrap_or_else(|_| work_is_gone())))
+        let Ok(error) = own_error.try_recv() else { work_is_gone().await };
+        Err(StrictError::Work(error))
     }
 
     /// Returns the value in the memory of this process. A job asks the store in any case.

@@ -29,6 +29,7 @@ mod outgoing;
 mod overload;
 mod settings;
 mod shadow;
+mod shutdown;
 mod spans;
 mod stacks;
 #[cfg(unix)]

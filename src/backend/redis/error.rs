@@ -72,6 +72,11 @@ impl Failure {
         }
     }
 
+    /// A task of this crate was cancelled.
+    pub(super) fn shutting_down() -> Self {
+        Self::new(ErrorKind::Unavailable, "the tokio runtime is shutting down")
+    }
+
     /// The server at `address` accepted a connection, or seemed to, and did not answer.
     pub(super) fn no_answer_from(address: &str) -> Self {
         let problem = "it did not answer in time; check address, network and firewall, and use rediss:// if the server needs TLS, \

@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     backend::{
-        ErrorKind, Found, Provenance, PurgeNumber, Subject, Tag, Tags, Use, Validity, WriteKind, patient_timeout,
+        Found, Provenance, PurgeNumber, Subject, Tag, Tags, Use, Validity, WriteKind, patient_timeout,
         write_log::{Receipt, WINDOW},
     },
     protocol::purges::{PurgeList, PurgeUpdate},
@@ -256,9 +256,7 @@ fn in_task(
 ) -> impl Future<Output = Result<(), Failure>> {
     // Spawned before the future is made, which would otherwise contain the copy, and enlarge the future of every hit.
     let task = tokio::spawn(copy);
-    async {
-        task.await.unwrap_or_else(|_| Err(Failure::new(ErrorKind::Unavailable, "the tokio runtime is shutting down")))
-    }
+    async { task.await.unwrap_or_else(|_| Err(Failure::shutting_down())) }
 }
 
 /// Reads the reply of `purges_since.lua`: the page, the last purge, and the number that a purge would have now.

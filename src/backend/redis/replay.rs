@@ -84,7 +84,11 @@ async fn replay(client: &Arc<Client>, writes: Vec<Receipt>) -> Vec<Receipt> {
                 replayed.is_err().then_some(Receipt::Key(key, fence))
             }
         });
-        failed.extend(replays.collect::<JoinSet<_>>().join_all().await.into_iter().flatten());
+        // `join_all` would panic when a runtime that shuts down cancels them.
+        let mut replays: JoinSet<_> = replays.collect();
+        while let Some(replayed) = replays.join_next().await {
+            failed.extend(replayed.ok().flatten());
+        }
     }
     failed
 }

@@ -30,6 +30,7 @@ use std::{
 use bytes::Bytes;
 use tokio::{
     sync::oneshot,
+    task::yield_now,
     time::{Instant, timeout},
 };
 use tokio_util::task::TaskTracker;
@@ -67,8 +68,14 @@ use crate::{
     protocol::flight::{Input, Timing},
 };
 
+/// Precedes a panic about a cancelled task. If the caller's own runtime is shutting down, it is cancelled here, and does not panic.
+pub(crate) async fn yield_to_shutdown() {
+    yield_now().await;
+}
+
 /// Panics in a caller that has neither a value nor an error.
-pub(super) fn work_is_gone() -> ! {
+pub(super) async fn work_is_gone() -> ! {
+    yield_to_shutdown().await;
     panic!("the task of this work is gone: its tokio runtime was shut down, or a `Clone` panicked")
 }
 
@@ -306,7 +313,9 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
                 None => poll_fn(|cx| waiter.poll_answer(cx)).await,
                 Some((timeout, time_left)) => Self::wait_within(time_left, timeout, refuses_late, &mut waiter).await,
             };
-            let answer = answer.unwrap_or_else(|_| Self::answer_without_driver(&waiter));
+            let Some(answer) = answer.ok().or_else(|| Self::answer_without_driver(&waiter)) else {
+                work_is_gone().await
+            };
             (Self::refuse_if(strict, answer), Some(waiter))
         }
     }
@@ -448,12 +457,9 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         }
     }
 
-    /// Returns the answer of a caller whose driver was dropped.
-    fn answer_without_driver(waiter: &WaiterHandle<T>) -> Answer<T> {
-        match waiter.withdraw() {
-            Some(work) => Answer::Uncoordinated(work, Uncoordinated::Unavailable),
-            None => work_is_gone(),
-        }
+    /// Returns the answer of a caller whose driver was dropped, unless its work has started.
+    fn answer_without_driver(waiter: &WaiterHandle<T>) -> Option<Answer<T>> {
+        Some(Answer::Uncoordinated(waiter.withdraw()?, Uncoordinated::Unavailable))
     }
 
     /// Stores a record, and invalidates the running flights of the key and its variants.

@@ -12,10 +12,7 @@ use std::{
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, request, response};
 use http_body::Body;
-use tokio::{
-    task::JoinError,
-    time::{Instant, timeout},
-};
+use tokio::time::{Instant, timeout};
 use tower::{Service, ServiceExt};
 
 use super::{
@@ -30,6 +27,7 @@ use crate::{
         Fence,
         attempts::{Ending, Reply},
     },
+    group::yield_to_shutdown,
     key::Key,
     middleware::{
         body::{
@@ -159,9 +157,13 @@ where
             conclude(RequestOutcome::Led);
             request.extensions_mut().insert(IdempotencyKey { fence, is_rerun, ..names });
             let task = config.keys.unfinished.spawn(in_current_span(run(Arc::clone(&config), *lease, inner, request)));
+            let error = match task.await {
+                Ok(result) => return result,
+                Err(error) => error,
+            };
             // The task is only cancelled when the runtime shuts down.
-            let failure = |error: JoinError| error.try_into_panic().unwrap_or_else(|error| Box::new(error));
-            return task.await.unwrap_or_else(|error| resume_unwind(failure(error)));
+            yield_to_shutdown().await;
+            resume_unwind(error.try_into_panic().unwrap_or_else(|error| Box::new(error)));
         }
         Turn::Replay(record, outcome) => match decode(&record) {
             Some(mut response) => {
