@@ -15,7 +15,7 @@ use tokio::{
     time::Instant,
 };
 
-use super::engine::{nesting::LedKeys, yield_to_shutdown};
+use super::{engine::nesting::LedKeys, shutdown::yield_to_shutdown};
 use crate::{backend::patient_timeout, monitor::in_current_span};
 
 /// The number of ids that a batch reads or stores at a time. The commands of other callers wait behind no more than these.

@@ -50,6 +50,7 @@ mod run;
 mod settings;
 #[expect(clippy::disallowed_methods, reason = "a flight takes as long as the work of its request")]
 mod shadow;
+mod shutdown;
 #[cfg(all(test, feature = "json"))]
 #[expect(clippy::disallowed_methods, reason = "the tests measure on a paused clock")]
 mod tests;
@@ -59,7 +60,7 @@ mod used_tags;
 #[cfg(feature = "admin")]
 pub(crate) use self::engine::retries::{is_retried, purge};
 #[cfg(feature = "idempotency")]
-pub(crate) use self::engine::yield_to_shutdown;
+pub(crate) use self::shutdown::yield_to_shutdown;
 pub(crate) use self::{
     answer::{Announce, Announcement, Answer, Hit, Read, Served, Start, StoredValue, Work, WorkResult},
     budget::{Budget, Reservation},

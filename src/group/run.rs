@@ -19,9 +19,10 @@ use super::{
     answer::{Answer, Hit, Read, Shared, SharedError, Source, Start, Uncoordinated, Work, WorkResult},
     batch::{BatchTicket, NotLoaded, Query, QueryStart, resume},
     config::Config,
-    engine::{Engine, call::CallKind, nesting::LedKeys, permitted::with_permit, work_is_gone},
+    engine::{Engine, call::CallKind, nesting::LedKeys, permitted::with_permit},
     key::GroupKey,
     recent_write::RecentWrite,
+    shutdown::work_is_gone,
     unshared::Unshared,
     used_tags::UsedTags,
 };

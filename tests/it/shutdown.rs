@@ -48,7 +48,7 @@ async fn slow() -> Result<u8, Infallible> {
 #[test]
 fn call_does_not_panic_while_its_runtime_shuts_down() {
     let group = || Group::<u8>::with_codec(Memory::new(), "test", Postcard);
-    let routes = || Router::new().route("/", any(async || drop(slow().await)));
+    let routes = || Router::new().route("/", any(yield_now));
     let request = |method| {
         Request::builder().method(method).header("idempotency-key", "0123456789abcdef").body(Body::empty()).unwrap()
     };
@@ -56,7 +56,7 @@ fn call_does_not_panic_while_its_runtime_shuts_down() {
     let idempotent = routes().layer(IdempotencyLayer::new(Memory::new(), "test", |_| Some("all")));
 
     let calls: [(_, Call); 6] = [
-        ("run", Box::pin(async move { drop(group().run(1_u64, slow).await) })),
+        ("run", Box::pin(async move { _ = group().run(1_u64, slow).await })),
         ("run_strict", Box::pin(async move { drop(group().run_strict(1_u64, slow).await) })),
         (
             "run_many",

@@ -30,7 +30,6 @@ use std::{
 use bytes::Bytes;
 use tokio::{
     sync::oneshot,
-    task::yield_now,
     time::{Instant, timeout},
 };
 use tokio_util::task::TaskTracker;
@@ -56,6 +55,7 @@ use super::{
     batch::BatchTicket,
     hit::HitReader,
     limit::ExecutionLimit,
+    shutdown::work_is_gone,
 };
 use crate::{
     backend::{
@@ -67,17 +67,6 @@ use crate::{
     monitor::{LeaseEvent, Monitor, lease},
     protocol::flight::{Input, Timing},
 };
-
-/// Precedes a panic about a cancelled task. If the caller's own runtime is shutting down, it is cancelled here, and does not panic.
-pub(crate) async fn yield_to_shutdown() {
-    yield_now().await;
-}
-
-/// Panics in a caller that has neither a value nor an error.
-pub(super) async fn work_is_gone() -> ! {
-    yield_to_shutdown().await;
-    panic!("the task of this work is gone: its tokio runtime was shut down, or a `Clone` panicked")
-}
 
 /// Coalesces work by key, within this process and across replicas. Clones share everything.
 pub(crate) struct Engine<T> {

@@ -51,10 +51,11 @@ async fn purge_tags_on_a_read_are_named_once() {
 #[tokio::test(start_paused = true)]
 async fn purge_tags_that_work_or_are_empty_leave_the_log_quiet() {
     let log = Log::install();
-    let inner = layer().invalidation(Invalidation::none());
+    let outer = layer();
+    let inner = outer.clone().invalidation(Invalidation::none());
     for (app, method) in [
         (approving(&["order:7"]).layer(layer()), "POST"),
-        (approving(&["order:7"]).layer(inner).layer(layer()), "POST"),
+        (approving(&["order:7"]).layer(inner).layer(outer), "POST"),
         (approving(&[]).layer(layer()), "GET"),
     ] {
         send(&app, request(method, "/approve/7", &[], "")).await;

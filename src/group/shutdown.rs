@@ -1,0 +1,14 @@
+//! Callers whose work was cancelled, which a runtime does when it shuts down.
+
+use tokio::task::yield_now;
+
+/// Precedes a panic about a cancelled task. If the caller's own runtime is shutting down, it is cancelled here, and does not panic.
+pub(crate) async fn yield_to_shutdown() {
+    yield_now().await;
+}
+
+/// Panics in a caller that has neither a value nor an error.
+pub(super) async fn work_is_gone() -> ! {
+    yield_to_shutdown().await;
+    panic!("the task of this work is gone: its tokio runtime was shut down, or a `Clone` panicked")
+}
