@@ -131,6 +131,9 @@ pub trait Extras: Send + Sync + 'static {
         None
     }
 
+    /// Keeps purges up to this age, because the result of running work must be compared with them.
+    fn keep_purges(&self, age: Duration) {}
+
     /// Brings this process up to date with all purges that were acknowledged before this call.
     fn sync_purges(&self) -> Pending<'_, ()> {
         Box::pin(ready(()))

@@ -17,6 +17,7 @@ mod nesting;
 mod observe;
 mod permits;
 mod process;
+mod purges;
 mod release;
 mod samples;
 mod settings;

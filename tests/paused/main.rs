@@ -23,4 +23,5 @@ mod reconnecting;
 mod rig;
 mod round_trips;
 mod strict;
+mod trimming;
 mod waiting_callers;

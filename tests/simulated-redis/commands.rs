@@ -268,6 +268,9 @@ impl Store {
                 .iter()
                 .find(|(_, other)| other == member)
                 .map_or(Reply::Nil, |(score, _)| Reply::text(score.to_string())),
+            ("ZRANGE", [max, min, by, order, options @ ..]) if by == b"BYSCORE" && order == b"REV" => {
+                members(set.iter().rev().filter(|(score, _)| is_within(*score, min, max)), options)
+            }
             ("ZRANGE", [first, last, options @ ..]) => members(between(set, parse(first), parse(last)).iter(), options),
             ("ZRANGEBYSCORE", [min, max, options @ ..]) => {
                 members(set.iter().filter(|(score, _)| is_within(*score, min, max)), options)

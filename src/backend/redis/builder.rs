@@ -22,6 +22,7 @@ use super::{
     local::{Local, RedisSettings},
     purges::{PurgeStore, restart_check},
     replay::replay_writes,
+    retention::Retention,
     server::Server,
     topology::{Servers, cluster::Cluster},
 };
@@ -453,7 +454,9 @@ impl RedisBuilder {
 
         let due = local.ledger.log.subscribe();
         let purges = Arc::new(PurgeStore { local: local.clone(), servers: Arc::clone(&servers) });
-        let client = Arc::new(Client { process_state, local, servers, purges, _recoveries: recoveries });
+        let retention = Arc::new(Retention::new(Arc::clone(&purges), process_state.unfinished.clone()));
+        let trims = AbortOnDropHandle::new(tokio::spawn(Arc::clone(&retention).run()));
+        let client = Arc::new(Client { process_state, local, servers, purges, retention, _tasks: [recoveries, trims] });
         tokio::spawn(replay_writes(Arc::downgrade(&client), due));
         Ok(Redis(client))
     }

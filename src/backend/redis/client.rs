@@ -9,6 +9,7 @@ use super::{
     leases::MANY_FLIGHTS,
     local::Local,
     purges::PurgeStore,
+    retention::Retention,
     server::Verdict,
     topology::{
         Route, Servers, on_server,
@@ -29,7 +30,9 @@ pub(super) struct Client {
     pub(super) local: Local,
     pub(super) servers: Arc<Servers>,
     pub(super) purges: Arc<PurgeStore>,
-    pub(super) _recoveries: AbortOnDropHandle<()>,
+    pub(super) retention: Arc<Retention>,
+    /// The tasks that report recoveries and trim the list of purges.
+    pub(super) _tasks: [AbortOnDropHandle<()>; 2],
 }
 
 impl Client {
@@ -168,9 +171,11 @@ impl Client {
     }
 
     /// Sets the last purge before a record, if its caller does not know it.
-    pub(super) fn set_last_purge(&self, record: &mut Record) {
+    pub(super) fn tie_to_purges(&self, record: &mut Record) {
         if record.tags.last_purge == PurgeNumber::default() {
             record.tags.last_purge = self.local.purges.last();
         }
+        // Also without tags, because the first release purges every record that is older than the watermark.
+        self.retention.hold(record.cost.saturating_add(record.lifetimes.total()));
     }
 }

@@ -161,7 +161,7 @@ impl Backend for Redis {
         fence: Fence,
         mut record: Record,
     ) -> Result<Completed, BackendError> {
-        self.0.set_last_purge(&mut record);
+        self.0.tie_to_purges(&mut record);
         let sent = Instant::now();
         time_round_trip(
             "complete",
@@ -191,7 +191,7 @@ impl Backend for Redis {
         let _change = self.0.local.invalidate_near_copies(key);
         let put = async {
             self.0.purges.copy_purges_for_any_key().await?;
-            self.0.set_last_purge(&mut record);
+            self.0.tie_to_purges(&mut record);
             let sent = self.0.local.ledger.log.last();
             self.0.acknowledged(sent, key, on_server!(self.0.route(key), |server| server.put(key, &record))?);
             Ok(())
@@ -311,6 +311,10 @@ impl Extras for Redis {
 
     fn permit_store(&self) -> Option<Arc<dyn PermitStore>> {
         Some(Arc::new(self.clone()))
+    }
+
+    fn keep_purges(&self, age: Duration) {
+        self.0.retention.hold(age);
     }
 
     fn sync_purges(&self) -> Pending<'_, ()> {

@@ -39,6 +39,8 @@ mod replay;
 #[cfg(feature = "admin")]
 #[expect(clippy::disallowed_methods, reason = "measures the age of a report")]
 mod reports;
+#[expect(clippy::disallowed_methods, reason = "notes when a hold was sent")]
+mod retention;
 mod script;
 #[expect(clippy::disallowed_methods, reason = "measures the age of records, and chooses random keys and owners")]
 mod server;

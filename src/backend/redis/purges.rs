@@ -6,7 +6,7 @@ use redis::{Cmd, Value};
 
 use super::{
     connection::reply::body,
-    data::{message::purge_of, names::Names},
+    data::{message::purge_of, names::Names, purge_copy::PAGE},
     error::Failure,
     local::Local,
     script,
@@ -19,9 +19,6 @@ use crate::{
     },
     protocol::purges::{PurgeList, PurgeUpdate},
 };
-
-/// The number of tags in one round trip.
-const PAGE: usize = 1000;
 
 /// Returns the command that purges everything if the server has restarted from a snapshot. It is the first one on a new connection.
 pub(super) fn restart_check(names: &Names) -> Cmd {
@@ -43,7 +40,7 @@ pub(super) struct PurgeStore {
 }
 
 impl PurgeStore {
-    fn route_to_purges(&self) -> Route<'_> {
+    pub(super) fn route_to_purges(&self) -> Route<'_> {
         self.servers.route(|| slot_of(&self.local.names.purges()[0]))
     }
 
@@ -133,6 +130,7 @@ impl PurgeStore {
                 list.apply(&page);
                 if page.tags.len() == PAGE {
                     list.skip_to(last);
+                    purges.may_be_long.notify_one();
                 }
             });
             // Other callers wait until now.

@@ -64,6 +64,7 @@ script!(CHECK, "scripts/check.lua");
 script!(RESTART, "scripts/purges.lua", "scripts/restart.lua");
 script!(PURGE, "scripts/purges.lua", "scripts/entries.lua", "scripts/spans.lua", "scripts/purge.lua");
 script!(PURGES_SINCE, "scripts/purges.lua", "scripts/purges_since.lua");
+script!(TRIM, "scripts/purges.lua", "scripts/trim.lua");
 script!(LOCK_ACQUIRE, "scripts/lock.lua", "scripts/lock_acquire.lua");
 script!(LOCK_EXTEND, "scripts/lock.lua", "scripts/lock_extend.lua");
 script!(LOCK_RELEASE, "scripts/lock.lua", "scripts/lock_release.lua");

@@ -37,6 +37,8 @@ pub(super) struct StoreClient<T> {
     codec: Arc<dyn Codec<T>>,
     key: Key,
     pub(super) timing: Timing,
+    /// The start of the flight.
+    started: Instant,
     /// The backend's interval of upkeep, as of the last begin or renewal.
     interval: Duration,
     /// A random number. The owner of an attempt is its sum with the number of the attempt.
@@ -118,9 +120,18 @@ pub(super) fn decode<T: 'static>(codec: &dyn Codec<T>, found: &Found) -> Option<
 
 impl<T: Send + 'static> StoreClient<T> {
     pub(super) fn new(backend: AnyBackend, codec: Arc<dyn Codec<T>>, key: Key, timing: Timing) -> Self {
-        let first_owner = rand::random();
-        let refreshes = Fence::NONE;
-        Self { backend, codec, key, timing, interval: Duration::ZERO, first_owner, refreshes, leader: None, miss: None }
+        Self {
+            backend,
+            codec,
+            key,
+            timing,
+            started: Instant::now(),
+            interval: Duration::ZERO,
+            first_owner: rand::random(),
+            refreshes: Fence::NONE,
+            leader: None,
+            miss: None,
+        }
     }
 
     /// Returns the client of another flight, which refreshes the record with this fence before it expires.
@@ -246,6 +257,8 @@ impl<T: Send + 'static> StoreClient<T> {
         let key = self.key.clone();
         let owner = self.owner(attempt);
         let lease = self.stretched().lease;
+        // The next renewal follows after a third of the lease.
+        backend.extras().keep_purges(self.started.elapsed().saturating_add(lease / 2));
         Box::pin(async move {
             let start = Instant::now();
             let batched = if is_urgent { None } else { backend.extras().renew_in_batch(&key, owner, lease) };

@@ -110,8 +110,10 @@ async fn supervise(
     let subscribe = async || {
         // A new name each time, because messages to the previous one may be lost.
         let inbox = Inbox(rand::random());
-        let mut channels = vec![local.names.inbox(inbox), local.names.all_inboxes(), local.names.packets(replica)];
-        channels.extend(near.as_ref().map(|_| local.names.near()));
+        let names = &local.names;
+        // `holders` precedes `all_inboxes`, or this replica would look like a release in between.
+        let mut channels = vec![names.inbox(inbox), names.holders(), names.all_inboxes(), names.packets(replica)];
+        channels.extend(near.as_ref().map(|_| names.near()));
         let (subscription, ends) = endpoint.subscribe(channels).await?;
         Ok((inbox, subscription, ends))
     };

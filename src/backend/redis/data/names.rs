@@ -157,6 +157,11 @@ impl Names {
         format!("{}all", self.channel)
     }
 
+    /// Returns the channel of all replicas that leave holds in the list of purges. It has no messages, and only counts them.
+    pub(crate) fn holders(&self) -> String {
+        format!("{}holds", self.channel)
+    }
+
     /// Returns the channel of all replicas with a near cache. The scripts contain its name too.
     pub(crate) fn near(&self) -> String {
         format!("{}near", self.channel)

@@ -5,18 +5,21 @@
 
 use std::sync::{
     Arc,
-    atomic::{AtomicU64, Ordering},
+    atomic::{AtomicU64, AtomicUsize, Ordering},
 };
 
 use bytes::Bytes;
 use redis::{Cmd, Value};
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, Notify};
 
 use super::names::Names;
 use crate::{
     backend::{KnownPurges, Notice, PurgeNumber, Watches, redis::connection::reply::body},
     protocol::purges::PurgeUpdate,
 };
+
+/// The number of tags in one round trip.
+pub(crate) const PAGE: usize = 1000;
 
 /// The copy of the list, and whether it is complete.
 #[derive(Debug)]
@@ -32,13 +35,17 @@ pub(crate) struct PurgeCopy {
     pub(crate) skipped_lock: Mutex<()>,
     /// The name of the head of the list, which has its watermark and its last purge. `None` on a cluster.
     pub(crate) head: Option<String>,
+    /// The number of entries that messages have brought.
+    received: AtomicUsize,
+    /// Notified for each page of new entries, so that the list is trimmed.
+    pub(crate) may_be_long: Notify,
 }
 
 impl PurgeCopy {
     pub(crate) fn new(known: Arc<KnownPurges>, names: &Names, is_cluster: bool) -> Self {
         let head = (!is_cluster).then(|| names.purges()[0].clone());
-        let (sync_lock, skipped_lock) = Default::default();
-        Self { known, gaps: AtomicU64::new(1), synced_gaps: AtomicU64::new(0), sync_lock, skipped_lock, head }
+        let (synced_gaps, sync_lock, skipped_lock, received, may_be_long) = Default::default();
+        Self { known, gaps: AtomicU64::new(1), synced_gaps, sync_lock, skipped_lock, head, received, may_be_long }
     }
 
     /// Returns the last purge that this process knows.
@@ -95,6 +102,10 @@ impl PurgeCopy {
 
     /// Adds the purges of a message.
     pub(crate) fn receive(&self, update: &PurgeUpdate, watches: &Watches) {
+        if self.received.fetch_add(update.tags.len(), Ordering::Relaxed) % PAGE + update.tags.len() >= PAGE {
+            self.may_be_long.notify_one();
+        }
+
         let everything = self.known.everything();
         self.known.set_clock(update.last().time());
         if !self.known.apply(update) {

@@ -9,7 +9,7 @@
 local known = tonumber(ARGV[1])
 local list = read(known)
 -- The first write, for a full server. It changes nothing.
-redis.call('ZREMRANGEBYSCORE', KEYS[2], '-inf', '(0')
+redis.call('ZREMRANGEBYSCORE', KEYS[2], '-inf', '(' .. HOLDS)
 
 -- Moves the number of a marker to its spans, before a new write takes the marker. No two entries may have the same number, because
 -- copies read the list in pages.

@@ -9,6 +9,11 @@
 -- Replicas of the first release purge everything from before the floor, so it covers both the last purge of everything and the
 -- watermark. The summary tells the two apart: a member with the score 0 that contains them (8 bytes each), and the id of the server's
 -- process. Each purge by such a replica removes the summary, and both are the floor then.
+--
+-- The holds are one member with the score -1: the last purge at which a released replica was seen, and pairs of an age and a deadline
+-- (8 bytes each). See trim.lua. Each purge by a released replica removes this member too.
+
+local HOLDS = '-1'
 
 -- `Tag::EVERYTHING`.
 local EVERYTHING = '\157\60\81\167\232\75\38\241'
@@ -29,7 +34,7 @@ end
 
 -- Writes the head and the summary, and removes the tags up to the watermark.
 local function write(list)
-  redis.call('ZREMRANGEBYSCORE', KEYS[2], '-inf', int(list.watermark))
+  redis.call('ZREMRANGEBYSCORE', KEYS[2], '0', int(list.watermark))
   redis.call('ZADD', KEYS[2], '0', struct.pack('>I8I8', list.everything, list.watermark) .. list.run)
   redis.call('SET', KEYS[1], struct.pack('>I8I8', list.floor, list.last))
 end
@@ -55,6 +60,7 @@ local function read(known)
   local number = math.max(clock(), known) + 1
   local list = { floor = number, last = number, everything = number, watermark = number, run = run_id() }
   redis.call('UNLINK', KEYS[2])
+  redis.call('ZADD', KEYS[2], HOLDS, struct.pack('>I8', 0))
   write(list)
   return list
 end
