@@ -34,28 +34,41 @@ const SEEDS: Range<u64> = 0..200;
 /// The number of failing seeds that are shrunk and printed before the search stops.
 const MAX_FAILURES: usize = 3;
 
-type Case = (Program, Vec<Step>);
-
 /// Fails if layers change a response, skip middleware, or lose a hit that the innermost one's settings promise.
 #[test]
 fn innermost_layer_decides_in_any_router() {
+    let check = |(program, steps): &(Program, Vec<Step>), counts: &mut Counts| {
+        let both = async { (run::without_layers(program, steps).await, run::with_layers(program, steps).await) };
+        let (references, history) = on_paused_clock(both)?;
+        Oracle { program, history: &history, counts }.judge(&references)
+    };
+    search(generate::case, check, |(program, steps)| print::case(program, steps), &PROMISES);
+}
+
+/// Checks the case of each seed, and requires that the default seeds reach each of the `promises`.
+fn search<S: Strategy<Value: PartialEq>>(
+    draw: impl Fn(usize) -> S,
+    check: impl Fn(&S::Value, &mut Counts) -> Result<(), Fault>,
+    print: impl Fn(&S::Value) -> String,
+    promises: &[&str],
+) {
     let mut counts = Counts::new();
     let failures = seeds().filter_map(|seed| {
         let config =
             Config { rng_algorithm: RngAlgorithm::XorShift, rng_seed: RngSeed::Fixed(seed), ..Config::default() };
-        let tree = generate::case(seed as usize).new_tree(&mut TestRunner::new(config)).unwrap();
+        let tree = draw(seed as usize).new_tree(&mut TestRunner::new(config)).unwrap();
         let fault = check(&tree.current(), &mut counts).err()?;
 
-        let ((program, steps), Fault { kind, detail }) = shrink(tree, fault);
-        Some(format!("PROGRAM_SEEDS={seed}: {kind}: {detail}\n{}", print::case(&program, &steps)))
+        let (case, Fault { kind, detail }) = shrink(tree, fault, &check);
+        Some(format!("PROGRAM_SEEDS={seed}: {kind}: {detail}\n{}", print(&case)))
     });
     let failures: Vec<_> = failures.take(MAX_FAILURES).collect();
     assert!(failures.is_empty(), "\n{}\n", failures.join("\n\n"));
 
     println!("seeds {:?}: {counts:#?}", seeds());
     if seeds() == SEEDS {
-        for promise in PROMISES {
-            assert!(counts[promise] >= 50, "the search proves nothing about `{promise}`");
+        for promise in promises {
+            assert!(counts.get(promise) >= Some(&50), "the search proves nothing about `{promise}`");
         }
     }
 }
@@ -70,16 +83,18 @@ fn seeds() -> Range<u64> {
     }
 }
 
-fn check((program, steps): &Case, counts: &mut Counts) -> Result<(), Fault> {
+fn on_paused_clock<T>(future: impl Future<Output = T>) -> Result<T, Fault> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
-    let both = async { (run::without_layers(program, steps).await, run::with_layers(program, steps).await) };
-    let (references, history) = catch_unwind(AssertUnwindSafe(|| runtime.block_on(both)))
-        .map_err(|_| Fault { kind: "panic", detail: "see its message above".into() })?;
-    Oracle { program, history: &history, counts }.judge(&references)
+    catch_unwind(AssertUnwindSafe(|| runtime.block_on(future)))
+        .map_err(|_| Fault { kind: "panic", detail: "see its message above".into() })
 }
 
 /// Returns the simplest case with the same kind of fault, so that a wrong response does not shrink to a missed hit.
-fn shrink(mut tree: impl ValueTree<Value = Case>, fault: Fault) -> (Case, Fault) {
+fn shrink<Case: PartialEq>(
+    mut tree: impl ValueTree<Value = Case>,
+    fault: Fault,
+    check: impl Fn(&Case, &mut Counts) -> Result<(), Fault>,
+) -> (Case, Fault) {
     let mut simplest = (tree.current(), fault);
     let mut has_changed = tree.simplify();
     while has_changed {
