@@ -201,7 +201,7 @@ fn draft(method: impl Strategy<Value = Method> + 'static) -> BoxedStrategy<Draft
         .boxed()
 }
 
-fn mostly<T: Copy + std::fmt::Debug>(probability: f64, usual: T, others: &'static [T]) -> impl Strategy<Value = T> {
+pub fn mostly<T: Copy + std::fmt::Debug>(probability: f64, usual: T, others: &'static [T]) -> impl Strategy<Value = T> {
     (weighted(1.0 - probability), select(others))
         .prop_map(move |(is_other, other)| if is_other { other } else { usual })
 }

@@ -1,4 +1,5 @@
-//! Seeded random routers with several layers, compared with the same routers without layers.
+//! Seeded random routers with several layers, compared with the same routers without layers. The module `shops` does the same for
+//! writes, rules and tags.
 //!
 //! `PROGRAM_SEEDS=0..50000` runs more seeds, and `PROGRAM_SEEDS=7` a single one.
 
@@ -11,6 +12,7 @@ mod oracle;
 mod print;
 mod program;
 mod run;
+mod shops;
 mod site;
 
 use std::{
