@@ -161,14 +161,19 @@ impl Target {
         Some(tags)
     }
 
-    /// Returns the tags of a cached redirect or 404 at the `Location` of a successful write, which says that the resource is there now.
+    /// Returns the tags of the cached redirects and 404s that a successful write with a `Location` may have outdated. The resource is
+    /// there now, and its own path may lead somewhere else than before.
     fn outdated_redirects(&self, status: StatusCode, response: &HeaderMap) -> Vec<Tag> {
-        // A 201 invalidates whatever its `Location` has.
-        let counts = (status.is_success() || status.is_redirection()) && status != StatusCode::CREATED;
-        let location = self.location(response, &LOCATION).filter(|_| counts && self.context.engine.has_windows());
-        let mut keys = WrittenKeys::new();
-        self.add_keys(location, &mut keys);
-        keys.iter().map(|(key, _)| redirect_tag(key)).collect()
+        let Context { config, engine, .. } = &*self.context;
+        let counts = match status {
+            // It invalidates the exact URI anyway, and only a layer with rules covers other hosts and queries.
+            StatusCode::CREATED => config.family.rules().is_some(),
+            _ => status.is_success() || status.is_redirection(),
+        };
+        match self.location(response, &LOCATION).filter(|_| counts && engine.has_windows()) {
+            Some(location) => self.keys_with([location]).iter().map(|(key, _)| redirect_tag(key)).collect(),
+            None => Vec::new(),
+        }
     }
 
     /// Returns the URIs whose members were deleted or replaced (RFC 4918 §9.6.1, §9.8.4, §9.9.2).
@@ -243,19 +248,16 @@ impl Target {
 
     /// Returns the keys of a `GET` like this request, for its own URI and for `others`.
     fn keys_with(&self, others: impl IntoIterator<Item = Uri>) -> WrittenKeys {
+        let family = &self.context.config.family;
         let mut keys = WrittenKeys::new();
-        self.context.config.family.add_keys(&self.as_get(), &mut keys);
-        self.add_keys(others, &mut keys);
-        keys
-    }
 
-    /// Adds the keys of a `GET` like this request, for other URIs.
-    fn add_keys(&self, uris: impl IntoIterator<Item = Uri>, keys: &mut WrittenKeys) {
-        for uri in uris {
+        family.add_keys(&self.as_get(), &mut keys);
+        for uri in others {
             let mut get = self.as_get();
             self.redirect(&mut get, uri);
-            self.context.config.family.add_keys(&get, keys);
+            family.add_keys(&get, &mut keys);
         }
+        keys
     }
 
     fn as_get(&self) -> Parts {

@@ -255,6 +255,27 @@ async fn location_of_a_write_loses_its_cached_redirect() {
     }
 }
 
+/// Fails if a rule leaves redirects on other hosts and queries that `everything` would have purged: at the new slug, or at an earlier one.
+#[tokio::test(start_paused = true)]
+async fn rename_on_another_host_loses_the_redirects_of_both_paths() {
+    for saved in [StatusCode::CREATED, StatusCode::SEE_OTHER] {
+        for written in ["chai", "mate"] {
+            let routes = renaming(StatusCode::MOVED_PERMANENTLY, saved, "");
+            let [writer, reader] = replicas(&routes, &everything().route("/products/{slug}", []));
+            let pages = ["chai", written].map(|slug| format!("http://shop.test/products/{slug}?page=2"));
+            for page in &pages {
+                read(&reader, page).await;
+                assert!(is_hit(&send(&reader, get(page)).await));
+            }
+
+            write(&writer, &format!("http://admin.test/products/{written}")).await;
+            assert_eq!(send(&reader, get(&pages[0])).await.status(), 200, "{saved} {written}");
+            let moved = send(&reader, get(&pages[1])).await;
+            assert_eq!(moved.headers()["location"], "/products/chai", "{saved} {written}");
+        }
+    }
+}
+
 /// Fails if a client can invalidate a page by having itself redirected to it, or if a write costs unrelated redirects.
 #[tokio::test(start_paused = true)]
 async fn location_of_a_write_keeps_pages_and_other_redirects() {
