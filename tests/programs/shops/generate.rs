@@ -76,7 +76,12 @@ fn make_true(shop: &Shop, mut write: Write) -> Write {
     let rule_needs_location = is_rename && rule.is_some_and(|rule| rule.form.is_bound());
     let tags_need_location = is_rename && shop.tagged == Tagged::Successes;
 
+    // A process that serves no requests does not know the prefix of `nest`, so the guide requires full paths in its rules.
+    let lacks_prefix = shop.mount != Mount::Root && rule.is_some_and(|rule| rule.prefix == Prefix::None);
+    let is_rule_unknown = write.change == Change::AllPrices && lacks_prefix && write.replica % 3 == 2;
+
     write.ending = match write.ending {
+        Ending::Job(Call::ApplyRules) if is_rule_unknown => Ending::Job(Call::InvalidatePath),
         // `apply_rules` has no matched route, so the guide requires a rule for `/products/prices` beside that of its sibling.
         Ending::Job(Call::ApplyRules) if rule_needs_location || shop.has_only_sibling_rule(write.change) => {
             Ending::Job(Call::InvalidatePath)
