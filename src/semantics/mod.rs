@@ -16,6 +16,7 @@ pub(crate) mod headers;
 pub(crate) mod normalize;
 pub(crate) mod partial;
 pub(crate) mod range;
+pub(crate) mod reference;
 pub(crate) mod revalidation;
 pub(crate) mod shareable;
 pub(crate) mod status;

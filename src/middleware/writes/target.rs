@@ -31,7 +31,7 @@ use crate::{
         route::{self, Route},
     },
     monitor::invalidation,
-    semantics::tags::CACHE_GROUP_INVALIDATION,
+    semantics::{reference::resolve, tags::CACHE_GROUP_INVALIDATION},
     sync::lock,
 };
 
@@ -165,15 +165,20 @@ impl Target {
     /// there now, and its own path may lead somewhere else than before.
     fn outdated_redirects(&self, status: StatusCode, response: &HeaderMap) -> Vec<Tag> {
         let Context { config, engine, .. } = &*self.context;
-        let counts = match status {
-            // It invalidates the exact URI anyway, and only a layer with rules covers other hosts and queries.
-            StatusCode::CREATED => config.family.rules().is_some(),
-            _ => status.is_success() || status.is_redirection(),
-        };
-        match self.location(response, &LOCATION).filter(|_| counts && engine.has_windows()) {
-            Some(location) => self.keys_with([location]).iter().map(|(key, _)| redirect_tag(key)).collect(),
-            None => Vec::new(),
+        if !response.contains_key(LOCATION)
+            || !(status.is_success() || status.is_redirection())
+            || !engine.has_windows()
+        {
+            return Vec::new();
         }
+
+        // Rules cover all hosts and queries. Without them, a write stays within its origin, and a 201 invalidates its exact URI anyway.
+        let location = match config.family.rules().is_some() {
+            true => self.reference(response, &LOCATION),
+            false => self.location(response, &LOCATION).filter(|_| status != StatusCode::CREATED),
+        };
+        let keys = location.map(|location| self.keys_with([location])).unwrap_or_default();
+        keys.iter().map(|(key, _)| redirect_tag(key)).collect()
     }
 
     /// Returns the URIs whose members were deleted or replaced (RFC 4918 §9.6.1, §9.8.4, §9.9.2).
@@ -290,7 +295,7 @@ impl Target {
     /// Returns the URI in a header of the request or the response, if it has the same origin: "A cache MUST NOT [invalidate] if the origin [..]
     /// differs" (RFC 9111 §4.4). A server does not know the scheme.
     pub(super) fn location(&self, headers: &HeaderMap, name: &HeaderName) -> Option<Uri> {
-        let uri = Uri::try_from(headers.get(name)?.as_bytes()).ok()?;
+        let uri = self.reference(headers, name)?;
         let Some(authority) = uri.authority() else { return Some(uri) };
         let own = &self.head.uri;
         let host = self.head.headers.get(HOST).and_then(|host| host.to_str().ok());
@@ -298,6 +303,11 @@ impl Target {
         let is_client = self.context.config.keys.is_outgoing || is_from_client(self.head.version, own);
         let has_same_scheme = !is_client || own.scheme().is_none() || uri.scheme() == own.scheme();
         (has_same_host && has_same_scheme).then_some(uri)
+    }
+
+    /// Returns the URI in a header, with any origin.
+    fn reference(&self, headers: &HeaderMap, name: &HeaderName) -> Option<Uri> {
+        resolve(original(&self.head), headers.get(name)?.as_bytes())
     }
 }
 

@@ -212,19 +212,21 @@ async fn write_that_times_out_with_408_has_an_unknown_outcome() {
 }
 
 /// Returns a site whose product changes its slug with each write. The other slug has the status `moved`.
-fn renaming(moved: StatusCode, saved: StatusCode, suffix: &'static str) -> Router {
+///
+/// `form` is the `Location` of a write, with `*` for the slug.
+fn renaming(moved: StatusCode, saved: StatusCode, form: &'static str) -> Router {
     let commits = Commits::default();
     let slug = |commits: &Commits| if commits.show() == "1" { "chai" } else { "thé" };
-    let location = move |commits: &Commits, suffix| [("location", format!("/products/{}{suffix}", slug(commits)))];
+    let location = move |commits: &Commits, form: &str| [("location", form.replace('*', slug(commits)))];
 
     let database = commits.clone();
     let page = async move |Path(asked): Path<String>| {
         let status = if asked == slug(&database) { StatusCode::OK } else { moved };
-        (status, location(&database, ""), [("vary", "accept-language")])
+        (status, location(&database, "/products/*"), [("vary", "accept-language")])
     };
     let rename = async move || {
         commits.commit();
-        (saved, location(&commits, suffix))
+        (saved, location(&commits, form))
     };
     Router::new().route("/products/{slug}", on_get(page).post(rename))
 }
@@ -234,10 +236,15 @@ fn renaming(moved: StatusCode, saved: StatusCode, suffix: &'static str) -> Route
 async fn location_of_a_write_loses_its_cached_redirect() {
     let rule = everything().route("/products/{slug}", ["/products/{slug}"]);
     for invalidation in [Invalidation::new(), rule] {
-        for (moved, saved, suffix) in [(308, 303, ""), (301, 302, "?saved#top"), (308, 200, ""), (404, 303, "")] {
+        for (moved, saved, form) in [
+            (308, 303, "/products/*"),
+            (301, 302, "/products/*?saved#top"),
+            (308, 200, "*"),
+            (404, 303, "../products/*"),
+        ] {
             let [moved, saved] = [moved, saved].map(|status| StatusCode::from_u16(status).unwrap());
             let memory = Memory::new();
-            let routes = renaming(moved, saved, suffix);
+            let routes = renaming(moved, saved, form);
             let [writer, reader] = [(); 2]
                 .map(|()| routes.clone().layer(layer(&memory, invalidation.clone()).share(|_| Share::For(secs(600)))));
             let visit =
@@ -250,7 +257,7 @@ async fn location_of_a_write_loses_its_cached_redirect() {
             }
 
             write(&writer, "/products/chai").await;
-            assert_eq!([visit("da").await.status(), visit("de").await.status()], [200; 2], "{moved} {saved} {suffix}");
+            assert_eq!([visit("da").await.status(), visit("de").await.status()], [200; 2], "{moved} {saved} {form}");
         }
     }
 }
@@ -259,8 +266,10 @@ async fn location_of_a_write_loses_its_cached_redirect() {
 #[tokio::test(start_paused = true)]
 async fn rename_on_another_host_loses_the_redirects_of_both_paths() {
     for saved in [StatusCode::CREATED, StatusCode::SEE_OTHER] {
-        for written in ["chai", "mate"] {
-            let routes = renaming(StatusCode::MOVED_PERMANENTLY, saved, "");
+        for (written, form) in
+            [("chai", "/products/*"), ("mate", "https://shop.test/products/*"), ("mate", "//shop.test/products/*")]
+        {
+            let routes = renaming(StatusCode::MOVED_PERMANENTLY, saved, form);
             let [writer, reader] = replicas(&routes, &everything().route("/products/{slug}", []));
             let pages = ["chai", written].map(|slug| format!("http://shop.test/products/{slug}?page=2"));
             for page in &pages {
@@ -284,9 +293,14 @@ async fn location_of_a_write_keeps_pages_and_other_redirects() {
         .route("/stock", Commits::default().page())
         .route("/go/{name}", on_get(async || Redirect::permanent("/stock")))
         .route("/login", post(login));
-    let [writer, reader] = replicas(&routes, &everything().route("/login", []));
+    let rule = everything().route("/login", []);
 
-    for (next, page) in [("/stock", "/stock"), ("/go/a", "/go/b"), ("https://other.test/go/c", "/go/c")] {
+    for (invalidation, next, page) in [
+        (&rule, "/stock", "/stock"),
+        (&rule, "/go/a", "/go/b"),
+        (&Invalidation::new(), "https://other.test/go/c", "/go/c"),
+    ] {
+        let [writer, reader] = replicas(&routes, invalidation);
         read(&reader, page).await;
         write(&writer, &format!("/login?{next}")).await;
         assert!(is_hit(&send(&reader, get(page)).await), "{next}");
