@@ -32,7 +32,9 @@ pub(crate) fn inspect_ignored_purge(config: &Config, route: &KeptRoute, response
     let layer = &config.keys.layer;
     let route = route.name();
     let (cause, otherwise) = match config.semantics {
-        ResponseSemantics::Http => ("is a read", ", or let a `POST` that the layer treats as a write make the change"),
+        ResponseSemantics::Http => {
+            ("is a read", " and answer with `Cache-Control: no-store`, or make the change in a write such as a `PUT`")
+        }
         ResponseSemantics::Grpc(_) => ("is a gRPC call", ""),
     };
     config.family.warn(
