@@ -1,9 +1,10 @@
 //! A runtime that shuts down cancels its tasks one by one, so a running task can see the tasks that it waits for disappear.
 
-use std::{convert::Infallible, future::pending, pin::Pin, sync::mpsc, thread};
+use std::{convert::Infallible, future::pending, pin::Pin, sync::mpsc, thread, time::Duration};
 
 use axum::{Router, body::Body, extract::Request, routing::any};
-use tokio::{runtime::Builder, task::yield_now};
+use support::log::Log;
+use tokio::{runtime::Builder, task::yield_now, time::sleep};
 use tower::ServiceExt;
 use tower_singleflight::{Group, IdempotencyLayer, SingleflightLayer, backend::Memory, codec::Postcard};
 
@@ -77,4 +78,22 @@ fn call_does_not_panic_while_its_runtime_shuts_down() {
     let panicked: Vec<_> =
         calls.into_iter().filter_map(|(name, call)| panics_during_shutdown(call).then_some(name)).collect();
     assert_eq!(panicked, [""; 0]);
+}
+
+/// Fails if the end of the limit's task is logged as an outage of the store.
+#[test]
+fn limit_with_a_queue_leaves_the_log_quiet_at_shutdown() {
+    let log = Log::install();
+    let runtime = Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
+    runtime.block_on(async {
+        let group = Group::<u8>::with_codec(Memory::new(), "test", Postcard).max_executions(1);
+        for key in 0..3_u64 {
+            let group = group.clone();
+            tokio::spawn(async move { group.run(key, pending::<Result<u8, Infallible>>).await });
+        }
+        sleep(Duration::from_millis(100)).await;
+    });
+
+    drop(runtime);
+    log.assert(&[]);
 }

@@ -177,11 +177,12 @@ impl Core {
         let now = self.local(Instant::now());
         let result = change(&mut state, now);
 
-        let State { share, waiters, .. } = &mut *state;
+        let State { share, waiters, has_task, .. } = &mut *state;
         let admitted: Vec<_> =
             std::iter::from_fn(|| share.poll_admitted()).filter_map(|ticket| waiters.remove(&ticket)).collect();
         let is_due_earlier = share.poll_timeout() < before;
-        let alone = share.alone().filter(|_| self.store.is_some());
+        // Without the task, the runtime has ended, which is no failure of the store.
+        let alone = share.alone().filter(|_| *has_task);
         // Under the lock, so that two changes cannot be reported in the wrong order.
         self.monitor.set(LimitUsage { limit: share.limit(), held: share.held(), queued: share.queued() as u64, alone });
         let overload = share.is_overloaded(now).then(|| share.limit());
