@@ -1,6 +1,9 @@
 //! The tags of the values that a handler has taken from groups, so that a layer can compare them with the tags of its response.
 
-use std::{cell::RefCell, pin::pin};
+use std::{
+    cell::RefCell,
+    pin::{Pin, pin},
+};
 
 use crate::backend::Tag;
 
@@ -17,7 +20,7 @@ pub(crate) struct UsedTags(Vec<(Vec<u8>, Vec<Tag>)>);
 
 impl UsedTags {
     /// Runs a handler, and returns the tags of the values that it has used in its own task.
-    pub(crate) async fn of<F: Future>(handler: F) -> (F::Output, Self) {
+    pub(crate) async fn of<F: Future>(handler: Pin<&mut F>) -> (F::Output, Self) {
         let mut handler = pin!(USED.scope(RefCell::default(), handler));
         let output = handler.as_mut().await;
         (output, handler.take_value().unwrap_or_default().into_inner())

@@ -13,11 +13,9 @@
 //! two entries in a row: its tag, and a *marker* for its kind. Released replicas ignore the marker, and so take an expiry for a removal.
 //! The store has each entry once, so it moves the numbers of a tag's earlier expiries to a few entries for [spans](History).
 
-use std::{
-    cell::LazyCell,
-    collections::{BTreeSet, HashMap},
-};
+use std::{cell::LazyCell, collections::BTreeSet};
 
+use foldhash::HashMap;
 use sha2::{Digest as _, Sha256};
 
 use super::{

@@ -74,12 +74,18 @@ async fn run(scenario: &str, requests: usize, url: Option<&String>) {
         Some(scenario) => (layer.http_caching(HttpCaching::new()), scenario),
         None => (layer, scenario),
     };
+    let has_tags = scenario == "hit, tags";
+    let layer = if has_tags { layer.tags(|_, _| ["report:7", "reports", "author:1"]) } else { layer };
     let service = layer.layer(service_fn(handle));
     assert_eq!(send(service.clone(), hot()).await, Outcome::Led);
     drain().await;
+    if has_tags {
+        // Only a response that is older than the last purge needs its tags compared.
+        layer.handle().purge_tag("report:8").await.expect("the backend can purge");
+    }
 
     match scenario {
-        "hit" => {
+        "hit" | "hit, tags" => {
             for _ in 0..requests {
                 assert!(matches!(send(service.clone(), hot()).await, Outcome::Hit { .. }));
             }

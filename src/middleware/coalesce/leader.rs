@@ -1,6 +1,7 @@
 //! The work of a flight: calls the inner service, passes the response to the leader's client, and returns what others receive.
 
 use std::{
+    pin::pin,
     sync::{Arc, atomic::Ordering},
     time::{Duration, SystemTime},
 };
@@ -162,7 +163,7 @@ impl Leader<'_> {
             Some(stored) => Box::pin(send_conditional(request, stored.clone())),
             None => request.send(),
         };
-        let (result, used) = UsedTags::of(flight.run(&mut response, position, &destination)).await;
+        let (result, used) = UsedTags::of(pin!(flight.run(&mut response, position, &destination))).await;
         let Some(result) = result else {
             if flight.has_reached_inner_layer() {
                 position.confirm(&destination);
