@@ -86,8 +86,8 @@ fn limit_with_a_queue_leaves_the_log_quiet_at_shutdown() {
     let log = Log::install();
     let runtime = Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
     runtime.block_on(async {
-        let group = Group::<u8>::with_codec(Memory::new(), "test", Postcard).max_executions(1);
-        for key in 0..3_u64 {
+        let group = Group::<u8>::with_codec(Memory::new(), "test", Postcard).max_executions(16);
+        for key in 0..64_u64 {
             let group = group.clone();
             tokio::spawn(async move { group.run(key, pending::<Result<u8, Infallible>>).await });
         }
