@@ -6,7 +6,11 @@ use redis::{Cmd, Value};
 
 use super::{
     connection::reply::body,
-    data::{message::purge_of, names::Names, purge_copy::PAGE},
+    data::{
+        message::{entries_of, purge_of},
+        names::Names,
+        purge_copy::PAGE,
+    },
     error::Failure,
     local::Local,
     script,
@@ -259,19 +263,14 @@ fn in_task(
 
 /// Reads the reply of `purges_since.lua`: the page, the last purge, and the number that a purge would have now.
 fn page(previous: PurgeNumber, reply: &Value) -> Option<(PurgeUpdate, PurgeNumber, PurgeNumber)> {
-    let Value::Array(values) = reply else { return None };
-    let bytes = |value: &Value| if let Value::BulkString(bytes) = value { Some(bytes.clone()) } else { None };
-    let number = |value: &Value| String::from_utf8(bytes(value)?).ok()?.parse::<f64>().ok().map(|number| number as u64);
-    let ([now, last, everything, watermark], tags) = values.split_first_chunk()?;
-    let tag = |pair: &[Value]| {
-        let tag = u64::from_be_bytes(bytes(&pair[0])?.try_into().ok()?);
-        Some((Tag(tag), PurgeNumber(number(pair.get(1)?)?)))
-    };
+    let [now, last, everything, watermark, Value::BulkString(entries)] = reply.as_sequence()? else { return None };
+    let number = |value| redis::from_redis_value_ref(value).ok().map(PurgeNumber);
+
     let update = PurgeUpdate {
         previous,
-        everything: PurgeNumber(number(everything)?),
-        watermark: PurgeNumber(number(watermark)?),
-        tags: tags.chunks(2).map(tag).collect::<Option<_>>()?,
+        everything: number(everything)?,
+        watermark: number(watermark)?,
+        tags: entries_of(entries)?,
     };
-    Some((update, PurgeNumber(number(last)?), PurgeNumber(number(now)?)))
+    Some((update, number(last)?, number(now)?))
 }

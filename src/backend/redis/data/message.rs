@@ -157,15 +157,24 @@ pub(crate) fn proof(now: Instant<Local>) -> Vec<u8> {
 
 /// Parses the message of a purge in this database.
 pub(crate) fn purge_of(message: &[u8], database: i64) -> Option<PurgeUpdate> {
-    let (&kind, rest) = message.split_first()?;
-    let (numbers, []) = rest.as_chunks::<8>() else { return None };
-    let numbers: Vec<_> = numbers.iter().map(|number| u64::from_be_bytes(*number)).collect();
-    let (&[of_database, previous], tags) = numbers.split_first_chunk()?;
-    let (tags, []) = tags.as_chunks::<2>() else { return None };
-    let tags = tags.iter().map(|[tag, number]| (Tag(*tag), PurgeNumber(*number))).collect();
-    let update = PurgeUpdate::of_tags(PurgeNumber(previous), tags);
+    let (&kind, mut rest) = message.split_first()?;
+    let of_database = record::number(&mut rest)?;
+    let previous = PurgeNumber(record::number(&mut rest)?);
+    let update = PurgeUpdate::of_tags(previous, entries_of(rest)?);
     let is_ours = kind == PURGE && i64::try_from(of_database) == Ok(database);
     (is_ours && update.last().0 <= record::MAX_FENCE).then_some(update)
+}
+
+/// Parses purged tags, each with the number of its purge.
+pub(crate) fn entries_of(bytes: &[u8]) -> Option<Vec<(Tag, PurgeNumber)>> {
+    let (numbers, []) = bytes.as_chunks::<8>() else { return None };
+    let (entries, []) = numbers.as_chunks::<2>() else { return None };
+    Some(
+        entries
+            .iter()
+            .map(|[tag, number]| (Tag(u64::from_be_bytes(*tag)), PurgeNumber(u64::from_be_bytes(*number))))
+            .collect(),
+    )
 }
 
 #[cfg(test)]

@@ -2,13 +2,13 @@
 --
 -- KEYS  as in purges.lua
 -- ARGV  last purge that the caller knows; the number
--- Returns { time of the server, last purge, last purge of everything, watermark, tag, number, tag, number, ... }
+-- Returns { time of the server, last purge, last purge of everything, watermark, entries }. The entries are one string, with each tag
+--         and its number (8 bytes each)
 
 local list = read(tonumber(ARGV[1]))
 local after = '(' .. int(math.max(tonumber(ARGV[2]), list.watermark))
-local reply = redis.call('ZRANGEBYSCORE', KEYS[2], after, '+inf', 'WITHSCORES', 'LIMIT', 0, 1000)
-table.insert(reply, 1, int(list.watermark))
-table.insert(reply, 1, int(list.everything))
-table.insert(reply, 1, int(list.last))
-table.insert(reply, 1, int(clock()))
-return reply
+local found, entries = redis.call('ZRANGEBYSCORE', KEYS[2], after, '+inf', 'WITHSCORES', 'LIMIT', 0, 1000), {}
+for index = 1, #found, 2 do
+  entries[#entries + 1] = found[index] .. struct.pack('>I8', tonumber(found[index + 1]))
+end
+return { int(clock()), int(list.last), int(list.everything), int(list.watermark), table.concat(entries) }
