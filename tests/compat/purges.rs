@@ -51,7 +51,9 @@ async fn trim_spares_the_results_of_a_release() {
         for trace in [Trace::IsConnected, Trace::HasCreatedTheList, Trace::HasPurged] {
             let server = Server::start_with(&[]);
             let redis = checkout(&server).await;
-            purge(&redis, usize::from(trace != Trace::HasCreatedTheList)).await;
+            if trace != Trace::HasCreatedTheList {
+                purge(&redis, 1).await;
+            }
 
             let replica = Replica::start(Version::Release(release), &server.url(), &[]).await;
             replica.ask::<Value>(job("first")).await;
