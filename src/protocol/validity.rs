@@ -206,8 +206,8 @@ fn judge_new(
         return Validity::Current;
     }
 
-    // The writes to the key are known as of the lease. A series of failing writes may have continued while the work was queued.
-    let mut limited = windows.of_key.map_or(full, |key| key.writes.limit(key.known_at, windows.settle, full));
+    let of_key = |key: KeyWrites| key.writes.continued(key.known_at, key.began).limit(key.began, windows.settle, full);
+    let mut limited = windows.of_key.map_or(full, of_key);
     if tags.is_tagged() {
         let began = (known.now)().before(windows.elapsed);
         limited = known.list.writes(tags.tags.iter().copied()).limit(began, windows.settle, limited);

@@ -125,6 +125,16 @@ impl Writes {
         }
     }
 
+    /// Returns the worst that can have become of the writes `known_at` a lease, when its work has `began` after a queue.
+    ///
+    /// Any other write would have ended the flight, but a series of failing writes may have continued meanwhile.
+    pub(super) fn continued(mut self, known_at: Instant, began: Instant) -> Self {
+        if let Some(last) = self.last(WriteKind::Unknown).filter(|last| known_at.since(*last) < GRACE) {
+            self.note(WriteKind::Unknown, last.after(began.since(known_at)));
+        }
+        self
+    }
+
     /// Returns the writes in whose window work `began`, each with its age at that time.
     fn open(&self, began: Instant, settle: Duration) -> impl Iterator<Item = (WriteKind, Duration)> {
         let ages = WriteKind::ALL.into_iter().filter_map(move |kind| Some((kind, began.since(self.last(kind)?))));
