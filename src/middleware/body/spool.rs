@@ -27,7 +27,11 @@ use super::{
     frames::at_least,
     storage::Room,
 };
-use crate::{group::Reservation, sync::lock};
+use crate::{
+    group::Reservation,
+    monitor::{StreamEvent, stream},
+    sync::lock,
+};
 
 /// A body has stalled if it is asked for more, and delivers nothing for this time.
 pub(super) const MAX_IDLE: Duration = Duration::from_secs(3);
@@ -90,6 +94,8 @@ struct State {
     is_leaders_alone: bool,
     /// The source has been asked for more for too long.
     is_stalled: bool,
+    /// It is a page or a download, whose next stall is a fault.
+    reports_stall: bool,
     /// The number of readers so far.
     readers: u64,
     /// The readers that wait for more, by their numbers.
@@ -261,16 +267,37 @@ impl Spool {
 
     /// Notes that the source is silent, until its next chunk.
     pub(super) fn stall(&self) {
-        self.state().is_stalled = true;
+        let mut state = self.state();
+        state.is_stalled = true;
+        let is_reported = state.readers > 1 && mem::take(&mut state.reports_stall);
+        drop(state);
+
+        if is_reported {
+            stream(StreamEvent::Stalled);
+        }
         self.stalled.notify_one();
     }
 
-    /// Waits until the source has stalled. Returns whether the spool has had more than one reader.
-    pub(crate) async fn until_stalled(&self) -> bool {
+    /// Reports a stall that concerns several readers, even if their flight has ended by then.
+    pub(crate) fn report_stall(&self) {
+        self.state().reports_stall = true;
+    }
+
+    /// Waits until the source has stalled.
+    pub(crate) async fn until_stalled(&self) {
         while !self.state().is_stalled {
             self.stalled.notified().await;
         }
-        self.state().readers > 1
+    }
+
+    /// Returns whether only a lack of readers has closed it.
+    pub(crate) fn can_reopen(&self) -> bool {
+        let state = self.state();
+        state.progress == Progress::Filling && !state.is_crowded
+    }
+
+    pub(crate) fn has_reader(&self) -> bool {
+        !self.state().positions.is_empty()
     }
 
     /// Waits until the spool [is unshared](Self::is_unshared). Only its source may call this.

@@ -10,7 +10,10 @@
 use std::{future::pending, pin::pin, sync::Arc, time::Duration};
 
 use http::{HeaderMap, request::Parts};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::{
+    task::yield_now,
+    time::{Instant, sleep, timeout},
+};
 
 use super::storing::Storing;
 use crate::{
@@ -210,6 +213,9 @@ pub(super) async fn share_body(
             },
         }
     }
+    if !is_stream {
+        broadcast.hold.spool().report_stall();
+    }
     let recorded = match ended {
         Some(recorded) => recorded,
         None => tokio::select! {
@@ -405,7 +411,7 @@ impl Broadcast<'_> {
     /// Keeps offering a body that will not be cached.
     async fn until_closed(&mut self) -> Reach {
         let spool = Arc::clone(self.hold.spool());
-        let mut closing = pin!(timeout(self.join_window(), spool.until_closing()));
+        let mut window = pin!(sleep(self.join_window()));
         loop {
             match self.gather().await {
                 Gathered::All if self.is_current() => {}
@@ -416,13 +422,12 @@ impl Broadcast<'_> {
             tokio::select! {
                 biased;
                 () = self.context.engine.process_state().until_stopping() => return Reach::All,
-                is_followed = spool.until_stalled(), if !self.is_stream => {
-                    if is_followed {
-                        stream(StreamEvent::Stalled);
-                    }
+                () = spool.until_stalled(), if !self.is_stream => return Reach::All,
+                () = &mut window => break,
+                // The last reader may have left while another request was joining.
+                () = spool.until_closing() => if !self.finds_reader().await {
                     return Reach::All;
-                }
-                _ = &mut closing => break,
+                },
                 () = self.until_next_look(LOOK) => {}
             }
         }
@@ -430,6 +435,17 @@ impl Broadcast<'_> {
         // Requests that have just joined still wait for their confirmation.
         let _ = timeout(GATHER, self.announce().all()).await;
         Reach::All
+    }
+
+    /// Offers a closing body to the requests that have just joined. Returns whether it goes on for one of them.
+    async fn finds_reader(&mut self) -> bool {
+        if self.hold.spool().can_reopen() {
+            self.gather().await;
+        }
+        // More can have joined meanwhile. Each begins to read in its own task.
+        let _ = timeout(GATHER, self.announce().all()).await;
+        yield_now().await;
+        self.hold.spool().can_reopen() && self.hold.spool().has_reader()
     }
 
     /// Returns for how long further requests may join.
