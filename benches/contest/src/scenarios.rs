@@ -28,7 +28,7 @@ pub const OUTAGE: u64 = 30;
 /// The seconds after the flush whose goodput counts.
 pub const GOODPUT: u64 = 10;
 
-/// The consecutive seconds with 99 % in time from which the service counts as normal again.
+/// The service is normal again once 99 % are in time in each remaining second, if there are this many.
 const NORMAL: u64 = 3;
 
 /// They run in this order. The outage is last, because Redis stays down.
@@ -92,7 +92,7 @@ pub async fn flush(fleet: &Fleet, peak: u32) -> Flush {
     let (step, ()) = tokio::join!(at_peak(&fleet.clients, peak, LEAD + AFTER_FLUSH), flush);
 
     let during = |second, length| step.tally.during(LEAD + second..LEAD + second + length);
-    let is_normal_from = |start: &u64| (*start..start + NORMAL).all(|second| during(second, 1).is_normal());
+    let is_normal_from = |start: &u64| (*start..AFTER_FLUSH).all(|second| during(second, 1).is_normal());
     Flush {
         goodput: during(0, GOODPUT).successes() as f64 / GOODPUT as f64,
         seconds_until_normal: (0..=AFTER_FLUSH - NORMAL).find(is_normal_from),
