@@ -95,6 +95,17 @@ pub trait Extras: Send + Sync + 'static {
         Box::pin(ready(Ok(None)))
     }
 
+    /// Notes that a client has given up on the flight with this fence, so that a retry on another replica can start its hedge.
+    fn give_up<'a>(&'a self, key: &'a Key, fence: Fence) -> Reply<'a, ()> {
+        Box::pin(ready(Ok(())))
+    }
+
+    /// Asks for the only hedge of the flight with this fence. If the reply has a watch, `owner` shares its lease. Returns `None` if only
+    /// the leader can start one.
+    fn hedge<'a>(&'a self, key: &'a Key, owner: Owner, fence: Fence) -> Option<Reply<'a, Option<Watch>>> {
+        None
+    }
+
     /// Returns the transport that carries streamed bodies to other replicas. Without one, each replica runs such work itself.
     fn transport(&self) -> Option<Arc<dyn Transport>> {
         None

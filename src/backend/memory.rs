@@ -167,7 +167,10 @@ impl Backend for Memory {
         // A hit needs no watch. Notices are sent under the lock of the store, so none is lost before the watch is armed.
         let is_followed = |head: &Found| matches!(begun, lease::Begun::Follow { fence, .. } if fence == head.fence);
         let offer = entry.offer.as_deref().filter(|head| is_followed(head)).cloned();
-        Ok(begun.map(|info| entry.found(info), |()| self.watches.arm(key).with_offer(offer).with_written(written)))
+        let leads = matches!(begun, lease::Begun::Lead { .. });
+        let is_given_up = if leads { entry.slot.expects_retry(now) } else { entry.slot.offers_hedge(now) };
+        let watch = |()| self.watches.arm(key).with_offer(offer).with_written(written).given_up(is_given_up);
+        Ok(begun.map(|info| entry.found(info), watch))
     }
 
     async fn renew(&self, key: &Key, owner: Owner, lease: Duration) -> Result<Renewed, BackendError> {
@@ -313,6 +316,25 @@ impl Extras for Memory {
                 }
             }))
         })
+    }
+
+    fn give_up<'a>(&'a self, key: &'a Key, fence: Fence) -> extras::Reply<'a, ()> {
+        let mut store = self.store();
+        let now = store.now();
+        if let Some(entry) = store.entries.get_mut(key) {
+            entry.slot.give_up(now, fence);
+        }
+        Box::pin(ready(Ok(())))
+    }
+
+    fn hedge<'a>(&'a self, key: &'a Key, owner: Owner, fence: Fence) -> Option<extras::Reply<'a, Option<Watch>>> {
+        Some(Box::pin(async move {
+            let mut store = self.store();
+            let now = store.now();
+            let is_granted =
+                store.entries.get_mut(key).is_some_and(|entry| entry.slot.hedge(now, self.inbox, owner, fence));
+            Ok(is_granted.then(|| self.watches.arm(key).with_written(store.written(key))))
+        }))
     }
 
     fn can_purge(&self) -> bool {

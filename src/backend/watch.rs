@@ -72,7 +72,7 @@ impl<N> Watches<N> {
         if key.is_variant() {
             table.variants.entry(key.primary_digest()).or_default().insert(key.digest());
         }
-        Watch { mailbox, watches: self.clone(), written: None }
+        Watch { mailbox, watches: self.clone(), written: None, is_given_up: false }
     }
 
     /// Sends a notice to the flights of `key`.
@@ -199,6 +199,8 @@ pub struct Watch<N = Notice> {
     watches: Watches<N>,
     /// The recent writes to the key, for its leader. They travel here because `Begun` is public, and cannot grow.
     written: Option<Box<Written>>,
+    /// A client has given up: for a follower on this flight, which can have a hedge, and for a leader on the one just before.
+    is_given_up: bool,
 }
 
 impl<N> Watch<N> {
@@ -234,6 +236,15 @@ impl Watch {
     pub(super) fn with_written(mut self, written: Option<Written>) -> Self {
         self.written = written.map(Box::new);
         self
+    }
+
+    pub(super) fn given_up(mut self, is_given_up: bool) -> Self {
+        self.is_given_up = is_given_up;
+        self
+    }
+
+    pub(crate) fn is_given_up(&self) -> bool {
+        self.is_given_up
     }
 
     pub(crate) fn take_written(&mut self) -> Option<Box<Written>> {

@@ -69,7 +69,7 @@ pub(crate) use self::{
         call::{Call, CallKind},
         limiter::Limiter,
         local_flight::WaiterHandle,
-        permitted::{name_permit, release_permit, with_permit},
+        permitted::{HeldPermit, name_permit, release_permit, with_permit},
         window::Window,
     },
     mode::ModeSwitch,

@@ -141,7 +141,7 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     /// Default: no limit.
     ///
     /// Pass a number, or an [`ExecutionLimit`] to share the limit with other groups and layers. Work above the limit is queued,
-    /// and under overload served newest first. Hits and followers take no permit, and each query of [`run_many`](Self::run_many) takes one.
+    /// and served in order until callers give up or the queue keeps growing. Hits and followers take no permit, and each query of [`run_many`](Self::run_many) takes one.
     ///
     /// After [`wait_timeout`](Self::wait_timeout), or if [`max_waiters`](Self::max_waiters) callers are already queued, the work
     /// starts despite the limit, except that [`run_strict`](Self::run_strict) returns an error. Work gives up its permit after

@@ -16,6 +16,7 @@ pub(crate) fn lease(event: LeaseEvent) {
         LeaseEvent::Lost => ("lost", "redis has lost the lease of running work: another replica may run it again"),
         LeaseEvent::TakenOver => ("taken_over", "another replica has stopped during its work: this one runs it again"),
         LeaseEvent::Superseded => ("superseded", "a key was invalidated while its work ran: the result is not stored"),
+        LeaseEvent::Hedged => ("hedged", "clients have given up on running work, which may hang: it runs once more"),
         LeaseEvent::Poisoned => (
             "poisoned",
             "the work of a key has failed several times in a row, or its leaders have died, so replicas no longer share it: look for errors or crashes of the handler",
@@ -25,7 +26,7 @@ pub(crate) fn lease(event: LeaseEvent) {
     if MESSAGES.is_new(label) {
         match event {
             LeaseEvent::Lost | LeaseEvent::Poisoned => log!(WARN, "{message}"),
-            LeaseEvent::TakenOver | LeaseEvent::Superseded => log!(DEBUG, "{message}"),
+            LeaseEvent::TakenOver | LeaseEvent::Superseded | LeaseEvent::Hedged => log!(DEBUG, "{message}"),
         }
     }
 }

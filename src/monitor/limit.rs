@@ -106,7 +106,7 @@ impl LimitMonitor {
         let name = &*self.name;
         log!(
             WARN,
-            "misses queue for the {limit} permits of the limit {name:?}, so the newest are served first and others may time out; this \
+            "misses queue for the {limit} permits of the limit {name:?}, so clients wait and may time out; this \
              replica runs {holders}: speed up that work or give it a separate limit, cache for longer, or raise `max_executions` if the \
              database has room"
         );

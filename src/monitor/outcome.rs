@@ -94,6 +94,8 @@ pub(crate) enum LeaseEvent {
     Superseded,
     /// Several leaders in a row failed or died.
     Poisoned,
+    /// Clients have given up on its work, and another execution runs beside it.
+    Hedged,
 }
 
 /// Something that has gone wrong with a body that is shared while it is produced.

@@ -30,6 +30,8 @@ pub struct Timing {
     pub detached: Duration,
     /// The callers accept the first failure, so concurrent attempts would add nothing.
     pub shares_failures: bool,
+    /// Work may run once more beside an execution that callers have given up on.
+    pub hedges: bool,
 }
 
 impl Timing {
@@ -98,6 +100,12 @@ pub enum Input {
     Park,
     /// The followed flight has probably ended because it was [parked](Self::Park), which is no failure.
     LeaderParked,
+    /// A client has given up on the flight with this fence, which can have a hedge. It precedes the answer to this begin.
+    GivenUp(Attempt, Fence),
+    /// The hedge that the flight wants could start now.
+    RoomForHedge,
+    /// The store answered whether the hedge of this attempt may start. `None` if there was no answer.
+    Hedged(Attempt, Option<bool>),
     /// The store is unavailable, and this process has a copy that all callers may receive instead of the queued work.
     Recalled,
     /// The work of this caller has answered it and continues.
@@ -223,6 +231,18 @@ pub enum Output {
     GiveBack {
         /// The attempt.
         attempt: Attempt,
+    },
+    /// Tell the store that a client has given up on a flight. The flight does not wait for the answer.
+    GiveUp {
+        /// Its fence.
+        fence: Fence,
+    },
+    /// Ask the store for the hedge of a flight.
+    Hedge {
+        /// The attempt that leads, or a new one that would share its lease.
+        attempt: Attempt,
+        /// Its fence.
+        fence: Fence,
     },
     /// Answer these callers.
     Answer {

@@ -275,6 +275,12 @@ pub const HANDED_OVER: Duration = Duration::from_secs(5);
 /// It has probably died. A living one connects again, and then renews its lease at once.
 pub const ABSENCE: Duration = Duration::from_millis(300);
 
+/// The age of a flight from which it can have a hedge. A client who leaves sooner says little about the work.
+pub const HEDGE_AFTER: Duration = Duration::from_millis(750);
+
+/// The time after an abandoned flight in which the next one counts as its retry.
+pub const RETRY_WITHIN: Duration = Duration::from_secs(1);
+
 /// The number of dead leaders in a row that [poisons](Begun::Poisoned) a key.
 pub const DEAD_LEADERS: u32 = 3;
 

@@ -22,8 +22,8 @@ use std::collections::BTreeSet;
 
 use super::{
     lease::{
-        ABSENCE, Begin, Begun, Completed, DEAD_LEADERS, FAILURES, Fence, HANDED_OVER, Inbox, Lifetimes, Notice, Owner,
-        Reason, RecordInfo, Renewed, Superseded, Uncacheable,
+        ABSENCE, Begin, Begun, Completed, DEAD_LEADERS, FAILURES, Fence, HANDED_OVER, HEDGE_AFTER, Inbox, Lifetimes,
+        Notice, Owner, RETRY_WITHIN, Reason, RecordInfo, Renewed, Superseded, Uncacheable,
     },
     time, writes,
 };
@@ -53,6 +53,8 @@ struct State {
     uncacheable_until: Instant,
     uncacheable_ttl: Duration,
     last_completed: Option<Owner>,
+    /// The last time that a leader has given its lease back without a failure.
+    abandoned: Option<Instant>,
     waiting: BTreeSet<Inbox>,
     superseded: Vec<SupersededFlight>,
     expires: Instant,
@@ -75,6 +77,16 @@ struct Leader {
     inbox: Inbox,
     lease: Duration,
     deadline: Instant,
+    hedge: Hedge,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum Hedge {
+    Unneeded,
+    /// A client has given up on the flight.
+    Open,
+    /// This owner runs it, and can do whatever the leader can. It is the leader itself if both are on one replica.
+    Granted(Owner),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -203,10 +215,50 @@ impl Slot {
             (state.failures, state.dead_leaders) = (0, 0);
         }
         state.fence = Fence(now.as_micros().max(state.fence.next().0));
-        state.leader = Some(Leader { owner: begin.owner, inbox, lease: begin.lease, deadline: now.after(begin.lease) });
+        let Begin { owner, lease, .. } = begin;
+        state.leader = Some(Leader { owner, inbox, lease, deadline: now.after(lease), hedge: Hedge::Unneeded });
         let begun = Begun::Lead { fence: state.fence, failures: state.failures, is_uncacheable, previous, watch: () };
         self.extend_state(retention);
         begun
+    }
+
+    /// Returns whether the current flight can have a hedge now, because a client has given up on it.
+    pub fn offers_hedge(&self, now: Instant) -> bool {
+        self.state.as_ref().is_some_and(|state| {
+            let is_old = now.since(Instant::from_micros(state.fence.0)) >= HEDGE_AFTER;
+            is_old && state.leader.as_ref().is_some_and(|leader| leader.hedge == Hedge::Open)
+        })
+    }
+
+    /// Returns whether a flight that begins now is probably the retry of a client who has given up.
+    pub fn expects_retry(&self, now: Instant) -> bool {
+        self.state.as_ref().and_then(|state| state.abandoned).is_some_and(|at| now.since(at) < RETRY_WITHIN)
+    }
+
+    /// Notes that a client has given up on the flight with this fence.
+    pub fn give_up(&mut self, now: Instant, fence: Fence) {
+        self.expire(now);
+        let leader = self.state.as_mut().filter(|state| state.fence == fence).and_then(|state| state.leader.as_mut());
+        if let Some(Leader { hedge: hedge @ Hedge::Unneeded, .. }) = leader {
+            *hedge = Hedge::Open;
+        }
+    }
+
+    /// Grants the only hedge of the flight with this fence to `owner`. Returns `false` if another one has it, or if the flight has ended.
+    pub fn hedge(&mut self, now: Instant, inbox: Inbox, owner: Owner, fence: Fence) -> bool {
+        self.expire(now);
+        let Some(state) = self.state.as_mut().filter(|state| state.fence == fence) else { return false };
+        let Some(leader) = &mut state.leader else { return false };
+        if matches!(leader.hedge, Hedge::Granted(other) if other != owner) {
+            return false;
+        }
+
+        leader.hedge = Hedge::Granted(owner);
+        if leader.owner != owner {
+            // Each of the two learns of the other's result as a follower does.
+            state.waiting.extend([inbox, leader.inbox]);
+        }
+        true
     }
 
     /// Renews the lease of `owner`, which receives notices at `inbox` from now on.
@@ -215,10 +267,10 @@ impl Slot {
     pub fn renew(&mut self, now: Instant, inbox: Inbox, owner: Owner, lease: Duration, retention: Duration) -> Renewed {
         self.expire(now);
         let leader = self.state.as_mut().and_then(|state| state.leader.as_mut());
-        let Some(leader) = leader.filter(|leader| leader.owner == owner) else {
+        let Some(leader) = leader.filter(|leader| leader.is(owner)) else {
             return Renewed::Lost;
         };
-        *leader = Leader { owner, inbox, lease, deadline: now.after(lease) };
+        *leader = Leader { inbox, lease, deadline: now.after(lease), ..*leader };
         self.extend_state(retention);
         Renewed::Held
     }
@@ -265,13 +317,16 @@ impl Slot {
             let notice = if reason == Reason::ERROR { Notice::ERROR } else { Notice::Retry };
             return ended.flat_map(|flight| flight.waiting).map(|inbox| (inbox, notice)).collect();
         }
-        state.leader = None;
+        let is_shared = state.leader.take().is_some_and(|leader| leader.is_shared());
         let notice = match reason {
             Reason::Retry => {
                 state.failures += 1;
                 Notice::Retry
             }
-            Reason::Abandon => Notice::Retry,
+            Reason::Abandon => {
+                state.abandoned = Some(now);
+                Notice::Retry
+            }
             Reason::ERROR => Notice::ERROR,
             Reason::Uncacheable(Uncacheable { ttl, waited, evicts }) => {
                 // Callers receive the stale record meanwhile, so none of them waits.
@@ -291,7 +346,8 @@ impl Slot {
             }
         };
 
-        let notices = state.notify(notice);
+        // The other one of two leaders would take any other notice for a lease that the store has lost.
+        let notices = state.notify(if is_shared { Notice::Invalidated } else { notice });
         self.extend_state(retention);
         notices
     }
@@ -346,9 +402,11 @@ impl Slot {
             return (false, Notices::new());
         };
         let mut notices = Notices::new();
-        if state.is_led_by(owner) {
+        if let Some(leader) = state.leader.as_mut().filter(|leader| leader.is(owner)) {
+            let notice = if leader.is_shared() { Notice::Invalidated } else { Notice::Retry };
+            leader.owner = owner;
             state.supersede(now);
-            notices = state.notify(Notice::Retry);
+            notices = state.notify(notice);
         }
 
         let Some(flight) = state.superseded.iter_mut().find(|flight| flight.owner == owner && !flight.has_result)
@@ -442,6 +500,7 @@ impl State {
             uncacheable_until: Instant::ZERO,
             uncacheable_ttl: Duration::ZERO,
             last_completed: None,
+            abandoned: None,
             waiting: BTreeSet::new(),
             superseded: Vec::new(),
             expires: Instant::ZERO,
@@ -449,13 +508,15 @@ impl State {
     }
 
     fn is_led_by(&self, owner: Owner) -> bool {
-        self.leader.as_ref().is_some_and(|leader| leader.owner == owner)
+        self.leader.as_ref().is_some_and(|leader| leader.is(owner))
     }
 
     /// Takes the lease from the leader, and returns its inbox. Its followers wait briefly for a sign that it will send them its result,
     /// which a replica of the first release never does.
     fn supersede(&mut self, now: Instant) -> Option<Inbox> {
         let Leader { owner, inbox, .. } = self.leader.take()?;
+        // The store never learns of this flight's success, so frequent writes would keep old failures alive.
+        self.failures = 0;
         if !self.waiting.is_empty() {
             self.superseded.retain(|flight| flight.owner != owner && flight.deadline.after(HANDED_OVER) > now);
             let fence = self.fence;
@@ -473,6 +534,17 @@ impl State {
 
     fn notify(&mut self, notice: Notice) -> Notices {
         core::mem::take(&mut self.waiting).into_iter().map(|inbox| (inbox, notice)).collect()
+    }
+}
+
+impl Leader {
+    fn is(&self, owner: Owner) -> bool {
+        self.owner == owner || self.hedge == Hedge::Granted(owner)
+    }
+
+    /// Returns whether a hedge on another replica shares its lease.
+    fn is_shared(&self) -> bool {
+        matches!(self.hedge, Hedge::Granted(other) if other != self.owner)
     }
 }
 
@@ -506,7 +578,11 @@ impl Slot {
     #[cfg(feature = "models")]
     pub(in crate::protocol) fn owners(&self) -> Vec<Owner> {
         let superseded = self.state.iter().flat_map(|state| &state.superseded).map(|flight| flight.owner);
-        superseded.chain(self.leader().map(|(owner, _)| owner)).collect()
+        let hedge = self.state.iter().flat_map(|state| &state.leader).filter_map(|leader| match leader.hedge {
+            Hedge::Granted(owner) => Some(owner),
+            Hedge::Unneeded | Hedge::Open => None,
+        });
+        superseded.chain(self.leader().map(|(owner, _)| owner)).chain(hedge).collect()
     }
 
     /// Returns the slot without its superseded flights, which owners without a lease may change.
@@ -515,6 +591,18 @@ impl Slot {
         let mut slot = self.clone();
         slot.state.iter_mut().for_each(|state| state.superseded.clear());
         slot
+    }
+
+    /// Forgets the abandoned flight. It only orders a queue, and its time would multiply the states.
+    #[cfg(feature = "models")]
+    pub(in crate::protocol) fn forget_abandoned(&mut self) {
+        self.state.iter_mut().for_each(|state| state.abandoned = None);
+    }
+
+    /// Forgets the hedge of the flight, which no store may do.
+    #[cfg(feature = "models")]
+    pub(in crate::protocol) fn forget_hedge(&mut self) {
+        self.state.iter_mut().flat_map(|state| &mut state.leader).for_each(|leader| leader.hedge = Hedge::Open);
     }
 
     /// Restarts the fences, which no store may do.

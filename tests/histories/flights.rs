@@ -50,6 +50,8 @@ pub enum Op {
     Complete { owner: u8, fence: Pick, fresh: bool, stale: bool, kept: bool, large: bool },
     Abort { owner: u8, kind: u8 },
     HandOver { owner: u8 },
+    Hedge { owner: u8, replica: usize, fence: Pick },
+    GiveUp { fence: Pick },
     Offer { fence: Pick, served: usize },
     Invalidate,
     Put { fresh: bool, stale: bool, large: bool },
@@ -76,6 +78,7 @@ pub enum Reply {
     Renewed(Renewed),
     Completed(Completed),
     Awaited(bool),
+    Hedged(bool),
     Offered(Offered),
     Done,
     Got(Option<Body>),
@@ -143,6 +146,8 @@ pub fn histories(longest: usize) -> impl Strategy<Value = Vec<On>> {
             .prop_map(|(owner, fence, fresh, stale, kept, large)| Op::Complete { owner, fence, fresh, stale, kept, large }),
         3 => (owner(), 0..48_u8).prop_map(|(owner, kind)| Op::Abort { owner, kind }),
         1 => owner().prop_map(|owner| Op::HandOver { owner }),
+        3 => (owner(), 0..REPLICAS, pick()).prop_map(|(owner, replica, fence)| Op::Hedge { owner, replica, fence }),
+        1 => pick().prop_map(|fence| Op::GiveUp { fence }),
         2 => (pick(), 0..2_usize).prop_map(|(fence, served)| Op::Offer { fence, served }),
         1 => Just(Op::Invalidate),
         1 => (flag(), flag(), prop::bool::weighted(0.2)).prop_map(|(fresh, stale, large)| Op::Put { fresh, stale, large }),
@@ -262,6 +267,21 @@ pub fn on_model(history: &[On], by_replica: bool) -> Vec<Step> {
                 let (is_awaited, notices) = slot.hand_over(now, owner(of), Some(LONG), STATE_RETENTION);
                 (Reply::Awaited(is_awaited), notices)
             }
+            Op::Hedge { owner: of, replica, fence } => {
+                let is_leader = slot.leader().is_some_and(|(leader, _)| leader == owner(of));
+                let is_granted = slot.hedge(now, inbox(replica), owner(of), fences.pick(fence));
+                if is_granted {
+                    watching.insert((replica, at));
+                }
+                if is_granted && !is_leader && at != PRIMARY {
+                    in_flights.insert(replica);
+                }
+                (Reply::Hedged(is_granted), vec![])
+            }
+            Op::GiveUp { fence } => {
+                slot.give_up(now, fences.pick(fence));
+                (Reply::Done, vec![])
+            }
             Op::Offer { fence, served } => {
                 let (is_current, followers) = slot.offer(now, fences.pick(fence), served);
                 (Reply::Offered(Offered { is_current, followers: followers.len() }), vec![])
@@ -365,6 +385,14 @@ pub async fn on_backend<B: Backend + Extras>(
             }
             Op::HandOver { owner: of } => {
                 Reply::Awaited(first.hand_over(key, owner(of), Handover::Running(LONG)).unwrap().await.unwrap())
+            }
+            Op::Hedge { owner: of, replica, fence } => {
+                let watch = replicas[replica].hedge(key, owner(of), fences.pick(fence)).unwrap().await.unwrap();
+                Reply::Hedged(watch.map(|watch| _ = watches.entry((replica, *at)).or_insert(watch)).is_some())
+            }
+            Op::GiveUp { fence } => {
+                first.give_up(key, fences.pick(fence)).await.unwrap();
+                Reply::Done
             }
             Op::Offer { fence, served } => {
                 let (transport, head) = (first.transport().unwrap(), record(Lifetimes::default(), false));

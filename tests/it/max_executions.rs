@@ -149,7 +149,7 @@ async fn queued_work_keeps_its_place_through_writes() {
         other.purge_all().await.unwrap();
     }
     join_all(calls).await;
-    assert_eq!(database.started(), [2, 1], "a standing queue serves the newest first");
+    assert_eq!(database.started(), [1, 2]);
     assert!(other.get(1_u32).await.unwrap().is_some());
 }
 

@@ -23,6 +23,8 @@ use crate::support::{
 /// The distance between the ranks of two priorities, in microseconds.
 const DAY: u64 = 24 * 3600 * 1_000_000;
 
+const MINUTE: u64 = 60 * 1_000_000;
+
 async fn connect(url: &str) -> Redis {
     patient(APP).connect(url).await.unwrap()
 }
@@ -34,7 +36,7 @@ async fn members(server: &Server) -> usize {
     server.run(&["HLEN", name]).await
 }
 
-/// Leases are endless or over, so that the two clocks make no difference.
+/// Leases are endless or over, and waits are whole minutes, so that the two clocks make no difference.
 #[tokio::test]
 async fn script_replies_like_the_model_in_random_histories() {
     let server = Server::start();
@@ -49,9 +51,12 @@ async fn script_replies_like_the_model_in_random_histories() {
             let at = random.random_range(0..3);
             seqs[at] += 1;
             let seq = seqs[at] - if random.random_ratio(1, 10) { 3 } else { 0 };
+            // Each report has waits of another number of minutes, and some are those of a replica under overload.
+            let waited = (step * 37 % 50) * MINUTE + if random.random_ratio(1, 5) { DAY / 4 } else { 0 };
             let mut ranks: Vec<_> =
-                (0..random.random_range(0..4)).map(|_| random.random_range(1..4) * DAY - step).collect();
+                (0..random.random_range(0..4)).map(|_| random.random_range(1..4) * DAY - waited).collect();
             ranks.sort_unstable();
+            ranks.extend(random.random_ratio(1, 4).then_some(4 * DAY + (50 - step) * MINUTE));
             let short = if random.random_ratio(1, 15) { Duration::ZERO } else { LONG };
             let leases = Leases { short, member: LONG };
             let report = Report { seq, limit: 4, seen: seen[at], held: random.random_range(0..3), ranks, leases };
@@ -60,6 +65,9 @@ async fn script_replies_like_the_model_in_random_histories() {
             for store in &stores {
                 let mut reply = store.report(&key, at as u64, &report).await.unwrap();
                 reply.grant.granted = reply.grant.granted.max(seen[at]);
+                for waited in reply.rival.iter_mut().flat_map(|rival| &mut rival.waited) {
+                    *waited = Duration::from_secs(waited.as_secs() / 60 * 60);
+                }
                 replies.push(reply);
             }
             assert_eq!(replies[0], replies[1], "seed {seed}, step {step}: {report:?}");

@@ -6,6 +6,7 @@ mod bursts;
 mod dead_leaders;
 mod expiries;
 mod faults;
+mod hedges;
 mod hung;
 mod idempotency;
 mod idle;

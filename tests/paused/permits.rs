@@ -20,7 +20,7 @@ async fn replicas_keep_to_their_share_without_redis() {
     let server = Server::start();
     let mut groups = Vec::new();
     for replica in 1..=3 {
-        groups.push(group(server.connect().await).max_executions(7));
+        groups.push(group(server.connect().await).max_executions(6));
         until(replica, async || members(&server).await).await;
     }
     // Each has had a reply since the last one joined.

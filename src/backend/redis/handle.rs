@@ -289,6 +289,17 @@ impl Extras for Redis {
         })
     }
 
+    fn give_up<'a>(&'a self, key: &'a Key, fence: Fence) -> Reply<'a, ()> {
+        Box::pin(async move { Ok(on_server!(self.0.route(key), |server| server.give_up(key, fence))?) })
+    }
+
+    fn hedge<'a>(&'a self, key: &'a Key, owner: Owner, fence: Fence) -> Option<Reply<'a, Option<Watch>>> {
+        Some(Box::pin(async move {
+            let hedge = async { Ok(on_server!(self.0.route(key), |server| server.hedge(key, owner, fence))?) };
+            time_round_trip("begin", hedge, label).await
+        }))
+    }
+
     fn can_purge(&self) -> bool {
         true
     }

@@ -1,5 +1,7 @@
 //! [`Redis`] as a [`PermitStore`].
 
+use std::time::Duration;
+
 use super::{
     connection::reply::number, data::names::hex, error::Failure, handle::Redis, script, server::Server,
     topology::on_server,
@@ -44,7 +46,10 @@ impl Server {
 
         let reply = self.commands.run(&call).await?;
         let grant = Grant { seq: number(&reply, 0)?, granted: number(&reply, 1)?, replicas: number(&reply, 2)? };
-        let rival = number(&reply, 5).ok().zip(number(&reply, 6).ok()).map(|(priority, held)| Claim { priority, held });
-        Ok(Reply { grant, is_new: number(&reply, 3)? == 1, used: number(&reply, 4)?, rival })
+        let waited = number(&reply, 8).ok().map(Duration::from_micros);
+        let rival = number(&reply, 6).ok().zip(number(&reply, 7).ok());
+        let rival = rival.map(|(priority, held)| Claim { priority, held, waited });
+        let is_new = number(&reply, 3)? == 1;
+        Ok(Reply { grant, is_new, used: number(&reply, 4)?, queued_elsewhere: number(&reply, 5)?, rival })
     }
 }

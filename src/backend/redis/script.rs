@@ -56,6 +56,7 @@ script!(
 );
 script!(HAND_OVER, "scripts/flight.lua", "scripts/superseded.lua", "scripts/hand_over.lua");
 script!(FOLLOW_SUPERSEDED, "scripts/flight.lua", "scripts/superseded.lua", "scripts/follow_superseded.lua");
+script!(HEDGE, "scripts/flight.lua", "scripts/variants.lua", "scripts/hedge.lua");
 script!(OFFER, "scripts/flight.lua", "scripts/superseded.lua", "scripts/offer.lua");
 script!(PERMITS, "scripts/permits.lua");
 #[cfg(feature = "idempotency")]

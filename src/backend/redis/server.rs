@@ -429,14 +429,16 @@ impl Server {
                     let is_uncacheable = number_or_zero(&reply, 5)? == 1;
                     self.clock.set(sent, fence);
                     let clock = StoreClock::new(time::Instant::from_micros(fence.0));
+                    let watch = watch.given_up(number_or_zero(&reply, 6)? == 1);
                     let watch =
-                        watch.with_written(writes_in(body_at(reply, 6)).map(|writes| Written { writes, clock }));
+                        watch.with_written(writes_in(body_at(reply, 7)).map(|writes| Written { writes, clock }));
                     return Ok(Begun::Lead { fence, failures, is_uncacheable, previous, watch });
                 }
                 FOLLOW => {
                     let left = Duration::from_micros(number(&reply, 2)?);
                     let fence = Fence(number(&reply, 1)?);
-                    let head = body_at(reply, 3).and_then(|head| record::read(head, key, fence));
+                    let watch = watch.given_up(number(&reply, 3)? == 1);
+                    let head = body_at(reply, 4).and_then(|head| record::read(head, key, fence));
                     return Ok(Begun::Follow { fence, left, watch: watch.with_offer(head) });
                 }
                 STALE => {

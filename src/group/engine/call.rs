@@ -34,6 +34,8 @@ pub(crate) enum CallKind {
     Request,
     /// Like `Request`, and strict.
     WarmUp,
+    /// A request that shares nothing, and only needs a permit.
+    Bypass,
 }
 
 impl CallKind {
@@ -103,6 +105,7 @@ impl Call {
             max_work: self.options.max_work,
             detached: DETACHED,
             shares_failures: self.kind == CallKind::SharingErrors,
+            hedges: self.kind == CallKind::Request,
         }
     }
 }

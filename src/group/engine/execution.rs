@@ -54,6 +54,8 @@ pub(super) struct Execution<T> {
     pub(super) marks: Option<Box<Marks>>,
     /// Notified when the work has answered its caller, which may still use it.
     pub(super) announces: Arc<Notify>,
+    /// Its caller has received another result, and waits for this one after all if it cannot use that.
+    pub(super) may_be_awaited: bool,
 }
 
 /// How current the result of work is, for the cache for outages.
@@ -98,7 +100,7 @@ impl<T: Send + 'static> Execution<T> {
                     () = waiter.answer.closed() => {}
                 }
             }
-            let reservation = detached.take(max_detached);
+            let reservation = detached.take(if self.may_be_awaited { usize::MAX } else { max_detached });
             tokio::select! {
                 biased;
                 () = self.announces.notified() => {}

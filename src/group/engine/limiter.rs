@@ -23,7 +23,7 @@ use crate::{
     key::Key,
     monitor::{Holder, LimitMonitor, LimitUsage},
     protocol::{
-        permits::{Demand, Grant, Leases, Priority, Reply, Report, Share, Ticket},
+        permits::{Demand, Grant, Lane, Leases, Priority, Reply, Report, Share, Ticket},
         time::{self, Local},
     },
     sync::lock,
@@ -31,9 +31,6 @@ use crate::{
 
 /// The clock of a limiter starts here, because a caller can have arrived before it existed.
 const START: Duration = Duration::from_secs(3600);
-
-/// The length of a queue above which its keys keep no leases, so that the load on the store does not grow with it.
-const LONG_QUEUE: usize = 1024;
 
 /// One limit in this process. Its task ends when the last layer, waiter and permit are gone.
 pub(crate) struct Limiter(Arc<Core>);
@@ -60,8 +57,8 @@ struct State {
 /// A place in the queue, and the future of its permit. Dropping it leaves the queue.
 pub(crate) struct Turn {
     limiter: Arc<Limiter>,
-    /// `None` after the permit was taken.
-    ticket: Option<Ticket>,
+    ticket: Ticket,
+    has_permit: bool,
     admitted: oneshot::Receiver<()>,
     queued_at: Instant,
 }
@@ -102,16 +99,22 @@ impl Limiter {
     }
 
     /// Queues work whose caller arrived at `since`. Returns `None` if `max_queued` wait already.
-    pub(crate) fn enqueue(self: &Arc<Self>, priority: Priority, since: Instant, max_queued: usize) -> Option<Turn> {
+    pub(super) fn enqueue(
+        self: &Arc<Self>,
+        priority: Priority,
+        lane: Lane,
+        since: Instant,
+        max_queued: usize,
+    ) -> Option<Turn> {
         self.0.start_task();
         let (sender, admitted) = oneshot::channel();
         let ticket = self.0.change(|state, now| {
-            let ticket =
-                (state.share.queued() < max_queued).then(|| state.share.enqueue(now, priority, self.0.local(since)))?;
+            let ticket = (state.share.queued() < max_queued)
+                .then(|| state.share.enqueue(now, priority, lane, self.0.local(since)))?;
             state.waiters.insert(ticket, sender);
             Some(ticket)
         })?;
-        Some(Turn { limiter: Arc::clone(self), ticket: Some(ticket), admitted, queued_at: Instant::now() })
+        Some(Turn { limiter: Arc::clone(self), ticket, has_permit: false, admitted, queued_at: Instant::now() })
     }
 
     /// Returns whether the queue has been standing for a while, so that older work in it may not run for a long time.
@@ -119,13 +122,14 @@ impl Limiter {
         lock(&self.0.state).share.is_overloaded(self.0.local(Instant::now()))
     }
 
-    /// Notes that work with a permit has lost all its clients, which shows that they give up.
-    pub(super) fn abandon(&self) {
-        self.0.change(|state, now| state.share.abandon(now));
+    /// Notes that a client has given up on the work with this ticket, after it has `waited`.
+    pub(super) fn note_departure(&self, ticket: Ticket, waited: Duration) {
+        self.0.change(|state, now| state.share.note_departure(now, ticket, waited));
     }
 
-    pub(super) fn has_long_queue(&self) -> bool {
-        lock(&self.0.state).share.queued() > LONG_QUEUE
+    /// Returns the length of the queue on this replica.
+    pub(super) fn queued(&self) -> usize {
+        lock(&self.0.state).share.queued()
     }
 
     /// Lists work with a permit under this name, for the warning about a standing queue.
@@ -277,12 +281,15 @@ async fn or_pending<F: Future>(future: Option<F>) -> F::Output {
 }
 
 impl Turn {
+    pub(super) fn ticket(&self) -> Ticket {
+        self.ticket
+    }
+
     /// Changes what the work would serve: this many callers, of which the `latest` arrived then.
-    pub(super) fn update(&self, priority: Priority, callers: u64, latest: Instant) {
-        let Some(ticket) = self.ticket else { return };
+    pub(super) fn update(&self, priority: Priority, lane: Lane, callers: u64, latest: Instant) {
         let core = &self.limiter.0;
-        let demand = Demand { callers, latest: core.local(latest) };
-        core.change(|state, now| state.share.update(now, ticket, priority, demand));
+        let demand = Demand { lane, callers, latest: core.local(latest) };
+        core.change(|state, now| state.share.update(now, self.ticket, priority, demand));
     }
 }
 
@@ -291,7 +298,7 @@ impl Future for Turn {
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<ExecutionPermit> {
         ready!(Pin::new(&mut self.admitted).poll(cx)).expect("the limiter keeps the sender of each waiter");
-        self.ticket = None;
+        self.has_permit = true;
         self.limiter.0.monitor.waited(self.queued_at.elapsed());
         Poll::Ready(ExecutionPermit(Arc::clone(&self.limiter)))
     }
@@ -299,10 +306,12 @@ impl Future for Turn {
 
 impl Drop for Turn {
     fn drop(&mut self) {
-        let Some(ticket) = self.ticket else { return };
+        if self.has_permit {
+            return;
+        }
         self.limiter.0.change(|state, now| {
-            state.waiters.remove(&ticket);
-            match state.share.cancel(now, ticket) {
+            state.waiters.remove(&self.ticket);
+            match state.share.cancel(now, self.ticket) {
                 Some(Priority::Client) => self.limiter.0.monitor.abandoned(),
                 Some(Priority::Nested | Priority::Refresh) => {}
                 None => state.share.release(now),

@@ -22,6 +22,7 @@ use crate::{
     monitor::{CallerSpan, Monitor},
     protocol::{
         flight::{Attempt, CallerId, Flight, Input, Timing},
+        permits::Ticket,
         time::{Instant, Local},
     },
     sync::lock,
@@ -56,6 +57,8 @@ pub(crate) struct FlightState<T> {
     driver_waker: Option<Waker>,
     /// The first poll of the work did not end it.
     pub(crate) work_waits: bool,
+    /// The ticket with which its work is queued, or has received its permit.
+    pub(super) ticket: Option<Ticket>,
 }
 
 impl<T> LocalFlight<T> {
@@ -69,6 +72,7 @@ impl<T> LocalFlight<T> {
             announced: None,
             driver_waker: None,
             work_waits: false,
+            ticket: None,
         };
         let now = tokio::time::Instant::now();
         Self {
@@ -162,13 +166,14 @@ impl<T> LocalFlight<T> {
     ) -> R {
         let mut state = self.state();
         let before = (state.flight.poll_timeout(), state.flight.is_detached());
+        let wanted_hedge = state.flight.wants_hedge();
         let (result, input) = change(&mut state);
         if let Some(input) = input {
             state.flight.handle(now, input);
         }
         let after = (state.flight.poll_timeout(), state.flight.is_detached());
         // The place of queued work depends on its callers.
-        let is_queued = state.flight.next_queued().is_some();
+        let is_queued = state.flight.next_queued().is_some() || wanted_hedge != state.flight.wants_hedge();
         let wakes = state.flight.has_output() || after != before || state.flight.is_over() || is_queued;
         let waker = if wakes { state.driver_waker.take() } else { None };
         drop(state);
@@ -243,11 +248,20 @@ impl<T> FlightState<T> {
         }
     }
 
-    /// Returns whether a followed flight that has ended `now` without a result has probably been parked.
-    pub(super) fn suspects_parking(&self, now: Instant<Local>) -> bool {
+    /// Returns whether a followed flight that has ended `now` without a result has probably not left the queue.
+    pub(super) fn suspects_queue(&self, now: Instant<Local>) -> bool {
         let queueing = self.waiters.values().next().and_then(|waiter| waiter.terms.queueing.as_ref());
         let followed_for = self.flight.follows_since().map(|since| now.since(since));
-        queueing.zip(followed_for).is_some_and(|(queueing, time)| queueing.suspects_parking(time))
+        queueing.zip(followed_for).is_some_and(|(queueing, time)| queueing.suspects_queue(time))
+    }
+
+    /// Tells the queue that a caller gives up. A timeout ends the longest wait first, so any other caller has its own reasons.
+    fn note_departure(&self, caller: CallerId) {
+        if let (Some(ticket), Some(waiter)) = (self.ticket, self.waiters.if_first(caller))
+            && let (Some(queueing), Some(_)) = (&waiter.terms.queueing, self.flight.led_under())
+        {
+            queueing.note_departure(ticket);
+        }
     }
 
     /// Returns a channel that closes when the callers that wait for other work now have their answer.
@@ -295,6 +309,7 @@ impl<T> WaiterHandle<T> {
             if work.is_none() {
                 return (None, None);
             }
+            state.note_departure(caller);
             state.waiters.remove(caller);
             (work, Some(Input::Leave { caller }))
         })
@@ -332,6 +347,7 @@ impl<T> Drop for WaiterHandle<T> {
         // The work is code of the caller, and must be dropped outside the lock.
         let _waiter = self.flight.update(|state| {
             let leaves = state.has_caller(caller).then_some(Input::Leave { caller });
+            state.note_departure(caller);
             (state.waiters.remove(caller), leaves)
         });
     }

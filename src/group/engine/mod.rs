@@ -394,8 +394,15 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
                 };
             }
             let caller = waiter.caller;
-            waiter.flight.update(|_| ((), Some(Input::Impatient { caller })));
-            time_left = wait_timeout;
+            let now = waiter.flight.now();
+            time_left = waiter.flight.update_at(now, |state| {
+                // Work that has only just started is as good as its own.
+                let worked = state.flight.runs_since().map_or(wait_timeout, |since| now.since(since));
+                match wait_timeout.saturating_sub(worked) {
+                    Duration::ZERO => (wait_timeout, Some(Input::Impatient { caller })),
+                    left => (left, None),
+                }
+            });
         }
     }
 

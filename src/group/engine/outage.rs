@@ -1,13 +1,14 @@
 //! The engine's side of the [cache for outages](OutageCache): reading copies, keeping results, and refreshing stale copies.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::hash_map::Entry, sync::Arc, time::Duration};
 
 use tokio::time::{Instant, timeout};
+use tokio_util::sync::CancellationToken;
 
 use super::{
-    call::{Call, CallKind},
+    admission::Queueing,
     execution::{Ended, Marks},
-    permitted::queue_and_run,
+    permitted::run_with,
     store_client::decode,
     table::Table,
     waiter::Waiter,
@@ -21,10 +22,10 @@ use crate::{
     codec::Codec,
     group::{
         answer::{Start, StoredValue, TagsOf, Uncoordinated, Work, WorkResult},
-        options::{DETACHED, Options},
+        options::DETACHED,
     },
     key::Key,
-    protocol::{flight::WorkOutcome, permits::Priority},
+    protocol::flight::WorkOutcome,
     sync::lock,
 };
 
@@ -105,14 +106,17 @@ impl<T: Clone + Send + Sync + 'static> Copies<T> {
         let Some(work) = caller.work.take() else { return };
 
         let settle = caller.terms.settle;
-        let limiter = caller.terms.queueing.as_ref().map(|queueing| Arc::clone(queueing.limiter()));
-        // A refresh is dropped rather than run beyond the limit.
-        let options = Options { refuses_late: true, wait_timeout: Some(DETACHED), ..Options::default() };
-        let call = Call::new(CallKind::Plain, options);
+        let max_work = caller.terms.timing.max_work;
+        let queueing = caller.terms.queueing.as_deref().map(Queueing::for_spare_permit);
         tokio::spawn(async move {
             let run = || timeout(DETACHED, async move { refresh.run(old, work, settle).await });
-            match &limiter {
-                Some(limiter) => drop(queue_and_run(limiter, &call, Priority::Refresh, run).await),
+            match &queueing {
+                // A refresh is dropped rather than run beyond the limit.
+                Some(queueing) => {
+                    if let Ok(Ok((permit, _))) = timeout(DETACHED, queueing.permit(|| ())).await {
+                        drop(run_with(permit, max_work, run).await);
+                    }
+                }
                 None => drop(run().await),
             }
             drop(room);
@@ -131,6 +135,12 @@ impl<T: Clone + Send + Sync + 'static> FlightCopies<T> {
         self.not_stored(last);
         self.recalled = self.copies.recall(&self.key);
         self.recalled.as_ref()
+    }
+
+    /// Returns the token of a running refresh of the copy, unless a client has given up on it.
+    pub(super) fn running_refresh(&self) -> Option<CancellationToken> {
+        let token = lock(&self.copies.table.outage_refreshes).get(&self.key)?.clone();
+        token.filter(|token| !token.is_cancelled())
     }
 
     /// Refreshes the copy that this caller receives, if it is stale.
@@ -188,8 +198,10 @@ impl<T: Clone + Send + Sync + 'static> FlightCopies<T> {
 
 impl<T: Clone + Send + Sync + 'static> Refresh<T> {
     fn start(copies: &Arc<Copies<T>>, key: &Key) -> Option<Self> {
-        let is_new = lock(&copies.table.outage_refreshes).insert(key.clone());
-        is_new.then(|| Self { copies: Arc::clone(copies), key: key.clone(), has_failed: false })
+        let mut refreshes = lock(&copies.table.outage_refreshes);
+        let Entry::Vacant(entry) = refreshes.entry(key.clone()) else { return None };
+        entry.insert(None);
+        Some(Self { copies: Arc::clone(copies), key: key.clone(), has_failed: false })
     }
 
     async fn run(mut self, old: Recalled<T>, work: Work<T>, settle: Duration) {
@@ -213,6 +225,7 @@ impl<T: Clone + Send + Sync + 'static> Refresh<T> {
             window: window.clone(),
             ..Start::without_flight()
         };
+        lock(&copies.table.outage_refreshes).insert(key.clone(), Some(CancellationToken::new()));
         *has_failed = true;
         let result = work(start).await;
         *has_failed = false;
@@ -246,6 +259,7 @@ impl<T> Drop for Refresh<T> {
         if self.has_failed {
             self.copies.table.refresh_pauses.failed(self.key.digest(), Duration::ZERO);
         }
-        lock(&self.copies.table.outage_refreshes).remove(&self.key);
+        let running = lock(&self.copies.table.outage_refreshes).remove(&self.key).flatten();
+        running.inspect(CancellationToken::cancel);
     }
 }

@@ -15,10 +15,14 @@ use std::{
 use tokio::time::{Instant, timeout};
 
 use super::limiter::{ExecutionPermit, Limiter};
-use crate::{monitor::Holder, protocol::permits::Priority, sync::lock};
+use crate::{
+    monitor::Holder,
+    protocol::permits::{Lane, Priority},
+    sync::lock,
+};
 
 /// Where running work keeps its permit, so that its nested calls can return it and take another one.
-pub(super) struct PermitSlot {
+pub(crate) struct PermitSlot {
     limiter: Arc<Limiter>,
     state: Mutex<SlotState>,
     /// The slot of the outer work, if this work runs for a nested call.
@@ -63,11 +67,6 @@ impl PermitSlot {
     /// Returns whether the work still counts against its limit.
     pub(super) fn is_counted(&self) -> bool {
         !lock(&self.state).is_over
-    }
-
-    /// See [`Limiter::abandon`].
-    pub(super) fn abandon(&self) {
-        self.limiter.abandon();
     }
 
     fn end(&self) -> Option<ExecutionPermit> {
@@ -142,7 +141,7 @@ impl NestedCall {
     /// The call has its answer. Waits until the outer work may continue.
     pub(super) async fn end(&self) {
         if self.stop_waiting()
-            && let Some(turn) = self.outer.limiter.enqueue(Priority::Nested, Instant::now(), usize::MAX)
+            && let Some(turn) = self.outer.limiter.enqueue(Priority::Nested, Lane::Miss, Instant::now(), usize::MAX)
         {
             self.outer.resume(turn.await);
         }

@@ -5,12 +5,28 @@ use std::{future::poll_fn, pin::Pin, sync::Arc, time::Duration};
 use tokio::{runtime::Handle, time::timeout};
 
 use super::{
+    admission::Queueing,
     call::Call,
-    limiter::Limiter,
+    limiter::{ExecutionPermit, Limiter},
     nesting::LedKeys,
-    permit_slot::{NestedCall, PermitGuard},
+    permit_slot::{NestedCall, PermitGuard, PermitSlot},
 };
-use crate::{group::answer::Uncoordinated, protocol::permits::Priority};
+use crate::group::answer::Uncoordinated;
+
+/// The permit of some work, for another task that may have to return it.
+#[derive(Clone)]
+pub(crate) struct HeldPermit(Arc<Limiter>, Arc<PermitSlot>);
+
+impl HeldPermit {
+    /// Returns that of the work that this task runs.
+    pub(crate) fn current(limiter: &Arc<Limiter>) -> Option<Self> {
+        Some(Self(Arc::clone(limiter), LedKeys::current().slot?))
+    }
+
+    pub(crate) fn release(&self) {
+        self.1.release(&self.0);
+    }
+}
 
 /// Returns the permit of the work that this task runs, because the rest of it is paced by clients, or may never end.
 pub(crate) fn release_permit(limiter: &Arc<Limiter>) {
@@ -31,50 +47,51 @@ pub(crate) async fn with_permit<F: Future<Output: Send> + Send + 'static>(
 ) -> Result<F::Output, Uncoordinated> {
     match call.own_limiter() {
         None => Ok(work().await),
-        Some(limiter) => Box::pin(queue_and_run(limiter, call, Priority::Client, work)).await,
+        Some(limiter) => Box::pin(queue_and_run(limiter, call, work)).await,
     }
 }
 
-/// Like [`with_permit`]. The priority applies unless the work is nested.
-pub(crate) async fn queue_and_run<F: Future<Output: Send> + Send + 'static>(
+async fn queue_and_run<F: Future<Output: Send> + Send + 'static>(
     limiter: &Arc<Limiter>,
     call: &Call,
-    priority: Priority,
     work: impl FnOnce() -> F,
 ) -> Result<F::Output, Uncoordinated> {
     let nested = NestedCall::new(limiter, LedKeys::current().slot);
-    let priority = if nested.is_some() { Priority::Nested } else { priority };
-    let turn = limiter.enqueue(priority, call.arrival(), call.options.max_waiters);
-    nested.iter().for_each(NestedCall::wait);
-
-    let permit = match (turn, call.time_left()) {
-        (None, _) => Err(Uncoordinated::Overloaded),
-        (Some(turn), None) => Ok(turn.await),
-        (Some(turn), Some(left)) => timeout(left, turn).await.map_err(|_| Uncoordinated::WaitTimeout),
+    let queueing = Queueing::new(call, nested.is_some()).expect("the call has a limiter");
+    let output = async {
+        // The permit of the outer work is returned only now, so that this work can receive it.
+        let (permit, client) = queueing.permit(|| nested.iter().for_each(NestedCall::wait)).await?;
+        let output = run_with(permit, call.options.max_work, work).await;
+        client.served();
+        Ok(output)
     };
-    let permit = permit.or_else(|reason| if call.refuses() { Err(reason) } else { Ok(limiter.skip_queue(reason)) });
 
-    let output = match permit {
-        Ok(permit) => {
-            let mut led = LedKeys::current();
-            let guard = PermitGuard::new(permit, None, &mut led.slot);
-            let max_work = call.options.max_work;
-            let work = Box::pin(guard.run(max_work, led.carry(work())));
-            Ok(Uninterrupted { work: Some(work), max_work }.finish().await)
-        }
-        Err(reason) => Err(reason),
-    };
+    let output = output.await;
     if let Some(nested) = &nested {
         nested.end().await;
     }
     output
 }
 
-/// Work that moves into a task if its caller leaves.
+/// Runs work that has its permit. It continues if the future is dropped.
+pub(super) async fn run_with<F: Future<Output: Send> + Send + 'static>(
+    permit: ExecutionPermit,
+    max_work: Duration,
+    work: impl FnOnce() -> F,
+) -> F::Output {
+    let mut led = LedKeys::current();
+    let guard = PermitGuard::new(permit, None, &mut led.slot);
+    let slot = led.slot.clone();
+    let work = Box::pin(guard.run(max_work, led.carry(work())));
+    Uninterrupted { work: Some(work), slot, max_work }.finish().await
+}
+
+/// Work that moves into a task if its caller leaves while it has its permit.
 ///
 /// A database rarely notices that a query was cancelled. If cancelling returned the permit, clients that time out would multiply the limit.
 struct Uninterrupted<T: Send + 'static> {
     work: Option<Pin<Box<dyn Future<Output = T> + Send>>>,
+    slot: Option<Arc<PermitSlot>>,
     max_work: Duration,
 }
 
@@ -93,7 +110,8 @@ impl<T: Send + 'static> Uninterrupted<T> {
 
 impl<T: Send + 'static> Drop for Uninterrupted<T> {
     fn drop(&mut self) {
-        if let (Some(work), Ok(runtime)) = (self.work.take(), Handle::try_current()) {
+        let is_counted = self.slot.as_ref().is_some_and(|slot| slot.is_counted());
+        if let (Some(work), true, Ok(runtime)) = (self.work.take(), is_counted, Handle::try_current()) {
             runtime.spawn(timeout(self.max_work, work));
         }
     }

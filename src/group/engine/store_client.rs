@@ -7,6 +7,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::{
     execution::Ended,
     local_flight::AskedLease,
+    patience::within_budget,
     retries::{flush_key, flush_purges},
 };
 use crate::{
@@ -66,6 +67,14 @@ pub(super) enum StoreReply<T> {
         leader: LeaderSign,
         watch: Option<Watch>,
     },
+    /// A hedge that is granted has a watch, unless the store has no say.
+    Hedged {
+        attempt: Attempt,
+        is_granted: Option<bool>,
+        watch: Option<Watch>,
+    },
+    /// The end of a request that the flight does not wait for.
+    Sent,
     /// A reply that only the protocol needs.
     Other(Input),
 }
@@ -76,6 +85,7 @@ impl<T> StoreReply<T> {
         matches!(
             self,
             Self::Begun { begun: Ok(Begun::Lead { .. } | Begun::Follow { .. }), .. }
+                | Self::Hedged { is_granted: Some(true), .. }
                 | Self::Other(
                     Input::Renewed(_, _, Some(Renewed::Held))
                         | Input::Completed(_, Some(Completed::Stored))
@@ -85,15 +95,25 @@ impl<T> StoreReply<T> {
     }
 
     /// Returns the event for the protocol.
-    pub(super) fn input(&self) -> Input {
-        match self {
+    pub(super) fn input(&self) -> Option<Input> {
+        Some(match self {
             Self::Begun { attempt, begun, .. } => Input::Begun(*attempt, *begun),
             Self::Checked { attempt, fence, leader, .. } => {
                 let left = leader.until.saturating_duration_since(Instant::now());
                 Input::Begun(*attempt, Ok(Begun::Follow { fence: *fence, left, watch: () }))
             }
+            Self::Hedged { attempt, is_granted, .. } => Input::Hedged(*attempt, *is_granted),
+            Self::Sent => return None,
             Self::Other(input) => *input,
-        }
+        })
+    }
+
+    /// Returns the event that precedes it, if the flight to follow can have a hedge.
+    pub(super) fn given_up(&self) -> Option<Input> {
+        let Self::Begun { attempt, begun: Ok(Begun::Follow { fence, .. }), watch: Some(watch), .. } = self else {
+            return None;
+        };
+        watch.is_given_up().then_some(Input::GivenUp(*attempt, *fence))
     }
 }
 
@@ -269,6 +289,31 @@ impl<T: Send + 'static> StoreClient<T> {
                 kept.renewed(start, lease);
             }
             StoreReply::Other(Input::Renewed(attempt, asked, renewed))
+        })
+    }
+
+    /// Tells the store that a client has given up on the flight with this fence.
+    pub(super) fn give_up(&self, fence: Fence) -> StoreFuture<T> {
+        let backend = self.backend.clone();
+        let key = self.key.clone();
+        Box::pin(async move {
+            // If it is lost, the next client that leaves another replica repeats it.
+            within_budget(&backend, &key, backend.extras().give_up(&key, fence)).await;
+            StoreReply::Sent
+        })
+    }
+
+    /// Asks for the hedge of the flight with this fence.
+    pub(super) fn hedge(&self, attempt: Attempt, fence: Fence) -> StoreFuture<T> {
+        let backend = self.backend.clone();
+        let key = self.key.clone();
+        let owner = self.owner(attempt);
+        Box::pin(async move {
+            let reply = match backend.extras().hedge(&key, owner, fence) {
+                Some(request) => within_budget(&backend, &key, request).await.and_then(Result::ok),
+                None => None,
+            };
+            StoreReply::Hedged { attempt, is_granted: reply.as_ref().map(Option::is_some), watch: reply.flatten() }
         })
     }
 

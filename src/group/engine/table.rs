@@ -1,13 +1,14 @@
 //! The running flights of this process, by key.
 
 use std::{
-    collections::{BTreeMap, HashMap, HashSet, hash_map::Entry},
+    collections::{BTreeMap, HashMap, hash_map::Entry},
     ops::Deref,
     sync::{Arc, Mutex, MutexGuard, Weak, atomic::Ordering},
     time::Duration,
 };
 
-use tokio::sync::oneshot;
+use tokio::sync::{Semaphore, oneshot};
+use tokio_util::sync::CancellationToken;
 
 use super::{
     call::Call,
@@ -60,8 +61,10 @@ pub(crate) struct Table<T> {
     /// The fence of each value that expires soon, and the number of requests that have received it.
     near_expiry: Recent<Digest, (Fence, usize)>,
     pub(super) refresh_pauses: RefreshPauses,
-    /// The keys whose stale copy in the cache for outages is being refreshed.
-    pub(crate) outage_refreshes: Mutex<HashSet<Key>>,
+    /// The keys whose stale copy in the cache for outages is being refreshed. Once that work runs, misses wait until its token is cancelled.
+    pub(crate) outage_refreshes: Mutex<HashMap<Key, Option<CancellationToken>>>,
+    /// Has one permit, for the hedge that runs.
+    pub(super) hedges: Arc<Semaphore>,
 }
 
 impl<T> Default for Table<T> {
@@ -78,6 +81,7 @@ impl<T> Default for Table<T> {
             near_expiry: Recent::default(),
             refresh_pauses: RefreshPauses::default(),
             outage_refreshes: Mutex::default(),
+            hedges: Arc::new(Semaphore::new(1)),
         }
     }
 }

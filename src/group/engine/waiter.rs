@@ -186,6 +186,14 @@ impl<W> Callers<W> {
         if caller == FIRST { self.first.as_mut() } else { self.others.get_mut(&caller).map(Box::as_mut) }
     }
 
+    /// Returns this caller if no other one has waited for longer.
+    pub(crate) fn if_first(&self, caller: CallerId) -> Option<&W> {
+        match &self.first {
+            Some(first) => (caller == FIRST).then_some(first),
+            None => self.others.first_key_value().filter(|(id, _)| **id == caller).map(|(_, waiter)| &**waiter),
+        }
+    }
+
     /// Returns the number of callers that joined a running flight.
     pub(crate) fn joined(&self) -> usize {
         self.others.len()

@@ -202,7 +202,7 @@ impl<'a> Miss<'a> {
         let (outcome, is_running) = match answer {
             Answer::Value(stored, source) => match self.receive(&mut submission, stored, source) {
                 Some(step) => return step,
-                // A refresh in the background has sent the request first, so its own response is the only one that it can have.
+                // A refresh or a hedged flight has sent the request, so its own response is the only one that it can have.
                 None => {
                     let answer = (&mut submission.own_answer).await;
                     return answer.map_or_else(
@@ -227,7 +227,11 @@ impl<'a> Miss<'a> {
         };
 
         // The work of this request has run. Without a response, it has declined to refresh the variant of another request.
-        let Ok(own) = (&mut submission.own_answer).await else { return self.take_back(&submission, Detour::Retry) };
+        let Ok(own) = (&mut submission.own_answer).await else {
+            self.request = submission.request.reclaim();
+            // Or it has hung beside a hedge, whose result this request could not use.
+            return if self.request.is_some() { Step::Continue(Detour::Retry) } else { Step::Break(Ok(bad_gateway())) };
+        };
         if let (Some(warm_up), LeaderAnswer::Response(Ok(own)), false) = (&self.warm_up, &own, is_running) {
             warm_up.not_shared(&context.config, &own.response);
         }

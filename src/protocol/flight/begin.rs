@@ -206,6 +206,20 @@ impl Flight {
         }
     }
 
+    /// Takes the result of another replica instead of waiting for the running work, which continues.
+    fn outrun(&mut self, now: Instant, fence: Fence, record: Option<()>) {
+        self.withdraw_unstarted();
+        // A caller whose work has started cannot begin again, which a large record would need.
+        if record.is_some() && matches!(self.led_under(), Some(Ok(_))) {
+            self.release_unconfirmed_runners();
+        } else {
+            self.release_runners();
+        }
+        self.landed(now, fence, record);
+        self.outputs.push_back(Output::Release);
+        self.next(now);
+    }
+
     pub(super) fn notified(&mut self, now: Instant, mut notice: Notice) {
         // It counts in any phase, because a check may be on its way. Callers that have just joined can still wait.
         if notice == Notice::ERROR {
@@ -232,12 +246,13 @@ impl Flight {
             (
                 Phase::Leading(Leading { lease: Err(Uncoordinated::WaitTimeout), .. }),
                 Notice::Landed(landed, record),
-            ) if landed >= self.followed && self.followed > Fence::NONE => {
-                self.withdraw_unstarted();
-                self.release_runners();
-                self.outputs.push_back(Output::Release);
-                self.landed(now, landed, record);
-                self.next(now);
+            ) if landed >= self.followed && self.followed > Fence::NONE => self.outrun(now, landed, record),
+            // A hedge shares the lease, and one of the two was faster.
+            (Phase::Leading(Leading { lease: Ok(lease), .. }), Notice::Landed(landed, record))
+                if landed == lease.fence =>
+            {
+                self.followed = self.followed.max(landed);
+                self.outrun(now, landed, record);
             }
             (Phase::Following { .. }, Notice::Retry) => {
                 self.has_failed = true;

@@ -99,6 +99,23 @@ impl Flight {
         self.answer(late, CallerAnswer::Outdated);
     }
 
+    /// Sends callers to another flight who would wait for a body in vain, because nothing can confirm them for work without a lease.
+    pub(super) fn release_late(&mut self) {
+        let Phase::Leading(Leading { lease: Err(Uncoordinated::Poisoned), announced, .. }) = &self.phase else {
+            return;
+        };
+        if announced.by.is_empty() {
+            return;
+        }
+
+        let entitled = self.entitled();
+        let late = self.callers_where(|id, caller| caller.position > entitled && !self.is_running(id));
+        if !late.is_empty() {
+            self.leave_table();
+            self.answer(late, CallerAnswer::Outdated);
+        }
+    }
+
     /// Keeps waiting for a superseded flight of another replica, if callers are confirmed for it. Otherwise frequent writes would send
     /// them from one flight to the next for ever.
     pub(super) fn follow_superseded(&mut self, now: Instant) {

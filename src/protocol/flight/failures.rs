@@ -40,6 +40,16 @@ pub(super) struct Failures {
     pub(super) unshareable: Option<Uncoordinated>,
     /// The last round took less than [`BRIEF`].
     was_brief: bool,
+    /// The last work of this replica has succeeded. Without a lease, the store has not learned of that.
+    has_succeeded: bool,
+    /// The number of callers that the last round here has begun with.
+    pub(super) runners: usize,
+}
+
+impl Failures {
+    pub(super) fn after_success() -> Self {
+        Self { has_succeeded: true, ..Self::default() }
+    }
 }
 
 impl Flight {
@@ -52,6 +62,7 @@ impl Flight {
     /// Counts the flight of another replica, if the callers have waited for one. It does not matter what has ended it.
     pub(super) fn count_followed_round(&mut self, now: Instant) {
         if let Some((_, since)) = self.awaited.take() {
+            self.failures.has_succeeded = false;
             self.count_round(now, since);
         }
     }
@@ -79,9 +90,16 @@ impl Flight {
         (self.failures.was_brief && failures == 0 && self.failures.unshareable.is_none()).into()
     }
 
-    /// Returns how many callers run their work in the next round. `in_store` is the number of failures in a row in the fleet.
-    pub(super) fn runner_count(&self, in_store: u32) -> usize {
-        let failures = in_store.max(self.failures.in_a_row);
+    /// Returns how many callers run their work in the next round. `in_store` is the number of failures in a row in the fleet, if it
+    /// is known.
+    pub(super) fn runner_count(&self, in_store: Option<u32>) -> usize {
+        let failures = in_store.unwrap_or(0).max(self.failures.in_a_row);
+        // The earlier rounds have ended with their clients or with a write, so there is no failure to check.
+        let is_healthy = in_store.is_some() && failures == 0 && self.failures.unshareable.is_none();
+        if is_healthy || self.failures.has_succeeded {
+            return 1;
+        }
+
         let is_confirmed = failures >= FAILURES
             && (self.followed > Fence::NONE || self.failures.were_shared)
             && self.callers.len() > FEW_CALLERS;
@@ -122,6 +140,9 @@ impl Flight {
         };
         let before = lease.map_or(0, |lease| lease.failures).max(self.failures.in_a_row);
         let retried = RETRIED + self.harmless_rounds(before);
+        // A single failure may be due to its request, however long the others have waited.
+        let is_repeated = before > 0 && !self.failures.has_succeeded || self.failures.runners > 1;
+        self.failures.has_succeeded = false;
         self.failures.in_a_row += 1;
         self.failures.unshareable = (!shareable || !only_fails).then_some(Uncoordinated::Poisoned);
         if others != Others::Wait {
@@ -132,7 +153,7 @@ impl Flight {
             return Reason::ERROR;
         }
 
-        if shareable && only_fails {
+        if shareable && only_fails && is_repeated {
             let is_evident = before >= RETRIED.into() && self.callers.len() > FEW_CALLERS;
             let served =
                 self.callers_where(|_, caller| caller.joined <= started && (is_evident || caller.outlasted >= retried));

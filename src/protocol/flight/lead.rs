@@ -14,7 +14,7 @@ impl Flight {
     pub(super) fn lease(&self, attempt: Attempt, fence: Fence, failures: u32, sent: Instant) -> Lease {
         let until = sent.after(self.timing.first_lease);
         let renewal = Renewal::Due(sent.after(self.timing.first_lease / 3));
-        Lease { attempt, fence, failures, until, renewal }
+        Lease { attempt, fence, failures, until, renewal, is_hedge: false }
     }
 
     /// Starts the work of one caller, or of several after failures in a row.
@@ -28,7 +28,8 @@ impl Flight {
         }
 
         self.count_followed_round(now);
-        let count = if others == Others::Wait { self.runner_count(lease.map_or(0, |lease| lease.failures)) } else { 1 };
+        let is_alone = others != Others::Wait || lease.is_ok_and(|lease| lease.is_hedge);
+        let count = if is_alone { 1 } else { self.runner_count(lease.ok().map(|lease| lease.failures)) };
         let runners = self.choose(now, count, lease.map_or(Fence::NONE, |lease| lease.fence));
         if runners.is_empty() {
             if let Ok(lease) = lease {
@@ -45,6 +46,8 @@ impl Flight {
         }
 
         self.spent = Duration::ZERO;
+        self.hedge = None;
+        self.failures.runners = runners.len();
         self.outputs.extend(runners.iter().map(|runner| Output::Work { caller: *runner }));
         let is_job = !self.is_early_refresh && runners.iter().any(|runner| self.callers[runner].strict);
         let mut detached_until = None;
@@ -70,6 +73,7 @@ impl Flight {
             others,
             overdue_at: now.after(self.timing.max_work),
             overdue: BTreeSet::new(),
+            hedged: None,
             detached_until,
             announced: Announced::default(),
         });
@@ -124,6 +128,7 @@ impl Flight {
         let uncoordinated = lease.err();
         self.answer(own.into_iter().collect(), CallerAnswer::Running(uncoordinated));
         self.serve_early(now);
+        self.release_late();
     }
 
     pub(super) fn worked(&mut self, now: Instant, caller: CallerId, outcome: WorkOutcome) {
@@ -137,8 +142,9 @@ impl Flight {
         leading.runners.remove(&caller);
         leading.announced.open.take_if(|opener| *opener == caller);
         leading.only_fails &= matches!(outcome, WorkOutcome::Failed { .. });
-        // Overdue work may never end.
-        let is_last = leading.runners.is_subset(&leading.overdue);
+        // Overdue or hedged work may never end.
+        let is_last =
+            leading.runners.iter().all(|other| leading.overdue.contains(other) || leading.hedged == Some(*other));
         let Leading { lease, started, .. } = *leading;
         match outcome {
             WorkOutcome::Value => return self.computed(now, caller, false),
@@ -183,9 +189,13 @@ impl Flight {
 
     /// Answers the confirmed callers with the result of the work, and stores it.
     fn computed(&mut self, now: Instant, caller: CallerId, for_waiters: bool) {
-        let Phase::Leading(Leading { lease, others, .. }) = self.phase else { return };
-        self.release_runners();
-        self.failures = Failures::default();
+        let Phase::Leading(Leading { lease, others, hedged, .. }) = self.phase else { return };
+        if hedged.is_some() {
+            self.release_unconfirmed_runners();
+        } else {
+            self.release_runners();
+        }
+        self.failures = Failures::after_success();
         let strict = self.strict_callers();
         let entitled = self.entitled();
         let value = CallerAnswer::Value(Origin::Computed(caller));
@@ -293,7 +303,7 @@ impl Flight {
         }
     }
 
-    fn run_also(&mut self, now: Instant, caller: CallerId) {
+    pub(super) fn run_also(&mut self, now: Instant, caller: CallerId) {
         let Phase::Leading(leading) = &mut self.phase else { return };
         leading.runners.insert(caller);
         // A caller that joined within the stale window has left the refresh detached. Eviction would cancel its work while it waits.

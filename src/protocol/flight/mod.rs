@@ -14,6 +14,7 @@
 mod begin;
 mod confirm;
 mod failures;
+mod hedge;
 mod lead;
 mod phase;
 #[cfg(test)]
@@ -24,6 +25,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use self::{
     failures::Failures,
+    hedge::Hedge,
     phase::{Caller, Confirmation, Finishing, Leading, Offer, Others, Phase, Renewal, SupersededWork},
 };
 pub use super::events::{
@@ -71,6 +73,8 @@ pub struct Flight {
     /// The flight of another replica that the callers wait for, and since when.
     awaited: Option<(Fence, Instant)>,
     failures: Failures,
+    /// The last flight that callers have given up on, by its fence.
+    hedge: Option<(Fence, Hedge)>,
     /// Work has ended without a shared result.
     has_failed: bool,
     /// The flight only refreshes a record before it expires. No caller waits for it.
@@ -101,6 +105,7 @@ impl Flight {
             spent: Duration::ZERO,
             awaited: None,
             failures: Failures::default(),
+            hedge: None,
             has_failed: false,
             is_early_refresh: false,
             left_table: false,
@@ -212,6 +217,11 @@ impl Flight {
         self.awaited.map(|(_, since)| since)
     }
 
+    /// Returns since when the work of this replica runs.
+    pub fn runs_since(&self) -> Option<Instant> {
+        if let Phase::Leading(leading) = &self.phase { Some(leading.started) } else { None }
+    }
+
     /// Returns the number of callers that wait, and the number of all that have joined.
     pub fn callers(&self) -> (usize, Joins) {
         (self.callers.len(), self.joins)
@@ -283,6 +293,9 @@ impl Flight {
             Input::Permitted => self.permitted(now),
             Input::Park => self.park(),
             Input::LeaderParked => self.awaited = None,
+            Input::GivenUp(attempt, fence) => self.given_up(attempt, fence),
+            Input::RoomForHedge => self.ask_for_hedge(now),
+            Input::Hedged(attempt, is_granted) => self.hedged(now, attempt, is_granted),
             Input::Recalled => self.recalled(),
             Input::Announced { caller, open } => self.announced(now, caller, open),
             Input::Offered(fence) => self.offered(now, fence),
@@ -419,11 +432,15 @@ impl Flight {
             self.begin(now);
         } else {
             self.serve_offer(now);
+            self.arrived(now);
         }
+        self.release_late();
     }
 
     fn leave(&mut self, now: Instant, caller: CallerId) {
-        self.callers.remove(&caller);
+        if self.callers.remove(&caller).is_some_and(|left| !left.strict) {
+            self.give_up();
+        }
         match &mut self.phase {
             Phase::Finishing(Finishing { landing, unconfirmed, .. }) => {
                 landing.retain(|other| *other != caller);

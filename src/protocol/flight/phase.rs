@@ -81,6 +81,8 @@ pub(super) struct Leading {
     pub(super) overdue_at: Instant,
     /// The callers whose work takes too long. Others do not wait for it alone.
     pub(super) overdue: BTreeSet<CallerId>,
+    /// The caller whose work has a hedge on this replica. Others do not wait for it alone either.
+    pub(super) hedged: Option<CallerId>,
     /// The time limit of work without a waiting caller.
     pub(super) detached_until: Option<Instant>,
     pub(super) announced: Announced,
@@ -126,6 +128,8 @@ pub(super) struct Lease {
     pub(super) failures: u32,
     pub(super) until: Instant,
     pub(super) renewal: Renewal,
+    /// It is shared with the leader on another replica.
+    pub(super) is_hedge: bool,
 }
 
 /// Superseded work whose result other replicas may wait for.

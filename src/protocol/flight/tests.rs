@@ -19,6 +19,7 @@ const TIMING: Timing = Timing {
     max_work: Duration::from_secs(60),
     detached: Duration::from_secs(3),
     shares_failures: false,
+    hedges: false,
 };
 
 fn input(words: &[&str], runner: CallerId, joins: Joins) -> Input {
@@ -120,6 +121,8 @@ fn describe(output: Output) -> String {
         Output::GiveBack { attempt } => format!("give back {attempt}"),
         Output::Answer { callers, answer } => format!("{callers:?} {answer:?}"),
         Output::LeaveTable => "leave table".into(),
+        Output::GiveUp { fence } => format!("give up {fence}"),
+        Output::Hedge { attempt, fence } => format!("hedge {attempt} of {fence}"),
     }
 }
 
@@ -191,11 +194,11 @@ fn flight_follows_its_transition_table() {
         ("join 1, follow 1, retry, follow 2 fence 6, join 2, wait 300, errors", "follow 3 fence 7", "[1] Uncoordinated(Poisoned)"),
         ("join 1 again, follow 1, wait 300, errors",            "follow 2 fence 6",  "[1] Uncoordinated(Poisoned)"),
         ("join 1 again, follow 1, wait 300, retry",             "follow 2 fence 6",  "work 1"),
-        // A brief round before any failure causes no second execution, and lets no failure be shared sooner.
+        // A round before any failure causes no second execution, and lets no failure be shared sooner.
         ("join 1 again & join 2 again, follow 1, retry",        "lead 2",            "work 1"),
         ("join 1 again & join 2 again, follow 1, retry, lead 2", "failure",          "[1] NotShared; abort 2 Retry"),
         ("join 1 again & join 2 again, follow 1, retry",        "lead 2 failures 1", "work 1; work 2"),
-        ("join 1 again & join 2 again, follow 1, wait 300, retry", "lead 2",         "work 1; work 2"),
+        ("join 1 again & join 2 again, follow 1, wait 300, retry", "lead 2",         "work 1"),
         ("join 1 & join 2, lead 1",                             "error",             "[1] NotShared; abort 1 Error"),
         ("join 1 & join 2, lead 1",                             "failure",           "[1] NotShared; abort 1 Retry"),
         ("join 1 & join 2, lead 1 failures 1",                  "failure",           "[1] NotShared; abort 1 Retry"),
@@ -269,7 +272,7 @@ fn flight_follows_its_transition_table() {
         ("join 1, lead 1",                                      "impatient 1",       ""),
         ("join 1 & join 2, follow 1",                           "impatient 1",       "work 1"),
         ("join 1 & join 2, follow 1, impatient 1",              "impatient 2",       ""),
-        ("join 1 & join 2, follow 1, impatient 1",              "landed 5 record",   "release; [2] Value(Elsewhere)"),
+        ("join 1 & join 2, follow 1, impatient 1",              "landed 5 record",   "[2] Value(Elsewhere); release"),
         ("join 1 & join 2, follow 1, impatient 1",              "landed 5",          "release; begin 2 following 5"),
         ("join 1 & join 2, follow 1, impatient 1",              "value",             "[1] Value(Uncoordinated(WaitTimeout)); [2] Value(Computed(1))"),
         ("join 1",                                              "impatient 1",       "work 1"),

@@ -219,7 +219,7 @@ impl Model for World {
         match action {
             Action::Arrive(at) => self.change((setup, trail), at, Event::Alone, |replica| {
                 replica.to_arrive -= 1;
-                replica.waiting.push(replica.share.enqueue(now, Priority::Client, now));
+                replica.waiting.push(replica.share.enqueue(now, Priority::Client, Lane::Miss, now));
             })?,
             Action::Finish(at) => self.change((setup, trail), at, Event::Locally, |replica| {
                 replica.running -= 1;

@@ -1,9 +1,10 @@
 //! A limit of concurrent executions for the whole fleet, as pure values. `docs/internals/permits.md` describes the protocol.
 //!
 //! The store has a [`Pool`] per limit, and each replica a [`Share`]. A replica reports its whole state: how many permits it holds, and who is
-//! first in its queue. The pool gives each free permit to the waiting replica that holds the fewest, and tells it by message. Grants are a
+//! first in its queue. The pool gives each free permit to the replica with the longest wait, and tells it by message. Grants are a
 //! running total, so a message or a report that is lost or repeated changes nothing that the next one does not mend.
 
+mod overload;
 mod pool;
 mod queue;
 mod share;
@@ -14,12 +15,18 @@ use core::time::Duration;
 
 pub use self::{
     pool::Pool,
-    queue::{Demand, Priority, Ticket},
+    queue::{Demand, Lane, Priority, Ticket},
     share::Share,
 };
 
 /// The distance between the ranks of two priorities, in microseconds: more than anybody waits.
 const DAY: u64 = 24 * 3600 * 1_000_000;
+
+/// A replica that has given up the order of arrival reports its waiters as this much older. Released replicas keep no other part of a report.
+const OUT_OF_ORDER: u64 = DAY / 4;
+
+/// The last rank of a report that omits waiters is this plus their number. To released replicas, it is a waiter of the lowest priority.
+const FURTHER: u64 = 4 * DAY;
 
 /// The times for which a report counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -46,7 +53,7 @@ pub struct Report {
     pub seen: u64,
     /// The permits in use.
     pub held: u64,
-    /// The ranks of its first waiters, in microseconds from now. Replicas of 0440891 grant to the lowest rank in the fleet.
+    /// The ranks of its first waiters, in microseconds from now, and then perhaps one that counts the others.
     pub ranks: Vec<u64>,
     /// The times for which the reports of all replicas count.
     pub leases: Leases,
@@ -72,24 +79,21 @@ pub struct Reply {
     pub is_new: bool,
     /// The permits that the fleet holds.
     pub used: u64,
+    /// The waiters of the other replicas.
+    pub queued_elsewhere: u64,
     /// The best claim of the other replicas.
     pub rival: Option<Claim>,
 }
 
-/// The claim of a replica with waiters to the next permit. The lowest one wins.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+/// The claim of a replica with waiters to the next permit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Claim {
     /// The priority of its first waiter.
     pub priority: u64,
     /// The permits that it holds.
     pub held: u64,
-}
-
-impl Claim {
-    /// Returns the claim of a replica whose first waiter has this reported rank.
-    fn of_rank(rank: u64, held: u64) -> Self {
-        Self { priority: rank.saturating_sub(DAY / 2) / DAY, held }
-    }
+    /// How long that waiter has waited. `None` if some replica has given up the order of arrival.
+    pub waited: Option<Duration>,
 }
 
 impl Grant {

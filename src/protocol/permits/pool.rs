@@ -1,10 +1,11 @@
 //! The permits of one limit in the store. `permits.lua` does the same in Redis.
 
+use core::time::Duration;
 use std::collections::{BTreeMap, VecDeque};
 
 use super::{
     super::time::{Instant, Store},
-    Claim, Grant, Reply, Report,
+    Claim, DAY, FURTHER, Grant, OUT_OF_ORDER, Reply, Report,
 };
 
 /// The last report of each replica, with the grants since.
@@ -20,6 +21,27 @@ struct Member {
     granted: u64,
     held: u64,
     ranks: VecDeque<u64>,
+}
+
+impl Member {
+    fn queued(&self) -> u64 {
+        self.ranks.len() as u64 + self.ranks.back().map_or(0, |last| last.saturating_sub(FURTHER + 1))
+    }
+}
+
+/// What a reported rank says about the first waiter of a replica.
+struct First {
+    priority: u64,
+    /// On the clock of the store, plus one day and another one for each priority before its own.
+    arrival: u64,
+    is_in_order: bool,
+}
+
+impl First {
+    fn new(reported: Instant<Store>, rank: u64) -> Self {
+        let days = rank.saturating_sub(DAY / 2);
+        Self { priority: days / DAY, arrival: reported.as_micros() + rank, is_in_order: days % DAY > OUT_OF_ORDER }
+    }
 }
 
 impl<M> Default for Pool<M> {
@@ -45,15 +67,23 @@ impl<M: Copy + Ord> Pool<M> {
 
         let mut told: Vec<M> = if is_new { self.members.keys().copied().collect() } else { Vec::new() };
         // A grant to a replica that has just died would stay unused until its lease ends.
-        let claim = |id: M, member: &Member| {
+        let first = |id: M, member: &Member| {
             let waits = now.since(member.at) < report.leases.short && is_connected(id) != Some(false);
-            member.ranks.front().filter(|_| waits).map(|rank| Claim::of_rank(*rank, member.held))
+            member.ranks.front().filter(|_| waits).map(|rank| First::new(member.at, *rank))
         };
+        let is_in_order = self.members.iter().filter_map(|(id, member)| first(*id, member)).all(|it| it.is_in_order);
+        // Equal claims take turns, beginning after the replica that reports.
+        let order = |id: M, member: &Member| {
+            let First { priority, arrival, .. } = first(id, member)?;
+            Some((priority, if is_in_order { arrival } else { member.held }, id <= from, id))
+        };
+
+        let others = self.members.iter().filter(|(id, member)| **id != from && first(**id, member).is_some());
+        let queued_elsewhere = others.map(|(_, member)| member.queued()).sum();
         let mut used: u64 = self.members.values().map(|member| member.held).sum();
         while used < report.limit {
-            // Equal claims take turns, beginning after the replica that reports.
-            let waiting = self.members.iter_mut().filter_map(|(id, member)| Some((claim(*id, member)?, *id, member)));
-            let Some((_, id, member)) = waiting.min_by_key(|(claim, id, _)| (*claim, *id <= from, *id)) else { break };
+            let waiting = self.members.iter_mut().filter_map(|(id, member)| Some((order(*id, member)?, member)));
+            let Some(((.., id), member)) = waiting.min_by_key(|(order, _)| *order) else { break };
             member.ranks.pop_front();
             member.granted += 1;
             member.held += 1;
@@ -62,12 +92,16 @@ impl<M: Copy + Ord> Pool<M> {
         }
 
         let others = self.members.iter().filter(|(id, _)| **id != from);
-        let rival = others.filter_map(|(id, member)| claim(*id, member)).min();
+        let rival = others.filter_map(|(id, member)| order(*id, member)).min().map(|(priority, arrival, _, id)| {
+            let present = now.as_micros() + (priority + 1) * DAY;
+            let waited = is_in_order.then(|| Duration::from_micros(present.saturating_sub(arrival)));
+            Claim { priority, held: self.members[&id].held, waited }
+        });
         let replicas = self.members.len() as u64;
         let grant = |member: &Member| Grant { seq: member.seq, granted: member.granted, replicas };
         let messages = self.members.iter().filter(|(id, _)| **id != from && told.contains(id));
         let messages = messages.map(|(id, member)| (*id, grant(member))).collect();
-        (Reply { grant: grant(&self.members[&from]), is_new, used, rival }, messages)
+        (Reply { grant: grant(&self.members[&from]), is_new, used, queued_elsewhere, rival }, messages)
     }
 
     /// Frees the permits of replicas that no longer report.

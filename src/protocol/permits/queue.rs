@@ -1,27 +1,27 @@
 //! The waiters of one limit on one replica, and which of them receives the next permit.
 //!
-//! Nobody knows when a client will give up. In a queue that does not drain, the oldest waiter is the most likely to leave before its work
-//! has ended, so serving it first serves nobody. Such a *standing* queue is served newest first. While nobody leaves, that holds only
-//! for clients who can still have a quick answer. The others are served in order, so that the oldest do not wait until they give up too.
+//! They are served in the order of arrival, until there is [evidence](super::overload) that this fails. `docs/internals/permits.md` has the
+//! rules.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{super::time, DAY};
+use super::{
+    super::time,
+    overload::{Others, Overload, SECOND},
+};
 
 type Instant = time::Instant<time::Local>;
-
-/// A queue stands if a client has been in it for this long. Until then, the order of arrival keeps the longest wait short.
-const STANDING: Duration = Duration::from_secs(1);
-
-/// It also stands for this long after a client has left, which is the only sign of timeouts below [`STANDING`].
-const AFTER_DEPARTURE: Duration = Duration::from_secs(5);
 
 /// One of this many permits goes to the oldest client, so that nobody starves.
 const OLDEST_TURN: u8 = 25;
 
-/// Fewer departures are ordinary disconnects, and no reason for a warning.
-const MANY_DEPARTURES: u8 = 25;
+/// The lanes take turns in a lasting overload. Work with several callers has two, because each of its permits serves more clients.
+const TURNS: [Lane; 4] = [Lane::Shared, Lane::Miss, Lane::Shared, Lane::Bypass];
+
+/// Work with several callers overtakes if it is at most one of this many waiters. More of it would starve the others, because a hot key
+/// returns after each write.
+const FEW_SHARED: u64 = 8;
 
 /// Who goes first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -30,20 +30,35 @@ pub enum Priority {
     Nested,
     /// Work that a client waits for.
     Client,
-    /// Work that nobody waits for.
+    /// Work that should run only with a permit that no client needs.
     Refresh,
 }
 
-/// What work would serve. Among clients, the greatest demand goes first.
+/// The kinds of work that clients wait for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Lane {
+    /// A miss with several callers.
+    Shared,
+    /// A miss with one caller.
+    Miss,
+    /// A read that bypasses the cache.
+    Bypass,
+    /// A miss with one caller, for a key that a client has just given up on.
+    Retry,
+}
+
+/// What work would serve. Within its lane, the greatest demand goes first in a lasting overload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Demand {
+    /// Its kind.
+    pub lane: Lane,
     /// The number of its callers.
     pub callers: u64,
     /// The arrival of the latest one.
     pub latest: Instant,
 }
 
-/// A place in the queue.
+/// A place in the queue. Tickets are numbered in a row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ticket(u64);
 
@@ -56,25 +71,27 @@ struct Waiter {
     demand: Demand,
 }
 
-/// Clients that have left, each within [`AFTER_DEPARTURE`] of the one before.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-struct Departures {
-    first: Instant,
-    last: Instant,
-    /// Only those that were still in the queue.
-    count: u8,
-}
-
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Queue {
     waiters: BTreeMap<Ticket, Waiter>,
     by_arrival: BTreeSet<(Priority, Instant, Ticket)>,
-    /// Only clients.
+    /// The number of waiters with [`Priority::Client`].
+    clients: usize,
+    /// Those of them that have not been set back for having waited too long.
+    in_time: BTreeSet<(Instant, Ticket)>,
+    /// The same ones.
     by_demand: BTreeSet<(Demand, Ticket)>,
+    /// The clients of [`Lane::Shared`], by the time at which they were queued.
+    shared: BTreeSet<(Instant, Ticket)>,
     tickets: u64,
-    departures: Option<Departures>,
+    overload: Overload,
+    others: Others,
+    /// The time of the last permit for a client.
+    last_start: Option<Instant>,
     /// The number of permits in a row that have passed over the oldest client.
     passed_over: u8,
+    /// The next of the [`TURNS`].
+    turn: usize,
 }
 
 impl Queue {
@@ -86,20 +103,36 @@ impl Queue {
         self.waiters.is_empty()
     }
 
-    /// Returns the priority of the next waiter.
-    pub(super) fn priority(&self) -> Option<Priority> {
-        self.by_arrival.first().map(|(priority, ..)| *priority)
+    /// Returns the priority and the arrival with which each of the next permits is claimed from the fleet.
+    ///
+    /// Retries, and clients that are set back, yield to the clients of other replicas too, unless that starves them.
+    pub(super) fn claims(&self, now: Instant) -> impl Iterator<Item = (Priority, Instant)> {
+        let is_starved = self.last_start.is_none_or(|start| now.since(start) >= SECOND);
+        let is_lasting = self.overload.is_lasting();
+        let mut urgent = self.by_demand.iter().take_while(move |(demand, _)| !is_lasting || demand.lane != Lane::Retry);
+
+        self.by_arrival.iter().enumerate().map(move |(place, &(priority, arrival, _))| {
+            let yields = priority == Priority::Client && urgent.next().is_none() && !(is_starved && place == 0);
+            (if yields { Priority::Refresh } else { priority }, arrival)
+        })
     }
 
-    /// Returns the ranks of the waiters in microseconds, from the lowest.
-    pub(super) fn ranks(&self) -> impl Iterator<Item = u64> {
-        self.by_arrival.iter().map(|(priority, arrival, _)| arrival.as_micros() + *priority as u64 * DAY)
+    /// Returns whether clients are served in the order of their arrival.
+    pub(super) fn is_in_order(&self, now: Instant) -> bool {
+        self.in_time.len() == self.clients && self.overload.too_long(now).is_none() && self.overtaker(now).is_none()
     }
 
-    pub(super) fn push(&mut self, now: Instant, priority: Priority, arrival: Instant) -> Ticket {
+    /// Returns whether clients have been waiting or leaving for long enough to warn of it.
+    pub(super) fn is_standing(&self, now: Instant) -> bool {
+        let is_overloaded = self.overload.is_lasting() || self.overload.keeps_losing_clients(now);
+        self.has_old_client(now) || self.clients > 0 && is_overloaded
+    }
+
+    pub(super) fn push(&mut self, now: Instant, priority: Priority, lane: Lane, arrival: Instant) -> Ticket {
+        self.note_length(now);
         self.tickets += 1;
         let ticket = Ticket(self.tickets);
-        let demand = Demand { callers: 1, latest: arrival };
+        let demand = Demand { lane, callers: 1, latest: arrival };
         self.insert(ticket, Waiter { priority, arrival, queued_at: now, demand });
         ticket
     }
@@ -112,79 +145,119 @@ impl Queue {
         self.insert(ticket, Waiter { priority, queued_at, demand, ..waiter });
     }
 
-    /// Removes a waiter that gives up, and returns its priority. Returns `None` if it has its permit.
-    pub(super) fn leave(&mut self, now: Instant, ticket: Ticket) -> Option<Priority> {
-        let priority = self.remove(ticket)?.priority;
-        if priority == Priority::Client {
-            self.note_departure(now, 1);
-        }
-        Some(priority)
+    /// Removes a waiter, and returns its priority. Returns `None` if it has its permit.
+    pub(super) fn leave(&mut self, ticket: Ticket) -> Option<Priority> {
+        self.remove(ticket).map(|waiter| waiter.priority)
     }
 
-    /// The clients of running work have left. As a queue grows, that happens well before the first one leaves the queue itself.
-    pub(super) fn abandon(&mut self, now: Instant) {
-        if self.priority() == Some(Priority::Client) {
-            self.note_departure(now, 0);
+    /// Notes that a client has given up on the work with this ticket, whether that is queued or running.
+    pub(super) fn note_departure(&mut self, now: Instant, ticket: Ticket, waited: Duration) {
+        // Without a queue, no order could have served it.
+        if self.clients > 0 {
+            self.overload.note_departure(now, ticket.0, waited);
         }
     }
 
-    fn note_departure(&mut self, now: Instant, from_queue: u8) {
-        let (first, count) = self.departures(now).map_or((now, 0), |earlier| (earlier.first, earlier.count));
-        self.departures = Some(Departures { first, last: now, count: count.saturating_add(from_queue) });
+    /// Notes what the store has said about the rest of the fleet.
+    pub(super) fn note_others(&mut self, now: Instant, others: Others) {
+        self.others = others;
+        self.note_length(now);
     }
 
     /// Removes the waiter that receives the next permit.
     pub(super) fn pop(&mut self, now: Instant) -> Option<Ticket> {
-        let &(priority, _, oldest) = self.by_arrival.first()?;
+        let &(priority, arrival, oldest) = self.by_arrival.first()?;
         let mut next = oldest;
         if priority == Priority::Client {
-            if let Some(&(demand, wanted)) = self.by_demand.last()
-                && (demand.callers > 1 || self.prefers(now, demand))
-                && self.passed_over + 1 < OLDEST_TURN
-            {
-                next = wanted;
+            self.note_length(now);
+            self.overload.note_start();
+            if self.overload.is_about_to_leave(now, now.since(arrival)) {
+                next = self.next_in_time(now).or_else(|| self.clients().next_back()).unwrap_or(oldest);
+            } else if self.passed_over + 1 < OLDEST_TURN {
+                next = self.next_in_time(now).unwrap_or(oldest);
             }
-            self.passed_over = if next == oldest { 0 } else { self.passed_over + 1 };
+            self.passed_over = if next == oldest { 0 } else { (self.passed_over + 1).min(OLDEST_TURN) };
+            self.last_start = Some(now);
         }
         self.remove(next).map(|_| next)
     }
 
-    /// Returns whether the newest client goes before the oldest.
-    fn prefers(&self, now: Instant, newest: Demand) -> bool {
-        self.departures(now).is_some() || self.has_old_client(now) && now.since(newest.latest) < STANDING
+    /// Returns the next client that can still have its answer in time. Those before it are set back behind all such clients.
+    fn next_in_time(&mut self, now: Instant) -> Option<Ticket> {
+        let too_long = self.overload.too_long(now).unwrap_or(Duration::MAX);
+        loop {
+            let ticket = match self.overtaker(now) {
+                Some(ticket) => return Some(ticket),
+                None if self.overload.is_lasting() => self.most_wanted()?,
+                None => self.in_time.first()?.1,
+            };
+            let Waiter { arrival, demand, .. } = self.waiters[&ticket];
+            if now.since(demand.latest) < too_long {
+                return Some(ticket);
+            }
+            self.in_time.remove(&(arrival, ticket));
+            self.by_demand.remove(&(demand, ticket));
+        }
     }
 
-    /// Returns whether the queue stands for a better reason than a few clients that have changed their minds.
-    pub(super) fn is_overloaded(&self, now: Instant) -> bool {
-        let is_lasting = |left: Departures| {
-            let time = left.last.since(left.first);
-            time >= STANDING && left.count >= MANY_DEPARTURES
-        };
-        self.has_old_client(now) || !self.is_empty() && self.departures(now).is_some_and(is_lasting)
+    /// Returns a hot key that has waited for a second among many cold ones, before there is evidence of a lasting overload.
+    fn overtaker(&self, now: Instant) -> Option<Ticket> {
+        let &(queued_at, ticket) = self.shared.first().filter(|_| !self.overload.is_lasting())?;
+        let in_fleet = self.shared.len() as u64 * (self.others.replicas + 1);
+        let are_few = in_fleet * FEW_SHARED <= self.clients as u64 + self.others.queued;
+        (are_few && now.since(queued_at) >= SECOND).then_some(ticket)
+    }
+
+    /// Returns the greatest demand of the lane whose turn it is. Retries have no turn, or they would keep an overload going.
+    fn most_wanted(&mut self) -> Option<Ticket> {
+        for _ in TURNS {
+            let lane = TURNS[self.turn];
+            self.turn = (self.turn + 1) % TURNS.len();
+            if let Some(ticket) = self.most_wanted_of(lane) {
+                return Some(ticket);
+            }
+        }
+        self.most_wanted_of(Lane::Retry)
+    }
+
+    fn most_wanted_of(&self, lane: Lane) -> Option<Ticket> {
+        let end = (Demand { lane, callers: u64::MAX, latest: Instant::ZERO }, Ticket(0));
+        let (demand, ticket) = self.by_demand.range(..end).next_back()?;
+        (demand.lane == lane).then_some(*ticket)
+    }
+
+    fn note_length(&mut self, now: Instant) {
+        self.overload.note_length(now, self.clients, self.others, self.has_old_client(now));
     }
 
     fn has_old_client(&self, now: Instant) -> bool {
-        let clients = (Priority::Client, Instant::ZERO, Ticket(0))..(Priority::Refresh, Instant::ZERO, Ticket(0));
-        let oldest = self.by_arrival.range(clients).next();
-        oldest.is_some_and(|(.., ticket)| now.since(self.waiters[ticket].queued_at) >= STANDING)
+        self.clients().next().is_some_and(|oldest| now.since(self.waiters[&oldest].queued_at) >= SECOND)
     }
 
-    fn departures(&self, now: Instant) -> Option<Departures> {
-        self.departures.filter(|departures| now.since(departures.last) < AFTER_DEPARTURE)
+    /// Returns the clients in the order of arrival.
+    fn clients(&self) -> impl DoubleEndedIterator<Item = Ticket> {
+        let clients = (Priority::Client, Instant::ZERO, Ticket(0))..(Priority::Refresh, Instant::ZERO, Ticket(0));
+        self.by_arrival.range(clients).map(|(.., ticket)| *ticket)
     }
 
     fn insert(&mut self, ticket: Ticket, waiter: Waiter) {
         self.waiters.insert(ticket, waiter);
         self.by_arrival.insert((waiter.priority, waiter.arrival, ticket));
         if waiter.priority == Priority::Client {
+            self.clients += 1;
+            self.in_time.insert((waiter.arrival, ticket));
             self.by_demand.insert((waiter.demand, ticket));
+            self.shared.extend((waiter.demand.lane == Lane::Shared).then_some((waiter.queued_at, ticket)));
         }
     }
 
     fn remove(&mut self, ticket: Ticket) -> Option<Waiter> {
         let waiter = self.waiters.remove(&ticket)?;
         self.by_arrival.remove(&(waiter.priority, waiter.arrival, ticket));
+        self.clients -= usize::from(waiter.priority == Priority::Client);
+        self.in_time.remove(&(waiter.arrival, ticket));
         self.by_demand.remove(&(waiter.demand, ticket));
+        self.shared.remove(&(waiter.queued_at, ticket));
         Some(waiter)
     }
 }

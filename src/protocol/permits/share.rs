@@ -4,8 +4,9 @@ use core::time::Duration;
 
 use super::{
     super::time,
-    Claim, DAY, Grant, Leases, Reply, Report,
-    queue::{Demand, Priority, Queue, Ticket},
+    Claim, DAY, FURTHER, Grant, Leases, OUT_OF_ORDER, Reply, Report,
+    overload::Others,
+    queue::{Demand, Lane, Priority, Queue, Ticket},
 };
 
 type Instant = time::Instant<time::Local>;
@@ -15,6 +16,12 @@ const MAX_RANKS: u64 = 128;
 
 /// The time over which a replica averages its use of the limit.
 const LATELY: Duration = Duration::from_secs(1);
+
+/// After a grant, a replica keeps its permits for this many round trips. A permit is idle while it moves, which then costs about 5 %.
+const TURN_ROUND_TRIPS: u32 = 20;
+
+/// The longest such turn, because the waiters of other replicas lose that time.
+const MAX_TURN: Duration = Duration::from_millis(250);
 
 /// One replica's part of a limit.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -32,6 +39,8 @@ pub struct Share {
     surplus: Surplus,
     /// Until then, other replicas may hold permits that the store does not know, so this one keeps to its share.
     careful_until: Instant,
+    /// Until then, it passes its permits to its own waiters, unless others have a better priority.
+    turn_until: Instant,
     /// The last report.
     last: Sent,
     is_pending: bool,
@@ -53,6 +62,7 @@ enum Link {
     Unknown,
     Up {
         answered: Sent,
+        round_trip: Duration,
         rival: Option<Claim>,
         /// The fleet exceeds its limit, so no permit is passed on.
         is_overdrawn: bool,
@@ -97,6 +107,7 @@ impl Share {
             link: Link::Unknown,
             surplus: Surplus { lately: 0, present: 0, since: Instant::ZERO },
             careful_until: Instant::ZERO,
+            turn_until: Instant::ZERO,
             last: Sent { seq: 0, at: Instant::ZERO },
             is_pending: false,
             reported: 0,
@@ -133,29 +144,29 @@ impl Share {
 
     /// Returns whether the queue has been standing for long enough to warn of it.
     pub fn is_overloaded(&self, now: Instant) -> bool {
-        self.queue.is_overloaded(now)
+        self.queue.is_standing(now)
     }
 
     /// Adds a waiter whose caller arrived at `since`.
-    pub fn enqueue(&mut self, now: Instant, priority: Priority, since: Instant) -> Ticket {
-        let ticket = self.change_queue(|queue| queue.push(now, priority, since));
+    pub fn enqueue(&mut self, now: Instant, priority: Priority, lane: Lane, since: Instant) -> Ticket {
+        let ticket = self.change_queue(now, |queue| queue.push(now, priority, lane, since));
         self.admit_alone(now);
         ticket
     }
 
     /// Changes what a waiter would serve.
     pub fn update(&mut self, now: Instant, ticket: Ticket, priority: Priority, demand: Demand) {
-        self.change_queue(|queue| queue.update(now, ticket, priority, demand));
+        self.change_queue(now, |queue| queue.update(now, ticket, priority, demand));
     }
 
     /// Removes a waiter, and returns its priority. Returns `None` if it has a permit already.
     pub fn cancel(&mut self, now: Instant, ticket: Ticket) -> Option<Priority> {
-        self.change_queue(|queue| queue.leave(now, ticket))
+        self.change_queue(now, |queue| queue.leave(ticket))
     }
 
-    /// Notes that work with a permit has lost all its clients.
-    pub fn abandon(&mut self, now: Instant) {
-        self.queue.abandon(now);
+    /// Notes that a client has given up on the work with this ticket, after it has `waited`.
+    pub fn note_departure(&mut self, now: Instant, ticket: Ticket, waited: Duration) {
+        self.change_queue(now, |queue| queue.note_departure(now, ticket, waited));
     }
 
     /// Returns a ticket that has received a permit.
@@ -177,16 +188,26 @@ impl Share {
         self.held -= 1;
         self.has_changed = true;
 
-        // A permit that the pool would grant back stays here, which saves a round trip in which it would be idle. A replica without
-        // any permit wins a tie, or it could starve.
-        let own = self.queue.priority().map(|priority| Claim { priority: priority as u64, held: self.held });
-        if let (Link::Up { answered, rival, is_overdrawn: false }, Some(own)) = (self.link, own)
+        // A permit that stays here saves a round trip in which it would be idle.
+        if let Link::Up { answered, rival, is_overdrawn: false, .. } = self.link
             && self.is_valid(now, answered)
-            && rival.is_none_or(|rival| own < rival || own == rival && rival.held > 0)
+            && rival.is_none_or(|rival| self.goes_before(now, rival, answered.at))
         {
             self.admit(now);
         }
         self.admit_alone(now);
+    }
+
+    /// Returns whether this replica has its turn, or would receive the next permit from the pool. The claim is that of the time `asked`.
+    fn goes_before(&self, now: Instant, rival: Claim, asked: Instant) -> bool {
+        let Some((priority, arrival)) = self.queue.claims(now).next() else { return false };
+        let wins_among_equals = match rival.waited.filter(|_| self.queue.is_in_order(now)) {
+            _ if now < self.turn_until => true,
+            Some(waited) => arrival <= asked.before(waited),
+            // A replica without any permit wins a tie, or it could starve.
+            None => self.held <= rival.held && rival.held > 0,
+        };
+        (priority as u64) < rival.priority || priority as u64 == rival.priority && wins_among_equals
     }
 
     /// Returns the report to send now, if one is due. There is one at a time, and each needs a call of [`replied`](Self::replied).
@@ -197,9 +218,17 @@ impl Share {
         self.has_changed = false;
 
         let wanted = self.room(now).min(self.report_length());
-        let ranks = self.queue.ranks().take(wanted as usize);
-        let ranks: Vec<_> = ranks.map(|rank| (rank + DAY).saturating_sub(now.as_micros())).collect();
+        let present = now.as_micros() + if self.queue.is_in_order(now) { 0 } else { OUT_OF_ORDER };
+        let rank = |(priority, arrival): (Priority, Instant)| {
+            (arrival.as_micros() + (priority as u64 + 1) * DAY).saturating_sub(present)
+        };
+        let mut ranks: Vec<_> = self.queue.claims(now).take(wanted as usize).map(rank).collect();
         self.reported = ranks.len() as u64;
+
+        // The pool may grant a permit for this rank too, so there must be room for one.
+        let further = self.queue.len() as u64 - self.reported;
+        ranks.extend((further > 0 && self.room(now) > wanted).then_some(FURTHER + further));
+
         let Self { limit, seen, held, leases, .. } = *self;
         Some(Report { seq: self.last.seq, limit, seen, held, ranks, leases })
     }
@@ -227,7 +256,7 @@ impl Share {
     /// Handles the reply to the last report, or its failure.
     pub fn replied(&mut self, now: Instant, reply: Option<Reply>) {
         self.is_pending = false;
-        let Some(Reply { grant, is_new, used, rival }) = reply else { return self.go_down(now) };
+        let Some(Reply { grant, is_new, used, queued_elsewhere, rival }) = reply else { return self.go_down(now) };
         if !self.is_valid(now, self.last) {
             // The store may have given these permits to others. A busy runtime causes this once, and a slow store each time.
             self.seen = self.seen.max(grant.granted);
@@ -238,7 +267,9 @@ impl Share {
         if self.link == Link::Down || is_new && self.last.seq > 1 {
             self.careful_until = now.after(2 * self.leases.short);
         }
-        self.link = Link::Up { answered: self.last, rival, is_overdrawn: used > self.limit };
+        let round_trip = now.since(self.last.at);
+        self.link = Link::Up { answered: self.last, round_trip, rival, is_overdrawn: used > self.limit };
+        self.queue.note_others(now, Others { replicas: grant.replicas.saturating_sub(1), queued: queued_elsewhere });
         self.take(now, grant);
 
         // While replicas keep to their shares, what they hold says nothing about their traffic.
@@ -268,6 +299,10 @@ impl Share {
         self.seen += new;
         self.reported = self.reported.saturating_sub(new);
         let used = (0..new).take_while(|_| self.admit(now)).count() as u64;
+        if let (Link::Up { round_trip, .. }, 1..) = (self.link, used) {
+            self.turn_until = now.after((TURN_ROUND_TRIPS * round_trip).min(MAX_TURN));
+        }
+
         let needs_more = new > 0 && self.reported == 0 && !self.queue.is_empty();
         self.has_changed |= used < new || needs_more;
     }
@@ -283,6 +318,7 @@ impl Share {
 
     fn go_down(&mut self, now: Instant) {
         self.link = Link::Down;
+        self.queue.note_others(now, Others::default());
         self.admit_alone(now);
     }
 
@@ -297,18 +333,26 @@ impl Share {
     }
 
     /// Returns an equal part of the limit, plus or minus what this replica has lately used beyond the average.
+    ///
+    /// Rounded down, the shares of six replicas would use six of ten permits, and lose clients whom the database has room for.
     fn own_share(&self) -> u64 {
-        (self.limit / self.replicas).saturating_add_signed(self.surplus.permits()).min(self.limit).max(1)
+        self.limit.div_ceil(self.replicas).saturating_add_signed(self.surplus.permits()).min(self.limit).max(1)
     }
 
     fn report_length(&self) -> u64 {
         self.limit.min(MAX_RANKS)
     }
 
-    /// The pool only needs the best priority and the number of waiters, so changes in a long queue wait for the next heartbeat.
-    fn change_queue<R>(&mut self, change: impl FnOnce(&mut Queue) -> R) -> R {
+    /// Other changes in a long queue than these wait for the next report, which follows each permit and each heartbeat.
+    fn change_queue<R>(&mut self, now: Instant, change: impl FnOnce(&mut Queue) -> R) -> R {
         let length = self.report_length();
-        let known = |queue: &Queue| (queue.priority(), length.min(queue.len() as u64));
+        let known = |queue: &Queue| {
+            (
+                queue.claims(now).next().map(|(priority, _)| priority),
+                length.min(queue.len() as u64),
+                queue.is_in_order(now),
+            )
+        };
         let before = known(&self.queue);
         let result = change(&mut self.queue);
         self.has_changed |= known(&self.queue) != before;

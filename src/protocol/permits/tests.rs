@@ -57,7 +57,7 @@ impl Fleet {
     fn enqueue(&mut self, at: usize, priority: Priority, count: usize) {
         let now = Instant::from_micros(self.now);
         for _ in 0..count {
-            self.shares[at].enqueue(now, priority, now);
+            self.shares[at].enqueue(now, priority, Lane::Miss, now);
         }
         self.settle();
     }
@@ -72,13 +72,14 @@ impl Fleet {
     }
 }
 
-/// Fails if a replica with a long queue keeps its permit, or if a refresh goes before a client.
+/// Fails if a replica keeps its permit for a later waiter, or if a refresh goes before a client.
 #[test]
-fn permit_goes_to_the_highest_priority_then_to_each_replica_in_turn() {
+fn permit_goes_to_the_highest_priority_then_to_the_longest_wait_in_the_fleet() {
     let mut fleet = Fleet::new(4, 1);
     let arrivals = [
         (0, Priority::Client),
         (1, Priority::Refresh),
+        (2, Priority::Client),
         (2, Priority::Client),
         (0, Priority::Client),
         (3, Priority::Nested),
@@ -88,19 +89,21 @@ fn permit_goes_to_the_highest_priority_then_to_each_replica_in_turn() {
         fleet.wait(400);
     }
 
-    for expected in [0, 3, 0, 2, 1] {
+    for expected in [0, 3, 2, 2, 0, 1] {
         assert_eq!(fleet.held().iter().position(|held| *held > 0), Some(expected));
         fleet.release(expected);
     }
     assert_eq!(fleet.held(), [0; 4]);
 }
 
-/// Fails if an old backlog on one replica keeps the permits from another, or if balanced permits take a round trip.
+/// Fails if a growing backlog on one replica keeps the permits from another, or if balanced permits take a round trip.
 #[test]
-fn waiting_replicas_hold_equal_parts_of_the_limit() {
+fn replicas_hold_equal_parts_of_the_limit_under_overload() {
     let mut fleet = Fleet::new(2, 6);
-    fleet.enqueue(0, Priority::Client, 1000);
-    fleet.wait(5000);
+    for _ in 0..50 {
+        fleet.enqueue(0, Priority::Client, 20);
+        fleet.wait(100);
+    }
     fleet.enqueue(1, Priority::Client, 10);
     fleet.wait(200);
 
@@ -110,67 +113,158 @@ fn waiting_replicas_hold_equal_parts_of_the_limit() {
     assert_eq!(fleet.held(), [3, 3], "before any report");
 }
 
-/// Returns a queue with a client per millisecond, and their tickets.
+/// Fails if only the length of its own queue counts, which is too short to show a trend in a large fleet.
+#[test]
+fn growth_of_other_queues_is_evidence_of_an_overload() {
+    for (further, is_in_order) in [(0, true), (20, false)] {
+        let mut fleet = Fleet::new(2, 1);
+        fleet.enqueue(0, Priority::Client, 3);
+        for _ in 0..50 {
+            fleet.enqueue(1, Priority::Client, further);
+            fleet.wait(100);
+        }
+        let now = Instant::from_micros(fleet.now);
+        let newest = fleet.shares[0].enqueue(now, Priority::Client, Lane::Miss, now);
+
+        fleet.shares[0].poll_admitted().unwrap();
+        fleet.cut_off = vec![0];
+        fleet.wait(200);
+        fleet.release(0);
+        assert_eq!(fleet.shares[0].poll_admitted() != Some(newest), is_in_order);
+    }
+}
+
+/// Fails if each permit moves to the longest wait at once, although it is idle for a round trip then.
+#[test]
+fn replica_keeps_its_permit_for_twenty_round_trips() {
+    for (worked, keeps) in [(35, true), (45, false)] {
+        let mut share = Share::new(1, Leases::USUAL);
+        (0..2).for_each(|_| _ = share.enqueue(at(1000), Priority::Client, Lane::Miss, at(1000)));
+        let report = share.poll_report(at(1000)).unwrap();
+
+        let grant = Grant { seq: report.seq, granted: 1, replicas: 2 };
+        let rival =
+            Some(Claim { priority: Priority::Client as u64, held: 0, waited: Some(Duration::from_millis(500)) });
+        share.replied(at(1002), Some(Reply { grant, is_new: true, used: 1, queued_elsewhere: 1, rival }));
+        share.release(at(1002 + worked));
+        assert_eq!(share.held(), u64::from(keeps));
+    }
+}
+
+/// Returns a queue with a client per 10 ms, and their tickets.
 fn clients(count: u64) -> (Queue, Vec<Ticket>) {
     let mut queue = Queue::default();
-    let tickets = (0..count).map(|millis| queue.push(at(millis), Priority::Client, at(millis))).collect();
+    let tickets = (0..count).map(|place| push(&mut queue, 10 * place, Lane::Miss)).collect();
     (queue, tickets)
+}
+
+/// Returns a queue that has grown for five seconds, without a permit.
+fn overloaded() -> (Queue, Vec<Ticket>) {
+    clients(500)
+}
+
+fn push(queue: &mut Queue, millis: u64, lane: Lane) -> Ticket {
+    queue.push(at(millis), Priority::Client, lane, at(millis))
+}
+
+/// Lets the client of `clients` at this place give up.
+fn give_up(queue: &mut Queue, tickets: &[Ticket], place: usize, millis: u64) {
+    queue.note_departure(at(millis), tickets[place], Duration::from_millis(millis - 10 * place as u64));
+    queue.leave(tickets[place]);
 }
 
 fn at(millis: u64) -> Instant<Local> {
     Instant::from_micros(millis * MS)
 }
 
+/// Fails if a long wait, work that a write has removed, or scattered disconnects count as an overload.
 #[test]
-fn queue_is_served_newest_first_after_a_second_or_a_departure() {
-    let (mut queue, tickets) = clients(10);
-    assert_eq!([queue.pop(at(999)), queue.pop(at(1001))], [Some(tickets[0]), Some(tickets[9])]);
+fn queue_is_served_in_order_without_evidence() {
+    let (mut queue, tickets) = clients(200);
+    (1..20).for_each(|place| _ = queue.leave(tickets[place]));
+    (30..200).step_by(10).for_each(|place| give_up(&mut queue, &tickets, place, 2000));
 
-    let (mut queue, tickets) = clients(10);
-    queue.leave(at(10), tickets[0]);
-    assert_eq!(queue.pop(at(10)), Some(tickets[9]));
-    assert!(!queue.is_overloaded(at(10)), "one departure is no reason for a warning");
+    assert_eq!([2000, 5000, 9000].map(|now| queue.pop(at(now))), [0, 20, 21].map(|place| Some(tickets[place])));
 }
 
-/// Fails if a queue keeps serving clients who leave before their work ends, until one leaves the queue itself.
+/// Fails if the queue keeps starting work just before its client leaves, or gives up on more clients than those.
 #[test]
-fn queue_is_served_newest_first_after_running_work_is_abandoned() {
-    let (mut queue, tickets) = clients(10);
-    queue.abandon(at(10));
-    assert_eq!(queue.pop(at(10)), Some(tickets[9]));
+fn clients_who_are_about_to_leave_are_set_back() {
+    let (mut queue, tickets) = clients(80);
+    (0..4).for_each(|place| give_up(&mut queue, &tickets, place, 800 + 10 * place as u64));
 
-    (10..2000).step_by(10).for_each(|millis| queue.abandon(at(millis)));
-    while queue.pop(at(2000)).is_some() {}
-    queue.push(at(2000), Priority::Client, at(2000));
-    assert!(!queue.is_overloaded(at(2000)), "disconnects during the work are no reason for a warning");
+    // They have left after 800 ms, so those who have waited for 600 ms come too late.
+    assert_eq!([(); 2].map(|()| queue.pop(at(835))), [24, 25].map(|place| Some(tickets[place])));
+    assert!(!queue.is_standing(at(835)), "a few departures are no reason for a warning");
+    assert_eq!(std::iter::from_fn(|| queue.pop(at(835))).count(), 74, "they are served when no other client waits");
 }
 
-/// Fails if the oldest clients of a backlog wait for all later ones, although those are late too, and nobody has left.
+/// Fails if the order of arrival returns while the backlog, whose clients a proxy may have lost long ago, is still there.
 #[test]
-fn backlog_of_patient_clients_is_served_in_order_after_new_ones() {
-    let (mut queue, tickets) = clients(10);
-    let new = queue.push(at(5000), Priority::Client, at(5000));
-    assert_eq!([(); 3].map(|()| queue.pop(at(5000))), [new, tickets[0], tickets[1]].map(Some));
+fn queue_that_keeps_growing_is_served_newest_first_until_it_is_empty() {
+    let (mut queue, tickets) = overloaded();
+    assert_eq!(queue.pop(at(5000)), Some(tickets[499]));
 
-    queue.leave(at(5000), tickets[2]);
-    assert_eq!(queue.pop(at(5000)), Some(tickets[9]));
+    let new = push(&mut queue, 20_000, Lane::Miss);
+    assert_eq!([(); 3].map(|()| queue.pop(at(20_000))), [new, tickets[0], tickets[1]].map(Some));
+
+    while queue.pop(at(20_000)).is_some() {}
+    let [first, _] = [21_000, 21_001].map(|now| push(&mut queue, now, Lane::Miss));
+    assert_eq!(queue.pop(at(21_002)), Some(first));
 }
 
 /// Fails if the oldest client starves, or receives more than 5 % of the permits.
 #[test]
-fn standing_queue_serves_its_oldest_client_now_and_then() {
-    let (mut queue, tickets) = clients(1000);
-    let served = (0..100).filter_map(|_| queue.pop(at(1500)));
-    assert_eq!(served.filter(|ticket| *ticket < tickets[500]).collect::<Vec<_>>(), tickets[..4]);
+fn overloaded_queue_serves_its_oldest_client_now_and_then() {
+    let (mut queue, tickets) = overloaded();
+    let served = (0..100).filter_map(|_| queue.pop(at(4990)));
+    assert_eq!(served.filter(|ticket| *ticket < tickets[300]).collect::<Vec<_>>(), tickets[..4]);
+}
+
+/// Fails if a hot key overtakes without an overload: it would be purged and run again and again, and starve the rest.
+#[test]
+fn work_with_most_callers_goes_first_only_in_a_lasting_overload() {
+    for ((mut queue, tickets), now, expected) in [(clients(10), 100, [0, 1, 2]), (overloaded(), 5000, [3, 499, 6])] {
+        for (place, callers) in [(3, 5), (6, 2)] {
+            let demand = Demand { lane: Lane::Shared, callers, latest: at(now) };
+            queue.update(at(now), tickets[place], Priority::Client, demand);
+        }
+        assert_eq!([(); 3].map(|()| queue.pop(at(now))), expected.map(|place| Some(tickets[place])));
+    }
+}
+
+/// Fails if a hot page waits behind a crawler until the overload is evident, or if many hot pages starve the rest.
+#[test]
+fn few_hot_keys_overtake_after_a_second() {
+    for (hot_keys, now, expected) in [(10, 1699, 0), (10, 1700, 70), (11, 1700, 0)] {
+        let (mut queue, tickets) = clients(80);
+        for ticket in tickets.iter().rev().take(hot_keys) {
+            queue.update(
+                at(800),
+                *ticket,
+                Priority::Client,
+                Demand { lane: Lane::Shared, callers: 2, latest: at(800) },
+            );
+        }
+        assert_eq!(queue.pop(at(now)), Some(tickets[expected]), "{hot_keys} at {now}");
+    }
 }
 
 #[test]
-fn work_with_most_callers_goes_first() {
-    let (mut queue, tickets) = clients(10);
-    for (place, callers) in [(3, 5), (6, 2)] {
-        queue.update(at(10), tickets[place], Priority::Client, Demand { callers, latest: at(10) });
-    }
-    assert_eq!([(); 3].map(|()| queue.pop(at(10))), [3, 6, 0].map(|place| Some(tickets[place])));
+fn misses_and_bypassing_reads_take_turns_before_retries() {
+    let (mut queue, _) = overloaded();
+    let lanes = [Lane::Miss, Lane::Miss, Lane::Bypass, Lane::Bypass, Lane::Bypass, Lane::Retry];
+    let tickets = lanes.map(|lane| push(&mut queue, 7000, lane));
+    assert_eq!([(); 6].map(|()| queue.pop(at(7000))), [1, 4, 0, 3, 2, 5].map(|place| Some(tickets[place])));
+}
+
+/// Fails if a backlog takes its part of the limit while new clients wait on other replicas, or if it never moves.
+#[test]
+fn clients_who_are_set_back_yield_to_other_replicas_for_a_second() {
+    let (mut queue, _) = overloaded();
+    queue.pop(at(7000));
+    let priorities = |now| queue.claims(at(now)).map(|(priority, _)| priority).take(2).collect::<Vec<_>>();
+    assert_eq!([priorities(7999), priorities(8000)], [[Priority::Refresh; 2], [Priority::Client, Priority::Refresh]]);
 }
 
 /// Fails if waiters poll.
@@ -227,7 +321,7 @@ fn replica_keeps_the_share_that_it_has_lately_used_without_the_store() {
 /// Fails if the first replica does not learn of later ones, or if the first one back takes all permits while the others are still alone.
 #[test]
 fn replicas_keep_to_their_share_without_the_store_and_shortly_after() {
-    let mut fleet = Fleet::new(3, 10);
+    let mut fleet = Fleet::new(3, 9);
     fleet.cut_off = vec![0, 1, 2];
     (0..3).for_each(|at| fleet.enqueue(at, Priority::Client, 50));
     assert_eq!(fleet.held(), [3, 3, 3]);
@@ -240,7 +334,16 @@ fn replicas_keep_to_their_share_without_the_store_and_shortly_after() {
 
     fleet.cut_off.clear();
     fleet.wait(2000);
-    assert_eq!(fleet.held().iter().sum::<u64>(), 10);
+    assert_eq!(fleet.held().iter().sum::<u64>(), 9);
+}
+
+/// Fails if the fleet leaves four of ten permits idle.
+#[test]
+fn shares_are_rounded_up() {
+    let mut fleet = Fleet::new(6, 10);
+    fleet.cut_off = (0..6).collect();
+    (0..6).for_each(|at| fleet.enqueue(at, Priority::Client, 5));
+    assert_eq!(fleet.held(), [2; 6]);
 }
 
 #[test]
@@ -271,7 +374,7 @@ fn overdrawn_permit_is_paid_back_first() {
 fn replica_does_without_a_store_that_is_late_twice() {
     let Fleet { mut pool, mut shares, .. } = Fleet::new(2, 4);
     let share = &mut shares[0];
-    (0..4).for_each(|_| _ = share.enqueue(Instant::ZERO, Priority::Client, Instant::ZERO));
+    (0..4).for_each(|_| _ = share.enqueue(Instant::ZERO, Priority::Client, Lane::Miss, Instant::ZERO));
 
     for (second, held) in [(1, 0), (3, 2)] {
         let report = share.poll_report(Instant::from_micros(second * 1000 * MS)).unwrap();

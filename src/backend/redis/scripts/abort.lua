@@ -7,10 +7,11 @@
 --       'error' (the work failed, and that cannot be shared)
 -- Returns 1 if the owner led, else 0
 
-local state = redis.call('HMGET', KEYS[2], 'o', 'n', 'w', 'f', 's', 'u')
+local state = redis.call('HMGET', KEYS[2], 'o', 'n', 'w', 'f', 's', 'u', 'q')
 local floor = family(KEYS[3])
 local text = message(2, ARGV[4], ARGV[2] == 'error' and 1 or 0)
-if state[1] ~= ARGV[1] or tonumber(state[4]) <= floor then
+local hedger = state[1] and hedger_of(state[4], state[7])
+if state[1] ~= ARGV[1] and hedger ~= ARGV[1] or tonumber(state[4]) <= floor then
   if state[1] == ARGV[1] then
     -- The invalidation of all variants did not touch this state.
     supersede(KEYS[2], clock(), state[1], state[4], state[3])
@@ -49,6 +50,9 @@ if ARGV[2] == 'uncacheable' then
   end
 elseif ARGV[2] == 'retry' then
   redis.call('HSET', KEYS[2], 'n', tonumber(state[2] or 0) + 1)
+elseif ARGV[2] == 'abandon' then
+  redis.call('HSET', KEYS[2], 'b', int(clock()))
 end
-tell(state[3], ARGV[5], text)
+-- The other one of two leaders would take any other message for a lease that the server has lost.
+tell(state[3], ARGV[5], hedger and hedger ~= state[1] and message(4, ARGV[4], 0) or text)
 return 1

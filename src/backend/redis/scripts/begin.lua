@@ -15,9 +15,10 @@
 --      11 fence of a record that a write has expired
 --      12 its shortened fresh time (ms)
 -- Returns {1, fence, age}                                    hit
---         {2, fence, failures, previous fence or 0, its age, 1 if uncacheable, last writes or nothing}
+--         {2, fence, failures, previous fence or 0, its age, 1 if uncacheable, 1 if it is a retry, last writes or nothing}
 --                                                            lead; only the fence if the others are 0
---         {3, fence, rest of the lease (us), head or nothing} follow
+--         {3, fence, rest of the lease (us), 1 if it can have a hedge, head or nothing}
+--                                                            follow
 --         {4, fence, age}                                    stale, and another replica refreshes it
 --         {5, us}                                            uncacheable for this time
 --         {6}                                                poisoned: too many leaders failed or died
@@ -75,11 +76,16 @@ local fence, failures, dead, uncacheable = record and record.fence or 0, 0, 0, 0
 
 writes = writes or state.t
 
+-- The same values as in the model (us).
+local HEDGE_AFTER, RETRY_WITHIN = 750000, 1000000
+
 local function lead()
-  if failures == 0 and not usable and uncacheable <= 0 and not writes then
+  local is_retry = state.b and now - state.b < RETRY_WITHIN
+  if failures == 0 and not usable and uncacheable <= 0 and not is_retry and not writes then
     return math.floor(fence)
   end
-  return { LEAD, fence, failures, usable and record.fence or 0, usable and record.age or 0, uncacheable > 0 and 1 or 0, writes or nil }
+  local previous = usable and record or { fence = 0, age = 0 }
+  return { LEAD, fence, failures, previous.fence, previous.age, uncacheable > 0 and 1 or 0, is_retry and 1 or 0, writes or nil }
 end
 
 if state.f then
@@ -101,7 +107,7 @@ if state.f then
   if last <= floor then
     -- All variants were invalidated since, and the waiting replicas were notified.
     supersede(KEYS[2], now, leader, state.f, waiting)
-    leader, waiting = nil, ''
+    leader, waiting, failures = nil, '', leader and 0 or failures
   elseif state.v and deadline + retention < now then
     -- Only its variants have kept this state. Its own retention is over.
     leader, waiting, failures, dead = nil, '', 0, 0
@@ -148,7 +154,8 @@ if state.f then
       if primary then
         note(primary, inbox)
       end
-      return { FOLLOW, fence, left, lives ~= false and state.p or nil }
+      local offers_hedge = state.q == state.f and now - last >= HEDGE_AFTER
+      return { FOLLOW, fence, left, offers_hedge and 1 or 0, lives ~= false and state.p or nil }
     end
     if not lives then
       -- A living leader is late, or does not know that it leads.

@@ -48,7 +48,8 @@ if state[3] == owner then
 end
 -- The fence identifies the flight: an owner could lead again. The stored record is not compared, because each write of a
 -- record clears the owner.
-if state[2] ~= owner or state[1] ~= fence or (primary and tonumber(fence) <= family(primary)) then
+local leads = state[2] == owner or state[2] and hedger_of(state[1], redis.call('HGET', KEYS[2], 'q')) == owner
+if not leads or state[1] ~= fence or (primary and tonumber(fence) <= family(primary)) then
   return answer(SUPERSEDED)
 end
 

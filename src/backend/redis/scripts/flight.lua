@@ -9,6 +9,8 @@
 --   w  inboxes of waiting replicas, each followed by a space
 --   s  '1' if the last result could not be shared
 --   p  head of a stream, as a record; it counts only if it has the fence of the running flight
+--   q  fence of a flight that a client has given up on, and once it has a hedge also ':' and the owner of that
+--   b  when a lease was last given back without a failure (us)
 --   x… superseded flights: see superseded.lua
 -- The state of a primary key also contains the fields that its variants share:
 --   v  floor: records and flights of variants with a fence up to it are invalidated
@@ -60,6 +62,11 @@ local function family(primary)
   local state = ours('HMGET', primary, 'v', 'g', 'y', 'h', 't')
   local floor = tonumber(state[1]) or math.huge
   return floor, tonumber(state[2]) or 0, state[3] == state[1] and tonumber(state[4]) or floor, state[5]
+end
+
+-- Returns the owner of the hedge of the flight with this fence. Released replicas leave the field of an earlier flight in place.
+local function hedger_of(fence, field)
+  return fence and field and string.match(field, '^' .. fence .. ':(%x+)$')
 end
 
 -- Publishes a message to each inbox.

@@ -8,14 +8,15 @@
 
 local owner, has_result = ARGV[1], ARGV[2] == ''
 local now = clock()
-local state = ours('HMGET', KEYS[1], 'o', 'f', 'w')
+local state = ours('HMGET', KEYS[1], 'o', 'f', 'w', 'q')
 local was_current = false
-if state[1] == owner then
+local hedger = state[1] and hedger_of(state[2], state[4])
+if state[1] == owner or hedger == owner and tonumber(state[2]) > family(KEYS[3]) then
   supersede(KEYS[1], now, owner, state[2], state[3])
   -- Flights below the floor were notified when the floor was raised.
   was_current = tonumber(state[2]) > family(KEYS[3])
   if was_current and not has_result then
-    tell(state[3], ARGV[5], message(2, ARGV[4], 0))
+    tell(state[3], ARGV[5], message(hedger and hedger ~= state[1] and 4 or 2, ARGV[4], 0))
   end
 end
 

@@ -5,7 +5,7 @@
 --       2 prefix of these channels
 --       3 numbers of 8 bytes: number of the report, limit, grants seen, permits held, the two leases (us), ranks (us from now)
 -- Returns {number of the last report, total of grants, replicas, 1 if the replica is new, permits held in the fleet,
---          priority and permits of the best claim elsewhere (optional)}
+--          waiters elsewhere, and priority, permits and wait (us) of the best claim elsewhere, as far as there are any}
 --
 -- A field has numbers of 8 bytes too: number of the report, its time, total of grants, permits held, and the ranks as reported.
 
@@ -28,18 +28,28 @@ local function is_connected(member)
   return member.is_connected
 end
 
--- Returns the priority of the first waiter of a replica that can receive a grant.
-local function priority(member)
+-- Returns the priority of the first waiter of a replica that can receive a grant, its rank on the clock of the server, and whether that
+-- replica keeps the order of arrival.
+local function first(member)
   if member.next <= #member.text and now - member.at < short and (member.name == own or is_connected(member) ~= false) then
-    return math.floor(math.max(struct.unpack('>I8', member.text, member.next) - DAY / 2, 0) / DAY)
+    local rank = struct.unpack('>I8', member.text, member.next)
+    local days = math.max(rank - DAY / 2, 0)
+    return math.floor(days / DAY), member.at + rank, days % DAY > DAY / 4
   end
 end
 
+-- Whether all waiting replicas keep the order of arrival. Otherwise they hold equal parts of the limit.
+local is_in_order = true
+
 -- Returns whether one waiting replica goes before another. Equal claims take turns, beginning after the replica that reports.
 local function precedes(one, other)
-  if priority(one) ~= priority(other) then
-    return priority(one) < priority(other)
-  elseif one.held ~= other.held then
+  local priority, arrival = first(one)
+  local other_priority, other_arrival = first(other)
+  if priority ~= other_priority then
+    return priority < other_priority
+  elseif is_in_order and arrival ~= other_arrival then
+    return arrival < other_arrival
+  elseif not is_in_order and one.held ~= other.held then
     return one.held < other.held
   elseif (one.name > own) ~= (other.name > own) then
     return one.name > own
@@ -50,7 +60,7 @@ end
 local function first_of(members, except)
   local best
   for _, member in ipairs(members) do
-    if member ~= except and priority(member) and (not best or precedes(member, best)) then
+    if member ~= except and first(member) and (not best or precedes(member, best)) then
       best = member
     end
   end
@@ -93,9 +103,16 @@ if me.seq <= seq then
   me.text, me.next, me.is_changed = ARGV[3], first_rank + 8 * unseen, true
 end
 
-local used = 0
+local used, queued = 0, 0
 for _, member in ipairs(members) do
   used = used + member.held
+  local _, _, keeps_order = first(member)
+  is_in_order = is_in_order and keeps_order ~= false
+  if member ~= me and keeps_order ~= nil then
+    -- The last rank can count further waiters.
+    local last = struct.unpack('>I8', member.text, #member.text - 7)
+    queued = queued + (#member.text + 1 - member.next) / 8 + math.max(last - 4 * DAY - 1, 0)
+  end
 end
 while used < limit do
   local best = first_of(members)
@@ -119,8 +136,11 @@ for _, member in ipairs(members) do
 end
 redis.call('PEXPIRE', KEYS[1], int(math.ceil(membership / 1000)))
 
-local reply, rival = { math.floor(me.seq), math.floor(me.granted), #members, is_new and 1 or 0, math.floor(used) }, first_of(members, me)
+local reply = { math.floor(me.seq), math.floor(me.granted), #members, is_new and 1 or 0, math.floor(used), math.floor(queued) }
+local rival = first_of(members, me)
 if rival then
-  reply[6], reply[7] = priority(rival), math.floor(rival.held)
+  local priority, arrival = first(rival)
+  reply[7], reply[8] = priority, math.floor(rival.held)
+  reply[9] = is_in_order and math.floor(math.max(now + (priority + 1) * DAY - arrival, 0)) or nil
 end
 return reply

@@ -9,8 +9,8 @@ local retention, inbox = tonumber(ARGV[1]), ARGV[2]
 local now = clock()
 
 local function renew(key, primary, owner, lease)
-  local state = ours('HMGET', key, 'o', 'f')
-  if state[1] ~= owner or tonumber(state[2]) <= family(primary) then
+  local state = ours('HMGET', key, 'o', 'f', 'q')
+  if not state[1] or state[1] ~= owner and hedger_of(state[2], state[3]) ~= owner or tonumber(state[2]) <= family(primary) then
     return 0
   end
   local deadline = now + tonumber(lease)

@@ -14,7 +14,8 @@ local SUPERSEDED = '^(%d+) (%d+) (%d) (.*)$'
 -- Takes the lease from the leader. Its followers wait briefly for a sign that it will send them its result, which a replica of the
 -- first release never does.
 local function supersede(key, now, owner, fence, waiting)
-  redis.call('HDEL', key, 'o', 'i', 'w')
+  -- The server never learns of this flight's success, so frequent writes would keep old failures alive.
+  redis.call('HDEL', key, 'o', 'i', 'w', owner and 'n' or '')
   if not owner or not waiting or waiting == '' then
     return
   end

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use tokio::sync::OwnedSemaphorePermit;
+
 use crate::{
     backend::Fence,
     group::{
@@ -58,6 +60,8 @@ pub(super) struct ChosenWork<T> {
     pub(super) poller: Option<PollerSender<T>>,
     /// The permit, and the `max_work` after which it is returned.
     pub(super) permit: Option<(ExecutionPermit, Duration)>,
+    /// Set for a hedge: the next one of this process starts when this work has ended.
+    pub(super) hedge_turn: Option<OwnedSemaphorePermit>,
 }
 
 /// Callers that have left the flight with the same answer.

@@ -3,6 +3,7 @@
 //! This file has the loop, and starts early refreshes. [`StoreLink`] talks to the store, [`Worker`] starts work, and [`Results`] answers callers.
 
 mod action;
+mod hedge;
 mod queue;
 mod results;
 mod store_link;
@@ -144,7 +145,7 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
     fn take_actions(&mut self, cx: &mut Context<'_>, actions: &mut Vec<Action<T>>) -> Next {
         let Self { flight, store, worker, .. } = self;
         // Declared before the guard, so that they are dropped after it: their `Drop` may be code of the application.
-        let (_announced, _queue);
+        let (_announced, _queue, _hedge);
         let mut state = flight.state();
         // Registered under the lock, so that no change after this look at the flight goes unnoticed.
         state.register_waker(cx.waker());
@@ -157,6 +158,7 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
                     Output::Answer { callers, answer } => {
                         let mut answered = Answered::take(&mut state, callers, answer);
                         worker.keep_refresher(&state, &mut answered);
+                        worker.note_answered(&answered);
                         Some(Action::Answer(answered))
                     }
                     Output::Work { caller } => {
@@ -168,11 +170,15 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
                     output => Some(Action::Send(store.prepare(&mut state, || *now, output))),
                 });
             }
-            if !worker.poll_queue(cx, flight, &mut state, || *now, actions) {
+            if !worker.poll_queue(cx, flight, &mut state, || *now, actions)
+                && !worker.poll_hedge(cx, flight, &mut state, || *now)
+            {
                 break;
             }
         }
+        actions.extend(worker.take_outrun().then_some(Action::DetachOutrun));
         _queue = worker.take_empty_queue(&state);
+        _hedge = worker.take_unwanted_hedge(&state);
 
         if actions.is_empty() {
             let waiting = state.update_waiters();
@@ -214,7 +220,8 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
             CallerAnswer::Value(Origin::Stored) => self.refresh_early(&mut answered.waiters),
             CallerAnswer::Stale => self.worker.note_stale_answer(&mut answered, &self.results),
             CallerAnswer::Uncoordinated(reason) => {
-                if reason == Uncoordinated::Poisoned {
+                // The store reports an outdated result that cannot be shared like a failure.
+                if reason == Uncoordinated::Poisoned && self.worker.has_failed() {
                     self.flight.monitor.released();
                 }
                 // These callers start their own work, and may be all the traffic there is.
@@ -272,8 +279,8 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
         let Self { flight, store, worker, results, .. } = self;
         match event {
             Event::Store(StoreEvent::Replied(mut reply, asked_for)) => {
-                let input = reply.input();
-                worker.note_writes(&mut reply);
+                let inputs = [reply.given_up(), reply.input()];
+                worker.note_lease(&mut reply);
                 let offer = store.note_reply(&mut reply, flight);
                 worker.note_reply(&reply, results.ended());
                 results.note_reply(reply, asked_for, flight);
@@ -281,11 +288,11 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
                 if let Some(head) = offer {
                     results.note_offer(*head, flight);
                 }
-                flight.handle(input);
+                inputs.into_iter().flatten().for_each(|input| flight.handle(input));
             }
             Event::Store(StoreEvent::Notified(notice)) => {
                 worker.note_notice(&notice);
-                if matches!(notice, Notice::Retry) && flight.state().suspects_parking(flight.now()) {
+                if matches!(notice, Notice::Retry) && flight.state().suspects_queue(flight.now()) {
                     flight.handle(Input::LeaderParked);
                 }
                 let notice = notice.map(|found| results.note_landed(found?, |found| store.decode(found)));

@@ -4,10 +4,12 @@
 
 use std::{
     mem,
+    pin::Pin,
     task::{Context, Poll},
 };
 
 use tokio::time::Instant;
+use tokio_util::sync::{CancellationToken, DropGuard, WaitForCancellationFutureOwned};
 
 use super::action::{Action, Answered, WorkStep};
 use crate::{
@@ -27,6 +29,8 @@ use crate::{
 pub(super) struct Queue<T> {
     step: Step,
     admission: Admission,
+    /// A client has just given up on the key.
+    is_retry: bool,
     /// The caller whose work refreshes a value. It has its answer, and is no longer among the waiters.
     refresher: Option<(CallerId, Box<Waiter<T>>)>,
 }
@@ -35,27 +39,49 @@ pub(super) struct Queue<T> {
 enum Step {
     /// A look at the cache for outages.
     Recall,
+    /// The end of a refresh of the copy there, which may spare the work.
+    Refresh(AwaitedRefresh),
     /// A permit, if it needs one.
     Permit,
     /// The next [`Output::Work`](crate::protocol::flight::Output::Work), at which it starts with this permit if it needs one.
     Admitted(Option<ExecutionPermit>),
 }
 
+struct AwaitedRefresh {
+    ended: Pin<Box<WaitForCancellationFutureOwned>>,
+    /// The number of callers at the last look.
+    waiting: usize,
+    /// The refresh may hang, so nobody waits for it once a caller has given up.
+    _gives_up: DropGuard,
+}
+
 impl<T> Queue<T> {
     pub(super) fn new() -> Box<Self> {
-        Box::new(Self { step: Step::Permit, admission: Admission::default(), refresher: None })
+        Box::new(Self { step: Step::Permit, admission: Admission::default(), is_retry: false, refresher: None })
     }
 
     /// Lets work wait for a permit, and with `recalls` for a look at the cache for outages before that.
-    pub(super) fn enter(&mut self, recalls: bool) {
-        self.step = if recalls { Step::Recall } else { Step::Permit };
+    pub(super) fn enter(&mut self, recalls: bool, is_retry: bool) {
+        self.is_retry = is_retry;
+        if !(recalls && matches!(self.step, Step::Refresh(_))) {
+            self.step = if recalls { Step::Recall } else { Step::Permit };
+        }
+    }
+
+    /// Lets the work wait until this token is cancelled, and then look at the cache for outages again.
+    pub(super) fn await_refresh(&mut self, token: CancellationToken) {
+        let ended = Box::pin(token.clone().cancelled_owned());
+        self.step = Step::Refresh(AwaitedRefresh { ended, waiting: 0, _gives_up: token.drop_guard() });
     }
 
     /// Returns the permit of work that may start, which is `None` if it needs none. Returns `Pending` if no work is admitted.
     pub(super) fn take_admitted(&mut self) -> Poll<Option<ExecutionPermit>> {
         match mem::replace(&mut self.step, Step::Permit) {
             Step::Admitted(permit) => Poll::Ready(permit),
-            Step::Recall | Step::Permit => Poll::Pending,
+            waiting => {
+                self.step = waiting;
+                Poll::Pending
+            }
         }
     }
 
@@ -88,6 +114,14 @@ impl<T> Queue<T> {
             self.admission.due = None;
             return false;
         };
+        let (waiting, joined) = state.flight.callers();
+        if let Step::Refresh(refresh) = &mut self.step {
+            let has_lost_caller = waiting < mem::replace(&mut refresh.waiting, waiting);
+            if !has_lost_caller && refresh.ended.as_mut().poll(cx).is_pending() {
+                return false;
+            }
+            self.step = Step::Recall;
+        }
         if let Step::Recall = self.step {
             // The codec of the application decodes the copy, so this must wait until the lock is released.
             self.step = Step::Permit;
@@ -95,14 +129,15 @@ impl<T> Queue<T> {
             return false;
         }
 
-        let (waiting, joined) = state.flight.callers();
         let refreshes_until = state.flight.serves_stale_until().and_then(|until| flight.instant_of(until));
-        let wanted = Wanted { waiting: waiting as u64, joined, refreshes_until };
+        let wanted = Wanted { waiting: waiting as u64, joined, refreshes_until, is_retry: self.is_retry };
         let refresher = self.refresher.as_mut().filter(|(id, _)| *id == caller).map(|(_, waiter)| &mut **waiter);
         let waiter = refresher.or_else(|| state.waiters.get_mut(caller));
         let queueing = waiter.and_then(|waiter| waiter.terms.queueing.as_deref());
 
-        match queueing.map_or(Poll::Ready(Ok(None)), |work| self.admission.poll(cx, work, wanted).map_ok(Some)) {
+        let permit = queueing.map_or(Poll::Ready(Ok(None)), |work| self.admission.poll(cx, work, wanted).map_ok(Some));
+        state.ticket = self.admission.ticket;
+        match permit {
             Poll::Pending => {
                 let Some(input) = queueing.and_then(|work| yields(&mut self.admission, work, &state.flight)) else {
                     return false;

@@ -148,6 +148,8 @@ impl<T: Clone + Send + 'static> Results<T> {
                     flight.supersede();
                     Answer::Outdated(work, arrival)
                 }
+                // The other one of two executions has produced it, and this caller has to wait for its own.
+                None if is_from_other_work(caller, answer) && !is_valid() => Answer::NotShared,
                 work => self.value_for(caller, work, answer, announced.as_ref()),
             };
 
@@ -273,5 +275,12 @@ impl<T: Clone + Send + 'static> Results<T> {
             Answer::Outdated(..) => return,
         };
         span.end(outcome, leader, trace);
+    }
+}
+
+fn is_from_other_work(caller: CallerId, answer: CallerAnswer) -> bool {
+    match answer {
+        CallerAnswer::Value(Origin::Computed(by)) => by != caller,
+        answer => answer == CallerAnswer::Value(Origin::Elsewhere),
     }
 }

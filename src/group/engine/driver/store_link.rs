@@ -111,7 +111,10 @@ impl<T: Send + 'static> StoreLink<T> {
         }
 
         // The reply to these commands can confirm callers. Those must know by then which purges were acknowledged before they arrived.
-        let confirms = matches!(output, Output::Begin { .. } | Output::Renew { .. } | Output::Complete { .. });
+        let confirms = matches!(
+            output,
+            Output::Begin { .. } | Output::Renew { .. } | Output::Hedge { .. } | Output::Complete { .. }
+        );
         StoreCommand { output, asks_for: confirms.then(|| state.unsure_of_purges()).flatten() }
     }
 
@@ -146,6 +149,8 @@ impl<T: Send + 'static> StoreLink<T> {
             }
             Output::Abort { attempt, reason } => client.abort(attempt, reason),
             Output::GiveBack { attempt } => client.give_back(attempt),
+            Output::GiveUp { fence } => client.give_up(fence),
+            Output::Hedge { attempt, fence } => client.hedge(attempt, fence),
             Output::KeepFollowers { attempt } => client.keep_followers(attempt),
             Output::HandOver { attempt, fence } => client.hand_over(attempt, fence, ended()),
             Output::Complete { attempt, fence, for_waiters } => {
@@ -218,7 +223,8 @@ impl<T: Send + 'static> StoreLink<T> {
             {
                 self.has_lost_lease = true;
             }
-            StoreReply::Other(_) => {}
+            // The flight still has the watch of its last begin, which may hold notices.
+            StoreReply::Hedged { .. } | StoreReply::Sent | StoreReply::Other(_) => {}
         }
         None
     }

@@ -12,6 +12,7 @@ use tokio::time::Instant;
 
 use super::{
     action::{Action, Answered, ChosenWork, WorkStep},
+    hedge::{Hedge, Room, as_hedge},
     queue::Queue,
     results::Results,
 };
@@ -37,7 +38,7 @@ use crate::{
     key::Key,
     monitor::{LeaseEvent, WorkTrace, lease},
     protocol::{
-        flight::{CallerId, Detachment, Input, Output, Timing, WorkOutcome},
+        flight::{CallerAnswer, CallerId, Detachment, Input, Output, Timing, WorkOutcome},
         lease::{Begun, RecordInfo},
         time::{self, Local},
     },
@@ -48,7 +49,14 @@ use crate::{
 pub(in crate::group::engine) struct Worker<T> {
     /// Exists while chosen work cannot start yet.
     queue: Option<Box<Queue<T>>>,
+    /// Exists while the flight wants a hedge, or asks the store for it.
+    hedge: Option<Box<Hedge>>,
     executions: Vec<Execution<T>>,
+    /// Work of this flight has failed.
+    has_failed: bool,
+    has_outrun: bool,
+    /// A client has given up on the key just before the last lease.
+    is_retry: bool,
     /// The input of the next work, from the last begin or from the cache for outages.
     previous: Option<Box<Previous<T>>>,
     /// The recent writes to the key, from the last begin that has granted a lease.
@@ -88,7 +96,11 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
     ) -> Self {
         Self {
             queue: None,
+            hedge: None,
             executions: Vec::new(),
+            has_failed: false,
+            has_outrun: false,
+            is_retry: false,
             previous: None,
             written: None,
             outage: copies.map(|copies| FlightCopies::new(copies, key.clone())),
@@ -112,6 +124,10 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
         self.executions.is_empty()
     }
 
+    pub(super) fn has_failed(&self) -> bool {
+        self.has_failed
+    }
+
     pub(super) fn running_trace(&self) -> Option<&WorkTrace> {
         self.executions.first().map(|execution| &execution.trace)
     }
@@ -133,6 +149,7 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
         caller: CallerId,
         timing: &mut Timing,
     ) -> Option<Action<T>> {
+        let room = self.take_room_for_hedge(state, caller);
         let mut refresher = self.queue.as_mut().and_then(|queue| queue.take_refresher(caller));
         let waiter = refresher.as_mut().or_else(|| state.waiters.get_mut(caller));
         let Waiter { work, terms, answer, ticket, .. } = waiter.expect("the caller waits until its work starts");
@@ -145,11 +162,13 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
         }
 
         let recalls = self.outage.is_some() && state.flight.is_cut_off();
-        let permit = match self.queue.as_mut().map(|queue| queue.take_admitted()) {
+        let (hedge_turn, spare_permit) = room.map(|Room { turn, permit }| (turn, permit)).unzip();
+        let admitted = spare_permit.map(Poll::Ready).or_else(|| self.queue.as_mut().map(|queue| queue.take_admitted()));
+        let permit = match admitted {
             Some(Poll::Ready(permit)) => permit,
             _ if !recalls && terms.queueing.is_none() => None,
             _ => {
-                self.queue.get_or_insert_with(Queue::new).enter(recalls);
+                self.queue.get_or_insert_with(Queue::new).enter(recalls, self.is_retry);
                 state.flight.handle(now, Input::Queued { caller });
                 return None;
             }
@@ -168,7 +187,33 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
             // The caller of a refresh has its answer already, and polls nothing.
             poller: (terms.kind.is_request() && !self.refreshes()).then(|| answer.for_poller()),
             permit: permit.map(|permit| (permit, timing.max_work)),
+            hedge_turn,
         })))
+    }
+
+    /// Returns the room for the work of this caller, if that is a hedge.
+    fn take_room_for_hedge(&mut self, state: &FlightState<T>, caller: CallerId) -> Option<Room> {
+        match *self.hedge.take_if(|_| state.flight.is_hedge(caller))? {
+            Hedge::Ready(room) => Some(room),
+            Hedge::Waiting(_) => None,
+        }
+    }
+
+    /// Waits for room if the flight wants a hedge. Returns whether it may have new commands.
+    pub(super) fn poll_hedge(
+        &mut self,
+        cx: &mut Context<'_>,
+        flight: &TableFlight<T>,
+        state: &mut FlightState<T>,
+        now: impl FnOnce() -> time::Instant<Local>,
+    ) -> bool {
+        state.flight.wants_hedge()
+            && self.hedge.get_or_insert_with(|| Hedge::new(&flight.table.hedges, state)).poll(cx, state, now())
+    }
+
+    /// Returns a hedge that will not start, so that it can be dropped after the lock.
+    pub(super) fn take_unwanted_hedge(&mut self, state: &FlightState<T>) -> Option<Box<Hedge>> {
+        self.hedge.take_if(|_| !state.flight.wants_hedge() && !state.flight.awaits_hedge())
     }
 
     /// See [`Queue::keep_refresher`].
@@ -220,14 +265,20 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
             self.previous = None;
             results.set_stale(stored);
             flight.handle(Input::Recalled);
-        } else {
-            self.previous = stored.map(|value| Box::new(Previous { value, is_served: false }));
+            return;
+        }
+
+        self.previous = stored.map(|value| Box::new(Previous { value, is_served: false }));
+        if let (Some(queue), Some(refresh)) =
+            (&mut self.queue, self.outage.as_ref().and_then(|it| it.running_refresh()))
+        {
+            queue.await_refresh(refresh);
         }
     }
 
     /// Starts work: within its caller, inline, or in a task.
     fn run(&mut self, chosen: ChosenWork<T>, flight: &TableFlight<T>, ledger: &Ledger, waker: &Waker) {
-        let ChosenWork { caller, work, kind, settle, mut led, span, lease, poller, permit } = chosen;
+        let ChosenWork { caller, work, kind, settle, mut led, span, lease, poller, permit, hedge_turn } = chosen;
         let is_job = kind == CallKind::Job;
         let refreshes = self.refreshes();
         let uncoordinated = lease.and_then(Result::err);
@@ -258,10 +309,15 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
         let name = Some(flight.monitor.name());
         let guard = permit.map(|(permit, max_work)| (PermitGuard::new(permit, name, &mut led.slot), max_work));
         self.permit = guard.as_ref().and(led.slot.clone());
-        if !refreshes {
+        // The database may be slow for everyone, and then the clients of abandoned work are about to retry too.
+        if !refreshes && hedge_turn.is_none() {
             flight.table.evict_surplus();
         }
 
+        let work = match hedge_turn {
+            Some(turn) => as_hedge(work, turn),
+            None => work,
+        };
         let work = || match guard {
             Some((guard, max_work)) => Box::pin(guard.run(max_work, work(start))),
             None => work(start),
@@ -288,6 +344,7 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
             uncoordinated,
             marks,
             announces,
+            may_be_awaited: false,
         });
     }
 
@@ -316,6 +373,7 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
         let window = execution.window.clone();
         let (mut ended, outcome) = execution.end(result);
 
+        self.has_failed |= matches!(outcome, WorkOutcome::Failed { .. });
         let pauses = &flight.table.refresh_pauses;
         if outcome == WorkOutcome::Value {
             pauses.succeeded(flight.key.digest(), started);
@@ -349,10 +407,22 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
 
         results.set_ended(ended);
         flight.handle(Input::Worked(caller, outcome));
-        self.detach_outrun(flight);
+        self.has_outrun = !self.is_idle();
     }
 
-    /// Stops waiting for work that another result has outrun. Each caller whose work runs receives its own result.
+    /// Returns whether a result has just arrived beside other work, which is [detached](Self::detach_outrun) after the answers.
+    pub(super) fn take_outrun(&mut self) -> bool {
+        mem::take(&mut self.has_outrun)
+    }
+
+    /// Notes the callers that receive another result while their own work runs.
+    pub(super) fn note_answered(&mut self, answered: &Answered<T>) {
+        for execution in self.executions.iter_mut().filter(|_| matches!(answered.answer, CallerAnswer::Value(_))) {
+            execution.may_be_awaited |= answered.waiters.iter().any(|(caller, _)| *caller == execution.caller);
+        }
+    }
+
+    /// Stops waiting for work that another result has outrun. Each caller that has no answer yet receives its own result.
     pub(super) fn detach_outrun(&mut self, flight: &TableFlight<T>) {
         if self.is_idle() {
             return;
@@ -430,12 +500,8 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
         };
 
         // Cancelling would return the permit while the query runs on. `max_executions` bounds such work.
-        let permit = self.permit.as_ref().filter(|permit| permit.is_counted());
-        let has_permit = permit.is_some();
+        let has_permit = self.permit.as_ref().is_some_and(|permit| permit.is_counted());
         let is_abandoned = detachment == Some(Detachment::Abandoned);
-        if is_abandoned && let Some(permit) = permit {
-            permit.abandon();
-        }
         let limit = if has_permit && is_abandoned { usize::MAX } else { self.max_detached };
         self.detached = self.reserved.take().or_else(|| budget.take(limit));
         if self.detached.is_none() {
@@ -476,14 +542,17 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
                     _ => {}
                 }
             }
-            StoreReply::Checked { .. } | StoreReply::Other(_) => {}
+            StoreReply::Checked { .. } | StoreReply::Hedged { .. } | StoreReply::Sent | StoreReply::Other(_) => {}
         }
     }
 
-    /// Takes the recent writes out of a reply, while it still has its watch.
-    pub(super) fn note_writes(&mut self, reply: &mut StoreReply<T>) {
-        if let StoreReply::Begun { begun: Ok(Begun::Lead { .. }), watch: Some(watch), .. } = reply {
+    /// Takes what a lease says about the key out of a reply, while it still has its watch.
+    pub(super) fn note_lease(&mut self, reply: &mut StoreReply<T>) {
+        if let StoreReply::Begun { begun: Ok(Begun::Lead { .. }), watch: Some(watch), .. }
+        | StoreReply::Hedged { watch: Some(watch), .. } = reply
+        {
             self.written = watch.take_written();
+            self.is_retry = watch.is_given_up();
         }
     }
 

@@ -43,7 +43,12 @@ impl Driver<'_> {
     pub fn enter(&mut self, caller: usize, arrival: Arrival, rejoins: bool) -> Checked {
         let (at, strict) = self.setup.callers[caller];
         let trust = if self.mutated(Mutation::FollowsForever) { Duration::MAX } else { TIMING.trust };
-        let timing = Timing { trust, max_work: self.setup.max_work.unwrap_or(TIMING.max_work), ..TIMING };
+        let timing = Timing {
+            trust,
+            max_work: self.setup.max_work.unwrap_or(TIMING.max_work),
+            hedges: self.setup.hedges,
+            ..TIMING
+        };
         let refreshes = if self.setup.is_refresher(caller) { FIRST } else { Fence::NONE };
         let replica = &mut self.world.replicas[at];
         // A flight that refreshes early is in no table.
@@ -153,7 +158,7 @@ impl Driver<'_> {
 
     /// Delivers an answer of the store.
     pub fn answered(&mut self, response: Response) -> Checked {
-        let Response { to, mut input, found } = response;
+        let Response { to, mut input, is_given_up, found } = response;
         let Some(holder) = self.world.holder(to) else { return Ok(()) };
         holder.is_cut_off |= self.setup.invalidates()
             && matches!(input, Input::Begun(_, Err(_)) | Input::Renewed(.., None) | Input::Completed(_, None));
@@ -179,6 +184,9 @@ impl Driver<'_> {
             _ => Confirmation::None,
         };
         self.advance(to, Confirmation::Asked, reached);
+        if let (Input::Begun(attempt, Ok(Begun::Follow { fence, .. })), true) = (input, is_given_up) {
+            self.handle(to, Input::GivenUp(attempt, fence))?;
+        }
         self.handle(to, input)?;
         if hit && self.waiting(to).next().is_some() {
             self.trail.saw(Event::HitTooOld);
@@ -284,6 +292,26 @@ impl Driver<'_> {
         self.handle(at, Input::Recalled)
     }
 
+    pub fn room_for_hedge(&mut self, at: Address) -> Checked {
+        self.handle(at, Input::RoomForHedge)
+    }
+
+    /// Checks a hedge that starts under this fence.
+    fn check_hedge(&mut self, caller: CallerId, fence: Option<Fence>, is_here: bool) -> Checked {
+        self.trail.saw(if is_here { Event::HedgedHere } else { Event::HedgedElsewhere });
+        Broken::unless(self.world.suffered(self.setup, &[Fault::Leave]), "hedge", "no caller has given up")?;
+
+        let replica = self.setup.callers[caller as usize].0;
+        let mut callers = self.setup.callers.iter().zip(&self.world.callers);
+        let has_strict =
+            callers.any(|(known, person)| *known == (replica, true) && matches!(person, Person::Waiting { .. }));
+        Broken::unless(!has_strict, "hedge", "work runs twice for a strict caller")?;
+
+        let is_first = fence.is_none_or(|fence| self.world.ledger.hedged.insert(fence));
+        let is_unanswered = self.world.suffered(self.setup, &[Fault::Lose, Fault::GiveUp]);
+        Broken::unless(is_first || is_unanswered, "hedge", "a flight has two hedges")
+    }
+
     /// Evicts work that runs without a caller.
     pub fn no_room(&mut self, at: Address) -> Checked {
         self.handle(at, Input::Evict)
@@ -344,7 +372,9 @@ impl Driver<'_> {
             }
             Output::Work { caller } => {
                 let is_late = !holder.works.is_empty() && self.setup.max_work.is_some();
-                let is_alone = holder.works.is_empty() || holder.works.len() < usize::from(failures) || is_late;
+                let hedge = holder.flight.is_hedge(caller).then(|| holder.flight.led_under().and_then(Result::ok));
+                let is_beside = !holder.works.is_empty();
+                let is_alone = !is_beside || holder.works.len() < usize::from(failures) || is_late || hedge.is_some();
                 Broken::unless(is_alone, "I7", "a flight runs several works without failures")?;
                 if holder.ran.is_some() && holder.done.is_none() {
                     self.trail.saw(Event::TakenOver);
@@ -359,6 +389,7 @@ impl Driver<'_> {
                 let since = (can_fail || self.setup.timed).then_some(now);
                 holder.works.push(Work { caller, epoch, since, has_announced: false });
                 (holder.done, holder.ran) = (None, None);
+                hedge.map(|fence| self.check_hedge(caller, fence, is_beside)).transpose()?;
                 let person = self.world.callers[caller as usize];
                 if let Person::Waiting { joined, .. } = person {
                     self.check_wait(joined, 2)?;
@@ -383,6 +414,11 @@ impl Driver<'_> {
             Output::KeepFollowers { attempt } | Output::HandOver { attempt, .. } if !is_known(attempt) => {
                 return self.handle(at, Input::Awaited(attempt, Some(false)));
             }
+            Output::GiveUp { fence } => {
+                self.world.requests.push(Request { from: at, op: Op::GiveUp { fence }, orphan: true });
+                return Ok(());
+            }
+            Output::Hedge { attempt, fence } => Op::Hedge { attempt, fence },
             Output::KeepFollowers { attempt } => Op::HandOver { attempt, result: None },
             Output::HandOver { attempt, fence } => {
                 let Some(value) = holder.done else { return Err(Broken::new("value", "there is no result to send")) };
@@ -400,7 +436,12 @@ impl Driver<'_> {
             Output::GiveBack { .. } => return Ok(()),
             Output::Abort { attempt, reason } => {
                 if mutation == Some(Mutation::KeepsLease) {
-                    self.world.responses.push(Response { to: at, input: Input::Aborted(attempt, true), found: None });
+                    self.world.responses.push(Response {
+                        to: at,
+                        input: Input::Aborted(attempt, true),
+                        is_given_up: false,
+                        found: None,
+                    });
                     return Ok(());
                 }
                 let hides = mutation == Some(Mutation::HidesErrors) && matches!(reason, Reason::Uncacheable(_));

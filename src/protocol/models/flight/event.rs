@@ -58,4 +58,12 @@ pub(super) enum Event {
     Parked,
     /// Callers have received a copy for outages.
     Recalled,
+    /// A hedge runs on the replica of the leader.
+    HedgedHere,
+    /// A hedge runs on another replica.
+    HedgedElsewhere,
+    /// The hedge of another replica has stored its result.
+    HedgeWon,
+    /// The leader has stored its result beside such a hedge.
+    HedgeLost,
 }

@@ -3,8 +3,8 @@
 use super::{
     mutation::Mutation,
     runs::{
-        CACHED, CALM, CRASH, DEAF, EVICTED, INVALIDATED, INVALIDATED_HIT, INVALIDATED_STALE, INVALIDATED_UNCACHED,
-        LEAVING, LOSING, OUTCOMES, REFRESHED_EARLY, STREAMED, SUPERSEDED, TIMED_ERRORS,
+        CACHED, CALM, CRASH, DEAF, EVICTED, HEDGED, INVALIDATED, INVALIDATED_HIT, INVALIDATED_STALE,
+        INVALIDATED_UNCACHED, LEAVING, LOSING, OUTCOMES, REFRESHED_EARLY, STREAMED, SUPERSEDED, TIMED_ERRORS,
     },
     world::{Fault, Setup, World},
 };
@@ -43,6 +43,8 @@ mutants! {
     one_result_makes_key_uncacheable: BelievesOneResult in OUTCOMES => "I7";
     result_for_waiting_replica_is_not_stored: DropsResultOfWaiting in CALM => "stored";
     early_refresh_is_repeated: RefreshesAnyRecord in REFRESHED_EARLY => "early";
+    each_replica_hedges: ForgetsHedge in HEDGED => "hedge";
+    patient_callers_hedge: HedgesAnyFlight in HEDGED => "hedge";
 }
 
 const CRASH_OR_SLEEP: Setup = Setup { faults: &[(&[Fault::Crash, Fault::Oversleep], 2)], ..CRASH };

@@ -57,4 +57,8 @@ pub(super) enum Mutation {
     DropsResultOfWaiting,
     /// An early refresh is repeated after the record was replaced.
     RefreshesAnyRecord,
+    /// The store grants a hedge to each replica.
+    ForgetsHedge,
+    /// Each followed flight counts as given up.
+    HedgesAnyFlight,
 }

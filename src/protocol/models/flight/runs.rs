@@ -32,6 +32,7 @@ pub(super) const CALM: Setup = Setup {
     streams: false,
     limited: false,
     parks: false,
+    hedges: false,
     max_work: None,
     faults: &[],
     past: Past::Nothing,
@@ -139,6 +140,11 @@ pub(super) const LEAVING: Setup = Setup {
     ..OUTCOMES
 };
 
+/// A caller leaves, and each replica has one that could start the hedge.
+pub(super) const HEDGED: Setup = Setup { hedges: true, faults: &[(&[Fault::Leave], 1)], horizon: 2, beat: 1, ..CALM };
+
+const HEDGED_PAIR: Setup = Setup { callers: PAIR, lifetimes: CACHED, ..HEDGED };
+
 configurations! {
     calm: CALM => [Followed CameWithMessage HitFollowed HitTooOld Renewed Joined];
     big_records: Setup { inline: false, ..CALM } => [Followed HitFollowed HitTooOld Joined];
@@ -177,6 +183,16 @@ configurations! {
     streamed: STREAMED => [TookAnnouncement TookOffer Rejoined];
     streamed_without_result: Setup { callers: PAIR, outcomes: &[WorkOutcome::Declined], ..STREAMED } => [TookOffer LeftTable];
     leaving: LEAVING => [Evicted Outlived TakenOver];
+    hedged: HEDGED => [HedgedHere HedgedElsewhere HedgeWon HedgeLost];
+    hedged_big_records: Setup { inline: false, callers: &[(0, false), (1, false), (1, false)], ..HEDGED } => [HedgeWon HedgeLost];
+    hedged_failing: Setup { outcomes: ALL, ..HEDGED_PAIR } => [HedgedElsewhere LeftTable];
+    hedged_anything: Setup { faults: &[(&[Fault::Leave], 1), (ANYTHING, 1)], ..HEDGED_PAIR } => [HedgeWon Superseded];
+    hedged_invalidated: Setup {
+        callers: &[(0, false), (0, false)],
+        faults: &[(&[Fault::Leave], 1), (&[Fault::Invalidate], 1)],
+        ..HEDGED
+    } => [HedgedHere Rejoined];
+    hedged_strict: Setup { callers: &[(0, false), (0, true), (0, false)], ..HEDGED } => [HedgedHere Landed];
     queued: Setup { limited: true, horizon: 1, ..LEAVING } => [Permitted TakenOver LeaseGivenBack];
     queued_invalidated: Setup { limited: true, ..INVALIDATED_STALE } => [Permitted Rejoined Stale];
     parked: Setup { callers: PAIR, limited: true, parks: true, ..CALM } => [Parked Permitted LeaseGivenBack];

@@ -29,6 +29,8 @@ pub(super) enum Action {
     Park(Address),
     /// A flight without a store finds a copy for outages.
     Recall(Address),
+    /// There is room for the hedge that a flight wants.
+    Hedge(Address),
     Fire(Address),
     /// The store receives the request with this number.
     Execute(usize),
@@ -46,7 +48,10 @@ pub(super) enum Action {
 impl Action {
     /// Returns whether the action is certain to happen: not a fault, a new caller, or an offer, which can be lost.
     fn is_progress(self) -> bool {
-        !matches!(self, Self::Join(_) | Self::Offer(..) | Self::Recall(_) | Self::Fault(..) | Self::NoRoom(_))
+        !matches!(
+            self,
+            Self::Join(_) | Self::Offer(..) | Self::Recall(_) | Self::Hedge(_) | Self::Fault(..) | Self::NoRoom(_)
+        )
     }
 }
 
@@ -117,6 +122,7 @@ fn actions(world: &World, setup: &Setup) -> Vec<Action> {
         let offers = world.offers.iter().enumerate().filter(|(_, (fence, _))| is_new(*fence));
         actions.extend(offers.map(|(number, _)| Action::Offer(at, number)));
     }
+    actions.extend(flights().filter(|(_, holder)| holder.flight.wants_hedge()).map(|(at, _)| Action::Hedge(at)));
     let due = |timer: u64| timer <= world.now;
     let timers = flights().filter_map(|(at, holder)| {
         let timer = holder.flight.poll_timeout()?.as_micros() - LOCAL_OFFSET;
@@ -225,6 +231,7 @@ fn step(world: &mut World, setup: &Setup, trail: &mut Trail, action: Action) -> 
         Action::Join(caller) => driver.join(caller),
         Action::Work(at, number, outcome) => driver.worked(at, number, outcome),
         Action::Announce(at, number) => driver.announce(at, number),
+        Action::Hedge(at) => driver.room_for_hedge(at),
         Action::Offer(at, number) => driver.offered(at, number),
         Action::Permit(at) => driver.permit(at),
         Action::Park(at) => driver.park(at),
@@ -292,8 +299,10 @@ fn no_answer(request: &Request, may_have_run: bool) -> Response {
         Op::HandOver { attempt, .. } => Input::Awaited(attempt, None),
         Op::Complete { attempt, .. } => Input::Completed(attempt, None),
         Op::Abort { attempt, .. } => Input::Aborted(attempt, false),
+        Op::Hedge { attempt, .. } => Input::Hedged(attempt, None),
+        Op::GiveUp { .. } => unreachable!("no flight waits for its answer"),
     };
-    Response { to: request.from, input, found: None }
+    Response { to: request.from, input, is_given_up: false, found: None }
 }
 
 /// Removes the state of a replica. Its requests stay in the network.

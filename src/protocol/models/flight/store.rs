@@ -39,7 +39,8 @@ pub(super) fn execute(world: &mut World, setup: &Setup, trail: &mut Trail, reque
     let Request { from, op, orphan } = request;
     let attempt = match op {
         Op::Begin { attempt, .. } | Op::Renew { attempt, .. } | Op::Abort { attempt, .. } => attempt,
-        Op::Complete { attempt, .. } | Op::HandOver { attempt, .. } => attempt,
+        Op::Complete { attempt, .. } | Op::HandOver { attempt, .. } | Op::Hedge { attempt, .. } => attempt,
+        Op::GiveUp { .. } => 0,
     };
     let mut visit = Visit { me: from.owner(attempt), from, world, setup, trail };
     let (input, found) = match op {
@@ -57,10 +58,17 @@ pub(super) fn execute(world: &mut World, setup: &Setup, trail: &mut Trail, reque
             visit.abort(reason)?;
             (Input::Aborted(attempt, true), None)
         }
+        Op::Hedge { fence, .. } => (Input::Hedged(attempt, Some(visit.hedge(fence)?)), None),
+        Op::GiveUp { fence } => {
+            world.slot.give_up(now, fence);
+            return Ok(());
+        }
     };
+    let is_given_up = matches!(input, Input::Begun(_, Ok(Begun::Follow { .. })))
+        && (world.slot.offers_hedge(now) || setup.mutation == Some(Mutation::HedgesAnyFlight));
     // A flight ignores the answer to the end of a handover.
     if !orphan && !matches!(op, Op::HandOver { result: Some(_), .. }) {
-        world.responses.push(Response { to: from, input, found });
+        world.responses.push(Response { to: from, input, is_given_up, found });
     }
     Ok(())
 }
@@ -71,7 +79,7 @@ impl Visit<'_> {
     }
 
     fn leads(&self) -> bool {
-        self.world.ledger.lease.is_some_and(|lease| lease.owner == self.me)
+        self.world.ledger.lease.is_some_and(|lease| lease.is_held_by(self.me))
     }
 
     /// Returns the owner that the store assumes. With the mutation, that is always the leader.
@@ -165,7 +173,7 @@ impl Visit<'_> {
         let until = self.world.now + TIMING.first_lease.as_micros() as u64;
         let ledger = &mut self.world.ledger;
         ledger.fence = fence;
-        ledger.lease = Some(LedgerLease { owner: self.me, inbox: self.from.inbox(), fence, until });
+        ledger.lease = Some(LedgerLease { owner: self.me, inbox: self.from.inbox(), fence, until, hedger: None });
         Ok(())
     }
 
@@ -184,15 +192,34 @@ impl Visit<'_> {
         let until = self.world.now + TIMING.lease.as_micros() as u64;
         if let Some(lease) = &mut self.world.ledger.lease {
             lease.until = until;
+            lease.inbox = self.from.inbox();
         }
         self.trail.saw(Event::Renewed);
         Ok(renewed)
     }
 
+    fn hedge(&mut self, fence: Fence) -> Result<bool, Broken> {
+        if self.mutated(Mutation::ForgetsHedge) {
+            self.world.slot.forget_hedge();
+        }
+        let inbox = self.from.inbox();
+        if !self.world.slot.hedge(store_time(self.world.now), inbox, self.me, fence) {
+            return Ok(false);
+        }
+
+        let ledger = &mut *self.world.ledger;
+        let Some(lease) = ledger.lease.as_mut().filter(|lease| lease.fence == fence) else {
+            return Err(Broken::new("I3", "a hedge shares a lease that has ended"));
+        };
+        lease.hedger = (lease.owner != self.me).then_some(self.me);
+        ledger.waiting.extend(lease.hedger.iter().flat_map(|_| [inbox, lease.inbox]));
+        Ok(true)
+    }
+
     fn complete(&mut self, fence: Fence, lifetimes: Lifetimes, value: Value) -> Result<Completed, Broken> {
         let now = store_time(self.world.now);
         let before = self.world.slot.clone();
-        let fits = self.world.ledger.lease.is_some_and(|lease| (lease.owner, lease.fence) == (self.me, fence));
+        let fits = self.world.ledger.lease.is_some_and(|lease| lease.is_held_by(self.me) && lease.fence == fence);
         let (owner, under) = match self.world.slot.leader() {
             Some(leader) if self.mutated(Mutation::CompleteUnfenced) => leader,
             _ => (self.me, fence),
@@ -219,6 +246,9 @@ impl Visit<'_> {
         Broken::unless(value.failed_since.is_none(), "I10", "a failure was stored")?;
         let current = value.epoch == self.world.ledger.epoch;
         Broken::unless(current, "I11", "a result older than an invalidation is stored")?;
+        if let Some(hedger) = self.world.ledger.lease.and_then(|lease| lease.hedger) {
+            self.trail.saw(if hedger == self.me { Event::HedgeWon } else { Event::HedgeLost });
+        }
         self.world.ledger.stored = fence;
         self.world.ledger.completed = Some(self.me);
         self.world.ledger.lease = None;
@@ -242,6 +272,7 @@ impl Visit<'_> {
             self.world.slot.suspect();
         }
         let mut notices = self.world.slot.abort(store_time(self.world.now), owner, reason, STATE_RETENTION);
+        self.world.slot.forget_abandoned();
         if !self.leads() {
             deliver(self.world, self.setup, notices, None);
             return self.unchanged(&before);

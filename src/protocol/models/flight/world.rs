@@ -23,6 +23,7 @@ pub(super) const TIMING: Timing = Timing {
     max_work: Duration::from_secs(2000),
     detached: Duration::from_secs(3),
     shares_failures: false,
+    hedges: false,
 };
 
 pub(super) const STATE_RETENTION: Duration = Duration::from_secs(60);
@@ -107,6 +108,8 @@ pub(super) struct Setup {
     pub limited: bool,
     /// Queued work may give up its lease at any time, once in a run.
     pub parks: bool,
+    /// A flight that a caller has left can have a hedge, for which there is room at any time.
+    pub hedges: bool,
     /// The time limit of work, or `None` if all work ends earlier.
     pub max_work: Option<Duration>,
     /// The kinds of faults, and how many of them may happen.
@@ -177,6 +180,8 @@ pub(super) enum Op {
     HandOver { attempt: Attempt, result: Option<(Fence, Value)> },
     Complete { attempt: Attempt, fence: Fence, lifetimes: Lifetimes, value: Value },
     Abort { attempt: Attempt, reason: Reason },
+    GiveUp { fence: Fence },
+    Hedge { attempt: Attempt, fence: Fence },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -191,6 +196,8 @@ pub(super) struct Request {
 pub(super) struct Response {
     pub to: Address,
     pub input: Input,
+    /// The flight to follow can have a hedge.
+    pub is_given_up: bool,
     pub found: Option<Found>,
 }
 
@@ -290,6 +297,14 @@ pub(super) struct LedgerLease {
     pub inbox: Inbox,
     pub fence: Fence,
     pub until: u64,
+    /// The owner that shares it.
+    pub hedger: Option<Owner>,
+}
+
+impl LedgerLease {
+    pub fn is_held_by(&self, owner: Owner) -> bool {
+        self.owner == owner || self.hedger == Some(owner)
+    }
 }
 
 /// The ledger of the checker.
@@ -316,6 +331,8 @@ pub(super) struct Ledger {
     pub unshared: u8,
     /// The callers whose work has run.
     pub worked: BTreeSet<CallerId>,
+    /// The flights that have started a hedge.
+    pub hedged: BTreeSet<Fence>,
 }
 
 #[derive(Clone, Debug, Hash)]

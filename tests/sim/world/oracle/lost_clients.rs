@@ -85,12 +85,37 @@ fn fewer_served(evidence: &Evidence<'_>, clients: &[(&Request, &Request)]) -> Op
         Time(span.start),
         Time(span.end)
     );
-    (with + without / 10 + CHANCE < without).then_some(Violation {
+    let allowances = [(Outage, collapses_earlier(evidence)), (Queue, displaced_by_recordings(evidence))];
+    let missing = without.saturating_sub(with + without / 10 + CHANCE);
+    (!evidence.excuses.cover(missing as u64, &allowances)).then_some(Violation {
         symptom: Symptom::FewerServed,
         span,
         page: None,
         text,
     })
+}
+
+/// Returns the queries that could have run during a burst, with the permits that bodies have held while they were recorded.
+fn displaced_by_recordings(evidence: &Evidence<'_>) -> u64 {
+    let Some(burst) = evidence.scenario.episode(Burst).filter(|_| evidence.scenario.has(MaxExecutions)) else {
+        return 0;
+    };
+    let recordings = evidence.with.executions.iter().map(|execution| evidence.recording(execution));
+    let held: Ms =
+        recordings.map(|time| length(&(time.start.max(burst.span.start)..time.end.min(burst.span.end)))).sum();
+    held / evidence.scenario.query
+}
+
+/// Returns the clients of one second, if Redis hangs while an overload without a limit begins.
+///
+/// The database is idle while requests wait for their budget, so its queue outgrows the patience of clients that much earlier.
+fn collapses_earlier(evidence: &Evidence<'_>) -> u64 {
+    let hangs = evidence.with.faults.iter().filter(|fault| matches!(fault.feature, RedisHangs | Partition));
+    let seconds = hangs.map(|fault| fault.span.start..fault.span.start + NOTICE).filter(|second| {
+        let is_overload = |fault| matches!(fault, Crawler | Crowd | Burst | Slowdown);
+        !evidence.scenario.has(MaxExecutions) && evidence.has_fault(is_overload, second.clone(), 0)
+    });
+    seconds.map(|second| evidence.visits.iter().filter(|visit| second.contains(&visit.at)).count() as u64).sum()
 }
 
 /// Returns the time in which a client waited in vain, for a head or for the next part of its body.

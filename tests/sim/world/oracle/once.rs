@@ -20,10 +20,19 @@ pub fn check(evidence: &Evidence<'_>) -> Vec<Violation> {
     for page in evidence.pages().filter(|page| !page.is_personal()) {
         let mut shared: Vec<&Execution> = Vec::new();
         for &second in evidence.executions(page) {
-            // A result replaces the earlier ones.
+            // A result replaces the earlier ones, and outruns those that were running beside it.
             let newest = shared.iter().map(|first| first.ended_at()).filter(|end| *end <= second.start).max();
+            let is_outrun = |first: &Execution| {
+                evidence.executions(page).iter().any(|other| {
+                    let has_won = other.finish() == Some(Finish::Whole) && other.ended_at() <= second.start;
+                    has_won
+                        && (first.start..first.ended_at()).contains(&other.ended_at())
+                        && is_hedged(evidence, first, other)
+                })
+            };
             shared.retain(|first| {
                 Some(first.ended_at()) >= newest
+                    && !is_outrun(first)
                     && second.start < shared_until(evidence, first, evidence.scenario.lifetime())
                     && !is_written(evidence, first, second)
             });
@@ -56,6 +65,12 @@ fn shared_until(evidence: &Evidence<'_>, execution: &Execution, lifetime: Ms) ->
 /// Returns when the flight of an execution has begun, which may then have queued for a permit.
 fn began(evidence: &Evidence<'_>, execution: &Execution) -> Ms {
     evidence.caller(execution).start.saturating_sub(evidence.round_trips())
+}
+
+/// Returns whether a client has given up on the earlier one of two executions before the other started.
+fn is_hedged(evidence: &Evidence<'_>, one: &Execution, other: &Execution) -> bool {
+    let alone = one.start.min(other.start)..=one.start.max(other.start);
+    evidence.requests(one.page).iter().any(|request| request.has_left() && alone.contains(&request.ended_at()))
 }
 
 fn is_written(evidence: &Evidence<'_>, first: &Execution, second: &Execution) -> bool {

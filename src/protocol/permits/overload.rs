@@ -1,0 +1,145 @@
+//! The evidence that the order of arrival fails.
+//!
+//! A long queue is none, because a burst that the database can work off has one too. It takes clients who give up, or a queue that keeps
+//! growing.
+
+use core::time::Duration;
+
+use super::super::time;
+
+type Instant = time::Instant<time::Local>;
+
+/// A queue stands if a client has been in it for this long. It is also the time in which growth is measured, and for which a departure counts.
+pub(super) const SECOND: Duration = Duration::from_secs(1);
+
+/// Clients give up if more than one of this many leaves. Fewer are ordinary disconnects.
+const ONE_OF: u64 = 8;
+
+/// The losses of four clients who have arrived close together.
+const MANY_LOSSES: u64 = 3 * ONE_OF + 1;
+
+/// An overload lasts if a standing queue has grown in this many seconds in a row.
+const GROWING_SECONDS: u8 = 3;
+
+/// The rest of the fleet, as of the last reply. The queue of one replica among many is too short to tell growth from chance.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct Others {
+    pub(super) replicas: u64,
+    pub(super) queued: u64,
+}
+
+/// What one queue has seen.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct Overload {
+    departures: Option<Departures>,
+    /// `None` unless the queue stands.
+    growth: Option<Growth>,
+    is_lasting: bool,
+}
+
+/// Clients that have left, each within a second of the one before.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+struct Departures {
+    last: Instant,
+    /// The position of the last one among all arrivals.
+    position: u64,
+    /// Rises by [`ONE_OF`] with each of them, and falls by one with each client who has arrived between two of them.
+    losses: u64,
+    /// The losses have reached [`MANY_LOSSES`].
+    are_many: bool,
+    /// The moving average of their waits.
+    patience: Duration,
+}
+
+/// The growth of a standing queue. Clients who have left count as if they still waited.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+struct Growth {
+    /// The start of the present second.
+    since: Instant,
+    /// The length of all queues in the fleet at that time.
+    length: u64,
+    /// The work that has started on this replica since.
+    started: u64,
+    /// The clients that have given up on it since.
+    lost: u64,
+    /// The seconds in a row before it in which the queue has grown.
+    seconds: u8,
+}
+
+impl Overload {
+    /// Notes that the client with this position among all arrivals has left, after it has `waited`.
+    pub(super) fn note_departure(&mut self, now: Instant, position: u64, waited: Duration) {
+        let first = Departures { last: now, position, losses: 0, are_many: false, patience: waited };
+        let before = self.departures(now).unwrap_or(first);
+
+        let losses = before.losses.saturating_sub(position.abs_diff(before.position)) + ONE_OF;
+        let are_many = before.are_many || losses >= MANY_LOSSES;
+        let patience = (3 * before.patience + waited) / 4;
+        self.departures = Some(Departures { losses, are_many, patience, ..first });
+
+        if let Some(growth) = &mut self.growth {
+            growth.lost += u64::from(are_many);
+        }
+    }
+
+    /// Notes that work has received a permit.
+    pub(super) fn note_start(&mut self) {
+        if let Some(growth) = &mut self.growth {
+            growth.started += 1;
+        }
+    }
+
+    /// Notes the number of waiting clients, and whether one of them has waited for a second.
+    pub(super) fn note_length(&mut self, now: Instant, clients: usize, others: Others, has_old_client: bool) {
+        // Until then, new clients would wait behind a backlog that a proxy may have hidden the departures of.
+        if clients == 0 && self.departures(now).is_none() {
+            *self = Self::default();
+            return;
+        }
+        if !has_old_client && self.patience(now).is_none() {
+            self.growth = None;
+            return;
+        }
+
+        let length = clients as u64 + others.queued;
+        let next = Growth { since: now, length, started: 0, lost: 0, seconds: 0 };
+        let growth = self.growth.get_or_insert(next);
+        if now.since(growth.since) >= SECOND {
+            // Arrivals are random, so a queue also grows a little by chance.
+            let replicas = others.replicas + 1;
+            let has_grown = length + growth.lost * replicas > growth.length + (growth.started * replicas).isqrt() / 2;
+            let seconds = if has_grown { growth.seconds.saturating_add(1) } else { 0 };
+            *growth = Growth { seconds, ..next };
+            self.is_lasting |= seconds >= GROWING_SECONDS;
+        }
+    }
+
+    /// Returns whether more work keeps arriving than can start, or has done so since the queue was last empty.
+    pub(super) fn is_lasting(&self) -> bool {
+        self.is_lasting
+    }
+
+    /// Returns whether clients give up, and the queue has grown in the last second.
+    pub(super) fn keeps_losing_clients(&self, now: Instant) -> bool {
+        self.patience(now).is_some() && self.growth.is_some_and(|growth| growth.seconds > 0)
+    }
+
+    /// Returns the wait after which a client is unlikely to be there when its work ends. `None` without evidence.
+    pub(super) fn too_long(&self, now: Instant) -> Option<Duration> {
+        // The last quarter is left for the work.
+        self.patience(now).map(|patience| patience * 3 / 4).or(self.is_lasting.then_some(SECOND))
+    }
+
+    /// Returns whether a client has waited for about as long as others did when they left.
+    pub(super) fn is_about_to_leave(&self, now: Instant, waited: Duration) -> bool {
+        self.patience(now).is_some_and(|patience| waited < patience * 5 / 4)
+    }
+
+    fn patience(&self, now: Instant) -> Option<Duration> {
+        self.departures(now).filter(|departures| departures.are_many).map(|departures| departures.patience)
+    }
+
+    fn departures(&self, now: Instant) -> Option<Departures> {
+        self.departures.filter(|departures| now.since(departures.last) < SECOND)
+    }
+}

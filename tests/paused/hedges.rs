@@ -1,0 +1,211 @@
+//! One more execution for requests that arrive after others have given up.
+
+use std::time::Duration;
+
+use axum::{
+    Extension, Router,
+    body::{Body, to_bytes},
+    routing::get,
+};
+use fakes::{Database, job::answers};
+use http::Request;
+use tokio::{
+    task::JoinHandle,
+    time::{Instant, sleep, timeout},
+};
+use tower::ServiceExt;
+use tower_singleflight::{RecentWrite, SingleflightLayer};
+
+use crate::rig::{Endpoint, MOMENT, Server, group, takes};
+
+const SECOND: Duration = Duration::from_secs(1);
+const QUICK: Duration = Duration::from_millis(10);
+const HANGS: Duration = Duration::from_secs(3600);
+
+/// Three replicas. Each page is the number of its execution.
+struct Fleet {
+    apps: Vec<Router>,
+    layers: Vec<SingleflightLayer>,
+    database: Database,
+}
+
+impl Fleet {
+    /// The executions take these `times` in turn, and then the last one.
+    async fn new(server: &Server, times: &'static [Duration], set: fn(SingleflightLayer) -> SingleflightLayer) -> Self {
+        let database = Database::default();
+        let queried = database.clone();
+        let handler = async move |write: Option<Extension<RecentWrite>>| {
+            let execution = queried.queries();
+            queried.read(times[execution.min(times.len() - 1)]).await;
+            format!("{execution}{}", if write.is_some() { " after a write" } else { "" })
+        };
+        let routes = Router::new().route("/{page}", get(handler));
+
+        let mut layers = Vec::new();
+        for _ in 0..3 {
+            layers.push(set(SingleflightLayer::new(server.connect().await, "test").ttl(60 * SECOND)));
+        }
+        let apps = layers.iter().map(|layer| routes.clone().layer(layer.clone()).with_state(())).collect();
+        Self { apps, layers, database }
+    }
+
+    /// Returns the page, or `None` if the client gives up.
+    fn get(&self, replica: usize, page: usize, patience: Duration) -> JoinHandle<Option<String>> {
+        let request = Request::get(format!("http://a.test/{page}")).body(Body::empty()).unwrap();
+        let response = self.apps[replica].clone().oneshot(request);
+        tokio::spawn(async move {
+            let body = timeout(patience, response).await.ok()?.unwrap().into_body();
+            Some(String::from_utf8(to_bytes(body, usize::MAX).await.unwrap().into()).unwrap())
+        })
+    }
+
+    /// Lets a client wait for a second in vain.
+    async fn give_up(&self, replica: usize) {
+        assert_eq!(self.get(replica, 0, SECOND).await.unwrap(), None);
+        sleep(MOMENT).await;
+    }
+}
+
+/// Fails if only the replica on which a client has given up can start the hedge, or if its result is not stored.
+#[tokio::test(start_paused = true)]
+async fn retry_escapes_a_hung_execution_on_any_replica() {
+    for retried_on in [0, 1] {
+        let server = Server::start();
+        let fleet = Fleet::new(&server, &[HANGS, QUICK], |layer| layer).await;
+        fleet.give_up(0).await;
+
+        for replica in [retried_on, 0, 1, 2] {
+            assert_eq!(fleet.get(replica, 0, SECOND).await.unwrap().as_deref(), Some("1"), "on {replica}");
+        }
+        assert_eq!(fleet.database.queries(), 2);
+    }
+}
+
+/// Fails if the callers of the hung leader go on waiting for it.
+#[tokio::test(start_paused = true)]
+async fn result_of_a_hedge_serves_all_who_wait() {
+    let server = Server::start();
+    let fleet = Fleet::new(&server, &[HANGS, QUICK], |layer| layer).await;
+    let leader = fleet.get(0, 0, HANGS);
+    sleep(MOMENT).await;
+    let mut patient = vec![leader, fleet.get(0, 0, HANGS), fleet.get(1, 0, HANGS)];
+    fleet.give_up(1).await;
+
+    patient.push(fleet.get(2, 0, HANGS));
+    let pages = takes(QUICK..QUICK + 2 * MOMENT, answers(patient)).await;
+    assert_eq!(pages, [(); 4].map(|()| Some("1".to_owned())));
+}
+
+/// Fails if the client whose request has become the hedge must wait for it.
+#[tokio::test(start_paused = true)]
+async fn retry_receives_the_first_result() {
+    const TIMES: [Duration; 2] = [Duration::from_secs(2), HANGS];
+    for retried_on in [0, 1] {
+        let server = Server::start();
+        let fleet = Fleet::new(&server, &TIMES, |layer| layer).await;
+        fleet.give_up(0).await;
+        assert_eq!(fleet.get(retried_on, 0, 2 * SECOND).await.unwrap().as_deref(), Some("0"));
+        assert_eq!(fleet.database.queries(), 2);
+    }
+}
+
+/// Fails if each replica starts a hedge, if a hedge has another one, or if it takes the lease from the first execution.
+#[tokio::test(start_paused = true)]
+async fn slow_work_has_one_hedge_and_can_still_win() {
+    const TIMES: [Duration; 2] = [Duration::from_secs(6), HANGS];
+    for first in [0, 1] {
+        let server = Server::start();
+        let fleet = Fleet::new(&server, &TIMES, |layer| layer).await;
+        let start = Instant::now();
+        for replica in [0, first, 2, 1, 0] {
+            fleet.give_up(replica).await;
+        }
+
+        let pages = answers([0, 1, 2].map(|replica| fleet.get(replica, 0, HANGS))).await;
+        assert_eq!(pages, [(); 3].map(|()| Some("0".to_owned())));
+        assert_eq!((start.elapsed().as_secs(), fleet.database.queries()), (6, 2));
+    }
+}
+
+/// Fails if time alone starts a hedge, or a client who has left before the others arrive early in the flight.
+#[tokio::test(start_paused = true)]
+async fn slow_work_with_patient_callers_runs_once() {
+    const TIMES: [Duration; 1] = [Duration::from_secs(5)];
+    let server = Server::start();
+    let fleet = Fleet::new(&server, &TIMES, |layer| layer).await;
+    let mut requests = Vec::new();
+    for number in 0..12 {
+        requests.push(fleet.get(number % 3, 0, HANGS));
+        sleep(SECOND / 3).await;
+    }
+
+    assert_eq!(fleet.get(0, 1, SECOND / 10).await.unwrap(), None);
+    requests.extend([0, 1].map(|replica| fleet.get(replica, 1, HANGS)));
+    assert!(answers(requests).await.iter().all(Option::is_some));
+    assert_eq!(fleet.database.queries(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_database_receives_one_hedge_per_replica_at_a_time() {
+    const TIMES: [Duration; 1] = [Duration::from_secs(10)];
+    let server = Server::start();
+    let fleet = Fleet::new(&server, &TIMES, |layer| layer).await;
+    for round in 0..9 {
+        answers((0..30).map(|page| fleet.get((round + page) % 3, page, SECOND)).collect::<Vec<_>>()).await;
+    }
+    assert!((31..=33).contains(&fleet.database.peak()), "{}", fleet.database.peak());
+}
+
+#[tokio::test(start_paused = true)]
+async fn hedge_needs_a_free_permit() {
+    type Set = fn(SingleflightLayer) -> SingleflightLayer;
+    let limits: [(Set, _); 2] = [(|layer| layer.max_executions(1), None), (|layer| layer.max_executions(2), Some("1"))];
+    for (limit, expected) in limits {
+        for retried_on in [0, 1] {
+            let server = Server::start();
+            let fleet = Fleet::new(&server, &[HANGS, QUICK], limit).await;
+            fleet.give_up(0).await;
+            assert_eq!(fleet.get(retried_on, 0, SECOND).await.unwrap().as_deref(), expected);
+        }
+    }
+}
+
+/// Fails if a hedge on another replica reads from a lagging standby, and caches that for the whole TTL.
+#[tokio::test(start_paused = true)]
+async fn hedge_knows_the_recent_writes_to_its_key() {
+    let server = Server::start();
+    let fleet = Fleet::new(&server, &[HANGS, QUICK], |layer| layer.settle(10 * SECOND)).await;
+    fleet.layers[2].handle().invalidate("http://a.test/0").await.unwrap();
+    fleet.give_up(0).await;
+    assert_eq!(fleet.get(1, 0, SECOND).await.unwrap().as_deref(), Some("1 after a write"));
+
+    sleep(2 * SECOND).await;
+    assert_eq!(fleet.get(1, 0, SECOND).await.unwrap().as_deref(), Some("2 after a write"));
+}
+
+/// Fails if a write during a hedge lets its result be stored.
+#[tokio::test(start_paused = true)]
+async fn write_supersedes_a_hedge() {
+    let server = Server::start();
+    let fleet = Fleet::new(&server, &[HANGS, SECOND, QUICK], |layer| layer).await;
+    fleet.give_up(0).await;
+    let hedge = fleet.get(1, 0, HANGS);
+    sleep(SECOND / 2).await;
+    fleet.layers[2].handle().invalidate("http://a.test/0").await.unwrap();
+
+    assert_eq!(hedge.await.unwrap().as_deref(), Some("1"));
+    assert_eq!(fleet.get(2, 0, SECOND).await.unwrap().as_deref(), Some("2"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn work_of_a_group_has_no_hedge() {
+    let server = Server::start();
+    let group = group(server.connect().await);
+    let database = Database::default();
+    for _ in 0..3 {
+        let database = database.clone();
+        let work = async move || Ok::<_, std::convert::Infallible>(database.read(HANGS).await.to_string());
+        assert!(timeout(SECOND, group.run("key", work)).await.is_err());
+    }
+    assert_eq!(database.queries(), 1);
+}
