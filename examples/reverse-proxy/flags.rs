@@ -46,6 +46,9 @@ pub struct Flags {
     /// Number of cache misses that all proxies together send to the upstream concurrently. Default: no limit.
     #[arg(long, value_name = "N")]
     pub max_executions: Option<NonZeroUsize>,
+    /// Let reads that bypass, such as those of signed-in users, count towards `--max-executions` too.
+    #[arg(long)]
+    pub limit_bypassed: bool,
     /// Time for which a request waits for another one, or in the queue of `--max-executions`. Then `--overload` applies. Default: no limit.
     #[arg(long, value_name = "N", value_parser = positive)]
     pub wait_timeout_ms: Option<Duration>,
@@ -170,6 +173,9 @@ impl Flags {
         if self.idempotency_scope.is_none() {
             flags.push((&["idempotency_exempt"], "without idempotency keys: add `--idempotency-scope`"));
         }
+        if self.max_executions.is_none() {
+            flags.push((&["limit_bypassed"], "without a limit: add `--max-executions`"));
+        }
         if self.mode != Mode::On {
             flags.push((&["outage_ttl_ms", "max_executions"], "until you set `--mode on`"));
         }
@@ -217,7 +223,7 @@ impl Flags {
             .settle(self.settle_ms)
             .stale_if_error(self.stale_if_error_ms.unwrap_or(with_rfc(MINUTE)));
         let layer = match self.max_executions {
-            Some(executions) => layer.max_executions(executions.get()),
+            Some(executions) => layer.max_executions(executions.get()).limit_bypassed(self.limit_bypassed),
             None => layer,
         };
         if !self.follows_origin() {

@@ -14,7 +14,7 @@ use super::{
     outcome::BypassReason,
     request::{
         body_key::{BodyKey, NoKey, ResponseCheck},
-        classify::{Content, content_reason, is_only_if_cached, is_unsafe, scan, scan_headers},
+        classify::{Content, content_reason, is_only_if_cached, is_unsafe, may_outlast_a_read, scan, scan_headers},
         conditions::RequestConditions,
         effect::Effect,
         grpc_key::CallKeys,
@@ -38,6 +38,8 @@ use crate::{
 pub(crate) enum Route {
     /// To the inner service.
     Bypass(BypassReason),
+    /// To the inner service, with a permit.
+    LimitedBypass(BypassReason),
     /// To the inner service, and a successful response invalidates the URI, unless the check finds that it is a rejection.
     Write(Option<ResponseCheck>),
     /// With others for the same key.
@@ -79,8 +81,17 @@ pub(crate) fn by_head(config: &Config, head: &mut Parts, is_body_empty: bool) ->
             Route::Coalesce(key, conditions)
         }
         Err(_) if head.method.is_safe() && is_only_if_cached(&head.headers) => Route::NotCached,
+        Err(reason) if is_body_empty => bypass_read(config, head, reason, Content::Forbidden),
         Err(reason) => Route::Bypass(reason),
     }
+}
+
+/// Returns the route of a request that bypasses, and whose content is empty or was read.
+fn bypass_read(config: &Config, head: &Parts, reason: BypassReason, content: Content) -> Route {
+    let needs_permit = config.limits_bypassed()
+        && reason != BypassReason::Method
+        && !may_outlast_a_read(&head.headers, &config.identity, content);
+    if needs_permit { Route::LimitedBypass(reason) } else { Route::Bypass(reason) }
 }
 
 /// Decides where a request goes whose content has no key.
@@ -152,6 +163,7 @@ fn by_read_content(context: &Context, body_key: &BodyKey, head: &mut Parts, cont
             return match may_write {
                 true if config.invalidation.is_enabled => Route::Write(is_rejection),
                 false if only_if_cached => Route::NotCached,
+                false if content.is_some() => bypass_read(config, head, reason, Content::Read),
                 _ => Route::Bypass(reason),
             };
         }
@@ -174,7 +186,7 @@ fn by_read_content(context: &Context, body_key: &BodyKey, head: &mut Parts, cont
             Route::Coalesce(target.variant(key.canonical()), conditions)
         }
         Err(_) if only_if_cached => Route::NotCached,
-        Err(reason) => Route::Bypass(reason),
+        Err(reason) => bypass_read(config, head, reason, Content::Read),
     }
 }
 
@@ -209,10 +221,16 @@ pub(crate) fn grpc_bypass_reason(context: &Context, calls: &CallKeys, head: &mut
     Some(reason)
 }
 
-/// Reads the message of a call, and decides where it goes.
+/// Returns whether a call that bypasses for this reason needs a permit if it has a single message.
+pub(crate) fn is_limited_call(config: &Config, reason: BypassReason) -> bool {
+    config.limits_bypassed() && !matches!(reason, BypassReason::Method | BypassReason::Content)
+}
+
+/// Reads the message of a call, and decides where it goes. `bypass` is the reason from its head, if there is one.
 pub(crate) async fn grpc_call<B: Body<Data = Bytes>>(
     config: &Config,
     calls: &CallKeys,
+    bypass: Option<BypassReason>,
     deadline: Option<Instant>,
     head: &mut Parts,
     body: B,
@@ -225,7 +243,12 @@ pub(crate) async fn grpc_call<B: Body<Data = Bytes>>(
     };
     let mut body = PartialBody::read(body, frame_timeout).await;
     let message = body.content().filter(|message| is_single_message(message) && message.len() <= calls.max_message);
-    (by_message(config, calls, deadline, head, message), body.into())
+    let route = match (bypass, message) {
+        (None, _) => by_message(config, calls, deadline, head, message),
+        (Some(reason), Some(_)) => bypass_read(config, head, reason, Content::Read),
+        (Some(reason), None) => Route::Bypass(reason),
+    };
+    (route, body.into())
 }
 
 /// `message` is `None` unless the body is a single message within the limit.
@@ -254,6 +277,7 @@ fn by_message(
             let key = partition.map_or(key.clone(), |partition| key.variant(partition));
             Route::Coalesce(key, conditions)
         }
+        Err(reason) if message.is_some() => bypass_read(config, head, reason, Content::Read),
         Err(reason) => Route::Bypass(reason),
     }
 }

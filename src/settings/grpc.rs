@@ -16,7 +16,7 @@ use crate::{group::Mode, middleware::GrpcSingleflightLayer};
 ///
 /// | section | fields |
 /// |---|---|
-/// | | `mode`, `shadow_sample`, `max_executions`, `ttl`, `stale_while_revalidate`, `settle`, `stale_if_error`, `cache_status`, `max_message`; the lists `methods`, `share_streams`, `metadata` and `share_codes` |
+/// | | `mode`, `shadow_sample`, `max_executions`, `limit_bypassed`, `ttl`, `stale_while_revalidate`, `settle`, `stale_if_error`, `cache_status`, `max_message`; the lists `methods`, `share_streams`, `metadata` and `share_codes` |
 /// | [`key`](GrpcSingleflightLayer::key) | the boolean `ignore_host` |
 /// | [`invalidation`](GrpcSingleflightLayer::invalidate) | the boolean `expire`; the list `rules`, each like `/shop.Prices/Set*=/shop.Prices/Get*,/shop.Cart/Total` |
 /// | `identity`, `limits` | as in [`LayerSettings`](super::LayerSettings) |
@@ -32,6 +32,7 @@ pub struct GrpcSettings {
     share_codes: Setting<List<Code>>,
     max_message: Setting<MaxSize>,
     max_executions: Setting<Executions>,
+    limit_bypassed: Setting<bool>,
     ttl: Setting<Time>,
     stale_while_revalidate: Setting<Time>,
     settle: Setting<Time>,
@@ -71,6 +72,7 @@ impl GrpcSingleflightLayer {
             })
             .with(&settings.max_message, |layer, bytes| layer.max_message(bytes.0))
             .with(&settings.max_executions, |layer, limit| layer.max_executions(limit))
+            .with(&settings.limit_bypassed, |layer, is_on| layer.limit_bypassed(*is_on))
             .with(&settings.ttl, |layer, time| layer.ttl(time.0))
             .with(&settings.stale_while_revalidate, |layer, time| layer.stale_while_revalidate(time.0))
             .with(&settings.settle, |layer, time| layer.settle(time.0))

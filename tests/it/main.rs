@@ -19,6 +19,7 @@ mod harm;
 mod histories;
 mod http;
 mod identity_headers;
+mod limit_bypassed;
 mod live_page;
 mod locks;
 mod max_executions;

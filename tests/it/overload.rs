@@ -1,18 +1,15 @@
 //! More misses than the database can serve, from clients who give up.
 
-use std::time::Duration;
+use std::{ops::Range, time::Duration};
 
 use axum::{Router, extract::Request, response::IntoResponse, routing};
 use fakes::Database;
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use support::log::Log;
 use tokio::time::{Instant, sleep_until, timeout};
-use tower_singleflight::{Limits, Mode, Overload, SingleflightLayer};
+use tower_singleflight::{Limits, Mode, Overload, SingleflightLayer, backend::Memory};
 
-use crate::{
-    fleet::Fleet,
-    http::support::{get, is_stale, join_all, layer, millis, secs, send, spawn, text},
-};
+use crate::http::support::{get, get_with, is_stale, join_all, layer, millis, secs, send, spawn, text};
 
 const POOL: usize = 10;
 const QUERY: Duration = millis(100);
@@ -20,10 +17,10 @@ const QUERY: Duration = millis(100);
 /// In queries per second.
 const CAPACITY: f64 = 100.0;
 
-/// Two replicas in front of a pool of connections.
+/// Replicas in front of a pool of connections.
 #[derive(Clone)]
 struct Service {
-    replicas: [Router; 2],
+    replicas: Vec<Router>,
     database: Database,
     start: Instant,
 }
@@ -36,6 +33,8 @@ struct Clients {
     during: (u64, u64),
     patience: Duration,
     retries: usize,
+    /// A proxy keeps their requests open after they have left.
+    are_hidden: bool,
     /// The path of each client is this route and its number modulo `pages`.
     route: &'static str,
     pages: usize,
@@ -47,6 +46,7 @@ const COLD: Clients = Clients {
     during: (0, 20),
     patience: secs(2),
     retries: 0,
+    are_hidden: false,
     route: "cold",
     pages: usize::MAX,
     replicas: 2,
@@ -69,6 +69,15 @@ struct Answer {
 impl Service {
     /// Queries that start in the seconds `slow` take 15 times as long.
     fn new(pool: usize, slow: (u64, u64), set: impl Fn(SingleflightLayer) -> SingleflightLayer) -> Self {
+        Self::with_replicas(2, pool, slow, set)
+    }
+
+    fn with_replicas(
+        count: usize,
+        pool: usize,
+        slow: (u64, u64),
+        set: impl Fn(SingleflightLayer) -> SingleflightLayer,
+    ) -> Self {
         let start = Instant::now();
         let slow = start + secs(slow.0)..start + secs(slow.1);
         let database = Database::with_pool(pool);
@@ -82,8 +91,9 @@ impl Service {
         };
         // Without `with_state`, axum would apply the layer again for each request.
         let app: Router = Router::new().fallback(routing::get(handler)).with_state(());
-        let replicas = Fleet::new(|layer| set(layer.ttl(secs(60))), |layer, _| app.clone().layer(layer.clone())).apps;
-        Self { replicas, database, start }
+        let memory = Memory::new();
+        let replica = |_| app.clone().layer(set(SingleflightLayer::new(memory.replica(), "test").ttl(secs(60))));
+        Self { replicas: (0..count).map(replica).collect(), database, start }
     }
 
     /// The pool has spare connections, so that the peak shows any excess.
@@ -98,8 +108,9 @@ impl Service {
         while at < secs(clients.during.1) {
             sleep_until(self.start + at).await;
             let uri = format!("http://a.test/{}/{}", clients.route, visits.len() % clients.pages);
-            let replica = self.replicas[random.random_range(0..clients.replicas)].clone();
-            visits.push(tokio::spawn(visit(replica, uri, clients, self.start)));
+            let first = random.random_range(0..clients.replicas);
+            let replicas = self.replicas[..clients.replicas].iter().cycle().skip(first).take(1 + clients.retries);
+            visits.push(tokio::spawn(visit(replicas.cloned().collect(), uri, clients, self.start)));
             at += Duration::from_secs_f64(-(1.0 - random.random::<f64>()).ln() / clients.per_second);
         }
         join_all(visits).await
@@ -110,13 +121,20 @@ impl Service {
     }
 }
 
-async fn visit(replica: Router, uri: String, clients: Clients, start: Instant) -> Visit {
+/// Each attempt goes to the next of the `replicas`. Pages under `/account` are those of signed-in users.
+async fn visit(replicas: Vec<Router>, uri: String, clients: Clients, start: Instant) -> Visit {
     let at = start.elapsed();
-    for _ in 0..=clients.retries {
-        if let Ok(response) = timeout(clients.patience, send(&replica, get(&uri))).await {
+    for replica in replicas {
+        let mut attempt =
+            spawn(&replica, if clients.route == "account" { get_with(&uri, "cookie", "a") } else { get(&uri) });
+        if let Ok(response) = timeout(clients.patience, &mut attempt).await {
+            let response = response.unwrap();
             let is_stale = is_stale(&response);
             let age = start.elapsed() - millis(text(response).await.parse().unwrap());
             return Visit { at, answer: Some(Answer { latency: start.elapsed() - at, age, is_stale }) };
+        }
+        if !clients.are_hidden {
+            attempt.abort();
         }
     }
     Visit { at, answer: None }
@@ -136,27 +154,85 @@ fn last_harm(visits: &[Visit]) -> Duration {
     harmed.map(|visit| visit.at).max().unwrap_or_default()
 }
 
+/// Returns the latencies of the answers that were sent within these seconds, from the lowest.
+///
+/// By the time of the answer, or the backlog that is served after the last arrival would count.
+fn latencies(visits: &[Visit], seconds: Range<u64>) -> Vec<Duration> {
+    let timed = visits.iter().filter_map(|visit| Some((visit.at, visit.answer?.latency)));
+    let timely = timed.filter(|(at, latency)| seconds.contains(&(*at + *latency).as_secs()));
+    let mut latencies: Vec<_> = timely.map(|(_, latency)| latency).collect();
+    latencies.sort_unstable();
+    latencies
+}
+
 #[tokio::test(start_paused = true)]
 async fn goodput_stays_near_the_capacity_under_overload() {
-    for (load, end) in [(1.2, 28), (2.0, 12), (10.0, 6)] {
-        for (patience, retries) in [(5 * QUERY, 0), (5 * QUERY, 1), (secs(2), 0), (secs(10), 1)] {
+    for (load, end) in [(1.2, 28), (2.0, 12), (10.0, 8)] {
+        for (patience, retries, are_hidden) in [
+            (5 * QUERY, 0, false),
+            (5 * QUERY, 1, false),
+            (secs(2), 0, false),
+            (secs(10), 1, false),
+            (secs(2), 0, true),
+        ] {
             let service = Service::limited((0, 0), |layer| layer);
-            let clients = Clients { per_second: load * CAPACITY, during: (0, end), patience, retries, ..COLD };
-            let visits = service.serve(clients).await;
-
-            // By the time of the answer, or the backlog that is served after the last arrival would count.
-            let steady = secs(end / 2)..secs(end);
-            let timed = visits.iter().filter_map(|visit| Some((visit.at, visit.answer?.latency)));
-            let mut latencies: Vec<_> =
-                timed.filter(|(at, latency)| steady.contains(&(*at + *latency))).map(|(_, latency)| latency).collect();
-            latencies.sort_unstable();
+            let clients =
+                Clients { per_second: load * CAPACITY, during: (0, end), patience, retries, are_hidden, ..COLD };
+            let latencies = latencies(&service.serve(clients).await, end / 2..end);
             let goodput = latencies.len() as f64 / (end / 2) as f64;
 
-            let case = format!("{load} times the capacity, {patience:?}, {retries} retries");
+            let case = format!("{load} times the capacity, {patience:?}, {retries} retries, hidden: {are_hidden}");
             assert!(goodput >= 0.9 * CAPACITY, "{goodput}/s at {case}");
             assert!(latencies[latencies.len() / 2] <= 3 * QUERY, "{:?} at {case}", latencies[latencies.len() / 2]);
             assert_eq!(service.peak(), POOL, "{case}");
         }
+    }
+}
+
+/// Fails if retries, which come back on other replicas, or clients who have left unseen, compete with new clients.
+#[tokio::test(start_paused = true)]
+async fn latency_is_normal_soon_after_an_overload() {
+    for (retries, are_hidden) in [(3, false), (0, true)] {
+        let service = Service::limited((0, 0), |layer| layer);
+        let crowd = Clients { per_second: 2.0 * CAPACITY, during: (0, 10), retries, are_hidden, ..COLD };
+        let later = Clients { per_second: 0.5 * CAPACITY, during: (10, 18), route: "later", ..crowd };
+        let (_, later) = tokio::join!(service.serve(crowd), service.serve(later));
+        assert!(last_harm(&later) < secs(13), "{:?} with {retries} retries", last_harm(&later));
+    }
+}
+
+/// Fails if a burst counts as an overload, or if the waits of replicas drift apart.
+#[tokio::test(start_paused = true)]
+async fn burst_loses_no_client_who_is_served_without_the_layer() {
+    for replicas in [1, 2, 16] {
+        for (load, seconds, patience) in [(1.5, 1, 2), (4.0, 1, 5), (1.3, 3, 5)] {
+            let mut lost = Vec::new();
+            for mode in [Mode::Off, Mode::On] {
+                let service =
+                    Service::with_replicas(replicas, POOL, (0, 0), |layer| layer.max_executions(POOL).mode(mode));
+                let usual =
+                    Clients { per_second: 0.8 * CAPACITY, during: (0, 12), patience: secs(patience), replicas, ..COLD };
+                let burst = Clients { per_second: load * CAPACITY, during: (1, 1 + seconds), route: "burst", ..usual };
+                let (usual, burst) = tokio::join!(service.serve(usual), service.serve(burst));
+                lost.push(usual.iter().chain(&burst).filter(|visit| visit.answer.is_none()).count());
+            }
+            assert_eq!(lost, [0, 0], "{replicas} replicas, {load} times the capacity for {seconds} s");
+        }
+    }
+}
+
+/// Fails if either group starves the other.
+#[tokio::test(start_paused = true)]
+async fn signed_in_users_and_visitors_both_get_their_part() {
+    for (users, visitors) in [(5.0, 0.3), (0.3, 5.0)] {
+        let service = Service::limited((0, 0), |layer| layer.limit_bypassed(true));
+        let visitors = Clients { per_second: visitors * CAPACITY, during: (0, 12), ..COLD };
+        let users = Clients { per_second: users * CAPACITY, route: "account", ..visitors };
+        let (users, visitors) = tokio::join!(service.serve(users), service.serve(visitors));
+
+        let [users, visitors] = [users, visitors].map(|visits| latencies(&visits, 6..12).len() / 6);
+        assert!(users + visitors >= 90 && users.min(visitors) >= 25, "{users} and {visitors} per second");
+        assert_eq!(service.peak(), POOL);
     }
 }
 

@@ -24,7 +24,7 @@ fn read<T: DeserializeOwned>(file: Value) -> T {
 fn fields_equal_their_methods() {
     let settings = read(json!({
         "mode": "shadow", "max_executions": { "name": "postgres", "executions": 20 }, "shadow_sample": 0.5, "ttl": "1m 30s", "stale_while_revalidate": "2s", "stale_if_error": "1h",
-        "cache_status": true, "stream_followers": false,
+        "cache_status": true, "stream_followers": false, "limit_bypassed": true,
         "identity": { "headers": ["x-a"], "ignore_headers": ["x-b*"], "ignore_cookies": ["_ga"], "rfc9111_authorization": true },
         "limits": {
             "wait_timeout": "250ms", "max_work": "3s", "lease_ttl": "4s", "uncacheable_ttl": "5s", "body_timeout": "6s", "max_body": 7,
@@ -51,6 +51,7 @@ fn fields_equal_their_methods() {
         .stale_if_error(secs(3600))
         .cache_status(true)
         .stream_followers(false)
+        .limit_bypassed(true)
         .identity(Identity::new().ignore_header("x-b*").header("x-a").ignore_cookies(["_ga"]).rfc9111_authorization())
         .limits(limits.overload(Overload::Refuse { retry_after: secs(13) }))
         .http_caching(caching.cache_ranges(true).cache_post(true).normalize_headers(true).request_directives(true));

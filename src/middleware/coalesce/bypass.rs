@@ -1,11 +1,17 @@
 //! Calls of the inner service for one client only.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    future::pending,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
 
 use http::request::Parts;
+use tokio::time::Instant;
 
-use super::respond::with_outcome;
+use super::respond::{overloaded, with_outcome};
 use crate::{
+    group::{Call, CallKind, HeldPermit, with_permit},
     middleware::{
         body::reply_body::ReplyBody,
         context::{
@@ -14,9 +20,14 @@ use crate::{
         },
         inner::{InnerRequest, InnerResponse, InnerResult, ReplyResult},
         outcome::{BypassReason, Outcome},
-        request::{advice::Advice, classify::header_with_reason, nesting::mark_bypass},
+        request::{
+            advice::Advice,
+            classify::header_with_reason,
+            nesting::{Receipt, mark_bypass},
+        },
     },
-    monitor::{ExecutionResult, MonitoredExecution, MonitoredRequest},
+    monitor::{ExecutionResult, MonitoredExecution, MonitoredRequest, RequestOutcome},
+    sync::lock,
 };
 
 /// Sends a request, and passes its response on as it is.
@@ -34,6 +45,69 @@ pub(crate) async fn call_alone(
         inspect_ignored_purge(&context.config, &route, response.extensions());
     }
     as_bypass(context, response, reason)
+}
+
+/// Sends a read that bypasses once it has a permit, unless an inner layer decides about it. It has waited since `started`.
+pub(crate) async fn call_with_permit(
+    context: &Arc<Context>,
+    mut request: Box<InnerRequest>,
+    reason: BypassReason,
+    started: Instant,
+    monitored: &mut MonitoredRequest,
+) -> ReplyResult {
+    let position = context.position();
+    let (destination, is_passed_on) = position.destination_of_bypass(&request.head);
+    let route = route_of_bypass(&context.config, &request.head);
+    let receipt = Receipt::attach(&mut request.head.extensions);
+    let request = Mutex::new(Some(request));
+
+    let limited = async {
+        let call = Call { kind: CallKind::Bypass, ..context.config.call(started) };
+        let send = || {
+            let request = lock(&request).take().expect("a request is sent once");
+            send_counted(context, request, reason, monitored, |request| request.send())
+        };
+        with_permit(&call, send).await
+    };
+    // Another request can show meanwhile that this one need not wait.
+    let needs_no_permit = async {
+        if !is_passed_on {
+            position.finds_inner_layer(&destination).await;
+        }
+        let unsent = lock(&request).take();
+        match unsent {
+            Some(request) => request,
+            None => pending().await,
+        }
+    };
+    let response = tokio::select! {
+        biased;
+        request = needs_no_permit => Err(request),
+        response = limited => Ok(response),
+    };
+
+    let response = match response {
+        Ok(Ok(response)) => response?,
+        Ok(Err(refusal)) => {
+            let reason = BypassReason::from(refusal);
+            monitored.set(|| RequestOutcome::Refused(reason.text()));
+            return Ok(overloaded(&context.config, reason).expect("only `Overload::Refuse` refuses a request"));
+        }
+        Err(mut request) => {
+            let mut execution = count_alone(context, &mut request.head, reason, monitored);
+            let response = request.send().await;
+            execution.set(ExecutionResult::of_bypass(&response));
+            response?
+        }
+    };
+
+    if receipt.has_reached_inner_layer() {
+        position.confirm(&destination);
+    } else if is_passed_on && response.status().is_success() {
+        position.refute(&destination);
+    }
+    route.inspect(|route| inspect_ignored_purge(&context.config, route, response.extensions()));
+    as_bypass(context, Ok(response), reason)
 }
 
 /// Returns the response of a call for one client, with its outcome.
@@ -56,6 +130,9 @@ pub(super) fn send_counted<S: FnOnce(Box<InnerRequest>) -> InnerResponse + Send 
     let call = async move {
         if let Some(context) = holder {
             context.name_permit(&request.head);
+            if let Some(permit) = context.config.limiter.as_ref().and_then(HeldPermit::current) {
+                request.head.extensions.insert(permit);
+            }
         }
         let response = send(request).await;
         execution.set(ExecutionResult::of_bypass(&response));

@@ -37,6 +37,8 @@ pub(crate) struct Config {
     pub(super) limits: Limits,
     /// Enforces `max_executions`.
     pub(super) limiter: Option<Arc<Limiter>>,
+    /// Reads that bypass take permits too.
+    pub(super) limit_bypassed: bool,
     pub(super) invalidation: Invalidation,
     pub(super) family: Family,
     pub(super) semantics: ResponseSemantics,
@@ -69,6 +71,7 @@ impl Config {
             tags: TagConfig::default(),
             limits: Limits::default(),
             limiter: None,
+            limit_bypassed: false,
             invalidation: Invalidation::default(),
             family: Family::default(),
             semantics,
@@ -90,6 +93,11 @@ impl Config {
             limiter: self.limiter.clone(),
             ..Call::new(CallKind::Request, self.limits.options)
         }
+    }
+
+    /// Returns whether reads that bypass need a permit.
+    pub(super) fn limits_bypassed(&self) -> bool {
+        self.limit_bypassed && self.limiter.is_some()
     }
 
     /// Gives the key of a read the tags with which the rules of its family purge its response.

@@ -308,6 +308,12 @@ impl GrpcSingleflightLayer {
         self
     }
 
+    /// Makes calls of listed methods that bypass the layer wait for a permit too, like
+    /// [`SingleflightLayer::limit_bypassed`](crate::middleware::SingleflightLayer::limit_bypassed). Default: off.
+    pub fn limit_bypassed(self, limit_bypassed: bool) -> Self {
+        self.set(|config| config.limit_bypassed = limit_bypassed)
+    }
+
     /// Propagates task-local values into calls that outlive their request, like
     /// [`SingleflightLayer::scope`](crate::middleware::SingleflightLayer::scope).
     pub fn scope<F>(self, scope: impl Fn(InnerCall) -> F + Send + Sync + 'static) -> Self

@@ -261,8 +261,8 @@ impl<M> SingleflightLayer<M> {
     /// overload the database. Default: no limit.
     ///
     /// Pass a number, or an [`ExecutionLimit`] to share the limit with other layers and groups. Misses above the limit are
-    /// queued, and under overload served newest first. Hits and followers take no permit, nor do requests that are never coalesced, such as
-    /// writes. [`Limits::wait_timeout`] and [`Limits::max_waiting`] bound the queue, and [`Limits::overload`] decides what
+    /// queued, and served in order until clients give up or the queue keeps growing. Hits, followers and writes take no permit, and reads
+    /// that bypass take one only with [`limit_bypassed`](Self::limit_bypassed). [`Limits::wait_timeout`] and [`Limits::max_waiting`] bound the queue, and [`Limits::overload`] decides what
     /// happens beyond those bounds. See [Protecting the database](crate::docs::database#everything-is-cold) for details.
     ///
     /// # Panics
@@ -271,6 +271,23 @@ impl<M> SingleflightLayer<M> {
     pub fn max_executions(mut self, limit: impl Into<ExecutionLimit>) -> Self {
         self.context.set_limit(limit.into());
         self
+    }
+
+    /// Makes reads that bypass the layer, such as those of signed-in users, wait for a permit of
+    /// [`max_executions`](Self::max_executions) too. They still share nothing. Default: off.
+    ///
+    /// Such a read returns its permit with the head of its response, so turn this off on a clone for long polls. Writes, uploads and
+    /// upgrades take no permit. Of several layers on a path, the innermost one decides. See [Protecting the
+    /// database](crate::docs::database#reads-that-bypass).
+    ///
+    /// ```
+    /// use tower_singleflight::{SingleflightLayer, backend::Memory};
+    ///
+    /// let pages = SingleflightLayer::new(Memory::new(), "pages").max_executions(20).limit_bypassed(true);
+    /// let long_polls = pages.clone().limit_bypassed(false);
+    /// ```
+    pub fn limit_bypassed(self, limit_bypassed: bool) -> Self {
+        self.set(|config| config.limit_bypassed = limit_bypassed)
     }
 
     /// Streams a large or slow body to the waiting requests on all replicas while it is being produced. This applies to a body

@@ -138,6 +138,15 @@ pub(crate) fn announces_content(headers: &HeaderMap) -> bool {
         || headers.get(header::CONTENT_LENGTH).is_some_and(|length| length != "0")
 }
 
+/// Returns whether a read has a header with which it may be a write, an upload or an upgrade, whose client would keep a permit.
+pub(crate) fn may_outlast_a_read(headers: &HeaderMap, identity: &Identity, content: Content) -> bool {
+    lines_with_reason(headers, identity).any(|(.., reason)| match reason {
+        BypassReason::Override | BypassReason::Upgrade => true,
+        BypassReason::Content | BypassReason::Expect => content == Content::Forbidden,
+        _ => false,
+    })
+}
+
 /// Returns whether the client accepts only a cached response.
 pub(crate) fn is_only_if_cached(headers: &HeaderMap) -> bool {
     list_contains(headers, header::CACHE_CONTROL, "only-if-cached")

@@ -8,7 +8,14 @@
 //! gateway, which waits for the service. So the request of each leader has a header with the fence of its flight, and a part of the
 //! key's hash.
 
-use std::{mem, pin::Pin, sync::Arc};
+use std::{
+    mem,
+    pin::Pin,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+};
 
 use http::{Extensions, HeaderMap, HeaderName, HeaderValue, request::Parts};
 use tokio::sync::SetOnce;
@@ -21,7 +28,7 @@ use super::{
 };
 use crate::{
     backend::Fence,
-    group::Ancestors,
+    group::{Ancestors, HeldPermit},
     key::Key,
     monitor::{Claim, IS_COUNTING, MonitoredExecution},
 };
@@ -131,6 +138,22 @@ pub(crate) fn mark_bypass(extensions: &mut Extensions, layer: &Arc<Position>, ex
     }
 }
 
+/// Shows whether a request that bypasses has reached an inner layer that decides about it.
+#[derive(Clone, Default)]
+pub(crate) struct Receipt(Arc<AtomicBool>);
+
+impl Receipt {
+    pub(crate) fn attach(extensions: &mut Extensions) -> Self {
+        let receipt = Self::default();
+        extensions.insert(receipt.clone());
+        receipt
+    }
+
+    pub(crate) fn has_reached_inner_layer(&self) -> bool {
+        self.0.load(Ordering::Relaxed)
+    }
+}
+
 /// What a layer does with a request that it has just received.
 pub(crate) enum Arrival {
     /// Handle it, below this many layers with the same keys.
@@ -149,6 +172,8 @@ pub(crate) fn arrive(head: &mut Parts, layer: &Arc<Position>, applies: &dyn Fn(&
         head.extensions.remove::<OuterLayers>();
         head.extensions.remove::<Claim>();
         head.extensions.remove::<Effect>();
+        head.extensions.remove::<HeldPermit>();
+        head.extensions.remove::<Receipt>();
         head.extensions.remove::<SentHeaders>();
         return Arrival::Handle { depth: 0 };
     }
@@ -166,9 +191,15 @@ pub(crate) fn arrive(head: &mut Parts, layer: &Arc<Position>, applies: &dyn Fn(&
     }
 
     outer.iter().filter(|outer| takes_over(outer.is_grpc)).for_each(|outer| outer.route_has_inner_layer(head));
+    let takes_over_bypass = takes_over(outer.nearest.is_grpc);
     let depth = outer.iter().filter(|outer| outer.shares_keys_with(layer)).count();
     if IS_COUNTING && let Some(claim) = head.extensions.remove::<Claim>() {
         claim.take();
+    }
+    if takes_over_bypass {
+        // The outer layer has not known that this one decides.
+        head.extensions.remove::<HeldPermit>().inspect(HeldPermit::release);
+        head.extensions.remove::<Receipt>().inspect(|receipt| receipt.0.store(true, Ordering::Relaxed));
     }
     if applies {
         Advice::cancel(&mut head.extensions);

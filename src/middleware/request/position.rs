@@ -185,7 +185,7 @@ impl Position {
     }
 
     /// Completes when the route of a request is known to have an inner layer.
-    pub(super) async fn finds_inner_layer(&self, destination: &Destination) {
+    pub(crate) async fn finds_inner_layer(&self, destination: &Destination) {
         let route = destination.route;
         let flights = {
             let mut watched = self.watched.lock();
@@ -219,6 +219,14 @@ impl Position {
 
     pub(crate) fn destination(&self, head: &Parts, key: &Key) -> Destination {
         Destination { route: self.route_or_shape(head), uri: Id::of_uri(&head.method, key) }
+    }
+
+    /// Returns the destination of a request without a key, and whether it is expected to reach an inner layer.
+    pub(crate) fn destination_of_bypass(&self, head: &Parts) -> (Destination, bool) {
+        let uri = Id::new(&head.method, original(head).path().as_bytes());
+        let is_passed_on =
+            self.is_route_passed_on(head) || self.uris.lock_if_used().is_some_and(|uris| uris.get(&uri).is_some());
+        (Destination { route: self.route_or_shape(head), uri }, is_passed_on)
     }
 
     /// Notes that a request has reached an inner layer.

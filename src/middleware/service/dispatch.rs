@@ -12,7 +12,7 @@ use crate::{
     middleware::{
         body::reply_body::Reply,
         coalesce::{
-            bypass::call_alone,
+            bypass::{call_alone, call_with_permit},
             hit::{expects_remote_hit, hit_key, inspect_hit, local_hit, remote_hit},
             miss::Miss,
             ranges::{answer_with_parts, may_use_parts},
@@ -156,6 +156,10 @@ async fn follow_route(
         Route::Bypass(reason) => {
             context.check_rules_for_read(&mut request.head);
             call_alone(context, request, reason, monitored).await
+        }
+        Route::LimitedBypass(reason) => {
+            context.check_rules_for_read(&mut request.head);
+            Box::pin(call_with_permit(context, request, reason, started, monitored)).await
         }
         Route::NotCached => Ok(not_cached()),
     }

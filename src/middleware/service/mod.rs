@@ -197,7 +197,8 @@ where
         if route::is_grpc_write(&context.config, calls, &head) {
             return dispatch(context, inner, head, RequestBody::untouched(body), Route::Write(None));
         }
-        if let Some(reason) = route::grpc_bypass_reason(context, calls, &mut head) {
+        let bypass = route::grpc_bypass_reason(context, calls, &mut head);
+        if let Some(reason) = bypass.filter(|reason| !route::is_limited_call(&context.config, *reason)) {
             return dispatch(context, inner, head, RequestBody::untouched(body), Route::Bypass(reason));
         }
 
@@ -209,7 +210,7 @@ where
         ResponseFuture::erased(Box::pin(async move {
             let mut monitored = context.monitor.request(|| original(&head).path());
             let result = async {
-                let (route, body) = route::grpc_call(&context.config, &calls, deadline, &mut head, body).await;
+                let (route, body) = route::grpc_call(&context.config, &calls, bypass, deadline, &mut head, body).await;
                 dispatch_after_body(&context, inner, head, body, route, &mut monitored).await
             };
             let result = match deadline {

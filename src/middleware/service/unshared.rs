@@ -130,7 +130,7 @@ impl<'a> OffOrShadow<'a> {
         let mode = self.mode;
         let calls = Arc::clone(calls);
         ResponseFuture::boxed(async move {
-            let (route, body) = route::grpc_call(&context.config, &calls, None, &mut copy, body).await;
+            let (route, body) = route::grpc_call(&context.config, &calls, None, None, &mut copy, body).await;
             OffOrShadow { context: &context, mode }.serve(inner, head, body, Some((route, copy))).await
         })
     }
@@ -173,7 +173,7 @@ impl<'a> OffOrShadow<'a> {
         let reporter = routed.and_then(|(route, copy)| {
             match route {
                 Route::Coalesce(key, conditions) => return self.shadow_flight(&key, copy, conditions),
-                Route::Bypass(reason) => self.count_bypass(head, reason),
+                Route::Bypass(reason) | Route::LimitedBypass(reason) => self.count_bypass(head, reason),
                 Route::NotCached => self.count_bypass(head, BypassReason::OnlyIfCached),
                 Route::Write(_) => {}
             }
