@@ -80,7 +80,8 @@ impl Limits {
     }
 
     /// Sets how long the inner service may run before it is considered hung. Another request is then sent to it, and the first
-    /// response serves everyone waiting. Default: 60 s.
+    /// response serves everyone waiting. Default: 60 s. That happens much sooner if [clients give up and
+    /// retry](crate::docs::guarantees#when-clients-give-up-on-an-execution).
     ///
     /// The client whose request hangs keeps waiting for its own response. To limit that, add a timeout outside the layer.
     ///

@@ -78,6 +78,8 @@ struct Leader {
     lease: Duration,
     deadline: Instant,
     hedge: Hedge,
+    /// Its flight offers a stream.
+    has_offered: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -216,7 +218,14 @@ impl Slot {
         }
         state.fence = Fence(now.as_micros().max(state.fence.next().0));
         let Begin { owner, lease, .. } = begin;
-        state.leader = Some(Leader { owner, inbox, lease, deadline: now.after(lease), hedge: Hedge::Unneeded });
+        state.leader = Some(Leader {
+            owner,
+            inbox,
+            lease,
+            deadline: now.after(lease),
+            hedge: Hedge::Unneeded,
+            has_offered: false,
+        });
         let begun = Begun::Lead { fence: state.fence, failures: state.failures, is_uncacheable, previous, watch: () };
         self.extend_state(retention);
         begun
@@ -317,6 +326,15 @@ impl Slot {
             let notice = if reason == Reason::ERROR { Notice::ERROR } else { Notice::Retry };
             return ended.flat_map(|flight| flight.waiting).map(|inbox| (inbox, notice)).collect();
         }
+        // Work that has lost its clients is cancelled sooner or later, and its hedge goes on.
+        if let Some(leader) = state.leader.as_mut().filter(|leader| leader.owner == owner && !leader.has_offered)
+            && let (Hedge::Granted(hedger), Reason::Abandon) = (leader.hedge, reason)
+            && hedger != owner
+        {
+            leader.owner = hedger;
+            return Notices::new();
+        }
+
         let is_shared = state.leader.take().is_some_and(|leader| leader.is_shared());
         let notice = match reason {
             Reason::Retry => {
@@ -451,6 +469,7 @@ impl Slot {
         state.failures = 0;
         state.dead_leaders = 0;
         state.uncacheable_until = Instant::ZERO;
+        state.leader.iter_mut().for_each(|leader| leader.has_offered = true);
         state.is_suspect &= state.waiting.len() > served;
         (true, state.waiting.iter().copied().collect())
     }

@@ -9,6 +9,7 @@ use axum::{
     response::{IntoResponse, Response},
     routing::any,
 };
+use support::log::Log;
 use tokio::{
     task::JoinHandle,
     time::{Instant, sleep, timeout},
@@ -125,6 +126,23 @@ async fn read_keeps_its_permit_after_its_client_has_left() {
     let app = routes().layer(limited());
     occupy(&app).await.abort();
     assert!(!passes(&app, signed_in("/page", "a")).await);
+}
+
+/// Fails if a queue counts as standing only when one client has waited for a second.
+#[tokio::test(start_paused = true)]
+async fn hung_reads_are_logged_although_few_clients_wait_briefly() {
+    let log = Log::install();
+    let app = routes().layer(limited().identity(Identity::new().ignore_header("cookie")));
+    let _slow = spawn(&app, get_with("http://a.test/slow", "cache-control", "no-store"));
+    for _ in 0..3 {
+        sleep(secs(2)).await;
+        assert!(
+            timeout(millis(500), send(&app, get_with("http://a.test/page", "cache-control", "no-store")))
+                .await
+                .is_err()
+        );
+    }
+    log.assert(&[&["WARN", "queue for the 1 permits", "\"/slow\" (1)"]]);
 }
 
 #[tokio::test(start_paused = true)]

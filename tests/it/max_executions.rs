@@ -343,6 +343,22 @@ async fn abandoned_work_keeps_its_permit_until_it_ends() {
     assert_eq!(database.peak(), 1);
 }
 
+/// Fails if work beyond the limit outlasts its clients too. Nothing bounds it, so it would pile up.
+#[tokio::test(start_paused = true)]
+async fn abandoned_work_beyond_the_limit_is_cancelled() {
+    let [group] = groups(1, |group| group.wait_timeout(secs(1)).max_detached(0));
+    occupy(&group, secs(10)).await;
+    let (running, ended) = tokio::sync::oneshot::channel::<()>();
+    let work = async move || {
+        sleep(secs(5)).await;
+        running.send(()).unwrap();
+        Ok::<_, Infallible>(1)
+    };
+
+    assert!(timeout(secs(2), group.run(1_u32, work)).await.is_err());
+    assert!(ended.await.is_err());
+}
+
 /// Fails if a body that may come from a cursor runs without a permit, or if an event stream keeps its permit.
 #[tokio::test(start_paused = true)]
 async fn permit_lasts_until_the_end_of_a_shared_body_that_is_no_event_stream() {

@@ -81,6 +81,29 @@ async fn retry_escapes_a_hung_execution_on_any_replica() {
     }
 }
 
+/// Fails if a retry that is faster than the news of its departure waits for its whole timeout.
+#[tokio::test(start_paused = true)]
+async fn immediate_retry_escapes_too() {
+    for retried_on in [0, 1] {
+        let server = Server::start();
+        let fleet = Fleet::new(&server, &[HANGS, QUICK], |layer| layer).await;
+        let _first = fleet.get(0, 0, SECOND);
+        sleep(SECOND - MOMENT).await;
+        assert_eq!(fleet.get(retried_on, 0, SECOND).await.unwrap().as_deref(), Some("1"));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn hung_hedge_delays_that_of_another_key_by_five_seconds() {
+    let server = Server::start();
+    let fleet = Fleet::new(&server, &[HANGS, HANGS, HANGS, QUICK], |layer| layer).await;
+    for page in [0, 0, 1] {
+        assert_eq!(fleet.get(0, page, SECOND).await.unwrap(), None);
+    }
+    let page = takes(3 * SECOND..3 * SECOND + 5 * MOMENT, fleet.get(0, 1, HANGS)).await;
+    assert_eq!(page.unwrap().as_deref(), Some("3"));
+}
+
 /// Fails if the callers of the hung leader go on waiting for it.
 #[tokio::test(start_paused = true)]
 async fn result_of_a_hedge_serves_all_who_wait() {
@@ -146,14 +169,14 @@ async fn slow_work_with_patient_callers_runs_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn slow_database_receives_one_hedge_per_replica_at_a_time() {
+async fn slow_database_receives_one_hedge_per_replica_in_five_seconds() {
     const TIMES: [Duration; 1] = [Duration::from_secs(10)];
     let server = Server::start();
     let fleet = Fleet::new(&server, &TIMES, |layer| layer).await;
     for round in 0..9 {
         answers((0..30).map(|page| fleet.get((round + page) % 3, page, SECOND)).collect::<Vec<_>>()).await;
     }
-    assert!((31..=33).contains(&fleet.database.peak()), "{}", fleet.database.peak());
+    assert!((31..=36).contains(&fleet.database.peak()), "{}", fleet.database.peak());
 }
 
 #[tokio::test(start_paused = true)]

@@ -127,10 +127,11 @@ impl Queueing {
     ) -> Result<(ExecutionPermit, WaitingClient<'_>), Uncoordinated> {
         let mut admission = Admission::default();
         let has_place = admission.enter(self, self.priority, Wanted::ONCE).is_some();
+        // Dropped before the place, so that the queue still has a client when it learns of the departure.
         let client = WaitingClient { work: self, ticket: admission.ticket };
         queued();
 
-        let turn = poll_fn(move |cx| admission.poll(cx, self, Wanted::ONCE));
+        let turn = poll_fn(|cx| admission.poll(cx, self, Wanted::ONCE));
         let permit = match self.deadline {
             _ if !has_place => self.beyond_queue(self.priority, Uncoordinated::Overloaded),
             None => turn.await,

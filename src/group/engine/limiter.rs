@@ -64,7 +64,11 @@ pub(crate) struct Turn {
 }
 
 /// The right to run one execution, until it is dropped.
-pub(crate) struct ExecutionPermit(Arc<Limiter>);
+pub(crate) struct ExecutionPermit {
+    limiter: Arc<Limiter>,
+    /// It is beyond the limit.
+    pub(super) is_overdrawn: bool,
+}
 
 impl Limiter {
     pub(super) fn new(backend: &AnyBackend, name: &str, executions: u64) -> Arc<Self> {
@@ -145,7 +149,7 @@ impl Limiter {
     /// Returns a permit beyond the limit, for work that runs in any case.
     pub(crate) fn overdraw(self: &Arc<Self>) -> ExecutionPermit {
         self.0.change(|state, _| state.share.overdraw());
-        ExecutionPermit(Arc::clone(self))
+        ExecutionPermit { limiter: Arc::clone(self), is_overdrawn: true }
     }
 
     /// Like [`overdraw`](Self::overdraw), for work that has left the queue for this reason.
@@ -300,7 +304,7 @@ impl Future for Turn {
         ready!(Pin::new(&mut self.admitted).poll(cx)).expect("the limiter keeps the sender of each waiter");
         self.has_permit = true;
         self.limiter.0.monitor.waited(self.queued_at.elapsed());
-        Poll::Ready(ExecutionPermit(Arc::clone(&self.limiter)))
+        Poll::Ready(ExecutionPermit { limiter: Arc::clone(&self.limiter), is_overdrawn: false })
     }
 }
 
@@ -322,12 +326,12 @@ impl Drop for Turn {
 
 impl ExecutionPermit {
     pub(crate) fn limiter(&self) -> &Arc<Limiter> {
-        &self.0
+        &self.limiter
     }
 }
 
 impl Drop for ExecutionPermit {
     fn drop(&mut self) {
-        self.0.0.change(|state, now| state.share.release(now));
+        self.limiter.0.change(|state, now| state.share.release(now));
     }
 }

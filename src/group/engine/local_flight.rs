@@ -59,6 +59,8 @@ pub(crate) struct FlightState<T> {
     pub(crate) work_waits: bool,
     /// The ticket with which its work is queued, or has received its permit.
     pub(super) ticket: Option<Ticket>,
+    /// When work has last started.
+    pub(super) last_start: Option<Instant<Local>>,
 }
 
 impl<T> LocalFlight<T> {
@@ -73,6 +75,7 @@ impl<T> LocalFlight<T> {
             driver_waker: None,
             work_waits: false,
             ticket: None,
+            last_start: None,
         };
         let now = tokio::time::Instant::now();
         Self {

@@ -397,7 +397,7 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
             let now = waiter.flight.now();
             time_left = waiter.flight.update_at(now, |state| {
                 // Work that has only just started is as good as its own.
-                let worked = state.flight.runs_since().map_or(wait_timeout, |since| now.since(since));
+                let worked = state.last_start.map_or(wait_timeout, |since| now.since(since));
                 match wait_timeout.saturating_sub(worked) {
                     Duration::ZERO => (wait_timeout, Some(Input::Impatient { caller })),
                     left => (left, None),

@@ -24,6 +24,8 @@ use crate::{
 /// Where running work keeps its permit, so that its nested calls can return it and take another one.
 pub(crate) struct PermitSlot {
     limiter: Arc<Limiter>,
+    /// The work has started beyond the limit.
+    is_overdrawn: bool,
     state: Mutex<SlotState>,
     /// The slot of the outer work, if this work runs for a nested call.
     outer: Option<Arc<PermitSlot>>,
@@ -64,9 +66,9 @@ impl PermitSlot {
         }
     }
 
-    /// Returns whether the work still counts against its limit.
-    pub(super) fn is_counted(&self) -> bool {
-        !lock(&self.state).is_over
+    /// Returns whether the limit still bounds such work, so that it can outlast its clients without piling up.
+    pub(super) fn is_bounded(&self) -> bool {
+        !self.is_overdrawn && !lock(&self.state).is_over
     }
 
     fn end(&self) -> Option<ExecutionPermit> {
@@ -95,9 +97,10 @@ impl PermitGuard {
     /// Puts the permit into a new slot, which becomes the innermost one of the work. `name` is that of its layer or group.
     pub(super) fn new(permit: ExecutionPermit, name: Option<&str>, innermost: &mut Option<Arc<PermitSlot>>) -> Self {
         let limiter = Arc::clone(permit.limiter());
+        let is_overdrawn = permit.is_overdrawn;
         let holder = name.map(|name| limiter.holder(name));
         let state = Mutex::new(SlotState { permit: Some(permit), holder, waits: 0, is_over: false });
-        let slot = Arc::new(PermitSlot { limiter, state, outer: innermost.take() });
+        let slot = Arc::new(PermitSlot { limiter, is_overdrawn, state, outer: innermost.take() });
         *innermost = Some(Arc::clone(&slot));
         Self { slot }
     }

@@ -110,8 +110,8 @@ impl<T: Send + 'static> Uninterrupted<T> {
 
 impl<T: Send + 'static> Drop for Uninterrupted<T> {
     fn drop(&mut self) {
-        let is_counted = self.slot.as_ref().is_some_and(|slot| slot.is_counted());
-        if let (Some(work), true, Ok(runtime)) = (self.work.take(), is_counted, Handle::try_current()) {
+        let is_bounded = self.slot.as_ref().is_some_and(|slot| slot.is_bounded());
+        if let (Some(work), true, Ok(runtime)) = (self.work.take(), is_bounded, Handle::try_current()) {
             runtime.spawn(timeout(self.max_work, work));
         }
     }

@@ -382,8 +382,8 @@ impl Broadcast<'_> {
             }
             tokio::select! {
                 biased;
-                // Only the end of the flight withdraws an offer.
-                () = context.engine.process_state().until_stopping(), if self.outlet.is_some() => return,
+                // Only the end of the flight withdraws an offer, and without one, other replicas would wait for the whole recording.
+                () = context.engine.process_state().until_stopping() => return,
                 () = self.until_next_look(LOOK.min(left)) => {}
             }
         }
@@ -428,7 +428,8 @@ impl Broadcast<'_> {
                 () = spool.until_closing() => if !self.finds_reader().await {
                     return Reach::All;
                 },
-                () = self.until_next_look(LOOK) => {}
+                // Later requests would wait in vain after an expiry too.
+                _ = timeout(LOOK, self.context.engine.ledger.until(|| !self.is_current())) => {}
             }
         }
 

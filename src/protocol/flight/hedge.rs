@@ -4,11 +4,16 @@
 //! [`HEDGE_AFTER`], wants a *hedge*. The driver waits until there is room for one, and the store grants one per flight. A hedge on another
 //! replica shares the lease and the fence of the leader, so the first result is stored and ends the flight for both.
 
+use core::time::Duration;
+
 use super::{
     super::lease::{Fence, HEDGE_AFTER},
     Attempt, CallerId, Flight, Instant, Joins, Output, Uncoordinated,
     phase::{Leading, Lease, Others, Phase},
 };
+
+/// A retry can be this much faster than the news that its client has given up.
+const OVERTAKES: Duration = Duration::from_millis(100);
 
 /// How far the hedge of one flight has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -70,11 +75,18 @@ impl Flight {
         self.callers.keys().any(|caller| !self.is_running(*caller)) && !self.has_strict_callers()
     }
 
+    fn has_new_caller(&self, now: Instant, within: Duration) -> bool {
+        self.callers.values().next_back().is_some_and(|last| now.since(last.joined) <= within)
+    }
+
     /// Notes that a waiting caller leaves. Its retry may reach another replica.
-    pub(super) fn give_up(&mut self) {
+    pub(super) fn give_up(&mut self, now: Instant) {
         if let (Some(fence), None) = (self.hedgeable(), self.hedge()) {
             self.set_hedge(Hedge::GivenUp);
             self.outputs.extend((fence > Fence::NONE).then_some(Output::GiveUp { fence }));
+            if self.has_new_caller(now, OVERTAKES) {
+                self.arrived(now);
+            }
         }
     }
 
@@ -87,11 +99,13 @@ impl Flight {
         }
     }
 
-    /// Notes what the store says about the flight that this begin is about to follow. It counts if the begin was sent for new callers.
-    pub(super) fn given_up(&mut self, attempt: Attempt, fence: Fence) {
+    /// Notes what the store says about the flight that this begin is about to follow. It counts for new callers, and for those whose own
+    /// begin was just too early, which is one check ago.
+    pub(super) fn given_up(&mut self, now: Instant, attempt: Attempt, fence: Fence) {
         let is_current = matches!(self.phase, Phase::Beginning { attempt: current, .. } if current == attempt);
         let is_open = self.hedge.is_none_or(|(known, hedge)| known != fence || hedge == Hedge::GivenUp);
-        if is_current && is_open && self.asked > self.confirmed {
+        let is_new = self.asked > self.confirmed || self.has_new_caller(now, self.timing.trust / 2 + OVERTAKES);
+        if is_current && is_open && is_new {
             self.hedge = Some((fence, Hedge::Wanted));
         }
     }

@@ -29,7 +29,10 @@ impl Flight {
 
         self.count_followed_round(now);
         let is_alone = others != Others::Wait || lease.is_ok_and(|lease| lease.is_hedge);
-        let count = if is_alone { 1 } else { self.runner_count(lease.ok().map(|lease| lease.failures)) };
+        // The last round of a follower is no reason to expect a failure if the store has caused it.
+        let in_store = lease
+            .map_or_else(|reason| (reason == Uncoordinated::Unavailable).then_some(0), |lease| Some(lease.failures));
+        let count = if is_alone { 1 } else { self.runner_count(in_store) };
         let runners = self.choose(now, count, lease.map_or(Fence::NONE, |lease| lease.fence));
         if runners.is_empty() {
             if let Ok(lease) = lease {

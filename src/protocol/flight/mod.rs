@@ -217,11 +217,6 @@ impl Flight {
         self.awaited.map(|(_, since)| since)
     }
 
-    /// Returns since when the work of this replica runs.
-    pub fn runs_since(&self) -> Option<Instant> {
-        if let Phase::Leading(leading) = &self.phase { Some(leading.started) } else { None }
-    }
-
     /// Returns the number of callers that wait, and the number of all that have joined.
     pub fn callers(&self) -> (usize, Joins) {
         (self.callers.len(), self.joins)
@@ -293,7 +288,7 @@ impl Flight {
             Input::Permitted => self.permitted(now),
             Input::Park => self.park(),
             Input::LeaderParked => self.awaited = None,
-            Input::GivenUp(attempt, fence) => self.given_up(attempt, fence),
+            Input::GivenUp(attempt, fence) => self.given_up(now, attempt, fence),
             Input::RoomForHedge => self.ask_for_hedge(now),
             Input::Hedged(attempt, is_granted) => self.hedged(now, attempt, is_granted),
             Input::Recalled => self.recalled(),
@@ -439,7 +434,7 @@ impl Flight {
 
     fn leave(&mut self, now: Instant, caller: CallerId) {
         if self.callers.remove(&caller).is_some_and(|left| !left.strict) {
-            self.give_up();
+            self.give_up(now);
         }
         match &mut self.phase {
             Phase::Finishing(Finishing { landing, unconfirmed, .. }) => {

@@ -88,6 +88,8 @@ pub(super) struct Queue {
     others: Others,
     /// The time of the last permit for a client.
     last_start: Option<Instant>,
+    /// The first and the last departure since then.
+    unserved: Option<(Instant, Instant)>,
     /// The number of permits in a row that have passed over the oldest client.
     passed_over: u8,
     /// The next of the [`TURNS`].
@@ -124,7 +126,9 @@ impl Queue {
 
     /// Returns whether clients have been waiting or leaving for long enough to warn of it.
     pub(super) fn is_standing(&self, now: Instant) -> bool {
-        let is_overloaded = self.overload.is_lasting() || self.overload.keeps_losing_clients(now);
+        let is_stuck =
+            self.unserved.is_some_and(|(first, last)| last.since(first) >= SECOND && now.since(last) < SECOND);
+        let is_overloaded = is_stuck || self.overload.is_lasting() || self.overload.keeps_losing_clients(now);
         self.has_old_client(now) || self.clients > 0 && is_overloaded
     }
 
@@ -155,6 +159,7 @@ impl Queue {
         // Without a queue, no order could have served it.
         if self.clients > 0 {
             self.overload.note_departure(now, ticket.0, waited);
+            self.unserved = Some((self.unserved.map_or(now, |(first, _)| first), now));
         }
     }
 
@@ -178,6 +183,7 @@ impl Queue {
             }
             self.passed_over = if next == oldest { 0 } else { (self.passed_over + 1).min(OLDEST_TURN) };
             self.last_start = Some(now);
+            self.unserved = None;
         }
         self.remove(next).map(|_| next)
     }

@@ -24,6 +24,11 @@ if state[1] ~= ARGV[1] and hedger ~= ARGV[1] or tonumber(state[4]) <= floor then
   end
   return 0
 end
+-- Work that has lost its clients is cancelled sooner or later, and its hedge goes on.
+if hedger and hedger ~= ARGV[1] and ARGV[2] == 'abandon' and redis.call('HGET', KEYS[2], 'p') == false then
+  redis.call('HSET', KEYS[2], 'o', hedger)
+  return 1
+end
 -- The first write, for a full server.
 redis.call('HDEL', KEYS[2], 'o', 'i', 'w', 'p')
 if ARGV[2] == 'uncacheable' then

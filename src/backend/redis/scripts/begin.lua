@@ -176,6 +176,9 @@ if state.f then
   if failures > 0 or state.n then
     redis.call('HSET', KEYS[2], 'n', failures, 'k', dead)
   end
+  if state.p then
+    redis.call('HDEL', KEYS[2], 'p')
+  end
   if waiting == '' and state.w then
     redis.call('HSET', KEYS[2], 'w', '')
   end

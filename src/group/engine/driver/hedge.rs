@@ -4,9 +4,13 @@ use std::{
     pin::Pin,
     sync::Arc,
     task::{Context, Poll},
+    time::Duration,
 };
 
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::{
+    sync::{OwnedSemaphorePermit, Semaphore},
+    time::timeout,
+};
 
 use crate::{
     group::{
@@ -20,6 +24,9 @@ use crate::{
     },
 };
 
+/// A hedge can hang too, so the next one waits no longer than this.
+const LONGEST_TURN: Duration = Duration::from_secs(5);
+
 /// What a hedge holds while it runs.
 pub(super) struct Room {
     pub(super) turn: OwnedSemaphorePermit,
@@ -27,13 +34,16 @@ pub(super) struct Room {
     pub(super) permit: Option<ExecutionPermit>,
 }
 
-/// Returns work that keeps the turn until it ends, even if another result outruns it.
+/// Returns work that keeps the turn, even if another result outruns it.
 pub(super) fn as_hedge<T: 'static>(work: Work<T>, turn: OwnedSemaphorePermit) -> Work<T> {
     lease(LeaseEvent::Hedged);
     Box::new(move |start| {
-        let work = work(start);
+        let mut work = work(start);
         Box::pin(async move {
-            let _turn = turn;
+            if let Ok(result) = timeout(LONGEST_TURN, &mut work).await {
+                return result;
+            }
+            drop(turn);
             work.await
         })
     })

@@ -176,6 +176,7 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
 
         self.batch_place = ticket.as_ref().map(|ticket| ticket.place.clone());
         state.flight.set_timing(now, *timing);
+        state.last_start = Some(now);
         Some(Action::Start(WorkStep::Run(ChosenWork {
             caller,
             work: work.take().expect("a waiting caller has its work until it starts"),
@@ -500,7 +501,7 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
         };
 
         // Cancelling would return the permit while the query runs on. `max_executions` bounds such work.
-        let has_permit = self.permit.as_ref().is_some_and(|permit| permit.is_counted());
+        let has_permit = self.permit.as_ref().is_some_and(|permit| permit.is_bounded());
         let is_abandoned = detachment == Some(Detachment::Abandoned);
         let limit = if has_permit && is_abandoned { usize::MAX } else { self.max_detached };
         self.detached = self.reserved.take().or_else(|| budget.take(limit));

@@ -277,6 +277,12 @@ impl Visit<'_> {
             deliver(self.world, self.setup, notices, None);
             return self.unchanged(&before);
         }
+        if let Some(lease) = self.world.ledger.lease.as_mut().filter(|_| reason == Reason::Abandon)
+            && let Some(hedger) = lease.hedger.take_if(|hedger| *hedger != self.me)
+        {
+            lease.owner = hedger;
+            return Broken::unless(notices.is_empty(), "hedge", "a hedge has lost its lease with the abandoned work");
+        }
         if self.mutated(Mutation::AbortIsSilent) {
             notices.clear();
         }

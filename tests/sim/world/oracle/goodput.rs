@@ -30,6 +30,9 @@ fn low_goodput(evidence: &Evidence<'_>, window: Range<Ms>) -> Option<Violation> 
     let recordings = with.executions.iter().map(|execution| evidence.recording(execution));
     let recording: Ms = recordings.map(|time| length(&(time.start.max(window.start)..time.end.min(window.end)))).sum();
     let mut allowances = vec![(Overload, (possible.len() as u64).div_ceil(10)), (Queue, recording / scenario.query)];
+    // Nothing shows an overload before its first clients leave, and the queries that run by then are those of the next ones.
+    let first_loss = with.requests.iter().filter(|request| request.has_left()).map(|request| request.ended_at()).min();
+    allowances.extend(first_loss.filter(|at| window.contains(at)).map(|_| (Overload, scenario.pool as u64)));
     let during = |span: Range<Ms>| possible.iter().filter(|at| span.contains(at)).count() as u64;
     allowances.extend(disruptions(evidence).map(|(excuse, span)| (excuse, during(span))));
 

@@ -40,6 +40,7 @@ fn lost(evidence: &Evidence<'_>, clients: &[(&Request, &Request)]) -> Option<Vio
     let mut gained =
         clients.iter().filter(|(with, without)| with.is_served() && without.has_ended(End::GaveUp)).count();
     let mut tenth = clients.iter().filter(|(with, _)| evidence.is_in_overload(with)).count().div_ceil(10);
+    let mut displaced = displaced_by_recordings(evidence) as usize;
     let take = |left: &mut usize| left.checked_sub(1).map(|rest| *left = rest).is_some();
 
     let mut lost = Vec::new();
@@ -49,8 +50,10 @@ fn lost(evidence: &Evidence<'_>, clients: &[(&Request, &Request)]) -> Option<Vio
         let is_explained = with.has_ended(End::Cut)
             || excuse(evidence, with, without).is_some_and(|excuse| excuses.grant(excuse, true))
             || with.has_ended(End::GaveUp)
-                && (excuses.grant(Queue, evidence.is_mostly_busy(last_wait(evidence, with)) && take(&mut gained))
-                    || excuses.grant(Overload, evidence.is_in_overload(with) && take(&mut tenth)));
+                && (excuses.grant(
+                    Queue,
+                    evidence.is_mostly_busy(last_wait(evidence, with)) && (take(&mut gained) || take(&mut displaced)),
+                ) || excuses.grant(Overload, evidence.is_in_overload(with) && take(&mut tenth)));
         if !is_explained {
             lost.push(with);
         }

@@ -2,7 +2,7 @@
 
 use std::{collections::HashMap, ops::Range};
 
-use super::{Evidence, Excuse, LEASE, NOTICE, Symptom, Violation, length, overlap};
+use super::{CATCH_UP, Evidence, Excuse, LEASE, NOTICE, Symptom, Violation, length, overlap};
 use crate::{
     clock::{Ms, Time},
     feature::{Feature, Feature::*},
@@ -25,6 +25,7 @@ const STANDING: Ms = 1000;
 enum Cause {
     NoRedis,
     LostLease,
+    Restart,
     StandingQueue,
     BeyondLimit,
     FailingWork,
@@ -38,7 +39,8 @@ enum Cause {
 }
 
 /// The words by which a warning names its cause. Any other warning is false.
-const PHRASES: [(&str, Cause); 16] = [
+const PHRASES: [(&str, Cause); 17] = [
+    ("has restarted from a snapshot", Cause::Restart),
     ("replicas do not share responses", Cause::NoRedis),
     ("redis does not hand out the permits", Cause::NoRedis),
     ("redis has lost the lease", Cause::LostLease),
@@ -129,6 +131,7 @@ fn exists(evidence: &Evidence<'_>, cause: Cause, process: usize, at: Ms) -> bool
         Cause::NoRedis => evidence.is_cut_off(process, at..at),
         // A leader learns of it with its next renewal.
         Cause::LostLease => evidence.is_cut_off(process, lately),
+        Cause::Restart => evidence.has_fault(|fault| fault == RedisRestart, at..at, CATCH_UP),
         Cause::StandingQueue => {
             let has_queued =
                 |it: &Request| overlap(&it.waiting(), &lately) && (2 * it.wait() >= STANDING || it.has_left());

@@ -27,7 +27,7 @@ pub fn check(evidence: &Evidence<'_>) -> Vec<Violation> {
                     let has_won = other.finish() == Some(Finish::Whole) && other.ended_at() <= second.start;
                     has_won
                         && (first.start..first.ended_at()).contains(&other.ended_at())
-                        && is_hedged(evidence, first, other)
+                        && is_same_flight(evidence, first, other)
                 })
             };
             shared.retain(|first| {
@@ -67,10 +67,12 @@ fn began(evidence: &Evidence<'_>, execution: &Execution) -> Ms {
     evidence.caller(execution).start.saturating_sub(evidence.round_trips())
 }
 
-/// Returns whether a client has given up on the earlier one of two executions before the other started.
-fn is_hedged(evidence: &Evidence<'_>, one: &Execution, other: &Execution) -> bool {
+/// Returns whether two executions have started side by side after failures, or the later one after a client had given up on the other.
+fn is_same_flight(evidence: &Evidence<'_>, one: &Execution, other: &Execution) -> bool {
     let alone = one.start.min(other.start)..=one.start.max(other.start);
-    evidence.requests(one.page).iter().any(|request| request.has_left() && alone.contains(&request.ended_at()))
+    let is_one_round = one.process == other.process && alone.end() - alone.start() <= evidence.round_trips();
+    is_one_round
+        || evidence.requests(one.page).iter().any(|request| request.has_left() && alone.contains(&request.ended_at()))
 }
 
 fn is_written(evidence: &Evidence<'_>, first: &Execution, second: &Execution) -> bool {
@@ -170,8 +172,16 @@ fn one_more(evidence: &Evidence<'_>, rivals: &[&Execution], second: &Execution) 
             && evidence.window(write, first.page).is_some()
     });
 
+    // Its caller must not risk a third flight that ends without a result.
+    let waited = evidence.caller(second).start..=second.start;
+    let ended = evidence.executions(second.page).iter().filter(|it| waited.contains(&it.ended_at())).count();
+    let has_rejoined =
+        evidence.writes.iter().any(|it| waited.contains(&it.ended_at()) && evidence.window(it, second.page).is_some());
+    let has_outlasted_two = ended + usize::from(has_rejoined) >= 2;
+
     let excuses = [
-        (FailedWork, has_failed && here.count() < RETRIES),
+        (SlowLeader, has_outlasted_two && here.clone().count() == 0),
+        (FailedWork, has_failed && here.filter(|rival| !rival.has_hung).count() < RETRIES),
         (Timeout, is_after_timeout),
         (SlowLeader, rivals.len() == 1 && is_given_up && second.start <= first.ended_at()),
         (Outage, rivals.len() == 1 && (is_at_an_edge || is_retried)),
