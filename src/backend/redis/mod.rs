@@ -25,8 +25,8 @@ mod data;
 mod error;
 #[expect(clippy::disallowed_methods, reason = "notes when a result was sent")]
 mod handle;
-#[expect(clippy::disallowed_methods, reason = "measures the age of a record")]
 mod hedge;
+#[expect(clippy::disallowed_methods, reason = "measures the age of a record")]
 mod hit;
 #[expect(clippy::disallowed_methods, reason = "measures the age of a sign of life")]
 mod leases;

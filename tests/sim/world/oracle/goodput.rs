@@ -6,6 +6,7 @@ use super::{Evidence, Excuse, Excuse::*, LEASE, NOTICE, Symptom, Violation, leng
 use crate::{
     clock::{Ms, Time},
     feature::Feature::*,
+    history::Request,
     scenario::TRAFFIC,
 };
 
@@ -31,7 +32,7 @@ fn low_goodput(evidence: &Evidence<'_>, window: Range<Ms>) -> Option<Violation> 
     let recording: Ms = recordings.map(|time| length(&(time.start.max(window.start)..time.end.min(window.end)))).sum();
     let mut allowances = vec![(Overload, (possible.len() as u64).div_ceil(10)), (Queue, recording / scenario.query)];
     // Nothing shows an overload before its first clients leave, and the queries that run by then are those of the next ones.
-    let first_loss = with.requests.iter().filter(|request| request.has_left()).map(|request| request.ended_at()).min();
+    let first_loss = with.requests.iter().filter(|request| request.has_left()).map(Request::ended_at).min();
     allowances.extend(first_loss.filter(|at| window.contains(at)).map(|_| (Overload, scenario.pool as u64)));
     let during = |span: Range<Ms>| possible.iter().filter(|at| span.contains(at)).count() as u64;
     allowances.extend(disruptions(evidence).map(|(excuse, span)| (excuse, during(span))));
