@@ -119,6 +119,27 @@ async fn result_of_a_hedge_serves_all_who_wait() {
     assert_eq!(pages, [(); 4].map(|()| Some("1".to_owned())));
 }
 
+/// Fails if a leader that only learns that there is a result, because that is too large for a message, keeps its callers waiting.
+#[tokio::test(start_paused = true)]
+async fn large_result_of_a_hedge_reaches_the_callers_of_the_leader() {
+    let server = Server::start();
+    let database = Database::default();
+    let handler = async move || {
+        database.read(if database.queries() == 0 { HANGS } else { QUICK }).await;
+        "a".repeat(500_000)
+    };
+    let mut fleet = Fleet::new(&server, &[QUICK], |layer| layer).await;
+    let routes = Router::new().route("/{page}", get(handler));
+    fleet.apps = fleet.layers.iter().map(|layer| routes.clone().layer(layer.clone()).with_state(())).collect();
+
+    let _leader = fleet.get(0, 0, HANGS);
+    sleep(MOMENT).await;
+    let patient = fleet.get(0, 0, HANGS);
+    fleet.give_up(1).await;
+    let pages = takes(..SECOND / 4, answers([patient, fleet.get(1, 0, HANGS)])).await;
+    assert!(pages.iter().all(|page| page.as_ref().unwrap().len() == 500_000));
+}
+
 /// Fails if the client whose request has become the hedge must wait for it.
 #[tokio::test(start_paused = true)]
 async fn retry_receives_the_first_result() {

@@ -207,8 +207,9 @@ impl Flight {
     }
 
     /// Takes the result of another replica instead of waiting for the running work, which continues.
-    fn outrun(&mut self, now: Instant, fence: Fence, record: Option<()>) {
+    pub(super) fn outrun(&mut self, now: Instant, fence: Fence, record: Option<()>) {
         self.withdraw_unstarted();
+        self.followed = self.followed.max(fence);
         // A caller whose work has started cannot begin again, which a large record would need.
         if record.is_some() && matches!(self.led_under(), Some(Ok(_))) {
             self.release_unconfirmed_runners();
@@ -251,8 +252,12 @@ impl Flight {
             (Phase::Leading(Leading { lease: Ok(lease), .. }), Notice::Landed(landed, record))
                 if landed == lease.fence =>
             {
-                self.followed = self.followed.max(landed);
-                self.outrun(now, landed, record);
+                if record.is_some() {
+                    return self.outrun(now, landed, record);
+                }
+                // A notice without a usable record proves nothing, so the store is asked.
+                lease.renewal = Renewal::Due(now);
+                self.landed = Some((landed, now));
             }
             (Phase::Following { .. }, Notice::Retry) => {
                 self.has_failed = true;

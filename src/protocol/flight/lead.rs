@@ -255,6 +255,11 @@ impl Flight {
                 self.confirmed = self.confirmed.max(asked);
                 self.serve_early(now);
             }
+            // The other one of two executions has stored its result.
+            Some(Renewed::Lost) if self.landed.is_some_and(|(landed, _)| landed == lease.fence) => {
+                let fence = lease.fence;
+                self.outrun(now, fence, None);
+            }
             // Another caller leads, or the key was invalidated and the notice is late or lost.
             Some(Renewed::Lost) => {
                 if leading.runners.is_subset(&leading.overdue) {
