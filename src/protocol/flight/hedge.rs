@@ -41,6 +41,11 @@ impl Flight {
         lease.is_ok_and(|lease| lease.is_hedge) || hedged.is_some_and(|first| first != caller)
     }
 
+    /// Returns whether a notice has said that the other one of two executions has stored its result.
+    pub fn is_outrun(&self) -> bool {
+        self.landed.is_some_and(|(landed, _)| self.led_under() == Some(Ok(landed)))
+    }
+
     /// Returns the fence of the flight that callers wait for, if it can have a hedge. Work without a lease has [`Fence::NONE`].
     fn hedgeable(&self) -> Option<Fence> {
         if !self.timing.hedges || self.left_table {

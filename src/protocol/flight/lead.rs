@@ -244,6 +244,7 @@ impl Flight {
     }
 
     pub(super) fn renewed(&mut self, now: Instant, attempt: Attempt, asked: Joins, renewed: Option<Renewed>) {
+        let is_outrun = self.is_outrun();
         let Phase::Leading(leading) = &mut self.phase else { return };
         let Some(lease) = leading.lease.as_mut().ok().filter(|lease| lease.attempt == attempt) else { return };
         let Renewal::Sent(sent) = lease.renewal else { return };
@@ -255,8 +256,7 @@ impl Flight {
                 self.confirmed = self.confirmed.max(asked);
                 self.serve_early(now);
             }
-            // The other one of two executions has stored its result.
-            Some(Renewed::Lost) if self.landed.is_some_and(|(landed, _)| landed == lease.fence) => {
+            Some(Renewed::Lost) if is_outrun => {
                 let fence = lease.fence;
                 self.outrun(now, fence, None);
             }

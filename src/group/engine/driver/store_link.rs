@@ -40,7 +40,7 @@ pub(super) struct StoreLink<T> {
     extended_to: Option<Instant>,
     /// Another replica leads, and has sent no notice yet. If this replica receives the lease now, it has taken over from a dead leader.
     awaits_notice: bool,
-    /// A renewal has found the lease gone, and no invalidation has explained that. Its notice can arrive after the reply.
+    /// A renewal has found the lease gone, and neither an invalidation nor a hedge has explained that. Its notice can arrive after the reply.
     has_lost_lease: bool,
 }
 
@@ -186,7 +186,7 @@ impl<T: Send + 'static> StoreLink<T> {
         match watch.poll_next(cx) {
             Poll::Ready(notice) => {
                 self.awaits_notice = false;
-                self.has_lost_lease &= !matches!(notice, Notice::Invalidated);
+                self.has_lost_lease &= !matches!(notice, Notice::Invalidated | Notice::Landed(..));
                 Some(StoreEvent::Notified(notice))
             }
             // Only polling registers the waker, so an offer that has arrived in between has woken nobody.
@@ -221,7 +221,7 @@ impl<T: Send + 'static> StoreLink<T> {
             StoreReply::Other(Input::Renewed(attempt, _, Some(Renewed::Lost)))
                 if flight.state().flight.leads(*attempt) =>
             {
-                self.has_lost_lease = true;
+                self.has_lost_lease |= !flight.state().flight.is_outrun();
             }
             // The flight still has the watch of its last begin, which may hold notices.
             StoreReply::Hedged { .. } | StoreReply::Sent | StoreReply::Other(_) => {}
