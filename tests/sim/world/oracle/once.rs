@@ -174,10 +174,8 @@ fn one_more(evidence: &Evidence<'_>, rivals: &[&Execution], second: &Execution) 
 
     // Its caller must not risk a third flight that ends without a result.
     let waited = evidence.caller(second).start..=second.start;
-    let ended = evidence.executions(second.page).iter().filter(|it| waited.contains(&it.ended_at())).count();
-    let has_rejoined =
-        evidence.writes.iter().any(|it| waited.contains(&it.ended_at()) && evidence.window(it, second.page).is_some());
-    let has_outlasted_two = ended + usize::from(has_rejoined) >= 2;
+    let cancelled = evidence.executions(second.page).iter().filter(|it| it.finish() == Some(Finish::Cancelled));
+    let has_outlasted_two = cancelled.filter(|it| waited.contains(&it.ended_at())).count() >= 2;
 
     let excuses = [
         (SlowLeader, has_outlasted_two && here.clone().count() == 0),
