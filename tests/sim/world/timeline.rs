@@ -73,13 +73,18 @@ fn of_page(evidence: &Evidence<'_>, page: Page, span: &Range<Ms>) -> Vec<Event> 
         let offending: Vec<_> = events[skipped.clone()].iter().filter(|(at, _)| *at == span.end).cloned().collect();
         events.splice(skipped, [gap].into_iter().chain(offending));
     }
-    events.extend(executions.flat_map(of_execution).filter(is_near));
+
+    // The reason for an execution lies in what its request has waited for.
+    let started = executions.clone().filter(|(_, execution)| (span.start..=span.end).contains(&execution.start));
+    let since = started.map(|(_, execution)| evidence.caller(execution).start).fold(span.start, Ms::min);
+    let steps = executions.flat_map(|(id, execution)| of_execution(id, execution, evidence.caller(execution)));
+    events.extend(steps.filter(|(at, _)| *at + CONTEXT >= since && *at <= span.end + CONTEXT));
 
     // A write to another page can still end the flight, through a tag or a purge of everything.
     let writes = history.executions.iter().filter(|write| write.is_write && write.page != page);
     let ends =
         writes.map(|write| (write.ended_at(), format!("* PUT {} on process {} ends", write.page, write.process)));
-    events.extend(ends.filter(|(at, _)| *at + CONTEXT >= span.end && *at <= span.end));
+    events.extend(ends.filter(|(at, _)| *at >= since.min(span.end.saturating_sub(CONTEXT)) && *at <= span.end));
 
     for change in history.changes.iter().filter(|change| change.page == page && change.committed <= span.end) {
         let write = &history.executions[change.execution];
@@ -91,19 +96,19 @@ fn of_page(evidence: &Evidence<'_>, page: Page, span: &Range<Ms>) -> Vec<Event> 
             write.process,
             Time(change.visible)
         );
-        events.extend((change.visible + CONTEXT >= span.start).then_some((change.committed, text)));
+        events.extend((change.visible + CONTEXT >= since).then_some((change.committed, text)));
     }
     events
 }
 
-fn of_execution((id, execution): (usize, &Execution)) -> Vec<Event> {
+fn of_execution(id: usize, execution: &Execution, caller: &Request) -> Vec<Event> {
     let finish = |finish| match finish {
         Finish::Whole => "has produced its body",
         Finish::Failed => "fails",
         Finish::BodyBroke => "breaks off",
         Finish::Cancelled => "is cancelled",
     };
-    let start = format!("starts on process {}", execution.process);
+    let start = format!("starts on process {} for the request of {}", execution.process, Time(caller.start));
     let steps = [
         Some((execution.start, &*start)),
         execution.stalled_at.map(|at| (at, "stalls")),

@@ -110,7 +110,7 @@ impl<'a> Evidence<'a> {
         Some(&self.with.executions[request.head?.execution?])
     }
 
-    pub(super) fn caller(&self, execution: &Execution) -> &'a Request {
+    pub fn caller(&self, execution: &Execution) -> &'a Request {
         &self.with.requests[execution.request]
     }
 
