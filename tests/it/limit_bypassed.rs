@@ -6,6 +6,8 @@ use axum::{
     Router,
     body::Body,
     extract::Request,
+    http::StatusCode,
+    middleware::{Next, from_fn},
     response::{IntoResponse, Response},
     routing::any,
 };
@@ -171,6 +173,73 @@ async fn followers_and_hits_of_an_inner_layer_take_no_permit() {
     let _slow = occupy(&app).await;
     assert!(is_hit(&timeout(millis(1), send(&app, signed_in("/shared", "d"))).await.unwrap()));
     assert!(!passes(&app, signed_in("/page", "d")).await);
+}
+
+/// Returns a replica with one permit for the fleet. If `/shared` has an inner layer, slow middleware before it refuses the user `nobody`.
+fn replica(memory: &Memory, inner: Option<fn(SingleflightLayer) -> SingleflightLayer>) -> Router {
+    let outer = SingleflightLayer::new(memory.replica(), "test").ttl(HOUR).max_executions(1).limit_bypassed(true);
+    let guard = async |request: Request, next: Next| {
+        sleep(millis(10)).await;
+        let is_refused = request.headers().get("cookie").is_some_and(|user| user == "nobody");
+        if is_refused { StatusCode::UNAUTHORIZED.into_response() } else { next.run(request).await }
+    };
+    let shared = match inner {
+        Some(set) => any(page).layer((from_fn(guard), set(outer.clone()))),
+        None => any(page),
+    };
+    routes().route("/shared", shared).layer(outer).with_state(())
+}
+
+fn for_everyone(layer: SingleflightLayer) -> SingleflightLayer {
+    layer.identity(Identity::new().ignore_header("cookie"))
+}
+
+fn per_user(layer: SingleflightLayer) -> SingleflightLayer {
+    layer.identity(Identity::new().partition_by(|request| request.headers.get("cookie").cloned()))
+}
+
+/// Fails if a replica needs a permit to learn that a route has an inner layer.
+#[tokio::test(start_paused = true)]
+async fn hits_on_a_new_replica_wait_for_no_permit() {
+    let requests: [fn() -> Request; 2] = [|| signed_in("/shared", "a"), || get("http://a.test/shared")];
+    for inner in [for_everyone, per_user] {
+        for request in requests {
+            let memory = Memory::new();
+            let [old, new] = [(); 2].map(|()| replica(&memory, Some(inner)));
+            send(&old, request()).await;
+            let _slow = occupy(&old).await;
+
+            let start = Instant::now();
+            let requests = [signed_in("/shared", "nobody"), request(), request(), request()];
+            let responses = join_all(requests.map(|request| spawn(&new, request)).into()).await;
+            assert_eq!((responses[0].status().as_u16(), start.elapsed()), (401, millis(30)));
+            assert!(responses[1..].iter().all(is_hit));
+            assert!(!passes(&new, signed_in("/page", "a")).await);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn follower_on_a_new_replica_waits_for_no_permit() {
+    let memory = Memory::new();
+    let [old, new] = [(); 2].map(|()| replica(&memory, Some(for_everyone)));
+    let _leader = spawn(&old, signed_in("/shared", "a"));
+    sleep(millis(100)).await;
+    assert!(is_joined(&send(&new, signed_in("/shared", "b")).await));
+}
+
+/// Fails if the note of an earlier version lets a whole burst pass the limit.
+#[tokio::test(start_paused = true)]
+async fn inner_layer_that_a_deploy_has_removed_lets_one_request_skip_the_queue() {
+    let memory = Memory::new();
+    let old = replica(&memory, Some(for_everyone));
+    send(&old, signed_in("/shared", "a")).await;
+    let _slow = occupy(&old).await;
+
+    let new = replica(&memory, None);
+    let requests = ["a", "b", "c"].map(|user| spawn(&new, signed_in("/shared", user)));
+    sleep(secs(10)).await;
+    assert_eq!(requests.iter().filter(|request| request.is_finished()).count(), 1);
 }
 
 #[tokio::test(start_paused = true)]

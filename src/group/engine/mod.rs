@@ -59,8 +59,8 @@ use super::{
 };
 use crate::{
     backend::{
-        AnyBackend, BackendError, ErrorKind, Fence, Found, Ledger, Provenance, Purge, Record, Subject, Tag, Tags, Use,
-        Validity, Write, WriteKind, transport::Transport,
+        AnyBackend, BackendError, ErrorKind, Fence, Found, Ledger, Lifetimes, Provenance, Purge, Record, Subject, Tag,
+        Tags, Use, Validity, Write, WriteKind, transport::Transport,
     },
     codec::Codec,
     key::Key,
@@ -464,6 +464,19 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         let result = write_key(&self.backend, key, Write::REMOVAL, self.backend.put(key, record)).await;
         self.invalidate_flights(key);
         result
+    }
+
+    /// Stores an empty record as a hint for other replicas. Losing it is harmless, so it is neither retried nor replayed.
+    pub(crate) async fn leave_note(&self, key: &Key, ttl: Duration) {
+        let lifetimes = Lifetimes { fresh: ttl, ..Lifetimes::default() };
+        let record =
+            Record { lifetimes, cost: Duration::ZERO, trace: None, tags: Tags::default(), payload: Bytes::new() };
+        let _ = self.within_budget(key, self.backend.put(key, record)).await;
+    }
+
+    /// Returns whether the store has a [note](Self::leave_note), or `false` if it does not answer within its budget.
+    pub(crate) async fn has_note(&self, key: &Key) -> bool {
+        matches!(self.within_budget(key, self.backend.get(key)).await, Some(Ok(Some(_))))
     }
 
     /// Returns whether this process has seen a value that should still be fresh in the store.

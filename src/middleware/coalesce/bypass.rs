@@ -9,7 +9,10 @@ use std::{
 use http::request::Parts;
 use tokio::time::Instant;
 
-use super::respond::{overloaded, with_outcome};
+use super::{
+    respond::{overloaded, with_outcome},
+    scout::{Pass, confirm, end_scouting, until_passed_on},
+};
 use crate::{
     group::{Call, CallKind, HeldPermit, with_permit},
     middleware::{
@@ -71,12 +74,10 @@ pub(crate) async fn call_with_permit(
     };
     // Another request can show meanwhile that this one need not wait.
     let needs_no_permit = async {
-        if !is_passed_on {
-            position.finds_inner_layer(&destination).await;
-        }
+        let pass = if is_passed_on { Pass::Known } else { until_passed_on(context, &destination).await };
         let unsent = lock(&request).take();
         match unsent {
-            Some(request) => request,
+            Some(request) => (request, pass),
             None => pending().await,
         }
     };
@@ -86,6 +87,8 @@ pub(crate) async fn call_with_permit(
         response = limited => Ok(response),
     };
 
+    // Kept until the response has been judged, so that a note that is out of date costs only one scout.
+    let _pass;
     let response = match response {
         Ok(Ok(response)) => response?,
         Ok(Err(refusal)) => {
@@ -93,7 +96,8 @@ pub(crate) async fn call_with_permit(
             monitored.set(|| RequestOutcome::Refused(reason.text()));
             return Ok(overloaded(&context.config, reason).expect("only `Overload::Refuse` refuses a request"));
         }
-        Err(mut request) => {
+        Err((mut request, pass)) => {
+            _pass = pass;
             let mut execution = count_alone(context, &mut request.head, reason, monitored);
             let response = request.send().await;
             execution.set(ExecutionResult::of_bypass(&response));
@@ -102,9 +106,12 @@ pub(crate) async fn call_with_permit(
     };
 
     if receipt.has_reached_inner_layer() {
-        position.confirm(&destination);
-    } else if is_passed_on && response.status().is_success() {
-        position.refute(&destination);
+        confirm(context, &destination);
+    } else if response.status().is_success() {
+        end_scouting(context, &destination);
+        if is_passed_on {
+            position.refute(&destination);
+        }
     }
     route.inspect(|route| inspect_ignored_purge(&context.config, route, response.extensions()));
     as_bypass(context, Ok(response), reason)

@@ -7,7 +7,10 @@ use std::{
 
 use http::{Extensions, request::Parts};
 
-use super::respond::{stored_to_response, with_outcome};
+use super::{
+    respond::{stored_to_response, with_outcome},
+    scout::{confirm, end_scouting},
+};
 use crate::{
     group::Source,
     key::Key,
@@ -33,11 +36,12 @@ pub(super) fn pass_on<'a>(context: &'a Context, key: &Key, mut request: Box<Inne
     Box::pin(async move {
         let response = response.await?.map(ReplyBody::untouched);
         if flight.has_reached_inner_layer() {
-            position.confirm(&destination);
+            confirm(context, &destination);
             return Ok(response);
         }
         // A refusal by the middleware in between says nothing about what is behind it.
         if response.status().is_success() {
+            end_scouting(context, &destination);
             position.refute(&destination);
         }
         Ok(with_outcome(response, Outcome::Bypassed(BypassReason::Nested), Duration::ZERO, None))

@@ -15,6 +15,7 @@ use super::{
     ranges::part_index::PartRequest,
     respond::replay,
     revalidate::{Revalidation, renewed_head, send_conditional, with_own_headers},
+    scout::{confirm, end_scouting},
     sharing::{Decision, Occasion, SharedHead, Sharing, Unshared},
     storing::{Draft, Storing},
     submission::{LeaderAnswer, LeaderResponse, SubmittedRequest},
@@ -166,7 +167,7 @@ impl Leader<'_> {
         let (result, used) = UsedTags::of(pin!(flight.run(&mut response, position, &destination))).await;
         let Some(result) = result else {
             if flight.has_reached_inner_layer() {
-                position.confirm(&destination);
+                confirm(self.context, &destination);
             }
             return self.delegate(flight, response, cached, client);
         };
@@ -177,6 +178,9 @@ impl Leader<'_> {
         answered.inspect(|response| inspect_ignored_purge(config, &route, response.extensions()));
         // After any other status, the result may be a response of an earlier execution.
         let is_new = answered.is_some_and(|response| response.status().is_success());
+        if is_new {
+            end_scouting(self.context, &destination);
+        }
 
         // Boxed, so that this future stays small while it waits for the inner service.
         let result = Box::pin(self.conclude(result, cached, client, start, execution)).await;

@@ -15,10 +15,11 @@ use super::{
     hit::{expects_remote_hit, inspect_hit, remote_hit},
     leader::Candidate,
     lookup::{Lookup, MAX_VARIANT_LOOKUPS, Standby, accepts_any_fresh_response, find_response, lookup},
-    queued::{copy_instead_of_queue, or_copy},
+    queued::{Exit, copy_instead_of_queue, inner_layer_instead_of_queue, or_exit},
     ranges::part_index::PartRequest,
     respond::{bad_gateway, not_modified_if_matches, overloaded, refused, stored_to_response, with_outcome},
     revalidate::{add_validators, confirmed, send_conditional},
+    scout::Pass,
     submission::{LeaderAnswer, LeaderResponse, Submission, SubmittedRequest},
 };
 use crate::{
@@ -60,6 +61,8 @@ enum Detour {
     Retry,
     /// An inner layer handles the request.
     Delegated(PendingReply<'static>),
+    /// An inner layer is expected to handle the request, which has not been sent yet.
+    PassOn(Pass),
     /// The inner service must confirm the shared response for this request.
     Validate(StoredResponse),
     Bypass(BypassReason),
@@ -183,11 +186,16 @@ impl<'a> Miss<'a> {
         let copy =
             is_whole.then(|| copy_instead_of_queue(context, &self.key, &variant, &self.head().headers)).flatten();
         let (mut submission, work) = self.submit(variant);
+        let inner = is_whole.then(|| inner_layer_instead_of_queue(context, &self.key, &submission.request)).flatten();
 
         let answered = context.engine.coalesce_after(read, submission.key.clone(), work, &submission.call, None);
-        let answered = match or_copy(answered, copy).await {
+        let answered = match or_exit(answered, [copy, inner]).await {
             Ok(answered) => answered,
-            Err(copy) => return self.reply(*copy),
+            Err(Exit::Copy(copy)) => return self.reply(*copy),
+            Err(Exit::InnerLayer(request, pass)) => {
+                self.request = Some(request);
+                return Step::Continue(Detour::PassOn(pass));
+            }
         };
         let (answer, waiter) = match answered {
             (Answer::Announced(..), _) => {
@@ -363,6 +371,7 @@ impl<'a> Miss<'a> {
         let reason = match detour {
             Detour::Retry => return None,
             Detour::Delegated(response) => return Some(response.await),
+            Detour::PassOn(_pass) => return Some(self.delegate().await),
             Detour::Validate(stored) if context.config.cache.stores_no_cache() => {
                 return Some(self.validate(stored).await);
             }

@@ -15,6 +15,7 @@ mod queued;
 pub(super) mod ranges;
 pub(super) mod respond;
 mod revalidate;
+mod scout;
 pub(super) mod shadowed;
 pub(super) mod sharing;
 pub(super) mod storing;

@@ -75,10 +75,8 @@ impl SubmittedRequest {
     }
 
     /// Calls `inspect` with the head of a request that was not sent.
-    pub(super) fn inspect(&self, inspect: impl FnOnce(&Parts)) {
-        if let State::Waiting(request) = &*lock(&self.0) {
-            inspect(&request.head);
-        }
+    pub(super) fn inspect<T>(&self, inspect: impl FnOnce(&Parts) -> T) -> Option<T> {
+        if let State::Waiting(request) = &*lock(&self.0) { Some(inspect(&request.head)) } else { None }
     }
 
     /// Adds `Range` and `If-Range` to a `GET` that was not sent yet. Returns `false` for any other request.
@@ -105,9 +103,13 @@ impl SubmittedRequest {
 
     /// Takes the request back for the caller, unless the flight has sent it.
     pub(super) fn reclaim(&self) -> Option<Box<InnerRequest>> {
-        match mem::replace(&mut *lock(&self.0), State::Reclaimed) {
+        let mut state = lock(&self.0);
+        match mem::replace(&mut *state, State::Reclaimed) {
             State::Waiting(request) => Some(request),
-            State::Sent(_) | State::Reclaimed => None,
+            gone => {
+                *state = gone;
+                None
+            }
         }
     }
 }

@@ -3,21 +3,34 @@
 //! This knowledge only saves waiting and round trips. A layer that lacks it, or has forgotten it, is kept from serving the response of
 //! another layer by the depth that is stored in that response.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicBool, Ordering},
+use std::{
+    collections::BTreeSet,
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
 };
 
 use http::{Method, header::HOST, request::Parts};
-use tokio::sync::Notify;
+use tokio::{
+    sync::{Notify, Semaphore},
+    time::Instant,
+};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::{grpc_key::MethodPattern, key::Keys, pattern::captures, route_name::declared_route, target::original};
-use crate::{group::Recent, key::Key};
+use crate::{group::Recent, key::Key, sync::lock};
 
 /// The number of paths after which a pattern of an inner router stands for all that match it. It may also match a route without an inner
 /// layer, whose first burst would then not be coalesced, so it is used only where learning path by path does not end.
 const MANY_PATHS: usize = 8;
+
+/// The time after which a route with an inner layer is noted in the backend again, which may have been flushed.
+const NOTE_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The number of routes that are noted per interval. Without a matched route, clients can make up any number of them.
+const MAX_NOTES: usize = 128;
 
 /// A layer at one depth.
 #[derive(Debug)]
@@ -42,6 +55,10 @@ pub(crate) struct Position {
     uris: Recent<Id, UriBelow>,
     /// The keys under which a layer at another depth has stored a response.
     taken: Recent<Key, ()>,
+    /// Each route has one turn for a scout, and is closed once a request has succeeded without an inner layer.
+    scouts: Recent<Id, Arc<Semaphore>>,
+    /// The start of the current interval, and the routes that were noted in the backend since.
+    noted: Mutex<Option<(Instant, BTreeSet<u64>)>>,
 }
 
 /// The hash of a method, with a route or the key of a URI. A collision only costs hits.
@@ -111,6 +128,8 @@ impl Position {
             watched: Recent::default(),
             uris: Recent::default(),
             taken: Recent::default(),
+            scouts: Recent::default(),
+            noted: Mutex::default(),
         }
     }
 
@@ -201,6 +220,30 @@ impl Position {
         if self.routes.lock_if_used().is_none_or(|routes| routes.get(&route) != Some(&RouteBelow::InnerLayer)) {
             added.await;
         }
+    }
+
+    /// Returns the semaphore that lets one request of a route at a time look for an inner layer.
+    pub(crate) fn scout_turns(&self, destination: &Destination) -> Arc<Semaphore> {
+        let mut scouts = self.scouts.lock();
+        scouts.get(&destination.route).cloned().unwrap_or_else(|| {
+            let turns = Arc::new(Semaphore::new(1));
+            scouts.insert(destination.route, Arc::clone(&turns));
+            turns
+        })
+    }
+
+    /// Returns the key under which replicas tell each other that a route has an inner layer.
+    pub(crate) fn note_key(&self, destination: &Destination) -> Key {
+        let layer = Key::builder("inner layer").part(&*self.name).part([self.is_grpc.into()]);
+        layer.part((self.depth as u64).to_be_bytes()).part(destination.route.0.to_be_bytes()).finish()
+    }
+
+    /// Returns `true` at most once per route and interval.
+    pub(crate) fn is_note_due(&self, destination: &Destination, now: Instant) -> bool {
+        let mut noted = lock(&self.noted);
+        noted.take_if(|(since, _)| now.duration_since(*since) >= NOTE_INTERVAL);
+        let (_, routes) = noted.get_or_insert_with(|| (now, BTreeSet::new()));
+        routes.len() < MAX_NOTES && routes.insert(destination.route.0)
     }
 
     /// Notes that an inner layer has stored the response to a request.
