@@ -28,6 +28,15 @@ pub(super) struct Others {
     pub(super) queued: u64,
 }
 
+/// Who waits on this replica.
+pub(super) struct Waiting {
+    pub(super) clients: usize,
+    /// One of them has waited for a second.
+    pub(super) has_old_client: bool,
+    /// Many of them are keys with several callers.
+    pub(super) has_many_hot_keys: bool,
+}
+
 /// What one queue has seen.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Overload {
@@ -51,7 +60,7 @@ struct Departures {
     patience: Duration,
 }
 
-/// The growth of a standing queue. Clients who have left count as if they still waited.
+/// The growth of a standing queue. Clients who have left count as if they still waited, except among many hot keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Growth {
     /// The start of the present second.
@@ -64,6 +73,8 @@ struct Growth {
     lost: u64,
     /// The seconds in a row before it in which the queue has grown.
     seconds: u8,
+    /// In the second before it, more clients have arrived than were served.
+    fell_behind: bool,
 }
 
 impl Overload {
@@ -89,8 +100,9 @@ impl Overload {
         }
     }
 
-    /// Notes the number of waiting clients, and whether one of them has waited for a second.
-    pub(super) fn note_length(&mut self, now: Instant, clients: usize, others: Others, has_old_client: bool) {
+    /// Notes who waits now.
+    pub(super) fn note_length(&mut self, now: Instant, waiting: Waiting, others: Others) {
+        let Waiting { clients, has_old_client, has_many_hot_keys } = waiting;
         // Until then, new clients would wait behind a backlog that a proxy may have hidden the departures of.
         if clients == 0 && self.departures(now).is_none() {
             *self = Self::default();
@@ -102,14 +114,18 @@ impl Overload {
         }
 
         let length = clients as u64 + others.queued;
-        let next = Growth { since: now, length, started: 0, lost: 0, seconds: 0 };
+        let next = Growth { since: now, length, started: 0, lost: 0, seconds: 0, fell_behind: false };
         let growth = self.growth.get_or_insert(next);
         if now.since(growth.since) >= SECOND {
             // Arrivals are random, so a queue also grows a little by chance.
             let replicas = others.replicas + 1;
-            let has_grown = length + growth.lost * replicas > growth.length + (growth.started * replicas).isqrt() / 2;
+            let by_chance = growth.length + (growth.started * replicas).isqrt() / 2;
+            let fell_behind = length + growth.lost * replicas > by_chance;
+            // A queue of hot keys limits itself, because a longer wait lets each execution serve more callers. Newest first would take
+            // that away, and keep the overload going by itself.
+            let has_grown = if has_many_hot_keys { length > by_chance } else { fell_behind };
             let seconds = if has_grown { growth.seconds.saturating_add(1) } else { 0 };
-            *growth = Growth { seconds, ..next };
+            *growth = Growth { seconds, fell_behind, ..next };
             self.is_lasting |= seconds >= GROWING_SECONDS;
         }
     }
@@ -121,13 +137,14 @@ impl Overload {
 
     /// Returns whether clients give up, and the queue has grown in the last second.
     pub(super) fn keeps_losing_clients(&self, now: Instant) -> bool {
-        self.patience(now).is_some() && self.growth.is_some_and(|growth| growth.seconds > 0)
+        self.patience(now).is_some() && self.growth.is_some_and(|growth| growth.fell_behind)
     }
 
     /// Returns the wait after which a client is unlikely to be there when its work ends. `None` without evidence.
     pub(super) fn too_long(&self, now: Instant) -> Option<Duration> {
-        // The last quarter is left for the work.
-        self.patience(now).map(|patience| patience * 3 / 4).or(self.is_lasting.then_some(SECOND))
+        // The last quarter is left for the work. That is too little for slow work, so a growing queue leaves it half.
+        let quarters = if self.growth.is_some_and(|growth| growth.seconds > 0) && !self.is_lasting { 2 } else { 3 };
+        self.patience(now).map(|patience| patience * quarters / 4).or(self.is_lasting.then_some(SECOND))
     }
 
     /// Returns whether a client has waited for about as long as others did when they left.

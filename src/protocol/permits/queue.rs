@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     super::time,
-    overload::{Others, Overload, SECOND},
+    overload::{Others, Overload, SECOND, Waiting},
 };
 
 type Instant = time::Instant<time::Local>;
@@ -209,9 +209,12 @@ impl Queue {
     /// Returns a hot key that has waited for a second among many cold ones, before there is evidence of a lasting overload.
     fn overtaker(&self, now: Instant) -> Option<Ticket> {
         let &(queued_at, ticket) = self.shared.first().filter(|_| !self.overload.is_lasting())?;
+        (!self.has_many_hot_keys() && now.since(queued_at) >= SECOND).then_some(ticket)
+    }
+
+    fn has_many_hot_keys(&self) -> bool {
         let in_fleet = self.shared.len() as u64 * (self.others.replicas + 1);
-        let are_few = in_fleet * FEW_SHARED <= self.clients as u64 + self.others.queued;
-        (are_few && now.since(queued_at) >= SECOND).then_some(ticket)
+        in_fleet * FEW_SHARED > self.clients as u64 + self.others.queued
     }
 
     /// Returns the greatest demand of the lane whose turn it is. Retries have no turn, or they would keep an overload going.
@@ -233,7 +236,12 @@ impl Queue {
     }
 
     fn note_length(&mut self, now: Instant) {
-        self.overload.note_length(now, self.clients, self.others, self.has_old_client(now));
+        let waiting = Waiting {
+            clients: self.clients,
+            has_old_client: self.has_old_client(now),
+            has_many_hot_keys: self.has_many_hot_keys(),
+        };
+        self.overload.note_length(now, waiting, self.others);
     }
 
     fn has_old_client(&self, now: Instant) -> bool {

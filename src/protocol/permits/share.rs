@@ -144,7 +144,16 @@ impl Share {
 
     /// Returns whether the queue has been standing for long enough to warn of it.
     pub fn is_overloaded(&self, now: Instant) -> bool {
-        self.queue.is_standing(now)
+        self.is_informed(now) && self.queue.is_standing(now)
+    }
+
+    /// Returns `false` after a pause of the process, whose waiters are then old or gone although permits may be free.
+    fn is_informed(&self, now: Instant) -> bool {
+        match self.link {
+            Link::Up { answered, .. } => self.is_valid(now, answered),
+            Link::Down => true,
+            Link::Unknown => false,
+        }
     }
 
     /// Adds a waiter whose caller arrived at `since`.
@@ -166,7 +175,9 @@ impl Share {
 
     /// Notes that a client has given up on the work with this ticket, after it has `waited`.
     pub fn note_departure(&mut self, now: Instant, ticket: Ticket, waited: Duration) {
-        self.change_queue(now, |queue| queue.note_departure(now, ticket, waited));
+        if self.is_informed(now) {
+            self.change_queue(now, |queue| queue.note_departure(now, ticket, waited));
+        }
     }
 
     /// Returns a ticket that has received a permit.

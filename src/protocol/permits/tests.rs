@@ -233,6 +233,34 @@ fn work_with_most_callers_goes_first_only_in_a_lasting_overload() {
     }
 }
 
+/// Fails if hot keys are served newest first although their queue does not grow. Each would then run again after every write.
+#[test]
+fn steady_queue_of_hot_keys_stays_in_order_although_clients_leave() {
+    for (lane, is_newest_first) in [(Lane::Shared, false), (Lane::Miss, true)] {
+        let mut queue = Queue::default();
+        let mut tickets = Vec::new();
+        for place in 0..800_usize {
+            let now = 10 * place as u64;
+            tickets.push(push(&mut queue, now, lane));
+            place.checked_sub(200).inspect(|oldest| give_up(&mut queue, &tickets, *oldest, now));
+        }
+        assert_eq!(queue.pop(at(7995)), Some(tickets[if is_newest_first { 799 } else { 650 }]), "{lane:?}");
+    }
+}
+
+/// Fails if work that takes more than a quarter of a timeout keeps starting too late.
+#[test]
+fn growing_queue_leaves_half_of_a_timeout_for_the_work() {
+    let mut queue = Queue::default();
+    let mut tickets = Vec::new();
+    for place in 0..250_usize {
+        let now = 10 * place as u64;
+        tickets.push(push(&mut queue, now, Lane::Miss));
+        place.checked_sub(100).inspect(|oldest| give_up(&mut queue, &tickets, *oldest, now));
+    }
+    assert_eq!(queue.pop(at(2495)), Some(tickets[200]));
+}
+
 /// Fails if a hot page waits behind a crawler until the overload is evident, or if many hot pages starve the rest.
 #[test]
 fn few_hot_keys_overtake_after_a_second() {
