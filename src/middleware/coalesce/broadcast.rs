@@ -45,7 +45,7 @@ const FOLLOW_AFTER: Duration = Duration::from_millis(500);
 /// The time in which all waiting requests and replicas must have taken the stream.
 const GATHER: Duration = Duration::from_millis(750);
 
-/// The same after a purge, when those who came later wait in vain. A replica that needs longer is still served.
+/// The same after a purge or an expiry, when those who came later wait in vain. A replica that needs longer is still served.
 const GATHER_PURGED: Duration = Duration::from_millis(100);
 
 /// The time after its expiry in which a body can still reach those who have waited for it.
@@ -280,15 +280,19 @@ impl Broadcast<'_> {
         self.start.window.judge(&self.context.engine.ledger, &self.tags(), &lifetimes, self.start.started)
     }
 
+    /// Returns whether a write has removed or expired the body, so that a request that joins now would wait in vain.
     fn is_purged(&self) -> bool {
-        self.judge(Duration::ZERO) == Validity::Removed
+        self.judge(Duration::ZERO) == Validity::Removed || self.judge_join() == Validity::Removed
     }
 
     /// Returns whether no write concerns a request that joins now.
     fn is_current(&self) -> bool {
+        self.judge_join() == Validity::Current
+    }
+
+    fn judge_join(&self) -> Validity {
         let ledger = &self.context.engine.ledger;
         ledger.judge(Subject::Result(&self.tags(), self.start.window.provenance()), Use::Join(ledger.stamp(), None))
-            == Validity::Current
     }
 
     /// Waits until it is time to offer the body again: after `pause`, or after a purge, for which later requests must not wait.

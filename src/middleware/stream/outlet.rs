@@ -22,8 +22,8 @@ use crate::{
 /// The time for which the port stays open after the flight, for replicas that have received the offer in its last moment.
 pub(super) const LINGER: Duration = Duration::from_millis(250);
 
-/// The same if a replica that has the offer has not asked yet. It may be busy.
-const LONG_LINGER: Duration = Duration::from_secs(2);
+/// The port lingers this many times as long if a replica that has the offer has not asked yet. It may be busy.
+const MAX_LINGERS: u32 = 8;
 
 /// The offer of a leader. Dropping it closes the port, and the replicas that have asked continue to receive the body.
 pub(crate) struct Outlet {
@@ -102,8 +102,13 @@ async fn listen(
     };
     let closed = async {
         while followers.changed().await.is_ok() {}
-        let is_expected = *followers.borrow() > *served.borrow();
-        sleep(if is_expected { LONG_LINGER } else { LINGER }).await;
+        for _ in 0..MAX_LINGERS {
+            sleep(LINGER).await;
+            // The port keeps the start of the body, which stops all its readers if there is no room for more.
+            if *followers.borrow() <= *served.borrow() || hold.spool().is_out_of_room() {
+                return;
+            }
+        }
     };
 
     tokio::select! {

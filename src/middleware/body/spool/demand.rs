@@ -142,6 +142,11 @@ impl Spool {
         self.state().is_held_up = false;
     }
 
+    /// Returns whether the source waits for the holds or the slowest readers.
+    pub(crate) fn is_out_of_room(&self) -> bool {
+        self.state().is_held_up
+    }
+
     pub(crate) fn set_held_up_elsewhere(&self) {
         self.publish(|state| state.is_held_up_elsewhere = true);
     }
