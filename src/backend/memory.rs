@@ -169,7 +169,10 @@ impl Backend for Memory {
         let offer = entry.offer.as_deref().filter(|head| is_followed(head)).cloned();
         let leads = matches!(begun, lease::Begun::Lead { .. });
         let is_given_up = if leads { entry.slot.expects_retry(now) } else { entry.slot.offers_hedge(now) };
-        let watch = |()| self.watches.arm(key).with_offer(offer).with_written(written).given_up(is_given_up);
+        let watch = |()| {
+            let watch = self.watches.arm(key).with_offer(offer).with_written(written);
+            watch.given_up(is_given_up).no_failures(entry.slot.has_no_failures())
+        };
         Ok(begun.map(|info| entry.found(info), watch))
     }
 

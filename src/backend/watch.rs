@@ -72,7 +72,7 @@ impl<N> Watches<N> {
         if key.is_variant() {
             table.variants.entry(key.primary_digest()).or_default().insert(key.digest());
         }
-        Watch { mailbox, watches: self.clone(), written: None, is_given_up: false }
+        Watch { mailbox, watches: self.clone(), written: None, is_given_up: false, has_no_failures: false }
     }
 
     /// Sends a notice to the flights of `key`.
@@ -201,6 +201,8 @@ pub struct Watch<N = Notice> {
     written: Option<Box<Written>>,
     /// A client has given up: for a follower on this flight, which can have a hedge, and for a leader on the one just before.
     is_given_up: bool,
+    /// No failure has preceded the followed flight. A custom backend cannot say so.
+    has_no_failures: bool,
 }
 
 impl<N> Watch<N> {
@@ -245,6 +247,15 @@ impl Watch {
 
     pub(crate) fn is_given_up(&self) -> bool {
         self.is_given_up
+    }
+
+    pub(super) fn no_failures(mut self, has_no_failures: bool) -> Self {
+        self.has_no_failures = has_no_failures;
+        self
+    }
+
+    pub(crate) fn has_no_failures(&self) -> bool {
+        self.has_no_failures
     }
 
     pub(crate) fn take_written(&mut self) -> Option<Box<Written>> {

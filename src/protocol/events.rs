@@ -71,6 +71,8 @@ pub enum Input {
         within: Ancestors,
         /// The caller comes from an [outdated](CallerAnswer::Outdated) flight, so it arrived before this one existed.
         rejoins: bool,
+        /// The time for which it has waited before.
+        waited: Duration,
     },
     /// Refresh a record before it expires, with the work of a caller that was answered.
     Refresh {
@@ -102,6 +104,8 @@ pub enum Input {
     LeaderParked,
     /// A client has given up on the flight with this fence, which can have a hedge. It precedes the answer to this begin.
     GivenUp(Attempt, Fence),
+    /// The store has counted no failure before the flight that is about to be followed. It precedes the answer to this begin.
+    NoFailures(Attempt),
     /// The hedge that the flight wants could start now.
     RoomForHedge,
     /// The store answered whether the hedge of this attempt may start. `None` if there was no answer.

@@ -239,6 +239,11 @@ impl Slot {
         })
     }
 
+    /// Returns whether no leader has failed or died since the last success.
+    pub fn has_no_failures(&self) -> bool {
+        self.state.as_ref().is_none_or(|state| state.failures == 0)
+    }
+
     /// Returns whether a flight that begins now is probably the retry of a client who has given up.
     pub fn expects_retry(&self, now: Instant) -> bool {
         self.state.as_ref().and_then(|state| state.abandoned).is_some_and(|at| now.since(at) < RETRY_WITHIN)

@@ -68,6 +68,9 @@ use crate::{
     protocol::flight::{Input, Timing},
 };
 
+/// The time in which a new flight can receive its lease, although a caller has used up its `wait_timeout` in an earlier one.
+const TIME_FOR_LEASE: Duration = Duration::from_millis(50);
+
 /// Coalesces work by key, within this process and across replicas. Clones share everything.
 pub(crate) struct Engine<T> {
     pub(super) backend: AnyBackend,
@@ -287,12 +290,14 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         joining: Joining,
         miss: Option<MissedRead>,
     ) -> impl Future<Output = (Answer<T>, Option<WaiterHandle<T>>)> + Send + use<T> {
+        // Without a lease, the result could be neither stored nor shared with other replicas.
+        let for_lease = if joining.rejoins && !call.refuses() { TIME_FOR_LEASE } else { Duration::ZERO };
         let joined = self.enter(key, work, call, ticket, joining, miss);
         let strict = call.kind.is_strict();
         let refuses_late = call.refuses();
+        let time_left = call.time_left().map(|left| left.max(for_lease));
         // With `max_executions`, the timeout starts no second execution. It only ends the wait for a permit, or refuses the caller.
-        let patience =
-            call.options.wait_timeout.zip(call.time_left()).filter(|_| refuses_late || call.limiter.is_none());
+        let patience = call.options.wait_timeout.zip(time_left).filter(|_| refuses_late || call.limiter.is_none());
         async move {
             let mut waiter = match joined {
                 Ok(waiter) => waiter,

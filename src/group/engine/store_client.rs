@@ -108,12 +108,15 @@ impl<T> StoreReply<T> {
         })
     }
 
-    /// Returns the event that precedes it, if the flight to follow can have a hedge.
-    pub(super) fn given_up(&self) -> Option<Input> {
+    /// Returns the events that precede it, with what else the store knows about the flight to follow.
+    pub(super) fn hints(&self) -> [Option<Input>; 2] {
         let Self::Begun { attempt, begun: Ok(Begun::Follow { fence, .. }), watch: Some(watch), .. } = self else {
-            return None;
+            return [None, None];
         };
-        watch.is_given_up().then_some(Input::GivenUp(*attempt, *fence))
+        [
+            watch.is_given_up().then_some(Input::GivenUp(*attempt, *fence)),
+            watch.has_no_failures().then_some(Input::NoFailures(*attempt)),
+        ]
     }
 }
 

@@ -132,7 +132,8 @@ impl<T> Table<T> {
             }
             is_undecided = state.flight.is_undecided();
             let caller = state.add(waiter);
-            (Ok(caller), Some(Input::Join { caller, strict: call.kind.is_strict(), within: call.ancestors, rejoins }))
+            let strict = call.kind.is_strict();
+            (Ok(caller), Some(Input::Join { caller, strict, within: call.ancestors, rejoins, waited: call.waited }))
         });
         drop(shard);
 

@@ -7,6 +7,7 @@ use super::{
     super::lease::{Begun, FAILURES, Fence, Notice, RecordInfo},
     Ancestors, Attempt, CallerAnswer, Flight, Instant, Origin, Output, Unanswered, Uncoordinated, is_refreshed_by,
     is_within,
+    lead::Runners,
     phase::{Caller, Followed, Leading, Offer, Others, Phase, Renewal},
 };
 
@@ -54,6 +55,8 @@ impl Flight {
     }
 
     pub(super) fn begun(&mut self, now: Instant, attempt: Attempt, begun: Result<Begun, Unanswered>) {
+        // The store does not count the failures of superseded flights.
+        let has_no_failures = self.failures.none_before.take() == Some(attempt) && self.superseded == Fence::NONE;
         let (sent, since, followed) = match self.phase {
             Phase::Beginning { attempt: current, sent, since, followed, .. } if current == attempt => {
                 (sent, since, followed)
@@ -97,7 +100,8 @@ impl Flight {
                 if self.offer.is_some_and(|offer| offer.fence == fence) {
                     self.serve_offer(now);
                 } else if self.awaited.is_none_or(|(awaited, _)| awaited != fence) {
-                    self.follow_next_round(now, fence);
+                    let runners = if has_no_failures { Runners::ByOwnFailures } else { Runners::ByFailures };
+                    self.follow_next_round(now, fence, runners);
                 }
                 if self.callers.is_empty() {
                     self.become_idle();
@@ -133,13 +137,13 @@ impl Flight {
     }
 
     /// Starts to wait for another flight. Its failure would stay on its own replica, so no caller spends its last round on it.
-    fn follow_next_round(&mut self, now: Instant, fence: Fence) {
+    fn follow_next_round(&mut self, now: Instant, fence: Fence, runners: Runners) {
         self.count_followed_round(now);
         self.release_last_round(&BTreeSet::new());
         if self.callers_in_last_round().is_empty() {
             self.awaited = Some((fence, now));
         } else {
-            self.lead_uncoordinated(now, Uncoordinated::Poisoned);
+            self.lead_with(now, Err(Uncoordinated::Poisoned), Others::Wait, runners);
         }
     }
 
@@ -199,7 +203,8 @@ impl Flight {
 
     /// Gives the record of a notice to the confirmed callers. The others may still read it from the store.
     fn landed(&mut self, now: Instant, fence: Fence, record: Option<()>) {
-        self.landed = Some((fence, now));
+        // Callers that joined after the first news of this result have not waited for it.
+        self.landed = self.landed.filter(|(known, _)| *known == fence).or(Some((fence, now)));
         if record.is_some() {
             self.saw_record = Some(self.joins);
             self.answer_up_to(self.confirmed, CallerAnswer::Value(Origin::Elsewhere));
@@ -293,6 +298,7 @@ impl Flight {
     pub(super) fn offered(&mut self, now: Instant, fence: Fence) {
         if self.phase != Phase::Idle && self.offer.is_none_or(|known| known.fence < fence) {
             self.offer = Some(Offer { fence, joins: self.joins });
+            self.yield_to_offer(now, fence);
             self.serve_offer(now);
         }
     }

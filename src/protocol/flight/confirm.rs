@@ -101,7 +101,10 @@ impl Flight {
 
     /// Sends callers to another flight who would wait for a body in vain, because nothing can confirm them for work without a lease.
     pub(super) fn release_late(&mut self) {
-        let Phase::Leading(Leading { lease: Err(Uncoordinated::Poisoned), announced, .. }) = &self.phase else {
+        let Phase::Leading(Leading {
+            lease: Err(Uncoordinated::Poisoned | Uncoordinated::WaitTimeout), announced, ..
+        }) = &self.phase
+        else {
             return;
         };
         if announced.by.is_empty() {

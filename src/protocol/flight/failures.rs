@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use super::{
     super::lease::{FAILURES, Fence, Reason},
-    CallerAnswer, CallerId, Flight, Instant, Origin, Uncoordinated,
+    Attempt, CallerAnswer, CallerId, Flight, Instant, Origin, Uncoordinated,
     phase::{Caller, Leading, Others, Phase},
 };
 
@@ -25,7 +25,7 @@ const FEW_CALLERS: usize = 8;
 
 /// A second round that fails this fast earns its callers a fourth, because it costs them no noticeable time. Failures that a client
 /// provokes are usually that fast.
-const BRIEF: Duration = Duration::from_millis(250);
+pub(super) const BRIEF: Duration = Duration::from_millis(250);
 
 /// What the callers of a flight know about the rounds that have failed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -44,6 +44,8 @@ pub(super) struct Failures {
     has_succeeded: bool,
     /// The number of callers that the last round here has begun with.
     pub(super) runners: usize,
+    /// The begin for which the store has just said that it knows of no failure.
+    pub(super) none_before: Option<Attempt>,
 }
 
 impl Failures {
@@ -84,10 +86,10 @@ impl Flight {
         self.answer(callers, CallerAnswer::Uncoordinated(reason));
     }
 
-    /// Returns the number of a caller's rounds that are no reason to expect a failure: a brief one before any has occurred.
-    /// Such a round ends with a purge or with its clients, and has earned the caller a spare one.
+    /// Returns the number of a caller's rounds that are no reason for concurrent work: a brief one before the second failure,
+    /// which has earned the caller a spare round.
     fn harmless_rounds(&self, failures: u32) -> u8 {
-        (self.failures.was_brief && failures == 0 && self.failures.unshareable.is_none()).into()
+        (self.failures.was_brief && failures < RETRIED.into() && self.failures.unshareable.is_none()).into()
     }
 
     /// Returns how many callers run their work in the next round. `in_store` is the number of failures in a row in the fleet, if it

@@ -159,6 +159,26 @@ impl Flight {
         }
     }
 
+    /// Follows the other one of two executions, if it is the first to offer its result as a stream. The work here continues for its own caller.
+    pub(super) fn yield_to_offer(&mut self, now: Instant, fence: Fence) {
+        let Phase::Leading(Leading { lease, announced, others: Others::Wait, .. }) = &self.phase else {
+            return;
+        };
+        let is_rival = match lease {
+            Ok(lease) => lease.fence == fence,
+            Err(reason) => *reason == Uncoordinated::WaitTimeout && self.followed == fence,
+        };
+        if !is_rival || !announced.by.is_empty() || self.has_strict_callers() {
+            return;
+        }
+
+        self.withdraw_unstarted();
+        self.release_runners();
+        self.followed = self.followed.max(fence);
+        self.outputs.push_back(Output::Release);
+        self.next(now);
+    }
+
     /// Like [`release_runners`](Self::release_runners), but for those that may receive the result of the other one of two executions.
     pub(super) fn release_unconfirmed_runners(&mut self) {
         if let Phase::Leading(Leading { runners, .. }) = &self.phase {

@@ -10,6 +10,16 @@ use super::{
     phase::{Announced, Confirmation, Finish, Finishing, Leading, Lease, Others, Phase, Renewal, Unconfirmed},
 };
 
+/// Whose work runs in a round.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Runners {
+    /// As many callers as the failures call for. Without a lease, each followed flight counts as one.
+    ByFailures,
+    /// The same if the store has said that the followed flights have not failed.
+    ByOwnFailures,
+    Only(CallerId),
+}
+
 impl Flight {
     pub(super) fn lease(&self, attempt: Attempt, fence: Fence, failures: u32, sent: Instant) -> Lease {
         let until = sent.after(self.timing.first_lease);
@@ -19,6 +29,16 @@ impl Flight {
 
     /// Starts the work of one caller, or of several after failures in a row.
     pub(super) fn lead(&mut self, now: Instant, lease: Result<Lease, Uncoordinated>, others: Others) {
+        self.lead_with(now, lease, others, Runners::ByFailures);
+    }
+
+    pub(super) fn lead_with(
+        &mut self,
+        now: Instant,
+        lease: Result<Lease, Uncoordinated>,
+        others: Others,
+        runners: Runners,
+    ) {
         if let Err(reason) = lease {
             let strict = self.strict_callers();
             self.answer(strict, CallerAnswer::Refused(reason));
@@ -30,10 +50,13 @@ impl Flight {
         self.count_followed_round(now);
         let is_alone = others != Others::Wait || lease.is_ok_and(|lease| lease.is_hedge);
         // The last round of a follower is no reason to expect a failure if the store has caused it.
-        let in_store = lease
-            .map_or_else(|reason| (reason == Uncoordinated::Unavailable).then_some(0), |lease| Some(lease.failures));
+        let is_healthy = runners == Runners::ByOwnFailures || lease == Err(Uncoordinated::Unavailable);
+        let in_store = lease.map_or(is_healthy.then_some(0), |lease| Some(lease.failures));
         let count = if is_alone { 1 } else { self.runner_count(in_store) };
-        let runners = self.choose(now, count, lease.map_or(Fence::NONE, |lease| lease.fence));
+        let runners = match runners {
+            Runners::Only(caller) => BTreeSet::from([caller]),
+            _ => self.choose(now, count, lease.map_or(Fence::NONE, |lease| lease.fence)),
+        };
         if runners.is_empty() {
             if let Ok(lease) = lease {
                 self.outputs.push_back(Output::GiveBack { attempt: lease.attempt });
@@ -143,11 +166,12 @@ impl Flight {
         self.withdraw_unstarted();
         let Phase::Leading(leading) = &mut self.phase else { return };
         leading.runners.remove(&caller);
-        leading.announced.open.take_if(|opener| *opener == caller);
+        // Only the end of the flight withdraws its offer from the store.
+        let has_offered = leading.announced.open.take_if(|opener| *opener == caller).is_some() && leading.lease.is_ok();
         leading.only_fails &= matches!(outcome, WorkOutcome::Failed { .. });
         // Overdue or hedged work may never end.
-        let is_last =
-            leading.runners.iter().all(|other| leading.overdue.contains(other) || leading.hedged == Some(*other));
+        let is_last = has_offered
+            || leading.runners.iter().all(|other| leading.overdue.contains(other) || leading.hedged == Some(*other));
         let Leading { lease, started, .. } = *leading;
         match outcome {
             WorkOutcome::Value => return self.computed(now, caller, false),
@@ -335,9 +359,11 @@ impl Flight {
             Phase::Leading(Leading { runners, .. }) if runners.len() == 1 => self.run_also(now, caller),
             Phase::Beginning { attempt, sent, .. } => {
                 self.abandoned = Some((*attempt, *sent));
-                self.lead_uncoordinated(now, Uncoordinated::WaitTimeout);
+                self.lead_with(now, Err(Uncoordinated::WaitTimeout), Others::Wait, Runners::Only(caller));
             }
-            Phase::Following { .. } => self.lead_uncoordinated(now, Uncoordinated::WaitTimeout),
+            Phase::Following { .. } => {
+                self.lead_with(now, Err(Uncoordinated::WaitTimeout), Others::Wait, Runners::Only(caller))
+            }
             // Finishing takes no longer than the budget.
             Phase::Leading(_) | Phase::Finishing(_) | Phase::Idle => {}
         }

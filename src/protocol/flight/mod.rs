@@ -24,7 +24,7 @@ use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use self::{
-    failures::Failures,
+    failures::{BRIEF, Failures},
     hedge::Hedge,
     phase::{Caller, Confirmation, Finishing, Leading, Offer, Others, Phase, Renewal, SupersededWork},
 };
@@ -237,9 +237,9 @@ impl Flight {
         self.led_under() == Some(Err(Uncoordinated::Unavailable))
     }
 
-    /// Returns whether callers that join wait for each renewal, because they could have a stale record or an announcement after it.
+    /// Returns whether callers that join wait for each renewal, because they could have a result or an announcement after it.
     pub fn is_renewal_awaited(&self) -> bool {
-        self.is_refreshing() || self.opener().is_some()
+        self.is_refreshing() || self.opener().is_some() || self.is_outrun()
     }
 
     /// Returns whether running work has exceeded its time limit.
@@ -275,11 +275,13 @@ impl Flight {
     /// Handles an event.
     pub fn handle(&mut self, now: Instant, input: Input) {
         match input {
-            Input::Join { caller, strict, within, rejoins } => self.join(now, caller, strict, within, rejoins),
+            Input::Join { caller, strict, within, rejoins, waited } => {
+                self.join(now, caller, strict, within, rejoins.then_some(waited))
+            }
             Input::Refresh { caller } => {
                 self.is_early_refresh = true;
                 // Strict, so that the work does not run without a lease.
-                self.join(now, caller, true, Ancestors::default(), false);
+                self.join(now, caller, true, Ancestors::default(), None);
             }
             Input::Leave { caller } => self.leave(now, caller),
             Input::Impatient { caller } => self.impatient(now, caller),
@@ -289,6 +291,7 @@ impl Flight {
             Input::Park => self.park(),
             Input::LeaderParked => self.awaited = None,
             Input::GivenUp(attempt, fence) => self.given_up(now, attempt, fence),
+            Input::NoFailures(attempt) => self.failures.none_before = Some(attempt),
             Input::RoomForHedge => self.ask_for_hedge(now),
             Input::Hedged(attempt, is_granted) => self.hedged(now, attempt, is_granted),
             Input::Recalled => self.recalled(),
@@ -359,7 +362,15 @@ impl Flight {
         }
     }
 
-    fn join(&mut self, now: Instant, caller: CallerId, strict: bool, within: Ancestors, rejoins: bool) {
+    /// `rejoins_after` is the time that the caller has spent in outdated flights, if it comes from one.
+    fn join(
+        &mut self,
+        now: Instant,
+        caller: CallerId,
+        strict: bool,
+        within: Ancestors,
+        rejoins_after: Option<Duration>,
+    ) {
         // The driver has not removed the flight from the table yet.
         if self.left_table {
             return self.answer(vec![caller], CallerAnswer::Outdated);
@@ -380,7 +391,7 @@ impl Flight {
         }
 
         self.joins += 1;
-        let position = if rejoins { 0 } else { self.joins };
+        let position = if rejoins_after.is_some() { 0 } else { self.joins };
         let is_entitled = position <= self.entitled();
         let mut is_urgent = false;
         match &mut self.phase {
@@ -418,8 +429,8 @@ impl Flight {
             Phase::Idle | Phase::Beginning { .. } | Phase::Following { .. } => {}
         }
 
-        // The superseded flight was a round.
-        let outlasted = rejoins.into();
+        // The superseded flight was a round, unless it has cost no noticeable time.
+        let outlasted = rejoins_after.is_some_and(|waited| waited >= BRIEF).into();
         self.callers.insert(caller, Box::new(Caller { joined: now, position, strict, within, outlasted }));
         if is_urgent {
             self.confirm(now);

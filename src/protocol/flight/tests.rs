@@ -33,14 +33,15 @@ fn input(words: &[&str], runner: CallerId, joins: Joins) -> Input {
     let has = |name| words.contains(&name);
     let begun = |answer| Input::Begun(attempt, Ok(answer));
     let record = |age, fresh, stale| RecordInfo {
-        fence: Fence(5),
+        fence: Fence(after("fence").unwrap_or(5)),
         age: Duration::from_millis(age),
         lifetimes: Lifetimes { fresh, stale: Duration::from_secs(stale), keep: Duration::ZERO },
     };
     match words[0] {
         "join" => {
             let within = [after("within").map_or(Fence::NONE, Fence), Fence::NONE, Fence::NONE, Fence::NONE];
-            Input::Join { caller: number, strict: has("strict"), within, rejoins: has("again") }
+            let waited = if has("soon") { Duration::ZERO } else { Duration::from_secs(1) };
+            Input::Join { caller: number, strict: has("strict"), within, rejoins: has("again"), waited }
         }
         "refresh" => Input::Refresh { caller: number },
         "impatient" => Input::Impatient { caller: number },
@@ -59,6 +60,7 @@ fn input(words: &[&str], runner: CallerId, joins: Joins) -> Input {
             let fresh = if has("fresh") { Duration::MAX } else { Duration::ZERO };
             begun(Begun::Hit(record(after("age").unwrap_or(0), fresh, 0)))
         }
+        "no-failures" => Input::NoFailures(attempt),
         "stale" => begun(Begun::Stale(record(0, Duration::ZERO, 1))),
         "uncacheable" => begun(Begun::Uncacheable(Duration::from_secs(3))),
         "poisoned" => begun(Begun::Poisoned),
@@ -197,7 +199,21 @@ fn flight_follows_its_transition_table() {
         // A round before any failure causes no second execution, and lets no failure be shared sooner.
         ("join 1 again & join 2 again, follow 1, retry",        "lead 2",            "work 1"),
         ("join 1 again & join 2 again, follow 1, retry, lead 2", "failure",          "[1] NotShared; abort 2 Retry"),
-        ("join 1 again & join 2 again, follow 1, retry",        "lead 2 failures 1", "work 1; work 2"),
+        ("join 1 again & join 2 again, follow 1, retry",        "lead 2 failures 1", "work 1"),
+        ("join 1 again & join 2 again, follow 1, retry, lead 2 failures 1", "failure", "[1] NotShared; abort 2 Retry"),
+        ("join 1 again & join 2 again, follow 1, wait 300, retry", "lead 2 failures 1", "work 1; work 2"),
+        ("join 1 again & join 2 again, follow 1, wait 300, retry", "no-failures 2 & follow 2 fence 6", "work 2"),
+        ("join 1 again soon, follow 1, wait 300, errors",       "follow 2 fence 6",  ""),
+        ("join 1 again & join 2 again, follow 1, wait 300",     "impatient 2",       "work 2"),
+        // The other one of two executions under one lease is faster.
+        ("join 1, lead 1, join 2, landed 10, wait 0, wait 500, join 3, lost 1", "hit 2 age 500 fence 10", "[2] Value(Elsewhere); begin 3"),
+        ("join 1, lead 1, join 2",                              "offered 10",        "release; begin 2 following 10"),
+        ("join 1, lead 1, join 2, offered 10",                  "follow 2 fence 10", "[2] Offered"),
+        ("join 1, lead 1, announced, join 2",                   "offered 10",        ""), // Its own offer.
+        ("join 1 & join 2, follow 1, impatient 1",              "offered 5",         "release; begin 2 following 5"),
+        // Nobody waits for a stream that it cannot join.
+        ("join 1, follow 1, impatient 1, announced open",       "join 2",            "leave table; [2] Outdated"),
+        ("join 1 & join 2, lead 1, impatient 2, announced open", "declined",         "abort 1 Abandon"),
         ("join 1 again & join 2 again, follow 1, wait 300, retry", "lead 2",         "work 1"),
         ("join 1 & join 2, lead 1",                             "error",             "[1] NotShared; abort 1 Error"),
         ("join 1 & join 2, lead 1",                             "failure",           "[1] NotShared; abort 1 Retry"),

@@ -17,7 +17,7 @@
 -- Returns {1, fence, age}                                    hit
 --         {2, fence, failures, previous fence or 0, its age, 1 if uncacheable, 1 if it is a retry, last writes or nothing}
 --                                                            lead; only the fence if the others are 0
---         {3, fence, rest of the lease (us), 1 if it can have a hedge, head or nothing}
+--         {3, fence, rest of the lease (us), 1 if it can have a hedge, failures, head or nothing}
 --                                                            follow
 --         {4, fence, age}                                    stale, and another replica refreshes it
 --         {5, us}                                            uncacheable for this time
@@ -155,7 +155,7 @@ if state.f then
         note(primary, inbox)
       end
       local offers_hedge = state.q == state.f and now - last >= HEDGE_AFTER
-      return { FOLLOW, fence, left, offers_hedge and 1 or 0, lives ~= false and state.p or nil }
+      return { FOLLOW, fence, left, offers_hedge and 1 or 0, failures, lives ~= false and state.p or nil }
     end
     if not lives then
       -- A living leader is late, or does not know that it leads.

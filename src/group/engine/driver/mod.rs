@@ -270,7 +270,7 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
 
         let expiry = match next.due {
             Some(due) if next.awaits_store => self.timer.poll(cx, self.store.extended(due)),
-            due => self.timer.poll_exact(cx, due.into_iter().chain(self.worker.due()).min()?),
+            due => self.timer.poll_exact(cx, due.into_iter().chain(self.worker.due()).chain(self.store.due()).min()?),
         };
         expiry.is_ready().then_some(Event::TimedOut)
     }
@@ -279,7 +279,8 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
         let Self { flight, store, worker, results, .. } = self;
         match event {
             Event::Store(StoreEvent::Replied(mut reply, asked_for)) => {
-                let inputs = [reply.given_up(), reply.input()];
+                let hints = reply.hints();
+                let input = reply.input();
                 worker.note_lease(&mut reply);
                 let offer = store.note_reply(&mut reply, flight);
                 worker.note_reply(&reply, results.ended());
@@ -288,7 +289,7 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
                 if let Some(head) = offer {
                     results.note_offer(*head, flight);
                 }
-                inputs.into_iter().flatten().for_each(|input| flight.handle(input));
+                hints.into_iter().flatten().chain(input).for_each(|input| flight.handle(input));
             }
             Event::Store(StoreEvent::Notified(notice)) => {
                 worker.note_notice(&notice);
@@ -302,6 +303,7 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
             Event::Worked(execution, result) => worker.finish(execution, result, flight, results),
             Event::TimedOut => {
                 let now = Instant::now();
+                store.handle_timeout(now);
                 if !(next.awaits_store && store.extend_wait(now, next.due)) {
                     worker.handle_timeout(now, flight, store.timing());
                 }

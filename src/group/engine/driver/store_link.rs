@@ -30,6 +30,9 @@ use crate::{
     },
 };
 
+/// The time by which a notice can arrive after the reply that it explains, because it uses another connection.
+const LATE_NOTICE: Duration = Duration::from_millis(500);
+
 /// The requests of one flight, and its watch for messages.
 pub(super) struct StoreLink<T> {
     client: StoreClient<T>,
@@ -40,8 +43,8 @@ pub(super) struct StoreLink<T> {
     extended_to: Option<Instant>,
     /// Another replica leads, and has sent no notice yet. If this replica receives the lease now, it has taken over from a dead leader.
     awaits_notice: bool,
-    /// A renewal has found the lease gone, and neither an invalidation nor a hedge has explained that. Its notice can arrive after the reply.
-    has_lost_lease: bool,
+    /// When a renewal has found the lease gone, unless an invalidation or a hedge has explained that since.
+    lease_lost_at: Option<Instant>,
 }
 
 /// Something that has arrived from the store.
@@ -55,14 +58,7 @@ pub(super) enum StoreEvent<T> {
 
 impl<T: Send + 'static> StoreLink<T> {
     pub(super) fn new(client: StoreClient<T>) -> Self {
-        Self {
-            client,
-            requests: Vec::new(),
-            watch: None,
-            extended_to: None,
-            awaits_notice: false,
-            has_lost_lease: false,
-        }
+        Self { client, requests: Vec::new(), watch: None, extended_to: None, awaits_notice: false, lease_lost_at: None }
     }
 
     /// Returns the client of another flight, which refreshes the record with this fence before it expires.
@@ -186,7 +182,7 @@ impl<T: Send + 'static> StoreLink<T> {
         match watch.poll_next(cx) {
             Poll::Ready(notice) => {
                 self.awaits_notice = false;
-                self.has_lost_lease &= !matches!(notice, Notice::Invalidated | Notice::Landed(..));
+                self.lease_lost_at.take_if(|_| matches!(notice, Notice::Invalidated | Notice::Landed(..)));
                 Some(StoreEvent::Notified(notice))
             }
             // Only polling registers the waker, so an offer that has arrived in between has woken nobody.
@@ -221,12 +217,24 @@ impl<T: Send + 'static> StoreLink<T> {
             StoreReply::Other(Input::Renewed(attempt, _, Some(Renewed::Lost)))
                 if flight.state().flight.leads(*attempt) =>
             {
-                self.has_lost_lease |= !flight.state().flight.is_outrun();
+                let is_unexplained = !flight.state().flight.is_outrun();
+                self.lease_lost_at = self.lease_lost_at.or(is_unexplained.then(Instant::now));
             }
             // The flight still has the watch of its last begin, which may hold notices.
             StoreReply::Hedged { .. } | StoreReply::Sent | StoreReply::Other(_) => {}
         }
         None
+    }
+
+    /// Returns when a lost lease is reported, if no notice explains it.
+    pub(super) fn due(&self) -> Option<Instant> {
+        self.lease_lost_at.map(|at| at + LATE_NOTICE)
+    }
+
+    pub(super) fn handle_timeout(&mut self, now: Instant) {
+        if self.lease_lost_at.take_if(|at| *at + LATE_NOTICE <= now).is_some() {
+            lease(LeaseEvent::Lost);
+        }
     }
 
     /// Returns when callers stop waiting for a reply that is `due`.
@@ -247,7 +255,7 @@ impl<T: Send + 'static> StoreLink<T> {
 
 impl<T> Drop for StoreLink<T> {
     fn drop(&mut self) {
-        if self.has_lost_lease {
+        if self.lease_lost_at.is_some() {
             lease(LeaseEvent::Lost);
         }
     }

@@ -81,7 +81,8 @@ impl Driver<'_> {
         self.world.callers[caller] =
             Person::Waiting { at: address, joined: self.world.now, arrival, confirmation: Confirmation::None };
         let caller = caller as CallerId;
-        let joins = Input::Join { caller, strict, within: Default::default(), rejoins };
+        let joins =
+            Input::Join { caller, strict, within: Default::default(), rejoins, waited: core::time::Duration::MAX };
         self.handle(address, if refreshes == FIRST { Input::Refresh { caller } } else { joins })
     }
 
@@ -158,7 +159,7 @@ impl Driver<'_> {
 
     /// Delivers an answer of the store.
     pub fn answered(&mut self, response: Response) -> Checked {
-        let Response { to, mut input, is_given_up, found } = response;
+        let Response { to, mut input, is_given_up, has_no_failures, found } = response;
         let Some(holder) = self.world.holder(to) else { return Ok(()) };
         holder.is_cut_off |= self.setup.invalidates()
             && matches!(input, Input::Begun(_, Err(_)) | Input::Renewed(.., None) | Input::Completed(_, None));
@@ -186,6 +187,9 @@ impl Driver<'_> {
         self.advance(to, Confirmation::Asked, reached);
         if let (Input::Begun(attempt, Ok(Begun::Follow { fence, .. })), true) = (input, is_given_up) {
             self.handle(to, Input::GivenUp(attempt, fence))?;
+        }
+        if let (Input::Begun(attempt, _), true) = (input, has_no_failures) {
+            self.handle(to, Input::NoFailures(attempt))?;
         }
         self.handle(to, input)?;
         if hit && self.waiting(to).next().is_some() {
@@ -440,6 +444,7 @@ impl Driver<'_> {
                         to: at,
                         input: Input::Aborted(attempt, true),
                         is_given_up: false,
+                        has_no_failures: false,
                         found: None,
                     });
                     return Ok(());

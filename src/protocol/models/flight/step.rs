@@ -302,7 +302,7 @@ fn no_answer(request: &Request, may_have_run: bool) -> Response {
         Op::Hedge { attempt, .. } => Input::Hedged(attempt, None),
         Op::GiveUp { .. } => unreachable!("no flight waits for its answer"),
     };
-    Response { to: request.from, input, is_given_up: false, found: None }
+    Response { to: request.from, input, is_given_up: false, has_no_failures: false, found: None }
 }
 
 /// Removes the state of a replica. Its requests stay in the network.

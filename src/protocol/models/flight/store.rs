@@ -64,11 +64,12 @@ pub(super) fn execute(world: &mut World, setup: &Setup, trail: &mut Trail, reque
             return Ok(());
         }
     };
-    let is_given_up = matches!(input, Input::Begun(_, Ok(Begun::Follow { .. })))
-        && (world.slot.offers_hedge(now) || setup.mutation == Some(Mutation::HedgesAnyFlight));
+    let follows = matches!(input, Input::Begun(_, Ok(Begun::Follow { .. })));
+    let has_no_failures = follows && world.slot.has_no_failures();
+    let is_given_up = follows && (world.slot.offers_hedge(now) || setup.mutation == Some(Mutation::HedgesAnyFlight));
     // A flight ignores the answer to the end of a handover.
     if !orphan && !matches!(op, Op::HandOver { result: Some(_), .. }) {
-        world.responses.push(Response { to: from, input, is_given_up, found });
+        world.responses.push(Response { to: from, input, is_given_up, has_no_failures, found });
     }
     Ok(())
 }
