@@ -108,12 +108,13 @@ impl Overload {
             *self = Self::default();
             return;
         }
-        if !has_old_client && self.patience(now).is_none() {
+
+        let length = clients as u64 + others.queued;
+        if length == 0 || !has_old_client && self.patience(now).is_none() {
             self.growth = None;
             return;
         }
 
-        let length = clients as u64 + others.queued;
         let next = Growth { since: now, length, started: 0, lost: 0, seconds: 0, fell_behind: false };
         let growth = self.growth.get_or_insert(next);
         if now.since(growth.since) >= SECOND {

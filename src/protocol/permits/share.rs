@@ -147,7 +147,7 @@ impl Share {
         self.is_informed(now) && self.queue.is_standing(now)
     }
 
-    /// Returns `false` after a pause of the process, whose waiters are then old or gone although permits may be free.
+    /// Returns `false` after a pause of the process, whose waiters are then old although permits may be free.
     fn is_informed(&self, now: Instant) -> bool {
         match self.link {
             Link::Up { answered, .. } => self.is_valid(now, answered),
@@ -175,9 +175,7 @@ impl Share {
 
     /// Notes that a client has given up on the work with this ticket, after it has `waited`.
     pub fn note_departure(&mut self, now: Instant, ticket: Ticket, waited: Duration) {
-        if self.is_informed(now) {
-            self.change_queue(now, |queue| queue.note_departure(now, ticket, waited));
-        }
+        self.change_queue(now, |queue| queue.note_departure(now, ticket, waited));
     }
 
     /// Returns a ticket that has received a permit.
