@@ -337,7 +337,9 @@ impl Slot {
             && hedger != owner
         {
             leader.owner = hedger;
-            return Notices::new();
+            // The hedge may have died, or never have started. A running one renews the lease when it receives this notice.
+            leader.deadline = leader.deadline.min(now.after(ABSENCE));
+            return state.waiting.iter().map(|inbox| (*inbox, Notice::Retry)).collect();
         }
 
         let is_shared = state.leader.take().is_some_and(|leader| leader.is_shared());

@@ -325,3 +325,28 @@ fn forward_clock_jump_costs_one_more_leader() {
         assert_eq!(table.run("begin c"), "lead 3");
     }
 }
+
+/// Fails if callers wait for a whole lease that a cancelled leader has left to a hedge which no longer runs.
+#[test]
+fn hedge_that_inherits_a_lease_has_300_ms_to_renew_it() {
+    for is_running in [false, true] {
+        let now = Instant::from_micros(START);
+        let inbox = |replica| Inbox([replica; 12]);
+        let begin = |slot: &mut Slot, at, replica: u8| {
+            let owner = Owner(replica.into());
+            let begin =
+                Begin { owner, lease: LEASE, followed: Fence::NONE, refreshes: Fence::NONE, expects_record: true };
+            slot.begin(at, inbox(replica), begin, STATE_RETENTION, |_| Some(true))
+        };
+        let mut slot = Slot::default();
+        let Begun::Lead { fence, .. } = begin(&mut slot, now, 1) else { panic!("the key is free") };
+        assert!(slot.hedge(now, inbox(2), Owner(2), fence));
+
+        let notices = slot.abort(now, Owner(1), Reason::Abandon, STATE_RETENTION);
+        assert!(notices.contains(&(inbox(2), Notice::Retry)));
+        if is_running {
+            slot.renew(now, inbox(2), Owner(2), LEASE, STATE_RETENTION);
+        }
+        assert_eq!(matches!(begin(&mut slot, now.after(ABSENCE), 3), Begun::Follow { .. }), is_running);
+    }
+}

@@ -26,7 +26,10 @@ if state[1] ~= ARGV[1] and hedger ~= ARGV[1] or tonumber(state[4]) <= floor then
 end
 -- Work that has lost its clients is cancelled sooner or later, and its hedge goes on.
 if hedger and hedger ~= ARGV[1] and ARGV[2] == 'abandon' and redis.call('HGET', KEYS[2], 'p') == false then
-  redis.call('HSET', KEYS[2], 'o', hedger)
+  -- The hedge may have died, or never have started. A running one renews the lease when it receives this message.
+  local deadline = math.min(tonumber(redis.call('HGET', KEYS[2], 'd')), clock() + ABSENCE)
+  redis.call('HSET', KEYS[2], 'o', hedger, 'd', int(deadline))
+  tell(state[3], ARGV[5], text)
   return 1
 end
 -- The first write, for a full server.

@@ -81,8 +81,7 @@ impl Driver<'_> {
         self.world.callers[caller] =
             Person::Waiting { at: address, joined: self.world.now, arrival, confirmation: Confirmation::None };
         let caller = caller as CallerId;
-        let joins =
-            Input::Join { caller, strict, within: Default::default(), rejoins, waited: core::time::Duration::MAX };
+        let joins = Input::Join { caller, strict, within: Default::default(), rejoins, waited: Duration::MAX };
         self.handle(address, if refreshes == FIRST { Input::Refresh { caller } } else { joins })
     }
 

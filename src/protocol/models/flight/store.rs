@@ -168,7 +168,11 @@ impl Visit<'_> {
             Broken::unless(lease.until <= self.world.now, "I3", "a lease was granted while another one is valid")?;
             let excused =
                 self.world.suffered(self.setup, DEADLY) || !self.setup.prompt || self.setup.max_work.is_some();
-            Broken::unless(excused, "I4", "a living leader was replaced")?;
+            // A hedge can inherit a lease although it has never started.
+            let mut holders = self.world.replicas.iter().flat_map(|replica| &replica.holders);
+            let is_unused =
+                self.setup.hedges && !holders.any(|holder| holder.flight.led_under() == Some(Ok(lease.fence)));
+            Broken::unless(excused || is_unused, "I4", "a living leader was replaced")?;
             self.trail.saw(Event::LedAfterDead);
         }
         let until = self.world.now + TIMING.first_lease.as_micros() as u64;
@@ -282,7 +286,10 @@ impl Visit<'_> {
             && let Some(hedger) = lease.hedger.take_if(|hedger| *hedger != self.me)
         {
             lease.owner = hedger;
-            return Broken::unless(notices.is_empty(), "hedge", "a hedge has lost its lease with the abandoned work");
+            lease.until = lease.until.min(self.world.now + ABSENCE.as_micros() as u64);
+            let has_inherited = self.world.slot.leader().is_some_and(|(owner, _)| owner == hedger);
+            deliver(self.world, self.setup, notices, None);
+            return Broken::unless(has_inherited, "hedge", "a hedge has lost its lease with the abandoned work");
         }
         if self.mutated(Mutation::AbortIsSilent) {
             notices.clear();
