@@ -113,6 +113,11 @@ pub(crate) type Announce = Box<dyn Fn(Option<Announcement>) -> Served + Send + S
 pub(crate) struct Served(pub(super) Option<oneshot::Receiver<()>>);
 
 impl Served {
+    /// Returns whether the flight gives the announcement to its callers. It does not if other work has announced first.
+    pub(crate) fn is_accepted(&self) -> bool {
+        self.0.is_some()
+    }
+
     /// Waits until each of them has an answer or has left. Some must be confirmed first, and strict ones take no announcement.
     pub(crate) async fn all(self) {
         if let Some(waiting) = self.0 {

@@ -313,7 +313,13 @@ impl Broadcast<'_> {
     /// Offers the body, and waits until everybody has taken it.
     async fn gather(&mut self) -> Gathered {
         let limit = if self.is_purged() { GATHER_PURGED } else { GATHER };
-        let here = timeout(limit, self.announce().all());
+        let served = self.announce();
+        // The store keeps one offer per flight, and this one would replace that of the body which the flight shares.
+        if !served.is_accepted() {
+            return Gathered::Closed;
+        }
+
+        let here = timeout(limit, served.all());
         // Requests keep joining meanwhile, so a replica that does not answer must not hold an expired response open.
         let limit = limit.min(self.time_left(self.kept_stale()).saturating_add(LATE));
         let (here, elsewhere) = tokio::join!(here, timeout(limit, self.gather_replicas()));

@@ -7,7 +7,7 @@ use std::{collections::VecDeque, sync::Arc, time::Duration};
 use bytes::Bytes;
 use tokio::{
     task::coop::consume_budget,
-    time::{Instant, sleep, sleep_until},
+    time::{Instant, interval_at, sleep, sleep_until},
 };
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
@@ -43,6 +43,10 @@ pub(super) const FREE: usize = 32 << 10;
 
 /// The time after which a mirror that has sent nothing is given up.
 const MAX_SILENCE: Duration = Duration::from_secs(15);
+
+/// The same if it holds up other readers, and has never reported to this sender. A mirror that has given up before the first packet
+/// knows no address for its `Close`.
+const FIRST_SILENCE: Duration = Duration::from_secs(2);
 
 /// The number of bytes that are sent without parcels after the store has refused or lost them.
 const WITHOUT_PARCELS: u64 = 1 << 20;
@@ -149,8 +153,15 @@ impl Sender {
 
     /// Returns when the mirror needs nothing more, or is gone.
     async fn run(&mut self, first: Want) {
+        // Its clients would otherwise use up their attempts to resume on the body that has already broken off.
+        if self.confirmed.is_stopped() {
+            return self.send_end(Header::Broken).await;
+        }
+
         self.wanted(first).await;
         let mut silence = std::pin::pin!(sleep_until(Instant::now() + MAX_SILENCE));
+        let mut looks = interval_at(Instant::now() + FIRST_SILENCE, DELIVERY);
+        let mut has_report = false;
         loop {
             let room = self.room(0);
             tokio::select! {
@@ -162,9 +173,13 @@ impl Sender {
                         Some((Header::Close, _)) => return,
                         _ => continue,
                     }
+                    has_report = true;
                     silence.as_mut().reset(Instant::now() + MAX_SILENCE);
                 }
                 () = &mut silence => return,
+                _ = looks.tick(), if !has_report => if self.confirmed.is_held_up() {
+                    return self.send_end(Header::Broken).await;
+                },
                 // The budget is only taken for data that is there, so the first piece is one that needs none.
                 next = self.ahead.next(room.min(FREE)), if room > 0 && !self.has_sent_end => match next {
                     Next::Data(first) => self.send_data(first).await,
