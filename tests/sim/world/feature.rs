@@ -29,6 +29,8 @@ features! {
     InMemory = 5,
     Ttl = 60,
     MaxExecutions = 50,
+    /// `limit_bypassed`, which needs `MaxExecutions`.
+    LimitBypassed = 40,
     /// `wait_timeout` with `Overload::Refuse`.
     Shedding = 12,
     /// `wait_timeout` with `Overload::Bypass`, unless `Shedding` is drawn too.

@@ -163,7 +163,7 @@ fn layer(scenario: &Scenario, backend: impl Backend) -> SingleflightLayer {
         layer = layer.http_caching(HttpCaching::new());
     }
     if scenario.has(MaxExecutions) {
-        layer = layer.max_executions(scenario.pool);
+        layer = layer.max_executions(scenario.pool).limit_bypassed(scenario.has(LimitBypassed));
     }
     layer
 }

@@ -51,11 +51,12 @@ const AIMED: [&[Feature]; 6] = [
 ];
 
 /// The company of `max_executions`.
-const QUEUES: [&[Feature]; 8] = [
+const QUEUES: [&[Feature]; 9] = [
     &[Crawler, ImpatientClients],
     &[Crawler, ImpatientClients, Kill],
     &[Crawler, ImpatientClients, RedisDown],
     &[Crawler, ImpatientClients, SignedIn],
+    &[Crawler, ImpatientClients, SignedIn, LimitBypassed],
     &[Crawler, WaitTimeout],
     &[Crawler, Shedding],
     &[Burst, ImpatientClients, LongTail],

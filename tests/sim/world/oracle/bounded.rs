@@ -5,7 +5,6 @@ use crate::{
     clock::Time,
     feature::{Feature, Feature::MaxExecutions},
     history::Execution,
-    page::Page,
     scenario::TRAFFIC,
 };
 
@@ -24,10 +23,10 @@ fn limit_exceeded(evidence: &Evidence<'_>) -> Option<Violation> {
         return None;
     }
 
-    // The misses that the database is running or has queued. Writes and requests with credentials are no misses.
+    // The misses that the database is running or has queued.
     let mut misses: Vec<&Execution> = Vec::new();
     let limit = evidence.scenario.pool as u64;
-    for execution in evidence.with.executions.iter().filter(|it| !it.is_write && it.page != Page::Inbox) {
+    for execution in evidence.with.executions.iter().filter(|it| evidence.needs_permit(evidence.caller(it))) {
         let now = execution.start;
         misses.retain(|miss| miss.left_database.unwrap_or(miss.ended_at()) > now);
         misses.push(execution);

@@ -54,11 +54,24 @@ impl<'a> Evidence<'a> {
 
         let pool = self.scenario.pool as i64;
         let share = (pool / self.scenario.replicas as i64 / 2).max(1);
+        // The permits of a replica that stops in an overload stay taken until their lease ends.
+        let stops = self.with.faults.iter().filter(|fault| matches!(fault.feature, Kill | Freeze));
+        let is_loaded =
+            |at: &Ms| self.scenario.has(MaxExecutions) && 2 * steps[..*at as usize].iter().sum::<i64>() >= pool;
+        let stops: Vec<_> = stops.map(|fault| fault.span.start).filter(is_loaded).collect();
+
+        // In a long queue, each permit is idle for a round trip while its key takes its lease again.
+        let query = self.scenario.query as i64;
+        let turn = query + 2 * self.scenario.redis_delay as i64;
+
         let mut running = 0;
         let mut busy = vec![0];
         for (now, step) in (0..).zip(steps) {
             running += step;
-            let is_busy = 10 * running >= 9 * pool || running >= share && self.has_outage(now..now);
+            let has_lost_permits = stops.iter().any(|at| (*at..at + NOTICE).contains(&now));
+            let is_busy = has_lost_permits
+                || 10 * running * turn >= 9 * pool * query
+                || running >= share && self.has_outage(now..now);
             busy.push(busy[now as usize] + Ms::from(is_busy));
         }
         busy
@@ -72,8 +85,10 @@ impl<'a> Evidence<'a> {
 
     /// Returns whether a request has met a lasting overload, or a backlog that has kept the database busy since. A burst is none.
     pub(super) fn is_in_overload(&self, request: &Request) -> bool {
-        let mut overloads =
-            self.faults(|fault| matches!(fault, Crawler | Crowd | Slowdown), request.waiting(), FOREVER);
+        // A hung execution keeps its permit, and the others may be too few for the usual traffic.
+        let is_overload =
+            |fault| matches!(fault, Crawler | Crowd | Slowdown) || fault == HungExecution && self.needs_permit(request);
+        let mut overloads = self.faults(is_overload, request.waiting(), FOREVER);
         overloads.any(|fault| self.is_mostly_busy(fault.span.end.min(request.start)..request.waiting().end))
     }
 
@@ -86,6 +101,12 @@ impl<'a> Evidence<'a> {
         let Some(head_at) = execution.head_at.filter(|_| !execution.is_write) else { return 0..0 };
         let time = if execution.stalled_at.is_some() { LEASE } else { recording_time(self.scenario, execution.page) };
         head_at..execution.ended_at().min(head_at + time)
+    }
+
+    /// Returns whether the execution of a request counts against `max_executions`.
+    pub(super) fn needs_permit(&self, request: &Request) -> bool {
+        let is_limited = request.page != Page::Inbox || self.scenario.has(LimitBypassed);
+        self.scenario.has(MaxExecutions) && !request.is_write && is_limited
     }
 
     pub(super) fn pages(&self) -> impl Iterator<Item = Page> {

@@ -32,8 +32,18 @@ fn low_goodput(evidence: &Evidence<'_>, window: Range<Ms>) -> Option<Violation> 
     let recording: Ms = recordings.map(|time| length(&(time.start.max(window.start)..time.end.min(window.end)))).sum();
     let mut allowances = vec![(Overload, (possible.len() as u64).div_ceil(10)), (Queue, recording / scenario.query)];
     // Nothing shows an overload before its first clients leave, and the queries that run by then are those of the next ones.
-    let first_loss = with.requests.iter().filter(|request| request.has_left()).map(Request::ended_at).min();
-    allowances.extend(first_loss.filter(|at| window.contains(at)).map(|_| (Overload, scenario.pool as u64)));
+    // That happens again on the replicas that take over the clients of a killed one, and on its successor.
+    let losses = with.requests.iter().filter(|request| request.has_left());
+    let kills =
+        with.faults.iter().filter(|fault| fault.feature == Kill).flat_map(|fault| [fault.span.start, fault.span.end]);
+    let first_loss = |since: Ms| losses.clone().filter(|it| it.start >= since).map(Request::ended_at).min();
+    allowances.extend(
+        kills
+            .chain([0])
+            .filter_map(first_loss)
+            .filter(|at| window.contains(at))
+            .map(|_| (Overload, scenario.pool as u64)),
+    );
     let during = |span: Range<Ms>| possible.iter().filter(|at| span.contains(at)).count() as u64;
     allowances.extend(disruptions(evidence).map(|(excuse, span)| (excuse, during(span))));
 
@@ -79,5 +89,17 @@ fn disruptions(evidence: &Evidence<'_>) -> impl Iterator<Item = (Excuse, Range<M
 
     let beyond_limit = executions.iter().filter(|execution| evidence.follows_timeout(execution));
     let spans = beyond_limit.map(|it| it.start..it.left_database.unwrap_or(it.ended_at()));
-    faults.chain(spans.reduce(|all, next| all.start..all.end.max(next.end)).map(|span| (Timeout, span)))
+
+    // Queries that take no permit can form a queue of their own in the database, and the misses wait behind it.
+    let unlimited = executions.iter().filter(|execution| !evidence.needs_permit(evidence.caller(execution)));
+    let stays: Vec<_> = unlimited.map(|it| it.start..it.left_database.unwrap_or(it.ended_at())).collect();
+    let fills_pool = |at: Ms| stays.iter().filter(|stay| stay.contains(&at)).count() >= 2 * evidence.scenario.pool;
+    let backlog = hull(stays.iter().filter(|stay| fills_pool(stay.start)).cloned());
+
+    faults.chain(hull(spans).map(|span| (Timeout, span))).chain(backlog.map(|span| (Overload, span)))
+}
+
+/// Returns the span that contains all these, which are in the order of their start.
+fn hull(spans: impl Iterator<Item = Range<Ms>>) -> Option<Range<Ms>> {
+    spans.reduce(|all, next| all.start..all.end.max(next.end))
 }

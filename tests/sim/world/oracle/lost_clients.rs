@@ -40,7 +40,7 @@ fn lost(evidence: &Evidence<'_>, clients: &[(&Request, &Request)]) -> Option<Vio
     let mut gained =
         clients.iter().filter(|(with, without)| with.is_served() && without.has_ended(End::GaveUp)).count();
     let mut tenth = clients.iter().filter(|(with, _)| evidence.is_in_overload(with)).count().div_ceil(10);
-    let mut displaced = displaced_by_recordings(evidence) as usize;
+    let mut displaced = displaced_by_idle_permits(evidence) as usize;
     let take = |left: &mut usize| left.checked_sub(1).map(|rest| *left = rest).is_some();
 
     let mut lost = Vec::new();
@@ -81,6 +81,12 @@ fn fewer_served(evidence: &Evidence<'_>, clients: &[(&Request, &Request)]) -> Op
         span.contains(&evidence.visits[with.visit].at) && (with.is_served() || without.is_served() && is_delayed())
     });
     let with = counted.clone().filter(|(with, _)| with.is_served()).count();
+    // Without Redis, a replica cannot borrow the permits that the others leave unused.
+    let beyond_share = counted.clone().filter(|(with, _)| {
+        let has_queued = evidence.needs_permit(with) && evidence.is_mostly_busy(with.waiting());
+        !with.is_served() && has_queued && evidence.is_cut_off(with.process, with.waiting())
+    });
+    let outage = collapses_earlier(evidence) + beyond_share.count() as u64;
     let without = counted.filter(|(_, without)| without.is_served()).count();
 
     let text = format!(
@@ -88,7 +94,7 @@ fn fewer_served(evidence: &Evidence<'_>, clients: &[(&Request, &Request)]) -> Op
         Time(span.start),
         Time(span.end)
     );
-    let allowances = [(Outage, collapses_earlier(evidence)), (Queue, displaced_by_recordings(evidence))];
+    let allowances = [(Outage, outage), (Queue, displaced_by_idle_permits(evidence))];
     let missing = without.saturating_sub(with + without / 10 + CHANCE);
     (!evidence.excuses.cover(missing as u64, &allowances)).then_some(Violation {
         symptom: Symptom::FewerServed,
@@ -98,15 +104,13 @@ fn fewer_served(evidence: &Evidence<'_>, clients: &[(&Request, &Request)]) -> Op
     })
 }
 
-/// Returns the queries that could have run during a burst, with the permits that bodies have held while they were recorded.
-fn displaced_by_recordings(evidence: &Evidence<'_>) -> u64 {
-    let Some(burst) = evidence.scenario.episode(Burst).filter(|_| evidence.scenario.has(MaxExecutions)) else {
-        return 0;
-    };
-    let recordings = evidence.with.executions.iter().map(|execution| evidence.recording(execution));
-    let held: Ms =
-        recordings.map(|time| length(&(time.start.max(burst.span.start)..time.end.min(burst.span.end)))).sum();
-    held / evidence.scenario.query
+/// Returns the queries that could have run while all permits were taken, with those of recordings and of a hung execution.
+///
+/// The layer cannot see that such work leaves the database alone, and the limit ranks above this guarantee.
+fn displaced_by_idle_permits(evidence: &Evidence<'_>) -> u64 {
+    let limited = evidence.with.executions.iter().filter(|it| evidence.needs_permit(evidence.caller(it)));
+    let idle = limited.map(|it| if it.has_hung { it.working() } else { evidence.recording(it) });
+    idle.map(|span| evidence.busy_time(span)).sum::<Ms>() / evidence.scenario.query
 }
 
 /// Returns the clients of one second, if Redis hangs while an overload without a limit begins.
@@ -165,6 +169,11 @@ fn excuse(evidence: &Evidence<'_>, request: &Request, without: &Request) -> Opti
         executions.iter().map(|it| evidence.recording(it)).filter(|time| overlap(time, &request.waiting()));
     let held_back: Ms = recordings.map(|time| length(&time).min(HELD_BACK)).sum();
 
+    // Without room for the bytes in between, the only alternative is to cut the body of the slow client.
+    let is_held_up = request.head.is_some()
+        && evidence.lacks_room(waiting.clone())
+        && evidence.has_fault(|fault| fault == SlowReaders, request.start..request.ended_at(), 0);
+
     let excuses = [
         (
             Timeout,
@@ -175,6 +184,7 @@ fn excuse(evidence: &Evidence<'_>, request: &Request, without: &Request) -> Opti
         (LateJoin, request.head.is_none() && spare < held_back.min(2 * HELD_BACK)),
         (Outage, spare < delay),
         (LostLeader, spare < delay + failover),
+        (NoRoom, is_held_up),
     ];
     excuses.into_iter().find_map(|(excuse, applies)| applies.then_some(excuse))
 }

@@ -29,6 +29,12 @@ const CATCH_UP: Ms = 2000;
 /// The time within which a replica notices that Redis or another replica is gone.
 const NOTICE: Ms = 1000;
 
+/// The longest time for which the response to a write waits for its invalidation.
+const BUDGET: Ms = 250;
+
+/// The wait for a permit after which `stale_if_error` applies.
+const QUEUED: Ms = 200;
+
 /// The way in which a run has broken a guarantee.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Symptom {

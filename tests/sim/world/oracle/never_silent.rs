@@ -6,7 +6,7 @@ use super::{CATCH_UP, Evidence, Excuse, LEASE, NOTICE, Symptom, Violation, lengt
 use crate::{
     clock::{Ms, Time},
     feature::{Feature, Feature::*},
-    history::{End, Request},
+    history::{End, Finish, Request},
     log::{Level, Line},
     page::Page,
     scenario::TRAFFIC,
@@ -21,6 +21,9 @@ const QUIET: Ms = 10_000;
 /// A queue for permits stands if a request has been in it for this long.
 const STANDING: Ms = 1000;
 
+/// The default of `max_work`.
+const MAX_WORK: Ms = 60_000;
+
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Cause {
     NoRedis,
@@ -29,6 +32,7 @@ enum Cause {
     StandingQueue,
     BeyondLimit,
     FailingWork,
+    SlowWork,
     Stall,
     Cut,
     SlowLink,
@@ -39,7 +43,7 @@ enum Cause {
 }
 
 /// The words by which a warning names its cause. Any other warning is false.
-const PHRASES: [(&str, Cause); 17] = [
+const PHRASES: [(&str, Cause); 18] = [
     ("has restarted from a snapshot", Cause::Restart),
     ("replicas do not share responses", Cause::NoRedis),
     ("redis does not hand out the permits", Cause::NoRedis),
@@ -48,6 +52,7 @@ const PHRASES: [(&str, Cause); 17] = [
     ("work runs beyond the limit", Cause::BeyondLimit),
     ("has failed several times in a row", Cause::FailingWork),
     ("keeps failing", Cause::FailingWork),
+    ("takes longer than 60s", Cause::SlowWork),
     ("has stalled", Cause::Stall),
     ("broke off", Cause::Cut),
     ("less than 1 MB/s", Cause::SlowLink),
@@ -138,8 +143,16 @@ fn exists(evidence: &Evidence<'_>, cause: Cause, process: usize, at: Ms) -> bool
             scenario.has(MaxExecutions) && evidence.busy_time(lately.clone()) > 0 && requests.any(has_queued)
         }
         Cause::BeyondLimit => executions.any(|it| lately.contains(&it.start) && evidence.follows_timeout(it)),
-        Cause::FailingWork => executions
-            .any(|it| !it.is_write && it.failed_at().is_some_and(|failed| (failed..failed + QUIET).contains(&at))),
+        Cause::FailingWork => executions.filter(|it| !it.is_write).any(|it| {
+            let has_recovered = || {
+                let mut successes = evidence.executions(it.page).iter().filter(|it| it.finish() == Some(Finish::Whole));
+                successes.any(|success| it.start < success.start && success.ended_at() + NOTICE < at)
+            };
+            it.failed_at().is_some_and(|failed| failed <= at && (at < failed + QUIET || !has_recovered()))
+        }),
+        Cause::SlowWork => {
+            executions.any(|it| it.process == process && it.start + MAX_WORK <= at && at <= it.ended_at())
+        }
         Cause::Stall => {
             executions.any(|it| it.stalled_at.is_some_and(|stalled| overlap(&(stalled..it.ended_at()), &lately)))
         }

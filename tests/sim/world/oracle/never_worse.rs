@@ -54,7 +54,7 @@ fn long_wait(evidence: &Evidence<'_>, request: &Request) -> Option<Violation> {
     let frozen: Ms = freezes.map(|fault| fault.span.end - fault.span.start.max(start)).sum();
     let excess = beyond_a_second.checked_sub(3 * slowest + frozen)?;
 
-    let may_queue = scenario.has(MaxExecutions) && !request.is_write && page != Page::Inbox;
+    let may_queue = evidence.needs_permit(request);
     let queued = when(may_queue, evidence.busy_time(waiting.clone())).min(scenario.wait_timeout.unwrap_or(Ms::MAX));
     let in_order = queued.min(3 * wait_without_layer(evidence, request));
     let has_stalled = executions.iter().filter_map(|it| it.stalled_at).any(|at| overlap(&(at..at + LEASE), &waiting));

@@ -1,19 +1,28 @@
 //! Guarantee 4: the handler does not run for a page while the response of an earlier execution could be shared.
 
-use std::ptr;
+use std::{ops::RangeInclusive, ptr};
 
-use super::{CATCH_UP, Evidence, Excuse, Excuse::*, NOTICE, Symptom, Violation};
+use tower_singleflight::Outcome;
+
+use super::{BUDGET, CATCH_UP, Evidence, Excuse, Excuse::*, LEASE, NOTICE, QUEUED, Symptom, Violation, overlap};
 use crate::{
     clock::{Ms, Time},
     feature::Feature,
-    history::{Execution, Finish},
+    history::{Execution, FOREVER, Finish, Request},
+    page::Page,
 };
 
 /// The time from the start of its execution for which a streamed body must be shared.
 const JOINABLE: Ms = 1000;
 
+/// The same if a replica that has followed its flight does not read it.
+const GATHER: Ms = 750;
+
 /// The executions that one replica runs side by side for a page that has failed.
 const RETRIES: usize = 3;
+
+/// A wait of less than this is no reason to stop following another replica.
+const BRIEF: Ms = 250;
 
 pub fn check(evidence: &Evidence<'_>) -> Vec<Violation> {
     let mut violations = Vec::new();
@@ -24,9 +33,10 @@ pub fn check(evidence: &Evidence<'_>) -> Vec<Violation> {
             let newest = shared.iter().map(|first| first.ended_at()).filter(|end| *end <= second.start).max();
             let is_outrun = |first: &Execution| {
                 evidence.executions(page).iter().any(|other| {
-                    let has_won = other.finish() == Some(Finish::Whole) && other.ended_at() <= second.start;
+                    let has_won = result_at(other) <= second.start;
                     has_won
-                        && (first.start..first.ended_at()).contains(&other.ended_at())
+                        && first.start <= other.ended_at() + evidence.round_trips()
+                        && result_at(other) < result_at(first).min(first.ended_at())
                         && is_same_flight(evidence, first, other)
                 })
             };
@@ -52,6 +62,16 @@ pub fn check(evidence: &Evidence<'_>) -> Vec<Violation> {
     violations
 }
 
+/// Returns when an execution has had a result to share: the head of a stream, or else a whole body.
+fn result_at(execution: &Execution) -> Ms {
+    match execution.finish() {
+        Some(Finish::Failed) => FOREVER,
+        _ if execution.page.is_streamed() => execution.head_at.unwrap_or(FOREVER),
+        Some(Finish::Whole) => execution.ended_at(),
+        _ => FOREVER,
+    }
+}
+
 /// Returns the time until which an execution can serve the requests for its page, if its result has this lifetime.
 fn shared_until(evidence: &Evidence<'_>, execution: &Execution, lifetime: Ms) -> Ms {
     let end = execution.stalled_at.unwrap_or(execution.ended_at());
@@ -69,17 +89,49 @@ fn began(evidence: &Evidence<'_>, execution: &Execution) -> Ms {
 
 /// Returns whether two executions have started side by side after failures, or the later one after a client had given up on the other.
 fn is_same_flight(evidence: &Evidence<'_>, one: &Execution, other: &Execution) -> bool {
-    let alone = one.start.min(other.start)..=one.start.max(other.start);
-    let is_one_round = one.process == other.process && alone.end() - alone.start() <= evidence.round_trips();
+    let alone = queued_since(evidence, one).min(queued_since(evidence, other))..=one.start.max(other.start);
+    let is_one_round = one.process == other.process && one.start.abs_diff(other.start) <= evidence.round_trips();
+    let is_impatient =
+        one.process == other.process && evidence.follows_timeout(if one.start < other.start { other } else { one });
     is_one_round
-        || evidence.requests(one.page).iter().any(|request| request.has_left() && alone.contains(&request.ended_at()))
+        || is_impatient
+        || evidence
+            .requests(one.page)
+            .iter()
+            .any(|request| has_given_up(request) && alone.contains(&request.ended_at()))
+}
+
+/// Returns since when requests have waited without a gap for an execution to get its permit, or its start if it needs none.
+fn queued_since(evidence: &Evidence<'_>, execution: &Execution) -> Ms {
+    let mut since = execution.start;
+    for request in evidence.requests(execution.page).iter().rev().filter(|request| evidence.needs_permit(request)) {
+        if request.waiting().contains(&since) && evidence.is_mostly_busy(request.start..since) {
+            since = request.start;
+        }
+    }
+
+    let earlier =
+        evidence.executions(execution.page).iter().map(|other| other.start).filter(|start| *start < execution.start);
+    earlier.fold(since, Ms::max)
+}
+
+/// Returns when the oldest execution began whose flight the request of this one can have joined.
+fn joined_flight(evidence: &Evidence<'_>, execution: &Execution) -> Ms {
+    let arrival = began(evidence, execution);
+    let running = evidence.executions(execution.page).iter().filter(|other| other.ended_at() >= arrival);
+    running.map(|other| began(evidence, other)).fold(arrival, Ms::min)
 }
 
 fn is_written(evidence: &Evidence<'_>, first: &Execution, second: &Execution) -> bool {
-    let between = began(evidence, first)..=second.start;
+    has_write(evidence, first.page, began(evidence, first)..=second.start)
+}
+
+fn has_write(evidence: &Evidence<'_>, page: Page, between: RangeInclusive<Ms>) -> bool {
     evidence.writes.iter().any(|write| {
-        let is_between = write.working().end <= *between.end() && *between.start() <= write.ended_at();
-        is_between && evidence.window(write, first.page).is_some()
+        let ended = write.ended_at();
+        let waits_for_redis = || *between.start() <= ended + BUDGET && evidence.is_cut_off(write.process, ended..ended);
+        let is_between = write.working().end <= *between.end() && (*between.start() <= ended || waits_for_redis());
+        is_between && evidence.window(write, page).is_some()
     })
 }
 
@@ -117,42 +169,104 @@ fn out_of_reach(evidence: &Evidence<'_>, first: &Execution, second: &Execution) 
     // Without Redis, only a running execution on the same replica can be shared.
     let is_apart = first.process != second.process || first.ended_at() <= second.start;
     let storing = between.start..second.start.min(first.ended_at() + evidence.round_trips());
+    // A hedge has no lease either, if the execution beside it has begun without one.
+    let mut hedged = evidence
+        .executions(first.page)
+        .iter()
+        .filter(|other| other.process == first.process && (other.start..other.ended_at()).contains(&first.start));
     let is_cut_off = evidence.is_cut_off(first.process, storing.clone())
+        || hedged.any(|other| {
+            evidence.is_cut_off(other.process, other.start..other.start) && is_same_flight(evidence, other, first)
+        })
         || evidence.is_cut_off(second.process, began(evidence, second)..second.start)
         || evidence.has_fault(Feature::loses_data, between.clone(), 0);
     let has_stopped = evidence.faults(Feature::stops_a_replica, storing, 0).any(|it| it.process == Some(first.process));
 
+    // Redis does not tell a leader that a replica has stopped following, which looks like a replica that cannot read streams.
+    let before_head = began(evidence, first).saturating_sub(NOTICE)..first.working().end;
+    let has_lost_follower = evidence.has_fault(loses_leaders, before_head.clone(), LEASE)
+        || evidence.requests(first.page).iter().any(|it| has_given_up(it) && before_head.contains(&it.ended_at()));
+    let joinable = if has_lost_follower { GATHER } else { JOINABLE };
     let is_read = || {
         let mut open = evidence.requests(first.page).iter().filter(|request| request.ended_at() >= second.start);
         open.any(|request| evidence.source(request).is_some_and(|source| ptr::eq(source, first)))
     };
 
+    // A flight has only one hedge, so it ends with that hedge. Otherwise no retry could escape a hung execution any more.
+    let has_lost_hedge = evidence.executions(first.page).iter().any(|hedge| {
+        let has_ended = hedge.ended_at() <= second.start.min(first.ended_at()) && hedge.finish() != Some(Finish::Whole);
+        has_ended && first.start + evidence.round_trips() < hedge.start && is_same_flight(evidence, first, hedge)
+    });
+
     let excuses = [
         (EarlyRefresh, second.start >= shared_until(evidence, first, lifetime / 2)),
-        (LateJoin, is_streaming && (second.start >= first.start + JOINABLE || !is_read())),
+        (LateJoin, is_streaming && (second.start >= first.start + joinable || !is_read())),
         (LateWrite, has_settled),
         (LostLeader, has_stopped && (is_apart || is_streaming)),
         (Outage, is_apart && is_cut_off),
+        // These have no lease, so their results stay with the requests that were waiting on their replica.
+        (Timeout, (is_apart || is_streaming) && evidence.follows_timeout(first)),
+        (LastRound, (is_apart || is_streaming) && is_last_round(evidence, first) && lacks_lease(evidence, first)),
+        (SlowLeader, has_lost_hedge),
         (NoRoom, first.page.is_streamed() && evidence.lacks_room(between)),
     ];
     excuses.into_iter().find_map(|(excuse, applies)| applies.then_some(excuse))
+}
+
+/// Returns whether the request of an execution has waited for two others in vain, and cannot afford a third that may fail elsewhere.
+fn is_last_round(evidence: &Evidence<'_>, execution: &Execution) -> bool {
+    let arrival = evidence.caller(execution).start;
+    let is_outlasted = |other: &&&Execution| {
+        let is_over = other.stalled_at.unwrap_or(other.ended_at()).min(result_at(other)) <= execution.start
+            || is_written(evidence, other, execution);
+        other.start < execution.start && arrival <= other.ended_at() + evidence.round_trips() && is_over
+    };
+    let outlasted = evidence.executions(execution.page).iter().filter(is_outlasted).count();
+    let faults = evidence.faults(loses_leaders, arrival..execution.start, NOTICE);
+    arrival + BRIEF <= execution.start && outlasted + faults.count() >= 2
+}
+
+fn loses_leaders(fault: Feature) -> bool {
+    fault.disturbs_redis() || fault.stops_a_replica()
+}
+
+/// Returns whether a request has left its flight, by its own timeout or by that of the layer.
+fn has_given_up(request: &Request) -> bool {
+    let is_stale = request.head.is_some_and(|head| matches!(head.outcome, Some(Outcome::Stale { .. })));
+    request.has_left() || request.has_status(503) || is_stale && request.wait() >= QUEUED
+}
+
+/// Returns whether another replica was running the page when an execution started, and can therefore have had the lease.
+fn lacks_lease(evidence: &Evidence<'_>, execution: &Execution) -> bool {
+    let start = execution.start..execution.start + evidence.round_trips();
+    let mut others = evidence.executions(execution.page).iter().filter(|other| other.process != execution.process);
+    others.any(|other| overlap(&(began(evidence, other)..other.ended_at()), &start))
 }
 
 /// Returns why `second` may run beside so many executions that it could have shared.
 fn one_more(evidence: &Evidence<'_>, rivals: &[&Execution], second: &Execution) -> Option<Excuse> {
     let first = rivals[0];
     let between = began(evidence, first).min(began(evidence, second))..second.start;
-    let here = rivals.iter().filter(|rival| rival.process == second.process);
+    // The requests from before a write and those after it are in separate flights.
+    let is_split = |rival: &Execution| {
+        let since = joined_flight(evidence, rival).min(joined_flight(evidence, second));
+        rival.start < second.start && has_write(evidence, second.page, since..=second.start)
+    };
+    let here = rivals.iter().filter(|rival| rival.process == second.process && !is_split(rival));
 
     // The page counts as failing until an execution has succeeded, and the other replicas have learned of that.
     let executions = evidence.executions(second.page).iter();
-    let successes = executions.clone().filter(|it| it.finish() == Some(Finish::Whole) && it.ended_at() < between.start);
-    let failing =
-        successes.map(|it| it.start).max().unwrap_or(0).min(between.start.saturating_sub(NOTICE))..=second.start;
+    // Only the holder of the lease can tell them, which is the oldest one that runs.
+    let running = executions.clone().filter(|it| it.ended_at() >= between.start);
+    let leased = running.map(|it| it.start).fold(between.start, Ms::min);
+    let successes = executions.clone().filter(|it| it.finish() == Some(Finish::Whole) && it.ended_at() < leased);
+    let failing = successes.map(|it| it.start).max().unwrap_or(0).min(leased.saturating_sub(NOTICE))..=second.start;
     let has_failed = executions.filter_map(|it| it.failed_at()).any(|at| failing.contains(&at));
 
-    let running = first.start..first.ended_at().min(second.start);
-    let is_given_up = evidence.requests(second.page).iter().any(|it| it.has_left() && running.contains(&it.ended_at()));
+    // Other replicas cannot tell whether a flight was still queued when their client left it.
+    let running = queued_since(evidence, first)..=first.ended_at().min(second.start);
+    let is_given_up =
+        evidence.requests(second.page).iter().any(|it| has_given_up(it) && running.contains(&it.ended_at()));
 
     // Each replica starts one execution per timeout. It has no lease, so a leader can run beside it.
     let timeout = evidence.scenario.wait_timeout.unwrap_or(0);
@@ -166,23 +280,40 @@ fn one_more(evidence: &Evidence<'_>, rivals: &[&Execution], second: &Execution) 
         evidence.faults(|fault| fault.disturbs_redis() || fault == Feature::Freeze, between.clone(), CATCH_UP);
     let is_at_an_edge = outages.any(|fault| between.start <= fault.span.start || fault.span.end <= between.end);
 
-    let is_retried = evidence.writes.iter().any(|write| {
-        (write.ended_at()..write.ended_at() + CATCH_UP).contains(&first.start)
-            && evidence.is_cut_off(write.process, write.ended_at()..first.start)
+    // Each write that an outage has delayed ends a flight when it arrives.
+    let late_writes = evidence.writes.iter().filter(|write| {
+        let mut delays = evidence.outages(write.process, write.ended_at()..first.start);
+        write.ended_at() <= first.start
+            && delays.any(|it| {
+                let is_pending =
+                    it.span.start <= write.ended_at() && (it.span.end..it.span.end + CATCH_UP).contains(&second.start);
+                is_pending || first.start < write.ended_at() + CATCH_UP
+            })
             && evidence.window(write, first.page).is_some()
     });
 
-    // Its caller must not risk a third flight that ends without a result.
+    let ended_flights = usize::from(is_at_an_edge) + late_writes.count();
+
+    // Another failure of this kind could not be shared either, so each request in its last round runs its own work.
     let waited = evidence.caller(second).start..=second.start;
-    let cancelled = evidence.executions(second.page).iter().filter(|it| it.finish() == Some(Finish::Cancelled));
-    let has_outlasted_two = cancelled.filter(|it| waited.contains(&it.ended_at())).count() >= 2;
+    let mut ends = evidence.executions(second.page).iter().filter(|it| waited.contains(&it.ended_at()));
+    let has_broken = ends.any(|it| it.finish() == Some(Finish::BodyBroke));
+
+    let retries = here.clone().filter(|rival| !rival.has_hung);
+    // A leader that has vanished counts as a failure, because its request may have killed it. So does a flight that ends without a
+    // result after a write, because Redis no longer tracks it.
+    let may_have_failed = evidence.has_fault(loses_leaders, between.clone(), LEASE)
+        || has_write(evidence, second.page, joined_flight(evidence, second)..=second.start);
 
     let excuses = [
-        (SlowLeader, has_outlasted_two && here.clone().count() == 0),
-        (FailedWork, has_failed && here.filter(|rival| !rival.has_hung).count() < RETRIES),
+        (
+            LastRound,
+            is_last_round(evidence, second) && (has_broken || retries.clone().count() <= usize::from(may_have_failed)),
+        ),
+        (FailedWork, has_failed && retries.count() < RETRIES * (1 + usize::from(is_at_an_edge))),
         (Timeout, is_after_timeout),
-        (SlowLeader, rivals.len() == 1 && is_given_up && second.start <= first.ended_at()),
-        (Outage, rivals.len() == 1 && (is_at_an_edge || is_retried)),
+        (SlowLeader, rivals.len() == 1 && is_given_up && second.start <= first.ended_at() + evidence.round_trips()),
+        (Outage, rivals.len() <= ended_flights + usize::from(ended_flights > 0 && is_given_up)),
     ];
     excuses.into_iter().find_map(|(excuse, applies)| applies.then_some(excuse))
 }

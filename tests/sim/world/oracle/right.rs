@@ -2,7 +2,7 @@
 
 use std::iter::successors;
 
-use super::{CATCH_UP, Evidence, Excuse::*, LEASE, Symptom, Violation, excuse::when};
+use super::{BUDGET, CATCH_UP, Evidence, Excuse::*, LEASE, QUEUED, Symptom, Violation, excuse::when};
 use crate::{
     clock::{Ms, Time},
     feature::{Feature, Feature::*},
@@ -21,9 +21,6 @@ const AFTER_FAILED_WRITE: Ms = 1000;
 /// The time for which a body can be joined after the lifetime that it declares.
 const LATE: Ms = 250;
 
-/// The longest time for which the response to a write waits for its invalidation.
-const BUDGET: Ms = 250;
-
 /// What the bounds for lags and failed writes grant beyond one execution time.
 const MARGIN: Ms = 300;
 
@@ -32,9 +29,6 @@ const UNCONFIRMED: Ms = 2000;
 
 /// The longest pause between the refreshes of a page that fails.
 const BACKOFF: Ms = 10_000;
-
-/// The wait for a permit after which `stale_if_error` applies.
-const QUEUED: Ms = 200;
 
 pub fn check(evidence: &Evidence<'_>) -> Vec<Violation> {
     let mut violations = Vec::new();
@@ -159,7 +153,14 @@ impl Answer<'_> {
         let total =
             outages.filter(|it| it.feature != RedisFull && it.span.start <= waiting.start && waiting.end < it.span.end);
         let kept = evidence.scenario.outage_ttl.max(when(evidence.scenario.has(NearCache), UNCONFIRMED));
-        total.map(|fault| fault.span.start.max(execution.ended_at()) + kept + BUDGET).min().unwrap_or(FOREVER)
+        let end = |outage: Ms| {
+            // A refresh that has begun before the outage keeps serving its stale response.
+            let here = evidence.executions(request.page).iter().filter(|it| it.process == request.process);
+            let refreshes =
+                here.filter(|it| evidence.scenario.stale_while_revalidate > 0 && evidence.caller(it).start <= outage);
+            refreshes.map(|it| it.ended_at()).fold(outage.max(execution.ended_at()) + kept + BUDGET, Ms::max)
+        };
+        total.map(|fault| end(fault.span.start)).min().unwrap_or(FOREVER)
     }
 
     /// Returns when these processes have caught up with the outages between two times, or zero if there are none. Outages that follow
