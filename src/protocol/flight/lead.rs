@@ -362,7 +362,7 @@ impl Flight {
                 self.lead_with(now, Err(Uncoordinated::WaitTimeout), Others::Wait, Runners::Only(caller));
             }
             Phase::Following { .. } => {
-                self.lead_with(now, Err(Uncoordinated::WaitTimeout), Others::Wait, Runners::Only(caller))
+                self.lead_with(now, Err(Uncoordinated::WaitTimeout), Others::Wait, Runners::Only(caller));
             }
             // Finishing takes no longer than the budget.
             Phase::Leading(_) | Phase::Finishing(_) | Phase::Idle => {}

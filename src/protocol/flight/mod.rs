@@ -276,7 +276,7 @@ impl Flight {
     pub fn handle(&mut self, now: Instant, input: Input) {
         match input {
             Input::Join { caller, strict, within, rejoins, waited } => {
-                self.join(now, caller, strict, within, rejoins.then_some(waited))
+                self.join(now, caller, strict, within, rejoins.then_some(waited));
             }
             Input::Refresh { caller } => {
                 self.is_early_refresh = true;
