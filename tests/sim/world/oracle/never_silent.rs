@@ -136,7 +136,10 @@ fn exists(evidence: &Evidence<'_>, cause: Cause, process: usize, at: Ms) -> bool
         Cause::NoRedis => evidence.is_cut_off(process, at..at),
         // A leader learns of it with its next renewal.
         Cause::LostLease => evidence.is_cut_off(process, lately),
-        Cause::Restart => evidence.has_fault(|fault| fault == RedisRestart, at..at, CATCH_UP),
+        // Another outage can delay the first connection after it.
+        Cause::Restart => {
+            evidence.has_fault(|fault| fault == RedisRestart, 0..at, CATCH_UP) && evidence.is_cut_off(process, at..at)
+        }
         Cause::StandingQueue => {
             let has_queued =
                 |it: &Request| overlap(&it.waiting(), &lately) && (2 * it.wait() >= STANDING || it.has_left());
