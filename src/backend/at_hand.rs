@@ -10,7 +10,7 @@ use std::{
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::Fence;
+use super::{Fence, FreshTime};
 
 /// The payload of a record in the memory of this process, and the value that it contains.
 #[derive(Default)]
@@ -37,6 +37,7 @@ pub struct AtHand {
     pub(crate) fence: Fence,
     /// The time since it was stored.
     pub(crate) age: Duration,
+    pub(crate) fresh: FreshTime,
     /// The time of the lookup, if the backend has it. Reading the clock again would be a tenth of the cost of a hit.
     pub(crate) now: Option<Instant>,
     pub(super) payload: Arc<KeptPayload>,

@@ -3,13 +3,17 @@
 use std::{sync::Arc, time::Duration};
 
 use super::{
-    Purge, WriteKind,
+    FreshTime, Purge, WriteKind,
     purges::{KnownPurges, report_overflow},
     write_log::WriteLog,
 };
 use crate::{
     key::Key,
-    protocol::validity::{self, Knowledge, OwnPurges, Provenance, Stamp, Subject, Use, Validity, Windows, WriteNumber},
+    protocol::{
+        lease::RecordInfo,
+        validity::{self, Knowledge, OwnPurges, Provenance, Stamp, Subject, Use, Validity, Windows, WriteNumber},
+        writes::expire,
+    },
 };
 
 /// The purges that the store has reported, and the writes of this process.
@@ -62,6 +66,15 @@ impl Ledger {
 
         let key = if let Subject::Unread(key) = subject { Some(*key) } else { None };
         self.log.read(key, |own, is_key_pending| judge(Some(own), is_key_pending))
+    }
+
+    /// Returns the fresh time that writes have left a result with this record.
+    pub(crate) fn fresh_time(&self, result: Subject<'_, Key>, record: RecordInfo) -> FreshTime {
+        let is_provisional = matches!(result, Subject::Result(tags, _) if tags.is_provisional());
+        match self.judge(result, Use::Hit) {
+            Validity::Expired { at, now } => FreshTime::provisional(expire(record, at, now).lifetimes.fresh),
+            _ => FreshTime { length: record.lifetimes.fresh, is_provisional },
+        }
     }
 
     /// Waits until a condition on a verdict holds. It is checked after each purge.

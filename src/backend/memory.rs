@@ -14,8 +14,8 @@ use bytes::Bytes;
 
 use self::store::{Replica, STATE_RETENTION, Store, TokenAndMetadata, with_total};
 use super::{
-    AnyBackend, AtHand, Backend, BackendError, Begin, Begun, Completed, ErrorKind, Fence, Found, Handover, Owner,
-    ProcessState, Purge, Reason, Record, Renewed, Superseded, Tag, Watch, Watches, Write, WriteKind,
+    AnyBackend, AtHand, Backend, BackendError, Begin, Begun, Completed, ErrorKind, Fence, Found, FreshTime, Handover,
+    Owner, ProcessState, Purge, Reason, Record, Renewed, Superseded, Tag, Watch, Watches, Write, WriteKind,
     extras::{self, Extras},
     lock::{AcquireReply, AcquireRequest, LockBackend, LockFuture, LockKey, LockMessage, StoredLock, TokenText},
     permits::{PermitStore, Reply, Report},
@@ -283,7 +283,8 @@ impl Extras for Memory {
         let RecordInfo { fence, age, lifetimes } = entry.slot.get(now)?;
         let is_fresh = age < lifetimes.fresh && age <= fresh_until_refresh(&lifetimes, entry.cost);
         let payload = entry.payload.as_ref().filter(|_| is_fresh)?;
-        Some(AtHand { fence, age, now: None, payload: Arc::clone(payload) })
+        let fresh = FreshTime::of(&lifetimes, &entry.tags);
+        Some(AtHand { fence, age, fresh, now: None, payload: Arc::clone(payload) })
     }
 
     fn hand_over<'a>(&'a self, key: &'a Key, owner: Owner, handover: Handover) -> Option<extras::Reply<'a, bool>> {

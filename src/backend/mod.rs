@@ -82,6 +82,7 @@ pub(crate) use self::{
     backoff::Backoff,
     ledger::Ledger,
     patient_timer::{PatientTimer, patient_timeout},
+    record::FreshTime,
     written::Written,
 };
 #[doc(hidden)]

@@ -17,7 +17,7 @@ use quick_cache::{Weighter, sync::Cache};
 use tokio::time::Instant;
 
 use super::{
-    AtHand, Fence, Found, Ledger, Lifetimes, Provenance, Record, Subject, Tags, Use, Validity,
+    AtHand, Fence, Found, FreshTime, Ledger, Lifetimes, Provenance, Record, Subject, Tags, Use, Validity,
     at_hand::KeptPayload,
     outage::{Mark, OutageCache},
     record::fresh_until_refresh,
@@ -200,7 +200,8 @@ impl NearCache {
         }
         self.monitor.hit(now);
         let age = now.saturating_duration_since(copy.stored);
-        Some(AtHand { fence: copy.fence, age, now: Some(now), payload: Arc::clone(&copy.payload) })
+        let fresh = FreshTime::of(&copy.lifetimes, &copy.tags);
+        Some(AtHand { fence: copy.fence, age, fresh, now: Some(now), payload: Arc::clone(&copy.payload) })
     }
 
     fn remove(&self, key: &Key, copy: &Arc<NearCopy>) {

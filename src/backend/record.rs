@@ -45,6 +45,24 @@ pub struct Found {
     pub payload: Bytes,
 }
 
+/// The time for which a record is fresh after it was stored.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct FreshTime {
+    pub(crate) length: Duration,
+    /// A write has expired the record, or made it provisional.
+    pub(crate) is_provisional: bool,
+}
+
+impl FreshTime {
+    pub(crate) fn of(lifetimes: &Lifetimes, tags: &Tags) -> Self {
+        Self { length: lifetimes.fresh, is_provisional: tags.is_provisional() }
+    }
+
+    pub(crate) fn provisional(length: Duration) -> Self {
+        Self { length, is_provisional: true }
+    }
+}
+
 /// Returns the age from which a result should be refreshed, so that no caller waits when it expires. It is the end of the fresh time if
 /// the result needs no early refresh, because it may be returned stale.
 ///

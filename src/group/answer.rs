@@ -10,7 +10,7 @@ use tokio::{
 use super::{Window, mode::Mode, recent_write::RecentWrite};
 pub use crate::protocol::flight::Uncoordinated;
 use crate::{
-    backend::{Fence, Found, Provenance, Stamp, Subject, Tag, Tags, TraceId},
+    backend::{Fence, Found, FreshTime, Provenance, Stamp, Subject, Tag, Tags, TraceId},
     key::Key,
     monitor::{ExecutionResult, MonitoredExecution, RequestOutcome, WorkTrace},
 };
@@ -20,6 +20,9 @@ pub(crate) type Work<T> = Box<dyn FnOnce(Start<T>) -> Pin<Box<dyn Future<Output 
 
 /// Returns the tags of a value.
 pub(crate) type TagsOf<T> = dyn Fn(&T) -> Vec<Tag> + Send + Sync;
+
+/// Tells a value that knows its own lifetime the fresh time of its record, before a caller receives it.
+pub(crate) type SetFreshTime<T> = fn(&mut T, FreshTime);
 
 pub(super) type Panic = Box<dyn Any + Send>;
 

@@ -22,11 +22,11 @@ use tokio::{
 };
 
 use super::{
-    answer::{Hit, MissedRead, Read},
+    answer::{Hit, MissedRead, Read, SetFreshTime},
     engine::{nesting::is_led_here, patience::within_budget, table::Table},
 };
 use crate::{
-    backend::{AnyBackend, Ledger, Provenance, Subject, Use, Validity},
+    backend::{AnyBackend, FreshTime, Ledger, Provenance, Subject, Use, Validity},
     codec::Codec,
     key::Key,
     sync::lock,
@@ -42,7 +42,11 @@ pub(crate) struct HitReader<T> {
     flights: Arc<Table<T>>,
     reads: Arc<Reads<T>>,
     ledger: Arc<Ledger>,
+    pub(super) set_fresh_time: Option<SetFreshTime<T>>,
 }
+
+/// A value before it is decoded.
+type Payload = (Bytes, FreshTime);
 
 /// The keys that this process is reading.
 type Reads<T> = [Mutex<HashMap<Key, Readers<T>>>; SHARDS];
@@ -55,7 +59,7 @@ enum Readers<T> {
     Waiting(Vec<oneshot::Sender<Read<T>>>),
 }
 
-type PendingRead = Pin<Box<dyn Future<Output = Read<Bytes>> + Send>>;
+type PendingRead = Pin<Box<dyn Future<Output = Read<Payload>> + Send>>;
 
 /// The read of a caller that is alone. A task takes it over when a second caller arrives, so that none depends on another being polled.
 struct OwnRead {
@@ -67,9 +71,10 @@ struct OwnRead {
 }
 
 impl<T: Clone + Send + Sync + 'static> HitReader<T> {
-    pub(super) fn new(backend: AnyBackend, codec: Arc<dyn Codec<T>>) -> Self {
+    pub(super) fn new(backend: AnyBackend, codec: Arc<dyn Codec<T>>, set_fresh_time: Option<SetFreshTime<T>>) -> Self {
         let state = backend.process_state();
-        Self { flights: state.get(), reads: state.get(), ledger: Arc::clone(&state.ledger), backend, codec }
+        let ledger = Arc::clone(&state.ledger);
+        Self { flights: state.get(), reads: state.get(), ledger, backend, codec, set_fresh_time }
     }
 
     /// Returns the value of `key`, if it is fresh and in the memory of this process.
@@ -88,7 +93,8 @@ impl<T: Clone + Send + Sync + 'static> HitReader<T> {
             return None;
         }
 
-        let value = found.value(|payload| self.codec.decode(payload).ok())?;
+        let mut value = found.value(|payload| self.codec.decode(payload).ok())?;
+        self.set_fresh_time.inspect(|set| set(&mut value, found.fresh));
         Some((Hit { value, age: found.age, fence: found.fence }, found.now))
     }
 
@@ -148,7 +154,7 @@ impl<T: Clone + Send + Sync + 'static> HitReader<T> {
     }
 
     /// Sends one read, and waits for it within the budget of the backend.
-    async fn send(self: Arc<Self>, key: Key) -> Read<Bytes> {
+    async fn send(self: Arc<Self>, key: Key) -> Read<Payload> {
         let provenance = Provenance::Read(self.ledger.log.last());
         if self.ledger.judge(Subject::Unread(&key), Use::Hit) != Validity::Current {
             return Read::Skipped;
@@ -178,7 +184,8 @@ impl<T: Clone + Send + Sync + 'static> HitReader<T> {
         match reply {
             Ok(Some(found)) if found.is_fresh() && is_valid(&found.tags) => {
                 let expires_soon = found.expires_soon();
-                let hit = Hit { value: found.payload, age: found.age, fence: found.fence };
+                let fresh = FreshTime::of(&found.lifetimes, &found.tags);
+                let hit = Hit { value: (found.payload, fresh), age: found.age, fence: found.fence };
                 if expires_soon { Read::ExpiresSoon(hit) } else { Read::Fresh(hit) }
             }
             _ => {
@@ -191,9 +198,10 @@ impl<T: Clone + Send + Sync + 'static> HitReader<T> {
     }
 
     /// A value that cannot be decoded is a miss, whose flight replaces it.
-    fn decode(&self, read: Read<Bytes>) -> Read<T> {
-        let decode = |Hit { value, age, fence }| {
-            let value = catch_unwind(AssertUnwindSafe(|| self.codec.decode(value))).ok()?.ok()?;
+    fn decode(&self, read: Read<Payload>) -> Read<T> {
+        let decode = |Hit { value: (bytes, fresh), age, fence }| {
+            let mut value = catch_unwind(AssertUnwindSafe(|| self.codec.decode(bytes))).ok()?.ok()?;
+            self.set_fresh_time.inspect(|set| set(&mut value, fresh));
             Some(Hit { value, age, fence })
         };
         let decoded = match read {
@@ -239,7 +247,7 @@ impl<T> HitReader<T> {
 }
 
 impl OwnRead {
-    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Read<Bytes>> {
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Read<Payload>> {
         let read = self.read.as_mut().expect("a read is not polled after its end");
         // In a task, the panic of a backend would not reach this caller either.
         let polled = catch_unwind(AssertUnwindSafe(|| read.as_mut().poll(cx))).unwrap_or(Poll::Ready(Read::Skipped));
@@ -287,7 +295,7 @@ struct SharedReads<T> {
 }
 
 impl<T: Clone + Send + Sync + 'static> SharedReads<T> {
-    async fn run(mut self, first_read: Option<PendingRead>, first_caller: oneshot::Sender<Read<Bytes>>) {
+    async fn run(mut self, first_read: Option<PendingRead>, first_caller: oneshot::Sender<Read<Payload>>) {
         if let Some(read) = first_read {
             let read = read.await;
             let miss = read.as_miss();

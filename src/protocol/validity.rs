@@ -72,7 +72,7 @@ pub enum Use<'a> {
 pub enum Validity {
     /// The lifetimes of its record apply.
     Current,
-    /// It may be stored only with these shorter lifetimes.
+    /// It may lack a recent write, and is stored only with these lifetimes.
     Provisional(Lifetimes),
     /// Its fresh time ends early, and its stale windows count from then.
     Expired {
@@ -208,15 +208,25 @@ fn judge_new(
 
     let of_key = |key: KeyWrites| key.writes.continued(key.known_at, key.began).limit(key.began, windows.settle, full);
     let mut limited = windows.of_key.map_or(full, of_key);
+    let mut recent = windows.of_key.and_then(|key| key.writes.recent(key.began, windows.settle));
     if tags.is_tagged() {
         let began = (known.now)().before(windows.elapsed);
-        limited = known.list.writes(tags.tags.iter().copied()).limit(began, windows.settle, limited);
+        let writes = known.list.writes(tags.tags.iter().copied());
+        limited = writes.limit(began, windows.settle, limited);
+        recent = recent.or(writes.recent(began, windows.settle));
     }
     // Readers end the fresh time, but cannot count a stale window from before the record was stored.
     if let Some((at, now)) = expiry {
         limited = Lifetimes { stale: limited.stale.saturating_sub(now.since(at)), keep: full.total(), ..limited };
     }
-    if limited.usable() < full.usable() { Validity::Provisional(limited) } else { Validity::Current }
+
+    // Lifetimes that are short anyway need the mark too, or a revalidation or another cache would prolong them.
+    let is_kept_in_window = recent.is_some() && !full.total().is_zero();
+    if is_kept_in_window || limited.usable() < full.usable() {
+        Validity::Provisional(limited)
+    } else {
+        Validity::Current
+    }
 }
 
 /// Returns the last purge that may have returned to its writer before a caller arrived.

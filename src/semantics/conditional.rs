@@ -10,7 +10,10 @@ use http::{
     request::Parts,
 };
 
-use super::validators::{EntityTag, date_header, single_value};
+use super::{
+    downstream::declares_lifetime,
+    validators::{EntityTag, date_header, single_value},
+};
 
 /// Returns whether the client already has the stored response, so that a 304 answers its request.
 ///
@@ -57,9 +60,11 @@ pub(crate) fn not_modified_headers(stored: &HeaderMap) -> HeaderMap {
     let required = [CACHE_CONTROL, CONTENT_LOCATION, DATE, ETAG, EXPIRES, VARY];
     // "Last-Modified might be useful if the response does not have an ETag field"
     let validator = if stored.contains_key(ETAG) { None } else { Some(LAST_MODIFIED) };
+    // A CDN that obeys a header of its own would otherwise renew its copy with an earlier lifetime.
+    let lifetimes = stored.keys().filter(|name| declares_lifetime(name) && !required.contains(name));
     let mut headers = HeaderMap::new();
-    for name in required.into_iter().chain(validator) {
-        for line in stored.get_all(&name) {
+    for name in required.iter().chain(&validator).chain(lifetimes) {
+        for line in stored.get_all(name) {
             headers.append(name.clone(), line.clone());
         }
     }

@@ -10,6 +10,7 @@ pub(crate) mod cache_control;
 pub(crate) mod conditional;
 pub(crate) mod date;
 mod directives;
+pub(crate) mod downstream;
 pub(crate) mod freshness;
 pub(crate) mod grpc;
 pub(crate) mod headers;

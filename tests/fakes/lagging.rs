@@ -47,11 +47,12 @@ impl Origin {
     }
 
     pub fn behind(&self, layer: &SingleflightLayer) -> Router {
+        self.router().layer(layer.clone()).with_state(())
+    }
+
+    pub fn router(&self) -> Router {
         let origin = self.clone();
-        Router::new()
-            .route("/{*path}", any(move |request| origin.clone().handle(request)))
-            .layer(layer.clone())
-            .with_state(())
+        Router::new().route("/{*path}", any(move |request| origin.clone().handle(request)))
     }
 
     /// A write ends as its header `end` says.
@@ -106,7 +107,7 @@ pub async fn write(app: &Router, end: &str) {
 }
 
 /// Reads a page until it is a hit, however the backend serves those.
-async fn warm(origin: &Origin, app: &Router, page: &str) {
+pub async fn warm(origin: &Origin, app: &Router, page: &str) {
     until(true, async || {
         let before = origin.database.queries();
         read(app, page).await;

@@ -35,6 +35,7 @@ mod lost_writes;
 mod memory;
 mod mutex;
 mod near_cache;
+mod next_cache;
 mod other_servers;
 mod outage_cache;
 mod passwords;

@@ -51,7 +51,9 @@ use self::{
     waiter::{Joining, Message, Waiter},
 };
 use super::{
-    answer::{Answer, Arrival, Hit, MissedRead, Read, Shared, Source, StoredValue, TagsOf, Uncoordinated, Work},
+    answer::{
+        Answer, Arrival, Hit, MissedRead, Read, SetFreshTime, Shared, Source, StoredValue, TagsOf, Uncoordinated, Work,
+    },
     batch::BatchTicket,
     hit::HitReader,
     limit::ExecutionLimit,
@@ -123,7 +125,7 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         state.process.add(&monitor, &table);
 
         Self {
-            reader: Arc::new(HitReader::new(backend.clone(), Arc::clone(&codec))),
+            reader: Arc::new(HitReader::new(backend.clone(), Arc::clone(&codec), None)),
             table,
             unfinished: state.unfinished.clone(),
             ledger: Arc::clone(&state.ledger),
@@ -145,6 +147,11 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
     /// Sets the function that returns the tags of a value.
     pub(crate) fn with_tags(self, tags: impl Fn(&T) -> Vec<Tag> + Send + Sync + 'static) -> Self {
         Self { tags: Arc::new(tags), ..self }
+    }
+
+    /// Sets the function that applies to each hit, and to each value that a flight answers with.
+    pub(crate) fn with_fresh_time(self, set: SetFreshTime<T>) -> Self {
+        Self { reader: Arc::new(HitReader::new(self.backend.clone(), Arc::clone(&self.codec), Some(set))), ..self }
     }
 
     /// Replaces the limiter of the layer or group with this name.
@@ -376,7 +383,7 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
     ) -> Driver<T> {
         let worker = Worker::new(&local.key, self.copies().map(Arc::new), history);
         let flight = TableFlight { local, table: Arc::clone(&self.table) };
-        let results = Results::new(Arc::clone(&self.ledger), Arc::clone(&self.tags));
+        let results = Results::new(Arc::clone(&self.ledger), Arc::clone(&self.tags), self.reader.set_fresh_time);
         Driver::new(flight, store, worker, results, self.unfinished.token())
     }
 

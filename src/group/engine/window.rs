@@ -5,9 +5,12 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::{
-    backend::{Ledger, Lifetimes, Provenance, Stamp, Subject, Tag, Tags, Use, Validity, Windows, Written},
+    backend::{
+        Fence, FreshTime, Ledger, Lifetimes, Provenance, Stamp, Subject, Tag, Tags, Use, Validity, Windows, Written,
+    },
     group::recent_write::RecentWrite,
     key::Key,
+    protocol::lease::RecordInfo,
 };
 
 /// The writes that preceded one execution.
@@ -37,6 +40,23 @@ impl Window {
     /// Returns the verdict on storing the result.
     pub(crate) fn judge(&self, ledger: &Ledger, tags: &Tags, lifetimes: &Lifetimes, began: Instant) -> Validity {
         ledger.judge(Subject::Result(tags, self.provenance()), Use::Store(lifetimes, &self.windows(began)))
+    }
+
+    /// Returns the fresh time that the result would have if it were stored now.
+    pub(crate) fn fresh_time(
+        &self,
+        ledger: &Ledger,
+        tags: &[Tag],
+        mut lifetimes: Lifetimes,
+        began: Instant,
+    ) -> FreshTime {
+        let mut tags = self.tags(tags.to_vec());
+        if let Validity::Provisional(limited) = self.judge(ledger, &tags, &lifetimes, began) {
+            lifetimes = limited;
+            tags.set_provisional();
+        }
+        let record = RecordInfo { fence: Fence::NONE, age: Duration::ZERO, lifetimes };
+        ledger.fresh_time(Subject::Result(&tags, self.provenance()), record)
     }
 
     fn windows(&self, began: Instant) -> Windows {

@@ -17,7 +17,7 @@ use tokio::{
 
 use super::storing::Storing;
 use crate::{
-    backend::{Fence, Lifetimes, Subject, Tags, Use, Validity},
+    backend::{Fence, FreshTime, Lifetimes, Subject, Tags, Use, Validity},
     group::{Announce, Announcement, Served, Start, Uncoordinated, Window},
     key::Key,
     middleware::{
@@ -103,6 +103,15 @@ impl LeaderStart {
             is_for_cache,
             is_stream_call,
         }
+    }
+
+    /// Returns for how long the new response is fresh, if a write has expired it or makes it provisional.
+    pub(super) fn provisional_time(&self, context: &Context, response: &StoredResponse) -> Option<Duration> {
+        let freshness = response.freshness();
+        let lifetimes =
+            Lifetimes { fresh: freshness.fresh_for(), stale: freshness.stale_for(), keep: context.kept_for(freshness) };
+        let fresh = self.window.fresh_time(&context.engine.ledger, response.tags(), lifetimes, self.started);
+        fresh.is_provisional.then_some(fresh.length)
     }
 }
 
@@ -301,12 +310,12 @@ impl Broadcast<'_> {
     }
 
     fn announce(&self) -> Served {
-        let partial = PartialResponse {
-            head: self.head.clone(),
-            received: self.received,
-            deadline: self.deadline(),
-            hold: self.hold.clone(),
-        };
+        let mut head = self.head.clone();
+        if let Some(fresh) = self.start.provisional_time(self.context, self.head) {
+            head.set_fresh_time(FreshTime::provisional(fresh));
+        }
+        let partial =
+            PartialResponse { head, received: self.received, deadline: self.deadline(), hold: self.hold.clone() };
         (self.start.announce)(Some(Announcement::new(partial, self.head.tags(), &self.start.window)))
     }
 
@@ -341,8 +350,11 @@ impl Broadcast<'_> {
             let trace = self.start.trace.as_ref().and_then(WorkTrace::id);
             let flight = (transport, self.key, fence);
             let limits = (Arc::clone(&self.context.in_store), self.context.config.limits.body_timeout);
-            self.outlet =
-                Outlet::open(engine, flight, self.head, (self.tags(), trace), self.hold.clone(), limits).await;
+            let mut tags = self.tags();
+            if self.start.provisional_time(self.context, self.head).is_some() {
+                tags.set_provisional();
+            }
+            self.outlet = Outlet::open(engine, flight, self.head, (tags, trace), self.hold.clone(), limits).await;
         }
 
         let Some(outlet) = &mut self.outlet else { return Gathered::Closed };

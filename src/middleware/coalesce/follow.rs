@@ -12,6 +12,7 @@ use super::{
     submission::{LeaderAnswer, Submission},
 };
 use crate::{
+    backend::FreshTime,
     group::{Announcement, Answer, Call, Source, Start, Uncoordinated, WaiterHandle, Work, with_permit},
     key::Key,
     middleware::{
@@ -94,12 +95,15 @@ async fn open(
             (partial.head(), partial.hold.reader(), Source::JoinedHere)
         }
         Some(offer) => {
-            let head =
+            let mut head =
                 StreamHead::decode(&offer.payload, context.config.keys.shares_streams).ok_or(Unreadable::Refused)?;
             let transport = context.engine.transport().ok_or(Unreadable::Refused)?;
             let reader =
                 context.mirrors.follow((transport, key), &head, context.space(), context.config.limits.join_window);
             let reader = reader.await.ok_or(Unreadable::Gone)?;
+            // An offer does not say how much of its fresh time is left.
+            head.response
+                .set_fresh_time(FreshTime { length: Duration::ZERO, is_provisional: offer.tags.is_provisional() });
             (head.response, reader, Source::JoinedElsewhere)
         }
     };

@@ -13,7 +13,7 @@ use tokio::{sync::oneshot, time::Instant};
 use super::{
     broadcast::{Following, LeaderStart, Reach, SharedBody, share_body},
     ranges::part_index::PartRequest,
-    respond::replay,
+    respond::{limit_downstream, replay},
     revalidate::{Revalidation, renewed_head, send_conditional, with_own_headers},
     scout::{confirm, end_scouting},
     sharing::{Decision, Occasion, SharedHead, Sharing, Unshared},
@@ -30,6 +30,7 @@ use crate::{
             recorder::{Recorded, Recording, least_length},
             reply_body::{Reply, ReplyBody},
         },
+        config::Config,
         context::{
             Context,
             refusals::{Client, Refusal},
@@ -86,6 +87,8 @@ struct NewResponse {
     client: OwnClient,
     head: Parts,
     forwarded: Forwarded,
+    /// Its fresh time, if a write has made it provisional.
+    provisional: Option<Duration>,
 }
 
 /// The body of a new response.
@@ -275,14 +278,14 @@ impl Leader<'_> {
 
         let cached = self.cached_after(cached, answered, has_failed, time, &start).await;
         if has_failed && let Some(stale) = cached.as_ref().and_then(|cached| self.instead_of_error(cached)) {
-            return self.serve_stale(stale, client, execution);
+            return self.serve_stale(stale, answered.map(|head| head.status), client, execution);
         }
         let (mut head, body) = match result {
             Ok(response) => response,
             Err(error) => return self.fail(error, cached.as_ref(), client),
         };
         if let Some(cached) = cached.as_ref().filter(|cached| cached.is_confirmed_by(&head)) {
-            return Box::pin(self.renew(cached, &head, time, client)).await;
+            return Box::pin(self.renew(cached, &head, time, client, &start)).await;
         }
 
         self.sharing.repair(&mut head, time);
@@ -290,7 +293,7 @@ impl Leader<'_> {
         let body = match replaced {
             Some(replaced) => match Box::pin(self.check_first(&head, body, replaced, &start)).await {
                 Ok(body) => body,
-                Err(stale) => return self.serve_stale(stale, client, execution),
+                Err(stale) => return self.serve_stale(stale, Some(head.status), client, execution),
             },
             None => NewBody::Unread(body),
         };
@@ -299,7 +302,7 @@ impl Leader<'_> {
             (None, Some(_)) => Forwarded::Stale,
             (None, None) => Forwarded::Missing,
         };
-        self.accept(NewResponse { client, head, forwarded }, body, time, replaced, &start).await
+        self.accept(NewResponse { client, head, forwarded, provisional: None }, body, time, replaced, &start).await
     }
 
     fn is_grpc(&self) -> bool {
@@ -354,6 +357,7 @@ impl Leader<'_> {
     fn serve_stale(
         &self,
         stale: Stale<'_>,
+        status: Option<StatusCode>,
         client: OwnClient,
         execution: &mut MonitoredExecution,
     ) -> WorkResult<StoredResponse> {
@@ -363,7 +367,7 @@ impl Leader<'_> {
             response: replay(&self.context.config, stored.clone(), None),
             fresh: cached.stored().freshness().fresh_for(),
             outcome: Some(Outcome::Stale { age }),
-            forwarded: Forwarded::Stale,
+            forwarded: Forwarded::Failed(status),
         }))));
         self.storing.cache(stored, cached.cost())
     }
@@ -417,10 +421,15 @@ impl Leader<'_> {
         head: &Parts,
         time: ResponseTime,
         client: OwnClient,
+        start: &LeaderStart,
     ) -> WorkResult<StoredResponse> {
         let config = &self.context.config;
         let respond = |stored: &StoredResponse, fresh| {
-            client.respond(with_own_headers(replay(config, stored.clone(), None), head), fresh, Forwarded::Confirmed);
+            let mut response = with_own_headers(replay(config, stored.clone(), None), head);
+            if let Some(left) = start.provisional_time(self.context, stored) {
+                limit_downstream(config, response.headers_mut(), left);
+            }
+            client.respond(response, fresh, Forwarded::Confirmed);
         };
         let Some(mut renewed) = renewed_head(cached.stored(), head, time.received_at) else {
             // The request could not be sent again, or received another such 304. The inner service has accepted the validators,
@@ -515,6 +524,7 @@ impl Leader<'_> {
             replaces_cached,
         };
         self.list_part(&draft.stored).await;
+        response.provisional = start.provisional_time(self.context, &draft.stored);
         match body {
             NewBody::Checked(checked) => self.deliver(response, *checked, draft),
             NewBody::Unread(body) => {
@@ -568,7 +578,7 @@ impl Leader<'_> {
             NewBody::Unread(body) => (ReplyBody::untouched(body), Verdict::Passed),
             NewBody::Checked(checked) => (checked.0, checked.2),
         };
-        response.send(body, Duration::ZERO);
+        response.send(&self.context.config, body, Duration::ZERO);
 
         match cacheability {
             _ if verdict == Verdict::Failure => WorkResult::Failed(None),
@@ -586,7 +596,8 @@ impl Leader<'_> {
         draft: Draft,
     ) -> WorkResult<StoredResponse> {
         let is_stored = matches!((&recorded, verdict), (Recorded::Complete(_), Verdict::Passed));
-        response.send(body, if is_stored { draft.stored.freshness().fresh_for() } else { Duration::ZERO });
+        let fresh = if is_stored { draft.stored.freshness().fresh_for() } else { Duration::ZERO };
+        response.send(&self.context.config, body, fresh);
         self.storing.result(draft, recorded, verdict)
     }
 
@@ -628,7 +639,7 @@ impl Leader<'_> {
         let unchecked = self.sharing.checks_body(&response.head).then(|| Box::new(response.head.clone()));
         let is_stored = ended.is_none() && length.is_some() && unchecked.is_none();
         let lifetime = self.sharing.declared_lifetime(&response.head, time);
-        response.send(body, if is_stored { draft.stored.freshness().fresh_for() } else { Duration::ZERO });
+        response.send(config, body, if is_stored { draft.stored.freshness().fresh_for() } else { Duration::ZERO });
         (start.announce)(None);
 
         let shared = share_body(&self.storing, recording, ended, following, (&draft.stored, lifetime), start);
@@ -676,7 +687,10 @@ impl OwnClient {
 }
 
 impl NewResponse {
-    fn send(self, body: ReplyBody, fresh: Duration) {
+    fn send(mut self, config: &Config, body: ReplyBody, fresh: Duration) {
+        if let Some(left) = self.provisional {
+            limit_downstream(config, &mut self.head.headers, left);
+        }
         self.client.respond(Response::from_parts(self.head, body), fresh, self.forwarded);
     }
 }

@@ -50,7 +50,10 @@ impl Standby {
     /// Returns `result`, unless it is a failure that the stale response replaces. That counts as a failed refresh.
     pub(crate) fn or(self, context: &Context, result: ReplyResult) -> ReplyResult {
         let has_failed = result.as_ref().map_or(true, |response| is_stale_if_error(response.status()));
-        let Some((key, stale)) = self.0.filter(|_| has_failed).map(|standby| *standby) else { return result };
+        let Some((key, mut stale)) = self.0.filter(|_| has_failed).map(|standby| *standby) else { return result };
+        if let Some(cache_status) = &context.config.cache_status {
+            cache_status.note_failure(stale.headers_mut(), result.as_ref().ok().map(Reply::status));
+        }
         let asked = result.ok().and_then(|response| retry_after(response.headers(), SystemTime::now()));
         context.engine.pause_refreshes(&key, asked.unwrap_or_default());
         Ok(stale)

@@ -3,7 +3,7 @@
 use std::time::{Duration, SystemTime};
 
 use http::{
-    HeaderValue, Response, StatusCode,
+    HeaderMap, HeaderValue, Response, StatusCode,
     header::{AGE, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_RANGE, DATE, RETRY_AFTER, SET_COOKIE},
     response::Parts,
 };
@@ -24,6 +24,7 @@ use crate::{
     },
     semantics::{
         conditional::{is_not_modified, not_modified_headers},
+        downstream::limit_lifetime,
         partial::DESCRIBE_CONTENT,
         range::{RangeResponse, select_range},
     },
@@ -66,18 +67,31 @@ pub(crate) fn stored_to_response(config: &Config, stored: StoredResponse, source
 
 /// Returns a stored response with its `Age`. `time_in_cache` is `None` if the response was made or validated just now.
 pub(crate) fn replay(config: &Config, stored: StoredResponse, time_in_cache: Option<Duration>) -> Reply {
-    let age = stored.freshness().age.saturating_add(time_in_cache.unwrap_or_default()).as_secs();
-    let (status, headers, body, trailers) = stored.into_parts();
+    let age = stored.freshness().age.saturating_add(time_in_cache.unwrap_or_default());
+    let left = stored.is_provisional().then(|| stored.freshness().lifetime.saturating_sub(age));
+    let (status, mut headers, body, trailers) = stored.into_parts();
+    if let Some(left) = left {
+        limit_downstream(config, &mut headers, left);
+    }
+
     let mut response = Response::new(ReplyBody::complete(body, trailers));
     *response.status_mut() = status;
     *response.headers_mut() = headers;
     if config.semantics.has_age() {
-        match (age, time_in_cache) {
+        match (age.as_secs(), time_in_cache) {
             (0, None) => drop(response.headers_mut().remove(AGE)),
             (age, _) => drop(response.headers_mut().insert(AGE, age_value(age))),
         }
     }
     response
+}
+
+/// Tells the caches in front of this one that a response which may lack a write is fresh only for the time that is `left` here.
+#[cold]
+pub(crate) fn limit_downstream(config: &Config, headers: &mut HeaderMap, left: Duration) {
+    if config.semantics.has_age() {
+        limit_lifetime(headers, config.cache.targeted_headers(), left);
+    }
 }
 
 /// Returns the value of `Age`. The ages of most hits are cut out of a static text, which saves them two allocations.

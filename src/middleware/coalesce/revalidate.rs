@@ -4,39 +4,39 @@
 use std::time::{Duration, SystemTime};
 
 use http::{
-    HeaderMap, Response, StatusCode,
+    HeaderMap, HeaderName, Response, StatusCode,
     header::{DATE, ETAG, IF_MODIFIED_SINCE, IF_NONE_MATCH, LAST_MODIFIED, SET_COOKIE},
     response::Parts,
 };
 
-use super::respond::replay;
+use super::respond::{limit_downstream, replay};
 use crate::{
-    backend::{Fence, Use, Validity},
+    backend::{Fence, FreshTime, Use, Validity},
     group::StoredValue,
     middleware::{
         body::reply_body::Reply,
         config::Config,
         context::Context,
         inner::{InnerRequest, InnerResult},
-        response::stored::StoredResponse,
+        response::stored::{STORING, StoredResponse},
     },
     semantics::{
         date,
         freshness::Freshness,
         headers::{describes_request, single_line},
         revalidation::{is_confirmed, updated_headers},
+        validators::EntityTag,
     },
 };
-
-/// A record is this much shorter than its response without any write, because storing it takes time.
-const STORING: Duration = Duration::from_millis(10);
 
 impl StoredValue<StoredResponse> {
     /// Gives the response the lifetimes of its record, and the window in which it replaces an error or a queue. Returns `None` if it
     /// was removed.
     pub(crate) fn judged(mut self, context: &Context, usage: Use<'_>) -> Option<Self> {
+        let validity = |stored: &Self| context.engine.ledger.judge(stored.subject(), usage);
         if self.for_waiters {
-            return Some(self);
+            let validity = validity(&self);
+            return Some(self.marked(validity));
         }
 
         let declared = self.value.freshness();
@@ -47,7 +47,8 @@ impl StoredValue<StoredResponse> {
         }
 
         let mut freshness = declared.clone().shortened_to(self.fresh, self.stale);
-        freshness.stale_if_error = match (context.engine.ledger.judge(self.subject(), usage), usage) {
+        let validity = validity(&self);
+        freshness.stale_if_error = match (validity, usage) {
             (Validity::Removed, _) => return None,
             (Validity::StandIn, _) => declared.stale_if_error.saturating_add(declared.lifetime - freshness.lifetime),
             // A response that has stood in for an error was stored again with the longer window above, which is only for errors.
@@ -61,7 +62,15 @@ impl StoredValue<StoredResponse> {
         if freshness != *declared {
             self.value = self.value.with_freshness(freshness);
         }
-        Some(self)
+        Some(self.marked(validity))
+    }
+
+    /// Marks the response if a write has touched its record.
+    fn marked(mut self, validity: Validity) -> Self {
+        if self.tags.is_provisional() || matches!(validity, Validity::StandIn | Validity::Expired { .. }) {
+            self.value.set_fresh_time(FreshTime::provisional(self.fresh));
+        }
+        self
     }
 }
 
@@ -145,10 +154,18 @@ pub(super) fn with_own_headers(mut response: Reply, head: &Parts) -> Reply {
 }
 
 /// Adds the validators of a response to a request, as conditions. Returns whether it has any.
+///
+/// After a write, only a strong `ETag` counts, because two versions can share a weak one or a date (RFC 9110 §8.8.1). Even a date that is
+/// strong by §8.8.2.2 is not enough: a lagging database shows the first version of a second long after that second.
 pub(super) fn add_validators(stored: &StoredResponse, request: &mut HeaderMap) -> bool {
+    let is_strong = |validator: &HeaderName| {
+        validator == ETAG && EntityTag::of(stored.headers()).is_some_and(|tag| tag.is_strong())
+    };
     let mut has_any = false;
     for (validator, condition) in [(ETAG, IF_NONE_MATCH), (LAST_MODIFIED, IF_MODIFIED_SINCE)] {
-        if let Some(line) = single_line(stored.headers(), &validator) {
+        if let Some(line) = single_line(stored.headers(), &validator)
+            && (!stored.is_provisional() || is_strong(&validator))
+        {
             request.insert(condition, line.clone());
             has_any = true;
         }
@@ -176,7 +193,12 @@ pub(super) async fn send_conditional(request: Box<InnerRequest>, stored: StoredR
 /// Returns the response for a client whose own request the inner service has answered with the 304 `head`.
 pub(super) fn confirmed(config: &Config, stored: StoredResponse, head: &Parts) -> Reply {
     let response = match renewed_head(&stored, head, SystemTime::now()) {
-        Some(renewed) => Response::from_parts(renewed, replay(config, stored, None).into_body()),
+        Some(mut renewed) => {
+            if stored.is_provisional() {
+                limit_downstream(config, &mut renewed.headers, Duration::ZERO);
+            }
+            Response::from_parts(renewed, replay(config, stored, None).into_body())
+        }
         // The request could not be sent again, and the inner service has accepted the validators.
         None => replay(config, stored, None),
     };

@@ -105,7 +105,8 @@ impl Context {
         let codec: Arc<dyn Codec<StoredResponse>> =
             if config.semantics.has_age() { Arc::new(CodecWithAge) } else { Arc::new(ResponseCodec) };
         let engine = Engine::new(backend, codec, &config.keys.layer);
-        let engine = Arc::new(engine.with_tags(|response: &StoredResponse| response.tags().to_vec()));
+        let engine =
+            Arc::new(engine.with_tags(StoredResponse::record_tags).with_fresh_time(StoredResponse::set_fresh_time));
 
         Self {
             position: new_position(&config, 0),

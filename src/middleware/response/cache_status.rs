@@ -2,7 +2,7 @@
 
 use std::{fmt::Write, sync::Arc, time::Duration};
 
-use http::{HeaderMap, HeaderName, HeaderValue};
+use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header::Entry};
 
 use crate::middleware::outcome::{BypassReason, Outcome};
 
@@ -18,6 +18,8 @@ pub(crate) enum Forwarded {
     Stale,
     /// It was stale, and the inner service has confirmed it.
     Confirmed,
+    /// It was stale, and replaces a failure of the inner service: this status, or an error.
+    Failed(Option<StatusCode>),
     /// It lacked a range.
     Partial,
 }
@@ -27,7 +29,7 @@ impl Forwarded {
         match self {
             Self::Missing => "uri-miss",
             Self::Partial => "partial",
-            Self::Stale => "stale",
+            Self::Stale | Self::Failed(_) => "stale",
             // "If the parameter is omitted, it defaults to the status code of the response" (RFC 9211 §2.3).
             Self::Confirmed => "stale; fwd-status=304",
         }
@@ -74,6 +76,22 @@ impl CacheStatus {
             CACHE_STATUS,
             HeaderValue::try_from(member).expect("the name consists of visible ASCII and spaces"),
         );
+        if let Forwarded::Failed(status) = forwarded {
+            self.note_failure(headers, status);
+        }
+    }
+
+    /// Corrects the member of a hit that replaces a failure, because "hit" says that the request "was not forwarded" (RFC 9211 §2.1).
+    pub(crate) fn note_failure(&self, headers: &mut HeaderMap, status: Option<StatusCode>) {
+        let Entry::Occupied(lines) = headers.entry(CACHE_STATUS) else { return };
+        let Some(own) = lines.into_iter().next_back() else { return };
+        let name = &*self.0;
+        let Some(rest) = own.to_str().ok().and_then(|own| own.strip_prefix(name)?.strip_prefix("; hit")) else {
+            return;
+        };
+
+        let status = status.map(|status| format!("; fwd-status={}", status.as_u16())).unwrap_or_default();
+        *own = HeaderValue::try_from(format!("{name}; fwd=stale{status}{rest}")).expect("its parts were valid");
     }
 }
 

@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 
 use super::selection::{EncodedSelection, Selection};
 use crate::{
-    backend::Tag,
+    backend::{FreshTime, Tag},
     codec::{Codec, CodecError},
     semantics::{
         cache_control::ResponseDirectives,
@@ -40,6 +40,9 @@ const VERSION: u8 = 4;
 
 /// The start of the name that stands for [`Head::depth`].
 const DEPTH: &str = "sf-depth-";
+
+/// A record is this much shorter than its response without any write, because storing it takes time.
+pub(crate) const STORING: Duration = Duration::from_millis(10);
 
 /// A cached or shared response. Cloning is cheap.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -61,6 +64,8 @@ struct Head {
     depth: Option<usize>,
     /// Not encoded, because the backend's record contains them.
     tags: Vec<Tag>,
+    /// A write has expired the response, or made it provisional. The record contains this too.
+    is_provisional: bool,
 }
 
 impl StoredResponse {
@@ -78,7 +83,17 @@ impl StoredResponse {
         let status = head.status;
         let targeted_headers = targeted_headers.to_vec();
         let tags = Vec::new();
-        let head = Head { status, freshness, targeted_headers, selection, headers, trailers, depth: None, tags };
+        let head = Head {
+            status,
+            freshness,
+            targeted_headers,
+            selection,
+            headers,
+            trailers,
+            depth: None,
+            tags,
+            is_provisional: false,
+        };
         Self { head: Arc::new(head), body }
     }
 
@@ -117,6 +132,27 @@ impl StoredResponse {
     /// Returns the tags of a new or renewed response.
     pub(crate) fn tags(&self) -> &[Tag] {
         &self.head.tags
+    }
+
+    /// Returns the tags for its record. A response that is stored again in place of an error stays provisional.
+    pub(crate) fn record_tags(&self) -> Vec<Tag> {
+        self.tags().iter().copied().chain(self.is_provisional().then_some(Tag::PROVISIONAL)).collect()
+    }
+
+    /// Returns whether the response may lack a write that the layer knows of.
+    pub(crate) fn is_provisional(&self) -> bool {
+        self.head.is_provisional
+    }
+
+    /// Shortens the lifetime of the response to that of its record, if a write has touched the record.
+    pub(crate) fn set_fresh_time(&mut self, FreshTime { length, is_provisional }: FreshTime) {
+        // The records of the releases have no mark. One without any lifetime is only for waiting requests.
+        let is_shortened = || !length.is_zero() && length.saturating_add(STORING) < self.freshness().fresh_for();
+        if is_provisional || self.is_from_release() && is_shortened() {
+            let Head { freshness, is_provisional, .. } = Arc::make_mut(&mut self.head);
+            freshness.lifetime = freshness.lifetime.min(freshness.age.saturating_add(length));
+            *is_provisional = true;
+        }
     }
 
     /// Returns the times for which the response can be reused. They count from the moment when it was stored.
@@ -306,6 +342,7 @@ impl ResponseCodec {
                 trailers,
                 depth,
                 tags: Vec::new(),
+                is_provisional: false,
             }),
             body: payload.slice_ref(body),
         })

@@ -57,7 +57,7 @@ async fn stale_response_that_replaces_an_error_has_a_negative_ttl() {
     fleet.get(0).await.unwrap();
     sleep(secs(60)).await;
     let response = fleet.get(0).await;
-    assert_eq!(header(&response, "cache-status"), Some("test; hit; ttl=-11"));
+    assert_eq!(header(&response, "cache-status"), Some("test; fwd=stale; ttl=-11"));
 }
 
 /// "A recipient with a clock that receives a response message without a Date header field MUST record the time it was

@@ -20,6 +20,7 @@ mod large;
 mod limits;
 mod negotiation;
 mod never_worse;
+mod next_cache;
 mod no_cache;
 mod not_modified;
 pub(crate) mod origin;

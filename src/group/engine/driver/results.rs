@@ -11,7 +11,7 @@ use super::action::Answered;
 use crate::{
     backend::{Fence, Found, Ledger, Lifetimes, Provenance, PurgeNumber, Subject, Use, Validity},
     group::{
-        answer::{Announcement, Answer, Arrival, Source, StoredValue, TagsOf, Work},
+        answer::{Announcement, Answer, Arrival, SetFreshTime, Source, StoredValue, TagsOf, Work},
         engine::{
             execution::Ended,
             local_flight::LocalFlight,
@@ -43,18 +43,23 @@ pub(in crate::group::engine) struct Results<T> {
     offer: Option<Box<Announcement>>,
     pub(super) ledger: Arc<Ledger>,
     tags: Arc<TagsOf<T>>,
+    set_fresh_time: Option<SetFreshTime<T>>,
     /// The newest purge that was known when the store first answered a begin. No newer one was acknowledged before this flight existed.
     first_purges: Option<PurgeNumber>,
 }
 
 impl<T: Clone + Send + 'static> Results<T> {
-    pub(in crate::group::engine) fn new(ledger: Arc<Ledger>, tags: Arc<TagsOf<T>>) -> Self {
-        Self { ended: None, found: None, stale: None, offer: None, ledger, tags, first_purges: None }
+    pub(in crate::group::engine) fn new(
+        ledger: Arc<Ledger>,
+        tags: Arc<TagsOf<T>>,
+        set_fresh_time: Option<SetFreshTime<T>>,
+    ) -> Self {
+        Self { ended: None, found: None, stale: None, offer: None, ledger, tags, set_fresh_time, first_purges: None }
     }
 
     /// Returns the results of another flight, which refreshes a value of this one.
     pub(super) fn for_refresh(&self) -> Self {
-        Self::new(Arc::clone(&self.ledger), Arc::clone(&self.tags))
+        Self::new(Arc::clone(&self.ledger), Arc::clone(&self.tags), self.set_fresh_time)
     }
 
     /// Adds the tags of the value to a result.
@@ -150,13 +155,25 @@ impl<T: Clone + Send + 'static> Results<T> {
                 }
                 // The other one of two executions has produced it, and this caller has to wait for its own.
                 None if is_from_other_work(caller, answer) && !is_valid() => Answer::NotShared,
-                work => self.value_for(caller, work, answer, announced.as_ref()),
+                work => {
+                    let mut value = self.value_for(caller, work, answer, announced.as_ref());
+                    self.apply_fresh_time(&mut value, answer);
+                    value
+                }
             };
 
             self.end_span(terms.span, &answer, running);
             // Released before the answer is sent, because the caller may call again immediately, and must find its place free.
             drop((reservation, ticket));
             sender.send(answer);
+        }
+    }
+
+    fn apply_fresh_time(&self, answer: &mut Answer<T>, kind: CallerAnswer) {
+        if let (Some(set), Answer::Value(value, _)) = (self.set_fresh_time, answer)
+            && let Some((result, Some(record))) = self.lasting(kind, None)
+        {
+            set(value, self.ledger.fresh_time(result, record));
         }
     }
 

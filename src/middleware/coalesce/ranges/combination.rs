@@ -5,7 +5,7 @@ use std::{ops::Range, time::SystemTime};
 use bytes::Bytes;
 use http::{
     HeaderMap, Response, StatusCode,
-    header::{CACHE_CONTROL, CONTENT_LENGTH, CONTENT_RANGE, EXPIRES, TRANSFER_ENCODING},
+    header::{CONTENT_LENGTH, CONTENT_RANGE, TRANSFER_ENCODING},
     response::Parts,
 };
 use http_body_util::BodyExt;
@@ -26,6 +26,7 @@ use crate::{
     },
     semantics::{
         cache_control::RequestDirectives,
+        downstream::declares_lifetime,
         partial::{ContentRange, DESCRIBE_CONTENT, continues, cover, inherit, strong_validator},
     },
 };
@@ -109,7 +110,8 @@ impl Combination {
             inherit(&mut headers, part.headers());
         }
         // Each response has its own permission to be cached (RFC 9110 §15.3.7).
-        for name in [CACHE_CONTROL, EXPIRES].iter().chain(context.config.cache.targeted_headers()) {
+        let lifetimes: Vec<_> = headers.keys().filter(|name| declares_lifetime(name)).cloned().collect();
+        for name in lifetimes.iter().chain(context.config.cache.targeted_headers()) {
             headers.remove(name);
         }
         Some(Self { wanted, missing, parts, headers, newest: (newest, Source::Hit { age }), reservation })

@@ -31,7 +31,17 @@ fn stored(
     let selection = headers.contains_key("b").then(|| Selection::of(names, &HeaderMap::new()));
     let targeted_headers = headers.keys().filter(|name| *name == "a").cloned().collect();
     let (trailers, tags) = (trailers.map(map_of), Vec::new());
-    let head = Head { status, freshness, targeted_headers, selection, headers, trailers, depth: None, tags };
+    let head = Head {
+        status,
+        freshness,
+        targeted_headers,
+        selection,
+        headers,
+        trailers,
+        depth: None,
+        tags,
+        is_provisional: false,
+    };
     StoredResponse { head: Arc::new(head), body: Bytes::copy_from_slice(body) }
 }
 

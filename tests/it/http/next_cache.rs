@@ -1,0 +1,213 @@
+//! What a cache in front of the layer learns about a copy that a write has expired or made provisional, and what can renew that copy.
+
+use std::sync::{Arc, Mutex};
+
+use axum::{
+    Router,
+    body::Body,
+    extract::Request,
+    response::{AppendHeaders, IntoResponse, Response},
+};
+use http::{Method, StatusCode};
+use tokio::time::sleep;
+use tower_singleflight::{CacheTags, HttpCaching, Invalidation, PurgeTags, SingleflightLayer};
+
+use super::support::{
+    BodyEnd, Calls, fleet, get, get_with, head, header, is_joined, millis, request, secs, send, send_all, slow_body,
+    spawn, text,
+};
+
+/// A write to the first page reaches the others by a rule and by a tag.
+const PAGES: [&str; 3] = ["/item", "/list", "/tagged"];
+
+const DATE: (&str, &str) = ("last-modified", "Sun, 06 Nov 1994 08:49:37 GMT");
+const STRONG: (&str, &str) = ("etag", "\"a\"");
+
+#[derive(Default)]
+struct Origin {
+    version: usize,
+    is_down: bool,
+    is_slow_body: bool,
+    confirmed: usize,
+}
+
+struct Site {
+    apps: [Router; 2],
+    origin: Arc<Mutex<Origin>>,
+}
+
+impl Site {
+    /// The `validator` is the same for all versions, and the origin confirms it.
+    fn new(validator: (&'static str, &'static str), set: impl Fn(SingleflightLayer) -> SingleflightLayer) -> Self {
+        let origin = Arc::<Mutex<Origin>>::default();
+        let state = Arc::clone(&origin);
+        let respond = move |request: &Request, _| {
+            let mut origin = state.lock().unwrap();
+            let headers = [("cache-control", "max-age=600"), ("cdn-cache-control", "max-age=600"), validator];
+            let tags = CacheTags::new((request.uri() == "/tagged").then_some("item"));
+            if request.method() == Method::PUT {
+                PurgeTags::new(["item"]).into_response()
+            } else if origin.is_down {
+                StatusCode::SERVICE_UNAVAILABLE.into_response()
+            } else if request.headers().keys().any(|name| name.as_str().starts_with("if-")) {
+                origin.confirmed += 1;
+                StatusCode::NOT_MODIFIED.into_response()
+            } else if origin.is_slow_body {
+                (AppendHeaders(headers), tags, slow_body(&["a", "b", "c"], BodyEnd::Complete)).into_response()
+            } else {
+                (AppendHeaders(headers), tags, format!("v{}", origin.version)).into_response()
+            }
+        };
+        let configure = |layer: SingleflightLayer| set(layer.ttl(secs(600)).cache_status(true).invalidation(rules()));
+        Self { apps: fleet(configure, &Calls::default(), respond), origin }
+    }
+
+    async fn write(&self) {
+        send(&self.apps[1], request("PUT", "/item", &[], Body::empty())).await;
+    }
+
+    async fn read(&self, page: &str) -> Response {
+        send(&self.apps[0], get(page)).await
+    }
+
+    /// Returns the responses of a leader, and of a follower on each replica.
+    async fn flight(&self, page: &str) -> Vec<Response> {
+        send_all([0, 0, 1].map(|replica| (self.apps[replica].clone(), get(page)))).await
+    }
+}
+
+fn rules() -> Invalidation {
+    Invalidation::new().route("/item", ["/list"])
+}
+
+#[track_caller]
+fn assert_max_age(response: &Response, seconds: u64) {
+    for name in ["cache-control", "cdn-cache-control"] {
+        assert_eq!(header(response, name), Some(&*format!("max-age={seconds}")), "{response:?}");
+    }
+}
+
+/// Fails if any kind of request receives a provisional page with the handler's lifetime, or a later page without it.
+#[tokio::test(start_paused = true)]
+async fn provisional_page_is_fresh_downstream_only_as_long_as_here() {
+    for page in PAGES {
+        let site = Site::new(STRONG, |layer| layer.settle(secs(10)));
+        assert_max_age(&site.read(page).await, 600);
+        site.write().await;
+        sleep(secs(4)).await;
+
+        site.flight(page).await.iter().for_each(|response| assert_max_age(response, 4));
+        sleep(secs(1)).await;
+        for request in
+            [get(page), head(page), get_with(page, "range", "bytes=0-0"), get_with(page, "if-none-match", STRONG.1)]
+        {
+            let hit = send(&site.apps[1], request).await;
+            assert_max_age(&hit, 3);
+            assert_eq!(header(&hit, "cache-status"), Some("test; hit; ttl=3"));
+        }
+
+        sleep(secs(10)).await;
+        site.flight(page).await.iter().for_each(|response| assert_max_age(response, 600));
+        assert_max_age(&site.read(page).await, 600);
+    }
+}
+
+/// Fails if a page escapes the limit because the layer's own TTL is shorter than the age of the write.
+#[tokio::test(start_paused = true)]
+async fn page_in_a_window_is_limited_despite_a_short_ttl() {
+    let site = Site::new(STRONG, |layer| layer.ttl(millis(1500)).settle(secs(10)));
+    assert_max_age(&site.read("/item").await, 600);
+    site.write().await;
+    sleep(secs(4)).await;
+    assert_max_age(&site.read("/item").await, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn provisional_stream_is_not_fresh_downstream() {
+    for page in PAGES {
+        let site = Site::new(STRONG, |layer| layer.settle(secs(10)).stream_followers(true));
+        site.origin.lock().unwrap().is_slow_body = true;
+        site.write().await;
+
+        let responses = site.flight(page).await;
+        assert_eq!(responses.iter().filter(|response| is_joined(response)).count(), 2);
+        responses.iter().for_each(|response| assert_max_age(response, 0));
+    }
+}
+
+/// Fails if an expired page looks fresh, in its stale window or after it was stored again in place of an error.
+#[tokio::test(start_paused = true)]
+async fn expired_page_is_stale_downstream() {
+    for (page, window) in PAGES.into_iter().flat_map(|page| [(page, 0), (page, 60)]) {
+        let site = Site::new(STRONG, |layer| layer.stale_while_revalidate(secs(window)).invalidation(rules().expire()));
+        site.read(page).await;
+        site.write().await;
+        site.origin.lock().unwrap().is_down = true;
+
+        for _ in 0..20 {
+            sleep(millis(300)).await;
+            for response in site.flight(page).await {
+                assert_max_age(&response, 0);
+                assert!(is_joined(&response) || header(&response, "cache-status").unwrap().contains("ttl=-"));
+            }
+        }
+    }
+}
+
+/// Fails if a request that arrives after an expiry receives the result of earlier work as if it were fresh.
+#[tokio::test(start_paused = true)]
+async fn page_that_expires_during_its_work_is_stale_downstream() {
+    let site = Site::new(STRONG, |layer| layer.stale_while_revalidate(secs(60)).invalidation(rules().expire()));
+    let write = spawn(&site.apps[1], request("PUT", "/item", &[], Body::empty()));
+    sleep(millis(500)).await;
+    let leader = spawn(&site.apps[0], get("/list"));
+    write.await.unwrap();
+
+    site.flight("/list").await.iter().for_each(|response| assert_max_age(response, 0));
+    assert_max_age(&leader.await.unwrap(), 0);
+}
+
+/// Fails if a forwarded request is reported as a hit (RFC 9211 §2.1), or if a page that no write has touched loses its headers.
+#[tokio::test(start_paused = true)]
+async fn stale_page_that_replaces_an_error_was_forwarded() {
+    for request in [get("/item"), head("/item"), get_with("/item", "range", "bytes=0-0")] {
+        let site = Site::new(STRONG, |layer| layer.ttl(secs(1)).stale_if_error(secs(60)));
+        site.read("/item").await;
+        sleep(secs(2)).await;
+        site.origin.lock().unwrap().is_down = true;
+
+        let response = send(&site.apps[0], request).await;
+        let status = header(&response, "cache-status").unwrap();
+        assert!(status.starts_with("test; fwd=stale; fwd-status=503; ttl=-"), "{status}");
+        assert_max_age(&response, 600);
+    }
+}
+
+/// Fails if a date or a weak tag renews a page that a write has touched, even after an outage, or if a strong tag does not.
+#[tokio::test(start_paused = true)]
+async fn only_a_strong_tag_renews_a_touched_page() {
+    for (validator, expected) in [(DATE, "v1"), (("etag", "W/\"a\""), "v1"), (STRONG, "v0")] {
+        for (page, expires) in PAGES.into_iter().flat_map(|page| [(page, false), (page, true)]) {
+            let site = Site::new(validator, |layer| {
+                let layer = layer.http_caching(HttpCaching::new());
+                if expires { layer.invalidation(rules().expire()) } else { layer.settle(secs(10)) }
+            });
+            site.read(page).await;
+            site.write().await;
+            site.origin.lock().unwrap().is_down = expires;
+            assert_eq!(text(site.read(page).await).await, "v0");
+
+            *site.origin.lock().unwrap() = Origin { version: 1, ..Origin::default() };
+            sleep(secs(20)).await;
+            let response = site.read(page).await;
+            assert_max_age(&response, 600);
+            assert_eq!(text(response).await, expected, "{validator:?} {page} {expires}");
+
+            // No write has touched the new record.
+            site.origin.lock().unwrap().confirmed = 0;
+            sleep(secs(601)).await;
+            site.read(page).await;
+            assert_eq!(site.origin.lock().unwrap().confirmed, 1);
+        }
+    }
+}
