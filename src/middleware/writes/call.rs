@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     middleware::{body::frames::AnyBody, context::tag_checks::inspect_ignored_purge, request::route_name::KeptRoute},
-    semantics::grpc::response::is_server_failure,
+    semantics::grpc::response::may_have_committed,
 };
 
 /// Returns a reply that purges the targets of its call before it ends.
@@ -20,7 +20,7 @@ pub(super) async fn purge_before_status(target: Arc<Target>, response: Response<
     config.inspect_method(&target.head);
     inspect_ignored_purge(config, &KeptRoute::of(&target.head, config.semantics), response.extensions());
 
-    if is_unknown_outcome(response.status()) || is_server_failure(response.headers()) {
+    if is_unknown_outcome(response.status()) || may_have_committed(response.headers()) {
         target.doubt(&HeaderMap::new(), None).await;
         return response;
     }
@@ -43,7 +43,7 @@ async fn conclude(target: &Arc<Target>, end: End) {
         target.purge_by_rules().await;
     }
     match end {
-        End::Complete { trailers, .. } if !trailers.as_ref().is_some_and(is_server_failure) => {}
+        End::Complete { trailers, .. } if !trailers.as_ref().is_some_and(may_have_committed) => {}
         End::Complete { .. } | End::Broken => target.doubt(&HeaderMap::new(), None).await,
         // An upstream server learns of the cancellation later, and may commit until then.
         End::Abandoned => target.doubt_later(),

@@ -1,6 +1,6 @@
 //! Responses to unary gRPC calls, and the ones that other callers may receive.
 
-use http::{HeaderMap, StatusCode};
+use http::{HeaderMap, HeaderValue, StatusCode};
 
 use super::message::{is_grpc, is_single_message};
 use crate::semantics::headers::{parse_digits, single_line};
@@ -86,6 +86,31 @@ impl ShareableCodes {
 pub(crate) fn is_server_failure(fields: &HeaderMap) -> bool {
     single_line(fields, "grpc-status")
         .is_some_and(|code| matches!(code.as_bytes(), b"2" | b"4" | b"13" | b"14" | b"15"))
+}
+
+/// Returns whether a write may have committed although its headers or trailers report a failure.
+///
+/// tonic reports its timeouts as `CANCELLED`. A reply that is too large to send has the code of a rate limit or of a bad argument, so only
+/// the message tells them apart.
+pub(crate) fn may_have_committed(fields: &HeaderMap) -> bool {
+    const TOO_LARGE_TO_SEND: [&str; 5] = [
+        // tonic
+        "encoded message length too large",
+        "Cannot return body with more than",
+        // Go, the C core, and Node.js
+        "send message larger than max",
+        "Sent message larger than max",
+        "send message with a size larger than",
+    ];
+
+    match single_line(fields, "grpc-status").map(HeaderValue::as_bytes) {
+        Some(b"1") => true,
+        Some(b"8" | b"11") => single_line(fields, "grpc-message").is_some_and(|message| {
+            let message = String::from_utf8_lossy(message.as_bytes()).replace("%20", " ");
+            TOO_LARGE_TO_SEND.iter().any(|words| message.contains(words))
+        }),
+        _ => is_server_failure(fields),
+    }
 }
 
 /// Returns the status code of a response, or `None` if it is missing or ambiguous.

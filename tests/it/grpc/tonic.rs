@@ -318,3 +318,41 @@ async fn clients_of_two_servers_share_a_stream_and_a_large_reply() {
     }
     assert_eq!(calls.count(), 2);
 }
+
+/// Fails if a write counts as refused although its handler has run, or as applied although tonic has refused it.
+#[tokio::test(start_paused = true)]
+async fn write_has_an_unknown_outcome_after_a_timeout_or_an_oversized_reply() {
+    let calls = Calls::default();
+    let greeter = || GreeterServer::new(SlowGreeter(calls.clone()));
+    // This is how tonic's server answers the errors of its own middleware.
+    let failing = |error: fn() -> tower::BoxError| {
+        let answer = async move || Status::from_error(error()).into_http::<axum::body::Body>();
+        Routes::from(axum::Router::new().fallback(answer))
+    };
+
+    let mut outcomes = Vec::new();
+    for writes in [
+        failing(|| tonic::TimeoutExpired(()).into()),
+        Routes::new(greeter().max_encoding_message_size(1)),
+        Routes::new(greeter().max_decoding_message_size(1)),
+        failing(|| tower::load_shed::error::Overloaded::new().into()),
+    ] {
+        let layer = GrpcSingleflightLayer::new(Memory::new(), "test").ttl(secs(600));
+        let layer = layer.methods([UNARY[0]]).invalidate("/greeter.Greeter/Gather", [UNARY[0]]);
+        let mut reader = GreeterClient::new(layer.layer(Routes::new(greeter())));
+        let before = reader.say_hello(ada()).await.unwrap().into_inner();
+
+        let status = GreeterClient::new(layer.layer(writes)).gather(tokio_stream::iter([ada()])).await.unwrap_err();
+        sleep(secs(2)).await;
+        outcomes.push((status.code(), reader.say_hello(ada()).await.unwrap().into_inner() != before));
+    }
+    assert_eq!(
+        outcomes,
+        [
+            (Code::Cancelled, true),
+            (Code::OutOfRange, true),
+            (Code::OutOfRange, false),
+            (Code::ResourceExhausted, false)
+        ]
+    );
+}
