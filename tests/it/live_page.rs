@@ -291,3 +291,18 @@ async fn page_is_a_service_for_tonic_and_hyper() {
     let service = hyper_util::service::TowerToHyperService::new(page);
     assert_eq!(hyper::service::Service::call(&service, get("/")).await.unwrap().status(), StatusCode::OK);
 }
+
+/// Fails if the page misses one spelling: browsers encode an apostrophe in a query, and most other clients do not.
+#[tokio::test(start_paused = true)]
+async fn typed_apostrophe_finds_and_purges_both_spellings() {
+    for typed in ["/l'a%3Fq=o'b", "/l'a%3Fq=o%2527b"] {
+        for sent in ["http://a.test/l'a?q=o%27b", "http://a.test/l'a?q=o'b"] {
+            let [one, other] = fleet(&Calls::default());
+            send(&one.app, get(sent)).await;
+
+            assert_eq!(other.look_up(typed).await[0]["state"], "fresh", "{typed} {sent}");
+            assert_eq!(other.purge(typed).await, json!({ "purged": ["shop"] }));
+            assert_eq!(text(send(&one.app, get(sent)).await).await, "call 2");
+        }
+    }
+}

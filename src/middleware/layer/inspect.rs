@@ -99,11 +99,11 @@ impl PageAddress {
         let mut failure = None;
         for context in living_layers(state) {
             let found = inspect_hosts(&context, self).await;
-            for host in self.hosts(&context) {
+            for (page, host) in self.places(&context) {
                 // The scheme matters only for a layer around a client.
                 for scheme in [Scheme::HTTPS, Scheme::HTTP] {
                     let handle = Handle::new(&context);
-                    let uri = format!("{scheme}://{host}{}", self.path);
+                    let uri = format!("{scheme}://{host}{}", page.path);
                     // In a task, because the functions of the application may panic.
                     match tokio::spawn(async move { handle.invalidate(uri).await }).await {
                         Ok(Ok(())) => {}
@@ -117,6 +117,20 @@ impl PageAddress {
             }
         }
         failure.map_or(Ok(purged), Err)
+    }
+
+    /// Returns each spelling of the page with each of its hosts. Browsers encode an apostrophe in a query, and most other clients do not.
+    fn places(&self, context: &Context) -> Vec<(Self, Authority)> {
+        let respelt =
+            |(from, to)| format!("{}?{}", self.path.path(), self.path.query()?.replace(from, to)).parse().ok();
+        let others = [("'", "%27"), ("%27", "'")].into_iter().filter_map(respelt).filter(|path| *path != self.path);
+
+        let mut places = Vec::new();
+        for path in [self.path.clone()].into_iter().chain(others) {
+            let page = Self { path, ..self.clone() };
+            places.extend(self.hosts(context).into_iter().map(|host| (page.clone(), host)));
+        }
+        places
     }
 
     /// Returns the hosts for which a layer may have the page.
@@ -155,8 +169,8 @@ impl PageAddress {
 /// Returns the state of a page for the first host that has it, or for the live page's own host.
 async fn inspect_hosts(context: &Context, page: &PageAddress) -> Inspection {
     let mut first = None;
-    for host in page.hosts(context) {
-        let inspection = inspect(context, page, &host).await;
+    for (page, host) in page.places(context) {
+        let inspection = inspect(context, &page, &host).await;
         if inspection.response.is_some() {
             return inspection;
         }
