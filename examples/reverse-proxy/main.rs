@@ -71,6 +71,7 @@ async fn main() -> Result<(), BoxError> {
     let backend = redis.map_or_else(|| Memory::new().into(), MemoryOrRedis::from);
     let layer = SingleflightLayer::new(backend.clone(), NAME)
         .mode(flags.mode)
+        .outgoing()
         // On such a connection, a request without `Authorization` has a user as well.
         .key(|key| if key.head().extensions.get::<Dedicated>().is_some() { key.bypass() } else { key })
         .stream_followers(flags.stream_followers)

@@ -27,7 +27,7 @@ use super::{
     query::{page_address, parameter},
 };
 use crate::{
-    backend::{AnyBackend, Backend, ProcessState, Purge, Tag, WriteKind},
+    backend::{AnyBackend, Backend, ProcessState, Purge, WriteKind},
     group::{is_retried, purge},
     middleware::host_of,
 };
@@ -89,7 +89,7 @@ impl LivePage {
         }
         let query = uri.query().unwrap_or_default();
         if let Some(tag) = parameter(query, "tag") {
-            return self.purge_values(Purge::Tags(vec![Tag::new(tag)])).await;
+            return self.purge_values(self.backend.process_state().tag_case.purge([tag])).await;
         }
         if let Some(name) = parameter(query, "everything") {
             // The operator types the name, and notices a page of the wrong application.

@@ -53,6 +53,7 @@ mod purges;
 mod record;
 #[cfg(feature = "redis")]
 pub mod redis;
+mod tag_case;
 #[doc(hidden)]
 pub mod transport;
 mod watch;
@@ -83,6 +84,7 @@ pub(crate) use self::{
     ledger::Ledger,
     patient_timer::{PatientTimer, patient_timeout},
     record::FreshTime,
+    tag_case::TagCase,
     written::Written,
 };
 #[doc(hidden)]

@@ -10,7 +10,7 @@ use std::{
 use tokio::{sync::watch, time::timeout};
 use tokio_util::task::TaskTracker;
 
-use super::ledger::Ledger;
+use super::{ledger::Ledger, tag_case::TagCase};
 #[cfg(feature = "redis")]
 use crate::monitor::BackendMonitor;
 #[cfg(feature = "admin")]
@@ -28,6 +28,7 @@ pub struct ProcessState {
     /// The number of reasons to expect the end of the process: a shutdown that has begun, and each drain that runs.
     stops: Arc<watch::Sender<usize>>,
     pub(crate) ledger: Arc<Ledger>,
+    pub(crate) tag_case: Arc<TagCase>,
     pub(crate) codec_monitor: Arc<CodecMonitor>,
     #[cfg(feature = "redis")]
     pub(super) backend_monitor: Arc<BackendMonitor>,
@@ -53,6 +54,7 @@ impl Default for ProcessState {
             unfinished,
             stops: Arc::new(watch::Sender::new(0)),
             ledger: Arc::default(),
+            tag_case: Arc::default(),
             codec_monitor: Arc::default(),
             #[cfg(feature = "redis")]
             backend_monitor: Arc::default(),

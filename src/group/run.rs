@@ -741,8 +741,7 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     ///
     /// If the future is dropped, the purge continues.
     pub async fn purge_tags(&self, tags: impl IntoIterator<Item: AsRef<str>>) -> Result<(), BackendError> {
-        let tags = tags.into_iter().map(|tag| Tag::new(tag.as_ref())).collect();
-        self.engine.purge(Purge::Tags(tags), WriteKind::Removed).await
+        self.engine.purge(self.engine.process_state().tag_case.purge(tags), WriteKind::Removed).await
     }
 
     /// Like [`expire`](Self::expire), for all values and responses with one of these [tags](Self::tags).
@@ -759,8 +758,7 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     ///
     /// If the future is dropped, the expiry continues.
     pub async fn expire_tags(&self, tags: impl IntoIterator<Item: AsRef<str>>) -> Result<(), BackendError> {
-        let tags = tags.into_iter().map(|tag| Tag::new(tag.as_ref())).collect();
-        self.engine.purge(Purge::Tags(tags), WriteKind::Expired).await
+        self.engine.purge(self.engine.process_state().tag_case.purge(tags), WriteKind::Expired).await
     }
 
     /// Purges all values and responses of the application, on all replicas and in all groups and layers. Locks are kept, and so

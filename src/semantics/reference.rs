@@ -4,16 +4,18 @@ use http::Uri;
 
 /// Resolves a reference against the URI of its request (RFC 3986 §5.2). The result has a host only if the reference names one.
 pub(crate) fn resolve(base: &Uri, reference: &[u8]) -> Option<Uri> {
-    let reference = str::from_utf8(reference).ok()?;
-    let reference = reference.split_once('#').map_or(reference, |(before, _)| before);
+    // A client encodes spaces and other letters before it requests the URI.
+    let encoded = |&byte: &u8| if byte.is_ascii_graphic() { char::from(byte).into() } else { format!("%{byte:02X}") };
+    let reference: String = reference.trim_ascii().iter().map(encoded).collect();
+    let reference = reference.split_once('#').map_or(&*reference, |(before, _)| before);
     let (path, query) = reference.split_at(reference.find('?').unwrap_or(reference.len()));
 
     let has_scheme = path.split('/').next().is_some_and(|first| first.contains(':'));
-    let resolved = if has_scheme {
-        // Without `//`, the parser would take `mailto:7` for a host and a port.
-        return reference.parse::<Uri>().ok().filter(|uri| uri.scheme().is_some());
-    } else if path.starts_with("//") {
-        format!("{}:{reference}", base.scheme_str().unwrap_or("http"))
+    let resolved = if has_scheme || path.starts_with("//") {
+        let (scheme, rest) =
+            if has_scheme { path.split_once("://")? } else { (base.scheme_str().unwrap_or("http"), &path[2..]) };
+        let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
+        format!("{scheme}://{authority}{}{query}", without_dot_segments(path))
     } else if path.starts_with('/') {
         without_dot_segments(path) + query
     } else if !path.is_empty() {

@@ -1,7 +1,6 @@
 //! Tags in the headers of a response.
 
 use http::{HeaderMap, HeaderName, HeaderValue};
-use sfv::{BareItem, List, ListEntry, Parser};
 
 /// The groups of a response (RFC 9875 §2).
 pub(crate) const CACHE_GROUPS: &str = "cache-groups";
@@ -19,26 +18,11 @@ pub(crate) fn groups(headers: &HeaderMap, name: &str) -> Result<Vec<String>, Inv
     if lines.is_empty() {
         return Ok(Vec::new());
     }
-    let list = lines.join(&b", "[..]);
-    structured_groups(&list).or_else(|| informal_groups(&list)).ok_or(InvalidGroups)
+    parse_groups(&lines.join(&b", "[..])).ok_or(InvalidGroups)
 }
 
-/// Reads a structured list of strings and tokens. "Unrecognized parameters are to be ignored."
-fn structured_groups(list: &[u8]) -> Option<Vec<String>> {
-    let members: List = Parser::new(list).parse().ok()?;
-    let group = |member| match member {
-        ListEntry::Item(item) => match item.bare_item {
-            BareItem::String(group) => Some(group.into()),
-            BareItem::Token(group) => Some(group.into()),
-            _ => None,
-        },
-        ListEntry::InnerList(_) => None,
-    };
-    members.into_iter().map(group).collect()
-}
-
-/// Reads any other list whose meaning is clear. A member has the same name as in a structured list, so its neighbours do not matter.
-fn informal_groups(list: &[u8]) -> Option<Vec<String>> {
+/// Reads a structured list, or any other whose meaning is clear.
+fn parse_groups(list: &[u8]) -> Option<Vec<String>> {
     let mut rest = match list.trim_ascii() {
         [b'[', array @ .., b']'] | [b'(', array @ .., b')']
             if matches!(array.trim_ascii(), [] | [b'"' | b'\'' | b'-' | b'0'..=b'9', ..]) =>
@@ -49,11 +33,16 @@ fn informal_groups(list: &[u8]) -> Option<Vec<String>> {
     };
 
     let mut groups = Vec::new();
+    let mut follows_string = false;
     loop {
-        rest = match rest.trim_ascii_start() {
+        rest = rest.trim_ascii_start();
+        if !rest.starts_with(b";") {
+            follows_string = matches!(rest, [b'"', ..] | [b'%', b'"', ..]);
+        }
+        rest = match rest {
             [] => return Some(groups),
             [b',', rest @ ..] => rest,
-            [b';', parameters @ ..] => skip_parameters(parameters)?,
+            [b';', rest @ ..] => skip_parameter(rest, follows_string)?,
             [b'%', b'"', rest @ ..] => {
                 let (encoded, rest) = quoted(rest, b'"')?;
                 groups.push(text(&percent_decoded(&encoded)?));
@@ -116,16 +105,15 @@ fn unescape_json<'a>(mut rest: &'a [u8], content: &mut Vec<u8>) -> Option<&'a [u
     Some(rest)
 }
 
-/// Returns what follows the parameters of a member.
-fn skip_parameters(mut rest: &[u8]) -> Option<&[u8]> {
-    loop {
-        rest = match rest {
-            [] | [b',', ..] => return Some(rest),
-            [b'=', b'"', value @ ..] | [b'=', b'%', b'"', value @ ..] => quoted(value, b'"')?.1,
-            // `"a"; "b"` is a list with the wrong separator, and skipping would lose a tag.
-            [b'"', ..] => return None,
-            [_, after @ ..] => after,
-        };
+/// Returns what follows a parameter, or all of `rest` if that may be a group after the wrong separator, as in `a; b` or `id=7; id=8`.
+///
+/// "Unrecognized parameters are to be ignored", but taking one for a group only purges more often.
+fn skip_parameter(rest: &[u8], follows_string: bool) -> Option<&[u8]> {
+    let end = rest.iter().position(|byte| b",;\"".contains(byte)).unwrap_or(rest.len());
+    match rest.split_at(end) {
+        ([.., b'='] | [.., b'=', b'%'], [b'"', value @ ..]) => Some(quoted(value, b'"')?.1),
+        (parameter, after @ ([] | [b',' | b';', ..])) if follows_string && parameter.contains(&b'=') => Some(after),
+        _ => Some(rest),
     }
 }
 
@@ -200,10 +188,13 @@ mod tests {
     /// Fails if a list that is not structured loses a tag, or changes one that is valid by itself.
     #[test]
     fn groups_are_read_as_people_write_them() {
-        let lists: [(&str, &[&str]); 13] = [
+        let lists: [(&str, &[&str]); 16] = [
+            ("a; b;c", &["a", "b", "c"]),
+            ("id=7; id=8", &["id=7", "id=8"]),
+            (r#""a"; "b";x=1;y=2"#, &["a", "b"]),
             (r#""Café crème", "items""#, &["Café crème", "items"]),
             (r#"article:über, 7, 2024-01-01, 007"#, &["article:über", "7", "2024-01-01", "007"]),
-            (r#""é", "a\"\\b";x="1,2";y, c;z=1"#, &["é", r#"a"\b"#, "c"]),
+            (r#""é", "a\"\\b";x="1,2";y, c;z=1"#, &["é", r#"a"\b"#, "y", "c", "z=1"]),
             (r#"%"Caf%c3%a9""#, &["Café"]),
             (r#""a" "b""#, &["a", "b"]),
             (r#", "a",, "b","#, &["a", "b"]),
@@ -224,7 +215,7 @@ mod tests {
     /// Fails if a guess takes the place of a tag that a purge would then miss.
     #[test]
     fn groups_are_invalid_if_their_ends_are_unclear() {
-        for line in [r#""a"#, r#"a", "b""#, r#""the "best" one""#, r#""caf\ud83d""#, r#""a"; "b""#, r#"%"%e""#] {
+        for line in [r#""a"#, r#"a", "b""#, r#""the "best" one""#, r#""caf\ud83d""#, r#"%"%e""#] {
             assert_eq!(read(line.as_bytes()), Err(InvalidGroups), "{line}");
         }
     }

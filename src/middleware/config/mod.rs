@@ -18,7 +18,10 @@ use tokio::time::Instant;
 use self::{family::Family, invalidation::Invalidation, scope::Scope, tags::TagConfig};
 use super::{
     limits::Limits,
-    request::{grpc_key::MethodPattern, identity::Identity, key::Keys, nesting::passed_layers, paths::Paths},
+    request::{
+        grpc_key::MethodPattern, identity::Identity, key::Keys, methods::possible_methods, nesting::passed_layers,
+        paths::Paths,
+    },
     response::{cache_status::CacheStatus, caching::CacheConfig, semantics::ResponseSemantics},
 };
 use crate::{
@@ -117,12 +120,14 @@ impl Config {
         if let Some(mut survey) = self.family.survey(&rules) {
             survey.note_request(&rules, head);
         }
-        let mut tags = self.family.target_tags(layer, &rules, &head.method, Paths::of(head));
+        let of_method = |method| self.family.target_tags(layer, &rules, &method, Paths::of(head));
+        let mut tags =
+            possible_methods(head).into_iter().filter_map(of_method).reduce(|all, more| [all, more].concat());
 
         let own = &*self.invalidation.rules;
         if let Some(everything) = own.of_everything(layer)
             && !has_named_tags
-            && own.naming(head).next().is_none()
+            && !own.names(head)
         {
             tags.get_or_insert_default().push(everything);
         }

@@ -13,6 +13,7 @@ use crate::{
     backend::Tag,
     key::Key,
     middleware::request::{
+        methods::possible_methods,
         paths::Paths,
         route_name::whole_route,
         route_pattern::{ENCODED_SLASH, RoutePattern, normalized},
@@ -118,18 +119,20 @@ impl Rules {
         }
     }
 
-    /// Returns the rules that match a write as they are written, and are for its whole route if axum has matched one.
+    /// Returns whether each possible method of a write has a rule that matches as it is written, and is for the whole route if axum
+    /// has matched one.
     ///
-    /// Only these rules cancel `everything`. The author of any other matching rule may not have thought of this handler.
-    pub(crate) fn naming(&self, head: &Parts) -> impl Iterator<Item = &Rule> {
+    /// Only such rules cancel `everything`. The author of any other matching rule may not have thought of this handler.
+    pub(crate) fn names(&self, head: &Parts) -> bool {
         let paths = Paths::of(head);
-        self.rules.iter().filter(move |rule| {
+        let names = |rule: &Rule, method: &Method| {
             let pattern = &rule.write.written;
             let is_same = |route| RoutePattern::of_route(route).is_some_and(|route| route.shape() == pattern.shape());
-            rule.has_method(&head.method)
+            rule.has_method(method)
                 && paths.normalized().any(|path| pattern.captures(&path).is_some())
                 && whole_route(head).is_none_or(is_same)
-        })
+        };
+        possible_methods(head).iter().all(|method| self.rules.iter().any(|rule| names(rule, method)))
     }
 
     /// Returns the rules whose targets a write purges.
@@ -148,8 +151,9 @@ impl Rules {
                 let Some(parameters) = rule.covers(method, &path) else { continue };
                 let tags = tags.get_or_insert_default();
                 for prefix in [&b""[..]].into_iter().chain(prefix.as_deref()) {
-                    let reads = rule.reads.iter().flat_map(RulePattern::readings);
-                    tags.extend(reads.map(|read| target_tag(layer, prefix, read, &parameters)));
+                    for read in rule.reads.iter().flat_map(RulePattern::readings) {
+                        tags.extend(read.spellings(prefix, &parameters).iter().map(|path| tag(layer, path)));
+                    }
                 }
             }
         }

@@ -11,16 +11,16 @@ use std::{
 use http::{HeaderMap, HeaderName, StatusCode, request, response};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::tag_extensions::{CacheTags, PurgeTags};
+use super::tag_extensions::CacheTags;
 use crate::{
-    backend::Tag,
+    backend::{Tag, TagCase},
     key::Key,
     middleware::request::{
-        key::{Keys, layer_of, path_of, site},
+        key::{layer_of, path_of, site},
         query::decoded,
         route_pattern::normalized,
     },
-    semantics::tags::{CACHE_GROUP_INVALIDATION, CACHE_GROUPS, Separator, groups, tags},
+    semantics::tags::{CACHE_GROUPS, Separator, groups, tags},
 };
 
 /// The maximum number of tags of one response.
@@ -48,7 +48,10 @@ impl TagHeader {
         Self { name: HeaderName::from_static("surrogate-key"), separator: Separator::WhiteSpace, is_kept: false }
     }
 
-    /// Reads comma-separated tags from `Cache-Tag`.
+    /// Reads comma-separated tags from `Cache-Tag`. As with Cloudflare, a purge ignores their case.
+    ///
+    /// That holds for each purge through the backend handle of this layer. A job without such a layer must write a tag as the header
+    /// has it, or in lower case.
     pub fn cache_tag() -> Self {
         Self { name: HeaderName::from_static("cache-tag"), separator: Separator::Comma, is_kept: false }
     }
@@ -56,6 +59,10 @@ impl TagHeader {
     /// Leaves the header in the response, for a CDN in front of the service.
     pub fn keep(self) -> Self {
         Self { is_kept: true, ..self }
+    }
+
+    fn ignores_case(&self) -> bool {
+        self.name == "cache-tag"
     }
 }
 
@@ -95,6 +102,11 @@ impl TagConfig {
         self.by.is_some() || !self.headers.is_empty() || self.has_seen_tags.load(Ordering::Relaxed)
     }
 
+    /// Returns whether some tags match a purge in any case.
+    pub(crate) fn ignores_case(&self) -> bool {
+        self.headers.iter().any(TagHeader::ignores_case)
+    }
+
     /// Returns whether tags depend on the head of the request.
     pub(crate) fn needs_request(&self) -> bool {
         self.by.is_some()
@@ -111,10 +123,11 @@ impl TagConfig {
         renewed: &[Tag],
     ) -> Result<Vec<Tag>, UnknownTags> {
         let (mut all, mut count) = (renewed.to_vec(), 0);
+        let scopes = |name: &[u8]| [Tag::new(name), tag_of_layer(key, name), tag_of_host(key, name)];
         let mut add = |name: &[u8]| {
             count += 1;
             if count <= MAX_TAGS {
-                all.extend([Tag::new(name), tag_of_layer(key, name), tag_of_host(key, name)]);
+                all.extend(scopes(name));
             }
         };
         for group in groups(&response.headers, CACHE_GROUPS).map_err(|_| UnknownTags)? {
@@ -129,6 +142,13 @@ impl TagConfig {
         if let (Some(by), Some(request)) = (&self.by, request) {
             by(request, response, &mut add);
         }
+        for header in self.headers.iter().filter(|header| header.ignores_case()) {
+            for name in tags(&response.headers, &header.name, header.separator).take(MAX_TAGS) {
+                all.extend(scopes(&TagCase::caseless(name)));
+                // For a job that has no layer with this setting.
+                all.push(Tag::new(name.to_ascii_lowercase()));
+            }
+        }
         if count > 0 && !self.is_used() {
             self.has_seen_tags.store(true, Ordering::Relaxed);
         }
@@ -137,7 +157,8 @@ impl TagConfig {
         }
         all.sort_unstable();
         all.dedup();
-        if count <= MAX_TAGS && all.len() <= 3 * MAX_TAGS { Ok(all) } else { Err(UnknownTags) }
+        let per_name = if self.ignores_case() { 7 } else { 3 };
+        if count <= MAX_TAGS && all.len() <= per_name * MAX_TAGS { Ok(all) } else { Err(UnknownTags) }
     }
 
     /// Returns the headers that clients do not receive.
@@ -159,23 +180,6 @@ impl fmt::Debug for TagConfig {
     }
 }
 
-/// Returns the tags that the response to a change invalidates. `key` is that of its URI. Returns `None` if they cannot be read.
-pub(crate) fn invalidated_tags(key: &Key, response: &HeaderMap) -> Option<Vec<Tag>> {
-    let groups = groups(response, CACHE_GROUP_INVALIDATION).ok()?;
-    Some(groups.iter().map(|group| tag_of_host(key, group.as_bytes())).collect())
-}
-
-/// Returns the tags that a handler has asked to purge. `key` is that of the write's URI.
-pub(crate) fn purged_tags(key: &Key, tags: &PurgeTags) -> impl Iterator<Item = Tag> {
-    tags.iter().map(|name| tag_of_host(key, name.as_bytes()))
-}
-
-/// The same for all hosts of a layer. The records of releases up to `a989087` lack these tags.
-pub(crate) fn purged_tags_on_all_hosts(keys: &Keys, tags: &PurgeTags) -> impl Iterator<Item = Tag> {
-    let root = keys.root();
-    tags.iter().map(move |name| tag_of_layer(&root, name.as_bytes()))
-}
-
 /// Returns the tag of the responses which say that the path of a key has moved or is gone, on any host and with any query.
 pub(crate) fn redirect_tag(key: &Key) -> Tag {
     let path = xxh3_64(&normalized(&String::from_utf8_lossy(&path_of(key))));
@@ -195,14 +199,14 @@ pub(crate) fn collection_tag(key: &Key, path: &str) -> Option<Tag> {
     parent_tags(key, &format!("{}/", path.trim_end_matches('/'))).last()
 }
 
-/// Returns the tag of this name for the layer of a key, on all hosts.
-fn tag_of_layer(key: &Key, name: &[u8]) -> Tag {
+/// Returns the tag of this name for the layer of a key, on all hosts. The records of releases up to `a989087` lack it.
+pub(crate) fn tag_of_layer(key: &Key, name: &[u8]) -> Tag {
     // In the tag of a host, a length follows the layer, and never begins with this byte.
     Tag::new([layer_of(key), &[0xff], name].concat())
 }
 
 /// Returns the tag of this name for the layer and the host of a key: "They both share the same URI origin" (RFC 9875 §2.1).
-fn tag_of_host(key: &Key, name: &[u8]) -> Tag {
+pub(crate) fn tag_of_host(key: &Key, name: &[u8]) -> Tag {
     // It begins with a length, and thus with a zero, which no name contains.
     Tag::new([site(key), name].concat())
 }

@@ -134,6 +134,9 @@ impl Context {
         let context = Arc::make_mut(self);
         set(&mut context.config);
         context.config.update_family();
+        if context.config.tags.ignores_case() {
+            context.engine.process_state().tag_case.ignore();
+        }
         context.position = new_position(&context.config, 0);
         context.deeper = OnceLock::new();
     }

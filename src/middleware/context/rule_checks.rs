@@ -9,6 +9,7 @@ use crate::{
             advice::Advice,
             classify::is_unsafe,
             effect::Effect,
+            methods::possible_methods,
             nesting::passed_layers,
             position::Position,
             route_name::{route_name, whole_route},
@@ -106,7 +107,8 @@ fn never_applies(config: &Config, rule: &Rule, head: &Parts, cause: &str) -> Opt
 pub(super) fn inspect_write(config: &Config, position: &Position, head: &Parts, has_header: bool) {
     let Some(rules) = config.family.rules() else { return };
     let is_stray = position.note_route(head);
-    if rules.naming(head).next().is_some() {
+    // The advice below is about the method on the request line, which may have its rule.
+    if rules.names(head) || possible_methods(head).len() > 1 {
         return;
     }
 

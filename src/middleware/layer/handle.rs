@@ -5,7 +5,7 @@ use std::{fmt, sync::Arc};
 use http::{Method, Request, Uri, Version};
 
 use crate::{
-    backend::{BackendError, ErrorKind, Purge, Tag, Write, WriteKind},
+    backend::{BackendError, ErrorKind, Purge, Write, WriteKind},
     group::Mode,
     middleware::{
         config::family::WrittenKeys, context::Context, request::target::to_origin_form,
@@ -205,8 +205,7 @@ impl Handle {
     ///
     /// If the future is dropped, the purge continues.
     pub async fn purge_tags(&self, tags: impl IntoIterator<Item: AsRef<str>>) -> Result<(), BackendError> {
-        let tags = tags.into_iter().map(|tag| Tag::new(tag.as_ref())).collect();
-        self.0.engine.purge(Purge::Tags(tags), self.1).await
+        self.0.engine.purge(self.0.engine.process_state().tag_case.purge(tags), self.1).await
     }
 
     /// Purges all responses and values of the application, on all replicas and in all groups and layers. Locks and the results of

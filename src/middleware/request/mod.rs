@@ -13,6 +13,7 @@ pub(super) mod grpc_names;
 pub(super) mod header_kind;
 pub(super) mod identity;
 pub(super) mod key;
+pub(super) mod methods;
 pub(super) mod nesting;
 pub(super) mod paths;
 pub(super) mod pattern;

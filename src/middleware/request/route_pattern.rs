@@ -85,6 +85,22 @@ impl RoutePattern {
         path
     }
 
+    /// Like [`fill`](Self::fill), with and without a trailing slash in the value of a catch-all, which takes that slash with it.
+    pub(crate) fn spellings(&self, prefix: &[u8], parameters: &[(&str, &[u8])]) -> Vec<Vec<u8>> {
+        let trimmed: Vec<_> =
+            parameters.iter().map(|&(name, value)| (name, value.strip_suffix(b"/").unwrap_or(value))).collect();
+        let is_bound = |rest: &str| parameters.iter().any(|(name, _)| *name == rest);
+
+        let mut spellings = vec![self.fill(prefix, &trimmed)];
+        if matches!(self.pieces.last(), Some(Piece::Rest(name)) if is_bound(name)) {
+            spellings.push([&spellings[0][..], b"/"].concat());
+        }
+        spellings.push(self.fill(prefix, parameters));
+        spellings.sort_unstable();
+        spellings.dedup();
+        spellings
+    }
+
     /// Returns whether this pattern is `route`, with or without a prefix.
     pub(crate) fn ends(&self, route: &str) -> bool {
         Self::of_route(route).is_some_and(|route| route.shape().ends_with(&self.shape()))

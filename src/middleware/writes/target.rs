@@ -11,7 +11,7 @@ use http::{
     header::{CONTENT_LENGTH, CONTENT_LOCATION, EXPECT, HOST, LOCATION, TRAILER, TRANSFER_ENCODING},
     request::Parts,
     response,
-    uri::Authority,
+    uri::Scheme,
 };
 use tokio::{runtime::Handle as Runtime, time::sleep};
 
@@ -23,15 +23,22 @@ use crate::{
         config::{
             family::WrittenKeys,
             tag_extensions::PurgeTags,
-            tags::{collection_tag, invalidated_tags, purged_tags, purged_tags_on_all_hosts, redirect_tag},
+            tags::{collection_tag, redirect_tag, tag_of_host, tag_of_layer},
         },
         context::Context,
-        request::target::{is_from_client, original, set_uri, to_origin_form},
+        request::{
+            methods::possible_methods,
+            target::{is_from_client, original, set_uri, to_origin_form},
+        },
         response::semantics::ResponseSemantics,
         route::{self, Route},
     },
     monitor::invalidation,
-    semantics::{reference::resolve, tags::CACHE_GROUP_INVALIDATION},
+    semantics::{
+        authority::normalize,
+        reference::resolve,
+        tags::{CACHE_GROUP_INVALIDATION, groups},
+    },
     sync::lock,
 };
 
@@ -144,17 +151,19 @@ impl Target {
         let mut tags = self.tags_of_rules(named);
         tags.extend(self.outdated_redirects(status, response));
 
-        // The handler's tags replace `everything`, so they must reach as far.
         let config = &self.context.config;
-        if let Some(named) = named.filter(|_| config.invalidation.rules.everything) {
-            tags.extend(purged_tags_on_all_hosts(&config.keys, named));
+        let case = &self.context.engine.process_state().tag_case;
+        let mut names = case.names(named.into_iter().flat_map(PurgeTags::iter));
+        // The handler's tags replace `everything`, so they must reach as far.
+        if config.invalidation.rules.everything {
+            tags.extend(names.iter().map(|name| tag_of_layer(&config.keys.root(), name)));
         }
+        names.extend(case.names(groups(response, CACHE_GROUP_INVALIDATION).ok()?));
 
         let collections = self.removed_collections(status, response);
-        if named.is_some() || response.contains_key(CACHE_GROUP_INVALIDATION) || !collections.is_empty() {
+        if !names.is_empty() || !collections.is_empty() {
             for (key, _) in &self.keys_with([]) {
-                tags.extend(invalidated_tags(key, response)?);
-                tags.extend(named.into_iter().flat_map(|named| purged_tags(key, named)));
+                tags.extend(names.iter().map(|name| tag_of_host(key, name)));
                 tags.extend(collections.iter().filter_map(|uri| collection_tag(key, uri.path())));
             }
         }
@@ -186,13 +195,17 @@ impl Target {
         if !is_done(status, response) || !self.context.config.invalidation.collections {
             return Vec::new();
         }
-        let source = matches!(self.head.method.as_str(), "DELETE" | "MOVE").then(|| original(&self.head).clone());
+        let source = self.has_method(["DELETE", "MOVE"]).then(|| original(&self.head).clone());
         source.into_iter().chain(self.destination(status, response)).collect()
+    }
+
+    fn has_method(&self, names: [&str; 2]) -> bool {
+        possible_methods(&self.head).iter().any(|method| names.contains(&method.as_str()))
     }
 
     /// Returns the URI that a `MOVE` or `COPY` has replaced (RFC 4918 §9.8.4, §9.9.3).
     fn destination(&self, status: StatusCode, response: &HeaderMap) -> Option<Uri> {
-        if !matches!(self.head.method.as_str(), "MOVE" | "COPY") || !is_done(status, response) {
+        if !is_done(status, response) || !self.has_method(["MOVE", "COPY"]) {
             return None;
         }
         self.location(&self.head.headers, &HeaderName::from_static("destination"))
@@ -206,7 +219,7 @@ impl Target {
         let Some((key, _)) = keys.first() else { return };
         let cancelled = || lock(&self.context.cancelled_changes);
         // Each method can have its own rules.
-        let write = key.variant(self.head.method.as_str());
+        let write = possible_methods(&self.head).iter().fold(key.clone(), |key, method| key.variant(method.as_str()));
         if cancelled().insert(write.clone()) {
             sleep(Duration::from_secs(1)).await;
             cancelled().remove(&write);
@@ -253,14 +266,24 @@ impl Target {
 
     /// Returns the keys of a `GET` like this request, for its own URI and for `others`.
     fn keys_with(&self, others: impl IntoIterator<Item = Uri>) -> WrittenKeys {
-        let family = &self.context.config.family;
+        let config = &self.context.config;
         let mut keys = WrittenKeys::new();
+        let mut add = |mut get: Parts| {
+            config.family.add_keys(&get, &mut keys);
+            // A server can receive the absolute form too, and then ignores `Host` (RFC 9112 §3.2.2). Over HTTP/2, that URI has the key
+            // of the usual form.
+            if !config.keys.is_outgoing && is_from_client(get.version, original(&get)) {
+                get.version = Version::HTTP_2;
+                get.headers.remove(HOST);
+                config.family.add_keys(&get, &mut keys);
+            }
+        };
 
-        family.add_keys(&self.as_get(), &mut keys);
+        add(self.as_get());
         for uri in others {
             let mut get = self.as_get();
             self.redirect(&mut get, uri);
-            family.add_keys(&get, &mut keys);
+            add(get);
         }
         keys
     }
@@ -292,17 +315,21 @@ impl Target {
         }
     }
 
-    /// Returns the URI in a header of the request or the response, if it has the same origin: "A cache MUST NOT [invalidate] if the origin [..]
-    /// differs" (RFC 9111 §4.4). A server does not know the scheme.
+    /// Returns the path and query in a header of the request or the response, if it names the same host and port: "A cache MUST NOT
+    /// [invalidate] if the origin [..] differs" (RFC 9111 §4.4).
+    ///
+    /// The scheme does not count, because a service behind a TLS proxy receives `http` and answers with `https`. The result stays within
+    /// the origin of the request in any case.
     pub(super) fn location(&self, headers: &HeaderMap, name: &HeaderName) -> Option<Uri> {
         let uri = self.reference(headers, name)?;
         let Some(authority) = uri.authority() else { return Some(uri) };
         let own = &self.head.uri;
-        let host = self.head.headers.get(HOST).and_then(|host| host.to_str().ok());
-        let has_same_host = own.authority().map(Authority::as_str).or(host).is_some_and(|own| *authority == own);
-        let is_client = self.context.config.keys.is_outgoing || is_from_client(self.head.version, own);
-        let has_same_scheme = !is_client || own.scheme().is_none() || uri.scheme() == own.scheme();
-        (has_same_host && has_same_scheme).then_some(uri)
+        let host = own.authority().cloned().or_else(|| self.head.headers.get(HOST)?.as_bytes().try_into().ok())?;
+
+        let is_same = |scheme: &Scheme| {
+            normalize(authority, Some(scheme)).is_some_and(|named| Some(named) == normalize(&host, Some(scheme)))
+        };
+        uri.path_and_query().filter(|_| is_same(&Scheme::HTTPS) || is_same(&Scheme::HTTP)).cloned().map(Uri::from)
     }
 
     /// Returns the URI in a header, with any origin.

@@ -35,6 +35,7 @@ mod settings;
 mod settle;
 mod sharing;
 mod slow_origin;
+mod spellings;
 mod stream;
 mod stream_faults;
 mod stream_followers;

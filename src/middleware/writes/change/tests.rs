@@ -45,7 +45,7 @@ fn app(layer: &SingleflightLayer, time: Duration) -> App {
 }
 
 fn request(method: Method, uri: &str) -> Request<Content> {
-    Request::builder().method(method).uri(uri).body(Content::default()).unwrap()
+    Request::builder().version(Version::HTTP_2).method(method).uri(uri).body(Content::default()).unwrap()
 }
 
 fn target(request: http::request::Builder) -> Arc<Target> {
@@ -266,14 +266,14 @@ fn location_counts_if_it_has_the_same_origin() {
         (Version::HTTP_11, "/", "a.test", "https://a.test:8080/list", false),
         (Version::HTTP_2, "http://a.test/", "a.test", "https://a.test/list", true),
         (Version::HTTP_2, "http://a.test/", "a.test", "https://b.test/list", false),
-        // A client knows the scheme.
+        // A proxy behind the end of a TLS connection.
         (Version::HTTP_11, "http://a.test/", "a.test", "http://a.test/list", true),
-        (Version::HTTP_11, "http://a.test/", "a.test", "https://a.test/list", false),
+        (Version::HTTP_11, "http://a.test/", "a.test", "https://a.test:443/list", true),
     ] {
         let target = target(Request::post(uri).version(version).header(HOST, host));
         let response = HeaderMap::from_iter([(LOCATION, location.parse().unwrap())]);
         let keys = target.keys(StatusCode::CREATED, &response);
-        assert_eq!(keys.len() == 2, counts, "{version:?} {uri} {location}");
+        assert_eq!(keys != target.keys(StatusCode::OK, &response), counts, "{version:?} {uri} {location}");
     }
 }
 

@@ -1,0 +1,26 @@
+//! The methods as which an application may treat a write.
+
+use http::{HeaderName, Method, request::Parts};
+
+use super::{classify::is_unsafe, header_kind::HeaderKind, query::decoded};
+
+/// The most methods that count for one request, because each is compared with all rules.
+const MAX_METHODS: usize = 8;
+
+/// Returns the method of a request, and each writing method that a header such as `X-HTTP-Method-Override` or the query parameter
+/// `_method` names. All of them count, because the layer cannot know which overrides the application obeys.
+pub(crate) fn possible_methods(head: &Parts) -> Vec<Method> {
+    let overrides =
+        |name: &HeaderName| name.as_str().contains("method") && HeaderKind::of(name) == HeaderKind::Override;
+    let lines = head.headers.iter().filter(|(name, _)| overrides(name)).map(|(_, line)| line.as_bytes().to_vec());
+    let parameters = head.uri.query().unwrap_or_default().split('&').filter_map(|pair| pair.strip_prefix("_method="));
+
+    let mut methods = vec![head.method.clone()];
+    for list in lines.chain(parameters.map(|value| decoded(value.as_bytes()).collect())) {
+        for name in list.to_ascii_uppercase().split(|byte| *byte == b',') {
+            let method = Method::from_bytes(name.trim_ascii()).ok().filter(|_| methods.len() < MAX_METHODS);
+            methods.extend(method.filter(|method| is_unsafe(method) && !methods.contains(method)));
+        }
+    }
+    methods
+}
