@@ -1,10 +1,11 @@
 //! Settings from a file, and a backend from an address.
 
+use axum::{Extension, Router};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use support::log::Log;
 use tower_singleflight::{
-    ExecutionLimit, Group, GrpcSingleflightLayer, HttpCaching, Identity, Limits, Mode, Mutex, Overload,
+    ExecutionLimit, Group, GrpcSingleflightLayer, HttpCaching, Identity, Limits, Mode, Mutex, Overload, RecentWrite,
     SingleflightLayer,
     backend::{ErrorKind, Memory, MemoryOrRedis},
     settings::{BackendSettings, GroupSettings, GrpcSettings, LayerSettings},
@@ -12,7 +13,7 @@ use tower_singleflight::{
 
 use crate::{
     grpc::support as grpc,
-    http::support::{Calls, app, call_number, get, is_hit, layer, millis, request, secs, send},
+    http::support::{Calls, app, call_number, get, is_hit, layer, millis, request, secs, send, text},
 };
 
 fn read<T: DeserializeOwned>(file: Value) -> T {
@@ -264,4 +265,17 @@ fn wrong_address_is_an_error_without_the_password() {
 
     let settings: BackendSettings = read(json!({ "address": "rdis://:s3cret@127.0.0.1/", "application": "shop" }));
     assert!(!format!("{settings:?} {:?}", settings.connect_lazy().unwrap_err()).contains("s3cret"));
+}
+
+/// The guides write a duration as `0`, and extract an optional extension. The tier `minimal` fails here if a dependency is too old for that.
+#[tokio::test(start_paused = true)]
+async fn handler_sees_a_recent_write_unless_settle_is_zero() {
+    for (settle, expected) in [("10s", "true"), ("0", "false")] {
+        let handler = async |written: Option<Extension<RecentWrite>>| written.is_some().to_string();
+        let layer = layer().settings(&read(json!({ "ttl": "1m", "settle": settle })));
+        let app = Router::new().fallback(handler).layer(layer);
+
+        send(&app, request("PUT", "/", &[], "")).await;
+        assert_eq!(text(send(&app, get("/")).await).await, expected);
+    }
 }
