@@ -56,9 +56,9 @@ pub(crate) enum Pending {
 /// A write that Redis has acknowledged.
 #[derive(Clone)]
 pub(super) enum Receipt {
-    /// An invalidation or a `put`, which removed everything below this fence.
-    Key(Key, Fence),
-    Tag(Tag, PurgeNumber),
+    /// An invalidation or a `put`, which removed or expired everything below this fence.
+    Key(Key, Fence, WriteKind),
+    Tag(Tag, PurgeNumber, WriteKind),
 }
 
 /// The writes of this process.
@@ -295,7 +295,7 @@ impl WriteLog {
         self.due.subscribe()
     }
 
-    /// Notes a new connection. Its server may have lost any write.
+    /// Notes a new connection, or another server behind an old one. That server may have lost any write.
     pub(super) fn connected(&self) {
         self.suspect(|suspect| suspect.is_all = true);
     }
@@ -388,7 +388,7 @@ mod tests {
     use super::*;
 
     fn write(log: &WriteLog) {
-        log.acknowledged(log.last(), [Receipt::Tag(Tag(1), PurgeNumber(1))]);
+        log.acknowledged(log.last(), [Receipt::Tag(Tag(1), PurgeNumber(1), WriteKind::Removed)]);
     }
 
     /// Returns the number of writes that are replayed on a new connection.

@@ -168,7 +168,17 @@ async fn lock_can_have_any_name() {
 /// Fails if the next replica takes the list of purges from another node for one from a snapshot, and purges everything.
 #[tokio::test]
 async fn cache_survives_the_move_of_the_purges() {
-    let mut cluster = Cluster::start(2, 0).await;
+    let cluster = Cluster::start(2, 0).await;
+    let stats: String = cluster.servers[0].run(&["INFO", "stats"]).await;
+    assert_cache_survives(cluster, async |cluster, key, to| cluster.move_slot(key, to, async || {}).await).await;
+
+    // The tier `servers` runs this on Valkey 9, which can also move a whole slot atomically.
+    if stats.contains("cluster_slot_import") {
+        assert_cache_survives(Cluster::start(2, 0).await, Cluster::migrate_slot).await;
+    }
+}
+
+async fn assert_cache_survives(mut cluster: Cluster, move_slot: impl AsyncFnOnce(&Cluster, &str, usize)) {
     let purges = format!("{{{APP}}}");
     let to = 1 - cluster.owner(&purges).await;
     // The new owner has once loaded a snapshot, as most nodes have.
@@ -182,7 +192,7 @@ async fn cache_survives_the_move_of_the_purges() {
     let writer = group(connect(&cluster).await).ttl(LONG);
     writer.purge_tag("tag").await.unwrap();
     writer.put("kept", &"value".to_owned()).await.unwrap();
-    cluster.move_slot(&purges, to, async || {}).await;
+    move_slot(&cluster, &purges, to).await;
 
     let next = connect(&cluster).await;
     until(true, async || next.check().await.is_ok()).await;

@@ -17,6 +17,8 @@ async fn check_names_what_scripts_lack() {
         ("'TIME'", "'TIMES'", "cannot run TIME"),
         ("'SETRANGE'", "'SETRANGES'", "cannot run SETRANGE"),
         ("struct.pack", "missing.pack", "`struct`"),
+        // A 32-bit build truncates numbers.
+        ("'%d', number)", "'%d', number % 2 ^ 31)", "64-bit"),
     ] {
         let server = Server::start();
         let proxy = Proxy::start(server.port()).await;
@@ -34,6 +36,18 @@ async fn check_names_a_missing_command() {
         let error = patient(APP).connect_lazy(&server.url()).unwrap().check().await.unwrap_err();
         assert!(error.kind() == ErrorKind::Config && error.to_string().contains(command), "{command}: {error:?}");
     }
+}
+
+/// Fails if a script raises an error when it asks whether it may call a command that does not exist.
+#[tokio::test]
+async fn cache_works_without_info() {
+    let server = Server::start_with(&["--rename-command", "INFO", ""]);
+    let redis = patient(APP).connect(&server.url()).await.unwrap();
+    redis.check().await.unwrap();
+
+    let group = group(redis).ttl(support::LONG);
+    group.put("key", &"value".to_owned()).await.unwrap();
+    assert!(group.get("key").await.unwrap().is_some());
 }
 
 /// Fails if a proxy such as twemproxy is answered with advice about TLS.

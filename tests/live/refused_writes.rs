@@ -130,6 +130,22 @@ async fn hits_end_without_enough_replicas_on_a_cluster() {
     .await;
 }
 
+/// Such a node fails the writes of a script with a plain `ERR`.
+#[tokio::test]
+async fn hits_end_on_a_failed_cluster_that_allows_reads() {
+    let cluster = Cluster::start(1, 0).await;
+    let node = &cluster.servers[0];
+    for setting in ["cluster-allow-reads-when-down", "cluster-require-full-coverage"] {
+        let () = node.run(&["CONFIG", "SET", setting, "yes"]).await;
+    }
+
+    assert_hits_end(&cluster.url(), async |fails| {
+        let () = node.run(&["CLUSTER", if fails { "DELSLOTS" } else { "ADDSLOTS" }, "16383"]).await;
+        until(fails, async || node.run::<String>(&["CLUSTER", "INFO"]).await.contains("cluster_state:fail")).await;
+    })
+    .await;
+}
+
 #[tokio::test]
 async fn hits_end_while_snapshots_fail() {
     let server = Server::start_with(&["--save", "3600 1", "--stop-writes-on-bgsave-error", "no"]);

@@ -5,6 +5,7 @@ mod attacks;
 mod bursts;
 mod dead_leaders;
 mod expiries;
+mod failovers;
 mod faults;
 mod hedges;
 mod hung;

@@ -16,6 +16,10 @@ pub struct Store {
     pub is_full: bool,
     /// Whether `min-replicas-to-write` makes it refuse all writes.
     pub lacks_replicas: bool,
+    /// A command that fails with an error which no client knows.
+    pub failing: Option<&'static str>,
+    /// Whether it has been a replica since its start.
+    pub was_promoted: bool,
     /// Whether the running script has written. A full server then lets it finish.
     has_written: bool,
     /// The microseconds since the start of the run. Each command takes one.
@@ -57,6 +61,7 @@ impl Store {
     pub fn restart(&mut self) {
         self.flush();
         self.restarts += 1;
+        self.was_promoted = false;
     }
 
     pub fn snapshot(&self) -> Snapshot {
@@ -88,6 +93,9 @@ impl Store {
     pub fn execute(&mut self, command: &[Word]) -> Reply {
         let (name, args) = command.split_first().expect("a command has a name");
         let name = str::from_utf8(name).expect("the name of a command is text");
+        if self.failing == Some(name) {
+            return Reply::Error("ERR something new".into());
+        }
         let needs_memory = matches!(name, "SET" | "SETRANGE" | "HSET" | "ZADD");
         if needs_memory && self.is_full && !self.has_written {
             return Reply::Error("OOM command not allowed when used memory > 'maxmemory'.".into());
@@ -136,6 +144,9 @@ impl Store {
             ("AUTH", [_, _]) => Reply::ok(),
             ("PING", []) => Reply::Status("PONG".into()),
             ("HELLO", []) => Reply::List(["mode", "standalone", "role", "master"].map(Reply::text).into()),
+            ("INFO", [section]) if self.was_promoted && section == b"stats" => {
+                Reply::text("total_net_repl_input_bytes:1\r\n")
+            }
             ("INFO", [_]) => Reply::text(format!("run_id:{:040x}\r\nmaxmemory_policy:noeviction\r\n", self.restarts)),
             ("WAIT", [_, _]) => Reply::count(0),
             ("TIME", []) => {

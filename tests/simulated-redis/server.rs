@@ -20,6 +20,7 @@ use tokio::{
 
 use crate::{
     Ms,
+    commands::Snapshot,
     engine::Engine,
     resp::{Reply, Word, parse, take_commands},
 };
@@ -120,6 +121,28 @@ impl Server {
     pub fn restart(&self) {
         self.kill();
         self.state().is_killed = false;
+    }
+
+    pub fn snapshot(&self) -> Snapshot {
+        self.state().engine.store().snapshot()
+    }
+
+    pub fn restart_from(&self, snapshot: Snapshot) {
+        self.restart();
+        self.state().engine.store().restore(snapshot);
+    }
+
+    /// Promotes a replica that has these keys and no scripts, behind a proxy that keeps all connections open.
+    pub fn fail_over(&self, replicated: Snapshot) {
+        let engine = &mut self.state().engine;
+        engine.restart();
+        engine.store().restore(replicated);
+        engine.store().was_promoted = true;
+    }
+
+    /// Answers this command with an error that no client knows, also in scripts.
+    pub fn fail_command(&self, command: Option<&'static str>) {
+        self.state().engine.store().failing = command;
     }
 
     /// Acts like `SIGSTOP`: connections open and stay open, and their commands run after [`resume`](Self::resume).

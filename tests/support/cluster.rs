@@ -109,6 +109,14 @@ impl Cluster {
         self.servers[1].run(&["CLUSTER", "KEYSLOT", key]).await
     }
 
+    /// Moves the slot of a key to another primary with Valkey's `CLUSTER MIGRATESLOTS`.
+    pub async fn migrate_slot(&self, key: &str, to: usize) {
+        let slot = self.slot(key).await.to_string();
+        let command = ["CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", &slot, &slot, "NODE", &self.id(to).await];
+        let () = self.servers[self.owner(key).await].run(&command).await;
+        until(to, async || self.owner(key).await).await;
+    }
+
     /// Moves the slot of a key to another primary, key by key, as `redis-cli --cluster reshard` does. `between` runs while its
     /// first keys have moved.
     pub async fn move_slot(&self, key: &str, to: usize, between: impl AsyncFnOnce()) {

@@ -356,7 +356,8 @@ fn command(frame: &[u8]) -> String {
 /// Returns whether a command belongs to the handshake or the heartbeat of a connection.
 fn is_upkeep(name: &str, frame: &[u8]) -> bool {
     let contains = |text: &str| String::from_utf8_lossy(frame).contains(text);
-    matches!(name, "PING" | "HELLO") || name == "EVAL" && (contains(":probe:") || contains("restarted from a snapshot"))
+    matches!(name, "PING" | "HELLO")
+        || name.starts_with("EVAL") && (contains(":probe:") || contains("restarted from a snapshot"))
 }
 
 /// Returns an `EVAL` command with a text of its script replaced.

@@ -122,7 +122,7 @@ impl Client {
         let _change = write.kind.removes().then(|| self.local.invalidate_near_copies(key));
         let sent = self.local.ledger.log.last();
         if let Some(fence) = on_server!(self.route(key), |server| server.write(key, write))? {
-            self.acknowledged(sent, key, fence);
+            self.local.ledger.log.acknowledged(sent, [Receipt::Key(key.clone(), fence, write.kind)]);
             drop(self.local.invalidate_near_copies(key));
         }
         Ok(())
@@ -130,7 +130,7 @@ impl Client {
 
     /// Keeps a write that has removed everything below `fence`, for a replay.
     pub(super) fn acknowledged(&self, sent: WriteNumber, key: &Key, fence: Fence) {
-        self.local.ledger.log.acknowledged(sent, [Receipt::Key(key.clone(), fence)]);
+        self.local.ledger.log.acknowledged(sent, [Receipt::Key(key.clone(), fence, WriteKind::Removed)]);
     }
 
     pub(super) async fn purge(&self, tags: &[Tag], kind: WriteKind) -> Result<(), BackendError> {

@@ -21,7 +21,7 @@ pub(super) struct Failure {
     pub(super) replace: bool,
     /// True if the connection ended before the reply. The next one may work: servers close connections that are idle.
     pub(super) is_lost: bool,
-    /// True if the server works and answers reads, but has refused this write.
+    /// True if the server has refused this command, and may still answer reads. That includes each unknown error.
     pub(super) refuses_writes: bool,
     /// True if the server has several shards behind one address, and the keys of the command are in different slots.
     pub(super) crosses_slots: bool,
@@ -142,6 +142,16 @@ impl Failure {
         Self { kind: if self.kind == ErrorKind::Config { self.kind } else { ErrorKind::Unknown }, ..self }
     }
 
+    /// Returns this failure as the reason why other commands are not sent. Their callers must not retry or redirect those.
+    pub(super) fn as_refusal(&self) -> Self {
+        let kind = if self.kind == ErrorKind::Config { self.kind } else { ErrorKind::Refused };
+        Self { source: self.source.clone(), ..Self::new(kind, &self.message) }
+    }
+
+    pub(super) fn is_unknown_script(&self) -> bool {
+        self.source.as_ref().and_then(RedisError::code) == Some("NOSCRIPT")
+    }
+
     /// Returns whether no node of the cluster has the slot of the command, while other slots may work.
     pub(super) fn is_for_unassigned_slot(&self) -> bool {
         self.source.as_ref().and_then(RedisError::detail).is_some_and(|detail| detail.contains("Hash slot not served"))
@@ -177,7 +187,12 @@ impl Failure {
         if let Some(unknown) = error.details().filter(|details| details.starts_with("unknown command")) {
             // The arguments follow after a comma, and may be private.
             let unknown = unknown.split(',').next().unwrap_or(unknown);
-            return Self::unsupported(&format!("this server lacks a command, or has it disabled ({unknown})"));
+            let failure = Self::unsupported(&format!("this server lacks a command, or has it disabled ({unknown})"));
+            return Self { refuses_writes: true, ..failure };
+        }
+        let details = error.details().unwrap_or_default();
+        if details.contains("lack 64-bit numbers") {
+            return Self::unsupported("scripts on this server lack 64-bit numbers, as in a 32-bit build of redis");
         }
 
         let code = code(&error);
@@ -217,9 +232,14 @@ impl Failure {
 
         let replace = matches!(code, "READONLY" | "MASTERDOWN" | "NOAUTH");
         let redirect = redirect(code, &error);
-        let refuses_writes = matches!(code, "OOM" | "NOREPLICAS" | "MISCONF");
+        let refuses_writes = match code {
+            "LOADING" | "BUSY" | "NOAUTH" => false,
+            // With `cluster-allow-reads-when-down`, the message says that only reads are accepted.
+            "CLUSTERDOWN" => details.contains("read"),
+            _ => redirect.is_none(),
+        };
         // These answers cost no time. An open breaker would only end the hits of other keys, or delay the recovery.
-        let is_answered = refuses_writes || redirect.is_some() || code == "CLUSTERDOWN";
+        let is_answered = matches!(code, "OOM" | "NOREPLICAS" | "MISCONF" | "CLUSTERDOWN") || redirect.is_some();
         let failure = Self { crosses_slots: code == "CROSSSLOT", ..Self::new(kind, message) };
         let outcome = if is_answered { CommandOutcome::Answered } else { failure.outcome };
         Self { source: Some(error.into()), outcome, replace, refuses_writes, redirect, ..failure }
@@ -320,6 +340,8 @@ fn code(error: &ServerError) -> &str {
     } else if details.starts_with("CROSSSLOT") || details.contains("same slot") {
         // The proxies in front of sharded databases have their own words for it.
         "CROSSSLOT"
+    } else if details.contains("while the cluster is down") {
+        "CLUSTERDOWN"
     } else if details.starts_with("Error running script") {
         details.split_whitespace().find_map(|word| word.strip_prefix('-')).unwrap_or("ERR")
     } else {

@@ -67,8 +67,8 @@ impl Redis {
     /// # Errors
     ///
     /// Fails like [`connect`](Self::connect), and also if Redis rejects a command, for example because it is out of memory or the
-    /// user lacks an ACL permission. The check runs a script that publishes a message. If the server is not fully compatible with
-    /// Redis, the error names what it lacks.
+    /// user lacks an ACL permission. The check publishes a message, and stores and reads a record, in six round trips per primary.
+    /// If the server is not fully compatible with Redis, or is a 32-bit build, the error names what it lacks.
     ///
     /// # Cancel safety
     ///

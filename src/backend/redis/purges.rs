@@ -189,7 +189,8 @@ impl PurgeStore {
             if let Some(update) = self.send_purge(&entries).await? {
                 // Without their markers: a lost expiry is replayed as a removal, because an earlier removal may be lost with it.
                 let step = if kind == WriteKind::Removed { 1 } else { 2 };
-                let receipts = update.tags.into_iter().step_by(step).map(|(tag, number)| Receipt::Tag(tag, number));
+                let receipts =
+                    update.tags.into_iter().step_by(step).map(|(tag, number)| Receipt::Tag(tag, number, kind));
                 self.local.ledger.log.acknowledged(sent, receipts);
             }
         }
@@ -198,8 +199,12 @@ impl PurgeStore {
     }
 
     /// Purges each of these tags again, unless the list still has its purge with this number, or a later one.
-    pub(super) async fn replay_purges(&self, purges: &[(Tag, PurgeNumber)]) -> Result<(), Failure> {
-        let entry = |(tag, number): &(Tag, PurgeNumber)| [tag.0.to_be_bytes(), number.0.to_be_bytes()].concat();
+    pub(super) async fn replay_purges(&self, purges: &[(Tag, PurgeNumber, WriteKind)]) -> Result<(), Failure> {
+        let entry = |&(tag, number, kind): &(Tag, PurgeNumber, WriteKind)| -> Vec<u8> {
+            let markers = [WriteKind::Expired, WriteKind::Unknown, WriteKind::Removed].map(|kind| tag.marker(kind).0);
+            let markers = markers.into_iter().filter(|_| kind.removes());
+            [tag.0, number.0].into_iter().chain(markers).flat_map(u64::to_be_bytes).collect()
+        };
         for page in purges.chunks(PAGE) {
             self.send_purge(&page.iter().map(entry).collect::<Vec<_>>()).await?;
         }

@@ -1,4 +1,4 @@
-//! Replays the recent writes of this process after a reconnect, because a failover or a restart can undo acknowledged ones.
+//! Replays the recent writes of this process when another server may answer, because a failover or a restart can undo acknowledged ones.
 //!
 //! Each write is replayed with the number that Redis gave it, and removes only what is older. So a replay changes nothing on a server
 //! that has lost nothing.
@@ -30,7 +30,7 @@ pub(super) async fn replay_writes(client: Weak<Client>, mut due: watch::Receiver
             due.mark_unchanged();
             let slot_of_purges = slot_of(&client.local.names.purges()[0]);
             let (writes, suspect) = client.local.ledger.log.take_due(failed, |write| match write {
-                Receipt::Key(key, _) => client.slot(key),
+                Receipt::Key(key, ..) => client.slot(key),
                 Receipt::Tag(..) => slot_of_purges,
             });
             _unfinished = (!writes.is_empty()).then(|| client.process_state.unfinished.token());
@@ -56,20 +56,20 @@ async fn replay(client: &Arc<Client>, writes: Vec<Receipt>) -> Vec<Receipt> {
     let mut failed = Vec::new();
     for write in writes {
         match write {
-            Receipt::Key(key, fence) => keys.push((key, fence)),
-            Receipt::Tag(tag, number) => tags.push((tag, number)),
+            Receipt::Key(key, fence, kind) => keys.push((key, fence, kind)),
+            Receipt::Tag(tag, number, kind) => tags.push((tag, number, kind)),
         }
     }
 
     if client.purges.replay_purges(&tags).await.is_err() {
-        failed.extend(tags.into_iter().map(|(tag, number)| Receipt::Tag(tag, number)));
+        failed.extend(tags.into_iter().map(|(tag, number, kind)| Receipt::Tag(tag, number, kind)));
     }
 
     for batch in keys.rchunks(CONCURRENT) {
         if let Servers::Single(server) = &*client.servers
             && server.leases.can_batch()
         {
-            let writes: Vec<_> = batch.iter().map(|(key, fence)| (key, Some(*fence))).collect();
+            let writes: Vec<_> = batch.iter().map(|(key, fence, kind)| (key, Some((*fence, *kind)))).collect();
             // After a failure each key is sent alone, so that one that is refused does not hold back the others.
             match server.invalidate_all(&server.commands.for_batch(), &writes).await {
                 Ok(_) => continue,
@@ -77,11 +77,11 @@ async fn replay(client: &Arc<Client>, writes: Vec<Receipt>) -> Vec<Receipt> {
             }
         }
 
-        let replays = batch.iter().cloned().map(|(key, fence)| {
+        let replays = batch.iter().cloned().map(|(key, fence, kind)| {
             let client = Arc::clone(client);
             async move {
-                let replayed = on_server!(client.route(&key), |server| server.invalidate(&key, Some(fence)));
-                replayed.is_err().then_some(Receipt::Key(key, fence))
+                let replayed = on_server!(client.route(&key), |server| server.invalidate(&key, Some((fence, kind))));
+                replayed.is_err().then_some(Receipt::Key(key, fence, kind))
             }
         });
         // `join_all` would panic when a runtime that shuts down cancels them.

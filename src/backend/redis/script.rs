@@ -61,15 +61,33 @@ script!(OFFER, "scripts/flight.lua", "scripts/superseded.lua", "scripts/offer.lu
 script!(PERMITS, "scripts/permits.lua");
 #[cfg(feature = "idempotency")]
 script!(ATTEMPTS, "scripts/attempts.lua");
-script!(CHECK, "scripts/check.lua");
-script!(RESTART, "scripts/purges.lua", "scripts/restart.lua");
-script!(PURGE, "scripts/purges.lua", "scripts/entries.lua", "scripts/spans.lua", "scripts/purge.lua");
-script!(PURGES_SINCE, "scripts/purges.lua", "scripts/purges_since.lua");
-script!(TRIM, "scripts/purges.lua", "scripts/trim.lua");
+script!(CHECK, "scripts/info.lua", "scripts/purges.lua", "scripts/wide.lua", "scripts/check.lua");
+script!(RESTART, "scripts/info.lua", "scripts/purges.lua", "scripts/wide.lua", "scripts/restart.lua");
+script!(
+    PURGE,
+    "scripts/info.lua",
+    "scripts/purges.lua",
+    "scripts/entries.lua",
+    "scripts/spans.lua",
+    "scripts/purge.lua"
+);
+script!(PURGES_SINCE, "scripts/info.lua", "scripts/purges.lua", "scripts/purges_since.lua");
+script!(TRIM, "scripts/info.lua", "scripts/purges.lua", "scripts/trim.lua");
 script!(LOCK_ACQUIRE, "scripts/lock.lua", "scripts/lock_acquire.lua");
 script!(LOCK_EXTEND, "scripts/lock.lua", "scripts/lock_extend.lua");
 script!(LOCK_RELEASE, "scripts/lock.lua", "scripts/lock_release.lua");
 script!(LOCK_RAISE, "scripts/lock.lua", "scripts/lock_raise.lua");
+
+/// The source of `probe.lua`. It is sent every second, and therefore has no comments.
+pub(super) static PROBE: LazyLock<String> = LazyLock::new(|| {
+    let lines = concat!(include_str!("scripts/info.lua"), include_str!("scripts/probe.lua")).lines();
+    lines.filter(|line| !line.starts_with("--")).collect::<Vec<_>>().join("\n")
+});
+
+/// Returns the source of `probe_mark.lua`. Each mark needs its own script, because all applications and databases share those.
+pub(super) fn probe_mark(mark: &str, database: i64) -> String {
+    format!("{}-- {mark} {database}\n", include_str!("scripts/probe_mark.lua"))
+}
 
 /// A call of a script.
 ///
@@ -101,6 +119,10 @@ impl<'a> ScriptCall<'a> {
     /// For a variant, adds the state of its primary key as the last key.
     pub(super) fn in_family(self, family: Option<&'a str>) -> Self {
         Self { family, ..self }
+    }
+
+    pub(super) fn hash(&self) -> &'static str {
+        &self.script.hash
     }
 
     pub(super) fn by_hash(&self) -> Cmd {

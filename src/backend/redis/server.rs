@@ -19,7 +19,7 @@ use super::{
         endpoint::Endpoint,
         health::{Health, Role},
         managed_connection::{ManagedConnection, Purpose},
-        probes::{WriteProbe, retry_restart_check, send_pings},
+        probes::{WriteProbe, follow_changes, retry_restart_check, send_pings},
         reply::{body, body_at, number, number_or_zero},
         subscription::{Subscription, prove},
     },
@@ -34,13 +34,13 @@ use super::{
     local::Local,
     reports::Reports,
     script::{self, Script},
-    topology::slot::{SLOTS, Slot, slot_of},
+    topology::slot::{Slot, slot_of},
     watchdog::Watchdog,
 };
 use crate::{
     backend::{
-        Begin, Begun, Completed, ErrorKind, Fence, Found, Handover, Lifetimes, Owner, Reason, Record, Superseded,
-        Uncacheable, Write, Written, written::StoreClock,
+        Begin, Begun, Completed, ErrorKind, Fence, Found, Handover, Lifetimes, Owner, Reason, Record, Superseded, Tags,
+        Uncacheable, Write, WriteKind, Written, written::StoreClock,
     },
     key::Key,
     protocol::{lease::HANDED_OVER, time},
@@ -107,6 +107,7 @@ impl Server {
         let connection = |purpose, limits| Connection {
             managed: Arc::new(ManagedConnection::new(endpoint.clone(), purpose)),
             health: Arc::clone(&health),
+            identity: Arc::clone(&endpoint.events.identity),
             limits,
             awaited: Arc::clone(&local.awaited),
             asks: false,
@@ -125,7 +126,7 @@ impl Server {
         let purpose = Purpose { name: "locks", patience: settings.body_timeout / 2 + patience, ..purpose };
         let locks = connection(purpose, TimeLimits::for_waits(&settings));
 
-        let writes = Arc::new(WriteProbe::new((!local.is_cluster()).then(|| local.names.probe(0..=SLOTS))));
+        let writes = Arc::new(WriteProbe::new((!local.is_cluster()).then_some(&local.names)));
         let probe = {
             let writes = Arc::clone(&writes);
             let commands = Arc::clone(&commands);
@@ -137,6 +138,7 @@ impl Server {
                     send_pings(&commands, connected),
                     writes.run(&commands, &endpoint.events.monitor),
                     retry_restart_check(&commands, &endpoint, &purges),
+                    follow_changes(&commands, &endpoint, &purges),
                 );
             }))
         };
@@ -542,7 +544,7 @@ impl Server {
     }
 
     /// Returns the fence of the invalidation. With the fence of an earlier write, it invalidates only what is older.
-    pub(super) async fn invalidate(&self, key: &Key, replayed: Option<Fence>) -> Result<Fence, Failure> {
+    pub(super) async fn invalidate(&self, key: &Key, replayed: Option<(Fence, WriteKind)>) -> Result<Fence, Failure> {
         self.invalidate_all(&self.commands, &[(key, replayed)]).await
     }
 
@@ -550,7 +552,7 @@ impl Server {
     pub(super) async fn invalidate_all(
         &self,
         connection: &Connection,
-        writes: &[(&Key, Option<Fence>)],
+        writes: &[(&Key, Option<(Fence, WriteKind)>)],
     ) -> Result<Fence, Failure> {
         let mut keys = Vec::new();
         let mut items = Vec::new();
@@ -558,14 +560,16 @@ impl Server {
             self.local.known.remove(key.digest());
             let (name, state, family) = self.names_of(key);
             let is_variant: &[u8] = if family.is_some() { b"1" } else { b"0" };
-            items.push((key.digest(), is_variant, replayed.map_or(String::new(), |fence| fence.to_string())));
+            let fence = replayed.map_or(String::new(), |(fence, _)| fence.to_string());
+            let is_expiry: &[u8] = if replayed.is_some_and(|(_, kind)| !kind.removes()) { b"1" } else { b"0" };
+            items.push((key.digest(), is_variant, fence, is_expiry));
             keys.extend([name, state].into_iter().chain(family));
         }
 
         let database = self.local.names.database().to_string();
         let mut args = vec![self.local.names.channel().as_bytes(), database.as_bytes()];
-        for (digest, is_variant, replayed) in &items {
-            args.extend([&digest.0[..], is_variant, replayed.as_bytes()]);
+        for (digest, is_variant, fence, is_expiry) in &items {
+            args.extend([&digest.0[..], is_variant, fence.as_bytes(), is_expiry]);
         }
         let keys: Vec<_> = keys.iter().map(String::as_str).collect();
         number(&connection.run(&script::INVALIDATE.call(&keys, &args)).await?, 0).map(Fence)
@@ -756,7 +760,7 @@ fn owner_in(reply: &Value) -> Option<Owner> {
 
 /// Finds out whether a server has everything that this crate needs, and names what it lacks.
 impl Server {
-    /// Tries the commands of the scripts, and a flight, with a random key whose slot is `owned`.
+    /// Tries the commands of the scripts, and caches a record, with a random key whose slot is `owned`.
     pub(super) async fn check(&self, owned: impl Fn(Slot) -> bool) -> Result<(), Failure> {
         self.connected().await?;
         let key = loop {
@@ -778,13 +782,33 @@ impl Server {
             return Err(explain(&lacking, &error));
         }
 
+        let cached = server.check_flight(&key).await;
+        // Nothing uses this key again.
+        self.local.known.remove(key.digest());
+        let removed = server.commands.command(redis::cmd("UNLINK").arg(record).arg(state)).await;
+        cached.and(removed.map(drop))
+    }
+
+    /// Leads a flight, stores its result, and reads that both with a script and without one.
+    async fn check_flight(&self, key: &Key) -> Result<(), Failure> {
         let owner = Owner(rand::random());
-        let lease = self.local.settings.budget;
+        let lease = Duration::from_secs(60);
         let begin = Begin { owner, lease, followed: Fence::NONE, refreshes: Fence::NONE, expects_record: false };
-        drop(server.begin(&key, begin, Verdict::default()).await?);
-        server.abort(&key, owner, Reason::Abandon).await?;
-        // The state of a key lasts for a minute, and nothing uses this key again.
-        server.commands.command(redis::cmd("UNLINK").arg(state)).await.map(drop)
+        let lost = || {
+            Failure::new(
+                ErrorKind::Refused,
+                "redis did not return a record that it had just stored; raise maxmemory if it is evicting",
+            )
+        };
+        let Begun::Lead { fence, .. } = self.begin(key, begin, Verdict::default()).await? else { return Err(lost()) };
+
+        let lifetimes = Lifetimes { fresh: lease, ..Lifetimes::default() };
+        let record =
+            Record { lifetimes, cost: Duration::ZERO, trace: None, tags: Tags::default(), payload: "check".into() };
+        self.complete(key, owner, fence, &record, Instant::now()).await?;
+
+        let begun = self.begin(key, Begin { expects_record: true, ..begin }, Verdict::default()).await?;
+        if matches!(begun, Begun::Hit(_)) && self.get(key).await?.is_some() { Ok(()) } else { Err(lost()) }
     }
 }
 

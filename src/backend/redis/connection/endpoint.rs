@@ -207,12 +207,11 @@ impl Endpoint {
             // This node of a cluster does not have the purges.
             Err(Failure { redirect: Some(Redirect::Moved(_) | Redirect::Ask(_)), .. }) => return Ok(()),
             Err(failure) if failure.is_for_unassigned_slot() => return Ok(()),
-            // A missing permission or command does not pass with time, and the check is optional.
-            Err(Failure { kind: ErrorKind::Config | ErrorKind::Protocol, redirect: None, .. }) => return Ok(()),
             Err(failure) => return Err(failure),
         };
 
-        let (has_purged, policy): (bool, String) = redis::from_redis_value(reply).unwrap_or_default();
+        let (has_purged, policy): (bool, String) =
+            redis::from_redis_value_ref(&reply).map_err(|_| Failure::unexpected_reply(&reply))?;
         if has_purged {
             self.events.monitor.restarted(address);
         }

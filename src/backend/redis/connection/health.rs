@@ -48,7 +48,7 @@ pub(crate) struct Health {
     state: Mutex<State>,
     /// Notified after each late reply.
     pub(crate) was_late: Notify,
-    /// Notified each time that the restart check is refused.
+    /// Notified when the restart check is due: it was refused, or another server answers.
     pub(crate) was_unchecked: Notify,
     pulse: Pulse,
     budget: Duration,
@@ -180,15 +180,13 @@ impl Health {
 
     /// Sets why the server refuses writes, or that it accepts them again.
     pub(crate) fn set_refusal(&self, refusal: Option<Failure>) {
-        self.update(|state| state.refusal = refusal);
+        self.update(|state| state.refusal = refusal.as_ref().map(Failure::as_refusal));
     }
 
     /// Notes that the server has refused the restart check.
     pub(crate) fn set_unchecked(&self, refusal: Failure) {
         refusal.report(&self.monitor);
-        // Callers must not take it for the failure of their own command, which they would retry or redirect.
-        let refusal = Failure { source: refusal.source, ..Failure::new(ErrorKind::Refused, refusal.message) };
-        self.update(|state| state.unchecked = Some(refusal));
+        self.update(|state| state.unchecked = Some(refusal.as_refusal()));
         self.was_unchecked.notify_one();
     }
 

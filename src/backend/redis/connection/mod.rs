@@ -12,6 +12,7 @@ pub(super) mod dialer;
 pub(super) mod endpoint;
 #[expect(clippy::disallowed_methods, reason = "measures the pause of a failing server")]
 pub(super) mod health;
+pub(super) mod identity;
 #[expect(clippy::disallowed_methods, reason = "measures the time since a command was sent")]
 pub(super) mod link;
 #[expect(clippy::disallowed_methods, reason = "measures how long a connection lasted")]
@@ -40,6 +41,7 @@ use redis::{Cmd, Pipeline, RedisResult, Value};
 use self::{
     deadline::{Deadline, TimeLimits},
     health::{Health, Role},
+    identity::ServerIdentity,
     managed_connection::{ManagedConnection, OpenConnection},
 };
 use super::{error::Failure, local::Awaited, script::ScriptCall};
@@ -49,6 +51,7 @@ use super::{error::Failure, local::Awaited, script::ScriptCall};
 pub(super) struct Connection {
     pub(super) managed: Arc<ManagedConnection>,
     pub(super) health: Arc<Health>,
+    pub(super) identity: Arc<ServerIdentity>,
     pub(super) limits: TimeLimits,
     pub(super) awaited: Arc<Awaited>,
     /// Each command asks for a key that is on its way to this server.
@@ -170,12 +173,21 @@ impl Connection {
         call: &ScriptCall<'_>,
         after: Option<&Cmd>,
     ) -> Result<(Value, Value), Failure> {
+        let (generation, is_expected) = self.identity.expects(call.hash());
         let (mut reply, mut after_reply) = self.script(before, call.by_hash(), after).await?;
         if is_unknown_script(&reply) {
-            // The server does not know the script yet. The command before it has taken effect, and is not repeated.
+            if is_expected {
+                self.identity.has_lost_script(generation);
+            }
+            // The command before the script has taken effect, and is not repeated.
             (reply, after_reply) = self.script(None, call.by_source(), after).await?;
         }
-        Ok((checked(reply)?, checked(after_reply)?))
+
+        let replies = (checked(reply)?, checked(after_reply)?);
+        if !is_expected {
+            self.identity.has_run(generation, call.hash());
+        }
+        Ok(replies)
     }
 
     async fn script(&self, before: Option<Cmd>, script: Cmd, after: Option<&Cmd>) -> Result<(Value, Value), Failure> {

@@ -1,15 +1,29 @@
 //! Commands from the background that find out about the [health](super::health) of a server.
 
-use std::{sync::Mutex, time::Duration};
-
-use tokio::{
-    sync::watch,
-    time::{Instant, sleep, sleep_until},
+use std::{
+    mem,
+    sync::{
+        Mutex,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
 };
 
-use super::{Connection, endpoint::Endpoint};
+use bytes::Bytes;
+use redis::Cmd;
+use tokio::{
+    sync::{Notify, watch},
+    time::{Instant, sleep, sleep_until, timeout},
+};
+
+use super::{Connection, endpoint::Endpoint, reply::body};
 use crate::{
-    backend::redis::{data::purge_copy::PurgeCopy, error::Failure},
+    backend::redis::{
+        data::{names::Names, purge_copy::PurgeCopy},
+        error::Failure,
+        script,
+        topology::slot::SLOTS,
+    },
     monitor::BackendMonitor,
     sync::lock,
 };
@@ -23,22 +37,25 @@ const SHORT_INTERVAL: Duration = Duration::from_millis(250);
 /// The number of accepted probes after which reads resume. Meanwhile, the writers retry their invalidations.
 const RECOVERY: u32 = 4;
 
-/// A script, because invalidations are scripts, and servers refuse other things there. A full server accepts it.
-const SCRIPT: &str = "return redis.call('PEXPIRE', KEYS[1], 1)";
-
 /// A server that answers reads and refuses writes must not serve hits, because no invalidation can reach it.
 ///
 /// A replica whose requests are all hits would never notice. So it sends a write without an effect every second, which is also the
-/// heartbeat of the connection.
+/// heartbeat of the connection. The reply shows [which server](super::identity) has answered.
 #[derive(Debug)]
 pub(crate) struct WriteProbe {
     /// The name of a key that does not exist. `None` for a node of a cluster without slots.
     key: Mutex<Option<String>>,
+    /// Scripts can ask for the id of the server.
+    has_info: AtomicBool,
+    /// The probe for a server where they cannot, by hash and by source. The nodes of a cluster have none.
+    mark: Option<[Cmd; 2]>,
 }
 
 impl WriteProbe {
-    pub(crate) fn new(key: Option<String>) -> Self {
-        Self { key: Mutex::new(key) }
+    /// `names` is `None` for a node of a cluster.
+    pub(crate) fn new(names: Option<&Names>) -> Self {
+        let key = Mutex::new(names.map(|names| names.probe(0..=SLOTS)));
+        Self { key, has_info: AtomicBool::new(true), mark: names.map(mark_commands) }
     }
 
     /// Sets a key in one of the slots that the server has now.
@@ -52,31 +69,60 @@ impl WriteProbe {
 
     /// Sends probes, until it is dropped.
     pub(crate) async fn run(&self, connection: &Connection, monitor: &BackendMonitor) {
-        let send = || async {
-            let key = self.key();
-            let mut probe = redis::cmd(if key.is_some() { "EVAL" } else { "PING" });
-            if let Some(key) = key {
-                probe.arg(SCRIPT).arg(1).arg(key);
-            }
-            connection.uncounted(&probe).await.map(drop)
-        };
         let set_refusal = |refusal: Option<Failure>| {
             refusal.iter().for_each(|refusal| refusal.report(monitor));
             connection.health.set_refusal(refusal);
         };
-        repeat_probe(send, set_refusal).await;
+        repeat_probe(|| self.send(connection), set_refusal, &connection.identity.forgotten).await;
+    }
+
+    async fn send(&self, connection: &Connection) -> Result<(), Failure> {
+        let Some(key) = self.key() else { return connection.uncounted(&redis::cmd("PING")).await.map(drop) };
+        let generation = connection.identity.generation();
+
+        let has_info = self.has_info.load(Ordering::Relaxed);
+        let mut id = Bytes::new();
+        if has_info || self.mark.is_none() {
+            let reply =
+                connection.uncounted(redis::cmd("EVAL").arg(&*script::PROBE).arg(1).arg(key).arg(has_info)).await?;
+            id = body(reply).unwrap_or_default();
+            // Redis 6 would add each further attempt to its ACL log.
+            self.has_info.store(!id.is_empty(), Ordering::Relaxed);
+        }
+        if let Some([by_hash, by_source]) = self.mark.as_ref().filter(|_| id.is_empty()) {
+            let reply = match connection.uncounted(by_hash).await {
+                Err(failure) if failure.is_unknown_script() => connection.uncounted(by_source).await,
+                reply => reply,
+            };
+            id = body(reply?).unwrap_or_default();
+        }
+
+        connection.identity.has_id(generation, id);
+        Ok(())
     }
 }
 
-/// Sends probes for ever. Reports each refusal, and `None` when the server has recovered.
+fn mark_commands(names: &Names) -> [Cmd; 2] {
+    let keys = names.probe_with_mark();
+    let source = script::probe_mark(&keys[2], names.database());
+    [("EVALSHA", redis::Script::new(&source).get_hash()), ("EVAL", &source)]
+        .map(|(name, script)| redis::cmd(name).arg(script).arg(keys.len()).arg(&keys).arg(name == "EVAL").clone())
+}
+
+/// Sends probes for ever, and an early one when that is `due`. Reports each refusal, and `None` when the server has recovered.
 async fn repeat_probe<F: Future<Output = Result<(), Failure>>>(
     send: impl Fn() -> F,
     set_refusal: impl Fn(Option<Failure>),
+    due: &Notify,
 ) {
     let mut missing = 0;
+    let mut was_refused = false;
     loop {
-        match send().await {
-            Err(failure) if failure.refuses_writes => {
+        let result = send().await;
+        let is_repeated = mem::replace(&mut was_refused, result.as_ref().is_err_and(|failure| failure.refuses_writes));
+        match result {
+            // After a first `READONLY`, the next connection usually reaches the new primary.
+            Err(failure) if failure.refuses_writes && (is_repeated || !failure.replace) => {
                 missing = RECOVERY;
                 set_refusal(Some(failure));
             }
@@ -88,13 +134,28 @@ async fn repeat_probe<F: Future<Output = Result<(), Failure>>>(
             }
             _ => {}
         }
-        sleep(if missing > 0 { SHORT_INTERVAL } else { INTERVAL }).await;
+
+        if missing > 0 {
+            sleep(SHORT_INTERVAL).await;
+        } else {
+            let _ = timeout(INTERVAL, due.notified()).await;
+        }
     }
 }
 
-/// Retries the restart check each time that the server has refused it, until it is dropped.
+/// Treats each change of the server behind open connections like a new connection, until it is dropped.
+pub(crate) async fn follow_changes(connection: &Connection, endpoint: &Endpoint, purges: &PurgeCopy) {
+    loop {
+        connection.identity.changed.notified().await;
+        purges.set_outdated();
+        endpoint.events.write_log.connected();
+        connection.health.was_unchecked.notify_one();
+    }
+}
+
+/// Repeats the restart check each time that the server has changed or has refused it, until it is dropped.
 ///
-/// A restarted server often does: a node of a cluster waits two seconds for the others, and a primary may wait for its replicas.
+/// A restarted server often refuses: a node of a cluster waits two seconds for the others, and a primary may wait for its replicas.
 pub(crate) async fn retry_restart_check(connection: &Connection, endpoint: &Endpoint, purges: &PurgeCopy) {
     loop {
         connection.health.was_unchecked.notified().await;
@@ -143,8 +204,6 @@ pub(crate) async fn send_pings(connection: &Connection, mut connected: watch::Re
 mod tests {
     use std::cell::RefCell;
 
-    use tokio::time::timeout;
-
     use super::*;
     use crate::backend::ErrorKind;
 
@@ -167,7 +226,7 @@ mod tests {
         let set_refusal =
             |refusal: Option<Failure>| changes.borrow_mut().push((refusal.is_some(), start.elapsed().as_millis()));
 
-        timeout(Duration::from_secs(20), repeat_probe(send, set_refusal)).await.unwrap_err();
+        timeout(Duration::from_secs(20), repeat_probe(send, set_refusal, &Notify::new())).await.unwrap_err();
 
         let mut changes = changes.into_inner();
         changes.dedup_by_key(|(is_refused, _)| *is_refused);

@@ -7,7 +7,7 @@ use tokio::{
     time::{Instant, sleep, sleep_until},
 };
 
-use super::pulse::Pulse;
+use super::{identity::ServerIdentity, pulse::Pulse};
 use crate::{
     backend::{
         Backoff, ErrorKind, patient_timeout,
@@ -81,7 +81,7 @@ pub(crate) async fn connected_unless<T: Clone>(
             // The command was not sent, so its failure is `Unavailable`, except for wrong settings. It cost no time
             // either: counting it against the server would only delay callers after the server is back.
             let kind = if failure.kind == ErrorKind::Config { ErrorKind::Config } else { ErrorKind::Unavailable };
-            Err(Failure { kind, outcome: CommandOutcome::Dropped, ..failure.clone() })
+            Err(Failure { kind, outcome: CommandOutcome::Dropped, refuses_writes: false, ..failure.clone() })
         }
         Some(Err(_)) => Err(Failure::runtime_ended()),
         _ => Err(Failure::not_connected_yet()),
@@ -125,6 +125,7 @@ pub(crate) struct ConnectionEvents {
     pub(crate) moved: watch::Sender<()>,
     /// The address leads to another server now.
     pub(crate) switched: watch::Sender<()>,
+    pub(crate) identity: Arc<ServerIdentity>,
     pub(crate) monitor: Arc<BackendMonitor>,
     /// A connection to one of the servers was lost, or cannot be made. Its slots may have moved.
     pub(crate) failed: Arc<Notify>,
@@ -210,6 +211,7 @@ impl ReconnectBackoff {
     fn made(&self) {
         self.monitor.made();
         self.events.made.send_replace(());
+        self.events.identity.forget();
         self.events.write_log.connected();
     }
 

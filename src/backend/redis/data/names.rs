@@ -125,6 +125,12 @@ impl Names {
         format!("{}probe:{}", self.base, tag.expect("the first million numbers reach every slot"))
     }
 
+    /// Returns the keys of `probe_mark.lua`, which are in the slot of the purges.
+    pub(crate) fn probe_with_mark(&self) -> [String; 3] {
+        let head = &self.purges[0];
+        [format!("{head}:probe:"), head.clone(), format!("{head}:server")]
+    }
+
     /// Returns the common prefix of all inbox channels.
     pub(crate) fn channel(&self) -> &str {
         &self.channel

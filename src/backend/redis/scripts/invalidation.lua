@@ -1,20 +1,21 @@
 -- Shared by the scripts that invalidate a key: inserted after copies.lua. Their first arguments are the channel prefix and the database.
 
--- Removes the record `name` and those of its variants, and ends their flights. With `keeps`, the record is marked as expired instead.
+-- Removes the record `name` and those of its variants, and ends their flights. An expiry marks the record instead.
+-- A replayed expiry has no time of its own on a server that has lost it, so it removes all that is not marked yet.
 -- Returns the fence of the invalidation, and the header that the record had.
-local function invalidate(now, name, key, primary, digest, replayed, keeps)
+local function invalidate(now, name, key, primary, digest, replayed, is_expiry)
   local channel, database = ARGV[1], ARGV[2]
   local record = seen(name)
-  local state = ours('HMGET', key, 'f', 'i', 'w', 'v', 'g', 'j', 'o')
+  local state = ours('HMGET', key, 'f', 'i', 'w', 'v', 'g', 'j', 'o', 'y', 'h')
   local fence = replayed or math.max(now, tonumber(state[1] or 0) + 1, (record and record.fence or 0) + 1)
-  -- An expired record shows that the server has not lost the write that is replayed.
-  if not record or (record.fence < fence and not keeps and not (replayed and record.is_expired)) then
+  local keeps = record and is_expiry and (not replayed or record.is_expired)
+  if not record or (record.fence < fence and not keeps) then
     redis.call('UNLINK', name)
   else
     -- The first write, for a full server. It changes nothing.
     redis.call('HDEL', key, '')
   end
-  if record and keeps then
+  if keeps then
     redis.call('SETRANGE', name, '0', 'sfe')
   end
 
@@ -32,6 +33,9 @@ local function invalidate(now, name, key, primary, digest, replayed, keeps)
     redis.call('HSET', key, 'v', int(replayed), 'g', int(math.max(replayed, tonumber(state[5]))))
   elseif has_variants then
     raise(key, fence, state[5])
+  elseif replayed and not is_expiry and state[8] and tonumber(state[9]) < replayed then
+    -- A later expiry has raised the floor, and has kept the variants that the lost write had removed.
+    redis.call('HSET', key, 'h', int(replayed))
   end
 
   drop_copies(name, channel, database)

@@ -3,7 +3,8 @@
 -- KEYS  as in purges.lua
 -- ARGV  last purge that the caller knows; channel of all replicas; greatest number of tags; database; the tags, 8 bytes each. A tag
 --       that is replayed is followed by the number of its purge (8 bytes), and skipped if the list still has that purge. A tag that
---       expires is followed by three of its markers: that of this write, that of the other kind of expiry, and that of a removal
+--       expires is followed by three of its markers: that of this write, that of the other kind of expiry, and that of a removal. They
+--       also follow the number of a replayed removal
 -- Returns the message that all replicas receive, or 0 if all tags were skipped
 
 local known = tonumber(ARGV[1])
@@ -40,6 +41,15 @@ local function keep_earlier(marker, number)
   end
 end
 
+-- Returns the number of the last write that makes the replay of an entry needless. A later expiry does not replace a removal.
+local function last_write(tag, entry)
+  local number = listed(tag)
+  if #entry == 40 and (listed(string.sub(entry, 17, 24)) == number + 1 or listed(string.sub(entry, 25, 32)) == number + 1) then
+    number = listed(string.sub(entry, 33, 40))
+  end
+  return math.max(number, tag == EVERYTHING and list.everything or list.watermark)
+end
+
 local tags, is_repeated = {}, {}
 for index = 5, #ARGV do
   local entry = ARGV[index]
@@ -59,7 +69,7 @@ for index = 5, #ARGV do
     tags[#tags + 1] = marker
   elseif #entry == 8 then
     tags[#tags + 1] = tag
-  elseif math.max(listed(tag), tag == EVERYTHING and list.everything or list.watermark) < struct.unpack('>I8', entry, 9) then
+  elseif last_write(tag, entry) < struct.unpack('>I8', entry, 9) then
     tags[#tags + 1] = tag
   end
 end

@@ -1,4 +1,4 @@
--- Shared by the scripts for purges: inserted between lib.lua and each of them.
+-- Shared by the scripts for purges: inserted after info.lua.
 --
 -- KEYS  head: a string with two numbers of 8 bytes, the floor and the last purge
 --       purged tags: a sorted set. Each score is the number of the tag's last purge
@@ -17,20 +17,6 @@ local HOLDS = '-1'
 
 -- `Tag::EVERYTHING`.
 local EVERYTHING = '\157\60\81\167\232\75\38\241'
-
--- Returns the reply to `INFO`, or an empty string without the permission. Asking first keeps the ACL log clean.
-local function info(section)
-  if redis.acl_check_cmd and not redis.acl_check_cmd('INFO', section) then
-    return ''
-  end
-  local reply = redis.pcall('INFO', section)
-  return type(reply) == 'string' and reply or ''
-end
-
--- Returns the id of the server's process, or an empty string if it is unknown.
-local function run_id()
-  return string.match(info('server'), 'run_id:(%x+)') or ''
-end
 
 -- Writes the head and the summary, and removes the tags up to the watermark.
 local function write(list)
