@@ -8,7 +8,7 @@ use axum::{
     routing::get,
 };
 use fakes::{Database, job::answers};
-use http::Request;
+use http::{Request, StatusCode};
 use tokio::{
     task::JoinHandle,
     time::{Instant, sleep, timeout},
@@ -20,6 +20,7 @@ use crate::rig::{Endpoint, MOMENT, Server, group, takes};
 
 const SECOND: Duration = Duration::from_secs(1);
 const QUICK: Duration = Duration::from_millis(10);
+const FAILS: Duration = Duration::ZERO;
 const HANGS: Duration = Duration::from_secs(3600);
 
 /// Three replicas. Each page is the number of its execution.
@@ -36,8 +37,10 @@ impl Fleet {
         let queried = database.clone();
         let handler = async move |write: Option<Extension<RecentWrite>>| {
             let execution = queried.queries();
-            queried.read(times[execution.min(times.len() - 1)]).await;
-            format!("{execution}{}", if write.is_some() { " after a write" } else { "" })
+            let time = times[execution.min(times.len() - 1)];
+            queried.read(time).await;
+            let status = if time == FAILS { StatusCode::INTERNAL_SERVER_ERROR } else { StatusCode::OK };
+            (status, format!("{execution}{}", if write.is_some() { " after a write" } else { "" }))
         };
         let routes = Router::new().route("/{page}", get(handler));
 
@@ -79,6 +82,23 @@ async fn retry_escapes_a_hung_execution_on_any_replica() {
         }
         assert_eq!(fleet.database.queries(), 2);
     }
+}
+
+/// Fails if work that runs without a lease, because its page keeps failing, holds up all later requests of its replica.
+#[tokio::test(start_paused = true)]
+async fn retry_escapes_a_hung_execution_of_a_failing_page() {
+    let server = Server::start();
+    let fleet = Fleet::new(&server, &[FAILS, FAILS, FAILS, HANGS, HANGS, QUICK], |layer| layer).await;
+    for _ in 0..4 {
+        fleet.get(0, 0, SECOND).await.unwrap();
+        sleep(MOMENT).await;
+    }
+
+    let _waiting = fleet.get(1, 0, HANGS);
+    sleep(MOMENT).await;
+    fleet.give_up(1).await;
+    assert_eq!(fleet.database.queries(), 5);
+    assert_eq!(fleet.get(1, 0, SECOND).await.unwrap().as_deref(), Some("5"));
 }
 
 /// Fails if a retry that is faster than the news of its departure waits for its whole timeout.

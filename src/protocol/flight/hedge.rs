@@ -57,7 +57,9 @@ impl Flight {
                 match lease {
                     _ if !is_silent || *others == Others::Released => None,
                     Ok(lease) => Some(lease.fence),
-                    Err(reason) => (*reason == Uncoordinated::Unavailable).then_some(Fence::NONE),
+                    Err(reason) => {
+                        matches!(reason, Uncoordinated::Unavailable | Uncoordinated::Poisoned).then_some(Fence::NONE)
+                    }
                 }
             }
             Phase::Following { flight, .. } | Phase::Beginning { followed: Some(flight), .. } => {
