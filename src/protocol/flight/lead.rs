@@ -100,6 +100,7 @@ impl Flight {
             overdue_at: now.after(self.timing.max_work),
             overdue: BTreeSet::new(),
             hedged: None,
+            impatient: 0,
             detached_until,
             announced: Announced::default(),
         });
@@ -169,8 +170,12 @@ impl Flight {
         // Only the end of the flight withdraws its offer from the store.
         let has_offered = leading.announced.open.take_if(|opener| *opener == caller).is_some() && leading.lease.is_ok();
         leading.only_fails &= matches!(outcome, WorkOutcome::Failed { .. });
+        // Impatient callers would replace each runner that ends, and keep the others in this round for as long as requests arrive. After
+        // a failure, the first of them may still succeed for all.
+        let is_prolonged = leading.impatient > u8::from(!matches!(outcome, WorkOutcome::Uncacheable { .. }));
         // Overdue or hedged work may never end.
         let is_last = has_offered
+            || is_prolonged
             || leading.runners.iter().all(|other| leading.overdue.contains(other) || leading.hedged == Some(*other));
         let Leading { lease, started, .. } = *leading;
         match outcome {
@@ -356,7 +361,10 @@ impl Flight {
             Phase::Leading(Leading { lease: Err(Uncoordinated::WaitTimeout), .. }) => {}
             // The stale record is one renewal away, and the caller needs its work if that record turns out to be purged.
             Phase::Leading(Leading { others: Others::Stale(until), .. }) if *until > now => {}
-            Phase::Leading(Leading { runners, .. }) if runners.len() == 1 => self.run_also(now, caller),
+            Phase::Leading(Leading { runners, impatient, .. }) if runners.len() == 1 => {
+                *impatient = impatient.saturating_add(1);
+                self.run_also(now, caller);
+            }
             Phase::Beginning { attempt, sent, .. } => {
                 self.abandoned = Some((*attempt, *sent));
                 self.lead_with(now, Err(Uncoordinated::WaitTimeout), Others::Wait, Runners::Only(caller));

@@ -83,6 +83,8 @@ pub(super) struct Leading {
     pub(super) overdue: BTreeSet<CallerId>,
     /// The caller whose work has a hedge on this replica. Others do not wait for it alone either.
     pub(super) hedged: Option<CallerId>,
+    /// The number of runners that were added because their `wait_timeout` had ended.
+    pub(super) impatient: u8,
     /// The time limit of work without a waiting caller.
     pub(super) detached_until: Option<Instant>,
     pub(super) announced: Announced,
