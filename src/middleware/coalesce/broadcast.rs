@@ -435,7 +435,14 @@ impl Broadcast<'_> {
         let spool = Arc::clone(self.hold.spool());
         let mut window = pin!(sleep(self.join_window()));
         loop {
-            match self.gather().await {
+            // Requests keep joining while a replica does not answer.
+            let is_stream = self.is_stream;
+            let gathered = tokio::select! {
+                biased;
+                gathered = self.gather() => gathered,
+                () = spool.until_stalled(), if !is_stream => return Reach::All,
+            };
+            match gathered {
                 Gathered::All if self.is_current() => {}
                 Gathered::All | Gathered::Closed => return Reach::All,
                 Gathered::ReplicaWaits if self.outlet.is_some() => return Reach::AllButAReplica,
