@@ -96,10 +96,11 @@ impl Answer<'_> {
         let write = &evidence.with.executions[change.execution];
         let commit = evidence.commit(write);
         let has_failed = write.finish() == Some(Finish::Failed);
-        let only_expires =
-            has_failed || scenario.has(Expire) && commit == Commit::Confirmed && write.page != Page::Import;
         let lag = change.visible - change.committed;
         let is_refill = lag > 0 && execution.read_at >= Some(change.committed);
+        // The `purge_all` of an import removes what is older, and opens no window. Only its request does, which expires.
+        let is_purged = write.page == Page::Import && !is_refill;
+        let only_expires = has_failed || scenario.has(Expire) && commit == Commit::Confirmed && !is_purged;
 
         let answered = evidence.caller(write).end.filter(|(_, end)| matches!(end, End::Whole | End::Error));
         let acknowledged = answered.map_or(write.ended_at().max(change.committed), |(at, _)| at);
