@@ -13,10 +13,12 @@ pub(crate) fn possible_methods(head: &Parts) -> Vec<Method> {
     let overrides =
         |name: &HeaderName| name.as_str().contains("method") && HeaderKind::of(name) == HeaderKind::Override;
     let lines = head.headers.iter().filter(|(name, _)| overrides(name)).map(|(_, line)| line.as_bytes().to_vec());
-    let parameters = head.uri.query().unwrap_or_default().split('&').filter_map(|pair| pair.strip_prefix("_method="));
+    let pairs = head.uri.query().unwrap_or_default().split('&').filter_map(|pair| pair.split_once('='));
+    let parameters =
+        pairs.filter(|(name, _)| decoded(name.as_bytes()).map(|byte| byte.to_ascii_lowercase()).eq(*b"_method"));
 
     let mut methods = vec![head.method.clone()];
-    for list in lines.chain(parameters.map(|value| decoded(value.as_bytes()).collect())) {
+    for list in lines.chain(parameters.map(|(_, value)| decoded(value.as_bytes()).collect())) {
         for name in list.to_ascii_uppercase().split(|byte| *byte == b',') {
             let method = Method::from_bytes(name.trim_ascii()).ok().filter(|_| methods.len() < MAX_METHODS);
             methods.extend(method.filter(|method| is_unsafe(method) && !methods.contains(method)));

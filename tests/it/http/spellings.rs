@@ -68,7 +68,7 @@ async fn overridden_write_has_the_rules_of_both_methods() {
     for (query, line, expected) in [
         ("", ("x-http-method-override", "DELETE"), [true, true, false, true]),
         ("", ("x_method_override", "delete"), [true, true, false, true]),
-        ("?a=b&_method=DELETE", ("accept", "*/*"), [true, true, false, true]),
+        ("?a=b&%5FMethod=DELETE", ("accept", "*/*"), [true, true, false, true]),
         // No rule names this method, so `everything` applies.
         ("", ("x-http-method", "PUT"), [true; 4]),
         ("", ("x-http-method-override", "GET"), [true, false, false, false]),
