@@ -151,7 +151,7 @@ async fn check_fails_without_any_command_of_the_cache() {
     redis.check().await.unwrap();
     assert_eq!(server.keys(), [""; 0]);
 
-    let commands = "GET GETRANGE PTTL HGET HGETALL HMGET HSET HDEL ZADD ZRANGE ZREMRANGEBYSCORE";
+    let commands = "EXISTS PEXPIRE GET GETRANGE PTTL HGET HGETALL HMGET HSET HDEL ZADD ZRANGE ZREMRANGEBYSCORE";
     for command in commands.split(' ') {
         server.fail_command(Some(command));
         let error = redis.check().await.expect_err(command);

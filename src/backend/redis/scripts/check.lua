@@ -20,6 +20,8 @@ end
 
 local commands = {
   { 'TIME' },
+  { 'EXISTS', KEYS[1] },
+  { 'PEXPIRE', KEYS[1], '1' },
   { 'SET', KEYS[1], 'text', 'PX', '10000' },
   { 'SETRANGE', KEYS[1], '0', 'n' },
   { 'GET', KEYS[1] },
