@@ -40,11 +40,16 @@ fn limited(line: &str, seconds: u64) -> String {
 
     let mut limited = String::new();
     let mut has_max_age = false;
+    let mut is_fresh = false;
     for piece in line.split_inclusive(SEPARATORS) {
         let (directive, separator) = piece.split_at(piece.trim_end_matches(SEPARATORS).len());
         let (name, argument) = directive.split_once('=').unwrap_or((directive, ""));
         let argument = match &*name.to_ascii_lowercase() {
-            "max-age" | "s-maxage" => argument.parse().unwrap_or(0).min(seconds).to_string(),
+            "max-age" | "s-maxage" => {
+                let seconds = argument.parse().unwrap_or(0).min(seconds);
+                is_fresh |= seconds > 0;
+                seconds.to_string()
+            }
             // The next cache can ask this one, which knows what remains of the window.
             "stale-while-revalidate" => "0".to_owned(),
             // Akamai's `Edge-Control` has units.
@@ -61,6 +66,10 @@ fn limited(line: &str, seconds: u64) -> String {
     if !has_max_age {
         limited.push_str(if line.is_empty() { "max-age=0" } else { ", max-age=0" });
     }
+    // Otherwise Varnish adds its default window of 10 s.
+    if is_fresh && !limited.contains("stale-while-revalidate=") {
+        limited.push_str(", stale-while-revalidate=0");
+    }
     limited
 }
 
@@ -76,7 +85,7 @@ mod tests {
             ("cache-control", "public, Max-Age=600,s-maxage=2", Some("public, Max-Age=3,s-maxage=2")),
             ("cache-control", "s-maxage=600, no-cache=\"a, b\"", Some("s-maxage=3, no-cache=\"a, b\", max-age=0")),
             ("cache-control", "public; max-age=\"600\"", Some("public; max-age=0")),
-            ("cache-control", "max-age=9, stale-while-revalidate=9", Some("max-age=3, stale-while-revalidate=0")),
+            ("cache-control", "max-age=9, stale-while-revalidate=9", Some("max-age=3")),
             ("cloudflare-cdn-cache-control", "stale-if-error=60", Some("stale-if-error=60, max-age=0")),
             ("surrogate-control", "max-age=60+600, max-age=60;edge", Some("max-age=0, max-age=3;edge")),
             ("edge-control", "cache-maxage=1h", Some("cache-maxage=0s, max-age=0")),
@@ -88,7 +97,9 @@ mod tests {
             let mut headers = headers_of(&[(name, line)]);
             limit_lifetime(&mut headers, &[HeaderName::from_static("own-target")], Duration::from_millis(3900));
 
-            assert_eq!(headers.get(name).map(|line| line.to_str().unwrap()), expected, "{name}: {line}");
+            let window = |line: &str| if line.contains("=3") { ", stale-while-revalidate=0" } else { "" };
+            let expected = expected.map(|line| line.to_owned() + window(line));
+            assert_eq!(headers.get(name).map(|line| line.to_str().unwrap()), expected.as_deref(), "{name}: {line}");
             assert!(name == "cache-control" || headers[CACHE_CONTROL] == "max-age=0", "{name}");
         }
     }

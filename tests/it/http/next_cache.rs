@@ -82,8 +82,9 @@ fn rules() -> Invalidation {
 
 #[track_caller]
 fn assert_max_age(response: &Response, seconds: u64) {
+    let window = if (1..600).contains(&seconds) { ", stale-while-revalidate=0" } else { "" };
     for name in ["cache-control", "cdn-cache-control"] {
-        assert_eq!(header(response, name), Some(&*format!("max-age={seconds}")), "{response:?}");
+        assert_eq!(header(response, name), Some(&*format!("max-age={seconds}{window}")), "{response:?}");
     }
 }
 
@@ -165,6 +166,19 @@ async fn page_that_expires_during_its_work_is_stale_downstream() {
 
     site.flight("/list").await.iter().for_each(|response| assert_max_age(response, 0));
     assert_max_age(&leader.await.unwrap(), 0);
+}
+
+/// Fails if the next cache may keep a page that this one has refused to store, because a write has overtaken its handler.
+#[tokio::test(start_paused = true)]
+async fn page_that_a_write_overtakes_is_stale_downstream() {
+    for page in PAGES {
+        for rules in [rules(), rules().expire()] {
+            let site = Site::new(STRONG, |layer| layer.invalidation(rules.clone()));
+            let _write = spawn(&site.apps[1], request("PUT", "/item", &[], Body::empty()));
+            sleep(millis(500)).await;
+            site.flight(page).await.iter().for_each(|response| assert_max_age(response, 0));
+        }
+    }
 }
 
 /// Fails if a forwarded request is reported as a hit (RFC 9211 §2.1), or if a page that no write has touched loses its headers.
