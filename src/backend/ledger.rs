@@ -73,7 +73,6 @@ impl Ledger {
         let is_provisional = matches!(result, Subject::Result(tags, _) if tags.is_provisional());
         match self.judge(result, Use::Hit) {
             Validity::Expired { at, now } => FreshTime::provisional(expire(record, at, now).lifetimes.fresh),
-            Validity::Removed => FreshTime::provisional(Duration::ZERO),
             _ => FreshTime { length: record.lifetimes.fresh, is_provisional },
         }
     }

@@ -333,8 +333,7 @@ impl<T: Send + 'static> StoreClient<T> {
 
     /// Sends the result of superseded work to the replicas that followed it.
     pub(super) fn hand_over(&self, attempt: Attempt, fence: Fence, ended: &Ended<T>) -> StoreFuture<T> {
-        let Some(mut record) = self.record(ended, Lifetimes::default()) else { return self.give_back(attempt) };
-        record.tags.set_provisional();
+        let Some(record) = self.record(ended, Lifetimes::default()) else { return self.give_back(attempt) };
         let backend = self.backend.clone();
         let key = self.key.clone();
         let owner = self.owner(attempt);

@@ -17,9 +17,7 @@ use super::{
     lookup::{Lookup, MAX_VARIANT_LOOKUPS, Standby, accepts_any_fresh_response, find_response, lookup},
     queued::{Exit, copy_instead_of_queue, inner_layer_instead_of_queue, or_exit},
     ranges::part_index::PartRequest,
-    respond::{
-        bad_gateway, limit_downstream, not_modified_if_matches, overloaded, refused, stored_to_response, with_outcome,
-    },
+    respond::{bad_gateway, not_modified_if_matches, overloaded, refused, stored_to_response, with_outcome},
     revalidate::{add_validators, confirmed, send_conditional},
     scout::Pass,
     submission::{LeaderAnswer, LeaderResponse, Submission, SubmittedRequest},
@@ -336,7 +334,7 @@ impl<'a> Miss<'a> {
         outcome: Outcome,
         waiter: Option<WaiterHandle<StoredResponse>>,
     ) -> Step {
-        let LeaderResponse { mut response, fresh, outcome: chosen, forwarded } = match own {
+        let LeaderResponse { response, fresh, outcome: chosen, forwarded } = match own {
             LeaderAnswer::Response(Ok(response)) => *response,
             LeaderAnswer::Response(Err(error)) => return Step::Break(Err(error)),
             LeaderAnswer::Delegated(flight, response) => {
@@ -347,10 +345,6 @@ impl<'a> Miss<'a> {
             }
         };
 
-        // A write has overtaken the handler, or Redis can no longer tell.
-        if outcome == Outcome::Bypassed(BypassReason::LeaseLost) {
-            limit_downstream(&self.context.config, response.headers_mut(), Duration::ZERO);
-        }
         let outcome = chosen.unwrap_or(outcome);
         let mut response = with_outcome(response, outcome, fresh, None);
         response.body_mut().set_waiter(waiter);

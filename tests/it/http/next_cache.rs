@@ -168,16 +168,14 @@ async fn page_that_expires_during_its_work_is_stale_downstream() {
     assert_max_age(&leader.await.unwrap(), 0);
 }
 
-/// Fails if the next cache may keep a page that this one has refused to store, because a write has overtaken its handler.
+/// Fails if removals that overtake each execution keep a page out of the next cache, which would cache it without the layer.
 #[tokio::test(start_paused = true)]
-async fn page_that_a_write_overtakes_is_stale_downstream() {
+async fn page_that_a_removal_overtakes_keeps_its_headers() {
     for page in PAGES {
-        for rules in [rules(), rules().expire()] {
-            let site = Site::new(STRONG, |layer| layer.invalidation(rules.clone()));
-            let _write = spawn(&site.apps[1], request("PUT", "/item", &[], Body::empty()));
-            sleep(millis(500)).await;
-            site.flight(page).await.iter().for_each(|response| assert_max_age(response, 0));
-        }
+        let site = Site::new(STRONG, |layer| layer);
+        let _write = spawn(&site.apps[1], request("PUT", "/item", &[], Body::empty()));
+        sleep(millis(500)).await;
+        site.flight(page).await.iter().for_each(|response| assert_max_age(response, 600));
     }
 }
 

@@ -3,13 +3,13 @@
 //! The protocol decides who receives which kind of answer, but knows neither values nor tags. So the last check is here: a caller must not
 //! receive a value that was purged before it arrived.
 
-use std::{mem, sync::Arc, time::Duration};
+use std::{mem, sync::Arc};
 
 use tokio::time::Instant;
 
 use super::action::Answered;
 use crate::{
-    backend::{Fence, Found, FreshTime, Ledger, Lifetimes, Provenance, PurgeNumber, Subject, Use, Validity},
+    backend::{Fence, Found, Ledger, Lifetimes, Provenance, PurgeNumber, Subject, Use, Validity},
     group::{
         answer::{Announcement, Answer, Arrival, SetFreshTime, Source, StoredValue, TagsOf, Work},
         engine::{
@@ -35,8 +35,6 @@ type Lasting<'a> = (Subject<'a, Key>, Option<RecordInfo>);
 pub(in crate::group::engine) struct Results<T> {
     /// The work that ended last.
     ended: Option<Box<Ended<T>>>,
-    /// It had lost its lease by then, usually to a write.
-    is_superseded: bool,
     /// The last value of another replica or from the store.
     found: Option<Box<StoredValue<T>>>,
     /// The value that callers receive while the work refreshes it, or instead of the work during an outage.
@@ -56,17 +54,7 @@ impl<T: Clone + Send + 'static> Results<T> {
         tags: Arc<TagsOf<T>>,
         set_fresh_time: Option<SetFreshTime<T>>,
     ) -> Self {
-        Self {
-            ended: None,
-            is_superseded: false,
-            found: None,
-            stale: None,
-            offer: None,
-            ledger,
-            tags,
-            set_fresh_time,
-            first_purges: None,
-        }
+        Self { ended: None, found: None, stale: None, offer: None, ledger, tags, set_fresh_time, first_purges: None }
     }
 
     /// Returns the results of another flight, which refreshes a value of this one.
@@ -86,8 +74,7 @@ impl<T: Clone + Send + 'static> Results<T> {
         self.ended.as_deref()
     }
 
-    pub(super) fn set_ended(&mut self, ended: Ended<T>, is_superseded: bool) {
-        self.is_superseded = is_superseded;
+    pub(super) fn set_ended(&mut self, ended: Ended<T>) {
         self.ended = Some(Box::new(ended));
     }
 
@@ -186,13 +173,7 @@ impl<T: Clone + Send + 'static> Results<T> {
         if let (Some(set), Answer::Value(value, _)) = (self.set_fresh_time, answer)
             && let Some((result, Some(record))) = self.lasting(kind, None)
         {
-            let is_overtaken = self.is_superseded && matches!(kind, CallerAnswer::Value(Origin::Computed(_)));
-            let fresh = if is_overtaken {
-                FreshTime::provisional(Duration::ZERO)
-            } else {
-                self.ledger.fresh_time(result, record)
-            };
-            set(value, fresh);
+            set(value, self.ledger.fresh_time(result, record));
         }
     }
 

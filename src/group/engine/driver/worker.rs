@@ -19,7 +19,7 @@ use super::{
 use crate::{
     backend::{Ledger, Notice, Tag, Use, Validity, Written},
     group::{
-        answer::{Start, StoredValue, Uncoordinated},
+        answer::{Start, StoredValue},
         batch::BatchPlace,
         budget::Reservation,
         engine::{
@@ -401,12 +401,12 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
         if let Some(history) = &self.history {
             history.record(ended.cost, ended.value.is_some() && !flight.state().work_waits);
         }
-        let lease = flight.state().flight.led_under();
         if let (Some(outage), Some(marks)) = (&mut self.outage, marks) {
+            let lease = flight.state().flight.led_under();
             outage.worked(&ended, outcome, &marks, lease);
         }
 
-        results.set_ended(ended, lease == Some(Err(Uncoordinated::Superseded)));
+        results.set_ended(ended);
         flight.handle(Input::Worked(caller, outcome));
         self.has_outrun = !self.is_idle();
     }
