@@ -49,6 +49,9 @@ pub struct Flags {
     /// Let reads that bypass, such as those of signed-in users, count towards `--max-executions` too.
     #[arg(long)]
     pub limit_bypassed: bool,
+    /// Share of cache hits that are also sent to the upstream in the background, and compared. The log names routes that differ.
+    #[arg(long, value_name = "SHARE", default_value = "0", value_parser = share)]
+    pub verify: f64,
     /// Time for which a request waits for another one, or in the queue of `--max-executions`. Then `--overload` applies. Default: no limit.
     #[arg(long, value_name = "N", value_parser = positive)]
     pub wait_timeout_ms: Option<Duration>,
@@ -177,7 +180,7 @@ impl Flags {
             flags.push((&["limit_bypassed"], "without a limit: add `--max-executions`"));
         }
         if self.mode != Mode::On {
-            flags.push((&["outage_ttl_ms", "max_executions"], "until you set `--mode on`"));
+            flags.push((&["outage_ttl_ms", "max_executions", "verify"], "until you set `--mode on`"));
         }
         if self.rfc && matches!(self.policy, Policy::Route) {
             flags.push((&["policy"], "with `--rfc`, which sets `--policy origin`: remove one of them"));
@@ -221,6 +224,7 @@ impl Flags {
             .invalidation(invalidation)
             .stale_while_revalidate(self.stale_while_revalidate_ms)
             .settle(self.settle_ms)
+            .verify(self.verify)
             .stale_if_error(self.stale_if_error_ms.unwrap_or(with_rfc(MINUTE)));
         let layer = match self.max_executions {
             Some(executions) => layer.max_executions(executions.get()).limit_bypassed(self.limit_bypassed),
@@ -318,4 +322,8 @@ fn positive(number: &str) -> Result<Duration, &'static str> {
 fn error_status(text: &str) -> Result<StatusCode, &'static str> {
     let status = text.trim().parse().ok().filter(|status: &StatusCode| (400..600).contains(&status.as_u16()));
     status.ok_or("expected a status from 400 to 599")
+}
+
+fn share(text: &str) -> Result<f64, &'static str> {
+    text.parse().ok().filter(|share| (0.0..=1.0).contains(share)).ok_or("use a share from 0 to 1, such as 0.01")
 }

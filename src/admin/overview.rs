@@ -10,7 +10,7 @@ use std::{
 use serde_json::{Value, json};
 
 use crate::monitor::{
-    Cause, Counts, Demand, Flight, Limit, Prediction, Report, STEP, SlowExecution, Subject, suggested_rule,
+    Cause, Counts, Demand, Flight, Limit, Prediction, Report, STEP, SlowExecution, Subject, Verified, suggested_rule,
 };
 
 /// The duration of the history.
@@ -46,6 +46,7 @@ pub(super) fn overview(application: &str, own: Report, others: Vec<(Duration, Re
         "bypassed": causes(reports.iter().flat_map(|report| &report.bypassed)),
         "not_cached": causes(reports.iter().flat_map(|report| &report.not_cached)),
         "shadow": predictions(&reports),
+        "verified": verified(&reports),
         "rules": rules(&reports),
     })
 }
@@ -204,6 +205,19 @@ fn predictions(reports: &[Report]) -> Vec<Prediction> {
     sums.sort_by_key(Prediction::rank);
     sums.truncate(2 * MAX_ROWS);
     sums.iter_mut().for_each(Prediction::shorten);
+    sums
+}
+
+/// Returns what `verify` has found for each route, on all replicas together.
+fn verified(reports: &[Report]) -> Vec<Verified> {
+    let mut sums = BTreeMap::<_, Verified>::new();
+    for route in reports.iter().flat_map(|report| &report.verified) {
+        sums.entry((&route.layer, &route.route)).and_modify(|sum| sum.add(route)).or_insert_with(|| route.clone());
+    }
+
+    let mut sums: Vec<_> = sums.into_values().collect();
+    sums.sort_by_key(Verified::rank);
+    sums.truncate(2 * MAX_ROWS);
     sums
 }
 

@@ -99,6 +99,11 @@ impl<T> StoredValue<T> {
         Subject::Result(&self.tags, self.provenance)
     }
 
+    /// Returns whether it is fresh, and no write has shortened its lifetime.
+    pub(crate) fn is_untouched(&self) -> bool {
+        self.source().fresh_age().is_some() && !self.tags.is_provisional()
+    }
+
     /// Returns the source for a caller that receives it now, fresh or stale.
     #[expect(clippy::disallowed_methods, reason = "measures its age")]
     pub(crate) fn source(&self) -> Source {

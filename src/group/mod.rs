@@ -69,14 +69,14 @@ pub(crate) use self::{
         call::{Call, CallKind},
         limiter::Limiter,
         local_flight::WaiterHandle,
-        permitted::{HeldPermit, name_permit, release_permit, with_permit},
+        permitted::{HeldPermit, name_permit, release_permit, with_permit, with_spare_permit},
         window::Window,
     },
     mode::ModeSwitch,
     options::{MIN_LEASE_TTL, Options},
     recent::Recent,
     rollout::Rollout,
-    shadow::{Fingerprint, Observed, Reporter, Sample, Shadow, Sharing, shadow_key},
+    shadow::{Fingerprint, Hashes, Observed, Reporter, Sample, Shadow, Sharing, shadow_key},
     used_tags::UsedTags,
 };
 pub use self::{

@@ -12,6 +12,9 @@ tokio::task_local! {
 /// of its rules is open. Code below the handler, and the work of a [`Group`](crate::Group), ask [`current`](Self::current). Requests that bypass the cache never have
 /// it, and a purge by tag does not cause it, because tags are known only after the work.
 ///
+/// With `settle`, a miss that runs while Redis is unavailable always has it, with an [`elapsed`](Self::elapsed) time of zero, because another
+/// replica may just have written.
+///
 /// ```
 /// use axum::Extension;
 /// use tower_singleflight::RecentWrite;

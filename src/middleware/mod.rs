@@ -37,6 +37,7 @@
 //! [invalidation](crate::docs::invalidation), [gRPC and clients](crate::docs::grpc_and_clients),
 //! [configuration](crate::docs::configuration) and [guarantees](crate::docs::guarantees).
 
+mod audit;
 mod body;
 #[expect(clippy::disallowed_methods, reason = "ages count from now, and dates need the wall clock")]
 mod coalesce;
@@ -83,6 +84,7 @@ pub use self::{
     warm_up::{NotCached, WarmUp},
 };
 pub(crate) use self::{
+    config::verify::VerifiedShare,
     layer::grpc::{is_method_pattern, is_shareable_code},
     request::{identity::cookies::is_name as is_cookie_name, pattern::is_valid as is_path_pattern},
 };

@@ -29,6 +29,8 @@ const ALL_COUNTERS: &[(&str, &str)] = &[
     ("singleflight_shadow_comparisons_total", "Results that were compared with the one that would be shared"),
     ("singleflight_shadow_mismatches_total", "Results that differ from the one that would be shared"),
     ("singleflight_shadow_skipped_total", "Requests that shadow mode had no room to observe"),
+    ("singleflight_verify_checks_total", "Cache hits that were compared with the handler's response"),
+    ("singleflight_verify_differences_total", "Checked hits that differed, although no invalidation explains it"),
     ("singleflight_permit_abandoned_total", "Executions that left the queue of their limit without a permit"),
     ("singleflight_permit_overruns_total", "Executions that started beyond their limit, by reason"),
 ];

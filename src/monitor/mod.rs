@@ -6,6 +6,7 @@
 #[cfg(feature = "admin")]
 #[expect(clippy::disallowed_methods, reason = "the page shows recent times on the wall clock")]
 mod activity;
+mod audit;
 #[cfg(feature = "redis")]
 #[expect(clippy::disallowed_methods, reason = "measures how long failures and exchanges last")]
 mod backend;
@@ -71,12 +72,15 @@ pub(crate) use self::layer::{Claim, Monitor, MonitoredExecution, MonitoredReques
 pub use self::trace_id::TraceId;
 #[cfg(feature = "admin")]
 pub(crate) use self::{
-    activity::{Cause, Counts, Demand, Flight, Limit, Prediction, Report, STEP, SlowExecution, Subject, Target},
+    activity::{
+        Cause, Counts, Demand, Flight, Limit, Prediction, Report, STEP, SlowExecution, Subject, Target, Verified,
+    },
     fleet::Fleet,
     process::{Process, WaitingRequests},
     rules::suggested_rule,
 };
 pub(crate) use self::{
+    audit::{AuditMonitor, Difference, Finding, VerifiedRoute},
     codec_failures::CodecMonitor,
     counts::{cannot_settle, change, count_purge, invalidation, lease, purge_overflow, retry_overflow, stream},
     hints::{Hints, Inspections, Severity},

@@ -15,6 +15,7 @@ use tokio::time::Instant;
 use super::backend::BackendMonitor;
 use super::{
     activity::{Clock, LayerActivity, Limit, Report},
+    audit::AuditMonitor,
     layer::Monitor,
     limit::LimitMonitor,
     shadow::ShadowMonitor,
@@ -35,6 +36,7 @@ pub(crate) struct Process {
     layers: Mutex<Vec<Weak<LayerActivity>>>,
     flights: Mutex<Vec<Weak<dyn WaitingRequests>>>,
     limits: Mutex<Vec<Weak<LimitMonitor>>>,
+    audits: Mutex<Vec<Weak<AuditMonitor>>>,
     shadows: Mutex<Vec<Weak<ShadowMonitor>>>,
     #[cfg(feature = "redis")]
     backend: OnceLock<(String, i64, Arc<BackendMonitor>)>,
@@ -50,6 +52,7 @@ impl Default for Process {
             layers: Mutex::default(),
             flights: Mutex::default(),
             limits: Mutex::default(),
+            audits: Mutex::default(),
             shadows: Mutex::default(),
             #[cfg(feature = "redis")]
             backend: OnceLock::new(),
@@ -78,6 +81,10 @@ impl Process {
     /// Adds the shadow mode of a layer or a group.
     pub(crate) fn add_shadow(&self, monitor: &Arc<ShadowMonitor>) {
         register(&self.shadows, Arc::downgrade(monitor));
+    }
+
+    pub(crate) fn add_audit(&self, monitor: &Arc<AuditMonitor>) {
+        register(&self.audits, Arc::downgrade(monitor));
     }
 
     /// Sets the name of the application, its database, and the backend whose connections are reported.
@@ -127,6 +134,9 @@ impl Process {
             report.limits.push(Limit { name, permits: usage.limit, in_use: usage.held, queued: usage.queued, alone });
         }
         report.shadow = living(&self.shadows).iter().flat_map(|shadow| shadow.predictions()).collect();
+        for audit in living(&self.audits) {
+            audit.add_to(&mut report);
+        }
         report.shorten();
         report
     }

@@ -17,10 +17,10 @@ use super::{log::log, metrics::Series, outcome::Mismatch, rules::suggested_rule}
 use crate::sync::{lock, read_lock, write_lock};
 
 /// The maximum number of routes that are derived from paths, which clients can invent.
-const MAX_DERIVED_ROUTES: usize = 100;
+pub(super) const MAX_DERIVED_ROUTES: usize = 100;
 
 /// The route of the requests beyond that.
-const OTHER: &str = "other";
+pub(super) const OTHER: &str = "other";
 
 /// The time between two messages with the same cause.
 const INTERVAL: Duration = Duration::from_secs(60);
@@ -85,7 +85,7 @@ struct Mismatches {
 }
 
 /// Returns whether a message should be written now, and notes the time if so.
-fn is_due(logged: &mut Option<Instant>) -> bool {
+pub(super) fn is_due(logged: &mut Option<Instant>) -> bool {
     let now = Instant::now();
     let is_due = logged.is_none_or(|logged| now.duration_since(logged) >= INTERVAL);
     if is_due {

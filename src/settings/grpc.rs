@@ -7,7 +7,7 @@ use super::{
     list::List,
     read::{Section, Setting, With, clearable},
     sections::{IdentitySettings, LimitSettings},
-    values::{Code, Executions, Header, MaxSize, Method, Share, Time},
+    values::{Code, Executions, Header, MaxSize, Method, Share, ShareOfHits, Time},
 };
 use crate::{group::Mode, middleware::GrpcSingleflightLayer};
 
@@ -16,7 +16,7 @@ use crate::{group::Mode, middleware::GrpcSingleflightLayer};
 ///
 /// | section | fields |
 /// |---|---|
-/// | | `mode`, `shadow_sample`, `max_executions`, `limit_bypassed`, `ttl`, `stale_while_revalidate`, `settle`, `stale_if_error`, `cache_status`, `max_message`; the lists `methods`, `share_streams`, `metadata` and `share_codes` |
+/// | | `mode`, `shadow_sample`, `verify`, `max_executions`, `limit_bypassed`, `ttl`, `stale_while_revalidate`, `settle`, `stale_if_error`, `cache_status`, `max_message`; the lists `methods`, `share_streams`, `metadata` and `share_codes` |
 /// | [`key`](GrpcSingleflightLayer::key) | the boolean `ignore_host` |
 /// | [`invalidation`](GrpcSingleflightLayer::invalidate) | the boolean `expire`; the list `rules`, each like `/shop.Prices/Set*=/shop.Prices/Get*,/shop.Cart/Total` |
 /// | `identity`, `limits` | as in [`LayerSettings`](super::LayerSettings) |
@@ -25,6 +25,7 @@ use crate::{group::Mode, middleware::GrpcSingleflightLayer};
 pub struct GrpcSettings {
     mode: Setting<Mode>,
     shadow_sample: Setting<Share>,
+    verify: Setting<ShareOfHits>,
     methods: Setting<List<Method>>,
     share_streams: Setting<List<Method>>,
     metadata: Setting<List<Header>>,
@@ -67,6 +68,7 @@ impl GrpcSingleflightLayer {
             .metadata(settings.metadata.items("metadata").iter().map(|name| name.0.as_str()))
             .with(&settings.mode, |layer, mode| layer.mode(*mode))
             .with(&settings.shadow_sample, |layer, share| layer.shadow_sample(share.0))
+            .with(&settings.verify, |layer, share| layer.verify(share.0))
             .with_some(settings.share_codes.list("share_codes"), |layer, codes| {
                 layer.share_codes(codes.iter().map(|code| code.0))
             })

@@ -7,7 +7,7 @@ use super::{
     list::List,
     read::{Section, Setting, Value, With},
     sections::{IdentitySettings, LimitSettings},
-    values::{Executions, Header, KeptParameter, PathPattern, Share, Time},
+    values::{Executions, Header, KeptParameter, PathPattern, Share, ShareOfHits, Time},
 };
 use crate::{
     group::Mode,
@@ -18,7 +18,7 @@ use crate::{
 ///
 /// | section | fields |
 /// |---|---|
-/// | | `mode`, `shadow_sample`, `max_executions`, `limit_bypassed`, `ttl`, `stale_while_revalidate`, `settle`, `stale_if_error`, `cache_status`, `stream_followers`, `share_streams` |
+/// | | `mode`, `shadow_sample`, `verify`, `max_executions`, `limit_bypassed`, `ttl`, `stale_while_revalidate`, `settle`, `stale_if_error`, `cache_status`, `stream_followers`, `share_streams` |
 /// | [`key`](RequestKey) | the lists `headers`, `ignore_query`, `only_query`, `ignore_forwarded` and `path_patterns`; the booleans `host`, `ignore_host` and `sort_query` |
 /// | [`identity`](crate::Identity) | the lists `headers`, `ignore_headers` and `ignore_cookies`; the boolean `rfc9111_authorization` |
 /// | [`invalidation`](crate::Invalidation) | the booleans `everything` and `expire`; the list [`rules`](crate::Rule), which a single string separates with `;` |
@@ -29,6 +29,7 @@ use crate::{
 pub struct LayerSettings {
     mode: Setting<Mode>,
     shadow_sample: Setting<Share>,
+    verify: Setting<ShareOfHits>,
     max_executions: Setting<Executions>,
     limit_bypassed: Setting<bool>,
     ttl: Setting<Time>,
@@ -91,6 +92,7 @@ impl<M> SingleflightLayer<M> {
     pub fn settings(self, settings: &LayerSettings) -> Self {
         self.with(&settings.mode, |layer, mode| layer.mode(*mode))
             .with(&settings.shadow_sample, |layer, share| layer.shadow_sample(share.0))
+            .with(&settings.verify, |layer, share| layer.verify(share.0))
             .with(&settings.max_executions, |layer, limit| layer.max_executions(limit))
             .with(&settings.limit_bypassed, |layer, is_on| layer.limit_bypassed(*is_on))
             .with(&settings.ttl, |layer, time| layer.ttl(time.0))

@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     group::{ExecutionLimit, MIN_LEASE_TTL, Mode, Sample},
-    middleware::{is_cookie_name, is_method_pattern, is_path_pattern, is_shareable_code},
+    middleware::{VerifiedShare, is_cookie_name, is_method_pattern, is_path_pattern, is_shareable_code},
     monitor::warn_of_setting,
 };
 
@@ -140,6 +140,18 @@ impl Value for Share {
 
     fn parse(text: &str) -> Result<Self, String> {
         number(text).filter(|share| Sample::is_valid(*share)).map(Self).ok_or_else(|| unexpected::<Self>(text))
+    }
+}
+
+/// Unlike a [`Share`], it may be zero.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ShareOfHits(pub(super) f64);
+
+impl Value for ShareOfHits {
+    const EXPECTED: &str = "a share: use a number from 0 to 1, such as 0.01";
+
+    fn parse(text: &str) -> Result<Self, String> {
+        number(text).filter(|share| VerifiedShare::is_valid(*share)).map(Self).ok_or_else(|| unexpected::<Self>(text))
     }
 }
 

@@ -26,4 +26,5 @@ mod rig;
 mod round_trips;
 mod strict;
 mod trimming;
+mod verify;
 mod waiting_callers;

@@ -131,6 +131,10 @@ impl Limiter {
         self.0.change(|state, now| state.share.note_departure(now, ticket, waited));
     }
 
+    pub(crate) fn has_queue(&self) -> bool {
+        self.queued() > 0 || self.is_overloaded()
+    }
+
     /// Returns the length of the queue on this replica.
     pub(super) fn queued(&self) -> usize {
         lock(&self.0.state).share.queued()

@@ -251,6 +251,25 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         }
     }
 
+    /// Refreshes the value with this fence in the background, however fresh it is. The work is dropped if another flight has the lease.
+    pub(crate) fn refresh_now(&self, key: &Key, fence: Fence, work: Work<T>, call: &Call) {
+        let (mut waiter, _) = self.waiter(work, call, None, self.joining(Weak::new()));
+        if let Some(reservation) = self.table.refreshing.take(waiter.terms.max_detached) {
+            let store = self.store_client(key, waiter.terms.timing).refreshing(fence);
+            self.driver(LocalFlight::refreshing(key, &self.monitor, &mut waiter), store, None)
+                .start_refresh(reservation);
+        }
+    }
+
+    /// The same for a copy in the cache for outages.
+    pub(crate) fn refresh_outage_copy(&self, key: &Key, work: Work<T>, call: &Call) {
+        if let Some(copies) = self.copies()
+            && let Some(copy) = copies.recall(key)
+        {
+            Arc::new(copies).refresh(key, copy, &mut self.waiter(work, call, None, self.joining(Weak::new())).0);
+        }
+    }
+
     fn joining(&self, nested: Weak<NestedCall>) -> Joining {
         Joining { arrival: Arrival { stamp: self.ledger.stamp(), is_complete: false }, rejoins: false, nested }
     }
@@ -480,10 +499,29 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
 
     /// Stores an empty record as a hint for other replicas. Losing it is harmless, so it is neither retried nor replayed.
     pub(crate) async fn leave_note(&self, key: &Key, ttl: Duration) {
+        self.leave_marker(key, ttl, Tags::default()).await;
+    }
+
+    /// Stores an empty record that a write to its primary key or to these tags ends.
+    pub(crate) async fn leave_marker(&self, key: &Key, ttl: Duration, tags: Tags) {
         let lifetimes = Lifetimes { fresh: ttl, ..Lifetimes::default() };
-        let record =
-            Record { lifetimes, cost: Duration::ZERO, trace: None, tags: Tags::default(), payload: Bytes::new() };
+        let record = Record { lifetimes, cost: Duration::ZERO, trace: None, tags, payload: Bytes::new() };
         let _ = self.within_budget(key, self.backend.put(key, record)).await;
+    }
+
+    /// Returns whether the store says that no write has touched a [marker](Self::leave_marker).
+    pub(crate) async fn has_marker(&self, key: &Key) -> bool {
+        self.read_untouched(key).await.is_some()
+    }
+
+    /// Returns the stored value, if it is fresh and no write has shortened its lifetime.
+    pub(crate) async fn get_untouched(&self, key: &Key) -> Option<StoredValue<T>> {
+        decode(&*self.codec, &self.read_untouched(key).await?)
+    }
+
+    async fn read_untouched(&self, key: &Key) -> Option<Found> {
+        let found = self.within_budget(key, self.read(key)).await?.ok()?;
+        found.filter(|found| found.is_fresh() && !found.tags.is_provisional())
     }
 
     /// Returns whether the store has a [note](Self::leave_note), or `false` if it does not answer within its budget.

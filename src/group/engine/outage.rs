@@ -2,13 +2,13 @@
 
 use std::{collections::hash_map::Entry, sync::Arc, time::Duration};
 
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::{
     admission::Queueing,
     execution::{Ended, Marks},
-    permitted::run_with,
+    permitted::run_spare,
     store_client::decode,
     table::Table,
     waiter::Waiter,
@@ -20,10 +20,7 @@ use crate::{
         outage::{Mark, OutageCache},
     },
     codec::Codec,
-    group::{
-        answer::{Start, StoredValue, TagsOf, Uncoordinated, Work, WorkResult},
-        options::DETACHED,
-    },
+    group::answer::{Start, StoredValue, TagsOf, Uncoordinated, Work, WorkResult},
     key::Key,
     protocol::flight::WorkOutcome,
     sync::lock,
@@ -94,10 +91,10 @@ impl<T: Clone + Send + Sync + 'static> Copies<T> {
         }
     }
 
-    /// Refreshes a stale copy with the work of a caller that receives it, unless that is under way or has just failed.
+    /// Refreshes a copy with the work of a caller that receives it, unless that is under way or has just failed.
     ///
     /// This is no flight. Callers that joined one would receive the copy without asking whether the store is back.
-    fn refresh(self: &Arc<Self>, key: &Key, old: Recalled<T>, caller: &mut Waiter<T>) {
+    pub(super) fn refresh(self: &Arc<Self>, key: &Key, old: Recalled<T>, caller: &mut Waiter<T>) {
         if self.table.refresh_pauses.contains(key.digest()) {
             return;
         }
@@ -109,16 +106,7 @@ impl<T: Clone + Send + Sync + 'static> Copies<T> {
         let max_work = caller.terms.timing.max_work;
         let queueing = caller.terms.queueing.as_deref().map(Queueing::for_spare_permit);
         tokio::spawn(async move {
-            let run = || timeout(DETACHED, async move { refresh.run(old, work, settle).await });
-            match &queueing {
-                // A refresh is dropped rather than run beyond the limit.
-                Some(queueing) => {
-                    if let Ok(Ok((permit, _))) = timeout(DETACHED, queueing.permit(|| ())).await {
-                        drop(run_with(permit, max_work, run).await);
-                    }
-                }
-                None => drop(run().await),
-            }
+            run_spare(queueing, max_work, refresh.run(old, work, settle)).await;
             drop(room);
         });
     }
@@ -221,7 +209,7 @@ impl<T: Clone + Send + Sync + 'static> Refresh<T> {
             previous: Some(old.stored),
             refreshes: true,
             uncoordinated: Some(Uncoordinated::Unavailable),
-            recent_write: window.recent_write(ledger, key, started),
+            recent_write: window.unknown_write().or_else(|| window.recent_write(ledger, key, started)),
             window: window.clone(),
             ..Start::without_flight()
         };

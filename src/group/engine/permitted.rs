@@ -11,7 +11,7 @@ use super::{
     nesting::LedKeys,
     permit_slot::{NestedCall, PermitGuard, PermitSlot},
 };
-use crate::group::answer::Uncoordinated;
+use crate::group::{answer::Uncoordinated, options::DETACHED};
 
 /// The permit of some work, for another task that may have to return it.
 #[derive(Clone)]
@@ -49,6 +49,26 @@ pub(crate) async fn with_permit<F: Future<Output: Send> + Send + 'static>(
         None => Ok(work().await),
         Some(limiter) => Box::pin(queue_and_run(limiter, call, work)).await,
     }
+}
+
+/// Runs work that no caller waits for, with a permit that no client needs. Returns `None` if either takes too long.
+pub(crate) async fn with_spare_permit<F: Future<Output: Send> + Send + 'static>(
+    call: &Call,
+    work: F,
+) -> Option<F::Output> {
+    run_spare(Queueing::new(call, false).map(|queueing| queueing.for_spare_permit()), call.options.max_work, work).await
+}
+
+/// Like [`with_spare_permit`]. `queueing` is `None` without a limit.
+pub(super) async fn run_spare<F: Future<Output: Send> + Send + 'static>(
+    queueing: Option<Queueing>,
+    max_work: Duration,
+    work: F,
+) -> Option<F::Output> {
+    let run = || timeout(DETACHED, work);
+    let Some(queueing) = queueing else { return run().await.ok() };
+    let (permit, _) = timeout(DETACHED, queueing.permit(|| ())).await.ok()?.ok()?;
+    run_with(permit, max_work, run).await.ok()
 }
 
 async fn queue_and_run<F: Future<Output: Send> + Send + 'static>(

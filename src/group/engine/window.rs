@@ -37,6 +37,11 @@ impl Window {
         ledger.recent_write(key, &self.windows(began)).map(RecentWrite)
     }
 
+    /// Returns the write that work without the store must assume if the database lags, because it cannot learn of other replicas' writes.
+    pub(super) fn unknown_write(&self) -> Option<RecentWrite> {
+        (!self.settle.is_zero()).then_some(RecentWrite(Duration::ZERO))
+    }
+
     /// Returns the verdict on storing the result.
     pub(crate) fn judge(&self, ledger: &Ledger, tags: &Tags, lifetimes: &Lifetimes, began: Instant) -> Validity {
         ledger.judge(Subject::Result(tags, self.provenance()), Use::Store(lifetimes, &self.windows(began)))

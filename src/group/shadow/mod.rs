@@ -12,7 +12,7 @@ mod sample;
 mod trial;
 
 pub(crate) use self::{
-    fingerprint::Fingerprint,
+    fingerprint::{Fingerprint, Hashes},
     prediction::Shadow,
     sample::Sample,
     trial::{Observed, Reporter, Sharing, shadow_key},

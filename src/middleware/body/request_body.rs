@@ -144,6 +144,12 @@ impl<B: Body> RequestBody<B> {
         Self(Kind::Untouched(body))
     }
 
+    /// Returns a copy of a body that was read to its end.
+    pub(crate) fn copy(&self) -> Option<Self> {
+        let Kind::Read(PartialBody { chunks, tail: Tail::End }) = &self.0 else { return None };
+        Some(Self(Kind::Read(PartialBody { chunks: chunks.clone(), tail: Tail::End })))
+    }
+
     /// Polls a body once without waiting, and keeps the result for the inner service.
     pub(crate) fn peeked(body: B) -> Self
     where

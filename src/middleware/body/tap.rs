@@ -23,6 +23,12 @@ pub(crate) enum Tapped {
     Broken,
 }
 
+impl Tapped {
+    pub(crate) fn hash_and_trailers(&self) -> Option<(u64, Option<&HeaderMap>)> {
+        if let Self::Complete { hash, trailers, .. } = self { Some((*hash, trailers.as_ref())) } else { None }
+    }
+}
+
 /// A copy of the content, for decisions that need it.
 pub(crate) struct Content {
     pub(crate) data: BytesMut,

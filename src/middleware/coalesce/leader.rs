@@ -25,6 +25,7 @@ use crate::{
     group::{Start, StoredValue, UNKNOWN_FLIGHT, Uncoordinated, UsedTags, Work, WorkResult},
     key::Key,
     middleware::{
+        audit::verifier::{Seen, Sender},
         body::{
             frames::AnyBody,
             recorder::{Recorded, Recording, least_length},
@@ -67,6 +68,8 @@ pub(super) struct Candidate {
     pub(super) request: Arc<SubmittedRequest>,
     pub(super) part: Option<Arc<PartRequest>>,
     pub(super) has_credentials: bool,
+    /// `verify` sends the request, and judges its result.
+    pub(super) is_check: bool,
 }
 
 /// A request that leads.
@@ -104,7 +107,7 @@ impl Candidate {
         let submitted = Instant::now();
         Box::new(move |start| {
             Box::pin(async move {
-                let Self { context, key, request, part, has_credentials } = &self;
+                let Self { context, key, request, part, has_credentials, is_check } = &self;
                 // The request selects another variant than the one to refresh. It continues with its own key.
                 let previous = start.previous.as_ref().filter(|_| start.refreshes);
                 if previous.is_some_and(|previous| request.selects(context.depth(), &previous.value) == Some(false)) {
@@ -134,6 +137,14 @@ impl Candidate {
                 let leader = Leader { context, key, sharing, storing, submitted };
                 let result = leader.lead(start, request, OwnClient(client), &mut execution).await;
                 result.report(&mut execution);
+                if config.verify.is_on()
+                    && !is_check
+                    && let WorkResult::Value { value, .. } = &result
+                {
+                    let sender = Sender::of(&headers, &config.identity);
+                    let digest = config.comparable_copy(value).digest();
+                    context.audit.verifier.page(key, |page| page.add(Seen { sender, digest }));
+                }
                 #[cfg(feature = "admin")]
                 if let WorkResult::Value { value, .. } = &result {
                     context.known_variants.remember(host, key, value.selection(), &headers);

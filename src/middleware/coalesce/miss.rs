@@ -12,7 +12,7 @@ use super::{
     bypass::{as_bypass, send_counted},
     delegate::{Awaited, pass_on},
     follow::{Stream, open_stream},
-    hit::{expects_remote_hit, inspect_hit, remote_hit},
+    hit::{expects_remote_hit, inspect_hit, local_hit, remote_hit},
     leader::Candidate,
     lookup::{Lookup, MAX_VARIANT_LOOKUPS, Standby, accepts_any_fresh_response, find_response, lookup},
     queued::{Exit, copy_instead_of_queue, inner_layer_instead_of_queue, or_exit},
@@ -21,11 +21,13 @@ use super::{
     revalidate::{add_validators, confirmed, send_conditional},
     scout::Pass,
     submission::{LeaderAnswer, LeaderResponse, Submission, SubmittedRequest},
+    verify::verify,
 };
 use crate::{
     group::{Answer, Call, Read, Source, Uncoordinated, WaiterHandle, Work, with_permit},
     key::Key,
     middleware::{
+        audit::verifier::Chosen,
         body::reply_body::{Reply, ReplyBody},
         context::Context,
         inner::{InnerRequest, PendingReply, ReplyResult},
@@ -50,6 +52,8 @@ pub(crate) struct Miss<'a> {
     /// Set if its range is part of its key.
     part: Option<Arc<PartRequest>>,
     warm_up: Option<WarmUpRequest>,
+    /// `verify` needs the request back after a hit.
+    is_chosen: bool,
     /// Its `wait_timeout` counts from here.
     started: Instant,
     monitored: &'a mut MonitoredRequest,
@@ -81,7 +85,17 @@ impl<'a> Miss<'a> {
         monitored: &'a mut MonitoredRequest,
     ) -> Self {
         let warm_up = WarmUpRequest::of(&request.head.extensions);
-        Self { context, key, conditions, request: Some(request), part: None, warm_up, started, monitored }
+        Self {
+            context,
+            key,
+            conditions,
+            request: Some(request),
+            part: None,
+            warm_up,
+            is_chosen: false,
+            started,
+            monitored,
+        }
     }
 
     /// Returns a cached response, that of another request, or its own.
@@ -95,6 +109,23 @@ impl<'a> Miss<'a> {
             return Box::pin(self.look_first()).await;
         }
         self.try_variants(None).await
+    }
+
+    /// Starts a request that `verify` has chosen, which has not looked for a local hit yet.
+    pub(crate) fn local_hit_for_verify(&mut self) -> Option<Reply> {
+        self.is_chosen = true;
+        let context = self.context;
+        let headers = &self.head().headers;
+        local_hit(context, &context.variant_of(&self.key, headers), &self.conditions, headers)
+            .inspect(|hit| inspect_hit(context, &self.conditions, self.head(), hit))
+    }
+
+    /// Passes the request to `verify`, unless it was needed for this response.
+    pub(crate) fn verify(&mut self, chosen: Chosen, response: &Reply) {
+        if let (Some(request), Some(outcome), None) = (self.request.take(), response.extensions().get(), &self.part) {
+            let key = self.context.variant_of(&self.key, &request.head.headers);
+            verify(self.context, key, request, chosen, *outcome);
+        }
     }
 
     /// Looks at the cache before the request may join a flight.
@@ -258,6 +289,7 @@ impl<'a> Miss<'a> {
             request: Arc::clone(&request),
             part: self.part.clone(),
             has_credentials: self.conditions.has_credentials,
+            is_check: false,
         };
 
         let mut work = candidate.into_work(client);
@@ -290,6 +322,10 @@ impl<'a> Miss<'a> {
         let is_own_variant = submission.request.selects(self.context.depth(), &stored) == Some(true);
         if is_own_variant && !stored.freshness().is_always_validated {
             self.inspect_shared(submission, &stored);
+            // A refresh that has the work of this request still needs it.
+            if self.is_chosen && Arc::strong_count(&submission.request) == 1 {
+                self.request = submission.request.reclaim();
+            }
             return Some(self.reply(stored_to_response(&self.context.config, stored, source)));
         }
         self.request = Some(submission.request.reclaim()?);

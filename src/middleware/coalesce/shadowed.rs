@@ -6,13 +6,8 @@ use std::{
 };
 
 use bytes::BytesMut;
-use http::{
-    HeaderMap, HeaderName, HeaderValue, Method, StatusCode,
-    header::{COOKIE, SET_COOKIE},
-    request, response,
-};
+use http::{HeaderValue, Method, StatusCode, header::COOKIE, request, response};
 use tokio::time::Instant;
-use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::sharing::{self, Occasion};
 use crate::{
@@ -27,15 +22,15 @@ use crate::{
         response::{
             body_check::Verdict,
             caching::{Cacheability, declared_length},
+            comparison::Comparable,
             selection::Selection,
             semantics::ResponseSemantics,
         },
     },
     semantics::{
-        cache_control::ResponseDirectives,
         freshness::{Freshness, ResponseTime},
         grpc::response::ResponseClass,
-        headers::{describes_request, must_not_copy},
+        headers::describes_request,
         shareable::is_stream,
         tags::CACHE_GROUPS,
         vary::Vary,
@@ -129,23 +124,8 @@ impl Shadowed {
         self.conditions.removed().is_some() && matches!(head.status.as_u16(), 206 | 304 | 416)
     }
 
-    /// Passes each part of a response that matters to its client to `visit`, with its name.
-    fn visit(&self, own: &OwnResponse, mut visit: impl FnMut(&str, &[u8])) {
-        let config = &self.context.config;
-        let directives = ResponseDirectives::of(&own.head.headers, config.cache.targeted_headers());
-        let mut visit_all = |headers: &HeaderMap| {
-            let is_removed =
-                |name| directives.excluded_headers().chain(config.tags.removed_headers()).any(|other| other == name);
-            for (name, line) in headers.iter().filter(|(name, _)| is_relevant(name, headers) && !is_removed(*name)) {
-                visit(name.as_str(), line.as_bytes());
-            }
-        };
-        visit_all(&own.head.headers);
-        if let Tapped::Complete { hash, trailers, .. } = &own.body {
-            trailers.iter().for_each(visit_all);
-            visit("body", &hash.to_be_bytes());
-        }
-        visit("status", own.head.status.as_str().as_bytes());
+    fn comparable<'a>(&self, own: &'a OwnResponse) -> Comparable<'a> {
+        self.context.config.comparable(own.head.status, &own.head.headers, own.body.hash_and_trailers())
     }
 
     /// Returns who would receive a response with a shareable head, now that its body is known.
@@ -237,18 +217,13 @@ impl Observed for Shadowed {
         if !matches!(own.body, Tapped::Complete { .. }) || self.is_partial(&own.head) {
             return None;
         }
-        // A sum, because the order of headers has no meaning.
-        let mut sum = 0_u64;
-        self.visit(own, |name, value| {
-            sum = sum.wrapping_add(xxh3_64_with_seed(value, xxh3_64_with_seed(name.as_bytes(), 0)));
-        });
-        Some(sum)
+        Some(self.comparable(own).digest())
     }
 
     fn fingerprint(&self, output: &Output) -> Fingerprint {
         let mut fingerprint = Fingerprint::default();
         let Some(own) = output else { return fingerprint };
-        self.visit(own, |name, value| fingerprint.result.add(name, value));
+        fingerprint.result = self.comparable(own).parts();
 
         // Request ids always differ, and would hide the header that matters.
         for (name, line) in self.head.headers.iter().filter(|(name, _)| !describes_request(name.as_str())) {
@@ -295,17 +270,6 @@ impl Observed for Shadowed {
     fn is_delegated(&self, output: &Output) -> bool {
         output.as_ref().is_some_and(|own| own.head.extensions.get::<Outcome>().is_some())
     }
-}
-
-/// Returns whether a client would notice if it received this header from the response to another request.
-///
-/// Times and lifetimes always differ, and the length follows from the body. A client that does not receive its cookie notices that.
-fn is_relevant(name: &HeaderName, headers: &HeaderMap) -> bool {
-    let text = name.as_str();
-    let is_time = matches!(text, "age" | "cache-control" | "date" | "expires" | "last-modified" | "x-runtime")
-        || ["-duration", "-latency", "-time"].iter().any(|ending| text.ends_with(ending));
-    let is_incidental = is_time || matches!(text, "cache-status" | "content-length" | "x-cache");
-    *name == SET_COOKIE || !is_incidental && !must_not_copy(name, headers)
 }
 
 /// Returns the cookies of a line, each with a name for the log. Text without `=` may be a value, so it names nothing.

@@ -9,25 +9,31 @@ pub(super) mod scope;
 mod survey;
 pub(super) mod tag_extensions;
 pub(super) mod tags;
+pub(super) mod verify;
 
 use std::sync::Arc;
 
-use http::request;
+use http::{HeaderMap, StatusCode, request};
 use tokio::time::Instant;
+use xxhash_rust::xxh3::xxh3_64;
 
-use self::{family::Family, invalidation::Invalidation, scope::Scope, tags::TagConfig};
+use self::{family::Family, invalidation::Invalidation, scope::Scope, tags::TagConfig, verify::VerifiedShare};
 use super::{
     limits::Limits,
     request::{
         grpc_key::MethodPattern, identity::Identity, key::Keys, methods::possible_methods, nesting::passed_layers,
         paths::Paths,
     },
-    response::{cache_status::CacheStatus, caching::CacheConfig, semantics::ResponseSemantics},
+    response::{
+        cache_status::CacheStatus, caching::CacheConfig, comparison::Comparable, semantics::ResponseSemantics,
+        stored::StoredResponse,
+    },
 };
 use crate::{
     backend::Tag,
     group::{Call, CallKind, Limiter, Rollout},
     key::Key,
+    semantics::cache_control::ResponseDirectives,
 };
 
 /// The settings of a layer, by topic.
@@ -56,6 +62,7 @@ pub(crate) struct Config {
     pub(super) cache_status: Option<CacheStatus>,
     pub(super) scope: Option<Scope>,
     pub(super) rollout: Rollout,
+    pub(super) verify: VerifiedShare,
 }
 
 impl Config {
@@ -85,6 +92,7 @@ impl Config {
             cache_status: None,
             scope: None,
             rollout: Rollout::default(),
+            verify: VerifiedShare::default(),
         }
     }
 
@@ -180,6 +188,22 @@ impl Config {
     /// Returns whether a request calls a gRPC method whose stream is shared.
     pub(super) fn is_stream_call(&self, head: &request::Parts) -> bool {
         self.stream_methods.iter().any(|method| method.matches(head.uri.path()))
+    }
+
+    /// Returns the parts of a response that its client would compare. `body` is a hash, with the trailers.
+    pub(super) fn comparable<'a>(
+        &self,
+        status: StatusCode,
+        headers: &'a HeaderMap,
+        body: Option<(u64, Option<&'a HeaderMap>)>,
+    ) -> Comparable<'a> {
+        let directives = ResponseDirectives::of(headers, self.cache.targeted_headers());
+        let excluded = directives.excluded_headers().chain(self.tags.removed_headers()).cloned().collect();
+        Comparable { status, headers, body, excluded }
+    }
+
+    pub(super) fn comparable_copy<'a>(&self, copy: &'a StoredResponse) -> Comparable<'a> {
+        self.comparable(copy.status(), copy.headers(), Some((xxh3_64(copy.body()), copy.trailers())))
     }
 
     /// Returns whether a response that bypasses gets or loses headers.

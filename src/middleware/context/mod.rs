@@ -22,6 +22,7 @@ use http::{HeaderMap, request::Parts};
 use self::known_variants::KnownVariants;
 use self::{causes::Causes, refusals::Refusals, variants::Variants};
 use super::{
+    audit::Audit,
     body::{
         frames::AnyBody,
         recorder::{Recorded, Recording, least_length},
@@ -55,6 +56,7 @@ pub(crate) struct Context {
     pub(crate) config: Config,
     pub(crate) monitor: Monitor,
     pub(crate) causes: Arc<Causes>,
+    pub(crate) audit: Arc<Audit>,
     pub(crate) engine: Arc<Engine<StoredResponse>>,
     variants: Arc<Variants>,
     pub(crate) refusals: Arc<Refusals>,
@@ -102,6 +104,7 @@ impl Context {
         config.update_family();
         let shared = Arc::unwrap_or_clone(backend.process_state().get::<LayersState>());
 
+        let audit = Audit::of(&backend, &config.keys.layer);
         let codec: Arc<dyn Codec<StoredResponse>> =
             if config.semantics.has_age() { Arc::new(CodecWithAge) } else { Arc::new(ResponseCodec) };
         let engine = Engine::new(backend, codec, &config.keys.layer);
@@ -113,6 +116,7 @@ impl Context {
             config,
             monitor: engine.monitor.clone(),
             causes: Arc::default(),
+            audit,
             engine,
             variants: shared.variants,
             refusals: shared.refusals,
@@ -245,6 +249,11 @@ impl Context {
     /// Returns the room for a body that is shared while it is produced.
     pub(crate) fn space(&self) -> Space {
         Space::new(&self.storage, &self.config.limits)
+    }
+
+    /// Returns whether work that no client needs may start.
+    pub(crate) fn has_spare_capacity(&self) -> bool {
+        !self.buffers_are_full() && self.config.limiter.as_ref().is_none_or(|limiter| !limiter.has_queue())
     }
 
     /// Returns whether another body of the maximum size might not fit into the buffers. A single body always fits.

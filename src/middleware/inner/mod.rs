@@ -62,7 +62,7 @@ pub(super) type ReplyResult = Result<Reply, AnyError>;
 pub(super) type PendingReply<'a> = Pin<Box<dyn Future<Output = ReplyResult> + Send + 'a>>;
 
 /// A request together with the service that can answer it. It is always boxed, because it is large and often waits.
-pub(super) struct InnerRequest {
+pub(crate) struct InnerRequest {
     pub(super) head: Parts,
     target: Box<dyn Target>,
 }
@@ -71,11 +71,13 @@ pub(super) struct InnerRequest {
 trait Target: Send {
     fn send(self: Box<Self>, head: Parts, is_sent: Option<Arc<AtomicBool>>) -> InnerResponse;
     fn with_empty_body(&self) -> Option<Box<dyn Target>>;
+    fn copy(&self) -> Option<Box<dyn Target>>;
 }
 
 struct Typed<S, B, R> {
     service: S,
     body: B,
+    copy_body: fn(&B) -> Option<B>,
     response: PhantomData<fn() -> R>,
 }
 
@@ -85,7 +87,22 @@ impl InnerRequest {
         head: Parts,
         body: B,
     ) -> Box<Self> {
-        Box::new(Self { head, target: Box::new(Typed { service, body, response: PhantomData }) })
+        Self::copied_by(service, head, body, |_| empty_body())
+    }
+
+    /// Like [`new`](Self::new), for a request whose body is part of its key.
+    pub(super) fn copied_by<B: Send + 'static, R: InnerBody>(
+        service: impl InnerService<B, R>,
+        head: Parts,
+        body: B,
+        copy_body: fn(&B) -> Option<B>,
+    ) -> Box<Self> {
+        Box::new(Self { head, target: Box::new(Typed { service, body, copy_body, response: PhantomData }) })
+    }
+
+    /// Returns a copy of a request that has a key, if its body can be copied.
+    pub(super) fn copy(&self) -> Option<Box<Self>> {
+        Some(Box::new(Self { target: self.target.copy()?, head: self.head.clone() }))
     }
 
     /// Waits until the service is ready, and calls it.
@@ -127,6 +144,10 @@ impl<S: InnerService<B, R>, B: Send + 'static, R: InnerBody> Target for Typed<S,
     }
 
     fn with_empty_body(&self) -> Option<Box<dyn Target>> {
-        Some(Box::new(Self { body: empty_body()?, service: self.service.clone(), response: PhantomData }))
+        Some(Box::new(Self { body: empty_body()?, service: self.service.clone(), ..*self }))
+    }
+
+    fn copy(&self) -> Option<Box<dyn Target>> {
+        Some(Box::new(Self { body: (self.copy_body)(&self.body)?, service: self.service.clone(), ..*self }))
     }
 }

@@ -14,6 +14,7 @@ use crate::{
             Config,
             rule::Rule,
             scope::{InnerCall, Scope},
+            verify::VerifiedShare,
         },
         context::Context,
         limits::Limits,
@@ -280,6 +281,16 @@ impl GrpcSingleflightLayer {
     /// Unless `share` is above 0 and at most 1.
     pub fn shadow_sample(self, share: f64) -> Self {
         self.set(|config| config.rollout.sample = Sample::new(share))
+    }
+
+    /// Checks this share of cache hits against the handler, like
+    /// [`SingleflightLayer::verify`](crate::middleware::SingleflightLayer::verify). Default: 0, which is off.
+    ///
+    /// # Panics
+    ///
+    /// Unless `share` is from 0 to 1.
+    pub fn verify(self, share: f64) -> Self {
+        self.set(|config| config.verify = VerifiedShare::new(share))
     }
 
     /// Returns a handle for purging cached responses by tag and changing the mode at runtime.

@@ -17,6 +17,7 @@ use crate::{
             invalidation::Invalidation,
             scope::{InnerCall, Scope},
             tags::TagHeader,
+            verify::VerifiedShare,
         },
         context::Context,
         limits::Limits,
@@ -368,6 +369,26 @@ impl<M> SingleflightLayer<M> {
     /// Unless `share` is above 0 and at most 1.
     pub fn shadow_sample(self, share: f64) -> Self {
         self.set(|config| config.rollout.sample = Sample::new(share))
+    }
+
+    /// Checks this share of cache hits against the handler, and warns of each route whose cached responses are wrong. Default: 0, which
+    /// is off.
+    ///
+    /// The client receives its hit immediately. Its request then runs in the background, and the result replaces the cached response. See
+    /// [checking the cache](crate::docs::observability#verify-cache-hits).
+    ///
+    /// ```
+    /// # use std::time::Duration;
+    /// # use tower_singleflight::{SingleflightLayer, backend::Memory};
+    /// let pages = SingleflightLayer::new(Memory::new(), "pages").ttl(Duration::from_secs(60)).verify(0.01);
+    /// let statistics = pages.clone().verify(0.0); // meant to lag by its TTL
+    /// ```
+    ///
+    /// # Panics
+    ///
+    /// Unless `share` is from 0 to 1.
+    pub fn verify(self, share: f64) -> Self {
+        self.set(|config| config.verify = VerifiedShare::new(share))
     }
 
     /// Returns a handle for invalidating cached responses and changing the mode at runtime.

@@ -3,6 +3,7 @@
 pub(super) mod body_check;
 pub(super) mod cache_status;
 pub(super) mod caching;
+pub(super) mod comparison;
 pub(super) mod http_caching;
 pub(super) mod selection;
 pub(super) mod semantics;

@@ -172,6 +172,10 @@ impl StoredResponse {
         &self.body
     }
 
+    pub(crate) fn trailers(&self) -> Option<&HeaderMap> {
+        self.head.trailers.as_ref()
+    }
+
     /// Replaces the head, and keeps the body and the trailers.
     pub(crate) fn with_head(
         &self,

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use http::request::Parts;
+use http_body::Body;
 use tokio::time::Instant;
 
 use super::future::{Bypass, ResponseFuture};
@@ -10,7 +11,8 @@ use crate::{
     group::{Mode, Read},
     key::Key,
     middleware::{
-        body::reply_body::Reply,
+        audit::verifier::Chosen,
+        body::{reply_body::Reply, request_body::RequestBody},
         coalesce::{
             bypass::{call_alone, call_with_permit},
             hit::{expects_remote_hit, hit_key, inspect_hit, local_hit, remote_hit},
@@ -43,6 +45,10 @@ pub(super) fn dispatch<S: InnerService<B, R>, B: Send + 'static, R: InnerBody>(
     if let Route::Coalesce(base, conditions) = &route
         && let Some(key) = hit_key(context, base, conditions, &head)
     {
+        if let Some(chosen) = choose(context, &key) {
+            let request = InnerRequest::new(inner.clone(), head, body);
+            return ResponseFuture::erased(answer(Arc::clone(context), route, request, Some(chosen)));
+        }
         if let Some(mut response) = local_hit(context, &key, conditions, &head.headers) {
             inspect_hit(context, conditions, &head, &response);
             let monitored = finish_hit(context, &head, &mut response);
@@ -80,36 +86,58 @@ pub(super) fn dispatch<S: InnerService<B, R>, B: Send + 'static, R: InnerBody>(
                 finish_request(&context, monitored, result)
             }))
         }
-        (route, _) => ResponseFuture::erased(answer(Arc::clone(context), route, InnerRequest::new(inner, head, body))),
+        (route, _) => {
+            ResponseFuture::erased(answer(Arc::clone(context), route, InnerRequest::new(inner, head, body), None))
+        }
     }
 }
 
 /// Answers a request whose route is known only after its body was read.
-pub(super) async fn dispatch_after_body<S: InnerService<B, R>, B: Send + 'static, R: InnerBody>(
+pub(super) async fn dispatch_after_body<S: InnerService<RequestBody<B>, R>, B, R: InnerBody>(
     context: &Arc<Context>,
     inner: S,
     head: Parts,
-    body: B,
+    body: RequestBody<B>,
     route: Route,
     monitored: &mut MonitoredRequest,
-) -> ReplyResult {
+) -> ReplyResult
+where
+    B: Body<Error: Send> + Send + 'static,
+{
+    let mut chosen = None;
     if let Route::Coalesce(base, conditions) = &route
         && let Some(key) = hit_key(context, base, conditions, &head)
-        && let Some(response) = local_hit(context, &key, conditions, &head.headers)
     {
-        inspect_hit(context, conditions, &head, &response);
-        return Ok(response);
+        chosen = choose(context, &key);
+        if chosen.is_none()
+            && let Some(response) = local_hit(context, &key, conditions, &head.headers)
+        {
+            inspect_hit(context, conditions, &head, &response);
+            return Ok(response);
+        }
     }
-    answer_late(context, route, InnerRequest::new(inner, head, body), monitored).await
+    answer_late(context, route, InnerRequest::copied_by(inner, head, body, RequestBody::copy), chosen, monitored).await
+}
+
+/// Decides whether `verify` checks a request if it hits.
+#[inline]
+fn choose(context: &Context, key: &Key) -> Option<Chosen> {
+    let share = context.config.verify;
+    if share.is_on() { context.audit.verifier.choose(share, key) } else { None }
 }
 
 // The next three functions box their futures. A future is compiled in the crate that polls it, unless it is behind such a pointer.
 
-fn answer(context: Arc<Context>, route: Route, request: Box<InnerRequest>) -> PendingReply<'static> {
+fn answer(
+    context: Arc<Context>,
+    route: Route,
+    request: Box<InnerRequest>,
+    chosen: Option<Chosen>,
+) -> PendingReply<'static> {
     Box::pin(async move {
         let path = || if let Route::NotCached = route { "" } else { original(&request.head).path() };
         let mut monitored = context.monitor.request(path);
-        let result = follow_route(&context, route, request, monitored.started(), &mut monitored).await;
+        let result = follow_route(&context, route, request, chosen, monitored.started(), &mut monitored).await;
         finish_request(&context, monitored, result)
     })
 }
@@ -119,9 +147,10 @@ fn answer_late<'a>(
     context: &'a Arc<Context>,
     route: Route,
     request: Box<InnerRequest>,
+    chosen: Option<Chosen>,
     monitored: &'a mut MonitoredRequest,
 ) -> PendingReply<'a> {
-    Box::pin(follow_route(context, route, request, Instant::now(), monitored))
+    Box::pin(follow_route(context, route, request, chosen, Instant::now(), monitored))
 }
 
 /// Continues a request whose read of this variant has missed after all.
@@ -139,6 +168,7 @@ async fn follow_route(
     context: &Arc<Context>,
     route: Route,
     mut request: Box<InnerRequest>,
+    chosen: Option<Chosen>,
     started: Instant,
     monitored: &mut MonitoredRequest,
 ) -> ReplyResult {
@@ -147,7 +177,11 @@ async fn follow_route(
             let key = prepare_miss(context, &mut request.head, key);
             let uses_parts = may_use_parts(context, &key, &conditions, &request.head);
             let mut miss = Miss::new(context, key, conditions, request, started, monitored);
-            if uses_parts { Box::pin(answer_with_parts(&mut miss)).await } else { miss.answer().await }
+            match chosen {
+                Some(chosen) => Box::pin(answer_chosen(&mut miss, chosen, uses_parts)).await,
+                None if uses_parts => Box::pin(answer_with_parts(&mut miss)).await,
+                None => miss.answer().await,
+            }
         }
         Route::Write(is_rejection) => {
             let execution = monitored.call_alone(BypassReason::Method.text());
@@ -163,6 +197,17 @@ async fn follow_route(
         }
         Route::NotCached => Ok(not_cached()),
     }
+}
+
+/// Answers a request that `verify` has chosen like any other, and then has it checked if that was a hit.
+async fn answer_chosen(miss: &mut Miss<'_>, chosen: Chosen, uses_parts: bool) -> ReplyResult {
+    let response = match miss.local_hit_for_verify() {
+        Some(hit) => hit,
+        None if uses_parts => answer_with_parts(miss).await?,
+        None => miss.answer().await?,
+    };
+    miss.verify(chosen, &response);
+    Ok(response)
 }
 
 /// Counts a request by the outcome of its response, and removes the headers that are not for its client.

@@ -117,6 +117,34 @@ pub(crate) struct Report {
     pub(crate) not_cached: Vec<Cause>,
     pub(crate) shadow: Vec<Prediction>,
     pub(crate) limits: Vec<Limit>,
+    pub(crate) verified: Vec<Verified>,
+}
+
+/// What `verify` has found for a route.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Verified {
+    pub(crate) layer: String,
+    pub(crate) route: String,
+    pub(crate) checks: u64,
+    pub(crate) differences: u64,
+    pub(crate) personal: bool,
+    pub(crate) clock: bool,
+}
+
+impl Verified {
+    /// Adds the findings of another replica.
+    pub(crate) fn add(&mut self, other: &Self) {
+        self.checks = self.checks.saturating_add(other.checks);
+        self.differences = self.differences.saturating_add(other.differences);
+        self.personal |= other.personal;
+        self.clock |= other.clock;
+    }
+
+    /// Sorts routes with findings first.
+    pub(crate) fn rank(&self) -> Reverse<(bool, u64, u64)> {
+        Reverse((self.personal, self.differences, self.checks))
+    }
 }
 
 /// A limit of executions, with the permits and the queue of one replica.
@@ -295,6 +323,7 @@ impl Report {
         top(&mut self.slowest, MAX_TOP, |execution| Reverse(execution.ms));
         top(&mut self.bypassed, MAX_TOP, |cause| Reverse(cause.count));
         top(&mut self.not_cached, MAX_TOP, |cause| Reverse(cause.count));
+        top(&mut self.verified, MAX_ROUTES, Verified::rank);
         top(&mut self.shadow, MAX_ROUTES, Prediction::rank);
         self.shadow.iter_mut().for_each(Prediction::shorten);
 

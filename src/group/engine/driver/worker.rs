@@ -19,7 +19,7 @@ use super::{
 use crate::{
     backend::{Ledger, Notice, Tag, Use, Validity, Written},
     group::{
-        answer::{Start, StoredValue},
+        answer::{Start, StoredValue, Uncoordinated},
         batch::BatchPlace,
         budget::Reservation,
         engine::{
@@ -293,12 +293,13 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
         let announces = Arc::default();
         let trace = span.work(flight.monitor.name(), || flight.key.digest(), refreshes);
         let started = Instant::now();
+        let unknown_write = window.unknown_write().filter(|_| uncoordinated == Some(Uncoordinated::Unavailable));
         let start = Start {
             previous,
             refreshes,
             uncoordinated,
             fence: lease.and_then(Result::ok),
-            recent_write: window.recent_write(ledger, &flight.key, started),
+            recent_write: unknown_write.or_else(|| window.recent_write(ledger, &flight.key, started)),
             window: window.clone(),
             announce: flight.local.announce(caller, Arc::clone(&announces)),
             trace: Some(trace.clone()),

@@ -39,7 +39,8 @@ async fn lead<R: InnerBody>(
 ) -> WorkResult<StoredResponse> {
     let request = SubmittedRequest::new(InnerRequest::new(inner, request.into_parts().0, ()));
     let key = Key::builder("test").finish();
-    let candidate = Candidate { context: Arc::new(context()), key, request, part: None, has_credentials: false };
+    let candidate =
+        Candidate { context: Arc::new(context()), key, request, part: None, has_credentials: false, is_check: false };
     candidate.into_work(client)(start).await
 }
 

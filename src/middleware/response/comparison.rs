@@ -1,0 +1,62 @@
+//! The parts in which two responses must be equal for a client not to notice which one it receives.
+
+use http::{HeaderMap, HeaderName, StatusCode, header::SET_COOKIE};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use crate::{group::Hashes, semantics::headers::must_not_copy};
+
+/// A response, as shadow mode and `verify` compare it. Released replicas read its hashes, so they must not change.
+pub(crate) struct Comparable<'a> {
+    pub(crate) status: StatusCode,
+    pub(crate) headers: &'a HeaderMap,
+    /// The hash of the body, and the trailers. `None` if the body has not ended.
+    pub(crate) body: Option<(u64, Option<&'a HeaderMap>)>,
+    /// The headers that the settings or its own directives keep out of a shared copy.
+    pub(crate) excluded: Vec<HeaderName>,
+}
+
+impl Comparable<'_> {
+    /// Returns the hash of all parts together.
+    pub(crate) fn digest(&self) -> u64 {
+        // A sum, because the order of headers has no meaning.
+        let mut sum = 0_u64;
+        self.visit(|name, value| {
+            sum = sum.wrapping_add(xxh3_64_with_seed(value, xxh3_64_with_seed(name.as_bytes(), 0)));
+        });
+        sum
+    }
+
+    /// Returns the hash of each part, with which a difference can be named.
+    pub(crate) fn parts(&self) -> Hashes {
+        let mut parts = Hashes::default();
+        self.visit(|name, value| parts.add(name, value));
+        parts
+    }
+
+    fn visit(&self, mut visit: impl FnMut(&str, &[u8])) {
+        let trailers = self.body.and_then(|(_, trailers)| trailers);
+        for headers in [self.headers].into_iter().chain(trailers) {
+            for (name, line) in headers {
+                if is_relevant(name, headers) && !self.excluded.contains(name) {
+                    visit(name.as_str(), line.as_bytes());
+                }
+            }
+        }
+
+        if let Some((hash, _)) = self.body {
+            visit("body", &hash.to_be_bytes());
+        }
+        visit("status", self.status.as_str().as_bytes());
+    }
+}
+
+/// Returns whether a client would notice if it received this header from the response to another request.
+///
+/// Times and lifetimes always differ, and the length follows from the body. A client that does not receive its cookie notices that.
+fn is_relevant(name: &HeaderName, headers: &HeaderMap) -> bool {
+    let text = name.as_str();
+    let is_time = matches!(text, "age" | "cache-control" | "date" | "expires" | "last-modified" | "x-runtime")
+        || ["-duration", "-latency", "-time"].iter().any(|ending| text.ends_with(ending));
+    let is_incidental = is_time || matches!(text, "cache-status" | "content-length" | "x-cache");
+    *name == SET_COOKIE || !is_incidental && !must_not_copy(name, headers)
+}

@@ -1,0 +1,334 @@
+//! `verify` on two replicas: what it finds, what it leaves alone, and what it costs.
+
+use std::{
+    collections::BTreeSet,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use axum::{
+    Router,
+    body::{Body, to_bytes},
+    extract::{Path, Request, State},
+    http::StatusCode,
+    middleware::map_request,
+    response::{IntoResponse, Response},
+    routing::{get, put},
+};
+use support::{LONG, MS, log::Log};
+use tokio::time::{Instant, sleep};
+use tower::ServiceExt;
+use tower_singleflight::{CacheTags, Identity, Invalidation, RecentWrite, SingleflightLayer, backend::Redis};
+
+use crate::rig::{APP, Endpoint, Server, takes};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+struct Data {
+    started: Instant,
+    version: AtomicU64,
+    executions: AtomicU64,
+}
+
+#[derive(Clone)]
+struct User(String);
+
+struct Site {
+    server: Server,
+    log: Log,
+    data: Arc<Data>,
+    layers: Vec<SingleflightLayer>,
+    replicas: Vec<Router>,
+}
+
+async fn show(State(data): State<Arc<Data>>, Path(page): Path<String>, request: Request) -> Response {
+    let execution = data.executions.fetch_add(1, Relaxed);
+    let version = data.version.load(Relaxed);
+    sleep(if page == "slow" { 10 * SECOND } else { 5 * MS }).await;
+
+    let text = match (page.as_str(), version) {
+        ("nonce", _) => execution.to_string(),
+        ("clock", _) => data.started.elapsed().as_secs().to_string(),
+        ("menu", _) => {
+            format!("{:?} {:?}", request.headers().get("cookie"), request.extensions().get().map(|User(name)| name))
+        }
+        ("server", _) => RecentWrite::current().map_or("standby", |_| "primary").to_owned(),
+        ("deleted", 1..) => return StatusCode::NOT_FOUND.into_response(),
+        ("failing", 1..) => return StatusCode::BAD_GATEWAY.into_response(),
+        // A validator that misses the change.
+        _ if request.headers().contains_key("if-none-match") => return StatusCode::NOT_MODIFIED.into_response(),
+        _ => format!("s3cret {version}"),
+    };
+    (CacheTags::new(["data"]), [("etag", "W/\"1\"")], text).into_response()
+}
+
+/// Commits, and responds with the requested status three seconds later.
+async fn write(State(data): State<Arc<Data>>, request: Request) -> StatusCode {
+    data.version.fetch_add(1, Relaxed);
+    sleep(3 * SECOND).await;
+    request.headers()["x-status"].to_str().unwrap().parse().unwrap()
+}
+
+async fn hide_user(mut request: Request) -> Request {
+    if let Some(user) = request.headers_mut().remove("authorization") {
+        request.extensions_mut().insert(User(user.to_str().unwrap().to_owned()));
+    }
+    request
+}
+
+impl Site {
+    async fn new(configure: impl Fn(SingleflightLayer) -> SingleflightLayer) -> Self {
+        let data = Arc::new(Data { started: Instant::now(), version: 0.into(), executions: 0.into() });
+        let mut site =
+            Self { server: Server::start(), log: Log::install(), data, layers: Vec::new(), replicas: Vec::new() };
+        for _ in 0..2 {
+            let redis = site.server.connect_with(Redis::builder(APP).outage_cache(LONG, 1 << 20)).await;
+            let identity = Identity::new().ignore_header("cookie");
+            let layer = configure(SingleflightLayer::new(redis, "shop").ttl(LONG).identity(identity));
+            let app = Router::new()
+                .route("/pages/{page}", get(show).put(write))
+                .route("/lagging/{page}", get(show).layer(layer.clone().verify(0.0)))
+                .route("/edit", put(write))
+                .layer(layer.clone())
+                .layer(map_request(hide_user));
+            site.replicas.push(app.with_state(Arc::clone(&site.data)));
+            site.layers.push(layer);
+        }
+        site
+    }
+
+    async fn get(&self, replica: usize, path: &str, header: Option<(&str, String)>) -> String {
+        let request = header.into_iter().fold(Request::get(path), |request, (name, value)| request.header(name, value));
+        let response = self.replicas[replica].clone().oneshot(request.body(Body::empty()).unwrap()).await.unwrap();
+        String::from_utf8(to_bytes(response.into_body(), 1024).await.unwrap().into()).unwrap()
+    }
+
+    /// Reads a page 20 times a second, each time with a new value of `header`. Returns the responses.
+    async fn browse(&self, seconds: usize, path: &str, header: Option<&str>) -> Vec<String> {
+        let mut texts = Vec::new();
+        for number in 0..20 * seconds {
+            texts.push(self.get(number % 2, path, header.map(|name| (name, format!("id=s3cret{number}")))).await);
+            sleep(50 * MS).await;
+        }
+        texts
+    }
+
+    fn run_job(&self) {
+        self.data.version.fetch_add(1, Relaxed);
+    }
+
+    fn take_executions(&self) -> u64 {
+        self.data.executions.swap(0, Relaxed)
+    }
+
+    fn findings(&self) -> Vec<String> {
+        let lines = self.log.take();
+        assert!(lines.iter().all(|line| !line.contains("s3cret")), "{lines:#?}");
+        lines.into_iter().filter(|line| line.contains("verify in the layer")).collect()
+    }
+
+    /// Fails unless there is a finding, at most one for each replica, and each contains this text.
+    #[track_caller]
+    fn assert_found(&self, text: &str) {
+        let lines = self.findings();
+        let is_expected = |line: &String| ["WARN", "\"/pages/{page}\"", text].iter().all(|part| line.contains(part));
+        assert!((1..=2).contains(&lines.len()) && lines.iter().all(is_expected), "{lines:#?}");
+    }
+}
+
+/// Fails if the change of a job stays unseen, also if all clients are signed in, or if the page is gone.
+#[tokio::test(start_paused = true)]
+async fn change_of_a_job_is_named_and_served() {
+    for share in [0.1, 1.0] {
+        for header in [None, Some("cookie"), Some("user-agent")] {
+            for (path, expected) in [("/pages/offers", "s3cret 1"), ("/pages/deleted", "")] {
+                let site = Site::new(|layer| layer.verify(share)).await;
+                site.browse(2, path, header).await;
+                site.run_job();
+
+                assert_eq!(site.browse(10, path, header).await.pop().unwrap(), expected, "{share} {header:?}");
+                site.assert_found("a job or another service");
+            }
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn finding_has_the_age_and_no_client_waits() {
+    let site = Site::new(|layer| layer.verify(1.0)).await;
+    site.get(0, "/pages/slow", None).await;
+    site.run_job();
+    sleep(42 * SECOND).await;
+
+    for replica in [0, 1, 0, 1] {
+        assert_eq!(takes(..10 * MS, site.get(replica, "/pages/slow", None)).await, "s3cret 0");
+        sleep(SECOND).await;
+    }
+    assert_eq!(site.take_executions(), 2, "the fleet has one lease");
+    sleep(30 * SECOND).await;
+    site.assert_found("an age of 42.0 s differs from the handler's in: body,");
+}
+
+/// Fails if a check between a commit and its invalidation is a finding, for any kind of invalidation.
+#[tokio::test(start_paused = true)]
+async fn racing_write_is_no_finding() {
+    let by_rule = Invalidation::new().route("PUT /edit", ["/pages/{page}"]);
+    for (path, invalidation) in [("/pages/offers", Invalidation::new()), ("/edit", by_rule)] {
+        for (status, invalidation) in [
+            ("200", invalidation.clone().expire()),
+            ("200", invalidation.clone()),
+            ("202", invalidation.clone()),
+            ("500", invalidation),
+        ] {
+            let site =
+                Site::new(|layer| layer.verify(1.0).stale_while_revalidate(LONG).invalidation(invalidation.clone()))
+                    .await;
+            site.browse(1, "/pages/offers", None).await;
+            let request = Request::put(path).header("x-status", status).body(Body::empty()).unwrap();
+            tokio::spawn(site.replicas[0].clone().oneshot(request));
+
+            assert_eq!(site.browse(12, "/pages/offers", None).await[20], "s3cret 1", "a check has seen the commit");
+            assert_eq!(site.findings(), [""; 0], "{path} {status} {invalidation:?}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn job_that_purges_is_no_finding() {
+    let site = Site::new(|layer| layer.verify(1.0)).await;
+    site.browse(1, "/pages/offers", None).await;
+    site.run_job();
+    site.browse(2, "/pages/offers", None).await;
+    site.layers[1].handle().purge_tags(["data"]).await.unwrap();
+
+    site.browse(10, "/pages/offers", None).await;
+    assert_eq!(site.findings(), [""; 0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn provisional_entry_is_no_finding() {
+    let site = Site::new(|layer| layer.verify(1.0).settle(20 * SECOND)).await;
+    site.layers[0].handle().purge_tags(["data"]).await.unwrap();
+    site.browse(8, "/pages/offers", None).await;
+    // The standby catches up.
+    site.run_job();
+
+    assert_eq!(site.browse(30, "/pages/offers", None).await.pop().unwrap(), "s3cret 1");
+    assert_eq!(site.findings(), [""; 0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn failure_and_opted_out_route_keep_their_entries() {
+    for path in ["/pages/failing", "/lagging/offers"] {
+        let site = Site::new(|layer| layer.verify(1.0)).await;
+        site.browse(1, path, None).await;
+        site.run_job();
+
+        assert_eq!(site.browse(10, path, None).await, ["s3cret 0"; 200]);
+        assert_eq!(site.findings(), [""; 0]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn clock_is_named_once_and_left_alone() {
+    for share in [0.05, 1.0] {
+        for path in ["/pages/nonce", "/pages/clock"] {
+            let site = Site::new(|layer| layer.verify(share)).await;
+            site.browse(30, path, Some("user-agent")).await;
+            site.take_executions();
+            site.browse(70, path, Some("user-agent")).await;
+
+            assert_eq!(site.take_executions(), 0);
+            site.assert_found("a clock, a nonce");
+        }
+    }
+}
+
+/// Fails if a personal page passes for a clock, or if checks keep publishing users' pages.
+#[tokio::test(start_paused = true)]
+async fn personal_page_keeps_its_warning_and_its_entry() {
+    for share in [0.05, 1.0] {
+        // A user in an extension cannot be told from changed data before the first check of each replica has stored its result.
+        for (header, most) in [("cookie", 1), ("authorization", 3)] {
+            let site = Site::new(|layer| layer.verify(share)).await;
+            let mut published = BTreeSet::new();
+            for _ in 0..2 {
+                published.extend(site.browse(55, "/pages/menu", Some(header)).await);
+                site.assert_found("may be personal");
+            }
+            assert!(published.len() <= most, "{share} {published:?}");
+        }
+    }
+}
+
+/// Fails if the page of a user replaces that for visitors, on a page that is too quiet for a witness.
+#[tokio::test(start_paused = true)]
+async fn quiet_personal_page_is_never_published() {
+    let site = Site::new(|layer| layer.verify(1.0)).await;
+    for user in [None, Some("id=ada"), Some("id=ada"), None, Some("id=bob")] {
+        assert_eq!(site.get(0, "/pages/menu", user.map(|user| ("cookie", user.into()))).await, "None None");
+        sleep(10 * SECOND).await;
+    }
+    assert!(site.findings().pop().unwrap().contains("may be personal"));
+}
+
+/// Fails if repetitions and witnesses exceed twice the share while a job keeps changing all pages.
+#[tokio::test(start_paused = true)]
+async fn executions_stay_below_twice_the_share() {
+    for (has_job, expected) in [(false, 280..320), (true, 300..600)] {
+        let site = Site::new(|layer| layer.verify(0.1)).await;
+        for number in 0..3025 {
+            if has_job && number % 150 == 0 {
+                site.run_job();
+            }
+            site.get(number % 2, &format!("/pages/{}", number % 25), None).await;
+            sleep(20 * MS).await;
+        }
+
+        let further = site.take_executions() - 25;
+        assert!(expected.contains(&further), "{further}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn queue_suspends_checks() {
+    let site = Site::new(|layer| layer.verify(1.0).max_executions(1)).await;
+    site.browse(1, "/pages/offers", None).await;
+    site.take_executions();
+    for number in 0..6 {
+        let request = Request::get(format!("/pages/slow?{number}")).body(Body::empty()).unwrap();
+        tokio::spawn(site.replicas[number % 2].clone().oneshot(request));
+    }
+    sleep(SECOND).await;
+
+    site.browse(24, "/pages/offers", None).await;
+    assert_eq!(site.take_executions(), 3, "only the queued misses have run");
+}
+
+#[tokio::test(start_paused = true)]
+async fn outage_copy_is_refreshed_without_a_finding() {
+    for (share, expected) in [(0.0, "s3cret 0"), (0.1, "s3cret 1")] {
+        let site = Site::new(|layer| layer.verify(share)).await;
+        site.browse(2, "/pages/offers", None).await;
+        site.server.kill();
+        site.run_job();
+
+        assert_eq!(site.browse(10, "/pages/offers", None).await[100..], [expected; 100]);
+        assert_eq!(site.findings(), [""; 0]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn work_without_redis_has_a_recent_write_if_the_database_lags() {
+    for (settle, expected) in [(Duration::ZERO, "standby"), (SECOND, "primary")] {
+        let site = Site::new(|layer| layer.verify(1.0).settle(settle)).await;
+        assert_eq!(site.browse(2, "/pages/server", None).await, ["standby"; 40]);
+        site.server.kill();
+
+        assert_eq!(site.get(0, "/pages/server?miss", None).await, expected);
+        assert_eq!(site.browse(2, "/pages/server", None).await.pop().unwrap(), expected);
+    }
+}
