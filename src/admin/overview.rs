@@ -2,7 +2,7 @@
 
 use std::{
     cmp::Reverse,
-    collections::{BTreeMap, BTreeSet, HashMap},
+    collections::{BTreeMap, HashMap},
     iter::repeat,
     time::Duration,
 };
@@ -10,7 +10,7 @@ use std::{
 use serde_json::{Value, json};
 
 use crate::monitor::{
-    Cause, Counts, Demand, Flight, Limit, Prediction, Report, STEP, SlowExecution, Subject, Verified, suggested_rule,
+    Advice, Cause, Counts, Demand, Flight, Limit, Prediction, Report, STEP, SlowExecution, Subject, Verified,
 };
 
 /// The duration of the history.
@@ -47,7 +47,9 @@ pub(super) fn overview(application: &str, own: Report, others: Vec<(Duration, Re
         "not_cached": causes(reports.iter().flat_map(|report| &report.not_cached)),
         "shadow": predictions(&reports),
         "verified": verified(&reports),
-        "rules": rules(&reports),
+        "waste": reports.iter().rev().flat_map(|report| report.waste.clone()).collect::<BTreeMap<_, _>>(),
+        "rules": advice(&reports, |advice| &advice.rules),
+        "rule_notes": advice(&reports, |advice| &advice.notes),
     })
 }
 
@@ -177,20 +179,11 @@ fn causes<'a>(causes: impl Iterator<Item = &'a Cause>) -> Vec<Value> {
     sums.into_iter().take(MAX_ROWS).map(cause).collect()
 }
 
-/// Returns the rules that shadow mode suggests for each layer: one for each write route, with all routes that changed after it.
-fn rules(reports: &[Report]) -> BTreeMap<&str, Vec<String>> {
-    let mut reads = BTreeMap::<_, BTreeSet<_>>::new();
-    for prediction in reports.iter().flat_map(|report| &report.shadow) {
-        for write in prediction.writes.keys() {
-            reads.entry((&*prediction.layer, write)).or_default().insert(&*prediction.route);
-        }
-    }
-
-    let mut rules = BTreeMap::<_, Vec<_>>::new();
-    for ((layer, write), reads) in reads {
-        rules.entry(layer).or_default().push(suggested_rule(write, reads));
-    }
-    rules
+/// Returns a part of the advice for each layer, from the replica with the most evidence. Each replica knows the writes and routes of all.
+fn advice(reports: &[Report], part: fn(&Advice) -> &[String]) -> BTreeMap<&str, &[String]> {
+    let mut all: Vec<_> = reports.iter().flat_map(|report| &report.advice).collect();
+    all.sort_by_key(|advice| advice.comparisons);
+    all.into_iter().map(|advice| (&*advice.layer, part(advice))).collect()
 }
 
 /// Returns what shadow mode has found for each route, on all replicas together.

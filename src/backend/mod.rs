@@ -95,7 +95,7 @@ pub use self::{
 };
 pub(crate) use crate::protocol::{
     validity::{Provenance, Stamp, Subject, Use, Validity, Windows, WriteNumber},
-    writes::{Write, WriteKind},
+    writes::{DEFAULT_WINDOW, Write, WriteKind},
 };
 pub use crate::{
     monitor::TraceId,

@@ -76,7 +76,7 @@ pub(crate) use self::{
     options::{MIN_LEASE_TTL, Options},
     recent::Recent,
     rollout::Rollout,
-    shadow::{Fingerprint, Hashes, Observed, Reporter, Sample, Shadow, Sharing, shadow_key},
+    shadow::{Fingerprint, Forecast, Hashes, Observed, Reporter, Sample, Shadow, Sharing, shadow_key},
     used_tags::UsedTags,
 };
 pub use self::{

@@ -37,6 +37,7 @@
 //! [invalidation](crate::docs::invalidation), [gRPC and clients](crate::docs::grpc_and_clients),
 //! [configuration](crate::docs::configuration) and [guarantees](crate::docs::guarantees).
 
+#[expect(clippy::disallowed_methods, reason = "relates the times of reads and writes")]
 mod audit;
 mod body;
 #[expect(clippy::disallowed_methods, reason = "ages count from now, and dates need the wall clock")]

@@ -48,6 +48,12 @@ pub(crate) enum Route {
     NotCached,
 }
 
+impl Route {
+    pub(crate) fn is_read(&self) -> bool {
+        !matches!(self, Self::Write(_) | Self::Bypass(BypassReason::Method | BypassReason::Content))
+    }
+}
+
 /// Decides where an HTTP request goes whose content is not part of its key. If it is coalesced, its head is then as a leader sends it.
 pub(crate) fn by_head(config: &Config, head: &mut Parts, is_body_empty: bool) -> Route {
     if config.invalidation.is_enabled && is_unsafe(&head.method) {

@@ -1,182 +1,71 @@
 //! Reports what a layer finds out about itself.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex},
-    time::Duration,
-};
-
-use tokio::time::Instant;
+use std::sync::{Arc, Mutex};
 
 #[cfg(feature = "admin")]
-use super::activity::{Report, Verified};
+use super::activity::{Advice, Report};
 use super::{
-    log::log,
-    metrics::Series,
-    shadow::{MAX_DERIVED_ROUTES, OTHER, is_due},
+    hints::{Hints, Severity},
+    suggestion::{Suggestion, Suggestions},
+    verified::{VerifiedRoute, VerifiedRoutes},
 };
 use crate::sync::lock;
-
-/// Why the handler's response differs from a cached one that no write has invalidated.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Finding {
-    Outdated,
-    /// Different requests for one key have different results.
-    Personal,
-    /// The same request has a new result each time.
-    Clock,
-}
-
-pub(crate) struct Difference {
-    /// The age of the cached response.
-    pub(crate) age: Duration,
-    /// The names of the parts that differ, such as `body`.
-    pub(crate) parts: String,
-}
 
 /// The findings of the layers with one name.
 #[derive(Debug)]
 pub(crate) struct AuditMonitor {
     layer: Arc<str>,
-    routes: Mutex<BTreeMap<Arc<str>, Arc<Mutex<Findings>>>>,
-}
-
-#[derive(Debug, Default)]
-struct Findings {
-    checks: u64,
-    differences: u64,
-    logged: Option<Instant>,
-    is_personal: bool,
-    has_clock: bool,
-    /// A response has stayed the same for longer than one with a clock would.
-    is_steady: bool,
-}
-
-/// The findings of `verify` for the route of a request.
-#[derive(Clone)]
-pub(crate) struct VerifiedRoute {
-    layer: Arc<str>,
-    name: Arc<str>,
-    /// The name, or [`OTHER`].
-    label: Arc<str>,
-    findings: Arc<Mutex<Findings>>,
+    verified: VerifiedRoutes,
+    /// Why the layer has saved little in its last sample of reads.
+    waste: Mutex<Option<String>>,
+    hints: Hints,
+    suggestions: Mutex<Suggestions>,
 }
 
 impl AuditMonitor {
     pub(crate) fn new(layer: &str) -> Self {
-        Self { layer: layer.into(), routes: Mutex::default() }
+        Self {
+            layer: layer.into(),
+            verified: VerifiedRoutes::new(layer),
+            waste: Mutex::default(),
+            hints: Hints::default(),
+            suggestions: Mutex::default(),
+        }
     }
 
-    /// Returns the route with this name. Clients can invent the names that the application has not declared.
+    /// Returns the findings of `verify` for a route.
     pub(crate) fn route(&self, name: &str, is_declared: bool) -> VerifiedRoute {
-        let mut routes = lock(&self.routes);
-        let has_room = is_declared || routes.len() < MAX_DERIVED_ROUTES || routes.contains_key(name);
-        let label: Arc<str> = if has_room { name } else { OTHER }.into();
-        let findings = Arc::clone(routes.entry(Arc::clone(&label)).or_default());
-        VerifiedRoute { layer: Arc::clone(&self.layer), name: name.into(), label, findings }
+        self.verified.route(name, is_declared)
+    }
+
+    /// Says why the layer spares only `percent` of its reads. The log has each `id` once.
+    pub(crate) fn report_waste(&self, id: &str, percent: usize, cause: &str) {
+        let message = format!("the layer {:?} saves only {percent} % of its reads, mainly because {cause}", self.layer);
+        self.hints.write(id, Severity::Warning, format_args!("{message}"));
+        *lock(&self.waste) = Some(message);
+    }
+
+    pub(crate) fn clear_waste(&self) {
+        *lock(&self.waste) = None;
+    }
+
+    pub(crate) fn suggest(&self, suggestion: Suggestion) {
+        lock(&self.suggestions).update(&self.layer, suggestion);
     }
 
     #[cfg(feature = "admin")]
     pub(super) fn add_to(&self, report: &mut Report) {
-        for (route, findings) in &*lock(&self.routes) {
-            let Findings { checks, differences, is_personal, has_clock, .. } = *lock(findings);
-            report.verified.push(Verified {
-                layer: self.layer.to_string(),
-                route: route.to_string(),
-                checks,
-                differences,
-                personal: is_personal,
-                clock: has_clock,
-            });
+        let layer = self.layer.to_string();
+        self.verified.add_to(report);
+        report.waste.extend(lock(&self.waste).clone().map(|cause| (layer.clone(), cause)));
+
+        let Suggestions { latest, given, .. } = &*lock(&self.suggestions);
+        for route in report.shadow.iter_mut().filter(|route| route.layer == layer) {
+            route.writes.retain(|write, _| !latest.cleared.contains(&(route.route.clone(), write.clone())));
         }
-    }
-}
-
-impl VerifiedRoute {
-    pub(crate) fn is_personal(&self) -> bool {
-        lock(&self.findings).is_personal
-    }
-
-    /// Returns whether all of its responses seem to have a clock.
-    pub(crate) fn is_left_alone(&self) -> bool {
-        let findings = lock(&self.findings);
-        findings.has_clock && !findings.is_steady && self.label == self.name
-    }
-
-    pub(crate) fn note_steady(&self) {
-        lock(&self.findings).is_steady = true;
-    }
-
-    pub(crate) fn note_personal(&self) {
-        let mut findings = lock(&self.findings);
-        // The first such warning must not wait behind one that has blamed a job.
-        if !std::mem::replace(&mut findings.is_personal, true) {
-            findings.logged = None;
-        }
-    }
-
-    pub(crate) fn count_check(&self) {
-        lock(&self.findings).checks += 1;
-        let labels = [("layer", &*self.layer), ("route", &self.label)];
-        Series::new("singleflight_verify_checks_total", &labels).counter().increment(1);
-        // Prometheus sees no increase when a counter appears with its first event.
-        for kind in ["outdated", "personal"] {
-            self.count_differences(kind, 0);
-        }
-    }
-
-    fn count_differences(&self, kind: &str, count: u64) {
-        let labels = [("layer", &*self.layer), ("route", &self.label), ("kind", kind)];
-        Series::new("singleflight_verify_differences_total", &labels).counter().increment(count);
-    }
-
-    pub(crate) fn report(&self, finding: Finding, difference: &Difference) {
-        let Self { layer, name, .. } = self;
-        let Difference { age, parts } = difference;
-        let (kind, causes) = match finding {
-            Finding::Clock => return self.report_clock(parts),
-            Finding::Outdated if !self.is_personal() => (
-                "outdated",
-                "the likely causes are a job or another service that writes without purging (call `Handle::apply_rules` or \
-                 `purge_tags` there), a rule that lacks this route as a target, a response that depends on something outside the key, \
-                 or a deploy; if the route is meant to lag by its TTL, set `verify(0.0)` on its clone",
-            ),
-            Finding::Outdated | Finding::Personal => {
-                self.note_personal();
-                (
-                    "personal",
-                    "its results differ between requests, so it may be personal and depend on something outside the key, and clients \
-                     receive each other's responses: stop ignoring the cookie or header that its handler reads, add it to the key, or \
-                     set `Identity::partition_by`; `verify` no longer replaces its entries",
-                )
-            }
-        };
-
-        self.count_differences(kind, 1);
-        let mut findings = lock(&self.findings);
-        findings.differences += 1;
-        let is_logged = is_due(&mut findings.logged);
-        drop(findings);
-
-        if is_logged {
-            log!(
-                WARN,
-                "verify in the layer {layer:?}, route {name:?}: a cached response with an age of {:.1} s differs from the handler's in: \
-                 {parts}, and no invalidation explains that; {causes}",
-                age.as_secs_f64()
-            );
-        }
-    }
-
-    fn report_clock(&self, parts: &str) {
-        let Self { layer, name, .. } = self;
-        if !std::mem::replace(&mut lock(&self.findings).has_clock, true) {
-            log!(
-                WARN,
-                "verify in the layer {layer:?}, route {name:?}: the same request gives a new result every second (in: {parts}), as with a \
-                 clock, a nonce or a counter, so such responses are no longer checked; if each client needs its own, send \
-                 `Cache-Control: private`, and otherwise set `verify(0.0)` on the route's clone"
-            );
+        let notes = [given.conditions.clone(), given.explanation(), given.open.clone()].concat();
+        if !notes.is_empty() {
+            report.advice.push(Advice { layer, rules: given.code(), notes, comparisons: given.comparisons });
         }
     }
 }

@@ -43,7 +43,14 @@ impl Inspections {
     }
 }
 
+/// Returns whether a warning can reach anybody, in the log or on the live page.
+#[inline]
+pub(crate) fn has_reader() -> bool {
+    cfg!(feature = "admin") || is_logged()
+}
+
 #[cfg(feature = "tracing")]
+#[inline]
 fn is_logged() -> bool {
     tracing::level_filters::LevelFilter::current() >= tracing::Level::WARN
 }

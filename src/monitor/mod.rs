@@ -44,7 +44,6 @@ mod outcome;
 mod process;
 #[expect(clippy::disallowed_methods, reason = "measures the time since a message")]
 mod repeats;
-mod rules;
 #[expect(clippy::disallowed_methods, reason = "measures the time since a message")]
 mod shadow;
 #[cfg(not(feature = "__monitor"))]
@@ -52,7 +51,10 @@ mod shadow;
 mod silent;
 #[cfg_attr(feature = "tracing", expect(clippy::disallowed_methods, reason = "measures how long a caller waits"))]
 mod span;
+#[expect(clippy::disallowed_methods, reason = "measures the time since a message")]
+mod suggestion;
 mod trace_id;
+mod verified;
 
 #[cfg(all(feature = "__monitor", feature = "redis"))]
 pub(crate) use self::backend::time_round_trip;
@@ -73,21 +75,23 @@ pub use self::trace_id::TraceId;
 #[cfg(feature = "admin")]
 pub(crate) use self::{
     activity::{
-        Cause, Counts, Demand, Flight, Limit, Prediction, Report, STEP, SlowExecution, Subject, Target, Verified,
+        Advice, Cause, Counts, Demand, Flight, Limit, Prediction, Report, STEP, SlowExecution, Subject, Target,
+        Verified,
     },
     fleet::Fleet,
     process::{Process, WaitingRequests},
-    rules::suggested_rule,
 };
 pub(crate) use self::{
-    audit::{AuditMonitor, Difference, Finding, VerifiedRoute},
+    audit::AuditMonitor,
     codec_failures::CodecMonitor,
     counts::{cannot_settle, change, count_purge, invalidation, lease, purge_overflow, retry_overflow, stream},
-    hints::{Hints, Inspections, Severity},
+    hints::{Hints, Inspections, Severity, has_reader},
     limit::{Holder, LimitMonitor},
     lock::{LockHold, LockMonitor},
     log::warn_of_setting,
     outcome::{ExecutionResult, IS_COUNTING, LeaseEvent, LimitUsage, Mismatch, RequestOutcome, StreamEvent},
     shadow::{ShadowMonitor, ShadowRoute},
     span::{CallerSpan, WorkTrace, in_current_span},
+    suggestion::Suggestion,
+    verified::{Difference, Finding, VerifiedRoute},
 };

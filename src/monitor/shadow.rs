@@ -13,7 +13,7 @@ use tokio::{
 
 #[cfg(feature = "admin")]
 use super::activity::Prediction;
-use super::{log::log, metrics::Series, outcome::Mismatch, rules::suggested_rule};
+use super::{log::log, metrics::Series, outcome::Mismatch};
 use crate::sync::{lock, read_lock, write_lock};
 
 /// The maximum number of routes that are derived from paths, which clients can invent.
@@ -252,24 +252,11 @@ impl ShadowRoute {
         !self.0.name.is_empty()
     }
 
-    /// Counts the write routes that have preceded a change of a response, and logs the rule for each one the first time.
+    /// Counts the write routes that have preceded a mismatch.
     pub(crate) fn changed_after(&self, writes: &[String]) {
-        let mut new: Vec<_> = writes.iter().map(String::as_str).collect();
-        let mut findings = self.findings();
-        let known = findings.writes.clone();
-        count_names(&mut findings.writes, &new);
-        new.retain(|write| !known.contains_key(*write) && findings.writes.contains_key(*write));
-        drop(findings);
-
-        if !new.is_empty() {
-            let rules: String = new.iter().map(|write| suggested_rule(write, [&*self.0.name])).collect();
-            log!(
-                WARN,
-                "shadow mode of {}: a cached response would be old after {}; add to the layer's `Invalidation`: {rules}",
-                self.subject(),
-                new.join(" or ")
-            );
-        }
+        // Writes beyond the journal's limit have no route. The live page of a release would make a catch-all rule of them.
+        let writes: Vec<_> = writes.iter().map(String::as_str).filter(|write| !write.starts_with('/')).collect();
+        count_names(&mut self.findings().writes, &writes);
     }
 
     /// Logs that a result has changed without a write, soon after it was computed for an invalidation.

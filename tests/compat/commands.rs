@@ -68,8 +68,8 @@ pub enum Command {
     RunSettling { key: Key, value: Value },
     /// Like `Invalidate`, with `settle`. -> `()`
     InvalidateSettling(Key),
-    /// The rules that the live page suggests for [`Layer::Journal`]. -> `Option<Vec<String>>`
-    SuggestedRules,
+    /// The write routes that the live page names beside a mismatch of [`Layer::Journal`]. -> `Option<Vec<String>>`
+    WritesBeforeMismatch,
 }
 
 /// The layers of a replica. Each derives its keys, or stores its responses, in another way.

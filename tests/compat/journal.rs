@@ -37,10 +37,10 @@ pub async fn assert_open(replica: &Replica, server: &Server) {
     add(replica, server, "DELETE", "/comments/7", "DELETE /comments/{id}").await;
     assert_eq!(observe(replica, &read("second")).await, Finding::Different);
 
-    let suggested = async || replica.ask::<Option<Vec<String>>>(Command::SuggestedRules).await;
-    until(true, async || suggested().await.is_some()).await;
+    let named = async || replica.ask::<Option<Vec<String>>>(Command::WritesBeforeMismatch).await;
+    until(true, async || named().await.is_some()).await;
     let routes = ["DELETE /comments/{id}", "POST /articles/{id}/favorite", "PUT /user"];
-    assert_eq!(suggested().await.unwrap(), routes.map(|route| format!(r#".route("{route}", ["/articles"])"#)));
+    assert_eq!(named().await.unwrap(), routes);
 }
 
 /// Sends a write, and waits until the index lists its route. `Command::Drain` does not wait for the journal.

@@ -28,6 +28,7 @@ mod monitoring;
 mod never_silent;
 mod outgoing;
 mod overload;
+mod savings;
 mod settings;
 mod shadow;
 mod shutdown;
@@ -35,3 +36,4 @@ mod spans;
 mod stacks;
 #[cfg(unix)]
 mod test_command;
+mod verify;

@@ -30,7 +30,7 @@ impl Metrics {
     }
 
     /// Returns the sum of all series of a metric that have these labels.
-    fn sum(&self, metric: &str, labels: &[(&str, &str)]) -> f64 {
+    pub(crate) fn sum(&self, metric: &str, labels: &[(&str, &str)]) -> f64 {
         let text = self.0.render();
         let has = |line: &str, (name, value): &(&str, &str)| line.contains(&format!("{name}=\"{value}\""));
         let lines = text.lines().filter(|line| line.split(['{', ' ']).next() == Some(metric));

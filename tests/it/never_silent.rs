@@ -41,8 +41,8 @@ async fn header_of_a_mesh_is_named_once() {
         for mode in [Mode::On, Mode::Shadow] {
             assert!(!shares(&cached(layer().mode(mode)), name, |number| format!("s3cret{number}")).await);
             let [line] = <[String; 1]>::try_from(log.take()).unwrap();
-            assert!(line.contains(&format!("set `Identity::ignore_header(\"{name}\")`")), "{line}");
-            assert!(line.contains("WARN") && !line.contains("s3cret"), "{line}");
+            assert!(line.contains(name) && line.contains("`Identity`") && !line.contains("ignore"), "{line}");
+            assert!(line.contains("INFO") && !line.contains("s3cret"), "{line}");
         }
 
         let mended = cached(layer().identity(Identity::new().ignore_header(name)));
@@ -59,7 +59,7 @@ async fn each_cookie_is_named_once() {
     let ignoring = |names: &[&str]| cached(layer().identity(Identity::new().ignore_cookies(names)));
 
     assert!(!shares(&ignoring(&["theme"]), "cookie", line).await);
-    log.assert(&[&["`Identity::ignore_cookies([\"_ga\"])`"], &["`Identity::ignore_cookies([\"_fbp\"])`"]]);
+    log.assert(&[&["INFO", "cookie \"_ga\""], &["INFO", "cookie \"_fbp\""]]);
     assert!(shares(&ignoring(&["theme", "_ga", "_fbp"]), "cookie", line).await);
     assert!(!shares(&ignoring(&[]), "cookie", |_| "s3cret".into()).await);
     let [line] = <[String; 1]>::try_from(log.take()).unwrap();
@@ -101,7 +101,7 @@ async fn header_that_splits_the_key_is_named_once() {
     for name in ["correlation_id", "x-forwarded-server"] {
         for mode in [Mode::On, Mode::Shadow] {
             assert!(!shares(&cached(layer().mode(mode)), name, |number| number.to_string()).await);
-            log.assert(&[&["WARN", &format!("set `RequestKey::ignore_forwarded([\"{name}\"])`")]]);
+            log.assert(&[&["INFO", name, "`RequestKey`"]]);
         }
 
         // Without a TTL, each request is a miss, and is inspected.
@@ -223,12 +223,12 @@ async fn grpc_method_that_never_matches_is_named_once() {
         sleep(secs(60)).await;
     }
     grpc::send(&right, grpc::request(&[("l5d-client-id", "web")], grpc::message("ada"))).await;
-    log.assert(&[&["`Identity::ignore_header(\"l5d-client-id\")`"]]);
+    log.assert(&[&["header \"l5d-client-id\""]]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn cookie_without_a_name_is_not_logged() {
     let log = Log::install();
     send(&cached(layer()), get_with(URI, "cookie", "c2VjcmV0IHRva2VuIHh5eg==")).await;
-    log.assert(&[&["WARN", "is malformed"]]);
+    log.assert(&[&["INFO", "is malformed"]]);
 }

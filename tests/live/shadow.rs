@@ -44,6 +44,15 @@ fn request(method: &str) -> Request<Body> {
     Request::builder().method(method).header("x-plan", "a value that must not be stored").body(Body::empty()).unwrap()
 }
 
+/// Returns all records as text.
+async fn records(server: &Server) -> String {
+    let mut text = String::new();
+    for key in server.run::<Vec<String>>(&["KEYS", "sf2:shop:*:r"]).await {
+        text += &String::from_utf8_lossy(&server.run::<Vec<u8>>(&["GET", &key]).await);
+    }
+    text
+}
+
 /// Fails if a read needs anything from Redis: it must be complete at its first poll.
 #[tokio::test]
 async fn read_does_not_wait_for_a_hanging_redis() {
@@ -73,11 +82,8 @@ async fn redis_has_neither_bodies_nor_values_of_headers() {
     let app = app(&server.url(), "1m").await;
     app.oneshot(request("GET")).await.unwrap().into_body().collect().await.unwrap();
 
-    let records = async || server.run::<Vec<String>>(&["KEYS", "sf2:shop:*:r"]).await;
-    until(true, async || !records().await.is_empty()).await;
-    let [key] = <[String; 1]>::try_from(records().await).unwrap();
-    let record = String::from_utf8_lossy(&server.run::<Vec<u8>>(&["GET", &key]).await).into_owned();
-    assert!(record.contains("x-plan") && !record.contains("must not"), "{record:?}");
+    until(true, async || records(&server).await.contains("x-plan")).await;
+    assert!(!records(&server).await.contains("must not"));
 }
 
 /// The reports of the example contain the number of their execution, like a nonce.
@@ -123,9 +129,9 @@ async fn page_shows_the_findings_of_all_replicas() {
     );
 }
 
-/// Fails if Redis does not carry the writes of one replica to another, or if the page does not show their rule.
+/// Fails if Redis does not carry the writes of one replica to another, or if the page does not show the advice.
 #[tokio::test]
-async fn page_shows_the_rule_for_a_write_on_another_replica() {
+async fn page_shows_the_advice_for_a_write_on_another_replica() {
     let server = Server::start();
     let version = Arc::new(AtomicUsize::new(0));
     let replica = async || {
@@ -142,15 +148,20 @@ async fn page_shows_the_rule_for_a_write_on_another_replica() {
     };
     let (writer, reader) = (replica().await, replica().await);
     let read = async || reader.clone().oneshot(request("GET")).await.unwrap().into_body().collect().await.unwrap();
-    let records = async || server.run::<Vec<String>>(&["KEYS", "sf2:shop:*:r"]).await.len();
 
     read().await;
-    until(1, records).await;
-    version.store(1, Ordering::Relaxed);
-    writer.clone().oneshot(Request::put("/items/7").body(Body::empty()).unwrap()).await.unwrap();
-    // The fingerprint, the write route and the index.
-    until(3, records).await;
-    read().await;
+    until(true, async || records(&server).await.contains("x-plan")).await;
+    let write = async || writer.clone().oneshot(Request::put("/items/7").body(Body::empty()).unwrap()).await.unwrap();
+    // A replica repeats its writes to the others only for a few seconds.
+    until(true, async || {
+        version.fetch_add(1, Ordering::Relaxed);
+        write().await;
+        read().await;
+        let data =
+            reader.clone().oneshot(Request::get("/singleflight?data").body(Body::empty()).unwrap()).await.unwrap();
+        String::from_utf8_lossy(&data.into_body().collect().await.unwrap().to_bytes()).contains(".everything()")
+    })
+    .await;
 
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let page = format!("http://{}/singleflight", listener.local_addr().unwrap());
@@ -159,10 +170,7 @@ async fn page_shows_the_rule_for_a_write_on_another_replica() {
     browser.goto(&page).await;
     browser.wait_until("document.querySelector('#shadow pre:not([hidden])')").await;
     let code = browser.execute("return document.querySelector('#shadow pre').textContent").await;
-    assert!(
-        code.as_str().unwrap().ends_with("Invalidation::new()\n    .route(\"PUT /items/{id}\", [\"/\"])"),
-        "{code}"
-    );
+    assert_eq!(code.as_str().unwrap().lines().nth(1), Some(".everything()"), "{code}");
 }
 
 #[tokio::test]

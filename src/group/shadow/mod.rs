@@ -15,5 +15,5 @@ pub(crate) use self::{
     fingerprint::{Fingerprint, Hashes},
     prediction::Shadow,
     sample::Sample,
-    trial::{Observed, Reporter, Sharing, shadow_key},
+    trial::{Forecast, Observed, Reporter, Sharing, shadow_key},
 };

@@ -18,7 +18,7 @@ use super::{
     fingerprint::{Fingerprint, FingerprintCodec},
     journal::Journal,
     overlaps::{Execution, Overlaps},
-    trial::{End, Observed, Reporter, Sharing, Trial},
+    trial::{End, Forecast, Observed, Reporter, Sharing, Trial},
 };
 use crate::{
     group::{
@@ -146,15 +146,22 @@ impl Shadow {
         }
 
         trial.route.request(trial.started);
+        end.inspect(|end| trial.request.conclude(&end.output, prediction.forecast(), [trial.started, end.at]));
         match (prediction, end) {
             (Prediction::Received { key, shared, source }, Some(end)) => {
                 let Some((execution, window)) = self.compare(trial, end, &key, &shared, source) else { return };
                 let age = execution.started.duration_since(execution.stored);
-                if shared.unchanged_refill.is_some() && age <= MAX_LAG {
+                let writes = if shared.unchanged_refill.is_some() && age <= MAX_LAG {
                     // The write that caused the refill needs no rule, so the window ends after it.
-                    Box::pin(self.name_lag(&trial.route, &key, &shared, execution, window.min(age))).await;
+                    Box::pin(self.name_lag(&trial.route, &key, &shared, execution, window.min(age))).await
                 } else if trial.route.has_path() {
-                    Box::pin(self.name_writes(&trial.route, window, trial.started)).await;
+                    Box::pin(self.writes_before(window, trial.started)).await
+                } else {
+                    return;
+                };
+                if !writes.is_empty() {
+                    trial.route.changed_after(&writes);
+                    trial.request.missed_write();
                 }
             }
             (Prediction::Uncacheable, end) => {
@@ -254,19 +261,19 @@ impl Shadow {
         }
     }
 
-    /// Reports the write routes that have succeeded in the `window` before a request that has `started` then.
-    async fn name_writes(&self, route: &ShadowRoute, window: Duration, started: Instant) {
+    /// Returns the write routes that have succeeded in the `window` before a request that has `started` then.
+    async fn writes_before(&self, window: Duration, started: Instant) -> Vec<String> {
         let mut writes = self.journal.routes_within(window, started).await;
         if writes.is_empty() {
             // A handler commits before it responds.
             sleep(WRITE_MARGIN).await;
             writes = self.journal.routes_within(window + WRITE_MARGIN, started).await;
         }
-        route.changed_after(&writes);
+        writes
     }
 
     /// Reports a `change` that came soon after the `refill` for an invalidation. Unless another write in the `window` before it explains
-    /// it, the refill has read data from before its write.
+    /// it, the refill has read data from before its write. Returns those other writes.
     async fn name_lag(
         &self,
         route: &ShadowRoute,
@@ -274,12 +281,12 @@ impl Shadow {
         refill: &Fingerprint,
         change: Execution,
         window: Duration,
-    ) {
+    ) -> Vec<String> {
         // A handler commits before it responds.
         sleep(WRITE_MARGIN).await;
         let writes = self.journal.routes_within(window, change.started).await;
         if !writes.is_empty() && route.has_path() {
-            return route.changed_after(&writes);
+            return writes;
         }
 
         // A result that keeps changing contains a clock or a counter.
@@ -294,6 +301,7 @@ impl Shadow {
         if is_steady && is_lasting {
             route.changed_after_refill();
         }
+        Vec::new()
     }
 }
 
@@ -309,6 +317,16 @@ enum Prediction {
     Uncacheable,
     /// By its own work without a flight, for this reason.
     Alone(&'static str),
+}
+
+impl Prediction {
+    fn forecast(&self) -> Forecast {
+        match self {
+            Self::Received { .. } | Self::Answered => Forecast::Shared,
+            Self::Led | Self::Uncacheable => Forecast::Executed,
+            Self::Alone(reason) => Forecast::Alone(reason),
+        }
+    }
 }
 
 /// Returns the work of a flight: it takes as long as the request's own work, and returns the fingerprint of its result.

@@ -47,11 +47,29 @@ pub(crate) trait Observed: Send + Sync + 'static {
     /// Returns who would receive a result.
     fn sharing(&self, output: &Self::Output) -> Sharing;
 
+    /// Receives the prediction for the request, with the start and the end of its own work.
+    fn conclude(&self, output: &Self::Output, forecast: Forecast, times: [Instant; 2]) {
+        let _ = (output, forecast, times);
+    }
+
+    /// Learns that the request would have received a result from before a write.
+    fn missed_write(&self) {}
+
     /// Returns whether an inner layer has handled the request, which then counts there.
     fn is_delegated(&self, output: &Self::Output) -> bool {
         let _ = output;
         false
     }
+}
+
+/// How a request would be answered.
+#[derive(Clone, Copy)]
+pub(crate) enum Forecast {
+    /// With the result of another request.
+    Shared,
+    Executed,
+    /// Without a flight, for this reason.
+    Alone(&'static str),
 }
 
 /// The callers that would receive a result.

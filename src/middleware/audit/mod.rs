@@ -1,6 +1,9 @@
-//! What a layer finds out about itself: whether its hits are right, and why it has so few.
+//! What a layer finds out about itself: whether its hits are right, why it has so few, and which rules its writes need.
 
-pub(super) mod sampler;
+pub(super) mod advice;
+mod notes;
+mod sampler;
+pub(super) mod savings;
 pub(super) mod verifier;
 
 use std::{
@@ -8,13 +11,15 @@ use std::{
     sync::{Arc, Mutex, Weak},
 };
 
-use self::verifier::Verifier;
+use self::{advice::Advisor, notes::Notes, savings::Savings, verifier::Verifier};
 use crate::{backend::AnyBackend, monitor::AuditMonitor, sync::lock};
 
 /// Shared by the layers with one name over one backend handle.
 pub(crate) struct Audit {
     pub(crate) monitor: Arc<AuditMonitor>,
     pub(crate) verifier: Arc<Verifier>,
+    pub(crate) savings: Arc<Savings>,
+    pub(crate) advisor: Arc<Advisor>,
 }
 
 #[derive(Default)]
@@ -32,7 +37,11 @@ impl Audit {
         let monitor = Arc::new(AuditMonitor::new(layer));
         #[cfg(feature = "admin")]
         backend.process_state().process.add_audit(&monitor);
-        let audit = Arc::new(Self { verifier: Arc::default(), monitor });
+        let notes = Notes { backend: backend.clone(), layer: layer.into() };
+        let savings = Arc::new(Savings::new(notes.clone(), Arc::clone(&monitor)));
+        let advisor = Arc::new(Advisor::new(notes, Arc::clone(&monitor)));
+
+        let audit = Arc::new(Self { verifier: Arc::default(), savings, advisor, monitor });
         audits.insert(layer.into(), Arc::downgrade(&audit));
         audit
     }

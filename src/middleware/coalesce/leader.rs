@@ -25,7 +25,10 @@ use crate::{
     group::{Start, StoredValue, UNKNOWN_FLIGHT, Uncoordinated, UsedTags, Work, WorkResult},
     key::Key,
     middleware::{
-        audit::verifier::{Seen, Sender},
+        audit::{
+            savings::Probe,
+            verifier::{Seen, Sender},
+        },
         body::{
             frames::AnyBody,
             recorder::{Recorded, Recording, least_length},
@@ -167,6 +170,7 @@ impl Leader<'_> {
     ) -> WorkResult<StoredResponse> {
         let config = &self.context.config;
         let route = KeptRoute::of(&request.head, config.semantics);
+        let probe = request.head.extensions.remove::<Probe>();
         let position = self.context.position();
         let destination = position.destination(&request.head, self.key);
         let flight = OuterFlight::start(&mut request.head, position);
@@ -199,10 +203,16 @@ impl Leader<'_> {
         // Boxed, so that this future stays small while it waits for the inner service.
         let result = Box::pin(self.conclude(result, cached, client, start, execution)).await;
         if let WorkResult::Value { value, fresh, stale, .. } = &result
-            && is_new
             && !fresh.saturating_add(*stale).is_zero()
         {
-            inspect_used_tags(config, &route, &used, value.tags());
+            if is_new {
+                inspect_used_tags(config, &route, &used, value.tags());
+            }
+            probe.inspect(|probe| probe.stored(self.key, fresh.saturating_add(*stale)));
+            let advisor = &self.context.audit.advisor;
+            if advisor.is_running() && config.takes_advice() {
+                advisor.add_cached_route(&route.name());
+            }
         }
         result
     }

@@ -12,13 +12,20 @@ use tokio::time::Instant;
 use super::sharing::{self, Occasion};
 use crate::{
     backend::Tag,
-    group::{Fingerprint, Observed, Reporter, Sharing, shadow_key},
+    group::{Fingerprint, Forecast, Observed, Reporter, Sharing, shadow_key},
     key::Key,
     middleware::{
+        audit::{
+            advice::{Execution, Span, id_of},
+            savings::Probe,
+            verifier::{Seen, Sender},
+        },
         body::tap::{Content, Tap, Tapped},
         context::Context,
         outcome::{BypassReason, Outcome},
-        request::{conditions::RequestConditions, identity::cookies::name_for_log},
+        request::{
+            conditions::RequestConditions, identity::cookies::name_for_log, route_name::route_name, target::original,
+        },
         response::{
             body_check::Verdict,
             caching::{Cacheability, declared_length},
@@ -45,6 +52,7 @@ pub(crate) struct Shadowed {
     /// As a leader would send it.
     head: request::Parts,
     conditions: RequestConditions,
+    probe: Option<Probe>,
 }
 
 /// Its own response, or `None` after an error of the inner service.
@@ -59,9 +67,15 @@ pub(crate) struct OwnResponse {
 }
 
 impl Shadowed {
-    pub(crate) fn new(context: Arc<Context>, key: &Key, head: request::Parts, conditions: RequestConditions) -> Self {
+    pub(crate) fn new(
+        context: Arc<Context>,
+        key: &Key,
+        mut head: request::Parts,
+        conditions: RequestConditions,
+    ) -> Self {
         context.config.inspect_method(&head);
-        Self { context, base: shadow_key(key), head, conditions }
+        let probe = context.probe(&mut head);
+        Self { context, base: shadow_key(key), head, conditions, probe }
     }
 
     /// Observes a response with this head. Returns the tap that reports it when its client has read the body, or `None` if it is
@@ -265,6 +279,55 @@ impl Observed for Shadowed {
             return self.refused(BypassReason::NoCache.text());
         }
         self.sharing_by_body(own, freshness, tags)
+    }
+
+    fn conclude(&self, output: &Output, forecast: Forecast, [start, end]: [Instant; 2]) {
+        let Context { config, audit, .. } = &*self.context;
+        let Some(own) = output.as_ref().filter(|_| self.probe.is_some() || config.takes_advice()) else { return };
+        let key = self.key();
+        let lifetime = match self.sharing(output) {
+            Sharing::Stored { fresh, stale, .. } => Some(fresh.saturating_add(stale)),
+            _ => None,
+        };
+
+        if let Some(probe) = self.probe.as_ref().filter(|_| !matches!(own.body, Tapped::Unfinished)) {
+            let outcome = match forecast {
+                Forecast::Shared => Outcome::Hit { age: Duration::ZERO },
+                Forecast::Executed => Outcome::Led,
+                Forecast::Alone(reason) if reason == BypassReason::Directive.text() => {
+                    Outcome::Bypassed(BypassReason::Directive)
+                }
+                Forecast::Alone(_) => Outcome::Bypassed(BypassReason::Shadow),
+            };
+            probe.answered(config, outcome, &own.head);
+            lifetime.inspect(|lifetime| probe.stored(&key, *lifetime));
+            if let Some(compare) = probe.compare(config, &own.head) {
+                compare(&own.body);
+            }
+        }
+
+        let status = own.head.status;
+        if !config.takes_advice() || status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS {
+            return;
+        }
+        let (route, _) = route_name(&self.head, config.semantics);
+        if lifetime.is_some() {
+            audit.advisor.add_cached_route(&route);
+        }
+        if let Some(digest) = self.digest(output) {
+            let execution = Execution {
+                route: &route,
+                key,
+                result: Seen { sender: Sender::of(&self.head.headers, &config.identity), digest },
+                span: Span { start, end, id: id_of(&route, original(&self.head).path()) },
+                is_cacheable: lifetime.is_some(),
+            };
+            audit.advisor.add_execution(&config.family, &execution);
+        }
+    }
+
+    fn missed_write(&self) {
+        self.context.audit.advisor.note_missed_write();
     }
 
     fn is_delegated(&self, output: &Output) -> bool {

@@ -106,6 +106,11 @@ impl Config {
         }
     }
 
+    /// Returns whether the rules that shadow mode suggests concern the responses of this layer.
+    pub(super) fn takes_advice(&self) -> bool {
+        matches!(self.semantics, ResponseSemantics::Http) && self.cache.is_caching()
+    }
+
     /// Returns whether reads that bypass need a permit.
     pub(super) fn limits_bypassed(&self) -> bool {
         self.limit_bypassed && self.limiter.is_some()

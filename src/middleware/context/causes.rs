@@ -4,7 +4,7 @@ use std::{collections::HashMap, sync::Mutex};
 
 use http::{
     HeaderMap, HeaderName, HeaderValue, StatusCode,
-    header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, COOKIE, VARY},
+    header::{ACCEPT, CONTENT_TYPE, COOKIE, VARY},
     request::Parts,
 };
 
@@ -19,6 +19,7 @@ use crate::{
             grpc_key::CallKeys,
             grpc_methods::UnlistedCalls,
             header_kind::{is_forwarding, selects_fragment},
+            key::KeyInputs,
             route_name::route_name,
         },
         response::semantics::ResponseSemantics,
@@ -40,6 +41,9 @@ const MAX_VALUES: usize = 4096;
 
 /// The length above which a header with tags is logged: half of what nginx allows for all headers, so that the warning comes first.
 const LONG_TAGS: usize = 2048;
+
+/// One request cannot show whether a bypass is a mistake. The audit of savings warns if it is.
+const PERSONAL: &str = "that is right for personal routes, and `Identity` declares the public ones, or shares per user with `partition_by`";
 
 /// The causes that a layer and its clones have found.
 #[derive(Debug, Default)]
@@ -84,10 +88,8 @@ impl Causes {
 
     /// Says what stays old after a write, if the layer caches and nothing tells it what its writes change.
     pub(crate) fn inspect_write(&self, config: &Config) {
-        let cache = &config.cache;
-        let caches = !cache.ttl.is_zero() || !cache.stale_while_revalidate.is_zero() || cache.http.is_some();
         let has_rules = config.family.rules().is_some() || config.invalidation.is_customized();
-        if !caches || has_rules || config.tags.is_used() || config.rollout.mode() == Mode::Off {
+        if !config.cache.is_caching() || has_rules || config.tags.is_used() || config.rollout.mode() == Mode::Off {
             return;
         }
         let layer = &config.keys.layer;
@@ -163,43 +165,32 @@ impl Causes {
     }
 
     fn name_cookie(&self, layer: &str, name: Option<&str>) {
-        match name.filter(|name| name.len() <= MAX_NAME) {
-            Some(name) => self.hints.write(
-                ("cookie", name),
-                Severity::Warning,
-                format_args!(
-                    "requests bypass the layer {layer:?}, because their cookie {name:?} may identify a user: if no handler reads it, \
-                     set `Identity::ignore_cookies([{name:?}])`"
-                ),
-            ),
-            None => self.hints.write(
-                "malformed cookie",
-                Severity::Warning,
-                format_args!(
-                    "requests bypass the layer {layer:?}, because their header \"cookie\" is malformed: if no handler reads any cookie, \
-                     set `Identity::ignore_header(\"cookie\")`"
-                ),
-            ),
-        }
+        let name = name.filter(|name| name.len() <= MAX_NAME);
+        let cause = match name {
+            Some(name) => format!("cookie {name:?} may identify a user"),
+            None => "header \"cookie\" is malformed".into(),
+        };
+        self.hints.write(
+            ("cookie", name),
+            Severity::Info,
+            format_args!("requests bypass the layer {layer:?}, because their {cause}: {PERSONAL}"),
+        );
     }
 
     fn name_header(&self, layer: &str, name: &HeaderName, reason: BypassReason) {
         if name.as_str().len() > MAX_NAME {
             return;
         }
-        let (effect, otherwise) = match reason {
-            BypassReason::Override => ("replace the method or the URI", ""),
-            _ => ("identify a user", "; to share per user, set `Identity::partition_by`"),
+        let (effect, remedy) = match reason {
+            BypassReason::Override => {
+                ("replace the method or the URI", "`Identity` declares headers that no handler reads")
+            }
+            _ => ("identify a user", PERSONAL),
         };
-        // Few services are surprised by that one.
-        let severity = if *name == AUTHORIZATION { Severity::Info } else { Severity::Warning };
         self.hints.write(
             ("header", name),
-            severity,
-            format_args!(
-                "requests bypass the layer {layer:?}, because their header {name:?} may {effect}: if no handler reads it, set \
-                 `Identity::ignore_header({name:?})`{otherwise}"
-            ),
+            Severity::Info,
+            format_args!("requests bypass the layer {layer:?}, because their header {name:?} may {effect}: {remedy}"),
         );
     }
 
@@ -211,17 +202,17 @@ impl Causes {
         if !is_http || !self.misses.is_due() || !head.headers.keys().any(is_forwarding) {
             return;
         }
-        let Some((uri, forwarded)) = config.keys.forwarded(head) else { return };
+        let Some(KeyInputs { uri, forwarded, .. }) = config.keys.inputs(head) else { return };
+        let uri = uri.digest();
 
         let layer = &config.keys.layer;
         for (name, hash) in forwarded {
             if !selects_fragment(name) && name.as_str().len() <= MAX_NAME && self.has_changed(uri, name, hash) {
                 self.hints.write(
-                    ("key", name),
-                    Severity::Warning,
+                    ("key", name), Severity::Info,
                     format_args!(
                         "requests for one URI do not share a response in the layer {layer:?}, because their header {name:?} differs and \
-                         is part of the key: if no handler reads it, set `RequestKey::ignore_forwarded([{name:?}])`"
+                         is part of the `RequestKey` by default"
                     ),
                 );
             }

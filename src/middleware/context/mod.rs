@@ -22,7 +22,7 @@ use http::{HeaderMap, request::Parts};
 use self::known_variants::KnownVariants;
 use self::{causes::Causes, refusals::Refusals, variants::Variants};
 use super::{
-    audit::Audit,
+    audit::{Audit, savings::Probe},
     body::{
         frames::AnyBody,
         recorder::{Recorded, Recording, least_length},
@@ -249,6 +249,12 @@ impl Context {
     /// Returns the room for a body that is shared while it is produced.
     pub(crate) fn space(&self) -> Space {
         Space::new(&self.storage, &self.config.limits)
+    }
+
+    /// Returns the probe of a read, if the audit of savings samples it.
+    #[inline]
+    pub(crate) fn probe(&self, head: &mut Parts) -> Option<Probe> {
+        Probe::draw(&self.audit.savings, &self.config, head)
     }
 
     /// Returns whether work that no client needs may start.

@@ -15,7 +15,7 @@ use super::{
     target::{host, mount, original, overrides_host, plain_host, sent_authorities, strips, upstream},
 };
 use crate::{
-    key::{Digest, Key, KeyBuilder},
+    key::{Key, KeyBuilder},
     middleware::{outcome::BypassReason, strings::Strings},
     semantics::headers::header_name,
 };
@@ -366,6 +366,17 @@ pub(crate) struct CallKey<'a> {
     pub(super) variant: Option<Key>,
 }
 
+/// The parts of a request that are in its key.
+pub(crate) struct KeyInputs<'a> {
+    pub(crate) uri: Key,
+    /// Without the ignored parameters.
+    pub(crate) query: String,
+    /// The forwarding headers that are in the key by default, each with a hash of its value.
+    pub(crate) forwarded: Vec<(&'a HeaderName, u64)>,
+    /// The headers that the application has added.
+    pub(crate) added: Vec<HeaderName>,
+}
+
 /// Makes the keys of a layer.
 #[derive(Clone)]
 pub(crate) struct Keys {
@@ -438,15 +449,20 @@ impl Keys {
         Some(self.start(head, Scan::of(&head.headers))?.primary(&self.layer))
     }
 
-    /// Returns the digest of a request's URI, and a hash of each forwarding header that is part of its key by default.
-    pub(crate) fn forwarded<'a>(&self, head: &'a Parts) -> Option<(Digest, Vec<(&'a HeaderName, u64)>)> {
+    /// Returns what the key of a request consists of.
+    pub(crate) fn inputs<'a>(&self, head: &'a Parts) -> Option<KeyInputs<'a>> {
         let key = self.start(head, Scan::of(&head.headers))?;
         let hash = |name: &HeaderName| {
             let lines = head.headers.get_all(name).iter().map(|line| key.forwarded_value(name, line.as_bytes()));
             lines.fold(0, |hash, line| xxh3_64_with_seed(&line, hash))
         };
         let names = key.forwarded_names().into_iter().filter(|name| !key.headers.contains(name));
-        Some((key.primary(&self.layer).digest(), names.map(|name| (name, hash(name))).collect()))
+        Some(KeyInputs {
+            uri: key.primary(&self.layer),
+            query: key.query.as_ref().map_or_else(|| key.uri.query().unwrap_or_default().into(), SelectedQuery::text),
+            forwarded: names.map(|name| (name, hash(name))).collect(),
+            added: key.headers,
+        })
     }
 
     /// Returns the headers that the application has added to the key of a request.

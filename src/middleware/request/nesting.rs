@@ -138,15 +138,13 @@ pub(crate) fn mark_bypass(extensions: &mut Extensions, layer: &Arc<Position>, ex
     }
 }
 
-/// Shows whether a request that bypasses has reached an inner layer that decides about it.
+/// Shows whether a request has reached an inner layer that decides about it.
 #[derive(Clone, Default)]
 pub(crate) struct Receipt(Arc<AtomicBool>);
 
 impl Receipt {
     pub(crate) fn attach(extensions: &mut Extensions) -> Self {
-        let receipt = Self::default();
-        extensions.insert(receipt.clone());
-        receipt
+        extensions.get_or_insert_default::<Self>().clone()
     }
 
     pub(crate) fn has_reached_inner_layer(&self) -> bool {

@@ -62,6 +62,11 @@ pub(crate) struct CacheConfig {
 const MAX_NEGATIVE_TTL: Duration = Duration::from_secs(5);
 
 impl CacheConfig {
+    /// Returns whether the layer does more than coalesce.
+    pub(crate) fn is_caching(&self) -> bool {
+        !self.ttl.is_zero() || !self.stale_while_revalidate.is_zero() || self.http.is_some()
+    }
+
     /// Returns the TTL of a gRPC error that the application shares.
     pub(crate) fn negative_ttl(&self) -> Duration {
         MAX_NEGATIVE_TTL.min(self.ttl / 10)

@@ -11,7 +11,7 @@ use crate::{
     group::{Mode, Read},
     key::Key,
     middleware::{
-        audit::verifier::Chosen,
+        audit::{savings::Probe, verifier::Chosen},
         body::{reply_body::Reply, request_body::RequestBody},
         coalesce::{
             bypass::{call_alone, call_with_permit},
@@ -41,16 +41,20 @@ pub(super) fn dispatch<S: InnerService<B, R>, B: Send + 'static, R: InnerBody>(
     body: B,
     route: Route,
 ) -> ResponseFuture<S, B, R> {
+    let probe = if route.is_read() { context.probe(&mut head) } else { None };
     let mut remote_key = None;
     if let Route::Coalesce(base, conditions) = &route
         && let Some(key) = hit_key(context, base, conditions, &head)
     {
         if let Some(chosen) = choose(context, &key) {
             let request = InnerRequest::new(inner.clone(), head, body);
-            return ResponseFuture::erased(answer(Arc::clone(context), route, request, Some(chosen)));
+            return ResponseFuture::erased(answer(Arc::clone(context), route, request, Some(chosen), probe));
         }
         if let Some(mut response) = local_hit(context, &key, conditions, &head.headers) {
             inspect_hit(context, conditions, &head, &response);
+            if let Some(probe) = probe {
+                probe.watch(&context.config, &mut response);
+            }
             let monitored = finish_hit(context, &head, &mut response);
             return ResponseFuture::answered(response, monitored);
         }
@@ -63,7 +67,7 @@ pub(super) fn dispatch<S: InnerService<B, R>, B: Send + 'static, R: InnerBody>(
     match (route, remote_key) {
         (Route::Bypass(reason), _) => {
             context.check_rules_for_read(&mut head);
-            let bypass = Bypass::new(context, &mut head, reason);
+            let bypass = Bypass::new(context, &mut head, reason, probe);
             ResponseFuture::bypassed(inner, head, body, bypass)
         }
         (Route::Coalesce(base, conditions), Some(key)) => {
@@ -74,7 +78,7 @@ pub(super) fn dispatch<S: InnerService<B, R>, B: Send + 'static, R: InnerBody>(
                 let read = match remote_hit(&context, &base, &key, &conditions, &head.headers).await {
                     Ok(response) => {
                         inspect_hit(&context, &conditions, &head, &response);
-                        return finish_request(&context, monitored, Ok(response));
+                        return finish_request(&context, monitored, probe, Ok(response));
                     }
                     Err(read) => Box::new((tag_route(&context.config.keys.layer, &head, key), read)),
                 };
@@ -83,12 +87,16 @@ pub(super) fn dispatch<S: InnerService<B, R>, B: Send + 'static, R: InnerBody>(
                 let request = InnerRequest::new(inner, head, body);
                 let result =
                     after_read(Miss::new(&context, base, conditions, request, started, &mut monitored), read).await;
-                finish_request(&context, monitored, result)
+                finish_request(&context, monitored, probe, result)
             }))
         }
-        (route, _) => {
-            ResponseFuture::erased(answer(Arc::clone(context), route, InnerRequest::new(inner, head, body), None))
-        }
+        (route, _) => ResponseFuture::erased(answer(
+            Arc::clone(context),
+            route,
+            InnerRequest::new(inner, head, body),
+            None,
+            probe,
+        )),
     }
 }
 
@@ -133,12 +141,13 @@ fn answer(
     route: Route,
     request: Box<InnerRequest>,
     chosen: Option<Chosen>,
+    probe: Option<Probe>,
 ) -> PendingReply<'static> {
     Box::pin(async move {
         let path = || if let Route::NotCached = route { "" } else { original(&request.head).path() };
         let mut monitored = context.monitor.request(path);
         let result = follow_route(&context, route, request, chosen, monitored.started(), &mut monitored).await;
-        finish_request(&context, monitored, result)
+        finish_request(&context, monitored, probe, result)
     })
 }
 
@@ -214,10 +223,14 @@ async fn answer_chosen(miss: &mut Miss<'_>, chosen: Chosen, uses_parts: bool) ->
 pub(super) fn finish_request(
     context: &Context,
     mut monitored: MonitoredRequest,
+    probe: Option<Probe>,
     mut result: ReplyResult,
 ) -> ReplyResult {
     match &mut result {
         Ok(response) => {
+            if let Some(probe) = probe {
+                probe.watch(&context.config, response);
+            }
             context.causes.inspect_tags(&context.config, response.headers(), CACHE_GROUPS, "CacheTags");
             finish_response(context, &mut monitored, response);
         }

@@ -17,6 +17,7 @@ use tower::{Service, util::Oneshot};
 use crate::{
     group::Reporter,
     middleware::{
+        audit::savings::Probe,
         body::{
             reply_body::{Reply, ReplyBody},
             response_body::ResponseBody,
@@ -68,11 +69,18 @@ pub(super) struct Bypass {
     pub(super) monitored: Option<(MonitoredRequest, MonitoredExecution)>,
     /// Receives the response in shadow mode.
     pub(super) reporter: Option<Reporter<Shadowed>>,
+    /// With the reason for which the request bypasses in the mode "on".
+    pub(super) probe: Option<(Probe, BypassReason)>,
 }
 
 impl Bypass {
     /// Counts a request that bypasses in the mode "on".
-    pub(super) fn new(context: &Arc<Context>, head: &mut request::Parts, reason: BypassReason) -> Self {
+    pub(super) fn new(
+        context: &Arc<Context>,
+        head: &mut request::Parts,
+        reason: BypassReason,
+        probe: Option<Probe>,
+    ) -> Self {
         let mut monitored = context.monitor.request(|| original(head).path());
         let execution = count_alone(context, head, reason, &mut monitored);
         Self {
@@ -82,6 +90,7 @@ impl Bypass {
             route: route_of_bypass(&context.config, head),
             monitored: Some((monitored, execution)),
             reporter: None,
+            probe: probe.map(|probe| (probe, reason)),
         }
     }
 
@@ -92,9 +101,12 @@ impl Bypass {
         }
     }
 
-    /// Adds the reason to the head of the response. Returns the tap for its body, if shadow mode observes that.
+    /// Adds the reason to the head of the response. Returns the tap for its body, if that is compared.
     fn finish(&mut self, head: &mut response::Parts, is_body_empty: bool) -> Option<Box<Tap>> {
-        let tap = self.reporter.take().and_then(|reporter| Shadowed::tap(reporter, head, is_body_empty));
+        let tap = match self.probe.take() {
+            Some((probe, reason)) => probe.tap(&self.context.config, Outcome::Bypassed(reason), head),
+            None => self.reporter.take().and_then(|reporter| Shadowed::tap(reporter, head, is_body_empty)),
+        };
         if let Some(route) = &self.route {
             inspect_ignored_purge(&self.context.config, route, &head.extensions);
         }

@@ -160,8 +160,9 @@ where
         ResponseFuture::erased(Box::pin(async move {
             let mut monitored = context.monitor.request(|| original(&head).path());
             let (route, body) = route::by_content(&context, &body_key, &mut head, body).await;
+            let probe = if route.is_read() { context.probe(&mut head) } else { None };
             let result = dispatch_after_body(&context, inner, head, body, route, &mut monitored).await;
-            finish_request(&context, monitored, result)
+            finish_request(&context, monitored, probe, result)
         }))
     }
 }
@@ -209,6 +210,7 @@ where
         let calls = Arc::clone(calls);
         ResponseFuture::erased(Box::pin(async move {
             let mut monitored = context.monitor.request(|| original(&head).path());
+            let probe = context.probe(&mut head);
             let result = async {
                 let (route, body) = route::grpc_call(&context.config, &calls, bypass, deadline, &mut head, body).await;
                 dispatch_after_body(&context, inner, head, body, route, &mut monitored).await
@@ -220,7 +222,7 @@ where
                     result.map(|response| response.map(|body| body.with_deadline(deadline)))
                 }
             };
-            finish_request(&context, monitored, result)
+            finish_request(&context, monitored, probe, result)
         }))
     }
 }

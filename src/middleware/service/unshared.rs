@@ -170,11 +170,17 @@ impl<'a> OffOrShadow<'a> {
         if routed.is_some() {
             self.context.check_rules_for_read(head);
         }
+        let mut probe = None;
         let reporter = routed.and_then(|(route, copy)| {
             match route {
                 Route::Coalesce(key, conditions) => return self.shadow_flight(&key, copy, conditions),
-                Route::Bypass(reason) | Route::LimitedBypass(reason) => self.count_bypass(head, reason),
-                Route::NotCached => self.count_bypass(head, BypassReason::OnlyIfCached),
+                Route::Bypass(reason) | Route::LimitedBypass(reason) => {
+                    // The sample of keys must not shift the mix of requests towards bypasses.
+                    if self.count_bypass(head, reason) && route.is_read() {
+                        probe = self.context.probe(head).map(|probe| (probe, reason));
+                    }
+                }
+                Route::NotCached => _ = self.count_bypass(head, BypassReason::OnlyIfCached),
                 Route::Write(_) => {}
             }
             None
@@ -185,20 +191,35 @@ impl<'a> OffOrShadow<'a> {
         let execution = monitored.call_alone(reason.text());
         mark_bypass(&mut head.extensions, self.context.position(), &execution);
         let context = Arc::clone(self.context);
-        Bypass { reason, context, changes_headers: false, route, monitored: Some((monitored, execution)), reporter }
+        Bypass {
+            reason,
+            context,
+            changes_headers: false,
+            route,
+            monitored: Some((monitored, execution)),
+            reporter,
+            probe,
+        }
     }
 
     fn shadow_flight(self, key: &Key, head: Parts, conditions: RequestConditions) -> Option<Reporter<Shadowed>> {
         let config = &self.context.config;
-        let shadow = self.shadow().filter(|_| config.rollout.sample.contains(|| key.primary().canonical()))?;
+        let shadow = self.shadow()?;
+        if !config.rollout.sample.contains(|| key.primary().canonical()) {
+            if config.takes_advice() {
+                self.context.audit.advisor.add_cached_route(&route_name(&head, config.semantics).0);
+            }
+            return None;
+        }
         self.context.causes.inspect_key(config, &head);
 
         let route = self.route(shadow, &head);
         shadow.observe(Shadowed::new(Arc::clone(self.context), key, head, conditions), route, &config.limits.options)
     }
 
-    fn count_bypass(self, head: &Parts, reason: BypassReason) {
-        let Some(shadow) = self.shadow() else { return };
+    /// Returns whether shadow mode observes the request.
+    fn count_bypass(self, head: &Parts, reason: BypassReason) -> bool {
+        let Some(shadow) = self.shadow() else { return false };
         let Context { config, causes, .. } = &**self.context;
         causes.inspect_bypass(config, reason, head);
 
@@ -207,9 +228,11 @@ impl<'a> OffOrShadow<'a> {
             Some(key) => key.canonical().to_vec(),
             None => original(head).path().into(),
         };
-        if config.rollout.sample.contains(key) {
+        let is_observed = config.rollout.sample.contains(key);
+        if is_observed {
             self.route(shadow, head).bypass(reason.text());
         }
+        is_observed
     }
 
     fn route(self, shadow: &Shadow, head: &Parts) -> ShadowRoute {

@@ -19,6 +19,7 @@ use tokio::{
 };
 
 use super::{
+    audited::Audited,
     call::purge_before_status,
     ending::{End, ReadAhead},
     posted::store_posted,
@@ -137,6 +138,7 @@ pub(crate) fn change(
         accept_decodable(&mut head.headers);
     }
     let is_call = head.method == Method::POST && is_grpc(&head.headers);
+    Audited::attach(head);
     let effect = Effect::note_write(&mut head.extensions);
     let target = Arc::new(Target { context, head: head.clone() });
     let is_sent = Arc::new(AtomicBool::new(false));

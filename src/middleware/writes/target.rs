@@ -15,7 +15,7 @@ use http::{
 };
 use tokio::{runtime::Handle as Runtime, time::sleep};
 
-use super::shadowed::note_write;
+use super::audited::{count_write, note_write};
 use crate::{
     backend::{Purge, Tag, Write, WriteKind},
     key::Key,
@@ -51,12 +51,12 @@ pub(super) struct Target {
 impl Target {
     /// Invalidates the cached responses after this response, also if the future is dropped after its first poll.
     pub(super) async fn invalidate(&self, response: &response::Parts) {
+        note_write(&self.context, &self.head, response);
         let status = response.status;
         let named = response.extensions.get();
         let response = &response.headers;
 
         invalidation("request");
-        note_write(&self.context, &self.head);
         if named.is_none() && !response.contains_key(CACHE_GROUP_INVALIDATION) {
             self.context.causes.inspect_write(&self.context.config);
         }
@@ -66,7 +66,9 @@ impl Target {
         self.context.causes.inspect_tags(&self.context.config, response, CACHE_GROUP_INVALIDATION, "PurgeTags");
 
         let kind = if status == StatusCode::ACCEPTED { WriteKind::Accepted } else { self.kind_of_success() };
-        self.apply(kind, self.keys(status, response), self.tags(status, response, named)).await;
+        let tags = self.tags(status, response, named);
+        count_write(&self.context, &self.head, tags.as_deref());
+        self.apply(kind, self.keys(status, response), tags).await;
     }
 
     /// Lets the cached responses expire after a write of unknown outcome. `response` has the headers of its response, if any.
@@ -119,7 +121,9 @@ impl Target {
 
     /// Purges what the rules name for this request, whatever its response is.
     pub(super) async fn purge_by_rules(&self) {
-        self.purge(self.tags_of_rules(None), self.kind_of_success()).await;
+        let tags = self.tags_of_rules(None);
+        count_write(&self.context, &self.head, Some(&tags));
+        self.purge(tags, self.kind_of_success()).await;
     }
 
     /// Purges tags in one round trip, within the time limit for the backend. After that it continues.

@@ -14,7 +14,7 @@ pub(super) use self::{
 };
 pub(crate) use self::{
     paths::Target,
-    report::{Cause, Counts, Demand, Flight, Limit, Prediction, Report, SlowExecution, Subject, Verified},
+    report::{Advice, Cause, Counts, Demand, Flight, Limit, Prediction, Report, SlowExecution, Subject, Verified},
 };
 
 /// The duration of one step in the history.

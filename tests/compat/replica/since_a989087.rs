@@ -38,10 +38,13 @@ impl Replica {
                 reply(Served { outcome: Outcome::from(shared.source).to_string(), content: shared.value })
             }
             Command::InvalidateSettling(key) => reply(self.settling_group().invalidate(&key).await?),
-            Command::SuggestedRules => {
+            Command::WritesBeforeMismatch => {
                 let page = LivePage::new(self.redis.clone()).oneshot(Request::get("/?data").body(())?).await?;
                 let data: serde_json::Value = serde_json::from_slice(&page.collect().await?.to_bytes())?;
-                reply(&data["rules"]["journal"])
+                let mut routes = data["shadow"].as_array().into_iter().flatten();
+                let writes =
+                    routes.find_map(|route| route["writes"].as_object().filter(|_| route["layer"] == "journal"));
+                reply(writes.map(|writes| writes.keys().collect::<Vec<_>>()))
             }
             Command::Parse(Settings::Idempotency, file) => reply(error::<IdempotencySettings>(&file)),
             other => return Err(format!("this release has no {other:?}").into()),

@@ -65,7 +65,7 @@ impl Site {
     /// Returns whether the log has named `settle`, and whether it has named a rule.
     fn remedies(&self) -> (bool, bool) {
         let lines = self.log.take().concat();
-        (lines.contains("set `settle`"), lines.contains(".route("))
+        (lines.contains("set `settle`"), lines.contains(".everything()"))
     }
 
     async fn mismatches(&self) -> u64 {

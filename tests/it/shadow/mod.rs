@@ -1,6 +1,8 @@
 //! The modes "off" and "shadow".
 
+mod advice;
 mod group;
+mod job_board;
 mod lag;
 mod mismatches;
 mod prediction;
@@ -26,7 +28,7 @@ async fn read(app: &Router, request: Request) -> String {
 }
 
 /// Returns the data of the live page, for all replicas.
-async fn page_data(memory: &Memory) -> Value {
+pub(crate) async fn page_data(memory: &Memory) -> Value {
     // The page reuses the reports of other replicas for a moment.
     sleep(secs(1)).await;
     let page = Router::new().fallback_service(LivePage::new(memory.clone()));

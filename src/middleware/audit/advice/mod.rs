@@ -1,0 +1,228 @@
+//! The rules of invalidation that shadow mode suggests.
+//!
+//! Each execution is compared with the previous one of its page, so that changes show even where `everything()` prevents a mismatch.
+
+mod blame;
+mod evidence;
+mod exchange;
+mod patterns;
+mod plan;
+mod timeline;
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc, Mutex, MutexGuard, Weak,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use tokio::{
+    runtime::Handle as Runtime,
+    task::JoinHandle,
+    time::{Instant, sleep},
+};
+
+use self::{
+    evidence::{Evidence, Page},
+    exchange::{Note, Outbox, TICK, exchange},
+    plan::Situation,
+    timeline::Timeline,
+};
+pub(crate) use self::{
+    patterns::id_of,
+    timeline::{Span, Traits},
+};
+use super::{notes::Notes, verifier::Seen};
+use crate::{
+    group::Recent,
+    key::{Digest, Key},
+    middleware::config::family::Family,
+    monitor::AuditMonitor,
+    sync::lock,
+};
+
+const MAX_CACHED_ROUTES: usize = 256;
+const MAX_PAGES: usize = 16_384;
+
+/// The time in which a write on another replica has responded, and its note has arrived.
+const DELAY: Duration = Duration::from_secs(6);
+
+/// The time without a request in shadow mode after which the advisor stops.
+const IDLE: Duration = Duration::from_secs(300);
+
+/// Collects the evidence of a layer and its clones, and reviews it in a task.
+pub(crate) struct Advisor {
+    notes: Notes,
+    monitor: Arc<AuditMonitor>,
+    is_running: AtomicBool,
+    /// Separate from the evidence, so that no write waits for a review.
+    inbox: Mutex<Inbox>,
+    state: Mutex<State>,
+    pages: Recent<Digest, Page, MAX_PAGES>,
+}
+
+#[derive(Default)]
+struct Inbox {
+    task: Option<JoinHandle<()>>,
+    last_request: Option<Instant>,
+    writes: Outbox,
+    /// The routes that this replica caches, or would cache.
+    cached_routes: Vec<String>,
+}
+
+#[derive(Default)]
+struct State {
+    timeline: Timeline,
+    /// The serial number of the last write of each replica that the timeline has.
+    known: BTreeMap<u64, u64>,
+    routes: BTreeMap<String, Evidence>,
+    has_mismatch: bool,
+}
+
+/// An execution in shadow mode whose response is complete.
+pub(crate) struct Execution<'a> {
+    pub(crate) route: &'a str,
+    pub(crate) key: Key,
+    pub(crate) result: Seen,
+    pub(crate) span: Span,
+    pub(crate) is_cacheable: bool,
+}
+
+impl Advisor {
+    pub(super) fn new(notes: Notes, monitor: Arc<AuditMonitor>) -> Self {
+        Self {
+            notes,
+            monitor,
+            is_running: false.into(),
+            inbox: Mutex::default(),
+            state: Mutex::default(),
+            pages: Recent::default(),
+        }
+    }
+
+    pub(crate) fn is_running(&self) -> bool {
+        self.is_running.load(Ordering::Relaxed)
+    }
+
+    /// Keeps the task running, or starts it.
+    fn wake(self: &Arc<Self>, family: &Family, since: Instant) -> MutexGuard<'_, Inbox> {
+        let mut inbox = lock(&self.inbox);
+        inbox.last_request = inbox.last_request.max(Some(since));
+        if inbox.task.as_ref().is_none_or(JoinHandle::is_finished)
+            && let Ok(runtime) = Runtime::try_current()
+        {
+            self.is_running.store(true, Ordering::Relaxed);
+            inbox.task = Some(runtime.spawn(run(Arc::downgrade(self), family.clone(), since)));
+        }
+        inbox
+    }
+
+    pub(crate) fn add_write(self: &Arc<Self>, family: &Family, route: String, traits: Traits, span: Span) {
+        self.wake(family, span.start).writes.add(route, traits, span);
+    }
+
+    /// Notes a route that each rule must account for, whether or not its responses are compared.
+    pub(crate) fn add_cached_route(&self, route: &str) {
+        let routes = &mut lock(&self.inbox).cached_routes;
+        if let (Err(index), true) =
+            (routes.binary_search_by(|known| known.as_str().cmp(route)), routes.len() <= MAX_CACHED_ROUTES)
+        {
+            routes.insert(index, route.into());
+        }
+    }
+
+    /// Notes a mismatch after a write, which shows that the current rules are not enough.
+    pub(crate) fn note_missed_write(&self) {
+        lock(&self.state).has_mismatch = true;
+    }
+
+    pub(crate) fn add_execution(self: &Arc<Self>, family: &Family, execution: &Execution<'_>) {
+        let Execution { route, result, span, is_cacheable, .. } = *execution;
+        let key = execution.key.digest();
+        drop(self.wake(family, span.start));
+
+        let mut state = lock(&self.state);
+        let mut pages = self.pages.lock();
+        // A page that has turned into a 404 has changed too.
+        let last = pages.remove(&key).map(|(_, page)| page);
+        let Some(evidence) = (is_cacheable || last.is_some()).then(|| state.route(route)).flatten() else { return };
+
+        evidence.reads += 1;
+        let page = last.map(|mut page| {
+            evidence.compare(&mut page, result, span);
+            page
+        });
+        if is_cacheable {
+            pages.insert(key, page.unwrap_or_else(|| Page::new(result, span)));
+        }
+    }
+}
+
+impl State {
+    /// Returns `None` beyond one route more than the limit, which shows the overflow.
+    fn route(&mut self, name: &str) -> Option<&mut Evidence> {
+        if self.routes.len() <= MAX_CACHED_ROUTES && !self.routes.contains_key(name) {
+            self.routes.insert(name.into(), Evidence::default());
+        }
+        self.routes.get_mut(name)
+    }
+
+    fn receive(&mut self, notes: &[(u64, Note, Instant)]) {
+        let mut replaced = 0;
+        for (replica, note, sent) in notes {
+            for (route, traits, spans) in note.writes_after(self.known.get(replica).copied().unwrap_or(0), *sent) {
+                replaced |= self.timeline.add(route, traits, &spans);
+            }
+            for route in &note.cached_routes {
+                self.route(route);
+            }
+        }
+
+        self.known = notes.iter().map(|(replica, note, _)| (*replica, note.last)).collect();
+        if replaced != 0 {
+            self.routes.values_mut().for_each(|route| route.forget(replaced));
+        }
+    }
+}
+
+/// Exchanges writes with the other replicas, and reviews the evidence, until shadow mode is no longer used.
+async fn run(advisor: Weak<Advisor>, family: Family, started: Instant) {
+    let replica = rand::random();
+    let mut complete_since = started;
+    loop {
+        sleep(TICK).await;
+        let Some(advisor) = advisor.upgrade() else { return };
+        let own = {
+            let Inbox { last_request, writes, cached_routes, .. } = &mut *lock(&advisor.inbox);
+            if last_request.is_none_or(|last| last.elapsed() > IDLE) {
+                return advisor.is_running.store(false, Ordering::Relaxed);
+            }
+            (replica, writes.note(cached_routes.clone()), Instant::now())
+        };
+
+        // A change beside a write that this replica has missed would clear that write.
+        let mut notes = exchange(&advisor.notes, replica, &own.1).await.unwrap_or_else(|_| {
+            complete_since = Instant::now();
+            Vec::new()
+        });
+        notes.push(own);
+
+        let rules = family.rules().map(|rules| rules.clone()).unwrap_or_default();
+        let mut state = lock(&advisor.state);
+        state.receive(&notes);
+        let State { timeline, routes, has_mismatch, .. } = &mut *state;
+        for route in routes.values_mut() {
+            route.settle(timeline, complete_since, DELAY);
+        }
+
+        let has_overflowed = routes.len() > MAX_CACHED_ROUTES;
+        let observed_for = started.elapsed();
+        let suggestion =
+            Situation { timeline, routes, rules: &rules, observed_for, has_overflowed, has_mismatch: *has_mismatch }
+                .suggestion();
+        drop(state);
+        advisor.monitor.suggest(suggestion);
+    }
+}

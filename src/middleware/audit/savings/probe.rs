@@ -1,0 +1,162 @@
+//! Follows a sampled read to its response.
+
+use std::{
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use http::{Response, StatusCode, header::CACHE_CONTROL, request, response};
+use http_body::Body;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::{
+    sample::{Fate, Sample},
+    window::Savings,
+};
+use crate::{
+    key::Key,
+    middleware::{
+        body::{
+            frames::AnyBody,
+            reply_body::{Reply, ReplyBody},
+            response_body::ResponseBody,
+            tap::{Tap, Tapped},
+        },
+        config::Config,
+        outcome::{BypassReason, Outcome},
+        request::nesting::Receipt,
+        response::{
+            caching::{declared_length, refusal},
+            semantics::ResponseSemantics,
+        },
+    },
+    monitor::has_reader,
+    semantics::{headers::list_contains, shareable::is_stream},
+    sync::lock,
+};
+
+/// A sampled read, which is counted when the last clone is dropped.
+#[derive(Clone)]
+pub(crate) struct Probe(Arc<Shared>);
+
+struct Shared {
+    savings: Arc<Savings>,
+    sample: Mutex<Option<Sample>>,
+    /// A request that an inner layer decides counts there.
+    receipt: Receipt,
+    compares: bool,
+}
+
+impl Probe {
+    /// Returns `None` unless this read is sampled.
+    #[inline]
+    pub(crate) fn draw(savings: &Arc<Savings>, config: &Config, head: &mut request::Parts) -> Option<Self> {
+        if !has_reader() || !config.cache.is_caching() {
+            return None;
+        }
+        savings.draw().map(|lot| Self::start(savings, config, head, lot))
+    }
+
+    #[cold]
+    fn start(savings: &Arc<Savings>, config: &Config, head: &mut request::Parts, lot: u64) -> Self {
+        let mut sample = Sample::new(config, head, lot);
+        let is_low = savings.is_low();
+        if is_low {
+            sample.add_inputs(config, head);
+        }
+
+        // The responses to different bodies say nothing about a parameter or a header.
+        let compares =
+            is_low && head.method == http::Method::GET && matches!(config.semantics, ResponseSemantics::Http);
+        let receipt = Receipt::attach(&mut head.extensions);
+        let probe = Self(Arc::new(Shared {
+            savings: Arc::clone(savings),
+            sample: Mutex::new(Some(sample)),
+            receipt,
+            compares,
+        }));
+        head.extensions.insert(probe.clone());
+        probe
+    }
+
+    fn change(&self, change: impl FnOnce(&mut Sample)) {
+        lock(&self.0.sample).as_mut().map(change);
+    }
+
+    /// Notes that the request's own response is stored for this time.
+    pub(crate) fn stored(&self, key: &Key, lifetime: Duration) {
+        let lifetime = lifetime.min(Duration::from_secs(24 * 60 * 60));
+        self.change(|sample| sample.stored = Some((xxh3_64(key.canonical()), sample.at + lifetime)));
+    }
+
+    /// Notes how the request was answered, or would be in the mode "on".
+    pub(crate) fn answered(&self, config: &Config, outcome: Outcome, response: &response::Parts) {
+        use BypassReason::{Directive, Identity, NoCache, NoStore, Override, Uncacheable};
+
+        let has_failed = response.headers.get("grpc-status").is_some_and(|code| code != "0");
+        let is_content = response.status.is_success() || response.status == StatusCode::NOT_MODIFIED;
+        let fate = match outcome {
+            _ if has_failed || !is_content || is_stream(&response.headers) => None,
+            Outcome::Bypassed(reason @ (Identity | Override | NoStore | Directive)) => Some(Fate::Bypassed(reason)),
+            Outcome::Led | Outcome::Bypassed(Uncacheable | NoCache) => Some(Fate::Executed(obstacle(config, response))),
+            Outcome::Bypassed(_) => None,
+            _ => Some(Fate::Saved),
+        };
+        self.change(|sample| sample.fate = fate);
+    }
+
+    /// Notes the hash of the body, once it has ended.
+    pub(crate) fn compare(&self, config: &Config, response: &response::Parts) -> Option<impl FnOnce(&Tapped) + use<>> {
+        if !self.0.compares || response.status != StatusCode::OK || is_stream(&response.headers) {
+            return None;
+        }
+        let head = config.comparable(response.status, &response.headers, None).digest();
+        let probe = self.clone();
+        Some(move |body: &Tapped| {
+            probe.change(|sample| sample.digest = body.hash_and_trailers().map(|(body, _)| head ^ body))
+        })
+    }
+
+    /// Notes a response, and returns the tap for its body if that is compared.
+    pub(crate) fn tap(self, config: &Config, outcome: Outcome, response: &response::Parts) -> Option<Box<Tap>> {
+        self.answered(config, outcome, response);
+        let compare = self.compare(config, response)?;
+        Some(Box::new(Tap::new(declared_length(response).ok().flatten(), None, None, |body| compare(&body))))
+    }
+
+    /// The same for a response that has its outcome.
+    #[cold]
+    pub(crate) fn watch(self, config: &Config, reply: &mut Reply) {
+        let Some(&outcome) = reply.extensions().get() else { return };
+        let (head, mut body) = std::mem::take(reply).into_parts();
+        if let Some(tap) = self.tap(config, outcome, &head).filter(|_| !body.is_end_stream()) {
+            body = ReplyBody::untouched(AnyBody::new(ResponseBody::tapped(body, tap)));
+        }
+        *reply = Response::from_parts(head, body);
+    }
+}
+
+impl Drop for Shared {
+    fn drop(&mut self) {
+        let counts = |sample: &Sample| sample.fate.is_some() && !self.receipt.has_reached_inner_layer();
+        if let Some(sample) = lock(&self.sample).take().filter(counts) {
+            self.savings.add(sample);
+        }
+    }
+}
+
+/// Returns why a response with this head is not stored, if it is not, and the remedy.
+fn obstacle(config: &Config, response: &response::Parts) -> String {
+    const REMEDY: &str =
+        "send it only with personal responses, and check whether middleware inside the layer adds it to all";
+
+    let has = |directive: &&str| list_contains(&response.headers, CACHE_CONTROL, directive);
+    match (["no-store", "private", "no-cache"].into_iter().find(has), refusal(&config.cache, response).1) {
+        (Some(directive), _) => format!("forbid storing with `Cache-Control: {directive}`: {REMEDY}"),
+        (None, Some(header)) => format!("forbid storing with their header {header:?}: {REMEDY}"),
+        (None, None) => {
+            "have no lifetime or are too large: check their `Cache-Control`, the layer's `share` and `Limits::max_body`"
+                .into()
+        }
+    }
+}

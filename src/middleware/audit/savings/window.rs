@@ -1,0 +1,163 @@
+//! Collects a sample of reads, and has it diagnosed if too few of them were spared.
+
+use std::{
+    collections::BTreeSet,
+    mem,
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use tokio::{runtime::Handle as Runtime, time::Instant};
+
+use super::{
+    diagnosis::{compare, main_cause},
+    sample::Sample,
+    writes::{Reach, WriteCounter},
+};
+use crate::{
+    middleware::audit::{notes::Notes, sampler::Sampler},
+    monitor::AuditMonitor,
+    sync::lock,
+};
+
+/// The shortest time that one sample covers. A cause that begins within one window is named after the next.
+const WINDOW: Duration = Duration::from_secs(20);
+
+const MIN_SAMPLES: usize = 30;
+const MAX_SAMPLES: usize = 256;
+
+/// A layer that spares fewer of its reads, in percent, is diagnosed.
+const LOW: usize = 20;
+
+/// From this percentage on, the layer has public routes that work. A health check alone stays below it.
+const SOME: usize = 2;
+
+const MAX_PUBLIC_ROUTES: usize = 256;
+
+/// The name of the note with the last counts of writes. The replica that receives the writes may see no reads.
+const WRITES: &str = "write counts";
+
+/// Watches whether a layer and its clones save work.
+pub(crate) struct Savings {
+    sampler: Sampler,
+    /// The greatest lot that is sampled. It halves whenever the window is full.
+    threshold: AtomicU64,
+    /// The samples so far would be diagnosed. Only then are their inputs and responses needed.
+    is_low: AtomicBool,
+    window: Mutex<Window>,
+    writes: Mutex<WriteCounter>,
+    notes: Notes,
+    monitor: Arc<AuditMonitor>,
+}
+
+#[derive(Default)]
+struct Window {
+    since: Option<Instant>,
+    samples: Vec<Sample>,
+    saved: usize,
+    /// The routes that have had hits, in this window or an earlier one.
+    public: BTreeSet<String>,
+}
+
+impl Savings {
+    pub(in crate::middleware::audit) fn new(notes: Notes, monitor: Arc<AuditMonitor>) -> Self {
+        Self {
+            sampler: Sampler::default(),
+            threshold: u64::MAX.into(),
+            is_low: true.into(),
+            window: Mutex::default(),
+            writes: Mutex::default(),
+            notes,
+            monitor,
+        }
+    }
+
+    /// Returns the lot of a read that is sampled.
+    #[inline]
+    pub(super) fn draw(&self) -> Option<u64> {
+        // Some reads are sampled in any case, because only a sample ends the window when traffic has dropped.
+        Some(self.sampler.draw()).filter(|lot| *lot <= self.threshold.load(Ordering::Relaxed).max(u64::MAX / 512))
+    }
+
+    pub(super) fn is_low(&self) -> bool {
+        self.is_low.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn count_write(&self, route: &str, reach: Reach) {
+        let counts = lock(&self.writes).add(route, reach).filter(|_| self.is_low());
+        if let (Some(counts), Ok(runtime)) = (counts, Runtime::try_current()) {
+            let notes = self.notes.clone();
+            runtime.spawn(async move { notes.put(WRITES, &counts, 2 * WINDOW).await });
+        }
+    }
+
+    pub(super) fn add(&self, sample: Sample) {
+        let mut window = lock(&self.window);
+        let is_over = sample.at.duration_since(*window.since.get_or_insert(sample.at)) >= WINDOW;
+        let mut threshold = self.threshold.load(Ordering::Relaxed);
+        if sample.lot <= threshold {
+            window.saved += usize::from(sample.is_saved());
+            window.samples.push(sample);
+        }
+        while window.samples.len() > MAX_SAMPLES {
+            threshold /= 2;
+            window.samples.retain(|sample| sample.lot <= threshold);
+            window.saved = window.samples.iter().filter(|sample| sample.is_saved()).count();
+        }
+
+        let has_enough = window.samples.len() >= MIN_SAMPLES;
+        if has_enough {
+            self.is_low.store(window.saved * 100 < window.samples.len() * LOW, Ordering::Relaxed);
+        }
+        self.threshold.store(if is_over && has_enough { u64::MAX } else { threshold }, Ordering::Relaxed);
+        if is_over && has_enough {
+            let samples = window.close();
+            drop(window);
+            self.judge(samples);
+        }
+    }
+
+    fn judge(&self, samples: Vec<Sample>) {
+        let percent = 100 * samples.iter().filter(|sample| sample.is_saved()).count() / samples.len().max(1);
+        let (true, Ok(runtime)) = (percent < LOW && samples.len() >= MIN_SAMPLES, Runtime::try_current()) else {
+            return self.monitor.clear_waste();
+        };
+
+        let notes = self.notes.clone();
+        let monitor = Arc::clone(&self.monitor);
+        runtime.spawn(async move {
+            let writes = notes.get(WRITES).await.ok().flatten().map(|(writes, _)| writes).unwrap_or_default();
+            match main_cause(&samples, &writes) {
+                Some(cause) => monitor.report_waste(&cause.id, percent, &cause.text),
+                None => monitor.clear_waste(),
+            }
+        });
+    }
+}
+
+impl Window {
+    /// Starts the next window. Returns the samples of this one, without those of personal routes beside public ones.
+    fn close(&mut self) -> Vec<Sample> {
+        let mut samples = mem::take(&mut self.samples);
+        self.since = None;
+        if mem::take(&mut self.saved) * 100 >= samples.len() * SOME {
+            if self.public.len() > MAX_PUBLIC_ROUTES {
+                self.public.clear();
+            }
+            self.public.extend(samples.iter().filter(|sample| sample.is_saved()).map(|sample| sample.route.clone()));
+        }
+
+        if !self.public.is_empty() {
+            // A page that visitors share can still be personal for those who are signed in.
+            let by_credentials = compare(&samples, |input| !input.is_in_key());
+            let is_public =
+                |route: &&String| by_credentials.get(route.as_str()).is_none_or(|compared| compared.different == 0);
+            let public: BTreeSet<_> = self.public.iter().filter(is_public).collect();
+            samples.retain(|sample| sample.is_saved() || sample.is_miss() || public.contains(&sample.route));
+        }
+        samples
+    }
+}
