@@ -27,10 +27,11 @@ enum Backend {
 
 /// The scenarios of `requests.rs`, each with its number of requests. The start of Redis varies by some 100 000 instructions, so a
 /// scenario that costs it little needs many.
-const SCENARIOS: [(Backend, &str, usize); 10] = [
+const SCENARIOS: [(Backend, &str, usize); 11] = [
     (Backend::Memory, "hit", 2048),
     (Backend::Memory, "hit, http_caching", 2048),
     (Backend::Memory, "hit, tags", 2048),
+    (Backend::Memory, "hit, verify", 2048),
     (Backend::Memory, "bypass", 2048),
     (Backend::Memory, "bypass, http_caching", 2048),
     (Backend::Memory, "miss", 2048),

@@ -74,6 +74,10 @@ async fn run(scenario: &str, requests: usize, url: Option<&String>) {
         Some(scenario) => (layer.http_caching(HttpCaching::new()), scenario),
         None => (layer, scenario),
     };
+    let (layer, scenario) = match scenario.strip_suffix(", verify") {
+        Some(scenario) => (crate::with_verify(layer), scenario),
+        None => (layer, scenario),
+    };
     let has_tags = scenario == "hit, tags";
     let layer = if has_tags { layer.tags(|_, _| ["report:7", "reports", "author:1"]) } else { layer };
     let service = layer.layer(service_fn(handle));

@@ -8,3 +8,8 @@ use baseline as singleflight;
 fn main() {
     requests::main();
 }
+
+/// An older commit may lack the setting.
+fn with_verify(layer: singleflight::SingleflightLayer) -> singleflight::SingleflightLayer {
+    layer
+}
