@@ -31,6 +31,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         .invalidation(invalidation)
         .settle(Duration::from_secs(5))
         .max_executions(20)
+        .verify(0.01)
         .cache_status(true);
 
     let app = Router::new()
