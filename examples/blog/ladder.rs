@@ -31,13 +31,14 @@ pub enum Step {
     TagsAndRules,
 }
 
-/// Puts the layer in front of the routes.
+/// Puts the layer in front of the routes. `adjust` lets a benchmark change its settings.
 pub fn cache(
     routes: Router<Database>,
     step: Step,
     settle: Option<Duration>,
     max_executions: Option<NonZeroUsize>,
     redis: Redis,
+    adjust: impl FnOnce(SingleflightLayer) -> SingleflightLayer,
 ) -> Router<Database> {
     let invalidation = match step {
         Step::NoLayer => return routes,
@@ -66,7 +67,7 @@ pub fn cache(
         Step::TagsAndRules => routes.route_layer(map_request(tags_and_rules::choose_server)),
         _ => routes.layer(map_response(without_tags)),
     };
-    routes.layer(layer)
+    routes.layer(adjust(layer))
 }
 
 /// Deleting an article and changing a profile have no rule: they are rare and change most routes, so they outdate everything.

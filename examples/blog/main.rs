@@ -58,7 +58,7 @@ async fn main() -> Result<(), BoxError> {
     let redis = redis.map_err(|error| format!("--redis: {error}"))?;
 
     let settle = flags.settle_ms.map(Duration::from_millis);
-    let app = ladder::cache(blog::routes(), flags.step, settle, flags.max_executions, redis.clone())
+    let app = ladder::cache(blog::routes(), flags.step, settle, flags.max_executions, redis.clone(), |layer| layer)
         .route("/queries", get(async |State(database): State<Database>| database.queries().to_string()))
         .with_state(database);
 

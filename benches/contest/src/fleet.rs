@@ -2,7 +2,7 @@
 
 use std::{
     env, fs,
-    path::Path,
+    path::{Path, PathBuf},
     process::{Command, Stdio},
     sync::Mutex,
     time::Duration,
@@ -19,6 +19,7 @@ use crate::{
     cpu::Meter,
     database::Databases,
     load::{Clients, http_client},
+    verify::{LOG, Overrides},
     workload::all_pages,
 };
 
@@ -27,20 +28,24 @@ pub struct Fleet {
     contender: Contender,
     /// The addresses to which clients connect.
     entrances: [String; 2],
+    logs: Vec<PathBuf>,
     _servers: Vec<Daemon>,
     pub redis: support::Server,
 }
 
 impl Fleet {
-    pub async fn start(contender: Contender, databases: &Databases, uses_standby: bool) -> Self {
+    pub async fn start(contender: Contender, databases: &Databases, uses_standby: bool, overrides: &Overrides) -> Self {
         let redis = support::Server::start_with(&[]);
         let mut servers = Vec::new();
+        let mut logs = Vec::new();
         for _ in 0..2 {
-            let replica = |address: &str, _: &_| {
+            let replica = |address: &str, dir: &Path| {
+                logs.push(dir.join(LOG));
                 let mut command = Command::new(env::current_exe().expect("the path of this program is known"));
                 command.args(["replica", contender.to_possible_value().expect("none is hidden").get_name(), address]);
                 command.args([&redis.url(), &databases.primary.url]);
                 command.args(uses_standby.then_some(&databases.standby.url));
+                command.args(overrides.to_args());
                 command
             };
             servers.push(Daemon::start("a replica", replica).await);
@@ -61,7 +66,7 @@ impl Fleet {
         // Each replica has replaced a view, which locks it on the standby until that has applied the commit.
         databases.await_standby().await;
         let clients = Clients::new(entrances.clone(), uses_standby.then(|| databases.progress.clone()));
-        Self { clients, contender, entrances, _servers: servers, redis }
+        Self { clients, contender, entrances, logs, _servers: servers, redis }
     }
 
     /// Reads each page from both replicas, unless the first write would empty the cache anyway.
@@ -90,6 +95,11 @@ impl Fleet {
                 return;
             }
         }
+    }
+
+    /// Returns the logs of both replicas, which exist only with `verify`.
+    pub fn warnings(&self) -> String {
+        self.logs.iter().map(|log| fs::read_to_string(log).expect("the replica has created its log")).collect()
     }
 
     /// Empties Redis, and then the memory of the contenders that serve pages from there.

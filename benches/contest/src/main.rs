@@ -12,6 +12,7 @@ mod report;
 mod scenarios;
 mod standby;
 mod tally;
+mod verify;
 mod workload;
 
 use std::{process::ExitCode, time::Duration};
@@ -25,6 +26,7 @@ use crate::{
     fleet::Fleet,
     report::Report,
     scenarios::Part,
+    verify::{Overrides, Rounds},
     workload::{FEW_WRITES, MANY_WRITES},
 };
 
@@ -49,12 +51,17 @@ struct Flags {
     /// Send all reads to the primary, so that only a cache can make a page old.
     #[arg(long)]
     no_standby: bool,
+    /// The share of hits that this crate's contenders check. Default: none, or 0.01 for the command `verify`.
+    #[arg(long, value_name = "SHARE", value_parser = verify::parse_share)]
+    verify: Option<f64>,
     #[command(subcommand)]
     role: Option<Role>,
 }
 
 #[derive(Subcommand)]
 enum Role {
+    /// Instead of the contest, measure how soon the log names a target that a rule lacks.
+    Verify(Rounds),
     #[command(hide = true)]
     Replica(replica::Flags),
 }
@@ -68,16 +75,23 @@ impl Flags {
 }
 
 fn main() -> ExitCode {
-    let mut flags = Flags::parse();
-    if let Some(Role::Replica(flags)) = flags.role.take() {
+    let flags = Flags::parse();
+    if let Some(Role::Replica(flags)) = flags.role {
         runtime::Runtime::new().unwrap().block_on(replica::serve(flags));
         return ExitCode::SUCCESS;
     }
 
+    let tables = async {
+        match &flags.role {
+            Some(Role::Verify(rounds)) => verify::measure(rounds, flags.verify, flags.peak, !flags.no_standby).await,
+            _ => measure(&flags).await.to_string(),
+        }
+    };
+
     // One thread, so that the load generator can never take more than one core.
     runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
         tokio::select! {
-            report = measure(&flags) => print!("{report}"),
+            tables = tables => print!("{tables}"),
             // Dropping the measurement stops its servers and removes their files.
             _ = ctrl_c() => return ExitCode::FAILURE,
         }
@@ -89,6 +103,7 @@ async fn measure(flags: &Flags) -> Report {
     let start = Instant::now();
     let step = Duration::from_secs(flags.step);
     let databases = Databases::start().await;
+    let overrides = Overrides { verify: flags.verify, without: None };
     let mut report = Report::new(step, flags.peak, !flags.no_standby);
 
     for &contender in Contender::value_variants() {
@@ -99,7 +114,7 @@ async fn measure(flags: &Flags) -> Report {
 
         eprintln!("{} (after {} s)", contender.name(), start.elapsed().as_secs());
         databases.reset().await;
-        let mut fleet = Fleet::start(contender, &databases, !flags.no_standby).await;
+        let mut fleet = Fleet::start(contender, &databases, !flags.no_standby, &overrides).await;
         for part in parts {
             fleet.warm_up().await;
             match part {

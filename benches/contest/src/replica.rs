@@ -11,6 +11,7 @@ use tokio::net::TcpListener;
 use crate::{
     caches::{hitbox, purge::Peers, singleflight, tower_http_cache, varnish},
     contender::Contender,
+    verify::Overrides,
 };
 
 #[derive(clap::Args)]
@@ -20,9 +21,11 @@ pub struct Flags {
     redis: String,
     primary: String,
     standby: Option<String>,
+    #[command(flatten)]
+    overrides: Overrides,
 }
 
-pub async fn serve(Flags { contender, address, redis, primary, standby }: Flags) {
+pub async fn serve(Flags { contender, address, redis, primary, standby, overrides }: Flags) {
     // Only tower-singleflight tells a handler of a recent write, so the others always read from the standby.
     let standby = standby.map(|url| Standby { pool: PgPool::connect_lazy(&url).unwrap(), primary_after_write: true });
     let database = Database::connect(&primary, standby).await.unwrap();
@@ -31,10 +34,10 @@ pub async fn serve(Flags { contender, address, redis, primary, standby }: Flags)
     let peers = Peers::new();
     let app = match contender {
         Contender::NoCache => routes,
-        Contender::Ttl => singleflight::cache(routes, Step::Ttl, &redis).await,
-        Contender::Everything => singleflight::cache(routes, Step::Everything, &redis).await,
-        Contender::Rules => singleflight::cache(routes, Step::Rules, &redis).await,
-        Contender::Tags => singleflight::cache(routes, Step::TagsAndRules, &redis).await,
+        Contender::Ttl => singleflight::cache(routes, Step::Ttl, &redis, &overrides).await,
+        Contender::Everything => singleflight::cache(routes, Step::Everything, &redis, &overrides).await,
+        Contender::Rules => singleflight::cache(routes, Step::Rules, &redis, &overrides).await,
+        Contender::Tags => singleflight::cache(routes, Step::TagsAndRules, &redis, &overrides).await,
         Contender::TowerHttpCache => tower_http_cache::in_tiers(peers.purge_after_writes(routes), &redis).await,
         Contender::TowerHttpCacheMemory => tower_http_cache::in_memory(peers.purge_after_writes(routes)),
         Contender::Hitbox => hitbox::cache(peers.purge_after_writes(routes), &redis),

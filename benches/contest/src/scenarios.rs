@@ -111,7 +111,7 @@ pub async fn outage(fleet: &mut Fleet, peak: u32) -> Step {
     Step { tally: step.tally.during(LEAD..LEAD + OUTAGE), ..step }
 }
 
-async fn at_peak(clients: &Clients, peak: u32, seconds: u64) -> Step {
+pub async fn at_peak(clients: &Clients, peak: u32, seconds: u64) -> Step {
     visit(clients, FEW_WRITES, peak, Duration::from_secs(seconds), usize::MAX).await
 }
 
@@ -122,11 +122,12 @@ async fn visit(clients: &Clients, mix: Mix, rate: u32, length: Duration, max_fai
     let cpu = meter.cores();
 
     eprintln!(
-        "  {rate:>4}/s with {} % writes: {:.1} % of {} in time, {} old, {} older than the database; \
+        "  {rate:>4}/s with {} % writes: {:.1} % of {} in time, {} failed, {} old, {} older than the database; \
          cores: generator {:.2}, PostgreSQL {:.2}, service {:.2}",
         mix.percent(),
         tally.success_percent(),
         tally.0.len(),
+        tally.count(Outcome::Failed),
         tally.old_pages(),
         tally.count(Outcome::OlderThanDatabase),
         cpu.generator,

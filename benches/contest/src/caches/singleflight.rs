@@ -6,10 +6,11 @@ use blog::ladder::{self, Step};
 use tower_singleflight::backend::Redis;
 
 use super::{Routes, SETTLE};
+use crate::verify::Overrides;
 
-pub async fn cache(routes: Routes, step: Step, url: &str) -> Routes {
+pub async fn cache(routes: Routes, step: Step, url: &str, overrides: &Overrides) -> Routes {
     let redis = Redis::builder("blog").outage_cache(Duration::from_secs(60), 64 << 20).connect(url).await.unwrap();
     // A query only needs CPU time. With two per core, no core is idle while a result and the next query are on their way.
     let max_executions = NonZeroUsize::new(2 * thread::available_parallelism().unwrap().get());
-    ladder::cache(routes, step, Some(SETTLE), max_executions, redis)
+    ladder::cache(routes, step, Some(SETTLE), max_executions, redis, |layer| overrides.apply(layer))
 }

@@ -1,0 +1,132 @@
+//! Removes one target at a time from the blog's rules, and measures how soon `verify` names its route in the log.
+
+use std::{fmt::Write, fs::File, time::Duration};
+
+use tokio::time::{Instant, sleep};
+use tower_singleflight::{Invalidation, SingleflightLayer};
+use tracing_subscriber::filter::LevelFilter;
+
+use crate::{contender::Contender, database::Databases, fleet::Fleet, scenarios};
+
+/// The file in a replica's private directory that receives its warnings.
+pub const LOG: &str = "warnings.log";
+
+/// The rules in the blog's `ladder.rs` for the two writes of the workload.
+const RULES: [(&str, &[&str]); 2] = [
+    ("PUT /articles/{slug}", &["/articles", "/articles/{slug}", "/search", "/topics"]),
+    ("/articles/{slug}/comments", &["/articles/{slug}/comments"]),
+];
+
+/// The targets of these rules that visitors read.
+const TARGETS: [&str; 4] = ["/articles", "/search", "/articles/{slug}", "/articles/{slug}/comments"];
+
+const DEFAULT_SHARE: f64 = 0.01;
+
+/// The seconds within which the log should name an outdated route.
+const DEADLINE: u64 = 60;
+
+#[derive(clap::Args)]
+pub struct Rounds {
+    /// The targets to remove, one per round. Repeat a target to measure it several times.
+    #[arg(long, value_name = "ROUTE,...", value_delimiter = ',', value_parser = TARGETS, default_values = TARGETS)]
+    without: Vec<String>,
+    /// The length of the last round, which has the right rules. 0 skips it.
+    #[arg(long, default_value_t = 10)]
+    minutes: u32,
+}
+
+/// How a replica's layer differs from the blog's. Only this crate's contenders use it.
+#[derive(clap::Args)]
+pub struct Overrides {
+    #[arg(long)]
+    pub verify: Option<f64>,
+    #[arg(long)]
+    pub without: Option<String>,
+}
+
+impl Overrides {
+    pub fn to_args(&self) -> impl Iterator<Item = String> {
+        let verify = self.verify.iter().map(|share| format!("--verify={share}"));
+        verify.chain(self.without.iter().map(|target| format!("--without={target}")))
+    }
+
+    /// Changes the layer, and sends the warnings of this process to [`LOG`].
+    pub fn apply(&self, layer: SingleflightLayer) -> SingleflightLayer {
+        let Some(share) = self.verify else { return layer };
+        let log = File::create(LOG).expect("the directory is writable");
+        tracing_subscriber::fmt().with_max_level(LevelFilter::WARN).with_writer(log).init();
+
+        match &self.without {
+            Some(target) => layer.verify(share).invalidation(rules_without(target)),
+            None => layer.verify(share),
+        }
+    }
+}
+
+fn rules_without(target: &str) -> Invalidation {
+    RULES.iter().fold(Invalidation::new().everything(), |rules, (write, reads)| {
+        rules.route(write, reads.iter().copied().filter(|read| *read != target).collect::<Vec<_>>())
+    })
+}
+
+pub fn parse_share(text: &str) -> Result<f64, &'static str> {
+    text.parse().ok().filter(|share| (0.0..=1.0).contains(share)).ok_or("use a share from 0 to 1, such as 0.1")
+}
+
+/// Runs the rounds, and returns their table in Markdown.
+pub async fn measure(rounds: &Rounds, share: Option<f64>, peak: u32, uses_standby: bool) -> String {
+    let share = share.unwrap_or(DEFAULT_SHARE);
+    let databases = Databases::start().await;
+    let start = async |without| {
+        databases.reset().await;
+        let overrides = Overrides { verify: Some(share), without };
+        let fleet = Fleet::start(Contender::Rules, &databases, uses_standby, &overrides).await;
+        fleet.warm_up().await;
+        fleet
+    };
+
+    let mut table = format!("### verify({share}) at {peak} requests/s\n\n| round | first finding |\n|---|---|\n");
+    let mut round = async |name: &str, fleet: &Fleet, seconds| {
+        eprintln!("{name}");
+        writeln!(table, "| {name} | {} |", load_until_finding(fleet, peak, seconds).await).unwrap();
+    };
+
+    for target in &rounds.without {
+        round(&format!("without `{target}`"), &start(Some(target.clone())).await, DEADLINE).await;
+    }
+    if rounds.minutes > 0 {
+        let fleet = start(None).await;
+        round("the right rules", &fleet, 60 * u64::from(rounds.minutes)).await;
+
+        // A quiet log proves nothing if these replicas have stopped checking.
+        databases.reset().await;
+        round("then a job undoes all writes", &fleet, DEADLINE).await;
+    }
+    table
+}
+
+async fn load_until_finding(fleet: &Fleet, peak: u32, seconds: u64) -> String {
+    let start = Instant::now();
+    tokio::select! {
+        line = first_finding(fleet) => {
+            let elapsed = start.elapsed().as_secs_f64();
+            eprintln!("  after {elapsed:.0} s: {line}");
+            // The first quoted name is the layer, and the second is the route.
+            let route = line.split('"').nth(3).expect("a finding names its route");
+            format!("`{route}` after {elapsed:.0} s")
+        }
+        step = scenarios::at_peak(&fleet.clients, peak, seconds) => {
+            let tally = step.tally;
+            format!("none in {seconds} s, with {} old pages; {:.1} % succeed", tally.old_pages(), tally.success_percent())
+        }
+    }
+}
+
+async fn first_finding(fleet: &Fleet) -> String {
+    loop {
+        if let Some(line) = fleet.warnings().lines().find(|line| line.contains("verify in the layer")) {
+            return line.into();
+        }
+        sleep(Duration::from_millis(100)).await;
+    }
+}
