@@ -113,7 +113,7 @@ impl Probe {
         let head = config.comparable(response.status, &response.headers, None).digest();
         let probe = self.clone();
         Some(move |body: &Tapped| {
-            probe.change(|sample| sample.digest = body.hash_and_trailers().map(|(body, _)| head ^ body))
+            probe.change(|sample| sample.digest = body.hash_and_trailers().map(|(body, _)| head ^ body));
         })
     }
 
