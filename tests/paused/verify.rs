@@ -293,6 +293,24 @@ async fn executions_stay_below_twice_the_share() {
     }
 }
 
+/// Fails if an inquiry into an earlier change discards a result that equals the entry, so that the page must run again.
+#[tokio::test(start_paused = true)]
+async fn equal_result_renews_the_entry_during_an_inquiry() {
+    let site = Site::new(|layer| layer.verify(1.0).ttl(10 * SECOND)).await;
+    site.get(0, "/pages/offers", None).await;
+    for replica in [0, 1] {
+        site.run_job();
+        sleep(50 * MS).await;
+        site.get(replica, "/pages/offers", None).await;
+        sleep(400 * MS).await;
+    }
+    assert_eq!(site.get(0, "/pages/offers", None).await, "s3cret 2");
+
+    sleep(10 * SECOND - 200 * MS).await;
+    site.run_job();
+    assert_eq!(site.get(0, "/pages/offers", None).await, "s3cret 2", "it is still a hit");
+}
+
 #[tokio::test(start_paused = true)]
 async fn queue_suspends_checks() {
     let site = Site::new(|layer| layer.verify(1.0).max_executions(1)).await;

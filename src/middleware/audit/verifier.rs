@@ -235,11 +235,13 @@ impl Verifier {
             dispute.is_contradicted |= new.digest != dispute.found.digest;
             dispute.is_contradicted
         });
+        // An equal result publishes nothing new, and discarding it would let a confirmed response expire.
+        let is_withheld = is_contradicted && new.digest != stored;
         self.page(key, |page| {
-            if is_contradicted {
+            if is_withheld {
                 page.add(new);
             }
-            !is_contradicted && page.admit(new, stored)
+            !is_withheld && page.admit(new, stored)
         })
     }
 
