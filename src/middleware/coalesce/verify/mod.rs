@@ -136,7 +136,9 @@ impl Check {
             let parts = new.parts().differences(&old.parts()).join(", ");
             let inquiry =
                 Inquiry::open(context, key, &stored, found, route, Difference { age, parts }, repeatable).await;
-            inquiry.map(|inquiry| opened.send(inquiry.removing(is_admitted && !is_storable)));
+            if let Some(inquiry) = inquiry {
+                drop(opened.send(inquiry.removing(is_admitted && !is_storable)));
+            }
         }
 
         if is_admitted && is_storable && !route.is_personal() { result } else { WorkResult::Declined }
