@@ -4,11 +4,14 @@ use std::collections::BTreeSet;
 
 use tower_singleflight::{BypassReason, Outcome};
 
-use crate::history::{End, Execution, Finish, Head, History, Request};
+use crate::{
+    history::{End, Execution, Finish, Head, Request},
+    oracle::{CASES, Evidence},
+};
 
 type Path = fn(&Request, Head, Option<&Execution>) -> bool;
 
-pub const PATHS: &[(&str, Path)] = &[
+const PATHS: &[(&str, Path)] = &[
     ("hit", |request, head, _| matches!(head.outcome, Some(Outcome::Hit { .. })) && head.at > request.start),
     ("near hit", |request, head, _| matches!(head.outcome, Some(Outcome::Hit { .. })) && head.at == request.start),
     ("outage hit", |_, head, _| matches!(head.outcome, Some(Outcome::OutageHit { .. }))),
@@ -32,10 +35,17 @@ pub const PATHS: &[(&str, Path)] = &[
     ("cut", |request, _, _| request.end.is_some_and(|(_, end)| end == End::Cut)),
 ];
 
-pub fn reached(history: &History) -> BTreeSet<String> {
+/// Returns the names of all paths, and of the cases in which the oracle judges `verify`.
+pub fn all() -> impl Iterator<Item = String> {
+    PATHS.iter().map(|(name, _)| *name).chain(CASES.iter().map(|(name, _)| *name)).map(str::to_owned)
+}
+
+pub fn reached(evidence: &Evidence<'_>) -> BTreeSet<String> {
+    let history = evidence.with;
     let takes = |path: Path, request: &Request| {
         request.head.is_some_and(|head| path(request, head, head.execution.map(|id| &history.executions[id])))
     };
     let reached = PATHS.iter().filter(|(_, path)| history.requests.iter().any(|request| takes(*path, request)));
-    reached.map(|(name, _)| (*name).to_owned()).collect()
+    let cases = CASES.iter().filter(|(_, occurs)| occurs(evidence)).map(|(name, _)| *name);
+    reached.map(|(name, _)| *name).chain(cases).map(str::to_owned).collect()
 }

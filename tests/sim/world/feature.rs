@@ -51,6 +51,8 @@ features! {
     Settle = 25,
     /// `Invalidation::expire`.
     Expire = 12,
+    /// `verify`, for a twentieth, a fifth or all of the hits.
+    Verify = 25,
 
     // The service.
     /// Responses declare their lifetime, and the layer has `http_caching`.
@@ -77,6 +79,8 @@ features! {
     AcceptedWrites = 12,
     /// Some writes commit, and then end in a 500 or an error.
     FailingWrites = 12,
+    /// A job changes the most popular article or a list once, and does not tell the layer.
+    Job = 25,
     /// The database drops a queued query whose caller has left.
     CancelledQueries = 35,
     /// A round trip to Redis takes several milliseconds.

@@ -27,7 +27,9 @@ use crate::{
 };
 
 /// The header that names the execution of a response. A body without a declared length ends with it as a trailer.
-pub const EXECUTION: &str = "x-execution";
+///
+/// `verify` ignores a header with this name. Under another name, each page would seem to have a nonce.
+pub const EXECUTION: &str = "x-runtime";
 
 /// Runs the handler for a request on a process. `cache` is the handle of its layer.
 pub async fn handle(
@@ -152,7 +154,8 @@ impl Running {
         let page = self.visit.page;
         let State { history, .. } = &*self.world.state();
         let read_at = history.executions[self.id].read_at.expect("the query has run");
-        let version = history.changes.iter().filter(|change| change.page == page && change.visible <= read_at).count();
+        let writes = history.changes.iter().filter(|change| change.page == page && change.visible <= read_at).count();
+        let version = writes + usize::from(self.world.scenario.shows_job(page, read_at));
         let varies = self.world.scenario.has(VaryingBodies) || page == Page::Feed || page.is_personal();
 
         let mut hasher = DefaultHasher::new();

@@ -44,6 +44,14 @@ impl Page {
         matches!(self, Self::Account | Self::Inbox)
     }
 
+    /// Returns the name of its route in the log.
+    pub fn route(self) -> String {
+        let uri = self.to_string();
+        let path = uri.split_once('?').map_or(&*uri, |(path, _)| path);
+        let segments = path.split('/').map(|segment| if segment.parse::<usize>().is_ok() { "{id}" } else { segment });
+        segments.collect::<Vec<_>>().join("/")
+    }
+
     /// Returns whether its body is too large or too slow to be cached.
     pub fn is_streamed(self) -> bool {
         matches!(self, Self::File(_) | Self::Export(_) | Self::Feed)

@@ -156,6 +156,7 @@ fn layer(scenario: &Scenario, backend: impl Backend) -> SingleflightLayer {
         .stale_while_revalidate(duration(scenario.stale_while_revalidate))
         .stale_if_error(duration(scenario.stale_if_error))
         .settle(duration(scenario.settle))
+        .verify(scenario.verify as f64 / 100.0)
         .share_streams(scenario.has(EventStreams))
         .invalidation(ladder::invalidation(scenario))
         .limits(limits);

@@ -13,6 +13,7 @@ use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 use crate::{
     clock::{Ms, Time},
     feature::{Feature, Feature::*, Features},
+    page::Page,
 };
 
 /// Clients arrive during this time. Before it, the replicas connect.
@@ -51,6 +52,10 @@ pub struct Scenario {
     pub settle: Ms,
     pub wait_timeout: Option<Ms>,
     pub max_spooled: Option<usize>,
+    /// The percentage of hits that `verify` checks.
+    pub verify: u64,
+    /// The page that a job changes, and the time from which reads see that change.
+    pub job: Option<(Page, Ms)>,
     pub episodes: Vec<Episode>,
 }
 
@@ -88,6 +93,12 @@ pub fn episodic() -> impl Iterator<Item = Feature> {
     Feature::ALL.iter().copied().filter(|feature| Episode::choices(*feature).is_some())
 }
 
+fn draw_job(seed: u64, features: &Features) -> (Page, Ms) {
+    let random = &mut random(seed, Job);
+    let is_list = random.random_bool(0.5) && features.has(Lists);
+    (if is_list { Page::List(0) } else { Page::Article(0) }, random.random_range(2000..14_000))
+}
+
 impl Scenario {
     pub fn new(seed: u64, mut features: Features) -> Self {
         let base = &mut random(seed, "service");
@@ -119,6 +130,8 @@ impl Scenario {
             settle: value(Settle, &[500, 2000, 10_000]).unwrap_or(0),
             wait_timeout: value(Shedding, &[5, 10]).or(value(WaitTimeout, &[5, 10])).map(|queries| queries * query),
             max_spooled: value(SmallBudgets, &[0, 1 << 20, 4 << 20]).map(|bytes| bytes as usize),
+            verify: value(Verify, &[5, 20, 100]).unwrap_or(0),
+            job: features.has(Job).then(|| draw_job(seed, &features)),
             episodes: features.0.iter().filter_map(|feature| Episode::draw(seed, *feature, replicas)).collect(),
             features,
         }
@@ -135,6 +148,11 @@ impl Scenario {
     /// Returns the episode of this feature if it is under way.
     pub fn during(&self, feature: Feature, now: Ms) -> Option<&Episode> {
         self.episode(feature).filter(|episode| episode.span.contains(&now))
+    }
+
+    /// Returns whether a read of a page at this time sees a change by the job.
+    pub fn shows_job(&self, page: Page, read_at: Ms) -> bool {
+        self.job.is_some_and(|(changed, at)| changed == page && at <= read_at)
     }
 
     /// Returns the queries per second that the database can answer.
@@ -211,6 +229,7 @@ impl fmt::Display for Scenario {
             times.iter().filter(|(_, time)| *time > 0).map(|(name, time)| format!("{name} {}", Time(*time))).collect();
         values.extend(self.has(MaxExecutions).then(|| format!("max_executions {pool}")));
         values.extend(self.max_spooled.map(|bytes| format!("max_spooled {bytes}")));
+        values.extend(self.has(Verify).then(|| format!("verify {} %", self.verify)));
         if !values.is_empty() {
             write!(f, "\n{}", values.join(", "))?;
         }

@@ -12,7 +12,7 @@ use std::{
 };
 
 use crate::{
-    coverage::PATHS,
+    coverage,
     feature::{Feature, Feature::*, Features},
     known, mutants,
     oracle::Excuse,
@@ -134,8 +134,7 @@ fn excuses_are_documented() -> Result<(), String> {
 fn seeds_reach_all(verdicts: &[Verdict]) -> Result<(), String> {
     let drawn: BTreeSet<_> = verdicts.iter().flat_map(|verdict| verdict.features.0.clone()).collect();
     let features = Feature::ALL.iter().filter(|feature| !drawn.contains(feature)).map(|feature| format!("{feature:?}"));
-    let paths = PATHS.iter().map(|(name, _)| (*name).to_owned());
-    let paths = paths.filter(|path| verdicts.iter().all(|verdict| !verdict.trial.reached.contains(path)));
+    let paths = coverage::all().filter(|path| verdicts.iter().all(|verdict| !verdict.trial.reached.contains(path)));
     let missed: Vec<_> = paths.chain(features).collect();
     if missed.is_empty() { Ok(()) } else { Err(format!("no seed has reached {missed:?}: run more of them")) }
 }

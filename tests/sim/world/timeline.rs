@@ -29,6 +29,7 @@ pub fn timeline(evidence: &Evidence<'_>, log: &[Line], violation: &Violation) ->
 
     let episodes = evidence.scenario.episodes.iter().map(|episode| (episode.span.start, format!("* {episode}")));
     events.extend(episodes);
+    events.extend(evidence.scenario.job.map(|(page, at)| (at, format!("* a job changes {page}"))));
     events.extend(log.iter().map(|line| (line.at, format!("* log of process {}: {:.160}", line.process, line.text))));
     events.sort_by_key(|(at, _)| *at);
 

@@ -35,7 +35,7 @@ pub struct Trial {
     pub violations: BTreeMap<Symptom, (String, String)>,
     /// How often each excuse has kept a check from failing.
     pub excuses: BTreeMap<Excuse, usize>,
-    /// The entries of [`coverage::PATHS`] that it has reached.
+    /// The entries of [`coverage::all`] that it has reached.
     pub reached: BTreeSet<String>,
     pub requests: usize,
     /// A hash of when and how each request was answered.
@@ -89,7 +89,7 @@ pub fn main(seed: u64, features: Features) {
     let trial = Trial {
         violations: oracle::violations(&evidence, &log).into_iter().map(describe).collect(),
         excuses: evidence.excuses.counts(),
-        reached: coverage::reached(&with),
+        reached: coverage::reached(&evidence),
         requests: with.requests.len(),
         digest: digest.finish(),
     };

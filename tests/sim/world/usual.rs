@@ -7,6 +7,7 @@ use crate::{
     feature::{Feature, Feature::*, Features},
     known, repository,
     scenario::{Episode, Scenario, episodic, features_of},
+    traffic::visits,
 };
 
 /// The number of seeds that draw their features.
@@ -85,6 +86,19 @@ const ALONE: [&[Feature]; 7] = [
     &[WriteBeforeFault, RedisDown, Ttl, OutageCache, Rules, Expire, Lists, Favorites],
 ];
 
+/// The company of `verify`: correct services, jobs, and a nonce.
+const VERIFIED: [&[Feature]; 6] = [
+    &[Writes, Favorites, Lists, Rules, Lag, Settle, NearCache],
+    &[Writes, Lists, Tags, Expire, AcceptedWrites, StaleWhileRevalidate],
+    &[Writes, RedisDown, OutageCache, MaxExecutions],
+    &[Job, Lists, NearCache, MaxExecutions],
+    &[Job, InMemory],
+    &[VaryingBodies],
+];
+
+/// A write whose invalidation arrives only after a check has seen its commit.
+const CHECKED_WRITE: &[Feature] = &[Verify, Ttl, AdminReplica, WriteInFault, Partition];
+
 pub fn scenarios() -> Vec<(u64, Features)> {
     let mut all: Vec<_> = (0..SEEDS).map(|seed| (seed, features_of(seed))).chain(known::scenarios()).collect();
     all.extend(repository::paragraphs(PINNED).concat().iter().map(|line| pinned(line)));
@@ -107,6 +121,10 @@ pub fn scenarios() -> Vec<(u64, Features)> {
     }
     all.extend(all_sensitive(0, union(&[LOST_PURGE]), deploys_after_failover).take(3));
     all.extend(ALONE.map(|features| sensitive(0, union(&[features]))));
+    for (from, company) in (0..).step_by(100).zip(VERIFIED) {
+        all.push(sensitive(from, union(&[company, &[Verify, Ttl]])));
+    }
+    all.extend(all_sensitive(0, union(&[CHECKED_WRITE]), delays_write_briefly).take(1));
 
     let mut seen = HashSet::new();
     all.retain(|scenario| seen.insert(scenario.clone()));
@@ -157,6 +175,14 @@ fn all_sensitive(
 /// Returns whether the worst episodes hit a busy database, whose clients wait long enough for a queue to stand.
 fn is_harsh(scenario: &Scenario) -> bool {
     scenario.load >= 0.8 && scenario.patience >= 2000 && scenario.episodes.iter().all(Episode::is_worst)
+}
+
+/// Returns whether the writer is cut off for less time after its write than `verify` waits, while all hits are checked.
+fn delays_write_briefly(scenario: &Scenario) -> bool {
+    let Some(Episode { slot, span, .. }) = scenario.episode(Partition) else { return false };
+    scenario.verify == 100
+        && slot + 1 == scenario.replicas
+        && visits(scenario).iter().any(|visit| visit.is_write() && span.end < visit.at + 3000)
 }
 
 /// Returns whether a new process takes over most reads right after a failover, and the others have too few to refill a page soon.

@@ -135,6 +135,26 @@ impl<'a> Evidence<'a> {
         &self.with.requests[execution.request]
     }
 
+    /// Returns the execution whose fresh, cached response a request has received.
+    pub(super) fn hit(&self, request: &Request) -> Option<&'a Execution> {
+        self.source(request).filter(|source| {
+            let fresh = source.ended_at()..source.ended_at() + self.scenario.lifetime();
+            let lookup = request.start..request.waiting().end;
+            request.has_status(200)
+                && !fresh.is_empty()
+                && overlap(&fresh, &lookup)
+                && !ptr::eq(self.caller(source), request)
+        })
+    }
+
+    /// Returns the cached response that an execution checks, if it runs under `verify` for a request that has hit.
+    ///
+    /// From outside, an early refresh looks the same.
+    pub(super) fn checked(&self, execution: &Execution) -> Option<&'a Execution> {
+        let caller = self.caller(execution);
+        self.hit(caller).filter(|_| self.scenario.has(Verify) && caller.waiting().end <= execution.start)
+    }
+
     /// Returns how a write has ended.
     pub(super) fn commit(&self, write: &Execution) -> Commit {
         let is_committed =
@@ -214,7 +234,7 @@ impl<'a> Evidence<'a> {
     /// Returns whether an execution has begun because a request for its page had reached `wait_timeout` with `Overload::Bypass`.
     pub(super) fn follows_timeout(&self, execution: &Execution) -> bool {
         let Some(timeout) = self.scenario.wait_timeout.filter(|_| !self.scenario.has(Shedding)) else { return false };
-        self.caller(execution).start + timeout <= execution.start + 1
+        self.caller(execution).start + timeout <= execution.start + 1 && self.checked(execution).is_none()
     }
 
     /// Returns whether the bodies under way at a time can fill the drawn budgets for memory and disk.

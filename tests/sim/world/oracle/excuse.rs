@@ -41,6 +41,7 @@ excuses! {
     Overload: "Goodput can be 10 % below the capacity, and `n` more answers are lost when the first clients leave, and again for a replica that replaces a killed one or takes over its clients. It has no bound while the database has `2n` queries that take no permit. In a lasting overload or beside a hung execution, but not in a burst, a miss can wait for as long as the database is busy, and 10 % of those clients can be lost.",
     CloseCall: "A client who needs four fifths of its timeout without the layer can be lost. Such delays cost at most 10 % of the clients, plus four.",
     EarlyRefresh: "A page can run again after half of its lifetime.",
+    Check: "With `verify`, a page runs again for requests that have hit, at most for twice the share of the hits plus five times per replica. A result that differs need not be stored. A write is reported like a job if its invalidation is lost, or a fault delays it by 5 s.",
     NoRoom: "With stream budgets of a few megabytes, downloads run once per request, a slow client holds up the others, and `Overload::Refuse` can refuse misses beside them.",
 }
 

@@ -6,6 +6,7 @@
 mod bounded;
 mod evidence;
 mod excuse;
+mod findings;
 mod goodput;
 mod lost_clients;
 mod never_silent;
@@ -17,7 +18,7 @@ use std::{ops::Range, str::FromStr};
 
 use serde::{Deserialize, Serialize};
 
-pub use self::{evidence::Evidence, excuse::Excuse};
+pub use self::{evidence::Evidence, excuse::Excuse, findings::CASES};
 use crate::{clock::Ms, log::Line, page::Page};
 
 /// The default of `lease_ttl`, and of `body_timeout`.

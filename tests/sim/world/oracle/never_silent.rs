@@ -2,7 +2,7 @@
 
 use std::{collections::HashMap, ops::Range};
 
-use super::{CATCH_UP, Evidence, Excuse, LEASE, NOTICE, Symptom, Violation, length, overlap};
+use super::{CATCH_UP, Evidence, Excuse, LEASE, NOTICE, Symptom, Violation, findings, length, overlap};
 use crate::{
     clock::{Ms, Time},
     feature::{Feature, Feature::*},
@@ -16,7 +16,7 @@ use crate::{
 const LASTING: Ms = 3000;
 
 /// A warning is repeated only after its cause has been absent for this time.
-const QUIET: Ms = 10_000;
+pub(super) const QUIET: Ms = 10_000;
 
 /// A queue for permits stands if a request has been in it for this long.
 const STANDING: Ms = 1000;
@@ -72,12 +72,14 @@ struct Due {
 }
 
 pub fn check(evidence: &Evidence<'_>, log: &[Line]) -> Vec<Violation> {
-    let mut violations = Vec::new();
+    let lines = log.iter().filter(|line| line.level == Level::Warning);
+    let (of_verify, lines): (Vec<_>, Vec<_>) = lines.partition(|line| line.text.contains("verify in the layer"));
+    let mut violations = findings::check(evidence, &of_verify);
     let mut found = |symptom, span, text| violations.push(Violation { symptom, span, page: None, text });
 
     let mut warnings = Vec::new();
     let mut last = HashMap::new();
-    for line in log.iter().filter(|line| line.level == Level::Warning) {
+    for line in lines {
         let Line { at, process, ref text, .. } = *line;
         let named = PHRASES.into_iter().find(|(phrase, _)| text.contains(phrase));
         let Some((phrase, cause)) = named.filter(|(_, cause)| exists(evidence, *cause, process, at)) else {

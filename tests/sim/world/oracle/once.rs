@@ -10,6 +10,7 @@ use crate::{
     feature::Feature,
     history::{Execution, FOREVER, Finish, Request},
     page::Page,
+    scenario::TRAFFIC,
 };
 
 /// The time from the start of its execution for which a streamed body must be shared.
@@ -24,8 +25,12 @@ const RETRIES: usize = 3;
 /// A wait of less than this is no reason to stop following another replica.
 const BRIEF: Ms = 250;
 
+/// The executions for one difference: its check, that of another request, and three repetitions.
+const INQUIRY: u64 = 5;
+
 pub fn check(evidence: &Evidence<'_>) -> Vec<Violation> {
     let mut violations = Vec::new();
+    let mut checks = 0;
     for page in evidence.pages().filter(|page| !page.is_personal()) {
         let mut shared: Vec<&Execution> = Vec::new();
         for &second in evidence.executions(page) {
@@ -47,7 +52,10 @@ pub fn check(evidence: &Evidence<'_>) -> Vec<Violation> {
                     && !is_written(evidence, first, second)
             });
 
-            if let Some(first) = unexcused(evidence, &shared, second) {
+            let first = unexcused(evidence, &shared, second);
+            if evidence.excuses.grant(Check, first.is_some() && evidence.checked(second).is_some()) {
+                checks += 1;
+            } else if let Some(first) = first {
                 let text = format!("{page} ran at {}, and again at {}", Time(first.start), Time(second.start));
                 violations.push(Violation {
                     symptom: Symptom::RanTwice,
@@ -56,10 +64,30 @@ pub fn check(evidence: &Evidence<'_>) -> Vec<Violation> {
                     text,
                 });
             }
-            shared.push(second);
+            if !is_withheld(evidence, second) {
+                shared.push(second);
+            }
         }
     }
+    violations.extend(too_many_checks(evidence, checks));
     violations
+}
+
+fn too_many_checks(evidence: &Evidence<'_>, checks: u64) -> Option<Violation> {
+    let Evidence { scenario, with, .. } = evidence;
+    let hits = with.requests.iter().filter_map(|request| evidence.hit(request)).count() as u64;
+    let bound = 2 * hits * scenario.verify / 100 + INQUIRY * scenario.replicas as u64;
+    (checks > bound).then(|| {
+        let text = format!("{hits} hits caused {checks} further executions, and the bound was {bound}");
+        Violation { symptom: Symptom::RanTwice, span: TRAFFIC, page: None, text }
+    })
+}
+
+/// Returns whether a check has differed from the cached response, and no client has received its result, which might be personal.
+fn is_withheld(evidence: &Evidence<'_>, execution: &Execution) -> bool {
+    let mut sources = evidence.requests(execution.page).iter().filter_map(|request| evidence.source(request));
+    evidence.checked(execution).is_some_and(|cached| cached.content != execution.content)
+        && !sources.any(|source| ptr::eq(source, execution))
 }
 
 /// Returns when an execution has had a result to share: the head of a stream, or else a whole body.

@@ -46,6 +46,17 @@ pub fn check(evidence: &Evidence<'_>) -> Vec<Violation> {
     violations
 }
 
+/// Returns whether a fault has lost the invalidation for a change that a request's response lacks, or can have delayed it until `at`.
+pub(super) fn is_undelivered(evidence: &Evidence<'_>, request: &Request, change: &Change, at: Ms) -> bool {
+    let Some(execution) = evidence.source(request) else { return false };
+    let answer = Answer { evidence, request, execution };
+    let write = &evidence.with.executions[change.execution];
+
+    let sent = write.ended_at() + evidence.round_trips() + when(answer.is_undone(write), UNREPLICATED);
+    at <= answer.caught_up(&[write.process], write.ended_at(), sent)
+        || answer.is_lost(write, execution.read_at >= Some(change.committed))
+}
+
 type Finding = Option<(Symptom, String)>;
 
 /// A request, and the execution whose response it has received.
