@@ -87,17 +87,32 @@ async fn write_that_empties_the_cache_is_named_with_its_count() {
     assert_eq!(warning(|layer| layer.invalidation(mended.clone()), |number| traffic(2 * number)).await, None);
 }
 
-/// Fails if a cookie is offered that selects the response or guards it, or that no request has lacked.
+/// Fails if a cookie is offered that selects the response, or that may be a session.
 #[tokio::test(start_paused = true)]
 async fn cookie_is_offered_only_if_responses_do_not_depend_on_it() {
-    for (path, has_visitors, is_offered) in
-        [("/pages/1", true, true), ("/pages/1", false, false), ("/menu", false, false), ("/admin", true, false)]
+    for (path, name, is_offered) in
+        [("/pages/1", "_ga", true), ("/menu", "_ga", false), ("/admin", "sid", false), ("/pages/1", "_game", false)]
     {
-        let traffic = |number| if has_visitors && number % 20 == 0 { get(path) } else { signed_in(path, number) };
+        let traffic = |number| get_with(path, "cookie", &format!("{name}=s3cret{number}"));
         let line = warning(|layer| layer.max_executions(4).limit_bypassed(is_offered), traffic).await.unwrap();
-        assert!(line.contains("bypass it with the cookie \"sid\"") && line.contains("`Identity"), "{line}");
-        assert_eq!(line.contains("ignore_cookies([\"sid\"])"), is_offered, "{line}");
+        assert!(line.contains(&format!("bypass it with the cookie {name:?}")) && line.contains("`Identity"), "{line}");
+        assert_eq!(line.contains("ignore_cookies"), is_offered, "{line}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn personal_route_does_not_hide_the_write() {
+    let traffic = |number: usize| match number % 5 {
+        0 => request("POST", "/views", &[], ""),
+        1 => get("/pages/1"),
+        _ => signed_in("/menu", number),
+    };
+    assert!(
+        warning(|layer| layer.invalidation(Invalidation::new().everything()), traffic)
+            .await
+            .unwrap()
+            .contains("POST /views")
+    );
 }
 
 /// Fails if a layer that has worked stays silent when a proxy begins to add a header.

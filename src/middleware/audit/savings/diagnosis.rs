@@ -17,6 +17,9 @@ const MIN_COMPARISONS: usize = 10;
 /// The number of responses that were computed again within their lifetime, from which writes are a cause.
 const MIN_REFILLS: usize = 3;
 
+/// The cookies of common analytics scripts. Some of them append `_` or `.` and an id.
+const ANALYTICS: [&str; 9] = ["_ga", "_gat", "_gid", "_gcl", "_fbp", "_fbc", "_pk", "_clck", "_clsk"];
+
 /// The most names in a list.
 const MAX_LISTED: usize = 5;
 
@@ -153,8 +156,6 @@ fn has_any(sample: &Sample, inputs: &[&Input]) -> bool {
 pub(super) struct Comparisons {
     equal: usize,
     pub(super) different: usize,
-    /// One of them was with a request that has none of those inputs.
-    has_control: bool,
 }
 
 pub(super) fn compare(samples: &[Sample], is_varied: impl Fn(&Input) -> bool) -> BTreeMap<&str, Comparisons> {
@@ -163,10 +164,9 @@ pub(super) fn compare(samples: &[Sample], is_varied: impl Fn(&Input) -> bool) ->
     for sample in samples.iter().filter(|sample| sample.digest.is_some()) {
         let (varied, fixed): (Vec<_>, Vec<_>) = sample.inputs.iter().partition(|(input, _)| is_varied(input));
         let before = last.insert((sample.path, fixed), (varied.clone(), sample.digest));
-        let Some((other, digest)) = before.filter(|(other, _)| *other != varied) else { continue };
+        let Some((_, digest)) = before.filter(|(other, _)| *other != varied) else { continue };
 
         let route = routes.entry(&*sample.route).or_default();
-        route.has_control |= varied.is_empty() || other.is_empty();
         route.equal += usize::from(digest == sample.digest);
         route.different += usize::from(digest != sample.digest);
     }
@@ -178,9 +178,7 @@ fn offer(samples: &[Sample], inputs: &[&Input]) -> Option<String> {
     let comparisons = compare(samples, |input| inputs.contains(&input));
     let affected: Vec<_> = samples.iter().filter(|sample| has_any(sample, inputs)).collect();
 
-    // A handler that checks a credential gives all authorized users the same response, so only a request without one proves anything.
-    let needs_control = inputs.iter().any(|input| !input.is_in_key());
-    let is_proven = |route: &Comparisons| route.different == 0 && (route.has_control || !needs_control);
+    let is_proven = |route: &Comparisons| route.different == 0;
     let equal: usize = comparisons.values().map(|route| route.equal).sum();
     if equal < MIN_COMPARISONS || !affected.iter().all(|sample| comparisons.get(&*sample.route).is_some_and(is_proven))
     {
@@ -192,8 +190,15 @@ fn offer(samples: &[Sample], inputs: &[&Input]) -> Option<String> {
         _ if input.name().is_empty() || input.name().ends_with('*') => None,
         Input::Parameter(name) => Some(format!("`RequestKey::ignore_query([{name:?}])`")),
         Input::Forwarded(name) => Some(format!("`RequestKey::ignore_forwarded([{name:?}])`")),
-        Input::Cookie(name) => Some(format!("`Identity::ignore_cookies([{name:?}])`")),
-        Input::Header(name) => Some(format!("`Identity::ignore_header({name:?})`")),
+        Input::Cookie(name)
+            if ANALYTICS.iter().any(|known| {
+                name.strip_prefix(known).is_some_and(|rest| rest.is_empty() || rest.starts_with(['_', '.']))
+            }) =>
+        {
+            Some(format!("`Identity::ignore_cookies([{name:?}])`"))
+        }
+        // No sample can clear a credential: few sessions may be signed in, and all authorized users may receive the same response.
+        Input::Cookie(_) | Input::Header(_) => None,
     };
     let settings = inputs.iter().map(setting).collect::<Option<Vec<_>>>()?.join(" and ");
     Some(format!(

@@ -32,7 +32,7 @@ const MAX_SAMPLES: usize = 256;
 /// A layer that spares fewer of its reads, in percent, is diagnosed.
 const LOW: usize = 20;
 
-/// From this percentage on, the layer has public routes that work. A health check alone stays below it.
+/// From this percentage on, the layer has public routes. A health check alone stays below it.
 const SOME: usize = 2;
 
 const MAX_PUBLIC_ROUTES: usize = 256;
@@ -58,7 +58,7 @@ struct Window {
     since: Option<Instant>,
     samples: Vec<Sample>,
     saved: usize,
-    /// The routes that have had hits, in this window or an earlier one.
+    /// The routes that were cached, in this window or an earlier one.
     public: BTreeSet<String>,
 }
 
@@ -122,7 +122,7 @@ impl Savings {
 
     fn judge(&self, samples: Vec<Sample>) {
         let percent = 100 * samples.iter().filter(|sample| sample.is_saved()).count() / samples.len().max(1);
-        let (true, Ok(runtime)) = (percent < LOW && samples.len() >= MIN_SAMPLES, Runtime::try_current()) else {
+        let (true, Ok(runtime)) = (percent < LOW && samples.len() >= MIN_SAMPLES / 2, Runtime::try_current()) else {
             return self.monitor.clear_waste();
         };
 
@@ -143,11 +143,15 @@ impl Window {
     fn close(&mut self) -> Vec<Sample> {
         let mut samples = mem::take(&mut self.samples);
         self.since = None;
-        if mem::take(&mut self.saved) * 100 >= samples.len() * SOME {
+        self.saved = 0;
+
+        let is_cached = |sample: &Sample| sample.is_saved() || sample.is_miss();
+        let cached: Vec<_> = samples.iter().filter(|sample| is_cached(sample)).collect();
+        if cached.len() * 100 >= samples.len() * SOME {
             if self.public.len() > MAX_PUBLIC_ROUTES {
                 self.public.clear();
             }
-            self.public.extend(samples.iter().filter(|sample| sample.is_saved()).map(|sample| sample.route.clone()));
+            self.public.extend(cached.iter().map(|sample| sample.route.clone()));
         }
 
         if !self.public.is_empty() {
@@ -156,7 +160,7 @@ impl Window {
             let is_public =
                 |route: &&String| by_credentials.get(route.as_str()).is_none_or(|compared| compared.different == 0);
             let public: BTreeSet<_> = self.public.iter().filter(is_public).collect();
-            samples.retain(|sample| sample.is_saved() || sample.is_miss() || public.contains(&sample.route));
+            samples.retain(|sample| is_cached(sample) || public.contains(&sample.route));
         }
         samples
     }
