@@ -139,7 +139,8 @@ impl VerifiedRoute {
                 "outdated",
                 "the likely causes are a job or another service that writes without purging (call `Handle::apply_rules` or \
                  `purge_tags` there), a rule that lacks this route as a target, a response that depends on something outside the key, \
-                 or a deploy; if the route is meant to lag by its TTL, set `verify(0.0)` on its clone",
+                 a write that responds over 5 s after its commit, or a deploy; \
+                 if the route is meant to lag by its TTL, set `verify(0.0)` on its clone",
             ),
             Finding::Outdated | Finding::Personal => {
                 self.note_personal();
@@ -174,7 +175,8 @@ impl VerifiedRoute {
             log!(
                 WARN,
                 "verify in the layer {layer:?}, route {name:?}: the same request gives a new result every second (in: {parts}), as with a \
-                 clock, a nonce or a counter, so such responses are no longer checked; if each client needs its own, send \
+                 clock, a nonce or a counter, so such responses are no longer checked; if a frequent write changes them, add this \
+                 route to its rule; if each client needs its own, send \
                  `Cache-Control: private`, and otherwise set `verify(0.0)` on the route's clone"
             );
         }

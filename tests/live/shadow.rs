@@ -1,4 +1,4 @@
-//! Shadow mode on a real Redis, in the examples, and on the live page.
+//! Shadow mode and `verify` on a real Redis, in the examples, and on the live page.
 
 use std::{
     fs::{self, File},
@@ -171,6 +171,32 @@ async fn page_shows_the_advice_for_a_write_on_another_replica() {
     browser.wait_until("document.querySelector('#shadow pre:not([hidden])')").await;
     let code = browser.execute("return document.querySelector('#shadow pre').textContent").await;
     assert_eq!(code.as_str().unwrap().lines().nth(1), Some(".everything()"), "{code}");
+}
+
+#[tokio::test]
+async fn page_shows_a_finding_of_verify() {
+    let server = Server::start();
+    let settings = json!({ "address": server.url(), "application": "shop", "budget": "1m", "command_timeout": "1m" });
+    let backend = serde_json::from_value::<BackendSettings>(settings).unwrap().connect().await.unwrap();
+    let calls = Arc::new(AtomicUsize::new(0));
+    let app = Router::new()
+        .route("/", get(async move || calls.fetch_add(1, Ordering::Relaxed).min(1).to_string()))
+        .layer(SingleflightLayer::new(backend.clone(), "pages").ttl(Duration::from_secs(600)).verify(1.0))
+        .nest_service("/singleflight", LivePage::new(backend));
+    let read =
+        async || app.clone().oneshot(request("GET")).await.unwrap().into_body().collect().await.unwrap().to_bytes();
+    until(true, async || read().await == "1").await;
+
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let page = format!("http://{}/singleflight", listener.local_addr().unwrap());
+    tokio::spawn(axum::serve(listener, app).into_future());
+    let browser = Browser::start().await;
+    browser.goto(&page).await;
+    browser.wait_until("document.querySelector('#verified:not([hidden]) td.bad')").await;
+    let row = browser
+        .execute("return [...document.querySelector('#verified tbody tr').cells].map(cell => cell.textContent)")
+        .await;
+    assert_eq!([&row[0], &row[3]], ["/", "1"]);
 }
 
 #[tokio::test]

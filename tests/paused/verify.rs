@@ -53,7 +53,11 @@ async fn show(State(data): State<Arc<Data>>, Path(page): Path<String>, request: 
         ("nonce", _) => execution.to_string(),
         ("clock", _) => data.started.elapsed().as_secs().to_string(),
         ("menu", _) => {
-            format!("{:?} {:?}", request.headers().get("cookie"), request.extensions().get().map(|User(name)| name))
+            format!(
+                "{:?} {:?}",
+                request.headers().get("cookie").or(request.headers().get("x-plan")),
+                request.extensions().get().map(|User(name)| name)
+            )
         }
         ("server", _) => RecentWrite::current().map_or("standby", |_| "primary").to_owned(),
         ("deleted", 1..) => return StatusCode::NOT_FOUND.into_response(),
@@ -156,6 +160,19 @@ async fn change_of_a_job_is_named_and_served() {
     }
 }
 
+/// Fails if an entry of another replica stays outdated, because no second sender confirms the new result.
+#[tokio::test(start_paused = true)]
+async fn only_client_with_a_custom_header_receives_the_change() {
+    let site = Site::new(|layer| layer.verify(1.0)).await;
+    site.get(0, "/pages/offers", None).await;
+    site.run_job();
+
+    for expected in ["s3cret 0", "s3cret 1"] {
+        sleep(6 * SECOND).await;
+        assert_eq!(site.get(1, "/pages/offers", Some(("x-app", "web".into()))).await, expected);
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn finding_has_the_age_and_no_client_waits() {
     let site = Site::new(|layer| layer.verify(1.0)).await;
@@ -252,7 +269,7 @@ async fn clock_is_named_once_and_left_alone() {
 async fn personal_page_keeps_its_warning_and_its_entry() {
     for share in [0.05, 1.0] {
         // A user in an extension cannot be told from changed data before the first check of each replica has stored its result.
-        for (header, most) in [("cookie", 1), ("authorization", 3)] {
+        for (header, most) in [("cookie", 1), ("x-plan", 1), ("authorization", 3)] {
             let site = Site::new(|layer| layer.verify(share)).await;
             let mut published = BTreeSet::new();
             for _ in 0..2 {

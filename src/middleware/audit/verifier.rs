@@ -58,6 +58,8 @@ pub(crate) enum Sender {
     User(u64),
     /// A hash of all headers of a request that has none of those.
     Anonymous(u64),
+    /// The same with a custom header, which may stand for a user or a plan.
+    Unknown(u64),
 }
 
 impl Sender {
@@ -66,15 +68,20 @@ impl Sender {
         let in_key: Vec<_> = lines_with_reason(headers, identity).map(|(name, ..)| name).collect();
 
         let mut all = 0_u64;
+        let mut is_custom = false;
         let mut ignored: Option<u64> = None;
         for (name, line) in headers.iter().filter(|(name, _)| !describes_request(name.as_str())) {
             let hash = xxh3_64_with_seed(line.as_bytes(), xxh3_64(name.as_ref()));
             all = all.wrapping_add(hash);
+            is_custom |= name
+                .as_str()
+                .strip_prefix("x-")
+                .is_some_and(|rest| !rest.starts_with("forwarded-") && rest != "real-ip");
             if is_identity(name) && !in_key.contains(&name) {
                 ignored = Some(ignored.unwrap_or_default().wrapping_add(hash));
             }
         }
-        ignored.map_or(Self::Anonymous(all), Self::User)
+        ignored.map_or(if is_custom { Self::Unknown(all) } else { Self::Anonymous(all) }, Self::User)
     }
 }
 
@@ -95,6 +102,8 @@ pub(crate) struct Page {
     /// A record from which a check has differed without any write.
     pub(crate) disputed: Option<Fence>,
     pub(crate) has_clock: bool,
+    /// It has changed and then stayed the same, so later changes in quick succession are busy data and no clock.
+    pub(crate) was_outdated: bool,
 }
 
 impl Page {
@@ -103,6 +112,11 @@ impl Page {
         self.seen.retain(|seen| *seen != new);
         self.seen.truncate(MAX_SEEN - 1);
         self.seen.insert(0, new);
+    }
+
+    /// Returns whether all requests have been equal and without credentials, so that no other sender will confirm a result.
+    pub(crate) fn has_one_sender(&self, sender: Sender) -> bool {
+        matches!(sender, Sender::Unknown(_)) && self.seen.iter().all(|seen| seen.sender == sender)
     }
 
     fn confirms(&self, new: Seen) -> bool {
@@ -203,7 +217,7 @@ impl Verifier {
             }
 
             // Equal headers without credentials can still be two users, whom outer middleware has moved into an extension.
-            let is_other = |found: Seen| found.sender != sender || matches!(sender, Sender::Anonymous(_));
+            let is_other = |found: Seen| found.sender != sender || !matches!(sender, Sender::User(_));
             match state.disputes.get_mut(key).filter(|dispute| dispute.witnesses > 0 && is_other(dispute.found)) {
                 Some(dispute) => dispute.witnesses -= 1,
                 None if chosen == Chosen::Drawn && state.credit > 0 => {}

@@ -124,12 +124,18 @@ impl Inquiry {
             return;
         }
 
-        audit.verifier.page(&self.key, |page| {
+        let (finding, has_one_sender) = audit.verifier.page(&self.key, |page| {
+            let finding = if finding == Finding::Clock && page.was_outdated { Finding::Outdated } else { finding };
             page.disputed = Some(self.fence);
             page.has_clock = finding == Finding::Clock;
+            page.was_outdated |= finding == Finding::Outdated;
+            (finding, page.has_one_sender(self.found.sender))
         });
         self.route.report(finding, &self.difference);
-        if self.removes && finding == Finding::Outdated && !self.route.is_personal() {
+
+        let is_left_over =
+            has_one_sender && engine.get_untouched(&self.key).await.is_some_and(|now| now.fence == self.fence);
+        if (self.removes || is_left_over) && finding == Finding::Outdated && !self.route.is_personal() {
             engine.invalidate_within_budget(&self.key).await;
         }
     }
