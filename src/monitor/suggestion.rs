@@ -26,6 +26,8 @@ pub(crate) struct Suggestion {
     pub(crate) comparisons: u64,
     /// Without it, responses would be outdated or hits would be lost.
     pub(crate) is_urgent: bool,
+    /// Evidence that may overturn its rules is about to arrive.
+    pub(crate) is_premature: bool,
     /// Routes, each with a write that has preceded its changes only by chance.
     pub(crate) cleared: BTreeSet<(String, String)>,
 }
@@ -75,15 +77,15 @@ impl Suggestions {
             if mem::replace(open, new.open.clone()) != new.open && !open.is_empty() {
                 log!(
                     INFO,
-                    "shadow mode of {layer:?}: {}; if such a route has a clock, give it a clone with `Mode::Off`",
+                    "shadow mode of {layer:?}: {}; that usually needs more traffic, but if such a route has a clock, give it a clone with `Mode::Off`",
                     open.join("; ")
                 );
             }
         }
 
         if new.gist() != self.given.gist() {
-            let has_new_code = new.code().iter().any(|call| !self.given.code().contains(call));
-            let is_early = self.rules_logged.is_some_and(|logged| now - logged < INTERVAL);
+            let has_new_code = new.code() != self.given.code();
+            let is_early = new.is_premature || self.rules_logged.is_some_and(|logged| now - logged < INTERVAL);
             if is_early || steady_for < if has_new_code { STEADY } else { INTERVAL } {
                 return;
             }

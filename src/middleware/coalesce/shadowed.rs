@@ -317,6 +317,7 @@ impl Observed for Shadowed {
         if let Some(digest) = self.digest(output) {
             let execution = Execution {
                 route: &route,
+                query: self.head.uri.query().unwrap_or_default(),
                 key,
                 result: Seen { sender: Sender::of(&self.head.headers, &config.identity), digest },
                 span: Span { start, end, id: id_of(&route, original(&self.head).path()) },

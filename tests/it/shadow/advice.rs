@@ -16,7 +16,7 @@ use tower::Layer;
 use tower_singleflight::{Invalidation, Mode, backend::Memory};
 
 use super::{read, shadow};
-use crate::http::support::{get, millis, request, secs, spawn};
+use crate::http::support::{get, millis, request, secs, spawn, text};
 
 /// Applies the calls in a text, as the compiler would.
 pub(super) fn paste(invalidation: Invalidation, text: &str) -> Invalidation {
@@ -45,10 +45,17 @@ async fn handle(State(version): State<Arc<AtomicU32>>, request: Request) -> Stri
         }
         _ => {}
     }
-    if request.uri().path() == "/list" { version.load(Relaxed).to_string() } else { String::new() }
+
+    let version = version.load(Relaxed);
+    match request.uri().to_string().as_str() {
+        "/list" | "/about?sorted" => version.to_string(),
+        // Each write changes one of 50 companies.
+        uri => uri.strip_prefix("/companies/").map_or(0, |id| (version + id.parse::<u32>().unwrap()) / 50).to_string(),
+    }
 }
 
-/// Reads two pages ten times a second for 100 s, and sends the requests of each step to another replica. Returns the logged code.
+/// Reads two pages ten times a second for 100 s, and sends the requests of each step to another replica, unless their method
+/// is `READ`. Returns the logged code.
 async fn advice(invalidation: Invalidation, requests: impl Fn(usize) -> Vec<String>) -> Vec<String> {
     let log = Log::install();
     let memory = Memory::new();
@@ -64,7 +71,9 @@ async fn advice(invalidation: Invalidation, requests: impl Fn(usize) -> Vec<Stri
             read(&reader, get(page)).await;
         }
         for (method, uri) in requests(step).iter().filter_map(|line| line.split_once(' ')) {
-            spawn(&writer, request(method, uri, &[], ""));
+            let (replica, method) = if method == "READ" { (&reader, "GET") } else { (&writer, method) };
+            let response = spawn(replica, request(method, uri, &[], ""));
+            tokio::spawn(async { text(response.await.unwrap()).await });
         }
         sleep(millis(80)).await;
     }
@@ -144,4 +153,17 @@ async fn guessed_route_is_no_catch_all() {
         [vec![format!("POST /items/{invented}")], every(5, if step > 300 { &frequent } else { &[] })(step)].concat()
     };
     assert_eq!(advice(everything(), traffic).await, [r#".route("POST /views", [])"#]);
+}
+
+/// Fails if the changes of pages that are seldom read pass for a job, because each of their comparisons contains the write.
+#[tokio::test(start_paused = true)]
+async fn write_that_changes_cold_pages_is_not_cleared() {
+    let cold_variant =
+        |step| [every(3, &["POST /apply?now"])(step), every(400, &["READ /about?sorted"])(step)].concat();
+    let rules = advice(everything(), cold_variant).await;
+    assert!(rules.iter().all(|rule| rule.contains("/about")), "{rules:?}");
+
+    let many =
+        |step: usize| [every(10, &["POST /apply?now"])(step), vec![format!("READ /companies/{}", step % 50)]].concat();
+    assert_eq!(advice(everything(), many).await, [r#".route("POST /apply", ["/companies/{id}", "/list"])"#]);
 }

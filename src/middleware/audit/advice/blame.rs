@@ -1,9 +1,9 @@
 //! Decides from the evidence of a route which writes change it. `docs/internals/audit.md` explains the method.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use super::{
-    evidence::{Change, Evidence, Pair},
+    evidence::{Change, Evidence, History, Pair},
     timeline::{MIN_WRITES, Relation, Timeline, WriteRoute},
 };
 
@@ -27,6 +27,9 @@ const WRITES_PER_EVENT: f64 = 25.0;
 
 /// The same for each changed page.
 const WRITES_PER_PAGE: f64 = 4.0;
+
+/// The writes that the average page must have survived. A write that changes one page among many would have shown about this often.
+const MIN_SURVIVED: u64 = 10;
 
 /// What a write does to a route.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,12 +72,20 @@ fn events<'a>(changes: &[&'a Change]) -> Vec<&'a Change> {
     events
 }
 
+/// Returns whether these events look like the runs of a job: each is known to within a short time, and most have ended a long rest.
+fn are_sudden(events: &[&Change], write: &WriteRoute) -> bool {
+    let spanned: Duration = events.iter().map(|event| event.between.end - event.between.start).sum();
+    let after_rest = events.iter().filter(|event| event.history == History::Steady).count();
+    spanned * 10 <= write.observed_for() && after_rest * 2 >= events.len()
+}
+
 impl<'a> Analysis<'a> {
-    pub(super) fn of(evidence: &'a Evidence) -> Self {
+    pub(super) fn of(evidence: &'a Evidence, timeline: &Timeline) -> Self {
         let mut unexplained: Vec<_> = evidence.changes.iter().collect();
         unexplained.sort_by_key(|change| change.between.end);
         let mut analysis = Self { evidence, blamed: BTreeMap::new(), events: events(&unexplained), unexplained };
         while analysis.explain_more() {}
+        analysis.explain_by_number(timeline);
         analysis
     }
 
@@ -116,6 +127,32 @@ impl<'a> Analysis<'a> {
         }
         self.events = events(&self.unexplained);
         !scores.is_empty()
+    }
+
+    /// Pages that are seldom read have a frequent write in every comparison, so it has no score. It is blamed if it precedes all
+    /// remaining changes, and their number keeps up with its own.
+    fn explain_by_number(&mut self, timeline: &Timeline) {
+        if !self.evidence.has_lasted || self.events.len() < 2 * MIN_EVENTS {
+            return;
+        }
+        let is_cause = |(index, write): &(usize, &WriteRoute)| {
+            write.is_frequent()
+                && self.unexplained.len() as f64 * WRITES_PER_PAGE > self.covered_writes(write)
+                && self.unexplained.iter().all(|change| change.has(*index, Relation::Near))
+                && !are_sudden(&self.events, write)
+        };
+
+        let causes: Vec<_> = timeline.routes.iter().enumerate().filter(is_cause).collect();
+        if !causes.is_empty() && self.restless().is_none() {
+            self.blamed.extend(causes.into_iter().map(|(index, _)| (index, Effect::AnyPage)));
+            self.unexplained.clear();
+            self.events.clear();
+        }
+    }
+
+    /// Returns the part of the writes that the kept changes stand for.
+    fn covered_writes(&self, write: &WriteRoute) -> f64 {
+        write.count as f64 * self.evidence.changes.len() as f64 / self.evidence.all_changes as f64
     }
 
     /// Returns whether the route changes after a write more often than without it, or too little is known to deny that.
@@ -160,7 +197,10 @@ impl<'a> Analysis<'a> {
     }
 
     pub(super) fn effect(&self, index: usize, write: &WriteRoute) -> Effect {
-        let is_tested = self.evidence.pairs.get(&index).is_some_and(|pair| pair.trials >= MIN_WRITES);
+        let Evidence { pairs, reads, repeated_reads, .. } = self.evidence;
+        let pages = reads - repeated_reads;
+        let is_tested =
+            pairs.get(&index).is_some_and(|pair| pair.trials >= MIN_WRITES && pair.survived >= MIN_SURVIVED * pages);
         match (self.blamed.get(&index), self.is_chance(index, write)) {
             (Some(Effect::OwnPage), false) => Effect::AnyPage,
             (Some(Effect::OwnPage), true) if !is_tested => Effect::Untested,
@@ -179,14 +219,17 @@ impl<'a> Analysis<'a> {
             return true;
         }
 
-        // The kept changes stand for only a part of the writes.
-        let writes = write.count as f64 * self.evidence.changes.len() as f64 / self.evidence.all_changes as f64;
-        let moments = events(&beside).len() as f64;
-        let is_seldom = moments * WRITES_PER_EVENT <= writes && beside.len() as f64 * WRITES_PER_PAGE <= writes;
+        let writes = self.covered_writes(write);
+        let separate = events(&beside);
+        let moments = separate.len() as f64;
+        let is_seldom = moments * WRITES_PER_EVENT <= writes
+            && beside.len() as f64 * WRITES_PER_PAGE <= writes
+            && are_sudden(&separate, write);
 
         let may_lag = !write.traits.lag.is_zero() || moments * WRITES_PER_PAGE > writes;
         let relation = if may_lag { Relation::Near } else { Relation::During };
         let happens_without = self.events.iter().filter(|event| !event.has(index, relation)).count() >= MIN_EVENTS;
-        self.best_score(index).1 < CHANCE && (is_seldom || happens_without)
+        let has_suspect_page = beside.iter().any(|change| change.history == History::AlwaysChanged);
+        self.best_score(index).1 < CHANCE && !has_suspect_page && (is_seldom || happens_without)
     }
 }

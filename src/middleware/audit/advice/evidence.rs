@@ -6,6 +6,7 @@ use std::{
 };
 
 use tokio::time::Instant;
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::timeline::{Relation, RouteSet, Span, Timeline};
 use crate::middleware::audit::verifier::Seen;
@@ -20,6 +21,7 @@ const MAX_CHANGES: usize = 256;
 const MAX_PENDING: usize = 512;
 
 const MAX_SENDERS: usize = 8;
+const MAX_SHAPES: usize = 16;
 
 /// A page with a clock never keeps its content for this long.
 const LASTING: Duration = Duration::from_millis(1100);
@@ -31,15 +33,27 @@ pub(super) struct Page {
     results: Vec<Seen>,
     started: Instant,
     unchanged_since: Instant,
+    changes_in_a_row: u8,
 }
 
 impl Page {
     pub(super) fn new(result: Seen, span: Span) -> Self {
-        Self { results: vec![result], started: span.start, unchanged_since: span.end }
+        Self { results: vec![result], started: span.start, unchanged_since: span.end, changes_in_a_row: 0 }
     }
 }
 
+/// How a page has behaved before a change.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum History {
+    /// It was unchanged for several times as long as the comparison spans, as before a job.
+    Steady,
+    /// It has changed in each of its last comparisons, so nothing shows that it survives any write.
+    AlwaysChanged,
+    Mixed,
+}
+
 pub(super) struct Change {
+    pub(super) history: History,
     pub(super) between: Span,
     pub(super) class: usize,
     /// The write routes with each [`Relation`] to it.
@@ -65,6 +79,8 @@ pub(super) struct Pair {
     pub(super) trials: u64,
     /// The number of unchanged pages with the id of a write.
     pub(super) own_trials: u64,
+    /// The writes that each page has survived, summed over the pages.
+    pub(super) survived: u64,
     last_trial: Option<Instant>,
 }
 
@@ -73,7 +89,10 @@ pub(super) struct Evidence {
     pub(super) reads: u64,
     /// The reads of a key that was read before.
     pub(super) repeated_reads: u64,
-    pending: VecDeque<(Span, bool)>,
+    /// A comparison has a history if the page has changed.
+    pending: VecDeque<(Span, Option<History>)>,
+    /// The comparisons for each set of query parameters. A seldom used `?sort=` may show data that the plain page does not.
+    shapes: BTreeMap<u64, u8>,
     /// By class.
     pub(super) comparisons: [u32; CLASSES],
     /// The comparisons without any write in between, and the changes among them.
@@ -106,8 +125,15 @@ impl Evidence {
             self.alternations += u64::from(own.digest == new.digest);
             self.agreements += u64::from(!has_changed);
         }
+
+        page.changes_in_a_row = if has_changed { page.changes_in_a_row.saturating_add(1) } else { 0 };
+        let history = match page.changes_in_a_row {
+            3.. => History::AlwaysChanged,
+            _ if page.started.duration_since(page.unchanged_since) >= 2 * (span.end - page.started) => History::Steady,
+            _ => History::Mixed,
+        };
         if self.pending.len() < MAX_PENDING << u8::from(has_changed) {
-            self.pending.push_back((Span { start: page.started, ..span }, has_changed));
+            self.pending.push_back((Span { start: page.started, ..span }, has_changed.then_some(history)));
         }
 
         if has_changed {
@@ -122,21 +148,41 @@ impl Evidence {
         page.results.insert(0, new);
     }
 
+    pub(super) fn count_read(&mut self, query: &str, is_compared: bool) {
+        self.reads += 1;
+        let names = query.split('&').map(|pair| pair.split_once('=').unwrap_or_default().0);
+        let shape = names.map(|name| xxh3_64(name.as_bytes())).fold(0, u64::wrapping_add);
+        if self.shapes.len() < MAX_SHAPES || self.shapes.contains_key(&shape) {
+            let comparisons = self.shapes.entry(shape).or_default();
+            *comparisons = comparisons.saturating_add(is_compared.into());
+        }
+    }
+
+    /// Returns whether the route would be judged without one of the kinds of its pages.
+    pub(super) fn has_uncompared_shape(&self) -> bool {
+        self.shapes.len() > 1 && self.shapes.values().any(|comparisons| *comparisons < 3)
+    }
+
+    /// Returns whether the first change of the route still waits for the writes of other replicas.
+    pub(super) fn awaits_first_change(&self) -> bool {
+        self.changes.is_empty() && self.pending.iter().any(|(_, history)| history.is_some())
+    }
+
     /// Counts the comparisons that have ended `delay` ago. The timeline has all writes from `since`.
     pub(super) fn settle(&mut self, timeline: &Timeline, since: Instant, delay: Duration) {
-        while let Some(&(between, has_changed)) =
-            self.pending.front().filter(|(between, _)| between.end.elapsed() >= delay)
+        while let Some(&(between, history)) = self.pending.front().filter(|(between, _)| between.end.elapsed() >= delay)
         {
             self.pending.pop_front();
             if between.start >= since {
-                self.count(timeline, between, has_changed);
+                self.count(timeline, between, history);
             }
         }
     }
 
-    fn count(&mut self, timeline: &Timeline, between: Span, has_changed: bool) {
+    fn count(&mut self, timeline: &Timeline, between: Span, history: Option<History>) {
+        let has_changed = history.is_some();
         let class = (((between.end - between.start).as_millis() / 8).max(1).ilog2() as usize).min(CLASSES - 1);
-        let mut change = Change { between, class, writes: [0; 4] };
+        let mut change = Change { history: history.unwrap_or(History::Mixed), between, class, writes: [0; 4] };
         self.comparisons[class] = self.comparisons[class].saturating_add(1);
 
         for (index, route) in timeline.routes.iter().enumerate().filter(|(_, route)| route.has(Relation::Near, between))
@@ -150,6 +196,7 @@ impl Evidence {
             if !has_changed && change.has(index, Relation::During) {
                 let write = route.last_before(between.end).or(Some(between.start));
                 pair.trials += u64::from(write > pair.last_trial);
+                pair.survived += route.count_within(between).max(1) as u64;
                 pair.last_trial = pair.last_trial.max(write);
                 pair.own_trials += u64::from(change.has(index, Relation::OwnDuring));
             }

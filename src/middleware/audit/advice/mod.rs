@@ -84,6 +84,7 @@ struct State {
 /// An execution in shadow mode whose response is complete.
 pub(crate) struct Execution<'a> {
     pub(crate) route: &'a str,
+    pub(crate) query: &'a str,
     pub(crate) key: Key,
     pub(crate) result: Seen,
     pub(crate) span: Span,
@@ -149,7 +150,7 @@ impl Advisor {
         let last = pages.remove(&key).map(|(_, page)| page);
         let Some(evidence) = (is_cacheable || last.is_some()).then(|| state.route(route)).flatten() else { return };
 
-        evidence.reads += 1;
+        evidence.count_read(execution.query, last.is_some());
         let page = last.map(|mut page| {
             evidence.compare(&mut page, result, span);
             page

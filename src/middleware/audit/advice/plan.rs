@@ -12,8 +12,14 @@ use super::{
 };
 use crate::{middleware::config::rules::Rules, monitor::Suggestion};
 
+/// A busy write has enough comparisons within seconds, but only with the hottest pages.
+const MIN_OBSERVED: Duration = Duration::from_secs(20);
+
 /// The time after which a route that is seldom compared no longer holds up a rule, and becomes a target as a precaution.
 const PATIENCE: Duration = Duration::from_secs(60);
+
+/// The time for which rules wait until each set of query parameters is compared. Some, such as click ids, never repeat.
+const SHAPE_PATIENCE: Duration = Duration::from_secs(180);
 
 /// A route with less than one in so many reads costs few hits as a target.
 const SELDOM: u64 = 50;
@@ -45,7 +51,7 @@ impl Situation<'_> {
         let routes: Vec<_> = self
             .routes
             .iter()
-            .map(|(name, evidence)| Route { name, evidence, analysis: Analysis::of(evidence) })
+            .map(|(name, evidence)| Route { name, evidence, analysis: Analysis::of(evidence, self.timeline) })
             .collect();
         let mut suggestion = Suggestion::default();
         for (index, write) in self.timeline.routes.iter().enumerate() {
@@ -67,8 +73,16 @@ impl Situation<'_> {
             self.timeline.routes.iter().any(|write| !write.traits.has_rule && !write.traits.has_tags);
         suggestion.needs_everything =
             !self.rules.everything && (!suggestion.rules.is_empty() || self.has_mismatch && has_uncovered_write);
+        suggestion.is_premature = !suggestion.rules.is_empty() && self.expects_evidence();
         suggestion.is_urgent = self.rules.everything || self.has_mismatch;
         suggestion
+    }
+
+    fn expects_evidence(&self) -> bool {
+        let is_open = |route: &Evidence| {
+            route.awaits_first_change() || self.observed_for < SHAPE_PATIENCE && route.has_uncompared_shape()
+        };
+        self.observed_for < MIN_OBSERVED || self.routes.values().any(is_open)
     }
 
     fn add_rule(&self, suggestion: &mut Suggestion, routes: &[Route<'_>], index: usize, write: &WriteRoute) {
@@ -119,7 +133,7 @@ impl Situation<'_> {
         suggestion.rules.push(rule);
         suggestion.comparisons += comparisons;
         suggestion.notes.push(match targets.is_empty() {
-            true => format!("{name:?} has changed no cached route in {comparisons} comparisons"),
+            true => format!("the cached routes have stayed the same across {name:?} in {comparisons} comparisons"),
             false => format!("{name:?} has left other pages unchanged in {comparisons} comparisons"),
         });
         if !precautions.is_empty() {

@@ -152,6 +152,16 @@ impl WriteRoute {
             || candidates.iter().any(|span| has_id(span) && span.start <= latest)
     }
 
+    /// Returns the number of its kept writes that have ended in this time.
+    pub(super) fn count_within(&self, between: Span) -> usize {
+        let before = |at: Instant| self.spans.partition_point(|span| span.end <= at);
+        before(between.end) - before(between.start)
+    }
+
+    pub(super) fn observed_for(&self) -> Duration {
+        self.first.elapsed()
+    }
+
     /// Returns the end of its last write up to this time.
     pub(super) fn last_before(&self, at: Instant) -> Option<Instant> {
         self.spans[..self.spans.partition_point(|span| span.end <= at)].last().map(|span| span.end)
