@@ -43,7 +43,7 @@ const WRITES: &str = "write counts";
 /// Watches whether a layer and its clones save work.
 pub(crate) struct Savings {
     sampler: Sampler,
-    /// The greatest lot that is sampled. It halves whenever the window is full.
+    /// The greatest lot that is sampled. It falls whenever the window is full.
     threshold: AtomicU64,
     /// The samples so far would be diagnosed. Only then are their inputs and responses needed.
     is_low: AtomicBool,
@@ -96,14 +96,15 @@ impl Savings {
 
     pub(super) fn add(&self, sample: Sample) {
         let mut window = lock(&self.window);
-        let is_over = sample.at.duration_since(*window.since.get_or_insert(sample.at)) >= WINDOW;
+        let elapsed = sample.at.duration_since(*window.since.get_or_insert(sample.at));
         let mut threshold = self.threshold.load(Ordering::Relaxed);
         if sample.lot <= threshold {
             window.saved += usize::from(sample.is_saved());
             window.samples.push(sample);
         }
         while window.samples.len() > MAX_SAMPLES {
-            threshold /= 2;
+            // At the rate so far, most further samples would only be dropped again.
+            threshold /= (WINDOW.as_millis() / elapsed.as_millis().max(1)).clamp(2, 16) as u64;
             window.samples.retain(|sample| sample.lot <= threshold);
             window.saved = window.samples.iter().filter(|sample| sample.is_saved()).count();
         }
@@ -112,8 +113,9 @@ impl Savings {
         if has_enough {
             self.is_low.store(window.saved * 100 < window.samples.len() * LOW, Ordering::Relaxed);
         }
-        self.threshold.store(if is_over && has_enough { u64::MAX } else { threshold }, Ordering::Relaxed);
-        if is_over && has_enough {
+        let is_over = elapsed >= WINDOW && (has_enough || threshold < u64::MAX);
+        self.threshold.store(if is_over { u64::MAX } else { threshold }, Ordering::Relaxed);
+        if is_over {
             let samples = window.close();
             drop(window);
             self.judge(samples);
