@@ -150,7 +150,7 @@ impl Evidence {
 
     pub(super) fn count_read(&mut self, query: &str, is_compared: bool) {
         self.reads += 1;
-        let names = query.split('&').map(|pair| pair.split_once('=').unwrap_or_default().0);
+        let names = query.split('&').map(|pair| pair.split_once('=').map_or(pair, |(name, _)| name));
         let shape = names.map(|name| xxh3_64(name.as_bytes())).fold(0, u64::wrapping_add);
         if self.shapes.len() < MAX_SHAPES || self.shapes.contains_key(&shape) {
             let comparisons = self.shapes.entry(shape).or_default();
