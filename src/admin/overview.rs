@@ -182,7 +182,8 @@ fn causes<'a>(causes: impl Iterator<Item = &'a Cause>) -> Vec<Value> {
 /// Returns a part of the advice for each layer, from the replica with the most evidence. Each replica knows the writes and routes of all.
 fn advice(reports: &[Report], part: fn(&Advice) -> &[String]) -> BTreeMap<&str, &[String]> {
     let mut all: Vec<_> = reports.iter().flat_map(|report| &report.advice).collect();
-    all.sort_by_key(|advice| advice.comparisons);
+    // A replica without reads has only open questions, which must not hide the `everything()` of another one.
+    all.sort_by_key(|advice| (advice.comparisons, advice.rules.len()));
     all.into_iter().map(|advice| (&*advice.layer, part(advice))).collect()
 }
 
