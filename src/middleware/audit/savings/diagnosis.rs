@@ -43,7 +43,8 @@ fn by_writes(samples: &[Sample], writes: &WriteCounts) -> Option<Cause> {
     let refills = misses.iter().filter(|miss| {
         miss.stored.and_then(|(key, expiry)| expiries.insert(key, expiry)).is_some_and(|expiry| miss.at < expiry)
     });
-    if refills.count() < MIN_REFILLS {
+    let refills = refills.count();
+    if refills < MIN_REFILLS {
         return None;
     }
 
@@ -68,7 +69,8 @@ fn by_writes(samples: &[Sample], writes: &WriteCounts) -> Option<Cause> {
         ),
     };
     let text = format!("writes {effect}: {} in {} s on one replica; {remedy}", counts.join(", "), writes.seconds);
-    Some(Cause { samples: misses.len(), id: effect.into(), text })
+    // A narrow write does not explain the misses of other pages, such as a crawler's.
+    Some(Cause { samples: if reach == Reach::Everything { misses.len() } else { refills }, id: effect.into(), text })
 }
 
 fn by_response(samples: &[Sample]) -> Option<Cause> {

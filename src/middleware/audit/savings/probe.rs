@@ -91,7 +91,7 @@ impl Probe {
 
     /// Notes how the request was answered, or would be in the mode "on".
     pub(crate) fn answered(&self, config: &Config, outcome: Outcome, response: &response::Parts) {
-        use BypassReason::{Directive, Identity, NoCache, NoStore, Override, Uncacheable};
+        use BypassReason::{BackendUnavailable, Directive, Identity, NoCache, NoStore, Override, Uncacheable};
 
         let has_failed = response.headers.get("grpc-status").is_some_and(|code| code != "0");
         let is_content = response.status.is_success() || response.status == StatusCode::NOT_MODIFIED;
@@ -99,6 +99,8 @@ impl Probe {
             _ if has_failed || !is_content || is_stream(&response.headers) => None,
             Outcome::Bypassed(reason @ (Identity | Override | NoStore | Directive)) => Some(Fate::Bypassed(reason)),
             Outcome::Led | Outcome::Bypassed(Uncacheable | NoCache) => Some(Fate::Executed(obstacle(config, response))),
+            // Otherwise personal routes would be all that is left of the sample during an outage.
+            Outcome::Bypassed(BackendUnavailable) => Some(Fate::Bypassed(BackendUnavailable)),
             Outcome::Bypassed(_) => None,
             _ => Some(Fate::Saved),
         };

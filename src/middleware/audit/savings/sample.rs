@@ -118,6 +118,6 @@ impl Sample {
     }
 
     pub(super) fn is_miss(&self) -> bool {
-        !self.is_saved() && self.stored.is_some()
+        matches!(self.fate, Some(Fate::Executed(_))) && self.stored.is_some()
     }
 }

@@ -14,11 +14,14 @@ use tokio::{runtime::Handle as Runtime, time::Instant};
 
 use super::{
     diagnosis::{compare, main_cause},
-    sample::Sample,
+    sample::{Fate, Sample},
     writes::{Reach, WriteCounter},
 };
 use crate::{
-    middleware::audit::{notes::Notes, sampler::Sampler},
+    middleware::{
+        audit::{notes::Notes, sampler::Sampler},
+        outcome::BypassReason,
+    },
     monitor::AuditMonitor,
     sync::lock,
 };
@@ -146,6 +149,10 @@ impl Window {
         let mut samples = mem::take(&mut self.samples);
         self.since = None;
         self.saved = 0;
+        // An outage has its own warning, and says nothing about the settings.
+        if samples.iter().any(|sample| sample.fate == Some(Fate::Bypassed(BypassReason::BackendUnavailable))) {
+            return Vec::new();
+        }
 
         let is_cached = |sample: &Sample| sample.is_saved() || sample.is_miss();
         let cached: Vec<_> = samples.iter().filter(|sample| is_cached(sample)).collect();

@@ -40,10 +40,13 @@ enum Cause {
     DiskFails,
     LacksRules,
     LimitWillNotHold,
+    EmptiedCache,
+    UniqueKeys,
+    NotStored,
 }
 
 /// The words by which a warning names its cause. Any other warning is false.
-const PHRASES: [(&str, Cause); 18] = [
+const PHRASES: [(&str, Cause); 21] = [
     ("has restarted from a snapshot", Cause::Restart),
     ("replicas do not share responses", Cause::NoRedis),
     ("redis does not hand out the permits", Cause::NoRedis),
@@ -62,6 +65,9 @@ const PHRASES: [(&str, Cause); 18] = [
     ("temporary file", Cause::DiskFails),
     ("a write invalidates only its own URI", Cause::LacksRules),
     ("will not hold under overload", Cause::LimitWillNotHold),
+    ("because writes empty the cache", Cause::EmptiedCache),
+    ("has a new key through the query parameter \"q\"", Cause::UniqueKeys),
+    ("have no lifetime or are too large", Cause::NotStored),
 ];
 
 /// A warning that is due within a span, from one process or from any.
@@ -128,6 +134,18 @@ pub fn check(evidence: &Evidence<'_>, log: &[Line]) -> Vec<Violation> {
     violations
 }
 
+/// Returns whether most reads that a process has served so far have cost an execution. The layer judges by a sample of them.
+fn saves_little(evidence: &Evidence<'_>, process: usize, at: Ms) -> bool {
+    let reads = evidence
+        .with
+        .requests
+        .iter()
+        .filter(|it| it.process == process && !it.is_write && it.start < at && it.is_served());
+    let executions =
+        evidence.with.executions.iter().filter(|it| it.process == process && !it.is_write && it.start < at);
+    2 * executions.count() >= reads.count()
+}
+
 /// Returns whether a process has reason to name a cause at a time.
 fn exists(evidence: &Evidence<'_>, cause: Cause, process: usize, at: Ms) -> bool {
     let Evidence { scenario, with, .. } = evidence;
@@ -165,6 +183,17 @@ fn exists(evidence: &Evidence<'_>, cause: Cause, process: usize, at: Ms) -> bool
         Cause::SlowLink => evidence.has_fault(|fault| fault.disturbs_redis() || fault == Freeze, lately, NOTICE),
         Cause::NoRoom => {
             evidence.lacks_room(lately) || scenario.has(NoDisk) && scenario.during(SlowReaders, at).is_some()
+        }
+        Cause::EmptiedCache => {
+            scenario.has(Everything) && evidence.writes.len() >= 3 && saves_little(evidence, process, at)
+        }
+        Cause::UniqueKeys => {
+            requests.any(|it| matches!(it.page, Page::Search(_)) && it.start < at)
+                && saves_little(evidence, process, at)
+        }
+        Cause::NotStored => {
+            (scenario.has(Downloads) || scenario.has(MaxAge) && !scenario.has(Ttl))
+                && saves_little(evidence, process, at)
         }
         Cause::DiskFails => scenario.has(NoDisk),
         Cause::LacksRules => {
