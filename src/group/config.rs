@@ -9,6 +9,7 @@ use super::{
     options::Options,
     rollout::Rollout,
 };
+use crate::backend::WriteKind;
 
 /// Returns the TTL of a value, or `None` for the default.
 type TtlBy<T> = dyn Fn(&T) -> Option<Duration> + Send + Sync;
@@ -25,6 +26,8 @@ pub(super) struct Config<T> {
     /// Asked after `ttl_by`.
     pub(super) negative_ttl: Arc<TtlBy<T>>,
     pub(super) options: Options,
+    /// Whether `invalidate` and `purge_tags` delete values or only end their TTL.
+    pub(super) write_kind: WriteKind,
     /// Enforces `max_executions`.
     pub(super) limiter: Option<Arc<Limiter>>,
     pub(super) rollout: Rollout,
@@ -70,6 +73,7 @@ impl<T> Config<T> {
             ttl_by: Arc::new(|_| None),
             negative_ttl: Arc::new(|_| None),
             options: Options::default(),
+            write_kind: WriteKind::Removed,
             limiter: None,
             rollout: Rollout::default(),
         }

@@ -561,33 +561,20 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     ///
     /// If the future is dropped, the invalidation continues.
     pub async fn invalidate(&self, key: impl GroupKey) -> Result<(), BackendError> {
-        self.write(key, WriteKind::Removed).await
-    }
-
-    /// Ends the TTL of the cached value for `key` on all replicas, instead of deleting it. Within its
-    /// [stale window](Self::stale_while_revalidate), callers still receive it while one of them refreshes it. **That includes the writer**,
-    /// so use [`invalidate`](Self::invalidate) if it must read its own write. A custom backend deletes the value.
-    ///
-    /// # Errors
-    ///
-    /// If Redis does not answer, as for [`invalidate`](Self::invalidate).
-    ///
-    /// # Panics
-    ///
-    /// Outside a tokio runtime.
-    ///
-    /// # Cancel safety
-    ///
-    /// If the future is dropped, the expiry continues.
-    #[doc(alias = "soft purge")]
-    pub async fn expire(&self, key: impl GroupKey) -> Result<(), BackendError> {
-        self.write(key, WriteKind::Expired).await
-    }
-
-    async fn write(&self, key: impl GroupKey, kind: WriteKind) -> Result<(), BackendError> {
+        let kind = self.config.write_kind;
         invalidation("application");
         let others = self.write_other_versions(&key, kind);
         self.engine.write(&self.key(key), self.config.options.write(kind)).await.and(others.await)
+    }
+
+    /// The former spelling of [`expiring`](Self::expiring) with [`invalidate`](Self::invalidate).
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the soft purge continues.
+    #[deprecated(since = "0.1.1", note = "use `expiring().invalidate(key)`")]
+    pub async fn expire(&self, key: impl GroupKey) -> Result<(), BackendError> {
+        self.expiring().invalidate(key).await
     }
 
     /// Caches a value for `key` on all replicas. The result of work already in flight is neither cached nor shared with later
@@ -741,24 +728,17 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     ///
     /// If the future is dropped, the purge continues.
     pub async fn purge_tags(&self, tags: impl IntoIterator<Item: AsRef<str>>) -> Result<(), BackendError> {
-        self.engine.purge(self.engine.process_state().tag_case.purge(tags), WriteKind::Removed).await
+        self.engine.purge(self.engine.process_state().tag_case.purge(tags), self.config.write_kind).await
     }
 
-    /// Like [`expire`](Self::expire), for all values and responses with one of these [tags](Self::tags).
-    ///
-    /// # Errors
-    ///
-    /// If Redis does not answer, as for [`invalidate`](Self::invalidate).
-    ///
-    /// # Panics
-    ///
-    /// Outside a tokio runtime.
+    /// The former spelling of [`expiring`](Self::expiring) with [`purge_tags`](Self::purge_tags).
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped, the expiry continues.
+    /// If the future is dropped, the soft purge continues.
+    #[deprecated(since = "0.1.1", note = "use `expiring().purge_tags(tags)`")]
     pub async fn expire_tags(&self, tags: impl IntoIterator<Item: AsRef<str>>) -> Result<(), BackendError> {
-        self.engine.purge(self.engine.process_state().tag_case.purge(tags), WriteKind::Expired).await
+        self.expiring().purge_tags(tags).await
     }
 
     /// Purges all values and responses of the application, on all replicas and in all groups and layers. Locks are kept, and so

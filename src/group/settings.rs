@@ -13,7 +13,7 @@ use super::{
     shadow::Sample,
 };
 use crate::{
-    backend::Backend,
+    backend::{Backend, WriteKind},
     codec::{Codec, CodecError},
     monitor::CodecMonitor,
 };
@@ -72,6 +72,24 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     #[must_use]
     pub fn settle(self, window: Duration) -> Self {
         self.set(|config| config.options.settle = window)
+    }
+
+    /// Returns a clone whose [`invalidate`](Self::invalidate) and [`purge_tags`](Self::purge_tags) are
+    /// [soft purges](crate::docs::invalidation#soft-purge): they end the TTL of values instead of deleting them. Within the
+    /// [stale window](Self::stale_while_revalidate), callers receive the outdated value while one of them refreshes it.
+    /// **This gives up read-your-writes.**
+    ///
+    /// [`purge_all`](Self::purge_all) still deletes, and so does a custom backend.
+    ///
+    /// ```
+    /// # async fn example(prices: tower_singleflight::Group<u64>) -> Result<(), tower_singleflight::backend::BackendError> {
+    /// prices.expiring().invalidate(7).await?;
+    /// # Ok(()) }
+    /// ```
+    #[doc(alias = "soft purge")]
+    #[must_use]
+    pub fn expiring(&self) -> Self {
+        self.clone().set(|config| config.write_kind = WriteKind::Expired)
     }
 
     /// Chooses a TTL per value, for example a shorter one for empty lists.
@@ -204,13 +222,14 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     ///
     /// If it is zero.
     #[must_use]
-    #[doc(alias = "max_waiting")]
     pub fn max_waiters(self, callers: usize) -> Self {
         self.set(|config| config.options.set_max_waiters(callers))
     }
 
-    /// Sets how many executions may keep running in this process with no caller waiting for them. Default: 256, but only four
-    /// whose callers have been dropped outlast the start of other work.
+    /// Sets a fixed limit on the executions that keep running in this process with no caller waiting for them.
+    ///
+    /// No number equals the default, which adapts to the load: up to 256 abandoned executions continue, but when other work starts,
+    /// all but four are cancelled. With a fixed limit they continue beside new work, which can prolong an overload.
     ///
     /// The limit applies separately to work whose callers have all been dropped and to background refreshes. Work above the limit
     /// is cancelled. With zero, cached values are not refreshed in the background. Work that holds a permit of

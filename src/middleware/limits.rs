@@ -117,7 +117,7 @@ impl Limits {
     /// Sets how long a response body may take, counted from its headers, and still be cached. Default: 5 s.
     ///
     /// A slower body is still [shared](crate::docs::streams). Requests that can only receive a complete body wait up to this long
-    /// for it.
+    /// for it. The same limit applies to a request body that the layer reads for its key.
     ///
     /// # Panics
     ///
@@ -194,15 +194,22 @@ impl Limits {
     /// # Panics
     ///
     /// If `requests` is zero.
-    #[doc(alias = "max_waiters")]
-    pub fn max_waiting(mut self, requests: usize) -> Self {
-        assert!(requests > 0, "`max_waiting` is zero, so no request would wait: set at least 1");
+    pub fn max_waiters(mut self, requests: usize) -> Self {
+        assert!(requests > 0, "`max_waiters` is zero, so no request would wait: set at least 1");
         self.options.set_max_waiters(requests);
         self
     }
 
-    /// Sets how many requests may keep running after all their clients have disconnected. Any more are cancelled. Default: 256, but
-    /// only four of them outlast the start of another cache miss.
+    /// The former name of [`max_waiters`](Self::max_waiters).
+    #[deprecated(since = "0.1.1", note = "use `max_waiters`")]
+    pub fn max_waiting(self, requests: usize) -> Self {
+        self.max_waiters(requests)
+    }
+
+    /// Sets a fixed limit on the requests that keep running after all their clients have disconnected. Any more are cancelled.
+    ///
+    /// No number equals the default, which adapts to the load: up to 256 such requests continue, but when another cache miss starts,
+    /// all but four are cancelled. With a fixed limit they continue beside new misses, which can prolong an overload.
     ///
     /// Background refreshes and writes are each counted separately, with the same limit. A miss that holds a permit of
     /// [`max_executions`](super::SingleflightLayer::max_executions) continues in any case.

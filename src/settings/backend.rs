@@ -23,7 +23,7 @@ use crate::{
 /// |---|---|
 /// | `address` | required: `memory://`, or the [address of Redis](crate::docs::redis) |
 /// | `application` | required: the application's namespace on that Redis |
-/// | `connect_timeout`, `budget`, `command_timeout`, `body_timeout`, `state_retention`, `breaker_pause`, `inline_limit`, `near_cache`, and `outage_cache` with `ttl` and `bytes` | as in [`RedisBuilder`]; `memory://` ignores them, so that only the address differs between environments |
+/// | `connect_timeout`, `budget`, `command_timeout`, `transfer_timeout`, `state_retention`, `breaker_pause`, `inline_limit`, `near_cache`, and `outage_cache` with `ttl` and `bytes` | as in [`RedisBuilder`]; `memory://` ignores them, so that only the address differs between environments |
 #[derive(Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 #[cfg_attr(not(feature = "redis"), expect(dead_code, reason = "the same file is valid for a build without Redis"))]
@@ -33,7 +33,8 @@ pub struct BackendSettings {
     connect_timeout: Setting<Limit>,
     budget: Setting<Limit>,
     command_timeout: Setting<Limit>,
-    body_timeout: Setting<Limit>,
+    #[serde(alias = "body_timeout")]
+    transfer_timeout: Setting<Limit>,
     state_retention: Setting<Limit>,
     breaker_pause: Setting<Limit>,
     inline_limit: Setting<MaxSize>,
@@ -97,7 +98,7 @@ impl BackendSettings {
             .with(&self.connect_timeout, |redis, time| redis.connect_timeout(time.0))
             .with(&self.budget, |redis, time| redis.budget(time.0))
             .with(&self.command_timeout, |redis, time| redis.command_timeout(time.0))
-            .with(&self.body_timeout, |redis, time| redis.body_timeout(time.0))
+            .with(&self.transfer_timeout, |redis, time| redis.transfer_timeout(time.0))
             .with(&self.state_retention, |redis, time| redis.state_retention(time.0))
             .with(&self.breaker_pause, |redis, time| redis.breaker_pause(time.0))
             .with(&self.inline_limit, |redis, bytes| redis.inline_limit(bytes.0))

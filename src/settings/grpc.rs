@@ -18,7 +18,7 @@ use crate::{group::Mode, middleware::GrpcSingleflightLayer};
 /// |---|---|
 /// | | `mode`, `shadow_sample`, `verify`, `max_executions`, `limit_bypassed`, `ttl`, `stale_while_revalidate`, `settle`, `stale_if_error`, `cache_status`, `max_message`; the lists `methods`, `share_streams`, `metadata` and `share_codes` |
 /// | [`key`](GrpcSingleflightLayer::key) | the boolean `ignore_host` |
-/// | [`invalidation`](GrpcSingleflightLayer::invalidate) | the boolean `expire`; the list `rules`, each like `/shop.Prices/Set*=/shop.Prices/Get*,/shop.Cart/Total` |
+/// | [`invalidation`](GrpcSingleflightLayer::rule) | the boolean `expiring`; the list `rules`, each like `/shop.Prices/Set*=/shop.Prices/Get*,/shop.Cart/Total` |
 /// | `identity`, `limits` | as in [`LayerSettings`](super::LayerSettings) |
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]

@@ -12,7 +12,8 @@ use crate::middleware::{GrpcSingleflightLayer, Invalidation, Rule};
 #[serde(default, deny_unknown_fields)]
 pub(super) struct InvalidationSettings {
     everything: Setting<bool>,
-    expire: Setting<bool>,
+    #[serde(alias = "expire")]
+    expiring: Setting<bool>,
     /// A rule contains commas.
     rules: Setting<List<RouteRule, ';'>>,
 }
@@ -20,7 +21,8 @@ pub(super) struct InvalidationSettings {
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(super) struct GrpcInvalidationSettings {
-    expire: Setting<bool>,
+    #[serde(alias = "expire")]
+    expiring: Setting<bool>,
     rules: Setting<List<MethodRule, ';'>>,
 }
 
@@ -48,7 +50,7 @@ impl Section for GrpcInvalidationSettings {}
 
 impl InvalidationSettings {
     pub(super) fn apply(&self, mut invalidation: Invalidation) -> Invalidation {
-        invalidation.expires = self.expire.get().copied().unwrap_or(invalidation.expires);
+        invalidation.expires = self.expiring.get().copied().unwrap_or(invalidation.expires);
         invalidation.with_settings(
             self.everything.get().copied(),
             self.rules.items("invalidation.rules").iter().map(|rule| rule.0.clone()),
@@ -58,8 +60,8 @@ impl InvalidationSettings {
 
 impl GrpcInvalidationSettings {
     pub(super) fn apply(&self, layer: GrpcSingleflightLayer) -> GrpcSingleflightLayer {
-        let layer = self.expire.get().into_iter().fold(layer, |layer, expire| layer.expire_on_write(*expire));
-        self.rules.items("invalidation.rules").iter().fold(layer, |layer, rule| layer.rule(rule.0.clone()))
+        let layer = self.expiring.get().into_iter().fold(layer, |layer, expire| layer.set_expiring(*expire));
+        self.rules.items("invalidation.rules").iter().fold(layer, |layer, rule| layer.parsed_rule(rule.0.clone()))
     }
 }
 

@@ -57,7 +57,8 @@ pub(super) struct LimitSettings {
     max_spooled: Setting<Size>,
     spool_dir: Option<PathBuf>,
     join_window: Setting<Time>,
-    max_waiting: Setting<MaxCount>,
+    #[serde(alias = "max_waiting")]
+    max_waiters: Setting<MaxCount>,
     max_detached: Setting<Count>,
     overload: Setting<OverloadSetting>,
 }
@@ -128,7 +129,7 @@ impl LimitSettings {
             .with(&self.max_buffered, |limits, bytes| limits.max_buffered(bytes.0))
             .with(&self.max_spooled, |limits, bytes| limits.max_spooled(bytes.0))
             .with(&self.join_window, |limits, time| limits.join_window(time.0))
-            .with(&self.max_waiting, |limits, requests| limits.max_waiting(requests.0))
+            .with(&self.max_waiters, |limits, requests| limits.max_waiters(requests.0))
             .with(&self.max_detached, |limits, calls| limits.max_detached(calls.0))
             .with(&self.overload, |limits, overload| {
                 limits.overload(match overload {

@@ -168,7 +168,7 @@ pub async fn expired_page_is_stale_unless_it_was_removed(replicas: &[impl Backen
     for page in PAGES {
         let origin = Origin::default();
         let layer = |replica| layer(replica, "expired", page).stale_while_revalidate(HOUR);
-        let expiring = origin.behind(&layer(&replicas[0]).invalidation(rules().expire()));
+        let expiring = origin.behind(&layer(&replicas[0]).invalidation(rules().expiring()));
         let [removing, reader] = replicas.each_ref().map(|replica| origin.behind(&layer(replica)));
         warm(&origin, &reader, page).await;
 

@@ -78,10 +78,26 @@ async fn expired_value_is_returned_within_its_stale_window_only() {
         let work = Work::default();
         work.load(&group).await;
 
-        if by_key { group.expire(7).await } else { group.expire_tags(["users"]).await }.unwrap();
+        let soft = group.expiring();
+        if by_key { soft.invalidate(7).await } else { soft.purge_tags(["users"]).await }.unwrap();
         sleep(secs(pause)).await;
         assert_eq!(work.load(&group).await.0, first, "{by_key} {pause}");
         sleep(secs(1)).await;
         assert_eq!(work.load(&group).await.0, 1, "{by_key} {pause}");
     }
+}
+
+/// Fails if `expiring` changes the group that it is called on, or softens `purge_all`.
+#[tokio::test(start_paused = true)]
+async fn expiring_clone_leaves_other_invalidations_hard() {
+    let group = group(&Memory::new()).settle(Duration::ZERO).stale_while_revalidate(secs(60));
+    let soft = group.expiring();
+    let work = Work::default();
+    work.load(&group).await;
+
+    group.invalidate(7).await.unwrap();
+    assert_eq!(work.load(&group).await.0, 1);
+
+    soft.purge_all().await.unwrap();
+    assert_eq!(work.load(&group).await.0, 2);
 }

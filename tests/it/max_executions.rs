@@ -277,7 +277,7 @@ async fn query_of_a_batch_takes_one_permit() {
 async fn request_beyond_the_bounds_of_the_queue_is_an_overload() {
     let bounds = [
         (Limits::new().wait_timeout(millis(2500)), BypassReason::WaitTimeout),
-        (Limits::new().max_waiting(2), BypassReason::Overloaded),
+        (Limits::new().max_waiters(2), BypassReason::Overloaded),
     ];
     for (limits, reason) in bounds {
         for overload in [REFUSE, Overload::Bypass] {

@@ -221,7 +221,7 @@ async fn bypassing_request_through_two_layers_counts_once() {
 #[tokio::test(start_paused = true)]
 async fn refused_request_is_not_spared() {
     let (metrics, _recorder) = Metrics::install();
-    let limits = Limits::new().max_waiting(1).overload(Overload::Refuse { retry_after: secs(1) });
+    let limits = Limits::new().max_waiters(1).overload(Overload::Refuse { retry_after: secs(1) });
     let app = app(&SingleflightLayer::new(Memory::new(), "shop").limits(limits), &Calls::default(), respond);
     send_all((0..10).map(|_| (app.clone(), get("http://a.test/")))).await;
     send(&app, get_with("http://a.test/", "cache-control", "only-if-cached")).await;

@@ -29,7 +29,7 @@ fn fields_equal_their_methods() {
         "identity": { "headers": ["x-a"], "ignore_headers": ["x-b*"], "ignore_cookies": ["_ga"], "rfc9111_authorization": true },
         "limits": {
             "wait_timeout": "250ms", "max_work": "3s", "lease_ttl": "4s", "uncacheable_ttl": "5s", "body_timeout": "6s", "max_body": 7,
-            "max_buffered": 8, "max_spooled": 9, "spool_dir": "spool", "join_window": "10s", "max_waiting": 11, "max_detached": 12,
+            "max_buffered": 8, "max_spooled": 9, "spool_dir": "spool", "join_window": "10s", "max_waiters": 11, "max_detached": 12,
             "overload": { "refuse": { "retry_after": "13s" } },
         },
         "http_caching": {
@@ -40,7 +40,7 @@ fn fields_equal_their_methods() {
     }));
     let limits = Limits::new().wait_timeout(millis(250)).max_work(secs(3)).lease_ttl(secs(4)).uncacheable_ttl(secs(5));
     let limits = limits.body_timeout(secs(6)).max_body(7).max_buffered(8).max_spooled(9).spool_dir("spool");
-    let limits = limits.join_window(secs(10)).max_waiting(11).max_detached(12);
+    let limits = limits.join_window(secs(10)).max_waiters(11).max_detached(12);
     let caching = HttpCaching::new().max_ttl(secs(1)).max_stale(secs(2)).revalidation_window(secs(3));
     let caching = caching.targeted_headers(["x-c"]).heuristic_ttl(secs(4)).cache_errors(true).store_no_cache(true);
     let by_methods = layer()

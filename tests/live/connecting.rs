@@ -169,7 +169,7 @@ fn setters_refuse_zero() {
     let setters: [(&str, Setter); 7] = [
         ("connect_timeout", || drop(Redis::builder("a").connect_timeout(Duration::ZERO))),
         ("command_timeout", || drop(Redis::builder("a").command_timeout(Duration::ZERO))),
-        ("body_timeout", || drop(Redis::builder("a").body_timeout(Duration::ZERO))),
+        ("transfer_timeout", || drop(Redis::builder("a").transfer_timeout(Duration::ZERO))),
         ("state_retention", || drop(Redis::builder("a").state_retention(Duration::ZERO))),
         ("inline_limit", || drop(Redis::builder("a").inline_limit(0))),
         ("budget", || drop(Redis::builder("a").budget(Duration::ZERO))),

@@ -159,7 +159,7 @@ async fn min_replicas_must_acknowledge_lock() {
     assert!(none.to_string().contains("0 of 1 Redis replicas"), "{none}");
     // `WAIT` ends before the request times out, whatever its limit.
     let body = Duration::from_secs(2);
-    let redis: LockReplica = patient("r").body_timeout(body).connect(&primary.url()).await.unwrap().into();
+    let redis: LockReplica = patient("r").transfer_timeout(body).connect(&primary.url()).await.unwrap().into();
     let none = redis.acquire(&one, ask("c", LONG), None).await.unwrap_err();
     assert!(none.to_string().contains("0 of 1 Redis replicas"), "{none}");
     follower.resume();
@@ -170,7 +170,7 @@ async fn min_replicas_must_acknowledge_lock() {
 async fn undo_never_overtakes_acquisition() {
     let server = Server::start();
     let proxy = Proxy::start(server.port()).await;
-    let redis: LockReplica = patient("order").body_timeout(LONG).connect(&proxy.url()).await.unwrap().into();
+    let redis: LockReplica = patient("order").transfer_timeout(LONG).connect(&proxy.url()).await.unwrap().into();
     let plain = LockName::new("plain");
     let lock = LockName::new("a").acknowledged_by(1, LONG);
     grant(&redis, &plain, ask("a", LONG)).await;

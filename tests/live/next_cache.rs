@@ -40,7 +40,7 @@ async fn varnish_drops_an_outdated_page_with_the_layer() {
     for (name, near_cache) in [("expired", 0), ("provisional", 0), ("near", 1 << 20)] {
         let redis = patient(name).near_cache(near_cache).connect(&server.url()).await.unwrap();
         let layer = layer(&redis, name, "/list").stale_while_revalidate(HOUR);
-        let layer = if name == "expired" { layer.invalidation(rules().expire()) } else { layer.settle(HOUR) };
+        let layer = if name == "expired" { layer.invalidation(rules().expiring()) } else { layer.settle(HOUR) };
         let origin = Origin::default();
         let app = origin.router().layer(map_response(with_lifetime)).layer(layer);
         let varnish = varnish(app.clone()).await;

@@ -92,7 +92,7 @@ fn app(layer: SingleflightLayer, writes: Arc<AtomicU64>) -> Router {
         }
         response.body(Body::from(writes.load(Relaxed).to_string())).unwrap()
     };
-    let invalidation = Invalidation::new().route("/rule", ["/list"]).expire();
+    let invalidation = Invalidation::new().route("/rule", ["/list"]).expiring();
     Router::new()
         .fallback(handler)
         .layer(layer.ttl(100 * STALE).stale_while_revalidate(STALE).invalidation(invalidation))

@@ -16,7 +16,7 @@ use crate::rig::{APP, BUDGET, Endpoint, MOMENT, Server, assert_elapsed, group, u
 
 /// Connects with timeouts that cannot be the reason for a new connection.
 async fn connect(to: &impl Endpoint) -> Redis {
-    to.connect_with(Redis::builder(APP).command_timeout(LONG).body_timeout(LONG)).await
+    to.connect_with(Redis::builder(APP).command_timeout(LONG).transfer_timeout(LONG)).await
 }
 
 async fn assert_hit(group: &Group<String>, key: &str) {

@@ -250,7 +250,7 @@ async fn refresh_of_a_copy_is_provisional_in_a_window() {
     let server = Server::start();
     let group = replica(&server).await.tags(|_| ["all"]).stale_while_revalidate(LONG).settle(10_000 * MS);
     until_hit(&group, "key", "old").await;
-    group.expire_tags(["all"]).await.unwrap();
+    group.expiring().purge_tags(["all"]).await.unwrap();
     server.kill();
 
     for (database, served) in [("lagging", "old"), ("new", "lagging"), ("new", "new")] {

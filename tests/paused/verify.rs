@@ -195,7 +195,7 @@ async fn racing_write_is_no_finding() {
     let by_rule = Invalidation::new().route("PUT /edit", ["/pages/{page}"]);
     for (path, invalidation) in [("/pages/offers", Invalidation::new()), ("/edit", by_rule)] {
         for (status, invalidation) in [
-            ("200", invalidation.clone().expire()),
+            ("200", invalidation.clone().expiring()),
             ("200", invalidation.clone()),
             ("202", invalidation.clone()),
             ("500", invalidation),

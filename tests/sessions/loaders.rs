@@ -192,7 +192,7 @@ fn doubtful_values_warn_when_applied() {
         ("limits.lease_ttl", "5M", &["\"5months\""]),
         ("limits.overload.refuse.retry_after", "5M", &["\"5months\""]),
         ("limits.spool_dir", "", &["`spool_dir` is empty"]),
-        ("limits.max_waiting", "true", &["counts as 1"]),
+        ("limits.max_waiters", "true", &["counts as 1"]),
     ] {
         for (_, settings) in load(&[(name, text)]) {
             log.assert(&[]);

@@ -114,7 +114,7 @@ impl RedisBuilder {
             budget: BUDGET,
             connect_timeout: Duration::from_secs(2),
             command_timeout: Duration::from_secs(1),
-            body_timeout: Duration::from_secs(5),
+            transfer_timeout: Duration::from_secs(5),
             state_retention: Duration::from_secs(60),
             inline_limit: 8 * 1024,
             breaker_pause: Duration::from_secs(1),
@@ -173,9 +173,15 @@ impl RedisBuilder {
     /// # Panics
     ///
     /// Panics if it is zero.
-    pub fn body_timeout(mut self, timeout: Duration) -> Self {
-        self.settings.body_timeout = positive("body_timeout", timeout);
+    pub fn transfer_timeout(mut self, timeout: Duration) -> Self {
+        self.settings.transfer_timeout = positive("transfer_timeout", timeout);
         self
+    }
+
+    /// The former name of [`transfer_timeout`](Self::transfer_timeout).
+    #[deprecated(since = "0.1.1", note = "use `transfer_timeout`")]
+    pub fn body_timeout(self, timeout: Duration) -> Self {
+        self.transfer_timeout(timeout)
     }
 
     /// Sets how long Redis keeps the state of a key after its lease and its stored result have expired. Default: 60 s.

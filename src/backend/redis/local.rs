@@ -27,7 +27,7 @@ pub(super) struct RedisSettings {
     pub(super) budget: Duration,
     pub(super) connect_timeout: Duration,
     pub(super) command_timeout: Duration,
-    pub(super) body_timeout: Duration,
+    pub(super) transfer_timeout: Duration,
     pub(super) state_retention: Duration,
     pub(super) inline_limit: usize,
     pub(super) breaker_pause: Duration,

@@ -187,7 +187,7 @@ impl Server {
     /// Returns the command that waits for the acknowledgements of Redis replicas. It times out before the request does.
     /// Otherwise missing replicas would look like a server that hangs.
     fn wait(&self, key: &LockKey) -> Option<Cmd> {
-        let wait = (key.timeout * 3 / 4).min(self.local.settings.body_timeout / 2);
+        let wait = (key.timeout * 3 / 4).min(self.local.settings.transfer_timeout / 2);
         let mut command = redis::cmd("WAIT");
         // Zero would wait without a limit. `millis` returns at least 1.
         command.arg(key.min_replicas).arg(millis(wait).to_string());

@@ -121,9 +121,9 @@ impl Server {
         let commands = Arc::new(connection(purpose, TimeLimits::for_commands(&settings)));
         let results = Connection { limits: commands.limits.for_large_reply(), ..(*commands).clone() };
         let purpose =
-            Purpose { name: "bodies", upload_patience: settings.body_timeout, patience, needs_heartbeat: true };
+            Purpose { name: "bodies", upload_patience: settings.transfer_timeout, patience, needs_heartbeat: true };
         let bodies = connection(purpose, TimeLimits::for_bodies(&settings));
-        let purpose = Purpose { name: "locks", patience: settings.body_timeout / 2 + patience, ..purpose };
+        let purpose = Purpose { name: "locks", patience: settings.transfer_timeout / 2 + patience, ..purpose };
         let locks = connection(purpose, TimeLimits::for_waits(&settings));
 
         let writes = Arc::new(WriteProbe::new((!local.is_cluster()).then_some(&local.names)));

@@ -114,8 +114,14 @@ impl Invalidation {
     ///
     /// A 202 still removes them, and so does a custom backend. For single pages or tags, use [`Handle::expiring`](crate::Handle::expiring).
     #[doc(alias = "soft purge")]
-    pub fn expire(self) -> Self {
+    pub fn expiring(self) -> Self {
         Self { expires: true, ..self }
+    }
+
+    /// The former name of [`expiring`](Self::expiring).
+    #[deprecated(since = "0.1.1", note = "use `expiring`")]
+    pub fn expire(self) -> Self {
+        self.expiring()
     }
 
     /// Applies a settings file, which must not cause a panic.

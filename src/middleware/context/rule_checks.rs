@@ -76,7 +76,7 @@ fn inspect_ignored_write(config: &Config, rules: &Rules, head: &mut Parts) {
 
 /// Warns of a rule for a gRPC call in a layer for HTTP, which does not read the status of calls.
 pub(crate) fn inspect_grpc_call(config: &Config, head: &Parts) {
-    const CAUSE: &str = "they are gRPC calls: use `GrpcSingleflightLayer::invalidate` for replies, or call `Handle::apply_rules` in \
+    const CAUSE: &str = "they are gRPC calls: use `GrpcSingleflightLayer::rule` for replies, or call `Handle::apply_rules` in \
                          the handler for HTTP responses";
 
     if is_grpc(&head.headers)

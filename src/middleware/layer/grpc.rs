@@ -115,20 +115,26 @@ impl GrpcSingleflightLayer {
     /// # use tower_singleflight::{GrpcSingleflightLayer, backend::Memory};
     /// let layer = GrpcSingleflightLayer::new(Memory::new(), "shop")
     ///     .methods(["/shop.Prices/Get*"])
-    ///     .invalidate("/shop.Prices/SetPrice", ["/shop.Prices/Get*"]);
+    ///     .rule("/shop.Prices/SetPrice", ["/shop.Prices/Get*"]);
     /// ```
     ///
     /// # Panics
     ///
     /// If a path is not in a form that [`methods`](Self::methods) accepts.
-    pub fn invalidate(self, write: &str, reads: impl Strings) -> Self {
+    pub fn rule(self, write: &str, reads: impl Strings) -> Self {
         match Rule::of_methods(write, reads) {
-            Ok(rule) => self.rule(rule),
-            Err(error) => panic!("`invalidate`: {error}"),
+            Ok(rule) => self.parsed_rule(rule),
+            Err(error) => panic!("`rule`: {error}"),
         }
     }
 
-    pub(crate) fn rule(self, rule: Rule) -> Self {
+    /// The former name of [`rule`](Self::rule).
+    #[deprecated(since = "0.1.1", note = "use `rule`")]
+    pub fn invalidate(self, write: &str, reads: impl Strings) -> Self {
+        self.rule(write, reads)
+    }
+
+    pub(crate) fn parsed_rule(self, rule: Rule) -> Self {
         let (write, reads) = rule.methods();
         write.iter().for_each(|write| self.declare(Role::Write, write));
         reads.iter().for_each(|read| self.declare(Role::Target, read));
@@ -216,9 +222,20 @@ impl GrpcSingleflightLayer {
         self.set(|config| config.semantics = ResponseSemantics::Grpc(shareable))
     }
 
-    /// Makes the rules between methods expire replies instead of removing them, like [`Invalidation::expire`](crate::Invalidation::expire).
-    /// Default: `false`.
+    /// Makes the [rules](Self::rule) end the TTL of replies instead of removing them, like
+    /// [`Invalidation::expiring`](crate::Invalidation::expiring). **This gives up read-your-writes.**
+    #[doc(alias = "soft purge")]
+    pub fn expiring(self) -> Self {
+        self.set_expiring(true)
+    }
+
+    /// The former name of [`expiring`](Self::expiring).
+    #[deprecated(since = "0.1.1", note = "use `expiring`")]
     pub fn expire_on_write(self, expire: bool) -> Self {
+        self.set_expiring(expire)
+    }
+
+    pub(crate) fn set_expiring(self, expire: bool) -> Self {
         self.set(|config| config.invalidation.expires = expire)
     }
 

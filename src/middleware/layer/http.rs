@@ -263,7 +263,7 @@ impl<M> SingleflightLayer<M> {
     ///
     /// Pass a number, or an [`ExecutionLimit`] to share the limit with other layers and groups. Misses above the limit are
     /// queued, and served in order until clients give up or the queue keeps growing. Hits, followers and writes take no permit, and reads
-    /// that bypass take one only with [`limit_bypassed`](Self::limit_bypassed). [`Limits::wait_timeout`] and [`Limits::max_waiting`] bound the queue, and [`Limits::overload`] decides what
+    /// that bypass take one only with [`limit_bypassed`](Self::limit_bypassed). [`Limits::wait_timeout`] and [`Limits::max_waiters`] bound the queue, and [`Limits::overload`] decides what
     /// happens beyond those bounds. See [Protecting the database](crate::docs::database#everything-is-cold) for details.
     ///
     /// # Panics

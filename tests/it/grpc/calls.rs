@@ -265,7 +265,7 @@ async fn callers_share_within_partition_and_metadata() {
 #[tokio::test(start_paused = true)]
 async fn refused_call_receives_trailers_only_response() {
     let layer =
-        layer(&Memory::new()).limits(Limits::new().max_waiting(1).overload(Overload::Refuse { retry_after: secs(3) }));
+        layer(&Memory::new()).limits(Limits::new().max_waiters(1).overload(Overload::Refuse { retry_after: secs(3) }));
     let app = server(&layer, &Calls::default(), |_, _, _| ok("a"));
     let mut refused = burst(&[app], 4, |_| say_hello("ada")).await;
     refused.retain(|response| outcome(response) == Outcome::Bypassed(BypassReason::Overloaded));

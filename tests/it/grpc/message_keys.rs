@@ -60,7 +60,7 @@ async fn derived_key_never_equals_that_of_a_replica_without_the_closure() {
 async fn derived_key_keeps_users_apart_and_obeys_rules() {
     let layer = by_first_word()
         .identity(Identity::new().partition_by(|head| head.headers.get("authorization").cloned()))
-        .invalidate("/hello.Greeter/Forget", [METHOD]);
+        .rule("/hello.Greeter/Forget", [METHOD]);
     for _ in 0..2 {
         for (user, text, expected) in [("a", "ada 1", false), ("b", "ada 1", false), ("a", "ada 2", true)] {
             assert_eq!(is_cached(&layer, request(&[("authorization", user)], message(text))).await, expected);

@@ -45,8 +45,8 @@ async fn misspelt_method_is_named_once_in_any_setting() {
     ] {
         let read = &*write.replace("Set", "Get").replace("set", "get");
         for (layer, expected) in [
-            (layer().invalidate(write, [GET]), ["WARN", "a rule", write, SET]),
-            (layer().invalidate(SET, [read]), ["WARN", "a rule", read, GET]),
+            (layer().rule(write, [GET]), ["WARN", "a rule", write, SET]),
+            (layer().rule(SET, [read]), ["WARN", "a rule", read, GET]),
             (layer().message_key(read, |_, _| Some("")), ["WARN", "`message_key`", read, GET]),
         ] {
             call(&layer, &[GET, SET, GET, SET]).await;
@@ -61,7 +61,7 @@ async fn misspelt_rule_is_named_beside_a_correct_one() {
     let log = Log::install();
     let file = r#"{ "invalidation": { "rules": ["/shop.Prices/set_price=/shop.Prices/GetPirce"] } }"#;
     for mode in [Mode::On, Mode::Shadow] {
-        let layer = layer().invalidate(SET, [GET]).settings(&serde_json::from_str(file).unwrap()).mode(mode);
+        let layer = layer().rule(SET, [GET]).settings(&serde_json::from_str(file).unwrap()).mode(mode);
         call(&layer, &[&[GET][..], &[HEALTH; 300], &[SET]].concat()).await;
         let lines = log.take().concat();
         assert!(lines.contains("set_price") && lines.contains("GetPirce"), "{mode:?}");
@@ -71,10 +71,10 @@ async fn misspelt_rule_is_named_beside_a_correct_one() {
 #[tokio::test(start_paused = true)]
 async fn rule_that_contradicts_methods_is_named() {
     let log = Log::install();
-    call(&layer().invalidate(SET, ["/shop.Prices/FetchPrice"]), &[GET, SET]).await;
+    call(&layer().rule(SET, ["/shop.Prices/FetchPrice"]), &[GET, SET]).await;
     log.assert(&[&["WARN", "FetchPrice", "does not list it"]]);
 
-    call(&layer().methods(["/shop.Prices/*"]).invalidate(SET, [GET]), &[GET, SET]).await;
+    call(&layer().methods(["/shop.Prices/*"]).rule(SET, [GET]), &[GET, SET]).await;
     log.assert(&[&["WARN", SET, "listed as a read"]]);
 }
 
@@ -87,10 +87,10 @@ async fn correct_rules_leave_the_log_quiet() {
     let _lists = new().methods(["/shop.Prices/List"]);
     let layer = new()
         .methods(["/shop.Prices/Get*"])
-        .invalidate(SET, [GET, "/shop.Prices/List", "/shop.Cart/Total"])
-        .invalidate("/shop.Prices/SetPrices", ["/shop.Prices/GetPrices"])
-        .invalidate("/shop.v2.Prices/SetPrice", [])
-        .invalidate("/shop.Stock/Set*", ["/shop.Prices/*"]);
+        .rule(SET, [GET, "/shop.Prices/List", "/shop.Cart/Total"])
+        .rule("/shop.Prices/SetPrices", ["/shop.Prices/GetPrices"])
+        .rule("/shop.v2.Prices/SetPrice", [])
+        .rule("/shop.Stock/Set*", ["/shop.Prices/*"]);
 
     call(&layer, &["/shop.Prices/GetPrices", "/shop.Prices/SetPrices", "/shop.v2.Prices/SetPrice", GET]).await;
     call(&layer, &["/shop.Stock/GetStock", "/shop.Stock/SendReport", "/shop.Offers/SetPrice"]).await;

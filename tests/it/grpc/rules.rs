@@ -38,7 +38,7 @@ async fn write_outdates_its_targets_before_its_status() {
                 |operation| if operation == Operation::Purge { Duration::from_millis(10) } else { Duration::ZERO };
             let layer = GrpcSingleflightLayer::new(FaultyBackend::slow(memory.replica(), delay), "shop")
                 .methods(["/shop.Prices/Get*", "/shop.Prices/List"])
-                .invalidate("/shop.Prices/Set", ["/shop.Prices/Get*"])
+                .rule("/shop.Prices/Set", ["/shop.Prices/Get*"])
                 .settings(&settings)
                 .ttl(secs(600))
                 .mode(mode);
@@ -72,7 +72,7 @@ async fn failed_call_expires_its_targets_and_settle_repeats_them() {
     {
         let layer = GrpcSingleflightLayer::new(Memory::new(), "shop")
             .methods(["/shop.Prices/Get*"])
-            .invalidate("/shop.Prices/Set", ["/shop.Prices/Get*"])
+            .rule("/shop.Prices/Set", ["/shop.Prices/Get*"])
             .ttl(secs(600))
             .settle(secs(settle));
         let answer =
@@ -94,7 +94,7 @@ async fn purge_tags_on_a_reply_are_named_once() {
     let log = Log::install();
     let layer = GrpcSingleflightLayer::new(Memory::new(), "shop")
         .methods(["/shop.Prices/Get"])
-        .invalidate("/shop.Prices/Set", ["/shop.Prices/Get"]);
+        .rule("/shop.Prices/Set", ["/shop.Prices/Get"]);
     let server = server(&layer, &Calls::default(), |_, _, _| {
         let mut reply = ok("done");
         reply.extensions_mut().insert(PurgeTags::new(["price:7"]));
@@ -106,5 +106,36 @@ async fn purge_tags_on_a_reply_are_named_once() {
             received(send(&server, call(method, "7")).await).await;
         }
         log.assert(&[&["`PurgeTags`", &format!("\"/shop.Prices/{method}\""), "`Handle::purge_tags`"]]);
+    }
+}
+
+/// Fails if a spelling of the soft purge removes the reply, or leaves it fresh.
+#[tokio::test(start_paused = true)]
+#[expect(deprecated, reason = "the former name must keep its meaning")]
+async fn soft_purge_serves_the_stale_reply_under_each_name() {
+    let layer = || {
+        GrpcSingleflightLayer::new(Memory::new(), "shop")
+            .methods(["/shop.Prices/Get"])
+            .rule("/shop.Prices/Set", ["/shop.Prices/Get"])
+            .ttl(secs(600))
+            .stale_while_revalidate(secs(600))
+    };
+    let file = |field| serde_json::from_str(&format!(r#"{{ "invalidation": {{ "{field}": true }} }}"#)).unwrap();
+
+    for (name, layer, is_soft) in [
+        ("expiring", layer().expiring(), true),
+        ("expire_on_write", layer().expire_on_write(true), true),
+        ("turned off again", layer().expiring().expire_on_write(false), false),
+        ("the field", layer().settings(&file("expiring")), true),
+        ("the former field", layer().settings(&file("expire")), true),
+    ] {
+        let server = server(&layer, &Calls::default(), |_, _, call| ok(&call.to_string()));
+        let read = async || received(send(&server, call("Get", "7")).await).await.1;
+        let first = read().await;
+
+        received(send(&server, call("Set", "x")).await).await;
+        assert_eq!(read().await == first, is_soft, "{name}");
+        sleep(secs(2)).await;
+        assert_ne!(read().await, first, "{name}");
     }
 }

@@ -338,7 +338,7 @@ async fn write_has_an_unknown_outcome_after_a_timeout_or_an_oversized_reply() {
         failing(|| tower::load_shed::error::Overloaded::new().into()),
     ] {
         let layer = GrpcSingleflightLayer::new(Memory::new(), "test").ttl(secs(600));
-        let layer = layer.methods([UNARY[0]]).invalidate("/greeter.Greeter/Gather", [UNARY[0]]);
+        let layer = layer.methods([UNARY[0]]).rule("/greeter.Greeter/Gather", [UNARY[0]]);
         let mut reader = GreeterClient::new(layer.layer(Routes::new(greeter())));
         let before = reader.say_hello(ada()).await.unwrap().into_inner();
 

@@ -31,14 +31,14 @@ async fn retry_after_broken_body_receives_new_response() {
     assert_eq!(text(send(&app, get(URI)).await).await, "ab");
 }
 
-/// Fails if `max_waiting` applies to requests for a cached response.
+/// Fails if `max_waiters` applies to requests for a cached response.
 #[tokio::test(start_paused = true)]
-async fn cached_response_is_served_above_max_waiting() {
+async fn cached_response_is_served_above_max_waiters() {
     let calls = Calls::default();
     let layer = SingleflightLayer::new(Memory::new(), "test")
         .ttl(secs(1))
         .stale_while_revalidate(secs(60))
-        .limits(Limits::new().max_waiting(1));
+        .limits(Limits::new().max_waiters(1));
     let app = app(&layer, &calls, |_, _| "b");
     send(&app, get("http://a.test/b")).await;
     sleep(secs(2)).await;

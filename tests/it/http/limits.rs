@@ -57,13 +57,13 @@ fn is_bypassed(response: &Response) -> bool {
         && header(response, "cache-status") == Some("shop; fwd=uri-miss; detail=\"overloaded\"")
 }
 
-/// Fails if `max_waiting` is ignored, if an overload has another outcome, if the inner service is called for a refused
+/// Fails if `max_waiters` is ignored, if an overload has another outcome, if the inner service is called for a refused
 /// request, or if a request below the limit is refused.
 #[tokio::test(start_paused = true)]
-async fn request_above_max_waiting_bypasses_or_is_refused() {
+async fn request_above_max_waiters_bypasses_or_is_refused() {
     for overload in [Overload::Bypass, REFUSE] {
         let calls = Calls::default();
-        let app = app(&layer().limits(Limits::new().max_waiting(2).overload(overload)), &calls, call_number);
+        let app = app(&layer().limits(Limits::new().max_waiters(2).overload(overload)), &calls, call_number);
         for round in 1..3 {
             let before = calls.count();
             let admitted = start(&app, "a", 3).await;
@@ -80,8 +80,8 @@ async fn request_above_max_waiting_bypasses_or_is_refused() {
 
 /// Fails if the limit applies to each key separately.
 #[tokio::test(start_paused = true)]
-async fn max_waiting_counts_requests_of_all_keys() {
-    let limited = layer().limits(Limits::new().max_waiting(3).overload(REFUSE));
+async fn max_waiters_counts_requests_of_all_keys() {
+    let limited = layer().limits(Limits::new().max_waiters(3).overload(REFUSE));
     let app = app(&limited, &Calls::default(), call_number);
     let mut admitted = start(&app, "a", 3).await;
     admitted.extend(start(&app, "b", 2).await);

@@ -140,7 +140,8 @@ async fn provisional_stream_is_not_fresh_downstream() {
 #[tokio::test(start_paused = true)]
 async fn expired_page_is_stale_downstream() {
     for (page, window) in PAGES.into_iter().flat_map(|page| [(page, 0), (page, 60)]) {
-        let site = Site::new(STRONG, |layer| layer.stale_while_revalidate(secs(window)).invalidation(rules().expire()));
+        let site =
+            Site::new(STRONG, |layer| layer.stale_while_revalidate(secs(window)).invalidation(rules().expiring()));
         site.read(page).await;
         site.write().await;
         site.origin.lock().unwrap().is_down = true;
@@ -158,7 +159,7 @@ async fn expired_page_is_stale_downstream() {
 /// Fails if a request that arrives after an expiry receives the result of earlier work as if it were fresh.
 #[tokio::test(start_paused = true)]
 async fn page_that_expires_during_its_work_is_stale_downstream() {
-    let site = Site::new(STRONG, |layer| layer.stale_while_revalidate(secs(60)).invalidation(rules().expire()));
+    let site = Site::new(STRONG, |layer| layer.stale_while_revalidate(secs(60)).invalidation(rules().expiring()));
     let write = spawn(&site.apps[1], request("PUT", "/item", &[], Body::empty()));
     sleep(millis(500)).await;
     let leader = spawn(&site.apps[0], get("/list"));
@@ -202,7 +203,7 @@ async fn only_a_strong_tag_renews_a_touched_page() {
         for (page, expires) in PAGES.into_iter().flat_map(|page| [(page, false), (page, true)]) {
             let site = Site::new(validator, |layer| {
                 let layer = layer.http_caching(HttpCaching::new());
-                if expires { layer.invalidation(rules().expire()) } else { layer.settle(secs(10)) }
+                if expires { layer.invalidation(rules().expiring()) } else { layer.settle(secs(10)) }
             });
             site.read(page).await;
             site.write().await;

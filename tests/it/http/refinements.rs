@@ -215,7 +215,7 @@ async fn grpc_method_that_either_layer_lists_is_no_write() {
     for lists_outside in [true, false] {
         let other = GrpcSingleflightLayer::new(Memory::new(), "greeter")
             .ttl(secs(60))
-            .invalidate("/hello.Greeter/*", ["/hello.Greeter/SayHello"]);
+            .rule("/hello.Greeter/*", ["/hello.Greeter/SayHello"]);
         let listing = other.clone().methods(["/hello.Greeter/SayHello"]);
         let router = Router::new().fallback(async || grpc_support::ok("hello"));
         let app = if lists_outside { router.layer(other).layer(listing) } else { router.layer(listing).layer(other) };

@@ -87,7 +87,7 @@ fn further_uris_without_invalidation_panic() {
 }
 
 #[test]
-#[should_panic = "`max_waiting` is zero"]
-fn max_waiting_of_zero_is_refused_by_its_name() {
-    let _ = tower_singleflight::Limits::new().max_waiting(0);
+#[should_panic = "`max_waiters` is zero"]
+fn max_waiters_of_zero_is_refused_by_its_name() {
+    let _ = tower_singleflight::Limits::new().max_waiters(0);
 }

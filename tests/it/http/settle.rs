@@ -263,7 +263,7 @@ async fn execution_from_before_an_expiry_serves_nobody_after_the_stale_window() 
             let origin = Origin::default();
             origin.state().work = secs(4);
             let set =
-                |layer| configure(layer, page).invalidation(lagging::rules().expire()).stale_while_revalidate(stale);
+                |layer| configure(layer, page).invalidation(lagging::rules().expiring()).stale_while_revalidate(stale);
             let Fleet { apps: [first, second], .. } = Fleet::new(set, |layer, _| origin.behind(layer));
 
             let late = async {

@@ -52,7 +52,7 @@ async fn replica_that_starts_after_the_writer_has_exited_knows_its_writes() {
                     write(&origin.behind(&layer(&redis)), "200").await;
                 }
                 for _ in 0..2 * usize::from(expires) {
-                    write(&origin.behind(&layer(&redis).invalidation(rules().expire())), "200").await;
+                    write(&origin.behind(&layer(&redis).invalidation(rules().expiring())), "200").await;
                 }
             }
 

@@ -11,5 +11,5 @@ use tower_singleflight::backend::{Redis, redis::RedisBuilder};
 /// Returns a builder with time limits that a busy machine does not reach. `tests/paused` checks the default ones.
 pub fn patient(application: &str) -> RedisBuilder {
     let builder = Redis::builder(application).budget(PATIENCE).connect_timeout(PATIENCE);
-    builder.command_timeout(PATIENCE).body_timeout(PATIENCE)
+    builder.command_timeout(PATIENCE).transfer_timeout(PATIENCE)
 }

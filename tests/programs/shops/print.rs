@@ -8,7 +8,7 @@ use super::{
 pub fn shop(shop: &Shop) -> String {
     let mut lines = vec!["let invalidation = Invalidation::new().everything()".to_owned()];
     lines.extend(shop.patterns().map(|(write, targets)| format!("    .route({write:?}, {targets:?})")));
-    lines.extend((shop.staleness == Staleness::Expire).then(|| "    .expire()".into()));
+    lines.extend((shop.staleness == Staleness::Expire).then(|| "    .expiring()".into()));
     *lines.last_mut().unwrap() += ";";
 
     let new_layer = "SingleflightLayer::new(backend.clone(), \"shop\")";

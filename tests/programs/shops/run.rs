@@ -117,7 +117,7 @@ impl Site {
         match self.shop.staleness {
             Staleness::None => layer.invalidation(invalidation),
             Staleness::Window => layer.stale_while_revalidate(STALE).invalidation(invalidation),
-            Staleness::Expire => layer.stale_while_revalidate(STALE).invalidation(invalidation.expire()),
+            Staleness::Expire => layer.stale_while_revalidate(STALE).invalidation(invalidation.expiring()),
         }
     }
 

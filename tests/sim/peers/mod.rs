@@ -99,7 +99,7 @@ pub async fn run(seed: u64) -> Tally {
     tally.refused = count(&counts.refused);
 
     // These limits allow one body and two waiting requests. If a part of them were still in use, a request would bypass.
-    let service = proxy(Limits::new().max_buffered(MAX_BODY).max_waiting(2));
+    let service = proxy(Limits::new().max_buffered(MAX_BODY).max_waiters(2));
     let mut burst = JoinSet::new();
     for _ in 0..3 {
         let client = client(false, connect_to(service.clone()));

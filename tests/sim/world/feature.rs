@@ -49,7 +49,7 @@ features! {
     Rules = 30,
     /// `settle`, with a window that may be shorter than the lag.
     Settle = 25,
-    /// `Invalidation::expire`.
+    /// `Invalidation::expiring`.
     Expire = 12,
     /// `verify`, for a twentieth, a fifth or all of the hits.
     Verify = 25,

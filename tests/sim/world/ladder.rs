@@ -20,7 +20,7 @@ pub fn invalidation(scenario: &Scenario) -> Invalidation {
         invalidation = invalidation.everything();
     }
     if scenario.has(Expire) {
-        invalidation = invalidation.expire();
+        invalidation = invalidation.expiring();
     }
     if scenario.has(Rules) {
         invalidation = invalidation

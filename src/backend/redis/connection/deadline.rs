@@ -36,17 +36,17 @@ pub(crate) struct TimeLimits {
     late: Duration,
     timeout: Duration,
     budget: Duration,
-    body_timeout: Duration,
+    transfer_timeout: Duration,
 }
 
 impl TimeLimits {
     pub(crate) fn for_commands(settings: &RedisSettings) -> Self {
-        let RedisSettings { budget, command_timeout, body_timeout, .. } = *settings;
-        Self { late: budget, timeout: command_timeout, budget, body_timeout }
+        let RedisSettings { budget, command_timeout, transfer_timeout, .. } = *settings;
+        Self { late: budget, timeout: command_timeout, budget, transfer_timeout }
     }
 
     pub(crate) fn for_bodies(settings: &RedisSettings) -> Self {
-        Self { timeout: settings.body_timeout, ..Self::for_commands(settings).for_large_reply() }
+        Self { timeout: settings.transfer_timeout, ..Self::for_commands(settings).for_large_reply() }
     }
 
     /// For commands that wait on the server by design.
@@ -105,7 +105,7 @@ impl<'a> Deadline<'a> {
     }
 
     fn poll_timeout(&mut self, cx: &mut Context<'_>, link: Option<&Link>) -> Poll<()> {
-        let TimeLimits { late, timeout, budget, body_timeout } = *self.limits;
+        let TimeLimits { late, timeout, budget, transfer_timeout } = *self.limits;
         let after = |spent: Duration, until: Duration| (until, Instant::now().checked_add(until - spent));
         // A command that waits on the server by design holds up no caller of a flight.
         if late > budget && late < Duration::MAX {
@@ -128,7 +128,7 @@ impl<'a> Deadline<'a> {
                 && (is_long || bytes >= LARGE_REPLY * replies.max(1))
                 && spent < budget.saturating_mul(QUEUED);
 
-            let timeout = if is_one_transfer { timeout.max(body_timeout) } else { timeout };
+            let timeout = if is_one_transfer { timeout.max(transfer_timeout) } else { timeout };
             if spent >= timeout {
                 return Poll::Ready(());
             }
@@ -202,7 +202,7 @@ mod tests {
         late: BUDGET,
         timeout: Duration::from_secs(1),
         budget: BUDGET,
-        body_timeout: Duration::from_secs(5),
+        transfer_timeout: Duration::from_secs(5),
     };
 
     /// Returns whether a reply that takes `time` is late, or `None` if it times out. Every 100 ms, `bytes` arrive, and `replies` of the

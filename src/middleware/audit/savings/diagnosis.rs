@@ -65,7 +65,7 @@ fn by_writes(samples: &[Sample], writes: &WriteCounts) -> Option<Cause> {
         ),
         Reach::Targets | Reach::OwnUri => (
             "invalidate responses before they are read again",
-            "narrow their rules or tags, or use `Invalidation::expire` with `stale_while_revalidate` if responses may lag briefly",
+            "narrow their rules or tags, or use `Invalidation::expiring` with `stale_while_revalidate` if responses may lag briefly",
         ),
     };
     let text = format!("writes {effect}: {} in {} s on one replica; {remedy}", counts.join(", "), writes.seconds);
