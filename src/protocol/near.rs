@@ -3,6 +3,9 @@
 //! The store sends a message for each change. A replica notes the number of changes before it reads a record. The copy is usable as
 //! long as this number stays the same, and as long as the replica has proof that messages arrive: it sends itself one again and again,
 //! through the store. Messages on one connection keep their order, so all changes from before the last proof have arrived with it.
+//!
+//! Redis's `CLIENT TRACKING` is not used, because several managed services lack it, and Redis would have to remember
+//! every key that each replica has read.
 
 use core::time::Duration;
 use std::collections::BTreeMap;

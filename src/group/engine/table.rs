@@ -41,6 +41,9 @@ const SHARDS: usize = 16;
 ///
 /// With a single one, a key that is requested once per TTL would run its work twice as often. With two, requests come faster than the
 /// work takes, so one of them would probably wait.
+///
+/// A random choice by each caller (XFetch) would refresh busy keys too early: 1.2 s before expiry, with 200 requests
+/// per second and work of 300 ms.
 const REQUESTS_FOR_REFRESH: usize = 2;
 
 type Shard<T> = HashMap<Key, Arc<LocalFlight<T>>>;
@@ -147,6 +150,9 @@ impl<T> Table<T> {
 
     /// Returns a flight that refreshes the value with this fence, which `callers` have received shortly before it expires. Returns
     /// `None` if it has been refreshed already, if it is hardly used, or if too many flights refresh a value.
+    ///
+    /// The flight is not added to the table. Callers keep reading the fresh record from the backend, so an invalidation
+    /// takes effect immediately. If the record expires first, they follow the refresh as if it ran on another replica.
     pub(crate) fn refresh_early(
         &self,
         key: &Key,

@@ -3,6 +3,9 @@
 //! A *round* is one execution, or several concurrent ones, on any replica. Two rules meet here. A failure may be due to the request of
 //! one client, so it is shared only after four in a row: one, one, and then two concurrently. And no caller may wait in a queue, so
 //! its third round is its last: it then has a success, a failure that may be shared, or has run its own work.
+//!
+//! The first retry runs alone, because a single bad request is the usual cause, and every further execution is load
+//! that a hostile client could provoke.
 
 use core::time::Duration;
 use std::collections::BTreeSet;
