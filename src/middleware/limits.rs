@@ -96,8 +96,9 @@ impl Limits {
     /// Sets the longest failover delay when a leader dies without closing its connections, for example in a power failure.
     /// Default: 5 s.
     ///
-    /// If only the process dies, a follower takes over in less than a second. A live leader keeps renewing its lease, so the
-    /// inner service may take longer than this. Leases last longer while a process has thousands of flights.
+    /// If only the process dies, a waiting replica takes over in less than a second. A live leader keeps renewing its
+    /// lease, so the inner service may take longer than this. Leases last longer while a process has thousands of
+    /// flights.
     ///
     /// # Panics
     ///
@@ -130,8 +131,8 @@ impl Limits {
 
     /// Sets the maximum size of a cached response body. Default: 1 MiB.
     ///
-    /// A larger body is still [shared](crate::docs::streams), so you need not raise this limit to coalesce large responses. A
-    /// cached body is held in memory in full.
+    /// A larger body is still [shared](crate::docs::streams), so you need not raise this limit to coalesce large
+    /// responses. A cached body is held in memory in full, in several copies.
     ///
     /// # Panics
     ///
@@ -147,7 +148,9 @@ impl Limits {
     /// The same amount again may be held for clients that read a shared body more slowly than others, and for responses that are
     /// assembled from [ranges](super::HttpCaching::cache_ranges).
     ///
-    /// When less than [`max_body`](Self::max_body) remains, new cache misses count as an [overload](Self::overload).
+    /// When less than [`max_body`](Self::max_body) remains, new cache misses count as an [overload](Self::overload). A
+    /// body that no longer fits is shared but not cached. The allocator may keep memory after a peak, so the process
+    /// does not always shrink.
     ///
     /// # Panics
     ///
@@ -158,19 +161,28 @@ impl Limits {
         self
     }
 
-    /// Sets how many bytes of large bodies a replica spools to a temporary file for clients that read slowly or join late.
-    /// Default: 1 GiB. Zero disables the file.
+    /// Sets how many bytes of large bodies a replica spools to temporary files for clients that read slowly or join
+    /// late. Default: 1 GiB. Zero disables the files.
     ///
-    /// A body whose declared length exceeds the available space is not shared. If space runs out partway through a body, its fast
-    /// clients wait for its slow ones.
+    /// A body whose declared length exceeds the available space is not shared. If space runs out partway through a
+    /// body, its fast clients wait for its slow ones, and followers that are blocked for 2 s
+    /// [retry](crate::docs::streams#faults-in-the-middle-of-a-body).
+    ///
+    /// While space is exhausted, a follower that reads less than 1 MiB in 20 s is detached from the body. If the
+    /// leader's client is that slow, all followers are detached instead. A detached response fails unless a new
+    /// execution returns the same bytes. Socket buffers make reads bursty, so a client needs about 200 kB/s to be safe.
     pub fn max_spooled(mut self, bytes: usize) -> Self {
         self.max_spooled = bytes;
         self
     }
 
-    /// Sets the directory of the spool file. Default: the system's temporary directory, such as `$TMPDIR`.
+    /// Sets the directory of the spool files. Default: the system's temporary directory, such as `$TMPDIR`.
     ///
-    /// If that directory is backed by memory, choose one on disk. The file has no name and never outlives the process.
+    /// If that directory is backed by memory, choose one on disk. The files have no names and never outlive the
+    /// process. Each holds up to 64 MiB, and disappears with the last body in it.
+    ///
+    /// Without a writable directory, the layer uses only memory. A disk that has failed within the last minute counts
+    /// as full.
     pub fn spool_dir(mut self, directory: impl AsRef<Path>) -> Self {
         self.spool_dir = Some(directory.as_ref().into());
         self
@@ -178,8 +190,17 @@ impl Limits {
 
     /// Sets how long new requests can join a body that is not cached, and still receive it from the beginning. Default: 30 s.
     ///
-    /// A later request starts another execution. The window also closes when the body ends, stalls or expires, and shortly before
-    /// [`max_work`](Self::max_work).
+    /// A later request starts another execution. The window closes early in these cases:
+    ///
+    /// - The body ends, its key is invalidated, its replica shuts down, or [`max_work`](Self::max_work) is about to
+    ///   pass.
+    /// - The lifetime in its headers has passed, or the handler delivers nothing for 3 s. Neither applies to event
+    ///   streams, and a body that may still be cached stays open for up to [`body_timeout`](Self::body_timeout).
+    /// - The body began shortly after a write, and the lifetime that [`settle`](super::SingleflightLayer::settle)
+    ///   allows has passed.
+    /// - The beginning of the body no longer fits in memory or on disk, or a body with a single client exceeds 64 MiB.
+    /// - Redis carries the body too slowly, or Redis is down and the window has been open for 5 s.
+    /// - A caller is waiting that will not read the stream, such as a warm-up or a replica whose clients have all left.
     pub fn join_window(mut self, window: Duration) -> Self {
         self.join_window = window;
         self
