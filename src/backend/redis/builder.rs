@@ -43,10 +43,24 @@ impl Redis {
     ///
     /// For TLS, write `rediss` instead of `redis`, or append `?tls=true` to the address. This applies to Sentinels and servers
     /// alike, and requires the `tls-rustls` or `tls-native` feature. [Redis in production](crate::docs::redis#addresses) lists
-    /// the other forms and parameters.
+    /// the forms for Unix sockets and Azure connection strings.
     ///
     /// `application` is your application's namespace on this Redis. Replicas with the same name share responses, so different
     /// applications need different names.
+    ///
+    /// # Address syntax
+    ///
+    /// - The scheme is case-insensitive, and accepts `valkey` for `redis` and `+` for `-`. Surrounding quotes and
+    ///   whitespace are ignored.
+    /// - `redis://:password@host` logs in without a user name. `redis://user@host` sends an empty password, which suits
+    ///   a `nopass` user.
+    /// - Percent-encode `%`, `/`, `?`, `#` and `@` in a password. In a query parameter, also encode `&`, and for a
+    ///   socket `+`.
+    /// - URLs accept the parameters `tls`, `db`, `username`, `password`, `sentinel_username` and `sentinel_password`. A
+    ///   socket also accepts `protocol`, although the crate always speaks RESP2.
+    /// - Connection strings accept `ssl`, `user`, `password` and `defaultDatabase`, and ignore `abortConnect`. They
+    ///   have no escapes, so a password with a comma needs a URL.
+    /// - Unknown or contradictory parameters are an error.
     ///
     /// # Errors
     ///
@@ -215,6 +229,9 @@ impl RedisBuilder {
     ///
     /// For example, `near_cache(64 << 20)` allows 64 MiB. Each copy takes the uncompressed size of its result, plus its key and
     /// 256 bytes. Decoded [`Group`](crate::Group) values use additional memory.
+    ///
+    /// When the cache is full, rarely used copies are evicted first. To verify that invalidations are arriving, a
+    /// replica with a near cache or an outage cache sends three Redis commands every 500 ms.
     pub fn near_cache(mut self, bytes: usize) -> Self {
         self.near_cache.hit_bytes = bytes;
         self
@@ -230,6 +247,11 @@ impl RedisBuilder {
     ///
     /// The [`near_cache`](Self::near_cache) uses the same copies, and the larger of the two sizes applies. A `ttl` or size of
     /// zero disables the outage cache.
+    ///
+    /// The `ttl` counts from the start of the outage, or from the start of the work for a result that was computed
+    /// without Redis. If Redis is merely slow, other replicas' invalidations still arrive. A miss during an outage
+    /// counts as `bypassed`, although its result is kept, and a hit has `detail="outage"` in `Cache-Status`.
+    /// `run_strict` and responses assembled from cached ranges never use the copies.
     ///
     /// ```no_run
     /// # fn example() -> Result<(), Box<dyn std::error::Error>> {
@@ -332,6 +354,9 @@ impl RedisBuilder {
 
     /// Sets the PEM certificate of the CA that signed the server's certificate, or the server's own certificate if it is
     /// self-signed. It has no effect unless the address uses TLS. Default: the CAs that the system trusts.
+    ///
+    /// On Linux, `SSL_CERT_FILE` can point to other default CAs. The certificate of a server that a cluster or Sentinel
+    /// announces must match its IP address, its `cluster-announce-hostname`, or a host name in your address.
     #[cfg(any(feature = "tls-rustls-no-provider", feature = "tls-native"))]
     pub fn ca_certificate(mut self, pem: impl Into<Vec<u8>>) -> Self {
         self.certificates.root_cert = Some(pem.into());
@@ -376,6 +401,9 @@ impl RedisBuilder {
     }
 
     /// Connects to the server of a [`redis::Client`], for settings that this builder does not offer.
+    ///
+    /// With TLS, the `redis` crate then opens the connections, so a silently dropped connection is replaced only after
+    /// three timeouts.
     ///
     /// # Errors
     ///

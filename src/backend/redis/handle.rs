@@ -44,6 +44,16 @@ use crate::{
 ///
 /// Create one handle per process and clone it. Cloning is cheap, and all clones act as one replica. The handle is bound to the
 /// tokio runtime on which it was created, and its connections close when the last clone is dropped.
+///
+/// # Connections
+///
+/// Each server has one connection for commands and one for pub/sub. The handle opens a third for bodies above 64 KiB,
+/// and a fourth for locks with `min_replicas`. While the runtime is too busy to renew leases, a thread named
+/// `singleflight` renews them on a fifth.
+///
+/// A closed connection is replaced, and its pending commands are retried once. Reconnects back off if new connections
+/// close within 100 ms. If no byte arrives for half the budget, the handle opens another connection, and resends the
+/// commands there if it answers first. A connection to a server that hangs or has become read-only is replaced too.
 #[derive(Clone)]
 pub struct Redis(pub(super) Arc<Client>);
 
