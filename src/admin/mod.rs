@@ -28,6 +28,13 @@
 //!
 //! **The page has no authentication.** Anyone who can open it sees the paths that clients request, and can purge everything. Put
 //! it behind your own authentication, as in the example above.
+//!
+//! To purge everything, confirm with the application name. Locks and the results of strict jobs are kept. A purge that
+//! cannot reach Redis is retried in the background. Cross-site requests cannot purge.
+//!
+//! The page is a tower service on a single path, so it also works in tonic or hyper. Each replica with the `admin`
+//! feature appears under its host name or `HOSTNAME`, and remembers up to 2048 paths per layer, without query strings.
+//! Only while the page is open, replicas send reports of a few kilobytes through Redis, at most twice a second.
 
 mod overview;
 mod page;

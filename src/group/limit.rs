@@ -22,6 +22,25 @@ use std::sync::Arc;
 /// let users = Group::<String>::new(backend.clone(), "users").max_executions(postgres);
 /// let exports = SingleflightLayer::new(backend, "exports").max_executions(2);
 /// # }
+///
+/// # How long a permit is held
+///
+/// Work keeps its permit until its result is complete, even if its clients leave. An event stream or an unshareable
+/// response returns the permit with its head, and any other body when it exceeds `max_body` or `body_timeout`. The
+/// permits of a killed or frozen replica are free again after 750 ms.
+///
+/// Work releases its permit while it calls a layer or group with the same limit from its own task. The inner work and
+/// the resumed outer work both jump the queue. The permit is not released while the work waits for another caller's
+/// execution under a different limit.
+///
+/// # The queue
+///
+/// - Time in the queue does not count towards `max_work`, and work leaves the queue when all its callers have gone.
+/// - A background refresh waits behind all misses. It ranks as a miss if its key is still requested after a second.
+/// - Once the queue has persisted for a second, `stale_if_error` serves the stale response after a wait of 200 ms.
+/// - Under overload, replicas with waiting misses hold equal parts of the limit.
+/// - Beyond 1024 queued keys per replica, a key gives up its lease until it has a permit, which spares Redis the
+///   renewals. Without a TTL, such a key can run once on each replica.
 /// ```
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[doc(alias = "semaphore")]

@@ -281,6 +281,10 @@ impl<M> SingleflightLayer<M> {
     /// upgrades take no permit. Of several layers on a path, the innermost one decides. See [Protecting the
     /// database](crate::docs::database#reads-that-bypass).
     ///
+    /// A read keeps its permit if its client leaves, and for up to `max_work` if it hangs. In a lasting overload,
+    /// misses and bypassing reads can each use at least a quarter of the permits. If you had reserved database capacity
+    /// for these reads, add it to the limit.
+    ///
     /// ```
     /// use tower_singleflight::{SingleflightLayer, backend::Memory};
     ///
@@ -364,6 +368,9 @@ impl<M> SingleflightLayer<M> {
 
     /// Sets the fraction of keys that shadow mode samples. All replicas sample the same keys. Default: 1, which is all keys.
     ///
+    /// The predicted offload ratio describes only the sample, so it can be far off if a few hot keys carry most
+    /// traffic.
+    ///
     /// # Panics
     ///
     /// Unless `share` is above 0 and at most 1.
@@ -376,6 +383,20 @@ impl<M> SingleflightLayer<M> {
     ///
     /// The client receives its hit immediately. Its request then runs in the background, and the result replaces the cached response. See
     /// [checking the cache](crate::docs::observability#verify-cache-hits).
+    ///
+    /// - **Cost.** After a difference, the request runs up to three more times. In total, checks stay below twice
+    ///   `share` of the hits. They need a spare permit of `max_executions`, and pause while misses queue.
+    /// - **Coverage.** Stale responses, responses within a `settle` window, `HEAD` and ranges are not checked. A 404
+    ///   removes the cached response, and a failed check changes nothing. During a Redis outage, checks refresh the
+    ///   outage cache and report nothing.
+    /// - **Personal responses.** A request with an ignored credential or cookie, or a custom `X-` header, replaces the
+    ///   response only with evidence that the data changed, such as a second user with the same result. On a wrongly
+    ///   shared route, a check can still publish a user's response, as any miss can. A replica stops replacing the
+    ///   responses of a route that it has found to be personal.
+    /// - **Wrong diagnoses.** A deploy without a purge, or a clock that shows only minutes, is reported as outdated
+    ///   data. Data that changes every second is taken for a clock. If the request body cannot be copied, as with
+    ///   hyper's `Incoming`, recognizing a clock needs a hit every few seconds.
+    /// - **Warnings** appear at most once a minute per route, and contain no body or header values.
     ///
     /// ```
     /// # use std::time::Duration;
