@@ -16,6 +16,9 @@ use thiserror::Error;
 ///
 /// Writes invalidate in every mode, because other replicas may be in `On` mode.
 ///
+/// In `Off` and `Shadow`, a layer changes no headers, and uses neither `max_executions` nor the outage cache. A write
+/// still waits for its invalidation, and a layer with a `BodyKey` still reads the request body first.
+///
 /// ```
 /// # use tower_singleflight::Mode;
 /// assert_eq!("shadow".parse(), Ok(Mode::Shadow));
@@ -31,6 +34,20 @@ pub enum Mode {
     Off,
     /// A dry run, which callers cannot tell from `Off`. The metrics, the log and the live page report the offload ratio that `On`
     /// would reach, and any results that it would have shared even though they differ.
+    ///
+    /// Without one of the features `tracing`, `metrics`, `metrics-0_24` and `admin`, this mode behaves like `Off`.
+    ///
+    /// - **Stored data.** A fingerprint is stored under a separate key, and is never served. It holds a hash of the
+    ///   response, and the names of the request's headers and cookies with 16-bit hashes of their values.
+    /// - **Load on Redis.** A write adds two background round trips, which record its route for a day. Replicas read
+    ///   these records when a response changes, at most ten times a second, and exchange their recent writes every 2 s.
+    ///   The backend and lease metrics include shadow traffic.
+    /// - **Limits.** A layer observes at most 16 384 requests concurrently. It sees writes to routes that are already
+    ///   on only if one of its clones has observed a request within five minutes.
+    /// - **Routes.** A route is axum's pattern or the gRPC method. Otherwise it is the first three path segments, with
+    ///   `{id}` for any that is not a lowercase word. Beyond 100 such routes, the rest count as `other`.
+    /// - **Groups.** Encoded values are compared, so use a `BTreeMap` instead of a `HashMap`, whose random order causes
+    ///   false mismatches. Each id in `run_many` counts as a request, and the first call after a `put` as a miss.
     Shadow,
 }
 
