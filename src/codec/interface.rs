@@ -12,6 +12,9 @@ pub type CodecError = Box<dyn Error + Send + Sync>;
 ///
 /// A value that fails to encode is returned to the callers waiting in this process, but is not cached. Both kinds of failure are
 /// [counted and logged](crate::docs::group#values-and-codecs).
+///
+/// Each kind is logged at most once a minute per group. If encoding keeps failing for a busy key, its callers stop
+/// waiting for each other and run their own work.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` cannot encode and decode `{T}`",
     note = "`Json` and `Postcard` need a type with `#[derive(Serialize, Deserialize)]`, and `Raw` needs `Bytes`"

@@ -45,6 +45,9 @@ use crate::{
 /// Cloning is cheap, and clones share all state. Groups created from clones of the same backend handle share their flights within
 /// this process, and their names and [versions](Self::version) keep their keys apart.
 ///
+/// To override a setting for one call, use a clone: `users.clone().ttl(second).run(..)`. The caller whose work runs
+/// decides how long the value is cached.
+///
 /// All methods must be called within a tokio runtime.
 #[doc(alias = "singleflight")]
 #[doc(alias = "coalesce")]
@@ -132,6 +135,8 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     /// or if the call is recursive: the work for the same key is waiting for it, directly or through other keys. A cycle that
     /// passes through another task or replica is not detected, and blocks until [`max_work`](Self::max_work).
     ///
+    /// Calling another service that uses the same Redis, application name, group name and key is such a cycle.
+    ///
     /// # Errors
     ///
     /// Returns the error of this caller's own `work`.
@@ -183,6 +188,8 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     ///
     /// A failing key then costs one execution at a time per replica. Use this if errors depend only on the key, not on the
     /// caller. The error is never cached, and a stale value stays in place.
+    ///
+    /// Each invalidation of the key can start one more execution.
     ///
     /// ```
     /// # #[cfg(feature = "json")]
@@ -271,6 +278,9 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     /// loaded by another caller, and returns their values as a map or as pairs. It is called again for IDs that another caller
     /// failed to load, but only after its first query has succeeded. More than 32 768 IDs are loaded sequentially, in chunks of
     /// that size.
+    ///
+    /// Each ID costs one Redis command, pipelined 512 at a time, and about 10 kB of memory until its chunk is stored.
+    /// If a query fails, every caller that was waiting for its IDs runs its own query.
     ///
     /// ```
     /// # #[cfg(feature = "json")]

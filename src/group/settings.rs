@@ -52,6 +52,8 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     /// A frequently requested value is refreshed in the background shortly before it expires (refresh-ahead), using the work of a
     /// caller that got a hit. Callers therefore usually do not wait, unless the work takes longer than half the TTL or a minute.
     /// This applies to [`run`](Self::run), for values without a [stale window](Self::stale_while_revalidate).
+    ///
+    /// `run_strict`, `run_many` and values from `put` do not trigger an early refresh.
     #[must_use]
     pub fn ttl(self, ttl: Duration) -> Self {
         self.set(|config| config.ttl = ttl)
@@ -178,6 +180,9 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     /// Sets the schema version of `T`. Values that were cached under another version are ignored. Default: 1.
     ///
     /// While replicas with two different versions are running, use [`also_invalidate_versions`](Self::also_invalidate_versions).
+    ///
+    /// A purge by tag reaches all versions. To drop all values of one group, change its version or add a generation
+    /// number to its keys.
     #[must_use]
     pub fn version(self, version: u32) -> Self {
         self.set(|config| config.version = version)
