@@ -21,6 +21,8 @@ pub enum LockError {
     #[error("the lock was lost before its lease ended: it was deleted, or the nodes lost their data")]
     NotHeld,
     /// Too few nodes completed the operation, for reasons other than another holder.
+    ///
+    /// This error does not tell whether the lock is free.
     #[error("{0}")]
     Quorum(QuorumError),
     /// The lock was not acquired within the caller's timeout.

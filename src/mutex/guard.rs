@@ -11,6 +11,8 @@ use crate::{monitor::LockHold, protocol::lease::Fence};
 /// example because `main` returns an error, the release may never be sent, and the lock becomes free only when its lease expires.
 /// To wait for the release, call [`unlock`](Self::unlock) or use [`with_lock`](crate::Mutex::with_lock).
 ///
+/// `Redis::drain` also waits for the releases of dropped guards.
+///
 /// The lock is valid until [`valid_until`](Self::valid_until), unless it is extended. Work that may take longer must watch
 /// [`lost`](Self::lost), or send its [`fence`](Self::fence) with every write.
 #[must_use = "the lock is released when its guard is dropped"]

@@ -32,8 +32,9 @@ use crate::monitor::LockMonitor;
 ///
 /// let guard = mutex.lock().await?;
 /// tokio::select! {
-///     () = async { /* the critical section */ } => guard.unlock().await?,
+///     biased; // after a pause, both branches can be ready, and the loss must win
 ///     () = guard.lost() => eprintln!("the lock was lost: another process may have it"),
+///     () = async { /* the critical section */ } => guard.unlock().await?,
 /// }
 /// # Ok(()) }
 /// ```
@@ -277,6 +278,8 @@ impl Mutex {
     /// This is also how long other callers wait for a holder that has died. A request to a node times out after a tenth of the
     /// TTL.
     ///
+    /// Use at least one second, so that a slow reply does not count as a failed node.
+    ///
     /// # Panics
     ///
     /// If it is zero, longer than 30 years, or not longer than the [drift](Self::drift_factor), which is at least 2 ms.
@@ -288,6 +291,8 @@ impl Mutex {
 
     /// Sets the number of attempts after which [`lock`](Self::lock) gives up and returns the last error. Default: no limit while
     /// another holder has the lock, and 8 consecutive attempts that fail because of node errors.
+    ///
+    /// One attempt can last as long as the current holder keeps the lock.
     ///
     /// # Panics
     ///
@@ -337,6 +342,10 @@ impl Mutex {
     /// Default: `true` in [`with_lock`](Self::with_lock), `false` for guards.
     ///
     /// A holder that hangs keeps a renewed lock for as long as its runtime keeps running.
+    ///
+    /// Each renewal costs one round trip to each node, and runs on the async runtime. Move blocking code into
+    /// `spawn_blocking`, together with the guard. Such code cannot be cancelled when the lock is lost, so it should
+    /// check [`is_valid`](MutexGuard::is_valid) between steps.
     #[must_use]
     pub fn auto_renew(self, renew: bool) -> Self {
         self.set(|config| config.auto_renew = Some(renew))

@@ -28,6 +28,8 @@
 //! A process that is paused for longer than the TTL may still write after it has lost the lock. A [fencing
 //! token](MutexGuard::fence) lets the protected resource reject such writes.
 //!
+//! `docs/internals/locks.md` in the repository describes the protocol and its assumptions.
+//!
 //! [Redlock]: https://redis.io/docs/latest/develop/clients/patterns/distributed-locks/
 
 mod acquisition;
