@@ -29,6 +29,15 @@ pub type Begun = lease::Begun<Found, Watch>;
 /// eventually complete, with an error if the store does not answer, because callers apply [`budget`](Self::budget) only to the
 /// operations that precede their work.
 ///
+/// These rules are the easiest to get wrong:
+///
+/// - Keep one [`Watches`](super::Watches) per replica. Call its `arm` at the top of [`begin`](Self::begin), and its
+///   `notify` for each notice that arrives.
+/// - A retried `begin` must lead again with the same fence, and a retried `complete` must return `Stored`.
+/// - A key's [`Fence`] must never decrease, even after the key's state has expired or been lost. The Redis backend uses
+///   the server's time in microseconds, or the last fence plus one if that is greater.
+/// - Return [`ErrorKind::Unavailable`] if an operation was never sent, and [`ErrorKind::Unknown`] if it may have run.
+///
 /// # Variants
 ///
 /// A key may be a [variant](Key::variant) of another one, its primary. All operations treat it as a separate key with its

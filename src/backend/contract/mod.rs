@@ -18,6 +18,9 @@
 //! ```
 //!
 //! The tests for expiry wait in real time.
+//!
+//! The macro needs tokio's `macros` and `rt` features. The tests run concurrently, so each call of the closure must use
+//! its own server or namespace.
 
 mod failures;
 mod flights;
