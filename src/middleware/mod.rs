@@ -30,6 +30,25 @@
 //! request or connection, such as request IDs, trace contexts and rate limits, are stripped from shared responses. The [caching
 //! guide](crate::docs::caching) lists the responses that are not shared.
 //!
+//! A header is stripped if its name has `request`, `req`, `correlation`, `transaction`, `trace` or `span` before `id`,
+//! or contains `ratelimit` or `rate-limit`. So are the headers of common CDNs and tracers, such as `CF-Ray`,
+//! `traceparent` and `Server-Timing`.
+//!
+//! # Clones of a layer
+//!
+//! Layers with the same name and backend handle [share their keys and rules](crate::docs::caching#settings-per-route).
+//! If their settings differ:
+//!
+//! - `everything()` invalidates the responses of all clones when a write passes the clone that has this setting. Only a
+//!   rule on that same clone exempts a write.
+//! - `expiring()` applies to the writes that pass its clone, whichever clone has cached the responses.
+//! - A write uses the longest `settle` window of the clones that derive the same key for its URI.
+//! - A request that `body_key` classifies as a read invalidates nothing in outer layers either.
+//!
+//! A write calls the `key` closures of all clones, so thousands of different closures slow writes down. A panic in such
+//! a call is caught and logged. A build with `panic = "abort"` cannot catch it, and so calls only the closures of the
+//! layers that the write passes. In such a build, put each clone on the write handlers of its route too.
+//!
 //! # Guides
 //!
 //! See [getting started](crate::docs::getting_started), [rollout](crate::docs::rollout), [keys and identity](crate::docs::keys),

@@ -124,6 +124,10 @@ impl Identity {
     ///
     /// Requests with and without `Authorization` then share responses. Use this only if your handlers set these directives
     /// deliberately.
+    ///
+    /// An error may be caused by a request's credentials, so a request with `Authorization` is less likely to
+    /// [evict a stale response](crate::docs::caching#removed-and-locked-pages). A 401 or 407 never evicts, a 404 or 410
+    /// counts like a 403, and refusing one client for a minute is not enough.
     pub fn rfc9111_authorization(mut self) -> Self {
         self.rfc9111_authorization = true;
         self

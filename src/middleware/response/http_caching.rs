@@ -17,6 +17,19 @@ use crate::{middleware::strings::Strings, semantics::headers::header_name};
 /// `public`, or has `Last-Modified`. Any other response may be meant for a single client, and an `ETag` proves nothing because
 /// frameworks add one to every response. If you set a [TTL](super::super::SingleflightLayer::ttl), the layer caches these other
 /// responses for that long. With [`Share::WaitingOnly`](super::super::Share::WaitingOnly), it shares them without caching them.
+///
+/// The duration of a request counts toward the age of its response. Waiting requests receive the response even if that
+/// duration exceeds its `max-age`.
+///
+/// # Revalidation
+///
+/// A 304 updates the cached headers, except those that describe the stored bytes, such as `Content-Encoding` and
+/// `ETag`. The `ETag` of the 304 may lack the `W/` prefix (nginx) or the `-gzip` suffix (Apache) that compression has
+/// added. If it differs in any other way, the layer retries once without validators.
+///
+/// The retry needs an empty request body, which the layer can construct for axum's `Body`, `Empty<Bytes>`,
+/// `Full<Bytes>`, `String`, and a `BoxBody` or `UnsyncBoxBody` with `BoxError` or `Infallible`. With another type, such
+/// as hyper's `Incoming`, the client receives the cached response, which is then evicted.
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct HttpCaching {
@@ -124,8 +137,20 @@ impl HttpCaching {
     /// ranges within it, and parts with the same strong validator are combined. If a short range is missing, the layer requests
     /// only that range.
     ///
+    /// - Compressed parts are not cached. Ranges above `max_body` are not split, so a plain download of a large file
+    ///   stores no parts.
+    /// - A combined response has at most 64 parts and 16 × `max_body` bytes. Without a strong `ETag`, its parts need
+    ///   the same `Last-Modified`, at least a second before their `Date`.
+    /// - If the service answers `If-Range` with a 200, the client receives that response and the parts are removed.
+    /// - Serving from parts costs two round trips to Redis, plus one per part. Other misses and stale hits cost one
+    ///   extra round trip.
+    ///
     /// Use this only if the service honours `If-Range` and sends every byte of a requested range. Otherwise a client can receive
     /// a 502.
+    ///
+    /// Such a 502 also invalidates the URI. If `stale_if_error` has kept the whole response, the client receives its
+    /// range from that response instead, and only the parts are removed. `ServeDir` in tower-http 0.6 ignores
+    /// `If-Range`, so use it only for immutable files.
     pub fn cache_ranges(self, cache_ranges: bool) -> Self {
         Self { caches_ranges: cache_ranges, ..self }
     }
@@ -139,6 +164,8 @@ impl HttpCaching {
     ///
     /// Use this only if such a response is the same as the one a `GET` would return. It is cached even if another write or an
     /// invalidation happened while the `POST` was running.
+    ///
+    /// A [streamed response](crate::docs::invalidation#writes-that-stream-their-response) is not cached.
     pub fn cache_post(self, cache_post: bool) -> Self {
         Self { caches_post: cache_post, ..self }
     }
