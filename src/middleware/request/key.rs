@@ -59,6 +59,18 @@ const DOMAIN_LAYER_AND_HOST: usize = 3;
 /// Remove them with [`ignore_forwarded`](Self::ignore_forwarded). If one of them splits requests for the same URI into different
 /// keys, the log names it. Query parameters that the key ignores are also ignored in a forwarded copy of the URI, such as
 /// `X-Envoy-Original-Path`.
+///
+/// **Page fragments.** These headers of frontend libraries are in the key by default:
+///
+/// | library | headers in the key |
+/// |---|---|
+/// | htmx | `HX-Request`, `HX-Request-Type`, `HX-Target`, `HX-Boosted`, `HX-History-Restore-Request` |
+/// | Turbo | `Turbo-Frame` |
+/// | Inertia | `X-Inertia`, `X-Inertia-*` |
+/// | Unpoly | `X-Up-Version`, `X-Up-Validate`, `X-Up-Origin-Mode`, and `X-Up-Target`, `X-Up-Mode` and `X-Up-Context` with their `X-Up-Fail-` forms |
+/// | Alpine AJAX | `X-Alpine-Request`, `X-Alpine-Target` |
+/// | React Server Components, Next.js | `RSC`, `Next-Router-*`, `Next-Url`, `Next-HMR-Refresh`, `X-Nextjs-Data`, `X-Middleware-Prefetch` |
+/// | Datastar, fixi, Barba, pjax, swup | `Datastar-Request`, `FX-Request`, `X-Barba`, `X-PJAX`, `X-PJAX-Container`, `X-Requested-With` |
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct RequestKey<'a> {

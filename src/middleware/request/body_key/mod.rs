@@ -39,6 +39,8 @@ const DESCRIPTIONS: [HeaderName; 3] = [CONTENT_TYPE, CONTENT_ENCODING, CONTENT_L
 ///
 /// Set it with [`SingleflightLayer::body_key`](super::super::SingleflightLayer::body_key). The URI, the method and the headers
 /// that describe the body are always part of the key.
+///
+/// A `POST` whose body is too large or arrives too slowly for a key counts as a write.
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct BodyKey {
@@ -107,6 +109,8 @@ impl BodyKey {
     /// If none of the pointers matches, the request bypasses the layer and invalidates nothing. With the `tracing` feature, this
     /// logs a warning, because a pointer is probably misspelt.
     ///
+    /// Spell the pointers as clients send them. The layer cannot detect one misspelt pointer among several.
+    ///
     /// For owned pointers, pass `pointers.iter().map(String::as_str)`.
     ///
     /// ```
@@ -135,6 +139,9 @@ impl BodyKey {
     /// A mutation invalidates its URI, and with it all queries sent there by `POST`. So does a request that cannot be classified,
     /// such as a persisted query or a compressed request, unless its response has `errors` and no `data`. The
     /// [guide](crate::docs::keys#graphql) shows how to invalidate more selectively.
+    ///
+    /// `"data": null` counts as no data unless an error has a `path`. A request with a syntax error or above
+    /// [`max_body`](Self::max_body) cannot be classified either. A subscription invalidates nothing.
     ///
     /// A response with `errors` counts as a [failure](super::super::SingleflightLayer::failure_if), even for a `GET`.
     ///
