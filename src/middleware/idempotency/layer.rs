@@ -32,6 +32,29 @@ use crate::{backend::Backend, group::MIN_LEASE_TTL};
 /// });
 /// let app: Router = Router::new().route("/payments", post(async || "paid")).layer(idempotency.require_key(true));
 /// ```
+///
+/// # Requests and responses
+///
+/// `"abc"` and `abc` are the same key. A retry may differ from the first request in its headers, and in the outer
+/// boundary of a multipart body. Responses are buffered with their trailers, so the layer does not suit event streams.
+///
+/// The handler runs in its own task, with the request's `tracing` span but without task-local values. A timeout outside
+/// the layer does not cancel it.
+///
+/// The layer's own 409 and 503 have `Retry-After`. All its errors have a JSON member `error` with `type`, `code` and
+/// `message`, without which stripe-node takes them for successes. After rejecting an HTTP/1 request, the layer discards
+/// the rest of its body for up to 10 s, because the client would miss the error if the connection closed.
+///
+/// # Storage
+///
+/// Invalidations, purges, modes and local caches never affect idempotency keys. A full Redis refuses new keys, but
+/// still stores the responses of running requests. `Memory` applies its limits separately to idempotency keys, and
+/// refuses new keys instead of evicting any. If the ACL user may run `INFO`, the log warns of a Redis that can evict
+/// keys.
+///
+/// If Redis fails while the handler runs, the client still receives the response, after up to
+/// [`lease_ttl`](Self::lease_ttl). The replica keeps trying to store the response for an hour. Until it succeeds,
+/// retries receive `outcome-unknown`. The log omits the scope of such a key, because the scope may be a credential.
 #[derive(Clone)]
 #[must_use]
 pub struct IdempotencyLayer(Config);
@@ -80,6 +103,8 @@ impl IdempotencyLayer {
     }
 
     /// Sets how long a duplicate waits for the first request before it receives 409. With zero, it does not wait. Default: 10 s.
+    ///
+    /// A waiting duplicate is woken by a message, and also polls once a second.
     pub fn wait_timeout(mut self, timeout: Duration) -> Self {
         self.0.wait_timeout = timeout;
         self
@@ -87,6 +112,9 @@ impl IdempotencyLayer {
 
     /// Sets how long a replica may be silent before the outcome of its running requests counts as unknown. Handlers may run for longer,
     /// because the lease is renewed. Default: 5 s.
+    ///
+    /// Renewal costs one round trip every third of `ttl`. If a silent replica was only paused, later retries receive
+    /// its response after all.
     ///
     /// # Panics
     ///
@@ -108,6 +136,8 @@ impl IdempotencyLayer {
 
     /// Sets the size in bytes of the largest response body that is stored. A larger one still reaches its client, but retries receive
     /// the problem `response-too-large`. Default: 1 MiB.
+    ///
+    /// That problem has `Idempotent-Replayed: true`, the original `Location`, and the JSON member `original_status`.
     pub fn max_response_body(mut self, bytes: usize) -> Self {
         self.0.max_response_body = bytes;
         self

@@ -54,6 +54,28 @@ use crate::{
 ///
 /// A call with `authorization` or a similar header bypasses the layer, unless [`Identity`] says otherwise. Callers that differ
 /// only in their TLS client certificate share responses, so separate them with [`Identity::partition_by`].
+///
+/// If only some methods return personal data, let `partition_by` return the user for those methods and a constant for
+/// the others.
+///
+/// The layer enforces each deadline itself and hides `grpc-timeout` from the handler, because one impatient client
+/// would cancel everyone's work. To bound the shared work, add a timeout inside the layer.
+///
+/// For gRPC-Web, put tonic-web outside this layer, or browser calls bypass it:
+/// `Server::builder().accept_http1(true).layer(GrpcWebLayer::new()).layer(singleflight)`.
+///
+/// Among [several layers on one path](crate::docs::caching#several-layers-on-one-path), this layer decides only for the
+/// methods that it names.
+///
+/// # Mistakes in rules
+///
+/// The layer warns once about each of these mistakes in an
+/// [invalidation rule](crate::docs::grpc_and_clients#invalidating-replies):
+///
+/// - A name matches no call, but differs from a called method only in case, underscores, the package, a suffix such as
+///   `Server`, or one typo. If that method really changes no reply, give it a rule with an empty list.
+/// - A method to invalidate is missing from `methods`, which lists other methods of its service.
+/// - A write is also listed in `methods`, so it counts as a read.
 #[derive(Clone)]
 #[must_use]
 pub struct GrpcSingleflightLayer {
