@@ -1,77 +1,191 @@
-//! A service with the settings that production needs. `docs/production.md` shows this program, and explains each of them.
+//! A shop with logins, a view counter and a background job. `docs/production.md` shows this program, and explains its settings.
 
-use std::{
-    collections::BTreeMap,
-    env,
-    error::Error,
-    sync::{LazyLock, Mutex},
-    time::Duration,
+use std::{collections::BTreeMap, env, error::Error, time::Duration};
+
+use axum::{
+    Router,
+    extract::Path,
+    http::{HeaderMap, StatusCode},
+    response::IntoResponse,
+    routing::{get, post},
 };
-
-use axum::{Router, extract::Path, http::StatusCode, routing::get};
 use tokio::{
     net::TcpListener,
-    signal::unix::{SignalKind, signal},
+    signal::unix::{Signal, SignalKind, signal},
+    time::{sleep, timeout},
 };
-use tower_singleflight::{Invalidation, SingleflightLayer, backend::Redis};
+use tower_singleflight::{CacheTags, Handle, Identity, Invalidation, SingleflightLayer, backend::Redis};
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
     tracing_subscriber::fmt().with_writer(std::io::stderr).init();
 
     let redis = Redis::builder("shop")
+        .budget(Duration::from_millis(env::var("REDIS_BUDGET_MS").map_or(Ok(250), |ms| ms.parse())?))
         .outage_cache(Duration::from_secs(30), 64 << 20)
-        .connect_lazy(&env::var("REDIS_URL").unwrap_or("redis://127.0.0.1/".into()))?;
+        .connect_lazy(&redis_url())?;
 
-    let invalidation = Invalidation::new().everything().route("PUT /products/{id}", ["/products", "/products/{id}"]);
+    let invalidation = Invalidation::new()
+        .everything()
+        .route("PUT /products/{id}", ["/products", "/products/{id}"])
+        .route("POST /account/reviews/{id}", ["/products/{id}/reviews"])
+        .route("POST /products/{id}/views", [])
+        .route("POST /login", []);
     let singleflight = SingleflightLayer::new(redis.clone(), "catalog")
         .ttl(Duration::from_secs(60))
         .stale_while_revalidate(Duration::from_secs(60))
         .stale_if_error(Duration::from_secs(600))
         .invalidation(invalidation)
-        .settle(Duration::from_secs(5))
         .max_executions(20)
+        .limit_bypassed(true)
         .verify(0.01)
         .cache_status(true);
 
-    let app = Router::new()
+    // These pages are the same for everyone, so signed-in users share them.
+    let public = Router::new()
         .route("/products", get(list))
         .route("/products/{id}", get(show).put(save).delete(remove))
-        .layer(singleflight) // applies to the routes above
-        .route("/healthz", get(async || "ok"));
+        .route("/products/{id}/reviews", get(reviews))
+        .route("/products/{id}/views", post(count_view))
+        .route("/popular", get(popular))
+        .layer(singleflight.clone().identity(Identity::new().ignore_header("cookie")));
+    // Here, reads with a cookie bypass the cache. Writes still invalidate the public pages.
+    let personal = Router::new()
+        .route("/login", post(login))
+        .route("/account", get(account))
+        .route("/account/reviews/{id}", post(add_review))
+        .layer(singleflight.clone());
+    let app = public.merge(personal).route("/healthz", get(async || "ok"));
 
+    let job = tokio::spawn(run_job(singleflight.handle(), signal(SignalKind::terminate())?));
     let mut terminate = signal(SignalKind::terminate())?;
     let stopping = redis.clone();
     let stop = async move {
         terminate.recv().await;
         stopping.begin_shutdown();
-        tokio::time::sleep(Duration::from_secs(5)).await; // until the load balancer has noticed
+        sleep(Duration::from_secs(5)).await; // until the load balancer has noticed
     };
 
     let listener = TcpListener::bind(env::var("LISTEN").unwrap_or("127.0.0.1:3000".into())).await?;
     println!("listening on http://{0}\ntry: curl -i http://{0}/products", listener.local_addr()?);
     axum::serve(listener, app).with_graceful_shutdown(stop).await?;
 
+    let job = job.await;
     redis.drain(Duration::from_secs(10)).await;
-    Ok(())
+    Ok(job?)
 }
 
-/// Stands in for the database that your replicas share.
-static PRODUCTS: LazyLock<Mutex<BTreeMap<u64, String>>> =
-    LazyLock::new(|| Mutex::new([(1, "tea".into()), (2, "coffee".into())].into()));
+fn redis_url() -> String {
+    env::var("REDIS_URL").unwrap_or("redis://127.0.0.1/".into())
+}
+
+async fn run_job(cache: Handle, mut terminate: Signal) {
+    while timeout(Duration::from_secs(5), terminate.recv()).await.is_err() {
+        tally_views(&cache).await;
+    }
+}
+
+/// No layer sees the write of a job, so the job purges after its commit.
+async fn tally_views(cache: &Handle) {
+    let views = db::select::<u64>("views");
+    if views.len() <= db::latest_tally().0 {
+        return;
+    }
+
+    let mut counts = BTreeMap::<u64, u64>::new();
+    views.iter().for_each(|id| *counts.entry(*id).or_default() += 1);
+    let page: String = counts.iter().map(|(id, count)| format!("{id}: {count} views\n")).collect();
+    db::insert("tallies", (views.len(), page));
+
+    match cache.purge_tag("popular").await {
+        Ok(()) => tracing::info!("tallied {} views", views.len()),
+        Err(error) => tracing::warn!("the purge is retried in the background: {error}"),
+    }
+}
+
+async fn popular() -> impl IntoResponse {
+    (CacheTags::new(["popular"]), db::latest_tally().1)
+}
+
+async fn count_view(Path(id): Path<u64>) {
+    db::insert("views", id);
+}
 
 async fn list() -> String {
-    PRODUCTS.lock().unwrap().iter().map(|(id, name)| format!("{id}: {name}\n")).collect()
+    db::products().iter().map(|(id, name)| format!("{id}: {name}\n")).collect()
 }
 
 async fn show(Path(id): Path<u64>) -> Result<String, StatusCode> {
-    PRODUCTS.lock().unwrap().get(&id).cloned().ok_or(StatusCode::NOT_FOUND)
+    db::products().remove(&id).ok_or(StatusCode::NOT_FOUND)
 }
 
 async fn save(Path(id): Path<u64>, name: String) {
-    PRODUCTS.lock().unwrap().insert(id, name);
+    db::insert("products", (id, Some(name)));
 }
 
 async fn remove(Path(id): Path<u64>) {
-    PRODUCTS.lock().unwrap().remove(&id);
+    db::insert("products", (id, None::<String>));
+}
+
+async fn reviews(Path(id): Path<u64>) -> String {
+    let reviews = db::select::<(u64, String)>("reviews").into_iter();
+    reviews.filter_map(|(product, review)| (product == id).then_some(review)).collect()
+}
+
+async fn add_review(Path(id): Path<u64>, headers: HeaderMap, text: String) -> Result<(), StatusCode> {
+    db::insert("reviews", (id, format!("{}: {text}\n", user(&headers)?)));
+    Ok(())
+}
+
+async fn login(name: String) -> impl IntoResponse {
+    let session = format!("session={:032x}", rand::random::<u128>());
+    db::insert("sessions", (&session, name));
+    [("set-cookie", format!("{session}; HttpOnly; SameSite=Lax"))]
+}
+
+async fn account(headers: HeaderMap) -> Result<String, StatusCode> {
+    Ok(format!("signed in as {}\n", user(&headers)?))
+}
+
+fn user(headers: &HeaderMap) -> Result<String, StatusCode> {
+    let cookies = headers.get("cookie").and_then(|value| value.to_str().ok()).unwrap_or_default();
+    let mut sessions = BTreeMap::<String, String>::from_iter(db::select("sessions"));
+    cookies.split(';').find_map(|cookie| sessions.remove(cookie.trim())).ok_or(StatusCode::UNAUTHORIZED)
+}
+
+/// Stands in for your database. Each table is an append-only file, shared by the replicas with the same `REDIS_URL`.
+mod db {
+    use std::{
+        collections::BTreeMap,
+        fs::File,
+        hash::{DefaultHasher, Hasher},
+        io::{BufReader, Write},
+    };
+
+    fn open(table: &str) -> File {
+        let mut site = DefaultHasher::new();
+        site.write(super::redis_url().as_bytes());
+        let path = std::env::temp_dir().join(format!("shop-{:x}.{table}", site.finish()));
+        File::options().read(true).append(true).create(true).open(path).expect("TMPDIR must be writable")
+    }
+
+    pub fn insert(table: &str, row: impl serde::Serialize) {
+        let line = format!("{}\n", serde_json::json!(row));
+        open(table).write_all(line.as_bytes()).expect("TMPDIR must have room");
+    }
+
+    pub fn select<Row: serde::de::DeserializeOwned>(table: &str) -> Vec<Row> {
+        serde_json::Deserializer::from_reader(BufReader::new(open(table))).into_iter().map_while(Result::ok).collect()
+    }
+
+    pub fn products() -> BTreeMap<u64, String> {
+        let mut latest = BTreeMap::from([(1, Some("tea".into())), (2, Some("coffee".into()))]);
+        latest.extend(select::<(u64, Option<String>)>("products"));
+        latest.into_iter().filter_map(|(id, name)| Some((id, name?))).collect()
+    }
+
+    /// Returns the number of tallied views, and their page.
+    pub fn latest_tally() -> (usize, String) {
+        select("tallies").into_iter().max().unwrap_or_default()
+    }
 }

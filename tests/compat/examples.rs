@@ -167,8 +167,11 @@ async fn pages_keeps_its_flags_and_routes() {
 #[tokio::test]
 async fn production_keeps_its_variables_and_routes() {
     let redis = Server::start_with(&[]);
-    let production =
-        Example::start_in("production", &[], &[("LISTEN", "127.0.0.1:0"), ("REDIS_URL", &redis.url())]).await;
+    // The example keeps its database in the directory for temporary files.
+    let files = tempfile::tempdir().unwrap();
+    let environment =
+        [("LISTEN", "127.0.0.1:0"), ("REDIS_URL", &redis.url()), ("TMPDIR", files.path().to_str().unwrap())];
+    let production = Example::start_in("production", &[], &environment).await;
 
     let routes = [
         ("GET", "/products", "", 200),

@@ -1,7 +1,11 @@
-//! The program of `docs/production.md`, which is the example `production`.
+//! The program of `docs/production.md`, which is the example `production`, on two replicas.
 
-use reqwest::{Client, Method};
+use std::{collections::BTreeMap, fs};
+
+use rand::{RngExt, SeedableRng, rngs::StdRng};
+use reqwest::{Client, Method, Response};
 use rustix::process::Signal;
+use tempfile::TempDir;
 use tokio::time::timeout;
 
 use crate::support::{
@@ -10,35 +14,106 @@ use crate::support::{
     until,
 };
 
+const REPLICAS: [usize; 2] = [0, 1];
+
 struct Shop {
-    example: Example,
+    replicas: [Example; 2],
     client: Client,
+    /// Holds the database and the log of both replicas.
+    files: TempDir,
+}
+
+/// A client of one replica.
+#[derive(Clone, Copy)]
+struct Visitor<'a> {
+    shop: &'a Shop,
+    replica: usize,
+    cookie: Option<&'a str>,
+}
+
+struct Page {
+    status: u16,
+    cache_status: String,
+    body: String,
 }
 
 impl Shop {
-    async fn start(redis: &Server) -> Self {
-        let environment = [("LISTEN", "127.0.0.1:0"), ("REDIS_URL", &redis.url())];
-        Self { example: Example::start_in("production", &[], &environment).await, client: Client::new() }
+    async fn start(redis: &str) -> Self {
+        let files = tempfile::tempdir().unwrap();
+        let environment = [
+            ("LISTEN", "127.0.0.1:0"),
+            ("REDIS_URL", redis),
+            // A busy machine must not look like an outage.
+            ("REDIS_BUDGET_MS", "60000"),
+            ("TMPDIR", files.path().to_str().unwrap()),
+        ];
+        let log = || fs::File::options().append(true).create(true).open(files.path().join("log")).unwrap();
+        let start = || Example::start_logging("production", &[], &environment, log().into());
+        Self { replicas: [start().await, start().await], client: Client::new(), files }
     }
 
-    /// Returns the body and the `Cache-Status` of a successful response.
-    async fn send(&self, method: Method, path: &str, body: &'static str) -> (String, String) {
-        let request = self.client.request(method, format!("http://{}{path}", self.example.place)).body(body);
-        let response = timeout(PATIENCE, request.send()).await.expect("a request hangs").unwrap();
-        assert_eq!(response.status(), 200, "{path}");
-
-        let status = response.headers()["cache-status"].to_str().unwrap().to_owned();
-        (response.text().await.unwrap(), status)
+    fn anonymous(&self, replica: usize) -> Visitor<'_> {
+        Visitor { shop: self, replica, cookie: None }
     }
 
-    async fn get(&self, path: &str) -> (String, String) {
-        self.send(Method::GET, path, "").await
+    /// Returns the cookie of a new session.
+    async fn login(&self, name: &str) -> String {
+        let response = self.anonymous(0).write(Method::POST, "/login", name).await;
+        response.headers()["set-cookie"].to_str().unwrap().split(';').next().unwrap().to_owned()
     }
 
-    /// Reads a page until Redis serves it.
     async fn until_cached(&self, path: &str) {
-        let is_hit = |status: String| status.starts_with("catalog; hit") && !status.contains("outage");
-        until(true, async || is_hit(self.get(path).await.1)).await;
+        for replica in REPLICAS {
+            until(true, async || self.anonymous(replica).get(path).await.is_hit()).await;
+        }
+    }
+
+    fn log(&self) -> String {
+        fs::read_to_string(self.files.path().join("log")).unwrap()
+    }
+}
+
+impl Visitor<'_> {
+    async fn send(self, method: Method, path: &str, body: &str) -> Response {
+        let url = format!("http://{}{path}", self.shop.replicas[self.replica].place);
+        let mut request = self.shop.client.request(method, url).body(body.to_owned());
+        if let Some(cookie) = self.cookie {
+            request = request.header("cookie", cookie);
+        }
+        timeout(PATIENCE, request.send()).await.expect("a request hangs").unwrap()
+    }
+
+    async fn write(self, method: Method, path: &str, body: &str) -> Response {
+        self.send(method, path, body).await.error_for_status().unwrap()
+    }
+
+    async fn get(self, path: &str) -> Page {
+        let response = self.send(Method::GET, path, "").await;
+        let cache_status = response.headers()["cache-status"].to_str().unwrap().to_owned();
+        Page { status: response.status().as_u16(), cache_status, body: response.text().await.unwrap() }
+    }
+}
+
+impl Page {
+    fn is_hit(&self) -> bool {
+        self.cache_status.starts_with("catalog; hit") && !self.cache_status.contains("outage")
+    }
+}
+
+/// What the public pages must show after the acknowledged writes.
+struct Expected {
+    products: BTreeMap<u64, String>,
+    reviews: BTreeMap<u64, String>,
+}
+
+impl Expected {
+    /// Returns the path and the body of each page that shows this product.
+    fn pages(&self, id: u64) -> [(String, String); 3] {
+        [
+            ("/products?page=1".into(), self.products.iter().map(|(id, name)| format!("{id}: {name}\n")).collect()),
+            (format!("/products/{id}"), self.products.get(&id).cloned().unwrap_or_default()),
+            (format!("/products/{id}/reviews"), self.reviews.get(&id).cloned().unwrap_or_default()),
+        ]
     }
 }
 
@@ -49,47 +124,112 @@ fn guide_shows_the_whole_example() {
     assert!(guide.contains(&format!("```rust,no_run\n{program}```\n")), "copy the example into docs/production.md");
 }
 
-/// Fails if the rule leaves an old page, or if it outdates other pages too.
+/// Fails if a rule lacks a target, if the counter empties the cache, or if either router has the `Identity` of the other.
 #[tokio::test]
-async fn write_with_a_rule_outdates_only_its_targets() {
+async fn visitors_get_current_pages_mostly_from_the_cache() {
+    const VISITS: usize = 400;
     example::build();
     let redis = Server::start();
-    let shop = Shop::start(&redis).await;
-    for path in ["/products", "/products/1", "/products/2"] {
-        shop.until_cached(path).await;
+    let shop = Shop::start(&redis.url()).await;
+    shop.until_cached("/products").await;
+    let users = [("ada", shop.login("ada").await), ("bob", shop.login("bob").await)];
+    let mut expected = Expected { products: [(1, "tea".into()), (2, "coffee".into())].into(), reviews: [].into() };
+
+    let mut random = StdRng::seed_from_u64(1);
+    let mut hits = 0;
+    for visit in 0..VISITS {
+        let user = users.get(random.random_range(0..=users.len()));
+        let visitor = Visitor { shop: &shop, replica: random.random_range(0..2), cookie: user.map(|user| &*user.1) };
+        let id = random.random_range(1..=2);
+        let text = format!("text {visit}");
+
+        visitor.write(Method::POST, &format!("/products/{id}/views"), "").await;
+        match (visit % 20, user) {
+            (0, _) => {
+                visitor.write(Method::PUT, &format!("/products/{id}"), &text).await;
+                expected.products.insert(id, text);
+            }
+            (10, Some((name, _))) => {
+                visitor.write(Method::POST, &format!("/account/reviews/{id}"), &text).await;
+                *expected.reviews.entry(id).or_default() += &format!("{name}: {text}\n");
+            }
+            _ if visit % 200 == 99 => {
+                visitor.write(Method::DELETE, &format!("/products/{id}"), "").await;
+                expected.products.remove(&id);
+            }
+            _ => {}
+        }
+
+        let visitor = Visitor { replica: 1 - visitor.replica, ..visitor };
+        for (path, body) in expected.pages(id) {
+            let page = visitor.get(&path).await;
+            assert_eq!(page.body, body, "{path} in visit {visit}: {}", page.cache_status);
+            hits += usize::from(page.is_hit());
+        }
+
+        let account = visitor.get("/account").await;
+        let own = user.map_or((401, String::new()), |(name, _)| (200, format!("signed in as {name}\n")));
+        assert_eq!((account.status, account.body), own, "visit {visit}");
     }
 
-    shop.send(Method::PUT, "/products/1", "cocoa").await;
-    assert_eq!(shop.get("/products").await.0, "1: cocoa\n2: coffee\n");
-    assert_eq!(shop.get("/products/1").await.0, "cocoa");
-    let (_, status) = shop.get("/products/2").await;
-    // If Redis is late, the outage cache answers, or the handler does without storing its page.
-    assert!(!status.contains("stored"), "{status}");
+    // `verify` reports after 5 s, which is also the job's interval.
+    until(true, async || shop.log().contains(&format!("tallied {VISITS} views"))).await;
+    shop.anonymous(0).write(Method::POST, "/products/1/views", "").await;
+    until(true, async || shop.log().contains(&format!("tallied {} views", VISITS + 1))).await;
+
+    let log = shop.log();
+    let reads = 4 * VISITS;
+    println!("{hits} of {reads} reads were hits, and {VISITS} were personal\n{log}");
+    assert!(hits > reads / 2);
+    assert!(log.lines().all(|line| line.contains("INFO")));
 }
 
-/// Fails without `everything()`, or if `SIGTERM` kills the process instead of stopping it.
+/// Fails if the job does not purge, or if a login, a view, a rule or the job invalidates an unrelated page.
 #[tokio::test]
-async fn write_without_a_rule_outdates_the_list_and_sigterm_stops_the_program() {
+async fn job_and_rules_invalidate_only_their_pages() {
     example::build();
     let redis = Server::start();
-    let mut shop = Shop::start(&redis).await;
-    shop.until_cached("/products").await;
+    let shop = Shop::start(&redis.url()).await;
+    shop.until_cached("/popular").await;
+    shop.until_cached("/products/2").await;
 
-    shop.send(Method::DELETE, "/products/2", "").await;
-    assert_eq!(shop.get("/products").await.0, "1: tea\n");
+    shop.login("ada").await;
+    shop.anonymous(0).write(Method::PUT, "/products/1", "cocoa").await;
+    shop.anonymous(1).write(Method::POST, "/products/2/views", "").await;
+    until(true, async || shop.log().contains("tallied 1 views")).await;
 
-    shop.example.signal(Signal::TERM);
-    assert!(timeout(PATIENCE, shop.example.ended()).await.expect("it stops after SIGTERM").success());
+    for replica in REPLICAS {
+        assert_eq!(shop.anonymous(replica).get("/popular").await.body, "2: 1 views\n");
+        assert!(shop.anonymous(replica).get("/products/2").await.is_hit());
+    }
 }
 
-/// Fails if the program has no outage cache.
+/// Fails if `SIGTERM` kills the process, or if the job keeps it alive.
 #[tokio::test]
-async fn program_keeps_caching_while_redis_is_down() {
+async fn sigterm_stops_the_program() {
     example::build();
-    let mut redis = Server::start();
-    let shop = Shop::start(&redis).await;
+    let redis = Server::start();
+    let mut shop = Shop::start(&redis.url()).await;
     shop.until_cached("/products").await;
 
+    shop.replicas[0].signal(Signal::TERM);
+    assert!(timeout(PATIENCE, shop.replicas[0].ended()).await.expect("it stops after SIGTERM").success());
+}
+
+/// Fails if the program has no outage cache, or if a login, a write or a personal page needs Redis.
+#[tokio::test]
+async fn site_answers_while_redis_is_down() {
+    example::build();
+    let mut redis = Server::start();
+    let shop = Shop::start(&redis.url()).await;
+    shop.until_cached("/products/1/reviews").await;
+
     redis.kill();
-    until(true, async || shop.get("/products").await.1.contains("detail=\"outage\"")).await;
+    let cookie = shop.login("ada").await;
+    let ada = Visitor { shop: &shop, replica: 1, cookie: Some(&cookie) };
+    until(true, async || ada.get("/products/1/reviews").await.cache_status.contains("detail=\"outage\"")).await;
+
+    ada.write(Method::POST, "/account/reviews/1", "good").await;
+    assert_eq!(ada.get("/products/1/reviews").await.body, "ada: good\n");
+    assert_eq!(ada.get("/account").await.body, "signed in as ada\n");
 }

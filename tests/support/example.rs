@@ -47,7 +47,12 @@ impl Example {
 
     /// Starts an example with these environment variables.
     pub async fn start_in(name: &str, args: &[&str], environment: &[(&str, &str)]) -> Self {
-        Self::spawn(&build().join(format!("{name}{}", env::consts::EXE_SUFFIX)), args, environment, Stdio::null()).await
+        Self::start_logging(name, args, environment, Stdio::null()).await
+    }
+
+    /// Starts an example with these environment variables, and sends its errors to `errors`.
+    pub async fn start_logging(name: &str, args: &[&str], environment: &[(&str, &str)], errors: Stdio) -> Self {
+        Self::spawn(&build().join(format!("{name}{}", env::consts::EXE_SUFFIX)), args, environment, errors).await
     }
 
     /// Starts any program that takes `--listen`, and prints its address and a hint as the examples do.
