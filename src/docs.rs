@@ -2,6 +2,7 @@
 //!
 //! | To | Read |
 //! |---|---|
+//! | find out which tool fits your service | [`choosing`] |
 //! | go from one line to a production service | [`production`] |
 //! | add the layer to a service and see it work | [`getting_started`] |
 //! | choose which requests share a response: queries, languages, users, `POST` | [`keys`] |
@@ -21,7 +22,7 @@
 //! | deploy, warm up and shut down | [`deployment`] |
 //! | find a setting, and write a settings file | [`configuration`] |
 //! | learn what is guaranteed, and what happens when something fails | [`guarantees`], [`security`] |
-//! | see the benchmarks | [`performance`] |
+//! | see the benchmarks, and compare with other caches | [`performance`], [`comparison`] |
 //! | upgrade this crate | [`stability`] |
 //! | migrate from another package | [`coming_from`] |
 //!
@@ -30,18 +31,20 @@
 /// Turns a guide into a page of the documentation. Its snippets are compiled only with all features.
 ///
 /// `links.md` defines the links of all guides for rustdoc. The first definition of a Markdown link wins, so each guide can define the
-/// same names as relative paths for readers of the repository.
+/// same names as relative paths for readers of the repository. Rustdoc copies no images, so `images.md` has them as data URLs.
 ///
 /// Only rustdoc reads the guides, so that an edit of one does not rebuild the crate and all its tests.
 macro_rules! guide {
     ($name:ident, $file:literal) => {
         #[cfg_attr(all(doc, any(not(doctest), feature = "full")), doc = include_str!("docs/links.md"))]
+        #[cfg_attr(all(doc, not(doctest)), doc = include_str!("docs/images.md"))]
         #[cfg_attr(all(doc, any(not(doctest), feature = "full")), doc = include_str!($file))]
         #[cfg_attr(not(doc), doc = $file)]
         pub mod $name {}
     };
 }
 
+guide!(choosing, "../docs/choosing.md");
 guide!(production, "../docs/production.md");
 guide!(getting_started, "../docs/getting-started.md");
 guide!(keys, "../docs/keys.md");
@@ -64,6 +67,7 @@ guide!(security, "../docs/security.md");
 guide!(guarantees, "../docs/guarantees.md");
 guide!(configuration, "../docs/configuration.md");
 guide!(performance, "../docs/performance.md");
+guide!(comparison, "../docs/comparison.md");
 guide!(stability, "../docs/stability.md");
 guide!(coming_from, "../docs/coming-from.md");
 
@@ -76,7 +80,3 @@ pub mod failure_modes {}
 #[cfg(all(doctest, feature = "full"))]
 #[doc = include_str!("../README.md")]
 mod readme {}
-
-#[cfg(all(doctest, feature = "full"))]
-#[doc = include_str!("../docs/internals/locks.md")]
-mod lock_protocol {}

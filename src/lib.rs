@@ -27,6 +27,8 @@
 //!
 //! # Which type to use
 //!
+//! A cache hit skips the handler, including any authorization in it, so read [which tool fits](docs::choosing) first.
+//!
 //! | type | use |
 //! |---|---|
 //! | [`SingleflightLayer`] | Requests to an HTTP service or client. The [`middleware`] module explains what is shared. |
@@ -41,7 +43,8 @@
 //!
 //! # Terms
 //!
-//! - A **flight** is one shared execution for a key. Its **leader** runs the work, and the **followers** wait for the result.
+//! - A **flight** is one shared execution for a key. Its **leader** is the request that runs the work, and the **followers** are
+//!   the requests, on any replica, that wait for the result.
 //! - A leader holds a **lease** and keeps renewing it. If the leader's process dies, a follower takes over within a second.
 //! - A **hit** is a response served from the cache. A **stale** response is one that is past its TTL.
 //! - A request that **bypasses** the layer goes straight to the inner service and shares nothing.

@@ -1,6 +1,6 @@
 //! The upkeep of running flights: leaders renew their leases, and followers check their leaders.
 //!
-//! A process with many flights sends these in batches. Its followers ask about each leading replica instead of each flight, and about a
+//! A process with many flights sends these in batches. It asks about each leading replica instead of each flight, and about a
 //! flight only before its lease would end. With thousands of flights, leases also get longer.
 
 use std::{
@@ -168,7 +168,7 @@ impl Leases {
         lock(&self.replicas).get_mut(&sign.replica).is_some_and(|replica| replica.vouches(Instant::now(), sign.until))
     }
 
-    /// Asks whether the flight with this fence still runs, and knows this replica as its follower.
+    /// Asks whether the flight with this fence still runs, and lists this replica as waiting.
     pub(super) async fn check(
         self: &Arc<Self>,
         connection: &Arc<Connection>,

@@ -26,7 +26,7 @@ use crate::{middleware::strings::Strings, monitor::warn_of_setting};
 /// ```
 /// # use tower_singleflight::{Invalidation, SingleflightLayer, backend::Memory};
 /// let invalidation = Invalidation::new()
-///     .everything() // a write without a rule outdates all responses of this layer
+///     .everything() // a write without a rule invalidates all responses of this layer
 ///     .route("PUT /items/{id}", ["/items", "/items/{id}"])
 ///     .route("/login", []); // changes no page
 /// let layer = SingleflightLayer::new(Memory::new(), "items").invalidation(invalidation);
@@ -61,11 +61,12 @@ impl Invalidation {
         Self { is_enabled: false, ..Self::default() }
     }
 
-    /// Makes a successful write without a rule outdate all responses of the layers with this name, on all hosts.
+    /// Makes a successful write without a rule invalidate all responses of the layers with this name, on all hosts.
     ///
     /// A write has a rule if a [`route`](Self::route) names it, or if it returns [`PurgeTags`](crate::PurgeTags). Other layers, groups and
     /// locks are not affected. Responses stay cached only between two such writes, so this alone suits services with few of them.
-    /// Every response gets a tag, so on Redis Cluster a hit needs a second round trip.
+    /// Every response gets a tag, so on Redis Cluster a hit needs a second round trip. Any client who can make such a write succeed, even
+    /// a login, can empty the cache.
     ///
     /// # Panics
     ///
@@ -76,7 +77,7 @@ impl Invalidation {
         self
     }
 
-    /// Adds a rule: a successful write to the route `write` outdates the routes in `reads`, with any host, query, variant and user.
+    /// Adds a rule: a successful write to the route `write` invalidates the routes in `reads`, with any host, query, variant and user.
     ///
     /// Patterns have axum's syntax, and `write` may start with a method, as in `"PUT /users/{id}"`. A parameter in `reads` takes the
     /// value of the write's parameter with the same name, and matches any value if there is none. Paths are compared after
@@ -85,6 +86,17 @@ impl Invalidation {
     ///
     /// Where axum has matched a route, the rule cancels [`everything`](Self::everything) only if `write` is that whole route, with the
     /// prefix of `nest` and with any names for its parameters. After any other match both apply, and the log gives the full pattern.
+    ///
+    /// - There is no matched route without axum, in a fallback, around a whole router, or outside `nest_service`. Any matching rule then
+    ///   cancels `everything`, so `/products/prices` needs its own rule beside `/products/{id}`.
+    /// - A target covers its path with or without a trailing slash. The write's own URI is always invalidated, but you must list its route
+    ///   to cover other queries.
+    /// - Parameters are compared as text, so `/items/07` is not `/items/7`. If both paths show the same record, give the target's
+    ///   parameter another name.
+    /// - A write with `X-HTTP-Method-Override`, `X-HTTP-Method`, `X-Method-Override` or `?_method=` has the rules of both methods, and
+    ///   `everything` applies unless both have a rule. The layer cannot see `_method` in a form's body, so omit the method for such a route.
+    /// - For a pattern in another syntax, such as `/products*`, the layer warns and also applies its likely meaning, which never cancels
+    ///   `everything`. `/products/:id`, `/products/<id>` and `/products/*` are refused.
     ///
     /// # Panics
     ///
@@ -157,7 +169,7 @@ impl Invalidation {
     /// Invalidates additional URIs, written as clients request them. A URI without a host takes the host of the request.
     ///
     /// Inside axum's `Router::nest`, the request's URI lacks the prefix, so read `OriginalUri` from its extensions. Strings that
-    /// are not valid URIs are ignored.
+    /// are not valid URIs are ignored. This is not a rule, so [`everything`](Self::everything) still applies.
     ///
     /// # Panics
     ///

@@ -7,7 +7,7 @@ use http::Method;
 use super::rule_pattern::RulePattern;
 use crate::middleware::request::{classify::is_unsafe, grpc_key::MethodPattern, route_pattern::Parameters};
 
-/// A rule that names the routes which a write outdates, for [`Invalidation::rule`](crate::Invalidation::rule).
+/// A rule that names the routes which a write invalidates, for [`Invalidation::rule`](crate::Invalidation::rule).
 ///
 /// This is the fallible form of [`Invalidation::route`](crate::Invalidation::route), for rules that come from a flag or a file. The
 /// syntax is `[METHOD ]PATTERN=PATTERN,PATTERN`, and the list may be empty. Write a literal `=` or `,` as `%3D` or `%2C`.

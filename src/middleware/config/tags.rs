@@ -26,7 +26,7 @@ use crate::{
 /// The maximum number of tags of one response.
 const MAX_TAGS: usize = 500;
 
-/// The number of segments up to which collections are told apart.
+/// The deepest path level that gets its own collection tag.
 const MAX_DEPTH: usize = 16;
 
 /// The number of distinct tags for the redirects of a layer. Clients choose where a login redirects them, and must not fill the list of
@@ -34,6 +34,17 @@ const MAX_DEPTH: usize = 16;
 const REDIRECT_TAGS: u64 = 4096;
 
 /// A response header that contains tags, for [`SingleflightLayer::tag_header`](crate::middleware::SingleflightLayer::tag_header).
+///
+/// # Standard headers
+///
+/// The headers of RFC 9875 need no setting. A page sends `Cache-Groups: "product:7", "product:8"`, and the response to a write sends
+/// `Cache-Group-Invalidation: "product:7"`. Unlike [`PurgeTags`](crate::PurgeTags), that header covers only the host of the write, and does
+/// not replace [`Invalidation::everything`](crate::Invalidation::everything).
+///
+/// - Tags are case-sensitive. They may be UTF-8 or Latin-1, quoted or not, separated by commas or semicolons, or a JSON array.
+/// - A response with unbalanced quotes in `Cache-Groups` is not shared. If `Cache-Group-Invalidation` cannot be read, the write purges the
+///   application's whole cache and logs a warning.
+/// - `Cache-Groups` reaches clients, and can exceed a proxy's header buffer (4 KiB in nginx), so the log warns above 2 KiB.
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct TagHeader {

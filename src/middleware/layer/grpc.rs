@@ -127,11 +127,12 @@ impl GrpcSingleflightLayer {
             .set_calls(|calls| calls.methods.extend(methods))
     }
 
-    /// Adds a rule: a call of the method `write` outdates all cached replies of the methods in `reads`, on all replicas.
+    /// Adds a rule: a call of the method `write` invalidates all cached replies of the methods in `reads`, on all replicas.
     ///
     /// Paths have the same form as in [`methods`](Self::methods), and a method that is listed there never counts as a write. The client
-    /// receives the call's status only after the purge. A call that fails before its first message purges nothing. The layer logs
-    /// a warning if a call shows that a path is probably misspelt.
+    /// receives the call's status only after the purge. A rejected call purges nothing, and a call that may have committed before it
+    /// failed has an [unknown outcome](crate::docs::invalidation#writes-of-unknown-outcome). The layer logs a warning
+    /// if a call shows that a path is probably misspelt.
     ///
     /// ```
     /// # use tower_singleflight::{GrpcSingleflightLayer, backend::Memory};

@@ -75,8 +75,8 @@ fn links_between_documents_resolve() {
 /// Rustdoc shows the guides on other addresses than GitHub. `src/docs/links.md` defines all of their links for rustdoc.
 #[test]
 fn links_of_guides_are_defined_for_rustdoc() {
-    let defined: BTreeSet<_> =
-        links(&read(Path::new("src/docs/links.md"))).into_iter().filter_map(|link| link.label).collect();
+    let definitions = read(Path::new("src/docs/links.md")) + &read(Path::new("src/docs/images.md"));
+    let defined: BTreeSet<_> = links(&definitions).into_iter().filter_map(|link| link.label).collect();
     let mut wrong = Vec::new();
     for guide in source::documents(Path::new("docs")).into_iter().filter(|path| !path.starts_with("docs/internals")) {
         let text = read(&guide);
