@@ -22,6 +22,7 @@ use std::sync::Arc;
 /// let users = Group::<String>::new(backend.clone(), "users").max_executions(postgres);
 /// let exports = SingleflightLayer::new(backend, "exports").max_executions(2);
 /// # }
+/// ```
 ///
 /// # How long a permit is held
 ///
@@ -41,7 +42,6 @@ use std::sync::Arc;
 /// - Under overload, replicas with waiting misses hold equal parts of the limit.
 /// - Beyond 1024 queued keys per replica, a key gives up its lease until it has a permit, which spares Redis the
 ///   renewals. Without a TTL, such a key can run once on each replica.
-/// ```
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[doc(alias = "semaphore")]
 #[doc(alias = "bulkhead")]

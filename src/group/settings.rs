@@ -233,7 +233,7 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
 
     /// Sets a fixed limit on the executions that keep running in this process with no caller waiting for them.
     ///
-    /// No number equals the default, which adapts to the load: up to 256 abandoned executions continue, but when other work starts,
+    /// Without this setting, the limit adapts to the load: up to 256 abandoned executions continue, but when other work starts,
     /// all but four are cancelled. With a fixed limit they continue beside new work, which can prolong an overload.
     ///
     /// The limit applies separately to work whose callers have all been dropped and to background refreshes. Work above the limit

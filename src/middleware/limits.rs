@@ -229,7 +229,7 @@ impl Limits {
 
     /// Sets a fixed limit on the requests that keep running after all their clients have disconnected. Any more are cancelled.
     ///
-    /// No number equals the default, which adapts to the load: up to 256 such requests continue, but when another cache miss starts,
+    /// Without this setting, the limit adapts to the load: up to 256 such requests continue, but when another cache miss starts,
     /// all but four are cancelled. With a fixed limit they continue beside new misses, which can prolong an overload.
     ///
     /// Background refreshes and writes are each counted separately, with the same limit. A miss that holds a permit of

@@ -117,7 +117,7 @@ impl Handle {
     /// Write the path as clients send it. A rule that omits the prefix of `nest` matches it once this process has served a miss or a
     /// write below that prefix. There is no router here, so any rule for the full path cancels `everything`.
     ///
-    /// Only the rule's targets are outdated. For the write's own URI, list it among them or call [`invalidate`](Self::invalidate).
+    /// Only the rule's targets are invalidated. For the write's own URI, list it among them or call [`invalidate`](Self::invalidate).
     ///
     /// # Errors
     ///
