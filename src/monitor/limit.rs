@@ -80,7 +80,7 @@ impl LimitMonitor {
             log!(
                 WARN,
                 "redis does not hand out the permits of the limit {name:?}, so this replica runs up to {share} of its {} executions: \
-                 restore redis",
+                 restore redis, or if it is up, raise `budget` or give this process more CPU",
                 usage.limit
             );
         }
@@ -142,7 +142,7 @@ impl LimitMonitor {
             log!(
                 WARN,
                 "work runs beyond the limit {name:?} ({reason}): set `Overload::Refuse` to keep the limit, or raise `max_executions`, \
-                 `wait_timeout` or the number of requests that may wait"
+                 `wait_timeout` or `max_waiters`"
             );
         }
     }

@@ -123,7 +123,9 @@ fn by_key(samples: &[Sample]) -> Option<Cause> {
 
     let unique: Vec<_> = misses.into_iter().filter(|miss| has_any(miss, &inputs)).collect();
     let remedy = offer(samples, &inputs).unwrap_or_else(|| {
-        "responses may depend on it, so let clients send fewer distinct values, or take these routes out of the cache".into()
+        "responses may depend on it, so let clients send fewer distinct values, or skip the cache with `RequestKey::bypass`, \
+         which keeps `max_executions` only with `limit_bypassed`"
+            .into()
     });
     let text = format!(
         "nearly each request for {} has a new key through {}: {remedy}",
