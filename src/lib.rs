@@ -95,6 +95,23 @@
 //! - `admin`: a [live page](admin) that shows all replicas.
 //! - `contract`: a [test suite](backend::contract) for [custom backends](docs::custom_backends).
 //! - `full`: all features except `tls-native`.
+//!
+//! # Third-party types in the public API
+//!
+//! Your application must use the same major version of these crates.
+//!
+//! | crate | where it appears | feature |
+//! |---|---|---|
+//! | `http` 1 | requests, responses, their `Parts`, and URIs | |
+//! | `http-body` 1 | the `Body` of requests and responses | |
+//! | `http-body-util` 0.1 | `Empty`, the request body of `WarmUp::run` | |
+//! | `bytes` 1 | the data of bodies, `Codec`, and the payload of records | |
+//! | `tower-service` 0.3, `tower-layer` 0.3 | `Service` and `Layer`, as `tower` 0.4 and 0.5 export them | |
+//! | `tokio` 1 | the runtime, and the `Instant` of `MutexGuard::valid_until` | |
+//! | `serde` 1 | the bounds of `Group::new`, `codec::Json` and `codec::Postcard` | `json`, except for `Postcard` |
+//! | `axum` 0.8 | `Option<Outcome>` as an extractor, and the extensions that `Router::nest` sets | `axum` |
+//! | `redis` 1 | the `Client` that `RedisBuilder::connect_with` and `connect_lazy_with` take | `redis` |
+//! | `metrics` 0.25 or 0.24, `tracing` 0.1 | no types, but your recorder or subscriber must use the same version | `metrics`, `metrics-0_24`, `tracing` |
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
 #![cfg_attr(
