@@ -97,7 +97,8 @@ async fn client_of(replica: usize, place: Arc<RwLock<String>>, answers: Arc<Mute
     loop {
         sleep(THINK).await;
         let report = zipf(&mut random);
-        let target = format!("http://{}/report/{report}", place.read().unwrap());
+        let address = place.read().unwrap().clone();
+        let target = format!("http://{address}/report/{report}");
         let request = Request::get(target).body(Empty::<Bytes>::new()).expect("an address");
         let sent = Instant::now();
         let response = async {
@@ -114,6 +115,11 @@ async fn client_of(replica: usize, place: Arc<RwLock<String>>, answers: Arc<Mute
         };
         let (outcome, report) = match timeout(PATIENCE, response).await.unwrap_or(Err(Problem::Late)) {
             Ok((outcome, report)) => (outcome, Ok(report)),
+            // The client can miss the end of a connection to a process that exits. Its timeout would be blamed on a later fault.
+            Err(Problem::Late) if address != *place.read().unwrap() => {
+                println!("not counted: a request timed out after its process had been replaced");
+                continue;
+            }
             Err(problem) => (String::new(), Err(problem)),
         };
         let answer = Answer { replica, sent, received: Instant::now(), outcome, report };

@@ -51,8 +51,13 @@ impl Summary {
         let is_excused = |answer: &&Answer| {
             disturbed.contains(&answer.replica) && matches!(answer.report, Err(Problem::Lost(_) | Problem::Late))
         };
-        let wrong = all().filter(|answer| !is_excused(answer)).filter_map(|answer| answer.report.as_ref().err());
-        let mut wrong = wrong.inspect(|problem| println!("wrong: {problem}")).count() as u64;
+        let mut wrong = 0;
+        for answer in all().filter(|answer| !is_excused(answer)) {
+            if let Err(problem) = &answer.report {
+                println!("wrong: {problem}, from replica {}, sent {:.1?} ago", answer.replica, answer.sent.elapsed());
+                wrong += 1;
+            }
+        }
         wrong += outdated(all());
         if answers.len() < MIN_REQUESTS {
             println!("wrong: only {} requests", answers.len());
