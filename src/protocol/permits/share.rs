@@ -48,6 +48,8 @@ pub struct Share {
     reported: u64,
     /// The store does not know something that it should.
     has_changed: bool,
+    /// A permit was taken beyond the limit after the last report, so its reply cannot show that.
+    has_overdrawn: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -112,6 +114,7 @@ impl Share {
             is_pending: false,
             reported: 0,
             has_changed: true,
+            has_overdrawn: false,
         }
     }
 
@@ -186,6 +189,7 @@ impl Share {
     /// Takes a permit beyond the limit. The fleet then starts less work, until it is within the limit again.
     pub fn overdraw(&mut self) {
         self.held += 1;
+        self.has_overdrawn = true;
         self.has_changed = true;
         if let Link::Up { is_overdrawn, .. } = &mut self.link {
             *is_overdrawn = true;
@@ -225,6 +229,7 @@ impl Share {
         self.last = Sent { seq: self.last.seq + 1, at: now };
         self.is_pending = true;
         self.has_changed = false;
+        self.has_overdrawn = false;
 
         let wanted = self.room(now).min(self.report_length());
         let present = now.as_micros() + if self.queue.is_in_order(now) { 0 } else { OUT_OF_ORDER };
@@ -277,7 +282,8 @@ impl Share {
             self.careful_until = now.after(2 * self.leases.short);
         }
         let round_trip = now.since(self.last.at);
-        self.link = Link::Up { answered: self.last, round_trip, rival, is_overdrawn: used > self.limit };
+        let is_overdrawn = used > self.limit || self.has_overdrawn;
+        self.link = Link::Up { answered: self.last, round_trip, rival, is_overdrawn };
         self.queue.note_others(now, Others { replicas: grant.replicas.saturating_sub(1), queued: queued_elsewhere });
         self.take(now, grant);
 

@@ -397,6 +397,21 @@ fn overdrawn_permit_is_paid_back_first() {
     }
 }
 
+/// Fails if the reply to an earlier report makes the replica forget that it has exceeded the limit since.
+#[test]
+fn permit_that_is_overdrawn_during_a_report_is_not_passed_on() {
+    let mut fleet = Fleet::new(1, 1);
+    fleet.enqueue(0, Priority::Client, 5);
+    let share = &mut fleet.shares[0];
+    let report = share.poll_report(at(200)).unwrap();
+    let (reply, _) = fleet.pool.report(Instant::from_micros(200 * MS), 0, &report, |_| None);
+
+    share.overdraw();
+    share.replied(at(202), Some(reply));
+    share.release(at(203));
+    assert_eq!(share.held(), 1);
+}
+
 /// Fails if a replica starves behind a store whose replies all come after their lease.
 #[test]
 fn replica_does_without_a_store_that_is_late_twice() {
