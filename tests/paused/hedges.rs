@@ -21,6 +21,7 @@ use crate::rig::{Endpoint, MOMENT, Server, group, takes};
 const SECOND: Duration = Duration::from_secs(1);
 const QUICK: Duration = Duration::from_millis(10);
 const FAILS: Duration = Duration::ZERO;
+const FAILS_LATE: Duration = Duration::from_millis(2500);
 const HANGS: Duration = Duration::from_secs(3600);
 
 /// Three replicas. Each page is the number of its execution.
@@ -39,7 +40,8 @@ impl Fleet {
             let execution = queried.queries();
             let time = times[execution.min(times.len() - 1)];
             queried.read(time).await;
-            let status = if time == FAILS { StatusCode::INTERNAL_SERVER_ERROR } else { StatusCode::OK };
+            let status =
+                if [FAILS, FAILS_LATE].contains(&time) { StatusCode::INTERNAL_SERVER_ERROR } else { StatusCode::OK };
             (status, format!("{execution}{}", if write.is_some() { " after a write" } else { "" }))
         };
         let routes = Router::new().route("/{page}", get(handler));
@@ -99,6 +101,19 @@ async fn retry_escapes_a_hung_execution_of_a_failing_page() {
     fleet.give_up(1).await;
     assert_eq!(fleet.database.queries(), 5);
     assert_eq!(fleet.get(1, 0, SECOND).await.unwrap().as_deref(), Some("5"));
+}
+
+/// Fails if a flight that has used up its hedge keeps all later requests waiting for that hedge alone.
+#[tokio::test(start_paused = true)]
+async fn retry_escapes_a_hung_hedge_once_the_first_execution_has_failed() {
+    for hedged_on in [0, 1] {
+        let server = Server::start();
+        let fleet = Fleet::new(&server, &[FAILS_LATE, HANGS, QUICK], |layer| layer).await;
+        fleet.give_up(0).await;
+        fleet.give_up(hedged_on).await;
+        sleep(SECOND).await;
+        assert_eq!(fleet.get(hedged_on, 0, SECOND).await.unwrap().as_deref(), Some("2"), "on {hedged_on}");
+    }
 }
 
 /// Fails if a retry that is faster than the news of its departure waits for its whole timeout.

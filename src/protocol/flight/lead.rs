@@ -173,9 +173,10 @@ impl Flight {
         // Impatient callers would replace each runner that ends, and keep the others in this round for as long as requests arrive. After
         // a failure, the first of them may still succeed for all.
         let is_prolonged = leading.impatient > u8::from(!matches!(outcome, WorkOutcome::Uncacheable { .. }));
-        // Overdue or hedged work may never end.
+        // Overdue or hedged work may never end. Nor may the hedge, and a retry could escape it only in another round.
         let is_last = has_offered
             || is_prolonged
+            || leading.hedged == Some(caller) && leading.runners.is_disjoint(&leading.announced.by)
             || leading.runners.iter().all(|other| leading.overdue.contains(other) || leading.hedged == Some(*other));
         let Leading { lease, started, .. } = *leading;
         match outcome {
