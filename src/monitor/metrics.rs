@@ -70,7 +70,7 @@ const EVENTS: [(&str, &str, &[&str]); 4] = [
         &["no_room", "disk_failed", "detached", "slow_leader", "slow_path", "stalled", "resumed", "cut"],
     ),
     ("singleflight_purges_total", "kind", &["tag", "all"]),
-    ("singleflight_leases_total", "event", &["lost", "taken_over", "superseded", "poisoned"]),
+    ("singleflight_leases_total", "event", &["lost", "taken_over", "superseded", "poisoned", "hedged"]),
     ("singleflight_backend_failures_total", "kind", &["config", "unavailable", "timeout", "refused", "protocol"]),
 ];
 
