@@ -16,7 +16,7 @@ use http::header::CONTENT_LENGTH;
 use http_body::{Body, Frame, SizeHint};
 use tokio::time::{Instant, Sleep, sleep};
 
-pub(crate) use self::backup::Rerun;
+pub(crate) use self::backup::{Interruption, Rerun};
 use self::{
     backup::{Backup, NextFrame},
     reserve::Reserve,
@@ -191,7 +191,8 @@ impl Follower {
         let Some(second) = backup else { return self.fail() };
         let is_early_pause =
             first.as_ref().and_then(|first| first.patience.as_ref()).is_some_and(Patience::is_early_pause);
-        second.send((!is_early_pause).then_some(&self.head));
+        let cause = if first.is_some() { Interruption::Paused } else { Interruption::BrokeOff };
+        second.send(cause, (!is_early_pause).then_some(&self.head));
         match ready!(second.poll_rest(cx, &self.head)) {
             None | Some((Some(Err(_)), _)) if first.is_some() => {
                 *backup = None;

@@ -17,7 +17,7 @@ use crate::{
     key::Key,
     middleware::{
         body::{
-            follower::{Follower, Patience, Rerun},
+            follower::{Follower, Interruption, Patience, Rerun},
             reply_body::{Reply, ReplyBody},
             spool::reader::Reader,
         },
@@ -44,6 +44,13 @@ pub(super) struct Stream {
     source: Source,
     work: Work<StoredResponse>,
     waiter: Option<WaiterHandle<StoredResponse>>,
+}
+
+/// The earlier streams of one request.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Reruns {
+    count: u8,
+    last_cause: Option<Interruption>,
 }
 
 /// Why an announced stream cannot be read.
@@ -111,19 +118,21 @@ async fn open(
 }
 
 impl Stream {
-    /// Returns the response with the body of this stream. `reruns` is the number of streams that have broken off for this request.
-    pub(super) fn follow(self, context: Arc<Context>, submission: Submission, reruns: u8) -> Reply {
+    /// Returns the response with the body of this stream.
+    pub(super) fn follow(self, context: Arc<Context>, submission: Submission, reruns: Reruns) -> Reply {
         let Self { head, reader, source, work, waiter } = self;
         let response = stored_to_response(&context.config, head.clone(), source);
         // Silence is normal in an event stream. A handler that pauses in every execution must not run more than twice for that.
-        let is_impatient = reruns == 0 && !is_stream(head.headers()) && !is_grpc(head.headers());
+        let has_paused = reruns.last_cause == Some(Interruption::Paused);
+        let is_impatient = !has_paused && !is_stream(head.headers()) && !is_grpc(head.headers());
         let patience = is_impatient.then(|| Patience::new(context.config.limits.body_timeout));
-        let rerun: Rerun = Box::new(move |range| {
-            Box::pin(async move {
-                Some(rerun(context, submission, work, range, reruns + 1).await?.map(BodyExt::boxed_unsync))
-            })
+        let rerun: Rerun = Box::new(move |cause, range| {
+            let reruns = Reruns { count: reruns.count + 1, last_cause: Some(cause) };
+            Box::pin(
+                async move { Some(rerun(context, submission, work, range, reruns).await?.map(BodyExt::boxed_unsync)) },
+            )
         });
-        let follower = Follower::new(head, reader, waiter, (reruns < MAX_RERUNS).then_some(rerun), patience);
+        let follower = Follower::new(head, reader, waiter, (reruns.count < MAX_RERUNS).then_some(rerun), patience);
         response.map(|_| ReplyBody::following(follower))
     }
 }
@@ -134,7 +143,7 @@ async fn rerun(
     mut submission: Submission,
     work: Work<StoredResponse>,
     range: Option<HeaderMap>,
-    reruns: u8,
+    reruns: Reruns,
 ) -> Option<Reply> {
     let mut call = Call { waited: Duration::ZERO, ..submission.call.clone() };
     // The client has its head, so a refusal would not be a quick 503, but the loss of its body.

@@ -11,7 +11,7 @@ use tokio::{sync::oneshot, time::Instant};
 use super::{
     bypass::{as_bypass, send_counted},
     delegate::{Awaited, pass_on},
-    follow::{Stream, open_stream},
+    follow::{Reruns, Stream, open_stream},
     hit::{expects_remote_hit, inspect_hit, local_hit, remote_hit},
     leader::Candidate,
     lookup::{Lookup, MAX_VARIANT_LOOKUPS, Standby, accepts_any_fresh_response, find_response, lookup},
@@ -351,7 +351,7 @@ impl<'a> Miss<'a> {
             return self.take_back(&submission, Detour::Retry);
         }
         self.inspect_shared(&submission, &stream.head);
-        self.reply(stream.follow(Arc::clone(self.context), submission, 0))
+        self.reply(stream.follow(Arc::clone(self.context), submission, Reruns::default()))
     }
 
     /// Warns if the request's `Accept` excludes the type of the response that a flight shares.

@@ -105,6 +105,28 @@ async fn stalled_body_loses_only_its_own_client() {
     }
 }
 
+/// Fails if a follower that has resumed a broken body waits for ever when the next body stalls.
+#[tokio::test(start_paused = true)]
+async fn follower_escapes_a_stall_after_a_broken_body() {
+    let calls = Calls::default();
+    let fleet = fleet(
+        |layer| layer,
+        &calls,
+        |_, call| match call {
+            1 => slow_body(&["a", "b"], BodyEnd::Error),
+            2 => slow_body(&["a", "b"], BodyEnd::Stall),
+            _ => Body::from("abc"),
+        },
+    );
+    let responses = send_all((0..5).map(|client| (fleet[client % 2].clone(), get(URI)))).await;
+    let readers = responses.into_iter().map(|response| tokio::spawn(timeout(secs(30), bytes(response))));
+
+    // The two clients whose own executions fail would be lost without the layer too.
+    let bodies: Vec<_> = join_all(readers.collect()).await.into_iter().flatten().flatten().collect();
+    assert_eq!(bodies, ["abc"; 3]);
+    assert_eq!(calls.count(), 3);
+}
+
 /// The second execution is offered after 1.5 s. Fails if a follower that waits for it is shed in the middle of its body.
 #[tokio::test(start_paused = true)]
 async fn wait_timeout_does_not_cut_a_body_that_resumes() {

@@ -58,8 +58,16 @@ const OVERLAP: usize = 64;
 
 type Eventually<T> = Pin<Box<dyn Future<Output = Option<T>> + Send>>;
 
+/// Why a follower needs a second source.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Interruption {
+    BrokeOff,
+    /// The first source may still finish.
+    Paused,
+}
+
 /// Sends the follower's own request, and returns its response. It may add these headers for a range.
-pub(crate) type Rerun = Box<dyn FnOnce(Option<HeaderMap>) -> Eventually<Response<AnyBody>> + Send>;
+pub(crate) type Rerun = Box<dyn FnOnce(Interruption, Option<HeaderMap>) -> Eventually<Response<AnyBody>> + Send>;
 
 /// What a body returns: `None` at its end.
 pub(super) type NextFrame = Option<Result<Frame<Bytes>, BoxError>>;
@@ -116,14 +124,14 @@ impl Backup {
     }
 
     /// Sends the request, unless that has happened. With the `head` that the client has, it may ask for a range.
-    pub(super) fn send(&mut self, head: Option<&StoredResponse>) {
+    pub(super) fn send(&mut self, cause: Interruption, head: Option<&StoredResponse>) {
         self.state = match mem::replace(&mut self.state, State::Failed) {
             State::Unsent(rerun) => match head.and_then(|head| self.missing_range(head)) {
                 Some((range, headers)) => {
                     let position = Position { repeated: self.received.clone(), overlap: self.tail.clone().into() };
-                    State::Sent(rerun(Some(headers)), Some((range, position)))
+                    State::Sent(rerun(cause, Some(headers)), Some((range, position)))
                 }
-                None => State::Sent(rerun(None), None),
+                None => State::Sent(rerun(cause, None), None),
             },
             state => state,
         };
