@@ -258,6 +258,10 @@ impl Watch {
         self.has_no_failures
     }
 
+    pub(crate) fn has_invalidation(&self) -> bool {
+        lock(&self.mailbox.content).notices.iter().any(|notice| matches!(notice, Notice::Invalidated))
+    }
+
     pub(crate) fn take_written(&mut self) -> Option<Box<Written>> {
         self.written.take()
     }

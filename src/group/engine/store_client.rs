@@ -475,10 +475,11 @@ impl<T: 'static> BeginRequest<T> {
         backend.get(key).await.ok()?.filter(Found::is_usable).and_then(reply)
     }
 
-    /// Sends the begin, and sends it again after a record that is unusable has been removed.
+    /// Sends the begin, and sends it again after an unusable record has been removed, or an invalidation has overtaken the reply.
     async fn send(&self, mut sent: WriteNumber) -> StoreReply<T> {
         let Self { backend, key, .. } = self;
         let mut has_invalidated = false;
+        let mut has_led = false;
         loop {
             let mut value = None;
             let mut watch = None;
@@ -490,8 +491,17 @@ impl<T: 'static> BeginRequest<T> {
                     },
                     |armed| watch = Some(armed),
                 ),
-                Err(error) => return self.unanswered(error.may_have_run()),
+                Err(error) => return self.unanswered(has_led || error.may_have_run()),
             };
+
+            // A notice names no flight, so one for the last flight would end this one too, and waste its execution. Another begin returns
+            // the same lease if that is still valid. Only once, because frequent writes could overtake each reply.
+            if matches!(begun, Begun::Lead { .. })
+                && watch.as_ref().is_some_and(Watch::has_invalidation)
+                && !mem::replace(&mut has_led, true)
+            {
+                continue;
+            }
 
             // A purge of this record has failed. A leader only drops the record, and any other caller sends the purge first.
             if value.take_if(|value| self.awaits_purge(&value.tags, sent)).is_some()
