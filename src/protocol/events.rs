@@ -112,6 +112,8 @@ pub enum Input {
     Hedged(Attempt, Option<bool>),
     /// The store is unavailable, and this process has a copy that all callers may receive instead of the queued work.
     Recalled,
+    /// The last two results without a lease in this process could not be shared.
+    Uncacheable,
     /// The work of this caller has answered it and continues.
     Announced {
         /// Its number.

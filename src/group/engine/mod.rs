@@ -17,6 +17,7 @@ pub(super) mod retries;
 pub(super) mod state;
 pub(super) mod store_client;
 pub(super) mod table;
+mod uncacheable_keys;
 pub(super) mod waiter;
 pub(super) mod window;
 

@@ -14,6 +14,7 @@ use super::{
     call::Call,
     local_flight::{LocalFlight, WaiterHandle},
     refresh_pauses::RefreshPauses,
+    uncacheable_keys::UncacheableKeys,
     waiter::{Joining, Message, Waiter},
 };
 #[cfg(feature = "admin")]
@@ -64,6 +65,7 @@ pub(crate) struct Table<T> {
     /// The fence of each value that expires soon, and the number of requests that have received it.
     near_expiry: Recent<Digest, (Fence, usize)>,
     pub(super) refresh_pauses: RefreshPauses,
+    pub(super) uncacheable: UncacheableKeys,
     /// The keys whose stale copy in the cache for outages is being refreshed. Once that work runs, misses wait until its token is cancelled.
     pub(crate) outage_refreshes: Mutex<HashMap<Key, Option<CancellationToken>>>,
     /// Has one permit, for the hedge that runs.
@@ -83,6 +85,7 @@ impl<T> Default for Table<T> {
             refreshing,
             near_expiry: Recent::default(),
             refresh_pauses: RefreshPauses::default(),
+            uncacheable: UncacheableKeys::default(),
             outage_refreshes: Mutex::default(),
             hedges: Arc::new(Semaphore::new(1)),
         }

@@ -118,6 +118,17 @@ impl Flight {
         self.lead(now, Err(reason), Others::Wait);
     }
 
+    /// Lets the other callers run their own work, while work without a lease checks whether the key is still uncacheable.
+    pub(super) fn expect_uncacheable(&mut self) {
+        if let Phase::Leading(Leading { lease: Err(_), runners, others, announced, .. }) = &mut self.phase
+            && announced.open.is_none()
+        {
+            *others = Others::Released;
+            let runners = runners.clone();
+            self.release_others(&runners);
+        }
+    }
+
     fn strict_callers(&self) -> Vec<CallerId> {
         self.callers_where(|_, caller| caller.strict)
     }

@@ -295,6 +295,7 @@ impl Flight {
             Input::RoomForHedge => self.ask_for_hedge(now),
             Input::Hedged(attempt, is_granted) => self.hedged(now, attempt, is_granted),
             Input::Recalled => self.recalled(),
+            Input::Uncacheable => self.expect_uncacheable(),
             Input::Announced { caller, open } => self.announced(now, caller, open),
             Input::Offered(fence) => self.offered(now, fence),
             Input::Worked(caller, outcome) => self.worked(now, caller, outcome),

@@ -3,10 +3,14 @@
 use std::sync::{Arc, Mutex};
 
 use axum::{Router, extract::Request};
+use fakes::faulty_backend::{FaultyBackend, Link, Network};
 use http::{Response, StatusCode};
 use tokio::time::{Instant, sleep};
 use tower::{Layer, ServiceExt, service_fn};
-use tower_singleflight::{BypassReason, Outcome, Share, SingleflightLayer, backend::Memory};
+use tower_singleflight::{
+    BypassReason, Key, Outcome, Share, SingleflightLayer,
+    backend::{Memory, Notice, Watch, Watches},
+};
 
 use crate::http::support::{
     BodyEnd, Calls, URI, app, count_joined, count_led, fleet, get, is_hit, is_joined, join_all, layer, millis, outcome,
@@ -40,6 +44,51 @@ async fn uncacheable_burst_takes_three_rounds_and_the_next_one_takes_one() {
             bodies.dedup();
             assert_eq!(bodies.len(), 10, "each client receives its own response");
         }
+    }
+}
+
+/// Fails if only the backend remembers that a key is uncacheable, or if a replica still believes so after a shareable response.
+#[tokio::test(start_paused = true)]
+async fn uncacheable_requests_stop_waiting_for_each_other_during_an_outage() {
+    let calls = Calls::default();
+    let backend = FaultyBackend::on(&Memory::new());
+    backend.state().link = Link::FailsAfter(secs(0));
+    let apps = [app(&SingleflightLayer::new(backend, "test"), &calls, |_, call| {
+        ([("cache-control", if call <= 20 { "private" } else { "public" })], call.to_string())
+    })];
+
+    for (rounds, executions) in [(3, 10), (1, 20), (1, 30), (1, 31)] {
+        let start = Instant::now();
+        send_all(burst(&apps, 10)).await;
+        assert_eq!((start.elapsed(), calls.count()), (secs(rounds), executions));
+    }
+}
+
+/// Delivers the invalidation of an earlier flight just before the reply to the first begin.
+#[derive(Clone)]
+struct LateNotice(Calls);
+
+impl Network for LateNotice {
+    fn relay(&self, key: &Key, notices: Watch) -> Watch {
+        if self.0.next() > 1 {
+            return notices;
+        }
+        let watches = Watches::default();
+        let watch = watches.arm(key);
+        watches.notify_all(&Notice::Invalidated);
+        watch
+    }
+}
+
+/// Fails if the notice ends the new flight, whose response is then not cached.
+#[tokio::test(start_paused = true)]
+async fn invalidation_of_an_earlier_flight_costs_no_execution() {
+    let calls = Calls::default();
+    let backend = FaultyBackend::over(Memory::new(), LateNotice(Calls::default()));
+    let app = app(&SingleflightLayer::new(backend, "test").ttl(secs(60)), &calls, |_, call| call.to_string());
+
+    for _ in 0..2 {
+        assert_eq!(text(send(&app, get(URI)).await).await, "1");
     }
 }
 

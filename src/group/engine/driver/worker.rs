@@ -348,6 +348,9 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
             announces,
             may_be_awaited: false,
         });
+        if uncoordinated.is_some() && flight.table.uncacheable.contains(flight.key.digest()) {
+            flight.handle(Input::Uncacheable);
+        }
     }
 
     /// Returns work that has ended, with its result.
@@ -370,12 +373,15 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
     ) {
         // The time that the query of a batch has spent in the queue is not work.
         execution.started = execution.started.max(self.query_start().unwrap_or(execution.started));
-        let Execution { caller, started, refreshes, .. } = execution;
+        let Execution { caller, started, refreshes, uncoordinated, .. } = execution;
         let marks = execution.marks.take();
         let window = execution.window.clone();
         let (mut ended, outcome) = execution.end(result);
 
         self.has_failed |= matches!(outcome, WorkOutcome::Failed { .. });
+        if uncoordinated.is_some() {
+            flight.table.uncacheable.note(flight.key.digest(), outcome);
+        }
         let pauses = &flight.table.refresh_pauses;
         if outcome == WorkOutcome::Value {
             pauses.succeeded(flight.key.digest(), started);

@@ -54,6 +54,7 @@ impl Driver<'_> {
         // A flight that refreshes early is in no table.
         let mut hidden = None;
         let known = if refreshes == FIRST { &mut hidden } else { &mut replica.table };
+        let is_running = known.is_some();
         let flight = *known.get_or_insert_with(|| {
             let id = replica.opened;
             replica.opened += 1;
@@ -82,6 +83,10 @@ impl Driver<'_> {
             Person::Waiting { at: address, joined: self.world.now, arrival, confirmation: Confirmation::None };
         let caller = caller as CallerId;
         let joins = Input::Join { caller, strict, within: Default::default(), rejoins, waited: Duration::MAX };
+        let can_be_uncacheable = self.setup.outcomes.iter().any(|it| matches!(it, WorkOutcome::Uncacheable { .. }));
+        if can_be_uncacheable && self.world.ledger.unshared > 1 && is_running {
+            self.handle(address, Input::Uncacheable)?;
+        }
         self.handle(address, if refreshes == FIRST { Input::Refresh { caller } } else { joins })
     }
 
@@ -359,6 +364,8 @@ impl Driver<'_> {
     fn execute(&mut self, at: Address, output: Output) -> Checked {
         let (epoch, failures, now) = (self.world.ledger.epoch, self.world.ledger.failures, self.world.now);
         let mutation = self.setup.mutation;
+        // Each caller may then run its own work anyway.
+        let is_uncacheable = self.world.ledger.unshared > failures + 1;
         let owners = self.world.slot.owners();
         let is_known = |attempt| owners.contains(&at.owner(attempt));
         let Some(holder) = self.world.holder(at) else { return Ok(()) };
@@ -378,7 +385,7 @@ impl Driver<'_> {
                 let hedge = holder.flight.is_hedge(caller).then(|| holder.flight.led_under().and_then(Result::ok));
                 let is_beside = !holder.works.is_empty();
                 let is_alone = !is_beside || holder.works.len() < usize::from(failures) || is_late || hedge.is_some();
-                Broken::unless(is_alone, "I7", "a flight runs several works without failures")?;
+                Broken::unless(is_alone || is_uncacheable, "I7", "a flight runs several works without failures")?;
                 if holder.ran.is_some() && holder.done.is_none() {
                     self.trail.saw(Event::TakenOver);
                 }

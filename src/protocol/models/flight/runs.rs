@@ -147,6 +147,13 @@ const HEDGED_PAIR: Setup = Setup { callers: PAIR, lifetimes: CACHED, ..HEDGED };
 
 configurations! {
     calm: CALM => [Followed CameWithMessage HitFollowed HitTooOld Renewed Joined];
+    uncacheable_without_the_store: Setup {
+        callers: &[(0, false); 4],
+        outcomes: &[WorkOutcome::Value, UNCACHEABLE],
+        faults: &[(&[Fault::Refuse], 2)],
+        horizon: 1,
+        ..CALM
+    } => [Released];
     big_records: Setup { inline: false, ..CALM } => [Followed HitFollowed HitTooOld Joined];
     cached: Setup { lifetimes: CACHED, ..CALM } => [HitFresh Stale Joined];
     outcomes: OUTCOMES => [TakenOver];
