@@ -100,7 +100,7 @@ pub enum Input {
     Permitted,
     /// The queue is too long to keep a lease for each key. Queued work gives up its lease, and begins again with its permit.
     Park,
-    /// The followed flight has probably ended because it was [parked](Self::Park), which is no failure.
+    /// The followed flight has probably ended in the queue, by a write or because it was [parked](Self::Park). That is no failure.
     LeaderParked,
     /// A client has given up on the flight with this fence, which can have a hedge. It precedes the answer to this begin.
     GivenUp(Attempt, Fence),

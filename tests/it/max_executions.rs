@@ -1,6 +1,12 @@
 //! A limit of concurrent executions for all replicas.
 
-use std::{collections::HashMap, convert::Infallible, future::pending, time::Duration};
+use std::{
+    collections::HashMap,
+    convert::Infallible,
+    future::pending,
+    task::{Context, Waker},
+    time::Duration,
+};
 
 use axum::{body::Body, response::IntoResponse};
 use fakes::{Database, faulty_backend::FaultyBackend};
@@ -151,6 +157,48 @@ async fn queued_work_keeps_its_place_through_writes() {
     join_all(calls).await;
     assert_eq!(database.started(), [1, 2]);
     assert!(other.get(1_u32).await.unwrap().is_some());
+}
+
+/// Fails if a hot key moves to the back whenever a new caller is the first to join after a write. Frequent writes would starve it.
+#[tokio::test(start_paused = true)]
+async fn queued_work_keeps_its_place_if_a_new_caller_leads_after_a_write() {
+    for writer in [0, 1] {
+        let database = Database::default();
+        let groups = groups::<2>(1, |group| group);
+        occupy(&groups[0], secs(1)).await;
+        let mut calls = Vec::new();
+        for (replica, id) in [(0, 1), (1, 1), (0, 2), (1, 3)] {
+            calls.push(call(&database, &groups[replica], id));
+            sleep(millis(100)).await;
+        }
+
+        let (group, queried) = (groups[writer].clone(), database.clone());
+        let mut write = Box::pin(groups[writer].invalidate(1_u32));
+        assert!(write.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
+        tokio::spawn(async move { group.run(1_u32, move || query(queried, 1, secs(1))).await });
+        write.await.unwrap();
+
+        join_all(calls).await;
+        assert_eq!(database.started(), [1, 2, 3], "written on replica {writer}");
+    }
+}
+
+/// Fails if the `wait_timeout` of a caller that has received a stale value starts its refresh beyond the limit.
+#[tokio::test(start_paused = true)]
+async fn queued_refresh_exceeds_the_limit_only_for_a_waiting_caller() {
+    let database = Database::default();
+    let [group] = groups(1, |group| group.ttl(secs(1)).stale_while_revalidate(secs(2)).wait_timeout(secs(3)));
+    call(&database, &group, 1).await.unwrap();
+    occupy(&group, secs(30)).await;
+    sleep(secs(2)).await;
+
+    assert!(matches!(call(&database, &group, 1).await.unwrap(), Source::Stale { .. }));
+    sleep(secs(10)).await;
+    assert_eq!(database.queries(), 1);
+
+    let start = Instant::now();
+    call(&database, &group, 1).await.unwrap();
+    assert_eq!((database.queries(), start.elapsed().as_secs()), (2, 4));
 }
 
 /// Fails if the time in the queue starts a second execution, here or on another replica.

@@ -35,9 +35,9 @@ pub(super) struct Queueing {
     limiter: Arc<Limiter>,
     priority: Priority,
     lane: Lane,
-    arrival: Instant,
+    pub(super) arrival: Instant,
     /// The end of the `wait_timeout`.
-    deadline: Option<Instant>,
+    pub(super) deadline: Option<Instant>,
     max_queued: usize,
     /// Beyond these two bounds, the caller is refused. Otherwise its work starts without a permit.
     refuses: bool,
@@ -56,6 +56,8 @@ pub(super) struct Admission {
 struct Place {
     turn: Turn,
     queued_at: Instant,
+    /// The arrival by which the queue orders it.
+    earliest: Instant,
     /// The time at which the last caller has joined the flight.
     latest: Instant,
     /// What the queue knows about the flight.
@@ -168,7 +170,8 @@ impl Admission {
             let turn = work.limiter.enqueue(priority, work.lane, work.arrival, work.max_queued)?;
             let known = (priority, Wanted { refreshes_until: wanted.refreshes_until, ..Wanted::ONCE });
             self.ticket = Some(turn.ticket());
-            self.place = Some(Place { turn, queued_at: Instant::now(), latest: work.arrival, known });
+            let queued_at = Instant::now();
+            self.place = Some(Place { turn, queued_at, earliest: work.arrival, latest: work.arrival, known });
         }
         self.place.as_mut()
     }
@@ -218,6 +221,14 @@ impl Admission {
         };
         *self = Self { ticket: self.ticket, ..Self::default() };
         Poll::Ready(permit)
+    }
+
+    /// Moves queued work forward if one of its callers arrived before the one whose work was chosen.
+    pub(super) fn backdate(&mut self, arrival: Instant) {
+        if let Some(place) = self.place.as_mut().filter(|place| arrival < place.earliest) {
+            place.earliest = arrival;
+            place.turn.backdate(arrival);
+        }
     }
 
     /// Returns whether queued work should give up its lease, because the queue is long.

@@ -293,6 +293,12 @@ impl Turn {
         self.ticket
     }
 
+    /// Moves the work to the place of a caller who arrived earlier.
+    pub(super) fn backdate(&self, arrival: Instant) {
+        let core = &self.limiter.0;
+        core.change(|state, now| state.share.backdate(now, self.ticket, core.local(arrival)));
+    }
+
     /// Changes what the work would serve: this many callers, of which the `latest` arrived then.
     pub(super) fn update(&self, priority: Priority, lane: Lane, callers: u64, latest: Instant) {
         let core = &self.limiter.0;

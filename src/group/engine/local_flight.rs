@@ -50,6 +50,8 @@ pub(crate) struct FlightState<T> {
     pub(crate) flight: Flight,
     pub(crate) waiters: Callers<Waiter<T>>,
     last_caller: CallerId,
+    /// The caller that has waited longest for a permit. After a write, callers rejoin in any order, and behind new ones.
+    eldest: CallerId,
     /// Whether callers wait for the store, as last reported to the tickets of batches.
     is_undecided: bool,
     /// The intermediate result of the running work, if all callers may receive it.
@@ -70,6 +72,7 @@ impl<T> LocalFlight<T> {
             flight: Flight::new(timing),
             waiters: Callers::default(),
             last_caller: 0,
+            eldest: 0,
             is_undecided: true,
             announced: None,
             driver_waker: None,
@@ -209,8 +212,18 @@ impl<T> FlightState<T> {
             ticket.set_undecided(self.flight.is_undecided());
         }
         self.last_caller += 1;
+        if let Some(queueing) = &waiter.terms.queueing
+            && self.earliest_arrival().is_none_or(|earliest| queueing.arrival < earliest)
+        {
+            self.eldest = self.last_caller;
+        }
         self.waiters.insert(self.last_caller, waiter);
         self.last_caller
+    }
+
+    /// Returns the arrival of the eldest caller, if it still waits.
+    pub(super) fn earliest_arrival(&mut self) -> Option<tokio::time::Instant> {
+        Some(self.waiters.get_mut(self.eldest)?.terms.queueing.as_ref()?.arrival)
     }
 
     /// Reports to the batches of the callers whether the store still has to answer. Returns the spans of callers that wait from now

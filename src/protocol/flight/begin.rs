@@ -88,6 +88,7 @@ impl Flight {
                 };
                 self.lead(now, Ok(lease), others);
             }
+            Ok(Begun::Follow { fence, .. }) if self.has_lost_queued_leader(fence) => self.start_over(),
             Ok(Begun::Follow { fence, left, .. }) => {
                 self.confirmed = self.asked;
                 self.followed = self.followed.max(fence);
@@ -134,6 +135,15 @@ impl Flight {
                 }
             }
         }
+    }
+
+    /// Returns whether a write has ended the followed flight in the queue, and `next` has replaced it.
+    ///
+    /// Newer callers on this replica may lead that flight. It only gets the place of the older callers if they join it.
+    fn has_lost_queued_leader(&self, next: Fence) -> bool {
+        let is_replaced = self.superseded > Fence::NONE && self.superseded == self.followed && next > self.followed;
+        // A caller that rejoins counts as having outlasted one round.
+        is_replaced && self.awaited.is_none() && self.callers.values().all(|caller| caller.outlasted <= 1)
     }
 
     /// Starts to wait for another flight. Its failure would stay on its own replica, so no caller spends its last round on it.

@@ -149,6 +149,13 @@ impl Queue {
         self.insert(ticket, Waiter { priority, queued_at, demand, ..waiter });
     }
 
+    /// Moves a waiter to the place of a caller who arrived earlier, unless it has its permit.
+    pub(super) fn backdate(&mut self, ticket: Ticket, arrival: Instant) {
+        if let Some(waiter) = self.remove(ticket) {
+            self.insert(ticket, Waiter { arrival, ..waiter });
+        }
+    }
+
     /// Removes a waiter, and returns its priority. Returns `None` if it has its permit.
     pub(super) fn leave(&mut self, ticket: Ticket) -> Option<Priority> {
         self.remove(ticket).map(|waiter| waiter.priority)

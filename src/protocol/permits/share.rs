@@ -171,6 +171,11 @@ impl Share {
         self.change_queue(now, |queue| queue.update(now, ticket, priority, demand));
     }
 
+    /// Moves a waiter to the place of a caller who arrived earlier.
+    pub fn backdate(&mut self, now: Instant, ticket: Ticket, arrival: Instant) {
+        self.change_queue(now, |queue| queue.backdate(ticket, arrival));
+    }
+
     /// Removes a waiter, and returns its priority. Returns `None` if it has a permit already.
     pub fn cancel(&mut self, now: Instant, ticket: Ticket) -> Option<Priority> {
         self.change_queue(now, |queue| queue.leave(ticket))

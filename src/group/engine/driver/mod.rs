@@ -293,7 +293,8 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
             }
             Event::Store(StoreEvent::Notified(notice)) => {
                 worker.note_notice(&notice);
-                if matches!(notice, Notice::Retry) && flight.state().suspects_queue(flight.now()) {
+                if matches!(notice, Notice::Retry | Notice::Invalidated) && flight.state().suspects_queue(flight.now())
+                {
                     flight.handle(Input::LeaderParked);
                 }
                 let notice = notice.map(|found| results.note_landed(found?, |found| store.decode(found)));

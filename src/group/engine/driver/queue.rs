@@ -129,8 +129,14 @@ impl<T> Queue<T> {
             return false;
         }
 
+        // The caller of a refresh has its answer, so only the timeout of a waiting caller justifies exceeding the limit.
+        if let Some(refresh) = self.refresher.as_mut().and_then(|(_, waiter)| waiter.terms.queueing.as_mut()) {
+            refresh.deadline = state.waiters.values().next().and_then(|first| first.terms.queueing.as_ref()?.deadline);
+        }
+
         let refreshes_until = state.flight.serves_stale_until().and_then(|until| flight.instant_of(until));
         let wanted = Wanted { waiting: waiting as u64, joined, refreshes_until, is_retry: self.is_retry };
+        let earliest = state.earliest_arrival();
         let refresher = self.refresher.as_mut().filter(|(id, _)| *id == caller).map(|(_, waiter)| &mut **waiter);
         let waiter = refresher.or_else(|| state.waiters.get_mut(caller));
         let queueing = waiter.and_then(|waiter| waiter.terms.queueing.as_deref());
@@ -139,6 +145,9 @@ impl<T> Queue<T> {
         state.ticket = self.admission.ticket;
         match permit {
             Poll::Pending => {
+                if let Some(arrival) = earliest {
+                    self.admission.backdate(arrival);
+                }
                 let Some(input) = queueing.and_then(|work| yields(&mut self.admission, work, &state.flight)) else {
                     return false;
                 };

@@ -268,7 +268,7 @@ impl Driver<'_> {
                 self.handle(at, Input::Leave { caller })?;
             }
         }
-        if notice == Notice::Retry && self.setup.parks {
+        if matches!(notice, Notice::Retry | Notice::Invalidated) && self.setup.parks {
             self.handle(at, Input::LeaderParked)?;
         }
         self.handle(at, Input::Notified(notice))?;
