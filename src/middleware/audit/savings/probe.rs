@@ -157,7 +157,8 @@ fn obstacle(config: &Config, response: &response::Parts) -> String {
         (Some(directive), _) => format!("forbid storing with `Cache-Control: {directive}`: {REMEDY}"),
         (None, Some(header)) => format!("forbid storing with their header {header:?}: {REMEDY}"),
         (None, None) => {
-            "have no lifetime or are too large: check their `Cache-Control`, the layer's `share` and `Limits::max_body`"
+            "have no lifetime or are too large, or their `max-age` ends before the handler returns: check their \
+             `Cache-Control`, the layer's `share` and `Limits::max_body`"
                 .into()
         }
     }
