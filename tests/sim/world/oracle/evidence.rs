@@ -1,6 +1,10 @@
 //! The two runs of a scenario, and the facts about them that several checks need.
 
-use std::{collections::BTreeMap, ops::Range, ptr};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+    ptr,
+};
 
 use super::{CATCH_UP, LEASE, NOTICE, excuse::Excuses, length, overlap};
 use crate::{
@@ -10,7 +14,7 @@ use crate::{
     history::{Execution, FOREVER, Fault, Finish, History, Request},
     ladder,
     page::Page,
-    scenario::Scenario,
+    scenario::{Scenario, TRAFFIC},
     traffic::{Action, Commit, Visit},
 };
 
@@ -23,8 +27,11 @@ pub struct Evidence<'a> {
     /// The reads with the layer, in the order of their start.
     pages: BTreeMap<Page, (Vec<&'a Request>, Vec<&'a Execution>)>,
     pub(super) writes: Vec<&'a Execution>,
+    pub(super) stops: Vec<(usize, Ms)>,
     /// For each millisecond, the number of earlier ones in which the database was [busy](Self::busy_time).
     busy: Vec<Ms>,
+    /// The times in which more requests kept arriving than the database or the permits could serve.
+    growing_queues: Vec<Range<Ms>>,
 }
 
 impl<'a> Evidence<'a> {
@@ -38,40 +45,89 @@ impl<'a> Evidence<'a> {
             pages.entry(execution.page).or_default().1.push(execution);
         }
 
-        let evidence =
-            Self { scenario, visits, with, without, excuses: Excuses::default(), pages, writes, busy: Vec::new() };
-        Self { busy: evidence.count_busy(), ..evidence }
+        let excuses = Excuses::default();
+        let mut evidence = Self {
+            scenario,
+            visits,
+            with,
+            without,
+            excuses,
+            pages,
+            writes,
+            stops: stops(with),
+            busy: Vec::new(),
+            growing_queues: Vec::new(),
+        };
+        evidence.busy = evidence.count_busy();
+        let processes: BTreeSet<_> = with.requests.iter().map(|request| Some(request.process)).chain([None]).collect();
+        evidence.growing_queues =
+            processes.into_iter().flat_map(|process| evidence.find_growing_queues(process)).collect();
+        evidence
+    }
+
+    /// Returns when the queue of one process, or of the fleet, has grown for three seconds. A burst is too short for that, but retries,
+    /// slow bodies and the shares of an outage are not.
+    fn find_growing_queues(&self, process: Option<usize>) -> Vec<Range<Ms>> {
+        let requests = self.with.requests.iter().filter(|it| process.is_none_or(|process| process == it.process));
+        let waits: Vec<_> = requests.filter(|it| self.needs_permit(it)).map(Request::waiting).collect();
+        let waiting = |at: Ms| waits.iter().filter(move |wait| wait.contains(&at));
+        let grows = |span: &Range<Ms>| {
+            let lengths = (span.start..=span.end).step_by(1000).map(|at| waiting(at).count());
+            self.is_mostly_busy(span.clone())
+                && waiting(span.start).any(|wait| wait.start + 1000 <= span.start)
+                && lengths.is_sorted_by(|before, after| before < after)
+        };
+        TRAFFIC.step_by(100).map(|start| start..start + 3000).filter(grows).collect()
+    }
+
+    /// Returns until when an execution has kept a connection or its permit from other work.
+    fn occupied_until(&self, execution: &Execution) -> Ms {
+        let end = execution.left_database.unwrap_or(execution.ended_at()).max(self.recording(execution).end);
+        if !self.needs_permit(self.caller(execution)) {
+            return end;
+        }
+
+        // In a long queue, each permit is idle for a round trip while the next key takes its lease again.
+        let passed_on = end + 2 * self.scenario.redis_delay + 1;
+        let stops = self
+            .stops
+            .iter()
+            .filter(|(process, at)| *process == execution.process && (execution.start..=end).contains(at));
+        stops.map(|(_, at)| at + NOTICE).fold(passed_on, Ms::max)
+    }
+
+    /// Returns whether as many queries were waiting in the database as it was running.
+    pub(super) fn has_database_queue(&self, at: Ms) -> bool {
+        let inside = self.with.executions.iter().filter(|it| it.start <= at && Some(at) < it.left_database);
+        inside.count() >= 2 * self.scenario.pool
     }
 
     fn count_busy(&self) -> Vec<Ms> {
         let end = self.with.requests.iter().map(Request::ended_at).max().unwrap_or(0);
         let mut steps = vec![0; end as usize + 1];
         for execution in &self.with.executions {
-            let until = execution.left_database.unwrap_or(execution.ended_at()).max(self.recording(execution).end);
             steps[execution.start.min(end) as usize] += 1;
-            steps[until.min(end) as usize] -= 1;
+            steps[self.occupied_until(execution).min(end) as usize] -= 1;
         }
 
         let pool = self.scenario.pool as i64;
         let share = (pool / self.scenario.replicas as i64 / 2).max(1);
+        // A replica that takes over the traffic of a stopped one can enter an outage with a share of one permit.
+        let has_taken_over = |now: Ms| self.stops.iter().any(|(_, at)| *at <= now);
+        let share = |now: Ms| if has_taken_over(now) && self.scenario.has(MaxExecutions) { 1 } else { share };
         // The permits of a replica that stops in an overload stay taken until their lease ends.
         let stops = self.with.faults.iter().filter(|fault| matches!(fault.feature, Kill | Freeze));
         let is_loaded =
             |at: &Ms| self.scenario.has(MaxExecutions) && 2 * steps[..*at as usize].iter().sum::<i64>() >= pool;
         let stops: Vec<_> = stops.map(|fault| fault.span.start).filter(is_loaded).collect();
 
-        // In a long queue, each permit is idle for a round trip while its key takes its lease again.
-        let query = self.scenario.query as i64;
-        let turn = query + 2 * self.scenario.redis_delay as i64;
-
         let mut running = 0;
         let mut busy = vec![0];
         for (now, step) in (0..).zip(steps) {
             running += step;
             let has_lost_permits = stops.iter().any(|at| (*at..at + NOTICE).contains(&now));
-            let is_busy = has_lost_permits
-                || 10 * running * turn >= 9 * pool * query
-                || running >= share && self.has_outage(now..now);
+            let is_busy =
+                has_lost_permits || 10 * running >= 9 * pool || running >= share(now) && self.has_outage(now..now);
             busy.push(busy[now as usize] + Ms::from(is_busy));
         }
         busy
@@ -88,8 +144,14 @@ impl<'a> Evidence<'a> {
         // A hung execution keeps its permit, and the others may be too few for the usual traffic.
         let is_overload =
             |fault| matches!(fault, Crawler | Crowd | Slowdown) || fault == HungExecution && self.needs_permit(request);
-        let mut overloads = self.faults(is_overload, request.waiting(), FOREVER);
-        overloads.any(|fault| self.is_mostly_busy(fault.span.end.min(request.start)..request.waiting().end))
+        let episodes = self.faults(is_overload, request.waiting(), FOREVER).map(|fault| &fault.span);
+        let queues = self.growing_queues.iter().filter(|span| span.end <= request.waiting().end);
+        episodes.chain(queues).any(|span| self.stays_busy(span.end, request))
+    }
+
+    /// Returns whether the database has had no chance to catch up between a time and the end of a request's wait.
+    pub(super) fn stays_busy(&self, since: Ms, request: &Request) -> bool {
+        self.is_mostly_busy(since.min(request.start)..request.waiting().end)
     }
 
     pub(super) fn is_mostly_busy(&self, span: Range<Ms>) -> bool {
@@ -234,7 +296,11 @@ impl<'a> Evidence<'a> {
     /// Returns whether an execution has begun because a request for its page had reached `wait_timeout` with `Overload::Bypass`.
     pub(super) fn follows_timeout(&self, execution: &Execution) -> bool {
         let Some(timeout) = self.scenario.wait_timeout.filter(|_| !self.scenario.has(Shedding)) else { return false };
-        self.caller(execution).start + timeout <= execution.start + 1 && self.checked(execution).is_none()
+        let is_late = |request: &Request| request.start + timeout <= execution.start + 1;
+        let caller = self.caller(execution);
+        // The caller of a refresh or a check has left with its response.
+        let is_open = |it: &&&Request| it.process == execution.process && execution.start <= it.ended_at();
+        is_late(caller) && self.requests(execution.page).iter().filter(is_open).any(|it| is_late(it))
     }
 
     /// Returns whether the bodies under way at a time can fill the drawn budgets for memory and disk.
@@ -250,4 +316,21 @@ impl<'a> Evidence<'a> {
     pub(super) fn round_trips(&self) -> Ms {
         10 + 8 * self.scenario.redis_delay
     }
+}
+
+/// Returns the processes that were killed or frozen, and when.
+fn stops(history: &History) -> Vec<(usize, Ms)> {
+    history
+        .faults
+        .iter()
+        .filter(|fault| fault.feature.stops_a_replica())
+        .filter_map(|fault| {
+            let process = fault.process?;
+            if fault.feature != Deploy {
+                return Some((process, fault.span.start));
+            }
+            let is_cut = |it: &Execution| it.process == process && it.ended_at() >= fault.span.end;
+            history.executions.iter().any(is_cut).then_some((process, fault.span.end))
+        })
+        .collect()
 }

@@ -6,7 +6,7 @@ use super::{Evidence, Excuse, Excuse::*, LEASE, NOTICE, Symptom, Violation, leng
 use crate::{
     clock::{Ms, Time},
     feature::Feature::*,
-    history::Request,
+    history::{End, Request},
     scenario::TRAFFIC,
 };
 
@@ -23,7 +23,10 @@ pub fn check(evidence: &Evidence<'_>) -> Vec<Violation> {
 
 fn low_goodput(evidence: &Evidence<'_>, window: Range<Ms>) -> Option<Violation> {
     let Evidence { scenario, with, excuses, .. } = evidence;
-    let answers = with.requests.iter().filter(|request| request.is_served() && window.contains(&request.waiting().end));
+    // The database has done its part for a download whose replica exits later.
+    let is_answered = |it: &Request| it.is_served() || it.has_status(200) && it.has_ended(End::ReplicaGone);
+    let answers =
+        with.requests.iter().filter(|request| is_answered(request) && window.contains(&request.waiting().end));
     let served = answers.count() as u64;
     let possible = possible(evidence, &window);
     let missing = (possible.len() as u64).checked_sub(served)?;

@@ -2,7 +2,7 @@
 
 use std::{ops::Range, ptr};
 
-use super::{Evidence, Excuse, Excuse::*, LEASE, NOTICE, Symptom, Violation, length, overlap};
+use super::{BUDGET, Evidence, Excuse, Excuse::*, LEASE, NOTICE, Symptom, Violation, length, overlap};
 use crate::{
     clock::{Ms, Time},
     feature::{Feature, Feature::*},
@@ -76,8 +76,11 @@ fn fewer_served(evidence: &Evidence<'_>, clients: &[(&Request, &Request)]) -> Op
     let span = spans.reduce(|all, next| all.start.min(next.start)..all.end.max(next.end)).unwrap_or(TRAFFIC);
 
     let counted = clients.iter().filter(|(with, without)| {
-        let is_delayed =
-            || with.head.is_none() && matches!(excuse(evidence, with, without), None | Some(CloseCall | Outage));
+        let is_delayed = || {
+            with.head.is_none()
+                && matches!(excuse(evidence, with, without), None | Some(CloseCall | Outage))
+                && backlog(evidence, with, without).is_none()
+        };
         span.contains(&evidence.visits[with.visit].at) && (with.is_served() || without.is_served() && is_delayed())
     });
     let with = counted.clone().filter(|(with, _)| with.is_served()).count();
@@ -86,7 +89,7 @@ fn fewer_served(evidence: &Evidence<'_>, clients: &[(&Request, &Request)]) -> Op
         let has_queued = evidence.needs_permit(with) && evidence.is_mostly_busy(with.waiting());
         !with.is_served() && has_queued && evidence.is_cut_off(with.process, with.waiting())
     });
-    let outage = collapses_earlier(evidence) + beyond_share.count() as u64;
+    let outage = beyond_share.count() as u64;
     let without = counted.filter(|(_, without)| without.is_served()).count();
 
     let text = format!(
@@ -113,16 +116,58 @@ fn displaced_by_idle_permits(evidence: &Evidence<'_>) -> u64 {
     idle.map(|span| evidence.busy_time(span)).sum::<Ms>() / evidence.scenario.query
 }
 
-/// Returns the clients of one second, if Redis hangs while an overload without a limit begins.
+/// Returns the fault that has left the database idle for up to a second, if a client has met the backlog from that.
 ///
-/// The database is idle while requests wait for their budget, so its queue outgrows the patience of clients that much earlier.
-fn collapses_earlier(evidence: &Evidence<'_>) -> u64 {
-    let hangs = evidence.with.faults.iter().filter(|fault| matches!(fault.feature, RedisHangs | Partition));
-    let seconds = hangs.map(|fault| fault.span.start..fault.span.start + NOTICE).filter(|second| {
-        let is_overload = |fault| matches!(fault, Crawler | Crowd | Burst | Slowdown);
-        !evidence.scenario.has(MaxExecutions) && evidence.has_fault(is_overload, second.clone(), 0)
-    });
-    seconds.map(|second| evidence.visits.iter().filter(|visit| second.contains(&visit.at)).count() as u64).sum()
+/// No layer can tell at once whether Redis or another replica is merely slow. A database near its capacity catches up slowly.
+fn backlog(evidence: &Evidence<'_>, request: &Request, without: &Request) -> Option<Excuse> {
+    let lacks_a_second = patience(evidence, request)? < without.wait() + NOTICE;
+    let lasts = |since: Ms| since <= request.waiting().end && evidence.stays_busy(since, request);
+    if evidence.needs_permit(request) {
+        return (lacks_a_second && evidence.stops.iter().any(|(_, at)| lasts(*at))).then_some(LostLeader);
+    }
+
+    let mut hangs = evidence.with.faults.iter().filter(|fault| matches!(fault.feature, RedisHangs | Partition));
+    let is_behind = hangs.any(|fault| lasts(fault.span.start)) && evidence.has_database_queue(request.start + BUDGET);
+    (is_behind && lacks_a_second).then_some(Outage)
+}
+
+/// Returns the timeout that has ended a request: that of its client, or `wait_timeout`.
+fn patience(evidence: &Evidence<'_>, request: &Request) -> Option<Ms> {
+    let scenario = evidence.scenario;
+    let is_refused = |timeout: &Ms| scenario.has(Shedding) && request.has_status(503) && request.wait() + 1 >= *timeout;
+    if request.has_ended(End::GaveUp) { Some(scenario.patience) } else { scenario.wait_timeout.filter(is_refused) }
+}
+
+/// Returns for how long the database has served later arrivals while a patient client waited in a lasting overload.
+///
+/// Until the first of such clients gives up, they look like clients whose departure a proxy hides. Serving those first would lose all others.
+fn overtaken(evidence: &Evidence<'_>, request: &Request) -> Ms {
+    if evidence.scenario.has(ImpatientClients) || !evidence.needs_permit(request) || !evidence.is_in_overload(request) {
+        return 0;
+    }
+    let started = evidence.with.executions.iter().filter(|it| request.waiting().contains(&it.start));
+    let later = started.filter(|it| evidence.caller(it).start > request.start).count();
+    later as Ms * evidence.scenario.query / evidence.scenario.pool as Ms
+}
+
+/// Returns whether a request has waited for an execution that a purge had already outdated, and then for the next one.
+///
+/// Only a response shows its tags, so nothing tells the layer earlier that the purge concerns it.
+fn waits_twice(evidence: &Evidence<'_>, request: &Request) -> bool {
+    let executions = evidence.executions(request.page);
+    let mut joined = executions.iter().filter(|it| (it.start..it.ended_at()).contains(&request.start));
+    joined.any(|first| {
+        let is_purged = evidence.writes.iter().any(|write| {
+            let is_between = (first.start..=request.start + evidence.round_trips()).contains(&write.ended_at());
+            is_between && write.page != request.page && evidence.window(write, request.page).is_some()
+        });
+        let closed = first.working().end + HELD_BACK.min(first.ended_at() - first.working().end);
+        let handover = first.working().end..=closed + BUDGET;
+        let outlasts = |next: &Execution| {
+            next.working().end.max(evidence.recording(next).end) + evidence.round_trips() >= request.ended_at()
+        };
+        is_purged && executions.iter().any(|next| handover.contains(&next.start) && outlasts(next))
+    })
 }
 
 /// Returns the time in which a client waited in vain, for a head or for the next part of its body.
@@ -147,13 +192,8 @@ fn excuse(evidence: &Evidence<'_>, request: &Request, without: &Request) -> Opti
         return Some(FailedWork);
     }
 
-    let patience = match scenario.wait_timeout {
-        _ if request.has_ended(End::GaveUp) => scenario.patience,
-        Some(timeout) if scenario.has(Shedding) && request.has_status(503) && request.wait() + 1 >= timeout => timeout,
-        _ => {
-            return (scenario.has(Shedding) && request.has_status(503) && evidence.lacks_room(waiting))
-                .then_some(NoRoom);
-        }
+    let Some(patience) = patience(evidence, request) else {
+        return (scenario.has(Shedding) && request.has_status(503) && evidence.lacks_room(waiting)).then_some(NoRoom);
     };
     let spare = patience.saturating_sub(without.wait());
     let is_working =
@@ -174,19 +214,31 @@ fn excuse(evidence: &Evidence<'_>, request: &Request, without: &Request) -> Opti
         && evidence.lacks_room(waiting.clone())
         && evidence.has_fault(|fault| fault == SlowReaders, request.start..request.ended_at(), 0);
 
+    // `Overload::Bypass` gives a request its own response, whose query can meet a longer queue than at its arrival.
+    let has_bypassed = !evidence.needs_permit(request)
+        && executions.iter().any(|it| {
+            ptr::eq(evidence.caller(it), request) && evidence.follows_timeout(it) && it.working().end >= waiting.end
+        });
+
     let excuses = [
+        (Timeout, has_bypassed),
         (
             Timeout,
             request.has_status(503) && (evidence.is_mostly_busy(waiting.clone()) || executions.iter().any(is_working)),
         ),
+        (Overload, request.head.is_none() && 4 * spare < 5 * overtaken(evidence, request)),
         (CloseCall, 5 * spare < patience),
         (SlowLeader, executions.iter().any(|execution| holds_up(evidence, execution, request))),
         (LateJoin, request.head.is_none() && spare < held_back.min(2 * HELD_BACK)),
         (Outage, spare < delay),
         (LostLeader, spare < delay + failover),
         (NoRoom, is_held_up),
+        (SlowLeader, request.head.is_none() && waits_twice(evidence, request)),
     ];
-    excuses.into_iter().find_map(|(excuse, applies)| applies.then_some(excuse))
+    excuses
+        .into_iter()
+        .find_map(|(excuse, applies)| applies.then_some(excuse))
+        .or_else(|| backlog(evidence, request, without))
 }
 
 /// Returns whether a request has waited for a slow execution before anything showed that another one would be faster.
@@ -195,7 +247,14 @@ fn holds_up(evidence: &Evidence<'_>, execution: &Execution, request: &Request) -
     if let Some(stalled) = execution.stalled_at {
         // A client who waits long enough for a head receives that of the next execution.
         let has_its_head = evidence.source(request).is_some_and(|source| ptr::eq(source, execution));
-        has_its_head || request.wait() < LEASE && overlap(&(stalled..stalled + LEASE), &request.waiting())
+        // A client who has resumed a broken body with this one needs a third execution, which must produce the same bytes.
+        let mut later = evidence.executions(request.page).iter().filter(|it| it.start > stalled);
+        let is_last_chance = ptr::eq(evidence.caller(execution), request)
+            || later.next().is_some_and(|next| next.content != execution.content);
+        let has_resumed = request.head.is_some() && (request.start..request.ended_at()).contains(&stalled);
+        has_its_head
+            || has_resumed && is_last_chance
+            || request.wait() < LEASE && overlap(&(stalled..stalled + LEASE), &request.waiting())
     } else if execution.has_hung {
         let departures = evidence.requests(request.page).iter().filter(|it| it.has_left()).map(|it| it.ended_at());
         let first = departures.filter(|at| *at > working.start).min().unwrap_or(FOREVER);

@@ -43,10 +43,11 @@ enum Cause {
     EmptiedCache,
     UniqueKeys,
     NotStored,
+    Private,
 }
 
 /// The words by which a warning names its cause. Any other warning is false.
-const PHRASES: [(&str, Cause); 21] = [
+const PHRASES: [(&str, Cause); 22] = [
     ("has restarted from a snapshot", Cause::Restart),
     ("replicas do not share responses", Cause::NoRedis),
     ("redis does not hand out the permits", Cause::NoRedis),
@@ -68,6 +69,7 @@ const PHRASES: [(&str, Cause); 21] = [
     ("because writes empty the cache", Cause::EmptiedCache),
     ("has a new key through the query parameter \"q\"", Cause::UniqueKeys),
     ("have no lifetime or are too large", Cause::NotStored),
+    ("\"/account\" forbid storing with `Cache-Control: private`", Cause::Private),
 ];
 
 /// A warning that is due within a span, from one process or from any.
@@ -154,8 +156,18 @@ fn exists(evidence: &Evidence<'_>, cause: Cause, process: usize, at: Ms) -> bool
     let mut requests = with.requests.iter();
     match cause {
         Cause::NoRedis => evidence.is_cut_off(process, at..at),
-        // A leader learns of it with its next renewal.
-        Cause::LostLease => evidence.is_cut_off(process, lately),
+        // A leader learns of it with its next renewal, which is late among many flights. A hedge loses it with its leader.
+        Cause::LostLease => {
+            let mut running =
+                executions.filter(|it| it.process == process && overlap(&(it.start..it.ended_at()), &lately));
+            evidence.is_cut_off(process, lately.clone())
+                || running.any(|it| {
+                    let span = it.start.max(at.saturating_sub(LEASE))..at;
+                    let mut beside = evidence.executions(it.page).iter().filter(|other| other.ended_at() >= it.start);
+                    evidence.is_cut_off(process, span.clone())
+                        || beside.any(|other| span.contains(&evidence.death(other.process)))
+                })
+        }
         // Another outage can delay the first connection after it.
         Cause::Restart => {
             evidence.has_fault(|fault| fault == RedisRestart, 0..at, CATCH_UP) && evidence.is_cut_off(process, at..at)
@@ -192,9 +204,11 @@ fn exists(evidence: &Evidence<'_>, cause: Cause, process: usize, at: Ms) -> bool
                 && saves_little(evidence, process, at)
         }
         Cause::NotStored => {
-            (scenario.has(Downloads) || scenario.has(MaxAge) && !scenario.has(Ttl))
+            let is_born_stale = |age| executions.any(|it| it.start < at && length(&it.working()) >= age);
+            (scenario.has(Downloads) || scenario.max_age.is_some_and(is_born_stale))
                 && saves_little(evidence, process, at)
         }
+        Cause::Private => scenario.has(PrivatePages) && saves_little(evidence, process, at),
         Cause::DiskFails => scenario.has(NoDisk),
         Cause::LacksRules => {
             !scenario.has(Everything)

@@ -131,7 +131,10 @@ fn is_same_flight(evidence: &Evidence<'_>, one: &Execution, other: &Execution) -
 
 /// Returns since when requests have waited without a gap for an execution to get its permit, or its start if it needs none.
 fn queued_since(evidence: &Evidence<'_>, execution: &Execution) -> Ms {
-    let mut since = execution.start;
+    // A refresh stays queued although no request waits.
+    let caller = evidence.caller(execution);
+    let is_refresh = evidence.needs_permit(caller) && caller.waiting().end < execution.start;
+    let mut since = if is_refresh { caller.start } else { execution.start };
     for request in evidence.requests(execution.page).iter().rev().filter(|request| evidence.needs_permit(request)) {
         if request.waiting().contains(&since) && evidence.is_mostly_busy(request.start..since) {
             since = request.start;
@@ -198,14 +201,18 @@ fn out_of_reach(evidence: &Evidence<'_>, first: &Execution, second: &Execution) 
     let is_apart = first.process != second.process || first.ended_at() <= second.start;
     let storing = between.start..second.start.min(first.ended_at() + evidence.round_trips());
     // A hedge has no lease either, if the execution beside it has begun without one.
-    let mut hedged = evidence
-        .executions(first.page)
-        .iter()
-        .filter(|other| other.process == first.process && (other.start..other.ended_at()).contains(&first.start));
-    let is_cut_off = evidence.is_cut_off(first.process, storing.clone())
-        || hedged.any(|other| {
-            evidence.is_cut_off(other.process, other.start..other.start) && is_same_flight(evidence, other, first)
+    let is_cut_off_hedge = |hedge: &Execution| {
+        let mut hedged = evidence
+            .executions(hedge.page)
+            .iter()
+            .filter(|other| other.process == hedge.process && (other.start..other.ended_at()).contains(&hedge.start));
+        hedged.any(|other| {
+            evidence.is_cut_off(other.process, other.start..other.start) && is_same_flight(evidence, other, hedge)
         })
+    };
+    let is_cut_off = evidence.is_cut_off(first.process, storing.clone())
+        || is_cut_off_hedge(first)
+        || is_cut_off_hedge(second)
         || evidence.is_cut_off(second.process, began(evidence, second)..second.start)
         || evidence.has_fault(Feature::loses_data, between.clone(), 0);
     let has_stopped = evidence.faults(Feature::stops_a_replica, storing, 0).any(|it| it.process == Some(first.process));
@@ -215,15 +222,19 @@ fn out_of_reach(evidence: &Evidence<'_>, first: &Execution, second: &Execution) 
     let has_lost_follower = evidence.has_fault(loses_leaders, before_head.clone(), LEASE)
         || evidence.requests(first.page).iter().any(|it| has_given_up(it) && before_head.contains(&it.ended_at()));
     let joinable = if has_lost_follower { GATHER } else { JOINABLE };
+    // A body closes when its last client leaves, even if another request is on its way.
     let is_read = || {
-        let mut open = evidence.requests(first.page).iter().filter(|request| request.ended_at() >= second.start);
-        open.any(|request| evidence.source(request).is_some_and(|source| ptr::eq(source, first)))
+        let readers = evidence.requests(first.page).iter();
+        let readers = readers.filter(|request| evidence.source(request).is_some_and(|source| ptr::eq(source, first)));
+        let extend = |until: Ms, it: &&Request| if it.start <= until { until.max(it.ended_at()) } else { until };
+        readers.fold(first.working().end, extend) >= second.start
     };
 
-    // A flight has only one hedge, so it ends with that hedge. Otherwise no retry could escape a hung execution any more.
+    // A flight has only one hedge, so it ends when either execution fails. Otherwise no retry could escape a hung execution any more.
     let has_lost_hedge = evidence.executions(first.page).iter().any(|hedge| {
         let has_ended = hedge.ended_at() <= second.start.min(first.ended_at()) && hedge.finish() != Some(Finish::Whole);
-        has_ended && first.start + evidence.round_trips() < hedge.start && is_same_flight(evidence, first, hedge)
+        let is_beside = first.start.abs_diff(hedge.start) > evidence.round_trips() && first.start <= hedge.ended_at();
+        has_ended && is_beside && is_same_flight(evidence, first, hedge)
     });
 
     let excuses = [
@@ -284,10 +295,24 @@ fn one_more(evidence: &Evidence<'_>, rivals: &[&Execution], second: &Execution) 
 
     // The page counts as failing until an execution has succeeded, and the other replicas have learned of that.
     let executions = evidence.executions(second.page).iter();
-    // Only the holder of the lease can tell them, which is the oldest one that runs.
+    // Only the holder of the lease can tell them, which is the oldest one that runs or is queued.
     let running = executions.clone().filter(|it| it.ended_at() >= between.start);
     let leased = running.map(|it| it.start).fold(between.start, Ms::min);
-    let successes = executions.clone().filter(|it| it.finish() == Some(Finish::Whole) && it.ended_at() < leased);
+    let holds_lease = |it: &Execution| {
+        let span = began(evidence, it)..it.start;
+        let is_rival = |other: &&Request| {
+            let has_followed = evidence.source(other).is_some_and(|source| ptr::eq(source, it));
+            other.process != it.process
+                && evidence.needs_permit(other)
+                && overlap(&other.waiting(), &span)
+                && !has_followed
+        };
+        let is_older =
+            |other: &&Execution| other.process != it.process && other.start < it.start && span.start < other.ended_at();
+        !executions.clone().any(is_older) && !evidence.requests(it.page).iter().any(is_rival)
+    };
+    let successes =
+        executions.clone().filter(|it| it.finish() == Some(Finish::Whole) && it.ended_at() < leased && holds_lease(it));
     let failing = successes.map(|it| it.start).max().unwrap_or(0).min(leased.saturating_sub(NOTICE))..=second.start;
     let has_failed = executions.filter_map(|it| it.failed_at()).any(|at| failing.contains(&at));
 
@@ -327,18 +352,32 @@ fn one_more(evidence: &Evidence<'_>, rivals: &[&Execution], second: &Execution) 
     let mut ends = evidence.executions(second.page).iter().filter(|it| waited.contains(&it.ended_at()));
     let has_broken = ends.any(|it| it.finish() == Some(Finish::BodyBroke));
 
-    let retries = here.clone().filter(|rival| !rival.has_hung);
+    // The next round does not wait for work that has hung, or that a timeout has added to the last one.
+    let is_left_behind =
+        |rival: &Execution| rival.has_hung || rival.start < second.start && evidence.follows_timeout(rival);
+    let retries = here.clone().filter(|rival| !is_left_behind(rival));
     // A leader that has vanished counts as a failure, because its request may have killed it. So does a flight that ends without a
     // result after a write, because Redis no longer tracks it.
     let may_have_failed = evidence.has_fault(loses_leaders, between.clone(), LEASE)
         || has_write(evidence, second.page, joined_flight(evidence, second)..=second.start);
+
+    // A failed hedge splits a flight as a write does.
+    let since = here.clone().map(|rival| began(evidence, rival)).fold(between.start, Ms::min);
+    let has_failed_hedge = evidence.executions(second.page).iter().any(|hedge| {
+        let mut others = evidence.executions(second.page).iter().filter(|other| other.process != hedge.process);
+        hedge.failed_at().is_some_and(|at| {
+            (since..=second.start).contains(&at)
+                && others.any(|other| other.working().contains(&at) && is_same_flight(evidence, other, hedge))
+        })
+    });
+    let flights = 1 + usize::from(is_at_an_edge || has_failed_hedge);
 
     let excuses = [
         (
             LastRound,
             is_last_round(evidence, second) && (has_broken || retries.clone().count() <= usize::from(may_have_failed)),
         ),
-        (FailedWork, has_failed && retries.count() < RETRIES * (1 + usize::from(is_at_an_edge))),
+        (FailedWork, has_failed && retries.filter(|it| it.ended_at() > second.start).count() < RETRIES * flights),
         (Timeout, is_after_timeout),
         (SlowLeader, rivals.len() == 1 && is_given_up && second.start <= first.ended_at() + evidence.round_trips()),
         (Outage, rivals.len() <= ended_flights + usize::from(ended_flights > 0 && is_given_up)),

@@ -166,10 +166,19 @@ impl Answer<'_> {
             outages.filter(|it| it.feature != RedisFull && it.span.start <= waiting.start && waiting.end < it.span.end);
         let kept = evidence.scenario.outage_ttl.max(when(evidence.scenario.has(NearCache), UNCONFIRMED));
         let end = |outage: Ms| {
-            // A refresh that has begun before the outage keeps serving its stale response.
+            // A refresh that has begun before the outage keeps serving its stale response, also while it is queued.
+            let scenario = evidence.scenario;
+            let serves_stale =
+                scenario.stale_while_revalidate > 0 || scenario.stale_if_error > 0 && self.replaces_error();
+            if serves_stale
+                && evidence.needs_permit(request)
+                && evidence.is_mostly_busy(outage.saturating_sub(QUEUED)..outage)
+                && evidence.stays_busy(outage, request)
+            {
+                return FOREVER;
+            }
             let here = evidence.executions(request.page).iter().filter(|it| it.process == request.process);
-            let refreshes =
-                here.filter(|it| evidence.scenario.stale_while_revalidate > 0 && evidence.caller(it).start <= outage);
+            let refreshes = here.filter(|it| serves_stale && evidence.caller(it).start <= outage);
             refreshes.map(|it| it.ended_at()).fold(outage.max(execution.ended_at()) + kept + BUDGET, Ms::max)
         };
         total.map(|fault| end(fault.span.start)).min().unwrap_or(FOREVER)
