@@ -1,7 +1,9 @@
 //! Two replicas with one contender's cache, their Redis, and their clients.
 
 use std::{
-    env, fs,
+    env,
+    ffi::OsStr,
+    fs,
     path::{Path, PathBuf},
     process::{Command, Stdio},
     sync::Mutex,
@@ -10,7 +12,7 @@ use std::{
 
 use blog::ladder::TTL;
 use clap::ValueEnum;
-use support::daemon::Daemon;
+use support::{daemon::Daemon, wait::Polling};
 use tokio::time::sleep;
 
 use crate::{
@@ -41,7 +43,7 @@ impl Fleet {
         for _ in 0..2 {
             let replica = |address: &str, dir: &Path| {
                 logs.push(dir.join(LOG));
-                let mut command = Command::new(env::current_exe().expect("the path of this program is known"));
+                let mut command = in_own_session(env::current_exe().expect("the path of this program is known"));
                 command.args(["replica", contender.to_possible_value().expect("none is hidden").get_name(), address]);
                 command.args([&redis.url(), &databases.primary.url]);
                 command.args(uses_standby.then_some(&databases.standby.url));
@@ -79,7 +81,10 @@ impl Fleet {
         let reader = async |replicas: [usize; 2]| {
             while let Some(uri) = next() {
                 for replica in replicas {
-                    assert!(self.clients.read(replica, &uri).await.is_some(), "{uri} fails without any load");
+                    // A cache can still fail requests just after the overload of the previous part.
+                    let polling =
+                        Polling { timeout: Duration::from_secs(30), max_interval: Duration::from_millis(200) };
+                    polling.until(true, async || self.clients.read(replica, &uri).await.is_some()).await;
                 }
             }
         };
@@ -114,12 +119,20 @@ impl Fleet {
     }
 }
 
+/// With `sched_autogroup_enabled`, Linux divides the CPU among sessions, and each PostgreSQL backend starts its own. In
+/// the session of the load generator, all other processes together would get as much time as one query.
+fn in_own_session(program: impl AsRef<OsStr>) -> Command {
+    let mut command = Command::new("setsid");
+    command.arg(program);
+    command
+}
+
 fn varnish(address: &str, dir: &Path, replica: &str) -> Command {
     let file = dir.join("blog.vcl");
     fs::write(&file, include_str!("caches/varnish.vcl").replace("REPLICA", replica))
         .expect("the directory is writable");
 
-    let mut command = Command::new("varnishd");
+    let mut command = in_own_session("varnishd");
     command.arg("-F").arg("-n").arg(dir).arg("-f").arg(file);
     command.args(["-j", "none", "-T", "none", "-a", address, "-s", "malloc,64m", "-t", &TTL.as_secs().to_string()]);
     // Its log of a normal start.
