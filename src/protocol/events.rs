@@ -101,7 +101,7 @@ pub enum Input {
     /// The queue is too long to keep a lease for each key. Queued work gives up its lease, and begins again with its permit.
     Park,
     /// The followed flight has probably ended in the queue, by a write or because it was [parked](Self::Park). That is no failure.
-    LeaderParked,
+    LeaderWasQueued,
     /// A client has given up on the flight with this fence, which can have a hedge. It precedes the answer to this begin.
     GivenUp(Attempt, Fence),
     /// The store has counted no failure before the flight that is about to be followed. It precedes the answer to this begin.

@@ -674,7 +674,7 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
                 lease(LeaseEvent::Superseded);
             }
             self.table.remove(&flight);
-            flight.update(|state| ((), state.suspects_queue(flight.now()).then_some(Input::LeaderParked)));
+            flight.update(|state| ((), state.suspects_queue(flight.now()).then_some(Input::LeaderWasQueued)));
             flight.update(|_| ((), Some(Input::Supersede)));
         }
     }

@@ -289,7 +289,7 @@ impl Flight {
             Input::Queued { caller } => self.queued(caller),
             Input::Permitted => self.permitted(now),
             Input::Park => self.park(),
-            Input::LeaderParked => self.awaited = None,
+            Input::LeaderWasQueued => self.awaited = None,
             Input::GivenUp(attempt, fence) => self.given_up(now, attempt, fence),
             Input::NoFailures(attempt) => self.failures.none_before = Some(attempt),
             Input::RoomForHedge => self.ask_for_hedge(now),

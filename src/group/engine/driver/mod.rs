@@ -295,7 +295,7 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
                 worker.note_notice(&notice);
                 if matches!(notice, Notice::Retry | Notice::Invalidated) && flight.state().suspects_queue(flight.now())
                 {
-                    flight.handle(Input::LeaderParked);
+                    flight.handle(Input::LeaderWasQueued);
                 }
                 let notice = notice.map(|found| results.note_landed(found?, |found| store.decode(found)));
                 flight.handle(Input::Notified(notice));

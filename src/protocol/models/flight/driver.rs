@@ -269,7 +269,7 @@ impl Driver<'_> {
             }
         }
         if matches!(notice, Notice::Retry | Notice::Invalidated) && self.setup.parks {
-            self.handle(at, Input::LeaderParked)?;
+            self.handle(at, Input::LeaderWasQueued)?;
         }
         self.handle(at, Input::Notified(notice))?;
         if let Some(holder) = self.world.holder(at) {
