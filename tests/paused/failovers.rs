@@ -1,6 +1,6 @@
 //! A failover loses acknowledged writes, or the server answers with an error that this crate does not know.
 
-use std::time::Duration;
+use std::{convert::Infallible, time::Duration};
 
 use fakes::lagging::{Origin, PAGES, layer, read, write};
 use support::{LONG, MS};
@@ -50,6 +50,35 @@ async fn lost_removal_is_replayed_beside_an_expiry() {
         }
     }
     assert_eq!(outdated, []);
+}
+
+/// Fails if a refresh that has begun between the failover and the replay keeps serving the removed value until it ends.
+#[tokio::test(start_paused = true)]
+async fn replay_ends_the_refresh_of_a_removed_value() {
+    let server = Server::start();
+    let proxy = server.proxy();
+    let [writer, reader] =
+        [proxy.connect().await, server.connect().await].map(|redis| group(redis).ttl(MS).stale_while_revalidate(LONG));
+    let run = async |time| {
+        let work = async move || {
+            sleep(time).await;
+            Ok::<_, Infallible>("new".to_owned())
+        };
+        reader.run("key", work).await.unwrap()
+    };
+    reader.put("key", &"old".to_owned()).await.unwrap();
+    sleep(MOMENT).await;
+
+    let replicated = server.snapshot();
+    writer.invalidate("key").await.unwrap();
+    proxy.refuse(true);
+    proxy.cut();
+    server.fail_over(replicated);
+    assert_eq!(run(LONG).await, "old");
+
+    proxy.refuse(false);
+    sleep(3 * SECOND).await;
+    assert_eq!(run(MS).await, "new");
 }
 
 /// Fails if an idle writer misses the change because a busy replica has loaded the scripts, or if it replays more than once.

@@ -9,7 +9,8 @@ local function invalidate(now, name, key, primary, digest, replayed, is_expiry)
   local state = ours('HMGET', key, 'f', 'i', 'w', 'v', 'g', 'j', 'o', 'y', 'h')
   local fence = replayed or math.max(now, tonumber(state[1] or 0) + 1, (record and record.fence or 0) + 1)
   local keeps = record and is_expiry and (not replayed or record.is_expired)
-  if not record or (record.fence < fence and not keeps) then
+  local removes = record and record.fence < fence and not keeps
+  if not record or removes then
     redis.call('UNLINK', name)
   else
     -- The first write, for a full server. It changes nothing.
@@ -20,9 +21,10 @@ local function invalidate(now, name, key, primary, digest, replayed, is_expiry)
   end
 
   local told
-  if state[1] and tonumber(state[1]) < fence then
+  -- A flight that is newer than a replayed write has received the removed record with its lease, and would keep serving it stale.
+  if state[1] and (tonumber(state[1]) < fence or removes) then
     supersede(key, now, state[7], state[1], state[3])
-    redis.call('HSET', key, 'f', int(fence))
+    redis.call('HSET', key, 'f', int(math.max(fence, tonumber(state[1]))))
     -- Flights below the floor were notified when the floor was raised.
     told = tonumber(state[1]) > family(primary) and participants(state[2], state[3])
   end
