@@ -11,7 +11,7 @@ use std::{
 use axum::{Router, body::Body, extract::Request, response::Response};
 use http_body_util::BodyExt;
 use support::MS;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use tower::ServiceExt;
 use tower_singleflight::{Invalidation, SingleflightLayer, backend::Memory};
 
@@ -160,4 +160,32 @@ async fn page_stays_outdated_after_its_state_is_evicted() {
     }
     shop.write("/key", &[(OK, 0)]).await;
     assert!(shop.serves_current("/key").await);
+}
+
+/// Fails if each failure extends the window by a round trip, because it stores the stale page again.
+#[tokio::test(start_paused = true)]
+async fn failures_do_not_extend_stale_if_error() {
+    let server = Server::start();
+    let proxy = server.proxy();
+    let executions = Arc::new(AtomicU64::new(0));
+    let handler = async move || {
+        let status = if executions.fetch_add(1, Relaxed) == 0 { OK } else { 500 };
+        Response::builder().status(status).body(Body::empty()).unwrap()
+    };
+    let layer = SingleflightLayer::new(proxy.connect().await, "test").ttl(MOMENT).stale_if_error(STALE);
+    let app = Router::new().fallback(handler).layer(layer).with_state(());
+    let is_served = async || {
+        let request = Request::get("http://a.test/").body(Body::empty()).unwrap();
+        app.clone().oneshot(request).await.unwrap().status() == OK
+    };
+
+    assert!(is_served().await);
+    let stored = Instant::now();
+    proxy.delay(100 * MS);
+    let mut last_served = stored;
+    while is_served().await {
+        last_served = Instant::now();
+    }
+    let age = last_served - stored;
+    assert!((STALE / 2..STALE + 200 * MS).contains(&age), "served at the age of {age:?}");
 }

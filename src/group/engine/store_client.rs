@@ -219,7 +219,15 @@ impl<T: Send + 'static> StoreClient<T> {
             // The lease is kept from before the request, because a busy runtime may read the answer after the lease has ended.
             let kept = request.backend.extras().keep_lease(&request.key, owner, lease, max_work);
             *lock(&asked_lease) = kept.map(|lease| (attempt, lease));
-            request.send(sent).await
+            let sent_at = Instant::now();
+            let mut reply = request.send(sent).await;
+
+            // A leader can store the previous value again in place of an error. Its age must include the way there and back, or each
+            // failure would extend its life by a round trip.
+            if let StoreReply::Begun { begun: Ok(Begun::Lead { .. }), value: Some(previous), .. } = &mut reply {
+                previous.stored_at = previous.stored_at.checked_sub(sent_at.elapsed()).unwrap_or(previous.stored_at);
+            }
+            reply
         })
     }
 
