@@ -183,22 +183,25 @@ async fn queued_work_keeps_its_place_if_a_new_caller_leads_after_a_write() {
     }
 }
 
-/// Fails if the `wait_timeout` of a caller that has received a stale value starts its refresh beyond the limit.
+/// Fails if the `wait_timeout` of a caller that has received a stale value starts its refresh beyond the limit, or if that refresh keeps
+/// a later caller waiting beyond its own `wait_timeout`.
 #[tokio::test(start_paused = true)]
 async fn queued_refresh_exceeds_the_limit_only_for_a_waiting_caller() {
-    let database = Database::default();
-    let [group] = groups(1, |group| group.ttl(secs(1)).stale_while_revalidate(secs(2)).wait_timeout(secs(3)));
-    call(&database, &group, 1).await.unwrap();
-    occupy(&group, secs(30)).await;
-    sleep(secs(2)).await;
+    for (replica, pause) in [(0, 3), (0, 10), (1, 3), (1, 10)] {
+        let database = Database::default();
+        let groups = groups::<2>(1, |group| group.ttl(secs(1)).stale_while_revalidate(secs(2)).wait_timeout(secs(4)));
+        call(&database, &groups[0], 1).await.unwrap();
+        occupy(&groups[0], secs(30)).await;
+        sleep(secs(2)).await;
 
-    assert!(matches!(call(&database, &group, 1).await.unwrap(), Source::Stale { .. }));
-    sleep(secs(10)).await;
-    assert_eq!(database.queries(), 1);
+        assert!(matches!(call(&database, &groups[0], 1).await.unwrap(), Source::Stale { .. }));
+        sleep(secs(pause)).await;
+        assert_eq!(database.queries(), 1);
 
-    let start = Instant::now();
-    call(&database, &group, 1).await.unwrap();
-    assert_eq!((database.queries(), start.elapsed().as_secs()), (2, 4));
+        let start = Instant::now();
+        call(&database, &groups[replica], 1).await.unwrap();
+        assert_eq!((database.queries(), start.elapsed().as_secs()), (2, 5), "on replica {replica} after {pause} s");
+    }
 }
 
 /// Fails if the time in the queue starts a second execution, here or on another replica.

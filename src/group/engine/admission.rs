@@ -211,9 +211,11 @@ impl Admission {
         let due = wanted.refreshes_until.or(work.deadline.filter(|_| !work.refuses));
         let permit = match Pin::new(&mut place.turn).poll(cx) {
             Poll::Ready(permit) => Ok(permit),
-            Poll::Pending if due.is_some_and(|due| due <= now) => {
-                work.beyond_queue(priority, Uncoordinated::WaitTimeout)
-            }
+            Poll::Pending if due.is_some_and(|due| due <= now) => match wanted.waiting {
+                // A refresh gives up its lease instead, so that callers on other replicas can apply their own timeouts.
+                0 => Err(Uncoordinated::WaitTimeout),
+                _ => work.beyond_queue(priority, Uncoordinated::WaitTimeout),
+            },
             Poll::Pending => {
                 self.due = due;
                 return Poll::Pending;

@@ -130,8 +130,10 @@ impl<T> Queue<T> {
         }
 
         // The caller of a refresh has its answer, so only the timeout of a waiting caller justifies exceeding the limit.
-        if let Some(refresh) = self.refresher.as_mut().and_then(|(_, waiter)| waiter.terms.queueing.as_mut()) {
-            refresh.deadline = state.waiters.values().next().and_then(|first| first.terms.queueing.as_ref()?.deadline);
+        if let Some(refresh) = self.refresher.as_mut().and_then(|(_, waiter)| waiter.terms.queueing.as_mut())
+            && let Some(first) = state.waiters.values().next()
+        {
+            refresh.deadline = first.terms.queueing.as_ref().and_then(|queueing| queueing.deadline);
         }
 
         let refreshes_until = state.flight.serves_stale_until().and_then(|until| flight.instant_of(until));
