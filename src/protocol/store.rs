@@ -354,6 +354,8 @@ impl Slot {
             }
             Reason::ERROR => Notice::ERROR,
             Reason::Uncacheable(Uncacheable { ttl, waited, evicts }) => {
+                // The work has succeeded, although only for its own caller.
+                state.failures = 0;
                 // Callers receive the stale record meanwhile, so none of them waits.
                 let refreshes = self.record.as_ref().is_some_and(|record| record.info(now).is_usable());
                 let affects_callers = refreshes || waited || !state.waiting.is_empty();

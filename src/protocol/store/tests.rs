@@ -227,6 +227,7 @@ fn slot_follows_its_transition_table() {
         ("begin a, abort a abandon",                            "begin b",            "lead 2"),
         ("begin a, abort a retry, begin b, abort b retry, begin c", "begin d",        "follow 3 for 6"),
         ("begin a, abort a retry, begin b, abort b retry, begin c, abort c retry, begin d", "begin e", "poisoned"),
+        ("begin a, abort a retry, begin b, abort b uncacheable", "begin c",          "lead 3"), // It ends a series of failures.
         // Two results in a row that cannot be shared make the key uncacheable. One caller at a time leads and checks.
         ("begin a, abort a uncacheable, begin b, abort b uncacheable", "begin c",     "lead 3"), // No caller waited.
         ("begin a, abort a uncacheable waited, begin b, abort b uncacheable", "begin c", "lead 3 alone"),

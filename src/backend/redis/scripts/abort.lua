@@ -35,6 +35,10 @@ end
 -- The first write, for a full server.
 redis.call('HDEL', KEYS[2], 'o', 'i', 'w', 'p')
 if ARGV[2] == 'uncacheable' then
+  -- The work has succeeded, although only for its own caller.
+  if state[2] then
+    redis.call('HSET', KEYS[2], 'n', 0)
+  end
   local now, time = clock(), tonumber(ARGV[6])
   -- Callers receive a stale record meanwhile, so none of them waits.
   local record = seen(KEYS[1])
