@@ -154,6 +154,10 @@ impl Flight {
             self.awaited = Some((fence, now));
         } else {
             self.lead_with(now, Err(Uncoordinated::Poisoned), Others::Wait, runners);
+            // Later callers cannot receive the result of work without a lease, and a healthy leader is there for them to follow.
+            if runners == Runners::ByOwnFailures {
+                self.leave_table();
+            }
         }
     }
 

@@ -202,7 +202,7 @@ fn flight_follows_its_transition_table() {
         ("join 1 again & join 2 again, follow 1, retry",        "lead 2 failures 1", "work 1"),
         ("join 1 again & join 2 again, follow 1, retry, lead 2 failures 1", "failure", "[1] NotShared; abort 2 Retry"),
         ("join 1 again & join 2 again, follow 1, wait 300, retry", "lead 2 failures 1", "work 1; work 2"),
-        ("join 1 again & join 2 again, follow 1, wait 300, retry", "no-failures 2 & follow 2 fence 6", "work 2"),
+        ("join 1 again & join 2 again, follow 1, wait 300, retry", "no-failures 2 & follow 2 fence 6", "work 2; leave table"),
         ("join 1 again soon, follow 1, wait 300, errors",       "follow 2 fence 6",  ""),
         ("join 1 again & join 2 again, follow 1, wait 300",     "impatient 2",       "work 2"),
         // The other one of two executions under one lease is faster.
