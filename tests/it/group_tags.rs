@@ -2,6 +2,7 @@
 
 use std::{convert::Infallible, time::Duration};
 
+use fakes::Database;
 use proptest::prelude::*;
 use tokio::time::sleep;
 use tower_singleflight::{
@@ -114,4 +115,30 @@ proptest! {
         });
         prop_assert_eq!(results, expected(&history));
     }
+}
+
+/// Fails if a caller that a write has sent to the next flight rejects its result because of a purge after that flight began.
+#[tokio::test(start_paused = true)]
+async fn rejoining_callers_ignore_a_later_purge() {
+    let group = products(&Memory::new());
+    let database = Database::default();
+    let mut calls = Vec::new();
+    for _ in 0..3 {
+        let group = group.clone();
+        let database = database.clone();
+        let work = async move || {
+            database.read(secs(1)).await;
+            Ok::<_, Infallible>((1, 0))
+        };
+        calls.push(tokio::spawn(async move { group.run(1_u64, work).await }));
+        sleep(10 * MS).await;
+    }
+
+    group.invalidate(1_u64).await.unwrap();
+    sleep(10 * MS).await;
+    group.purge_tag("product").await.unwrap();
+    for call in calls {
+        call.await.unwrap().unwrap();
+    }
+    assert_eq!(database.queries(), 2);
 }

@@ -255,11 +255,19 @@ impl<T> FlightState<T> {
     }
 
     /// Notes that no purge after `last_purge` was acknowledged before the callers up to `last_caller` arrived.
-    pub(crate) fn learn_purges(&mut self, last_caller: CallerId, last_purge: PurgeNumber) {
+    ///
+    /// A caller that rejoins is older than the flight, so the purges after `before_flight` do not concern it.
+    pub(crate) fn learn_purges(
+        &mut self,
+        last_caller: CallerId,
+        last_purge: PurgeNumber,
+        before_flight: Option<PurgeNumber>,
+    ) {
         for waiter in self.waiters.values_up_to(last_caller) {
+            let earlier = before_flight.filter(|_| waiter.joining.rejoins);
             let arrival = &mut waiter.joining.arrival;
             if !mem::replace(&mut arrival.is_complete, true) {
-                arrival.stamp.purge = last_purge;
+                arrival.stamp.purge = earlier.map_or(last_purge, |purge| purge.max(arrival.stamp.purge));
             }
         }
     }

@@ -95,7 +95,7 @@ impl<T: Clone + Send + 'static> Results<T> {
     /// Keeps the value in a reply. If its request has asked for the purges, the callers up to `asked_for` now know them.
     pub(super) fn note_reply(&mut self, reply: StoreReply<T>, asked_for: Option<CallerId>, flight: &LocalFlight<T>) {
         if let Some(last_caller) = asked_for.filter(|_| reply.confirms()) {
-            flight.state().learn_purges(last_caller, self.ledger.stamp().purge);
+            flight.state().learn_purges(last_caller, self.ledger.stamp().purge, self.first_purges);
         }
 
         let StoreReply::Begun { begun, value, .. } = reply else { return };
