@@ -319,8 +319,8 @@ impl Broadcast<'_> {
         (self.start.announce)(Some(Announcement::new(partial, self.head.tags(), &self.start.window)))
     }
 
-    /// Offers the body, and waits until everybody has taken it.
-    async fn gather(&mut self) -> Gathered {
+    /// Offers the body, and waits until everybody has taken it, or until it has been stale for `stale`.
+    async fn gather(&mut self, stale: Duration) -> Gathered {
         let limit = if self.is_purged() { GATHER_PURGED } else { GATHER };
         let served = self.announce();
         // The store keeps one offer per flight, and this one would replace that of the body which the flight shares.
@@ -330,7 +330,7 @@ impl Broadcast<'_> {
 
         let here = timeout(limit, served.all());
         // Requests keep joining meanwhile, so a replica that does not answer must not hold an expired response open.
-        let limit = limit.min(self.time_left(self.kept_stale()).saturating_add(LATE));
+        let limit = limit.min(self.time_left(stale).saturating_add(LATE));
         let (here, elsewhere) = tokio::join!(here, timeout(limit, self.gather_replicas()));
         match elsewhere.unwrap_or(Gathered::ReplicaWaits) {
             _ if self.is_purged() => Gathered::Closed,
@@ -397,7 +397,7 @@ impl Broadcast<'_> {
         let (context, kept) = (self.context, self.kept_stale());
         loop {
             // The offer comes first, so that nobody who could take the body runs it again.
-            self.gather().await;
+            self.gather(kept).await;
             let left = self.time_left(kept);
             if self.is_purged() || left.is_zero() {
                 return;
@@ -439,7 +439,7 @@ impl Broadcast<'_> {
             let is_stream = self.is_stream;
             let gathered = tokio::select! {
                 biased;
-                gathered = self.gather() => gathered,
+                gathered = self.gather(Duration::ZERO) => gathered,
                 () = spool.until_stalled(), if !is_stream => return Reach::All,
             };
             match gathered {
@@ -470,7 +470,7 @@ impl Broadcast<'_> {
     /// Offers a closing body to the requests that have just joined. Returns whether it goes on for one of them.
     async fn finds_reader(&mut self) -> bool {
         if self.hold.spool().can_reopen() {
-            self.gather().await;
+            self.gather(Duration::ZERO).await;
         }
         // More can have joined meanwhile. Each begins to read in its own task.
         let _ = timeout(GATHER, self.announce().all()).await;

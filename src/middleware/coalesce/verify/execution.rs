@@ -39,7 +39,16 @@ pub(super) async fn execute(
     // Without the stored response, the leader sends no validators, which could hide a difference, and serves nothing instead of an error.
     let start = Start { previous: None, ..start };
     let (client, answer) = oneshot::channel();
-    let (result, own) = tokio::join!(biased; candidate.into_work(client)(start), read(context, answer));
+    let work = async {
+        match candidate.into_work(client)(start).await {
+            // The body has expired or stalled. Reading on would keep the flight open, and with it the offer to other requests.
+            WorkResult::Streamed => Err(()),
+            result => Ok(result),
+        }
+    };
+    let Ok((result, own)) = tokio::try_join!(biased; work, async { Ok(read(context, answer).await) }) else {
+        return (WorkResult::Streamed, None);
+    };
 
     let response = match &result {
         WorkResult::Value { value, .. } => Some(value.clone()),
