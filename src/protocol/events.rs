@@ -110,6 +110,8 @@ pub enum Input {
     RoomForHedge,
     /// The store answered whether the hedge of this attempt may start. `None` if there was no answer.
     Hedged(Attempt, Option<bool>),
+    /// The store answers again, while callers wait for work that began without it.
+    StoreIsBack,
     /// The store is unavailable, and this process has a copy that all callers may receive instead of the queued work.
     Recalled,
     /// The last two results without a lease in this process could not be shared.

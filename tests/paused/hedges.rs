@@ -4,11 +4,12 @@ use std::time::Duration;
 
 use axum::{
     Extension, Router,
-    body::{Body, to_bytes},
+    body::{Body, Bytes, to_bytes},
     routing::get,
 };
 use fakes::{Database, job::answers};
-use http::{Request, StatusCode};
+use http::{Request, StatusCode, header::CONTENT_LENGTH};
+use http_body_util::Channel;
 use tokio::{
     task::JoinHandle,
     time::{Instant, sleep, timeout},
@@ -16,7 +17,7 @@ use tokio::{
 use tower::ServiceExt;
 use tower_singleflight::{RecentWrite, SingleflightLayer};
 
-use crate::rig::{Endpoint, MOMENT, Server, group, takes};
+use crate::rig::{Endpoint, MOMENT, RECOVERY, Server, group, takes};
 
 const SECOND: Duration = Duration::from_secs(1);
 const QUICK: Duration = Duration::from_millis(10);
@@ -33,7 +34,11 @@ struct Fleet {
 
 impl Fleet {
     /// The executions take these `times` in turn, and then the last one.
-    async fn new(server: &Server, times: &'static [Duration], set: fn(SingleflightLayer) -> SingleflightLayer) -> Self {
+    async fn new(
+        server: &impl Endpoint,
+        times: &'static [Duration],
+        set: fn(SingleflightLayer) -> SingleflightLayer,
+    ) -> Self {
         let database = Database::default();
         let queried = database.clone();
         let handler = async move |write: Option<Extension<RecentWrite>>| {
@@ -114,6 +119,54 @@ async fn retry_escapes_a_hung_hedge_once_the_first_execution_has_failed() {
         sleep(SECOND).await;
         assert_eq!(fleet.get(hedged_on, 0, SECOND).await.unwrap().as_deref(), Some("2"), "on {hedged_on}");
     }
+}
+
+/// Fails if a hung hedge inherits the lease of a body that has stalled, which leaves later requests without a hedge.
+#[tokio::test(start_paused = true)]
+async fn retry_escapes_a_hung_hedge_once_the_first_body_has_stalled() {
+    let server = Server::start();
+    let database = Database::default();
+    let handler = async move || {
+        let execution = database.queries();
+        database.read(if execution == 1 { HANGS } else { QUICK }).await;
+        let (mut sender, body) = Channel::<Bytes>::new(1);
+        tokio::spawn(async move {
+            sleep(if execution == 0 { HANGS } else { QUICK }).await;
+            sender.send_data(execution.to_string().into()).await
+        });
+        ([(CONTENT_LENGTH, 1)], Body::new(body))
+    };
+    let mut fleet = Fleet::new(&server, &[QUICK], |layer| layer).await;
+    let routes = Router::new().route("/{page}", get(handler));
+    fleet.apps = fleet.layers.iter().map(|layer| routes.clone().layer(layer.clone()).with_state(())).collect();
+
+    let _stalled = fleet.get(0, 0, HANGS);
+    sleep(MOMENT).await;
+    fleet.give_up(1).await;
+    fleet.give_up(1).await;
+    sleep(4 * SECOND).await;
+    assert_eq!(fleet.get(2, 0, SECOND).await.unwrap().as_deref(), Some("2"));
+}
+
+/// Fails if work that has hung during an outage keeps the requests of its replica away from the cache after Redis is back.
+#[tokio::test(start_paused = true)]
+async fn retry_returns_to_redis_from_work_that_hung_in_an_outage() {
+    let server = Server::start();
+    let proxy = server.proxy();
+    let fleet = Fleet::new(&proxy, &[HANGS, QUICK], |layer| layer).await;
+    proxy.refuse(true);
+    proxy.cut();
+    let first = fleet.get(0, 0, SECOND);
+    sleep(SECOND / 2).await;
+    let patient = fleet.get(0, 0, HANGS);
+    assert_eq!(first.await.unwrap(), None);
+
+    proxy.refuse(false);
+    sleep(RECOVERY).await;
+    for replica in [1, 0] {
+        assert_eq!(fleet.get(replica, 0, SECOND).await.unwrap().as_deref(), Some("1"), "on {replica}");
+    }
+    assert_eq!(takes(..MOMENT, patient).await.unwrap().as_deref(), Some("1"));
 }
 
 /// Fails if a retry that is faster than the news of its departure waits for its whole timeout.

@@ -39,6 +39,8 @@ pub(crate) struct LocalFlight<T> {
     pub(crate) asked_lease: Arc<AskedLease>,
     /// The last answer of the store was a hit. New callers then read by themselves, so that the flight of a hot key ends.
     pub(crate) serves_hits: AtomicBool,
+    /// Work has started while the store did not answer. A store that answers but refuses leases would refuse the next flight too.
+    pub(super) began_in_outage: AtomicBool,
     waits: OnceLock<Arc<Waits>>,
 }
 
@@ -88,6 +90,7 @@ impl<T> LocalFlight<T> {
             state: Mutex::new(state),
             asked_lease: Arc::default(),
             serves_hits: AtomicBool::new(false),
+            began_in_outage: AtomicBool::new(false),
             waits: OnceLock::new(),
         }
     }

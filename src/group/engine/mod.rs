@@ -24,7 +24,7 @@ pub(super) mod window;
 use std::{
     fmt,
     future::poll_fn,
-    sync::{Arc, Weak},
+    sync::{Arc, Weak, atomic::Ordering},
     time::Duration,
 };
 
@@ -68,7 +68,10 @@ use crate::{
     codec::Codec,
     key::Key,
     monitor::{LeaseEvent, Monitor, lease},
-    protocol::flight::{Input, Timing},
+    protocol::{
+        flight::{Input, Timing},
+        lease::HEDGE_AFTER,
+    },
 };
 
 /// The time in which a new flight can receive its lease, although a caller has used up its `wait_timeout` in an earlier one.
@@ -376,6 +379,15 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
             let mut store = self.store_client(&waiter.flight.key, timing);
             store.miss = miss;
             self.driver(Arc::clone(&waiter.flight), store, self.history.clone()).start();
+        } else if waiter.flight.began_in_outage.load(Ordering::Relaxed)
+            && self.backend.extras().is_answering(&waiter.flight.key, Duration::ZERO)
+        {
+            let now = waiter.flight.now();
+            waiter.flight.update_at(now, |state| {
+                // A hedge that has only just started needs time to succeed.
+                let is_overdue = state.last_start.is_some_and(|start| now.since(start) >= HEDGE_AFTER);
+                ((), is_overdue.then_some(Input::StoreIsBack))
+            });
         }
         Ok(waiter)
     }

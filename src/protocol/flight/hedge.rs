@@ -8,7 +8,7 @@ use core::time::Duration;
 
 use super::{
     super::lease::{Fence, HEDGE_AFTER},
-    Attempt, CallerId, Flight, Instant, Joins, Output, Uncoordinated,
+    Attempt, CallerAnswer, CallerId, Flight, Instant, Joins, Output, Uncoordinated,
     phase::{Leading, Lease, Others, Phase},
 };
 
@@ -44,6 +44,25 @@ impl Flight {
     /// Returns whether a notice has said that the other one of two executions has stored its result.
     pub fn is_outrun(&self) -> bool {
         self.landed.is_some_and(|(landed, _)| self.led_under() == Some(Ok(landed)))
+    }
+
+    /// Returns whether a caller has given up on work that began while the store was unavailable.
+    pub fn may_hang_without_store(&self) -> bool {
+        let is_silent = matches!(&self.phase, Phase::Leading(leading) if leading.announced.by.is_empty());
+        is_silent && self.is_cut_off() && self.hedge.is_some() && !self.left_table
+    }
+
+    /// Sends the callers of such work to a flight with a lease.
+    ///
+    /// A hedge would have no lease either, so it would ignore the cache, and miss the invalidations of other replicas.
+    pub(super) fn return_to_store(&mut self, now: Instant) {
+        if !self.may_hang_without_store() {
+            return;
+        }
+
+        self.supersede();
+        self.answer(self.callers_where(|id, _| !self.is_running(id)), CallerAnswer::Outdated);
+        self.detach_if_unawaited(now);
     }
 
     /// Returns the fence of the flight that callers wait for, if it can have a hedge. Work without a lease has [`Fence::NONE`].
@@ -179,6 +198,18 @@ impl Flight {
         self.followed = self.followed.max(fence);
         self.outputs.push_back(Output::Release);
         self.next(now);
+    }
+
+    /// Ends the flight for a hedge on another replica too, after a body has stalled.
+    ///
+    /// An abort alone would pass the lease to that hedge. It has not finished during the stall, so it may hang, and cannot be hedged.
+    pub(super) fn end_for_hedge(&mut self, now: Instant) {
+        if let Phase::Leading(Leading { lease: Ok(lease), started, .. }) = self.phase
+            && self.timing.hedges
+            && now.since(started) >= HEDGE_AFTER
+        {
+            self.outputs.push_back(Output::KeepFollowers { attempt: lease.attempt });
+        }
     }
 
     /// Like [`release_runners`](Self::release_runners), but for those that may receive the result of the other one of two executions.

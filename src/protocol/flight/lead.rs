@@ -189,6 +189,7 @@ impl Flight {
             || is_prolonged
             || leading.hedged == Some(caller) && leading.runners.is_disjoint(&leading.announced.by)
             || leading.runners.iter().all(|other| leading.overdue.contains(other) || leading.hedged == Some(*other));
+        let has_stalled = outcome == WorkOutcome::Declined && !has_offered && leading.announced.by.contains(&caller);
         let Leading { lease, started, .. } = *leading;
         match outcome {
             WorkOutcome::Value => return self.computed(now, caller, false),
@@ -201,6 +202,9 @@ impl Flight {
             return;
         }
 
+        if has_stalled {
+            self.end_for_hedge(now);
+        }
         self.release_runners();
         let reason = match outcome {
             // The record is valid until it expires. Failures of several replicas would poison the key.

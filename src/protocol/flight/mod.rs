@@ -294,6 +294,7 @@ impl Flight {
             Input::NoFailures(attempt) => self.failures.none_before = Some(attempt),
             Input::RoomForHedge => self.ask_for_hedge(now),
             Input::Hedged(attempt, is_granted) => self.hedged(now, attempt, is_granted),
+            Input::StoreIsBack => self.return_to_store(now),
             Input::Recalled => self.recalled(),
             Input::Uncacheable => self.expect_uncacheable(),
             Input::Announced { caller, open } => self.announced(now, caller, open),
@@ -470,6 +471,11 @@ impl Flight {
                 return self.lead(now, lease, others);
             }
         }
+        self.detach_if_unawaited(now);
+    }
+
+    /// Stops waiting for the store, or limits the time of running work, if no caller is left.
+    fn detach_if_unawaited(&mut self, now: Instant) {
         if !self.callers.is_empty() {
             return;
         }

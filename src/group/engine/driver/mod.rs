@@ -15,7 +15,7 @@ use std::{
     mem,
     panic::{AssertUnwindSafe, catch_unwind},
     pin::Pin,
-    sync::Arc,
+    sync::{Arc, atomic::Ordering},
     task::{Context, Poll, Waker},
 };
 
@@ -23,7 +23,7 @@ use tokio::{runtime::Handle, time::Instant};
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use self::{
-    action::{Action, Answered},
+    action::{Action, Answered, WorkStep},
     store_link::{StoreEvent, StoreLink},
 };
 use super::{
@@ -203,7 +203,12 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
                 worker.note_command(&command.output);
                 store.send(command, flight, results.ended());
             }
-            Action::Start(step) => worker.start(step, flight, results, waker),
+            Action::Start(step) => {
+                if matches!(&step, WorkStep::Run(work) if work.lease == Some(Err(Uncoordinated::Unavailable))) {
+                    flight.began_in_outage.fetch_or(!store.is_answering(), Ordering::Relaxed);
+                }
+                worker.start(step, flight, results, waker);
+            }
             Action::Answer(answered) => self.answer(answered),
             Action::Wait(spans) => {
                 spans.iter().for_each(|span| span.start(flight.monitor.name(), || flight.key.digest()));

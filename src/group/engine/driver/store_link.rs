@@ -79,6 +79,10 @@ impl<T: Send + 'static> StoreLink<T> {
         &mut self.client.timing
     }
 
+    pub(super) fn is_answering(&self) -> bool {
+        self.client.is_answering(Duration::ZERO)
+    }
+
     /// Stops receiving messages until the next begin.
     pub(super) fn unwatch(&mut self) {
         self.watch = None;

@@ -304,6 +304,10 @@ impl Driver<'_> {
         self.handle(at, Input::RoomForHedge)
     }
 
+    pub fn store_is_back(&mut self, at: Address) -> Checked {
+        self.handle(at, Input::StoreIsBack)
+    }
+
     /// Checks a hedge that starts under this fence.
     fn check_hedge(&mut self, caller: CallerId, fence: Option<Fence>, is_here: bool) -> Checked {
         self.trail.saw(if is_here { Event::HedgedHere } else { Event::HedgedElsewhere });

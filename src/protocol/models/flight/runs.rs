@@ -200,6 +200,11 @@ configurations! {
         faults: &[(&[Fault::Leave], 1), (&[Fault::Invalidate], 1)],
         ..HEDGED
     } => [HedgedHere Rejoined];
+    hedged_without_store: Setup {
+        callers: &[(0, false); 3],
+        faults: &[(&[Fault::Leave], 1), (&[Fault::Refuse], 1)],
+        ..HEDGED
+    } => [HedgedHere Uncoordinated Rejoined];
     hedged_strict: Setup { callers: &[(0, false), (0, true), (0, false)], ..HEDGED } => [HedgedHere Landed];
     queued: Setup { limited: true, horizon: 1, ..LEAVING } => [Permitted TakenOver LeaseGivenBack];
     queued_invalidated: Setup { limited: true, ..INVALIDATED_STALE } => [Permitted Rejoined Stale];

@@ -31,6 +31,8 @@ pub(super) enum Action {
     Recall(Address),
     /// There is room for the hedge that a flight wants.
     Hedge(Address),
+    /// A replica finds the store available again, rightly or not.
+    StoreIsBack(Address),
     Fire(Address),
     /// The store receives the request with this number.
     Execute(usize),
@@ -50,7 +52,13 @@ impl Action {
     fn is_progress(self) -> bool {
         !matches!(
             self,
-            Self::Join(_) | Self::Offer(..) | Self::Recall(_) | Self::Hedge(_) | Self::Fault(..) | Self::NoRoom(_)
+            Self::Join(_)
+                | Self::Offer(..)
+                | Self::Recall(_)
+                | Self::Hedge(_)
+                | Self::StoreIsBack(_)
+                | Self::Fault(..)
+                | Self::NoRoom(_)
         )
     }
 }
@@ -123,6 +131,9 @@ fn actions(world: &World, setup: &Setup) -> Vec<Action> {
         actions.extend(offers.map(|(number, _)| Action::Offer(at, number)));
     }
     actions.extend(flights().filter(|(_, holder)| holder.flight.wants_hedge()).map(|(at, _)| Action::Hedge(at)));
+    actions.extend(
+        flights().filter(|(_, holder)| holder.flight.may_hang_without_store()).map(|(at, _)| Action::StoreIsBack(at)),
+    );
     let due = |timer: u64| timer <= world.now;
     let timers = flights().filter_map(|(at, holder)| {
         let timer = holder.flight.poll_timeout()?.as_micros() - LOCAL_OFFSET;
@@ -232,6 +243,7 @@ fn step(world: &mut World, setup: &Setup, trail: &mut Trail, action: Action) -> 
         Action::Work(at, number, outcome) => driver.worked(at, number, outcome),
         Action::Announce(at, number) => driver.announce(at, number),
         Action::Hedge(at) => driver.room_for_hedge(at),
+        Action::StoreIsBack(at) => driver.store_is_back(at),
         Action::Offer(at, number) => driver.offered(at, number),
         Action::Permit(at) => driver.permit(at),
         Action::Park(at) => driver.park(at),
