@@ -66,15 +66,19 @@ impl<'a> Evidence<'a> {
     }
 
     /// Returns when the queue of one process, or of the fleet, has grown for three seconds. A burst is too short for that, but retries,
-    /// slow bodies and the shares of an outage are not.
+    /// slow bodies and the shares of an outage are not. Clients who leave meanwhile count as still waiting.
     fn find_growing_queues(&self, process: Option<usize>) -> Vec<Range<Ms>> {
         let requests = self.with.requests.iter().filter(|it| process.is_none_or(|process| process == it.process));
-        let waits: Vec<_> = requests.filter(|it| self.needs_permit(it)).map(Request::waiting).collect();
+        let requests = requests.filter(|it| self.needs_permit(it));
+        let waits: Vec<_> = requests.clone().map(Request::waiting).collect();
+        let departures: Vec<_> = requests.filter(|it| it.has_left()).map(Request::ended_at).collect();
+        let left = |span: Range<Ms>| departures.iter().filter(|at| span.contains(at)).count();
         let waiting = |at: Ms| waits.iter().filter(move |wait| wait.contains(&at));
         let grows = |span: &Range<Ms>| {
-            let lengths = (span.start..=span.end).step_by(1000).map(|at| waiting(at).count());
+            let lengths = (span.start..=span.end).step_by(1000).map(|at| waiting(at).count() + left(span.start..at));
             self.is_mostly_busy(span.clone())
-                && waiting(span.start).any(|wait| wait.start + 1000 <= span.start)
+                && (waiting(span.start).any(|wait| wait.start + 1000 <= span.start)
+                    || left(span.start - 100..span.start) > 0)
                 && lengths.is_sorted_by(|before, after| before < after)
         };
         TRAFFIC.step_by(100).map(|start| start..start + 3000).filter(grows).collect()
@@ -201,7 +205,7 @@ impl<'a> Evidence<'a> {
     pub(super) fn hit(&self, request: &Request) -> Option<&'a Execution> {
         self.source(request).filter(|source| {
             let fresh = source.ended_at()..source.ended_at() + self.scenario.lifetime();
-            let lookup = request.start..request.waiting().end;
+            let lookup = request.start.saturating_sub(self.round_trips())..request.waiting().end;
             request.has_status(200)
                 && !fresh.is_empty()
                 && overlap(&fresh, &lookup)
@@ -262,6 +266,12 @@ impl<'a> Evidence<'a> {
         self.outages(process, span).next().is_some()
     }
 
+    /// Returns `now`, or the start of a freeze from which the process has just thawed.
+    pub(super) fn last_awake(&self, process: usize, now: Ms) -> Ms {
+        let freezes = self.faults(|fault| fault == Freeze, now..now, self.round_trips());
+        freezes.filter(|fault| fault.process == Some(process)).map(|fault| fault.span.start).fold(now, Ms::min)
+    }
+
     /// Returns when a process was killed, or was killed at the latest at the end of a graceful shutdown.
     pub(super) fn death(&self, process: usize) -> Ms {
         let deaths =
@@ -275,15 +285,29 @@ impl<'a> Evidence<'a> {
 
     /// Returns the times in which a page had to wait for a replica that had stopped, or was cut off, while it served that page.
     pub(super) fn failovers(&self, page: Page) -> impl Iterator<Item = Range<Ms>> {
-        self.with.faults.iter().filter_map(move |fault| {
+        let stops = self.with.faults.iter().flat_map(move |fault| {
+            // A replica that drains finishes its pages, but offers no further streams.
+            let start = (fault.feature != Deploy || page.is_streamed()).then_some((fault, fault.span.start));
+            start.into_iter().chain((fault.feature == Deploy).then_some((fault, fault.span.end)))
+        });
+        stops.filter_map(move |(fault, at)| {
             let process = fault.process?;
-            let at = if fault.feature == Deploy { fault.span.end } else { fault.span.start };
             let was_open =
                 |on: usize, start: Ms, end: Ms| on == process && start <= at && at <= end + self.round_trips();
-            let may_have_led = self.requests(page).iter().any(|it| was_open(it.process, it.start, it.ended_at()))
+            let was_sending =
+                |it: &Request| self.source(it).is_some_and(|source| was_open(source.process, it.start, it.ended_at()));
+            let may_have_led = self
+                .requests(page)
+                .iter()
+                .any(|it| was_open(it.process, it.start, it.ended_at()) || page.is_streamed() && was_sending(it))
                 || self.executions(page).iter().any(|it| was_open(it.process, it.start, it.ended_at()));
 
+            // A renewal that was stuck in the network revives a lease that no other replica has taken.
+            let is_taken =
+                self.executions(page).iter().any(|it| it.process != process && fault.span.contains(&it.start));
             let delay = match (fault.feature, page.is_streamed()) {
+                (Partition, _) if !is_taken && length(&fault.span) > LEASE => fault.span.end + LEASE - at,
+                (Deploy, _) if at == fault.span.start => NOTICE,
                 (Kill | Deploy, false) => NOTICE,
                 (Kill | Deploy, true) => 3 * NOTICE,
                 (_, false) => LEASE.min(fault.span.end + NOTICE - at),
@@ -298,9 +322,32 @@ impl<'a> Evidence<'a> {
         let Some(timeout) = self.scenario.wait_timeout.filter(|_| !self.scenario.has(Shedding)) else { return false };
         let is_late = |request: &Request| request.start + timeout <= execution.start + 1;
         let caller = self.caller(execution);
+        // A replica that thaws can see a timeout before it sees that the client has left.
+        let last_seen = self.last_awake(execution.process, execution.start);
         // The caller of a refresh or a check has left with its response.
-        let is_open = |it: &&&Request| it.process == execution.process && execution.start <= it.ended_at();
+        let is_open = |it: &&&Request| it.process == execution.process && last_seen <= it.ended_at();
         is_late(caller) && self.requests(execution.page).iter().filter(is_open).any(|it| is_late(it))
+    }
+
+    /// Returns whether Redis must have learned that an execution has succeeded. Only the holder of the lease can tell it, which is the
+    /// oldest execution that runs or is queued.
+    pub(super) fn ends_failures(&self, execution: &Execution) -> bool {
+        let Execution { page, process, start, .. } = *execution;
+        let span = self.caller(execution).start.saturating_sub(self.round_trips())..start;
+        let is_queued = |other: &&Request| {
+            let has_followed = self.source(other).is_some_and(|source| ptr::eq(source, execution));
+            other.process != process && self.needs_permit(other) && overlap(&other.waiting(), &span) && !has_followed
+        };
+        let is_older = |other: &&Execution| {
+            let is_other_flight = other.process != process || page.is_personal();
+            is_other_flight && !ptr::eq(*other, execution) && other.start <= start && span.start < other.ended_at()
+        };
+
+        execution.finish() == Some(Finish::Whole)
+            && !self.is_cut_off(process, span.start..execution.ended_at() + self.round_trips())
+            && !self.failovers(page).any(|time| overlap(&time, &span))
+            && !self.executions(page).iter().any(is_older)
+            && !self.requests(page).iter().any(is_queued)
     }
 
     /// Returns whether the bodies under way at a time can fill the drawn budgets for memory and disk.

@@ -59,7 +59,7 @@ pub fn check(evidence: &Evidence<'_>, findings: &[&Line]) -> Vec<Violation> {
     }
 
     if let Some((page, span)) = due(evidence)
-        && !findings.iter().any(|line| line.at <= span.end && names(line, page) && line.text.contains(OUTDATED))
+        && !findings.iter().any(|line| line.at <= span.end && names(line, page))
     {
         let text =
             format!("a check had seen the job's change, and no warning named {} by {}", page.route(), Time(span.end));

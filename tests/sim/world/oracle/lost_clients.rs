@@ -1,17 +1,20 @@
 //! Guarantee 3 for each client: one who is served without the layer is served with it.
 
-use std::{ops::Range, ptr};
+use std::{ops::Range, ptr, slice};
 
-use super::{BUDGET, Evidence, Excuse, Excuse::*, LEASE, NOTICE, Symptom, Violation, length, overlap};
+use super::{BUDGET, Evidence, Excuse, Excuse::*, LEASE, NOTICE, Symptom, Violation, excuse::when, length, overlap};
 use crate::{
     clock::{Ms, Time},
     feature::{Feature, Feature::*},
-    history::{End, Execution, FOREVER, Finish, History, Request},
+    history::{End, Execution, FOREVER, Fault, Finish, History, Request},
     scenario::TRAFFIC,
 };
 
 /// The clients that [`fewer_served`] lets differ beyond a tenth, because a short fault concerns so few.
 const CHANCE: usize = 4;
+
+/// The executions without a client that each replica keeps, even under load.
+const KEPT: usize = 4;
 
 /// The time for which followers wait for a body that may fit the cache, before they receive it as a stream.
 const HELD_BACK: Ms = 500;
@@ -40,7 +43,7 @@ fn lost(evidence: &Evidence<'_>, clients: &[(&Request, &Request)]) -> Option<Vio
     let mut gained =
         clients.iter().filter(|(with, without)| with.is_served() && without.has_ended(End::GaveUp)).count();
     let mut tenth = clients.iter().filter(|(with, _)| evidence.is_in_overload(with)).count().div_ceil(10);
-    let mut displaced = displaced_by_idle_permits(evidence) as usize;
+    let mut displaced = (displaced_by_idle_permits(evidence) + abandoned_queries(evidence)) as usize;
     let take = |left: &mut usize| left.checked_sub(1).map(|rest| *left = rest).is_some();
 
     let mut lost = Vec::new();
@@ -78,6 +81,7 @@ fn fewer_served(evidence: &Evidence<'_>, clients: &[(&Request, &Request)]) -> Op
     let counted = clients.iter().filter(|(with, without)| {
         let is_delayed = || {
             with.head.is_none()
+                && !is_left_to_chance(evidence, with, without)
                 && matches!(excuse(evidence, with, without), None | Some(CloseCall | Outage))
                 && backlog(evidence, with, without).is_none()
         };
@@ -97,7 +101,7 @@ fn fewer_served(evidence: &Evidence<'_>, clients: &[(&Request, &Request)]) -> Op
         Time(span.start),
         Time(span.end)
     );
-    let allowances = [(Outage, outage), (Queue, displaced_by_idle_permits(evidence))];
+    let allowances = [(Outage, outage), (Queue, displaced_by_idle_permits(evidence) + abandoned_queries(evidence))];
     let missing = without.saturating_sub(with + without / 10 + CHANCE);
     (!evidence.excuses.cover(missing as u64, &allowances)).then_some(Violation {
         symptom: Symptom::FewerServed,
@@ -107,6 +111,22 @@ fn fewer_served(evidence: &Evidence<'_>, clients: &[(&Request, &Request)]) -> Op
     })
 }
 
+/// Returns whether a close call has gone straight to the database, which had received no more visits than without the layer.
+///
+/// Near its timeout, a client's fate then depends on which earlier clients have retried.
+fn is_left_to_chance(evidence: &Evidence<'_>, request: &Request, without: &Request) -> bool {
+    let is_immediate =
+        |it: &&Execution| ptr::eq(evidence.caller(it), request) && it.start <= request.start + evidence.round_trips();
+    let first_attempts = |history: &History| {
+        let callers =
+            history.executions.iter().filter(|it| it.start <= request.start).map(|it| &history.requests[it.request]);
+        callers.filter(|it| it.start <= evidence.visits[it.visit].at + evidence.round_trips()).count()
+    };
+    excuse(evidence, request, without) == Some(CloseCall)
+        && evidence.executions(request.page).iter().any(is_immediate)
+        && first_attempts(evidence.with) <= first_attempts(evidence.without)
+}
+
 /// Returns the queries that could have run while all permits were taken, with those of recordings and of a hung execution.
 ///
 /// The layer cannot see that such work leaves the database alone, and the limit ranks above this guarantee.
@@ -114,6 +134,16 @@ fn displaced_by_idle_permits(evidence: &Evidence<'_>) -> u64 {
     let limited = evidence.with.executions.iter().filter(|it| evidence.needs_permit(evidence.caller(it)));
     let idle = limited.map(|it| if it.has_hung { it.working() } else { evidence.recording(it) });
     idle.map(|span| evidence.busy_time(span)).sum::<Ms>() / evidence.scenario.query
+}
+
+/// Returns the queries that the layer has kept for a retry, and that the departure of their client would have cancelled without it.
+fn abandoned_queries(evidence: &Evidence<'_>) -> u64 {
+    let is_abandoned = |it: &&Execution| {
+        let caller = evidence.caller(it);
+        caller.has_left() && !evidence.needs_permit(caller) && it.read_at > Some(caller.ended_at())
+    };
+    let kept = evidence.with.executions.iter().filter(is_abandoned).count().min(KEPT * evidence.scenario.replicas);
+    when(evidence.scenario.has(CancelledQueries), kept as u64)
 }
 
 /// Returns the fault that has left the database idle for up to a second, if a client has met the backlog from that.
@@ -150,6 +180,18 @@ fn overtaken(evidence: &Evidence<'_>, request: &Request) -> Ms {
     later as Ms * evidence.scenario.query / evidence.scenario.pool as Ms
 }
 
+/// Returns for how long the database has served later requests that take no permit, while a miss was queued for one.
+///
+/// The miss could keep its place in the database's own queue only by exceeding the limit.
+fn overtaken_without_permit(evidence: &Evidence<'_>, request: &Request) -> Ms {
+    if !evidence.needs_permit(request) || !evidence.is_mostly_busy(request.waiting()) {
+        return 0;
+    }
+    let started = evidence.with.executions.iter().filter(|it| request.waiting().contains(&it.start));
+    let unlimited = started.filter(|it| !evidence.needs_permit(evidence.caller(it))).count();
+    unlimited as Ms * evidence.scenario.query / evidence.scenario.pool as Ms
+}
+
 /// Returns whether a request has waited for an execution that a purge had already outdated, and then for the next one.
 ///
 /// Only a response shows its tags, so nothing tells the layer earlier that the purge concerns it.
@@ -179,7 +221,8 @@ fn excuse(evidence: &Evidence<'_>, request: &Request, without: &Request) -> Opti
     let scenario = evidence.scenario;
     let waiting = last_wait(evidence, request);
     let source = evidence.source(request);
-    let executions = evidence.executions(request.page);
+    let own_write = evidence.writes.iter().find(|write| ptr::eq(evidence.caller(write), request));
+    let executions = own_write.map_or(evidence.executions(request.page), slice::from_ref);
 
     // Faults hit other clients in the two runs, because they are not at the same point.
     let is_frozen =
@@ -196,12 +239,16 @@ fn excuse(evidence: &Evidence<'_>, request: &Request, without: &Request) -> Opti
         return (scenario.has(Shedding) && request.has_status(503) && evidence.lacks_room(waiting)).then_some(NoRoom);
     };
     let spare = patience.saturating_sub(without.wait());
-    let is_working =
-        |it: &&Execution| 2 * length(&(it.start.max(waiting.start)..it.ended_at().min(waiting.end))) >= patience;
+    let is_working = |at: &Ms| executions.iter().any(|it| (it.start..it.ended_at()).contains(at));
+    let has_awaited_work = || 2 * waiting.clone().filter(is_working).count() as Ms >= patience;
     // A body that crosses Redis pauses with it.
     let crosses_redis = source.is_some_and(|it| it.process != request.process);
     let outage = evidence.faults(Feature::disturbs_redis, waiting.clone(), NOTICE);
     let delay: Ms = outage.map(|fault| NOTICE + if crosses_redis { length(&fault.span) } else { 0 }).sum();
+    // A failover can bring back the lease of a finished flight, which the first request for the page has to find dead.
+    let is_first = |fault: &Fault| !executions.iter().any(|it| (fault.span.end..request.start).contains(&it.start));
+    let has_dead_lease = evidence.faults(|fault| fault == RedisFailover, waiting.clone(), LEASE).any(is_first);
+    let delay = delay.max(when(has_dead_lease, NOTICE));
     let failovers = evidence.failovers(request.page).filter(|time| overlap(time, &waiting));
     let failover: Ms = failovers.map(|time| length(&time) + scenario.query).sum();
 
@@ -220,18 +267,28 @@ fn excuse(evidence: &Evidence<'_>, request: &Request, without: &Request) -> Opti
             ptr::eq(evidence.caller(it), request) && evidence.follows_timeout(it) && it.working().end >= waiting.end
         });
 
+    // A delay also costs a client whose query then meets a longer queue in the database.
+    let last_chance = executions.iter().find(|it| {
+        request.waiting().contains(&it.start)
+            && !it.has_hung
+            && it.working().end + evidence.round_trips() >= waiting.end
+    });
+    let fatal_delay = last_chance.map_or(spare, |it| spare.min(it.start - request.start));
+    // It would have received the failure in the end.
+    let failures =
+        executions.iter().filter(|it| it.finish() == Some(Finish::Failed) && overlap(&it.working(), &waiting));
+
     let excuses = [
         (Timeout, has_bypassed),
-        (
-            Timeout,
-            request.has_status(503) && (evidence.is_mostly_busy(waiting.clone()) || executions.iter().any(is_working)),
-        ),
+        (Timeout, request.has_status(503) && (evidence.is_mostly_busy(waiting.clone()) || has_awaited_work())),
         (Overload, request.head.is_none() && 4 * spare < 5 * overtaken(evidence, request)),
         (CloseCall, 5 * spare < patience),
         (SlowLeader, executions.iter().any(|execution| holds_up(evidence, execution, request))),
-        (LateJoin, request.head.is_none() && spare < held_back.min(2 * HELD_BACK)),
-        (Outage, spare < delay),
-        (LostLeader, spare < delay + failover),
+        (LateJoin, request.head.is_none() && fatal_delay < held_back.min(2 * HELD_BACK)),
+        (LostLeader, failover > 0 && fatal_delay < delay + failover),
+        (Outage, fatal_delay < delay),
+        (FailedWork, request.head.is_none() && failures.count() >= 2),
+        (Queue, request.head.is_none() && spare < overtaken_without_permit(evidence, request)),
         (NoRoom, is_held_up),
         (SlowLeader, request.head.is_none() && waits_twice(evidence, request)),
     ];
@@ -256,7 +313,10 @@ fn holds_up(evidence: &Evidence<'_>, execution: &Execution, request: &Request) -
             || has_resumed && is_last_chance
             || request.wait() < LEASE && overlap(&(stalled..stalled + LEASE), &request.waiting())
     } else if execution.has_hung {
-        let departures = evidence.requests(request.page).iter().filter(|it| it.has_left()).map(|it| it.ended_at());
+        // A replica that is frozen or cut off cannot tell the others that its client has left.
+        let is_known = |it: &Request| it.process == request.process || !evidence.is_cut_off(it.process, it.waiting());
+        let departures =
+            evidence.requests(request.page).iter().filter(|it| it.has_left() && is_known(it)).map(|it| it.ended_at());
         let first = departures.filter(|at| *at > working.start).min().unwrap_or(FOREVER);
         overlap(&(working.start..working.end.min(first + NOTICE)), &request.waiting())
     } else {

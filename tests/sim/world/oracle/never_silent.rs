@@ -6,7 +6,7 @@ use super::{CATCH_UP, Evidence, Excuse, LEASE, NOTICE, Symptom, Violation, findi
 use crate::{
     clock::{Ms, Time},
     feature::{Feature, Feature::*},
-    history::{End, Finish, Request},
+    history::{End, Request},
     log::{Level, Line},
     page::Page,
     scenario::TRAFFIC,
@@ -142,7 +142,7 @@ fn saves_little(evidence: &Evidence<'_>, process: usize, at: Ms) -> bool {
         .with
         .requests
         .iter()
-        .filter(|it| it.process == process && !it.is_write && it.start < at && it.is_served());
+        .filter(|it| it.process == process && !it.is_write && it.waiting().end <= at && it.is_served());
     let executions =
         evidence.with.executions.iter().filter(|it| it.process == process && !it.is_write && it.start < at);
     2 * executions.count() >= reads.count()
@@ -151,7 +151,7 @@ fn saves_little(evidence: &Evidence<'_>, process: usize, at: Ms) -> bool {
 /// Returns whether a process has reason to name a cause at a time.
 fn exists(evidence: &Evidence<'_>, cause: Cause, process: usize, at: Ms) -> bool {
     let Evidence { scenario, with, .. } = evidence;
-    let lately = at.saturating_sub(NOTICE)..at + evidence.round_trips();
+    let lately = evidence.last_awake(process, at).saturating_sub(NOTICE)..at + evidence.round_trips();
     let mut executions = with.executions.iter();
     let mut requests = with.requests.iter();
     match cause {
@@ -164,8 +164,10 @@ fn exists(evidence: &Evidence<'_>, cause: Cause, process: usize, at: Ms) -> bool
                 || running.any(|it| {
                     let span = it.start.max(at.saturating_sub(LEASE))..at;
                     let mut beside = evidence.executions(it.page).iter().filter(|other| other.ended_at() >= it.start);
-                    evidence.is_cut_off(process, span.clone())
-                        || beside.any(|other| span.contains(&evidence.death(other.process)))
+                    beside.any(|other| {
+                        span.contains(&evidence.death(other.process))
+                            || evidence.is_cut_off(other.process, span.clone())
+                    })
                 })
         }
         // Another outage can delay the first connection after it.
@@ -180,8 +182,8 @@ fn exists(evidence: &Evidence<'_>, cause: Cause, process: usize, at: Ms) -> bool
         Cause::BeyondLimit => executions.any(|it| lately.contains(&it.start) && evidence.follows_timeout(it)),
         Cause::FailingWork => executions.filter(|it| !it.is_write).any(|it| {
             let has_recovered = || {
-                let mut successes = evidence.executions(it.page).iter().filter(|it| it.finish() == Some(Finish::Whole));
-                successes.any(|success| it.start < success.start && success.ended_at() + NOTICE < at)
+                let mut later = evidence.executions(it.page).iter().filter(|other| it.start < other.start);
+                later.any(|other| other.ended_at() + NOTICE < at && evidence.ends_failures(other))
             };
             it.failed_at().is_some_and(|failed| failed <= at && (at < failed + QUIET || !has_recovered()))
         }),

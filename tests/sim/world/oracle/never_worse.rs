@@ -4,7 +4,7 @@ use super::{Evidence, Excuse::*, LEASE, NOTICE, Symptom, Violation, excuse::when
 use crate::{
     clock::{Ms, Time},
     feature::{Feature, Feature::*},
-    history::{End, Execution, Request},
+    history::{End, Execution, Finish, Request},
     page::Page,
 };
 
@@ -24,8 +24,13 @@ pub fn check(evidence: &Evidence<'_>) -> Vec<Violation> {
             violations.push(Violation { symptom, span: execution.start..request.ended_at(), page: Some(page), text });
         };
 
+        // A leader that cannot reach Redis cannot withdraw its offer.
+        let is_leader_lost =
+            request.process != execution.process && evidence.failovers(page).any(|time| time.contains(&start));
         if let Some(stalled) = execution.stalled_at
-            && !evidence.excuses.cover(start.saturating_sub(stalled), &[(SlowLeader, LEASE)])
+            && !evidence
+                .excuses
+                .cover(start.saturating_sub(stalled), &[(SlowLeader, LEASE), (LostLeader, when(is_leader_lost, LEASE))])
         {
             found(Symptom::JoinedStalledBody, format!("was given the body that had stalled at {}", Time(stalled)));
         }
@@ -105,6 +110,10 @@ fn may_be_cut(evidence: &Evidence<'_>, request: &Request, execution: &Execution)
         let is_foreseeable = fault.feature == Deploy && fault.span.start < request.start;
         [execution.process, request.process].map(Some).contains(&fault.process) && !is_foreseeable
     });
+    // A follower that is held up moves to a faster execution, which can fail in turn.
+    let has_backup_failed = evidence.executions(request.page).iter().any(|it| {
+        it.finish() == Some(Finish::BodyBroke) && execution.start < it.start && reading.contains(&it.ended_at())
+    });
     // A full Redis still carries small packets.
     let outages = evidence.faults(|fault| fault.disturbs_redis() && fault != RedisFull, reading, 0);
     let outage: Ms = outages.map(|fault| length(&fault.span)).sum();
@@ -112,7 +121,9 @@ fn may_be_cut(evidence: &Evidence<'_>, request: &Request, execution: &Execution)
     let excuses = &evidence.excuses;
     let is_own = evidence.caller(execution).visit == request.visit;
     let needs_leader = cannot_resume && request.process != execution.process;
-    excuses.grant(FailedWork, execution.failed_at().is_some() && (is_own || cannot_resume))
-        || excuses.grant(LostLeader, needs_leader && has_stopped)
+    excuses.grant(
+        FailedWork,
+        execution.failed_at().is_some() && (is_own || cannot_resume) || has_backup_failed && !is_own && cannot_resume,
+    ) || excuses.grant(LostLeader, needs_leader && has_stopped)
         || excuses.grant(Outage, needs_leader && outage > BRIEF_OUTAGE)
 }

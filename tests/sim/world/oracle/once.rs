@@ -19,6 +19,9 @@ const JOINABLE: Ms = 1000;
 /// The same if a replica that has followed its flight does not read it.
 const GATHER: Ms = 750;
 
+/// The age from which an execution may hang.
+const HEDGE_AFTER: Ms = 750;
+
 /// The executions that one replica runs side by side for a page that has failed.
 const RETRIES: usize = 3;
 
@@ -215,6 +218,21 @@ fn out_of_reach(evidence: &Evidence<'_>, first: &Execution, second: &Execution) 
         || is_cut_off_hedge(second)
         || evidence.is_cut_off(second.process, began(evidence, second)..second.start)
         || evidence.has_fault(Feature::loses_data, between.clone(), 0);
+    // A leader that finds its lease gone ends its flight, because it may have missed an invalidation.
+    let has_lost_lease = evidence
+        .outages(first.process, between.clone())
+        .any(|fault| storing.contains(&fault.span.start) && fault.span.end <= second.start);
+    // A replica can learn only from storing a result that Redis has lost the purges which that result was compared with.
+    let is_first_after_loss = || {
+        evidence.faults(Feature::loses_data, 0..first.start, 0).any(|loss| {
+            let mut here = evidence.with.executions.iter().filter(|it| it.process == first.process && !it.is_write);
+            !here.any(|it| loss.span.end <= it.start && it.ended_at() < first.start)
+        })
+    };
+    // Once Redis is back, a retry leaves work that began without it for a flight with a lease.
+    let has_returned = evidence.outages(first.process, first.start..first.start).any(|it| it.span.end <= second.start)
+        && first.start + HEDGE_AFTER <= second.start
+        && is_same_flight(evidence, first, second);
     let has_stopped = evidence.faults(Feature::stops_a_replica, storing, 0).any(|it| it.process == Some(first.process));
 
     // Redis does not tell a leader that a replica has stopped following, which looks like a replica that cannot read streams.
@@ -242,7 +260,13 @@ fn out_of_reach(evidence: &Evidence<'_>, first: &Execution, second: &Execution) 
         (LateJoin, is_streaming && (second.start >= first.start + joinable || !is_read())),
         (LateWrite, has_settled),
         (LostLeader, has_stopped && (is_apart || is_streaming)),
-        (Outage, is_apart && is_cut_off),
+        (
+            Outage,
+            is_apart && is_cut_off
+                || has_lost_lease
+                || has_returned
+                || first.ended_at() <= second.start && is_first_after_loss(),
+        ),
         // These have no lease, so their results stay with the requests that were waiting on their replica.
         (Timeout, (is_apart || is_streaming) && evidence.follows_timeout(first)),
         (LastRound, (is_apart || is_streaming) && is_last_round(evidence, first) && lacks_lease(evidence, first)),
@@ -252,9 +276,16 @@ fn out_of_reach(evidence: &Evidence<'_>, first: &Execution, second: &Execution) 
     excuses.into_iter().find_map(|(excuse, applies)| applies.then_some(excuse))
 }
 
-/// Returns whether the request of an execution has waited for two others in vain, and cannot afford a third that may fail elsewhere.
+/// Returns whether a request on the replica of an execution has waited for two others in vain, and cannot afford a third that may fail elsewhere.
 fn is_last_round(evidence: &Evidence<'_>, execution: &Execution) -> bool {
-    let arrival = evidence.caller(execution).start;
+    let here = evidence.requests(execution.page).iter().filter(|it| it.process == execution.process);
+    let waiting = here.filter(|it| it.waiting().contains(&execution.start));
+    let arrival = waiting.map(|it| it.start).fold(evidence.caller(execution).start, Ms::min);
+    arrival + BRIEF <= execution.start && outlasted_flights(evidence, arrival, execution) >= 2
+}
+
+/// Returns the number of flights that can have ended between the arrival of a request and an execution.
+fn outlasted_flights(evidence: &Evidence<'_>, arrival: Ms, execution: &Execution) -> usize {
     let is_outlasted = |other: &&&Execution| {
         let is_over = other.stalled_at.unwrap_or(other.ended_at()).min(result_at(other)) <= execution.start
             || is_written(evidence, other, execution);
@@ -262,7 +293,7 @@ fn is_last_round(evidence: &Evidence<'_>, execution: &Execution) -> bool {
     };
     let outlasted = evidence.executions(execution.page).iter().filter(is_outlasted).count();
     let faults = evidence.faults(loses_leaders, arrival..execution.start, NOTICE);
-    arrival + BRIEF <= execution.start && outlasted + faults.count() >= 2
+    outlasted + faults.count()
 }
 
 fn loses_leaders(fault: Feature) -> bool {
@@ -295,26 +326,12 @@ fn one_more(evidence: &Evidence<'_>, rivals: &[&Execution], second: &Execution) 
 
     // The page counts as failing until an execution has succeeded, and the other replicas have learned of that.
     let executions = evidence.executions(second.page).iter();
-    // Only the holder of the lease can tell them, which is the oldest one that runs or is queued.
     let running = executions.clone().filter(|it| it.ended_at() >= between.start);
     let leased = running.map(|it| it.start).fold(between.start, Ms::min);
-    let holds_lease = |it: &Execution| {
-        let span = began(evidence, it)..it.start;
-        let is_rival = |other: &&Request| {
-            let has_followed = evidence.source(other).is_some_and(|source| ptr::eq(source, it));
-            other.process != it.process
-                && evidence.needs_permit(other)
-                && overlap(&other.waiting(), &span)
-                && !has_followed
-        };
-        let is_older =
-            |other: &&Execution| other.process != it.process && other.start < it.start && span.start < other.ended_at();
-        !executions.clone().any(is_older) && !evidence.requests(it.page).iter().any(is_rival)
-    };
-    let successes =
-        executions.clone().filter(|it| it.finish() == Some(Finish::Whole) && it.ended_at() < leased && holds_lease(it));
+    let successes = executions.clone().filter(|it| it.ended_at() < leased && evidence.ends_failures(it));
     let failing = successes.map(|it| it.start).max().unwrap_or(0).min(leased.saturating_sub(NOTICE))..=second.start;
-    let has_failed = executions.filter_map(|it| it.failed_at()).any(|at| failing.contains(&at));
+    let dead_leaders = evidence.failovers(second.page).filter(|time| failing.contains(&time.start)).count();
+    let has_failed = dead_leaders >= 2 || executions.filter_map(|it| it.failed_at()).any(|at| failing.contains(&at));
 
     // Other replicas cannot tell whether a flight was still queued when their client left it.
     let running = queued_since(evidence, first)..=first.ended_at().min(second.start);
@@ -333,7 +350,7 @@ fn one_more(evidence: &Evidence<'_>, rivals: &[&Execution], second: &Execution) 
         evidence.faults(|fault| fault.disturbs_redis() || fault == Feature::Freeze, between.clone(), CATCH_UP);
     let is_at_an_edge = outages.any(|fault| between.start <= fault.span.start || fault.span.end <= between.end);
 
-    // Each write that an outage has delayed ends a flight when it arrives.
+    // Each write that an outage has delayed ends a flight when it arrives, and again when its writer retries it for lack of a reply.
     let late_writes = evidence.writes.iter().filter(|write| {
         let mut delays = evidence.outages(write.process, write.ended_at()..first.start);
         write.ended_at() <= first.start
@@ -345,10 +362,10 @@ fn one_more(evidence: &Evidence<'_>, rivals: &[&Execution], second: &Execution) 
             && evidence.window(write, first.page).is_some()
     });
 
-    let ended_flights = usize::from(is_at_an_edge) + late_writes.count();
+    let ended_flights = usize::from(is_at_an_edge) + 2 * late_writes.count();
 
     // Another failure of this kind could not be shared either, so each request in its last round runs its own work.
-    let waited = evidence.caller(second).start..=second.start;
+    let waited = began(evidence, second)..=second.start;
     let mut ends = evidence.executions(second.page).iter().filter(|it| waited.contains(&it.ended_at()));
     let has_broken = ends.any(|it| it.finish() == Some(Finish::BodyBroke));
 
@@ -358,7 +375,8 @@ fn one_more(evidence: &Evidence<'_>, rivals: &[&Execution], second: &Execution) 
     let retries = here.clone().filter(|rival| !is_left_behind(rival));
     // A leader that has vanished counts as a failure, because its request may have killed it. So does a flight that ends without a
     // result after a write, because Redis no longer tracks it.
-    let may_have_failed = evidence.has_fault(loses_leaders, between.clone(), LEASE)
+    let may_have_failed = dead_leaders > 0
+        || evidence.has_fault(loses_leaders, between.clone(), LEASE)
         || has_write(evidence, second.page, joined_flight(evidence, second)..=second.start);
 
     // A failed hedge splits a flight as a write does.
@@ -370,13 +388,13 @@ fn one_more(evidence: &Evidence<'_>, rivals: &[&Execution], second: &Execution) 
                 && others.any(|other| other.working().contains(&at) && is_same_flight(evidence, other, hedge))
         })
     });
-    let flights = 1 + usize::from(is_at_an_edge || has_failed_hedge);
+    let has_outlasted_outage =
+        evidence.faults(Feature::disturbs_redis, since..since, CATCH_UP).any(|it| it.span.end <= second.start);
+    let flights = 1 + usize::from(is_at_an_edge || has_outlasted_outage || has_failed_hedge);
 
     let excuses = [
-        (
-            LastRound,
-            is_last_round(evidence, second) && (has_broken || retries.clone().count() <= usize::from(may_have_failed)),
-        ),
+        (LastRound, has_broken && outlasted_flights(evidence, evidence.caller(second).start, second) >= 2),
+        (LastRound, is_last_round(evidence, second) && retries.clone().count() <= usize::from(may_have_failed)),
         (FailedWork, has_failed && retries.filter(|it| it.ended_at() > second.start).count() < RETRIES * flights),
         (Timeout, is_after_timeout),
         (SlowLeader, rivals.len() == 1 && is_given_up && second.start <= first.ended_at() + evidence.round_trips()),
