@@ -33,6 +33,8 @@ pub(super) struct Queue<T> {
     is_retry: bool,
     /// The caller whose work refreshes a value. It has its answer, and is no longer among the waiters.
     refresher: Option<(CallerId, Box<Waiter<T>>)>,
+    /// The end of its `wait_timeout`. Callers that come and go must not extend it, because other replicas may wait for the refresh.
+    refresh_deadline: Option<Instant>,
 }
 
 /// What queued work waits for.
@@ -57,7 +59,13 @@ struct AwaitedRefresh {
 
 impl<T> Queue<T> {
     pub(super) fn new() -> Box<Self> {
-        Box::new(Self { step: Step::Permit, admission: Admission::default(), is_retry: false, refresher: None })
+        Box::new(Self {
+            step: Step::Permit,
+            admission: Admission::default(),
+            is_retry: false,
+            refresher: None,
+            refresh_deadline: None,
+        })
     }
 
     /// Lets work wait for a permit, and with `recalls` for a look at the cache for outages before that.
@@ -88,7 +96,9 @@ impl<T> Queue<T> {
     /// Keeps the work of the queued caller if it is among those that are answered, because it still has to refresh their value.
     pub(super) fn keep_refresher(&mut self, queued: CallerId, answered: &mut Answered<T>) {
         if let Some((_, waiter)) = answered.waiters.iter_mut().find(|(caller, _)| *caller == queued) {
-            self.refresher = Some((queued, Box::new(waiter.for_refresh())));
+            let refresher = waiter.for_refresh();
+            self.refresh_deadline = refresher.terms.queueing.as_ref().and_then(|queueing| queueing.deadline);
+            self.refresher = Some((queued, Box::new(refresher)));
         }
     }
 
@@ -130,10 +140,9 @@ impl<T> Queue<T> {
         }
 
         // The caller of a refresh has its answer, so only the timeout of a waiting caller justifies exceeding the limit.
-        if let Some(refresh) = self.refresher.as_mut().and_then(|(_, waiter)| waiter.terms.queueing.as_mut())
-            && let Some(first) = state.waiters.values().next()
-        {
-            refresh.deadline = first.terms.queueing.as_ref().and_then(|queueing| queueing.deadline);
+        if let Some(refresh) = self.refresher.as_mut().and_then(|(_, waiter)| waiter.terms.queueing.as_mut()) {
+            let first = state.waiters.values().next();
+            refresh.deadline = first.map_or(self.refresh_deadline, |first| first.terms.queueing.as_ref()?.deadline);
         }
 
         let refreshes_until = state.flight.serves_stale_until().and_then(|until| flight.instant_of(until));
