@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 use tower_singleflight::{
     backend::{
-        Backend, BackendError, Completed, ErrorKind, Fence, Notice, Owner, Purge, Reason, Tag, Uncacheable,
+        Backend, BackendError, Begun, Completed, ErrorKind, Fence, Notice, Owner, Purge, Reason, Tag, Uncacheable,
         contract::{LockName, LockReplica},
     },
     protocol::lock::{Grant, Release},
@@ -13,7 +13,7 @@ use tower_singleflight::{
 
 use crate::support::{
     Server,
-    calls::{LONG, PATIENCE, begin, follow, hit, key, lead, next_notice, noise, record},
+    calls::{LONG, PATIENCE, begin, key, next_notice, noise, record},
     cluster::Cluster,
     locks::{ask as alone, back, waiting},
     patient,
@@ -27,19 +27,20 @@ async fn limited(server: &Server, rights: &[String]) -> String {
     server.url().replace("redis://", &format!("redis://{}:password@", rights[2]))
 }
 
+/// Returns the first error. Any operation can fail, because it also reports a command that a background probe was denied.
 async fn all_operations(url: &str) -> Result<(), BackendError> {
     let (a, b) = (patient("shop").connect(url).await?, patient("shop").connect(url).await?);
     for (number, size) in [(1, 10), (2, 20_000), (3, 100_000)] {
         let key = key(&format!("rights {number}")).variant("one");
         a.begin(&key, begin(1)).await?;
-        let (fence, _leading) = lead(&a, &key, 1).await;
+        let Begun::Lead { fence, watch: _leading, .. } = a.begin(&key, begin(1)).await? else { panic!("a must lead") };
         b.begin(&key, begin(2)).await?;
-        let (_, mut watch) = follow(&b, &key, 2).await;
+        let Begun::Follow { mut watch, .. } = b.begin(&key, begin(2)).await? else { panic!("b must follow") };
         a.renew(&key, Owner(1), LONG).await?;
         assert_eq!(a.complete(&key, Owner(1), fence, record(noise(size), LONG)).await?, Completed::Stored);
         assert!(matches!(next_notice(&mut watch).await, Notice::Landed(..)));
         a.complete(&key, Owner(1), fence, record(noise(size), LONG)).await?;
-        assert_eq!(hit(&b, &key).await.payload.len(), size);
+        assert!(matches!(b.begin(&key, begin(4)).await?, Begun::Hit(found) if found.payload.len() == size));
         b.get(&key).await?;
         b.invalidate(&key).await?;
         b.put(&key, record(noise(size), LONG)).await?;
