@@ -301,6 +301,8 @@ fn excuse(evidence: &Evidence<'_>, request: &Request, without: &Request) -> Opti
 /// Returns whether a request has waited for a slow execution before anything showed that another one would be faster.
 fn holds_up(evidence: &Evidence<'_>, execution: &Execution, request: &Request) -> bool {
     let working = execution.working();
+    let is_slow = execution.read_at.is_some_and(|at| evidence.scenario.during(Slowdown, at).is_some());
+    let awaits_slow_query = is_slow && overlap(&working, &request.waiting());
     if let Some(stalled) = execution.stalled_at {
         // A client who waits long enough for a head receives that of the next execution.
         let has_its_head = evidence.source(request).is_some_and(|source| ptr::eq(source, execution));
@@ -310,6 +312,7 @@ fn holds_up(evidence: &Evidence<'_>, execution: &Execution, request: &Request) -
             || later.next().is_some_and(|next| next.content != execution.content);
         let has_resumed = request.head.is_some() && (request.start..request.ended_at()).contains(&stalled);
         has_its_head
+            || awaits_slow_query
             || has_resumed && is_last_chance
             || request.wait() < LEASE && overlap(&(stalled..stalled + LEASE), &request.waiting())
     } else if execution.has_hung {
@@ -320,7 +323,6 @@ fn holds_up(evidence: &Evidence<'_>, execution: &Execution, request: &Request) -
         let first = departures.filter(|at| *at > working.start).min().unwrap_or(FOREVER);
         overlap(&(working.start..working.end.min(first + NOTICE)), &request.waiting())
     } else {
-        let is_slow = execution.read_at.is_some_and(|at| evidence.scenario.during(Slowdown, at).is_some());
-        is_slow && overlap(&working, &request.waiting())
+        awaits_slow_query
     }
 }
