@@ -146,10 +146,12 @@ pub enum Input {
 }
 
 /// The failure of a begin.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Unanswered {
     /// The store may have executed the begin.
     pub may_have_run: bool,
+    /// The store has refused it, for example for lack of memory, and may still acknowledge invalidations.
+    pub is_refused: bool,
 }
 
 /// The outcome of the work.

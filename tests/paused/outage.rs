@@ -7,7 +7,7 @@ use fakes::{
     job::{Job, answers, assert_all, callers},
 };
 use support::{LONG, MS};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 use tower_singleflight::{
     Group,
     backend::ErrorKind,
@@ -81,6 +81,25 @@ async fn server_out_of_memory_delays_no_follower() {
     server.set_full(false);
     until_recovered(&groups).await;
     assert_coalesced(&server, &groups, "after").await;
+}
+
+/// Fails if a caller receives work from before an invalidation that a full Redis has acknowledged to another replica.
+#[tokio::test(start_paused = true)]
+async fn server_out_of_memory_shares_no_outdated_work() {
+    let server = Server::start();
+    let groups = replicas(&server, 2, |group| group).await;
+    server.set_full(true);
+    let job = Job::held();
+    let early = callers(&groups[0], 5, "key", &job);
+    job.started(1).await;
+
+    groups[1].invalidate("key").await.unwrap();
+    let late = callers(&groups[0], 5, "key", &job);
+    sleep(MOMENT).await;
+    job.release();
+    assert_all(&answers(early).await, &job.value(1));
+    assert_all(&answers(late).await, &job.value(2));
+    assert_eq!(job.runs(), 2);
 }
 
 /// Fails if callers wait for a server that is unavailable, in the first round or later.

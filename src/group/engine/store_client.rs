@@ -209,7 +209,7 @@ impl<T: Send + 'static> StoreClient<T> {
         Box::pin(async move {
             let has_read = miss.is_some();
             if !request.may_be_sent(miss).await {
-                return request.unanswered(false);
+                return request.unanswered(Unanswered::default());
             }
             let sent = request.backend.ledger().log.last();
             if let Some(reply) = request.read_instead(has_read, spares_stale, sent).await {
@@ -246,7 +246,7 @@ impl<T: Send + 'static> StoreClient<T> {
                     None => return begin.await,
                 },
                 Ok(None) => return begin.await,
-                Err(_) => (Err(Unanswered { may_have_run: false }), None, None),
+                Err(_) => (Err(Unanswered::default()), None, None),
             };
             StoreReply::Begun { attempt, begun, value, watch }
         })
@@ -440,8 +440,8 @@ struct BeginRequest<T> {
 }
 
 impl<T: 'static> BeginRequest<T> {
-    fn unanswered(&self, may_have_run: bool) -> StoreReply<T> {
-        StoreReply::Begun { attempt: self.attempt, begun: Err(Unanswered { may_have_run }), value: None, watch: None }
+    fn unanswered(&self, failure: Unanswered) -> StoreReply<T> {
+        StoreReply::Begun { attempt: self.attempt, begun: Err(failure), value: None, watch: None }
     }
 
     /// Returns `false` if the caller's own read is still unanswered, or if a failed write of the key cannot be sent first.
@@ -499,7 +499,11 @@ impl<T: 'static> BeginRequest<T> {
                     },
                     |armed| watch = Some(armed),
                 ),
-                Err(error) => return self.unanswered(has_led || error.may_have_run()),
+                Err(error) => {
+                    let may_have_run = has_led || error.may_have_run();
+                    return self
+                        .unanswered(Unanswered { may_have_run, is_refused: error.kind() == ErrorKind::Refused });
+                }
             };
 
             // A notice names no flight, so one for the last flight would end this one too, and waste its execution. Another begin returns
@@ -516,7 +520,7 @@ impl<T: 'static> BeginRequest<T> {
                 && !matches!(begun, Begun::Lead { .. })
             {
                 if !flush_purges(backend).await {
-                    return self.unanswered(false);
+                    return self.unanswered(Unanswered::default());
                 }
                 sent = backend.ledger().log.last();
                 continue;
@@ -526,7 +530,7 @@ impl<T: 'static> BeginRequest<T> {
                 // The record cannot be decoded, and would be returned until it expires. Invalidate it once.
                 Begun::Hit(_) | Begun::Stale(_) if value.is_none() => {
                     if mem::replace(&mut has_invalidated, true) || backend.invalidate(key).await.is_err() {
-                        return self.unanswered(false);
+                        return self.unanswered(Unanswered::default());
                     }
                     continue;
                 }

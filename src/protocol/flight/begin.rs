@@ -36,6 +36,7 @@ impl Flight {
     }
 
     fn send_begin(&mut self, now: Instant, until: Instant, followed: Option<Followed>) {
+        self.is_refused = false;
         if let Some((attempt, sent)) = self.abandoned.take() {
             self.phase = Phase::Beginning { attempt, sent, since: now, until, followed };
             return;
@@ -68,7 +69,8 @@ impl Flight {
             self.spent += now.since(since);
         }
 
-        if begun.is_ok() {
+        self.is_refused = begun.is_err_and(|failure| failure.is_refused);
+        if begun.is_ok() || self.is_refused {
             self.saw_record = None;
         }
 
@@ -123,7 +125,7 @@ impl Flight {
                 }
                 self.lead_uncoordinated(now, Uncoordinated::Poisoned);
             }
-            Err(Unanswered { may_have_run }) => {
+            Err(Unanswered { may_have_run, .. }) => {
                 if may_have_run {
                     self.outputs.push_back(Output::GiveBack { attempt });
                 }
@@ -163,7 +165,7 @@ impl Flight {
 
     /// Ends an early refresh without work: the record was replaced or deleted, or another replica refreshes it.
     fn skip_refresh(&mut self, attempt: Attempt, begun: &Result<Begun, Unanswered>) {
-        if let Ok(Begun::Lead { .. }) | Err(Unanswered { may_have_run: true }) = begun {
+        if let Ok(Begun::Lead { .. }) | Err(Unanswered { may_have_run: true, .. }) = begun {
             self.outputs.push_back(Output::GiveBack { attempt });
         }
         self.answer_all(CallerAnswer::NotShared);
@@ -180,7 +182,7 @@ impl Flight {
     /// the two would go unnoticed.
     fn begun_late(&mut self, attempt: Attempt, begun: &Result<Begun, Unanswered>) {
         let is_abandoned = self.abandoned.take_if(|(abandoned, _)| *abandoned == attempt).is_some();
-        if is_abandoned && matches!(begun, Ok(Begun::Lead { .. }) | Err(Unanswered { may_have_run: true })) {
+        if is_abandoned && matches!(begun, Ok(Begun::Lead { .. }) | Err(Unanswered { may_have_run: true, .. })) {
             self.outputs.push_back(Output::GiveBack { attempt });
         }
     }

@@ -81,7 +81,7 @@ impl Flight {
         let confirmed = self.confirmed;
         let Phase::Leading(leading) = &mut self.phase else { return };
         let lease = core::mem::replace(&mut leading.lease, Err(Uncoordinated::Superseded));
-        if lease == Err(Uncoordinated::Unavailable) {
+        if lease.is_err() && leading.confirmation == Confirmation::Waived {
             leading.before_start = joins;
         }
         leading.confirmation = Confirmation::Deferred;
@@ -102,7 +102,9 @@ impl Flight {
     /// Sends callers to another flight who would wait for a body in vain, because nothing can confirm them for work without a lease.
     pub(super) fn release_late(&mut self) {
         let Phase::Leading(Leading {
-            lease: Err(Uncoordinated::Poisoned | Uncoordinated::WaitTimeout), announced, ..
+            lease: Err(Uncoordinated::Poisoned | Uncoordinated::WaitTimeout | Uncoordinated::Unavailable),
+            announced,
+            ..
         }) = &self.phase
         else {
             return;

@@ -86,7 +86,8 @@ impl Flight {
             Others::Released => self.release_others(&runners),
         }
 
-        let is_cut_off = lease == Err(Uncoordinated::Unavailable);
+        // A full store refuses leases but acknowledges writes, so later callers must not receive the result of this work.
+        let is_waived = lease == Err(Uncoordinated::Unavailable) && !self.is_refused;
         self.phase = Phase::Leading(Leading {
             lease,
             runners,
@@ -95,7 +96,7 @@ impl Flight {
             only_fails: true,
             started: now,
             before_start: if lease.is_ok() { 0 } else { self.joins },
-            confirmation: if is_cut_off { Confirmation::Waived } else { Confirmation::Deferred },
+            confirmation: if is_waived { Confirmation::Waived } else { Confirmation::Deferred },
             others,
             overdue_at: now.after(self.timing.max_work),
             overdue: BTreeSet::new(),

@@ -58,6 +58,8 @@ pub struct Flight {
     attempts: Attempt,
     /// A begin that no caller waits for, and that is still unanswered.
     abandoned: Option<(Attempt, Instant)>,
+    /// The store has refused the last begin.
+    is_refused: bool,
     /// The greatest fence that the present callers have followed.
     followed: Fence,
     /// The fence of a superseded flight for which all callers are confirmed, or [`Fence::NONE`].
@@ -96,6 +98,7 @@ impl Flight {
             phase: Phase::Idle,
             attempts: 0,
             abandoned: None,
+            is_refused: false,
             followed: Fence::NONE,
             superseded: Fence::NONE,
             handover: None,

@@ -166,6 +166,7 @@ impl Driver<'_> {
         let Response { to, mut input, is_given_up, has_no_failures, found } = response;
         let Some(holder) = self.world.holder(to) else { return Ok(()) };
         holder.is_cut_off |= self.setup.invalidates()
+            && !matches!(input, Input::Begun(_, Err(failure)) if failure.is_refused)
             && matches!(input, Input::Begun(_, Err(_)) | Input::Renewed(.., None) | Input::Completed(_, None));
         let Input::Begun(_, begun) = &mut input else { return self.handle(to, input) };
         // The notices that arrived since the begin was sent. They reach the flight only if it leads or follows.

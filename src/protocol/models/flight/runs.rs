@@ -200,6 +200,11 @@ configurations! {
         faults: &[(&[Fault::Leave], 1), (&[Fault::Invalidate], 1)],
         ..HEDGED
     } => [HedgedHere Rejoined];
+    invalidated_in_a_full_store: Setup {
+        faults: &[(&[Fault::Full], 2), (&[Fault::Invalidate], 1)],
+        horizon: 1,
+        ..CALM
+    } => [Joined Uncoordinated];
     hedged_without_store: Setup {
         callers: &[(0, false); 3],
         faults: &[(&[Fault::Leave], 1), (&[Fault::Refuse], 1)],

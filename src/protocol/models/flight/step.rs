@@ -194,6 +194,11 @@ fn faults(world: &World, kind: Fault, overdue: bool, actions: &mut Vec<Action>) 
             let requests = world.requests.0.iter().enumerate().filter(|(_, request)| !request.orphan);
             actions.extend(requests.map(|(number, _)| fault(number)));
         }
+        Fault::Full => {
+            let is_begin = |request: &Request| !request.orphan && matches!(request.op, Op::Begin { .. });
+            let begins = world.requests.0.iter().enumerate().filter(|(_, request)| is_begin(request));
+            actions.extend(begins.map(|(number, _)| fault(number)));
+        }
         Fault::LoseNotice | Fault::CopyNotice => actions.extend((0..world.messages.0.len()).map(fault)),
         Fault::Crash => {
             let living = (0..2).filter(|at| !world.replicas[*at].holders.is_empty());
@@ -273,13 +278,13 @@ fn spend(world: &mut World, setup: &Setup, kind: Fault) {
 
 fn suffer(world: &mut World, setup: &Setup, kind: Fault, number: usize) -> Result<(), Broken> {
     match kind {
-        Fault::Refuse | Fault::Lose => {
+        Fault::Refuse | Fault::Full | Fault::Lose => {
             let request = world.requests.0.remove(number);
-            world.responses.push(no_answer(&request, kind == Fault::Lose));
+            world.responses.push(no_answer(&request, kind));
         }
         Fault::GiveUp => {
             let request = world.requests.0.remove(number);
-            world.responses.push(no_answer(&request, true));
+            world.responses.push(no_answer(&request, kind));
             world.requests.push(Request { orphan: true, ..request });
         }
         Fault::LoseNotice => {
@@ -304,9 +309,12 @@ fn suffer(world: &mut World, setup: &Setup, kind: Fault, number: usize) -> Resul
 }
 
 /// Returns the input of a flight whose request has no answer.
-fn no_answer(request: &Request, may_have_run: bool) -> Response {
+fn no_answer(request: &Request, fault: Fault) -> Response {
+    let may_have_run = matches!(fault, Fault::Lose | Fault::GiveUp);
     let input = match request.op {
-        Op::Begin { attempt, .. } => Input::Begun(attempt, Err(Unanswered { may_have_run })),
+        Op::Begin { attempt, .. } => {
+            Input::Begun(attempt, Err(Unanswered { may_have_run, is_refused: fault == Fault::Full }))
+        }
         Op::Renew { attempt, asked } => Input::Renewed(attempt, asked, None),
         Op::HandOver { attempt, .. } => Input::Awaited(attempt, None),
         Op::Complete { attempt, .. } => Input::Completed(attempt, None),

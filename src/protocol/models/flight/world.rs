@@ -39,6 +39,8 @@ pub(super) const BEFORE: CallerId = 99;
 pub(super) enum Fault {
     /// A request is lost, and its sender knows that it did not run.
     Refuse,
+    /// The store has no memory for a begin, and still accepts invalidations.
+    Full,
     /// A request is lost, and its sender does not know whether it ran.
     Lose,
     /// The sender stops waiting for an answer. The request may still arrive.

@@ -233,6 +233,10 @@ fn out_of_reach(evidence: &Evidence<'_>, first: &Execution, second: &Execution) 
     let has_returned = evidence.outages(first.process, first.start..first.start).any(|it| it.span.end <= second.start)
         && first.start + HEDGE_AFTER <= second.start
         && is_same_flight(evidence, first, second);
+    // A full Redis acknowledges writes, and nothing tells work without a lease about them, so later requests cannot join its body.
+    let is_closed = has_head
+        && first.start <= evidence.caller(second).start
+        && evidence.has_fault(|fault| fault == Feature::RedisFull, first.start..first.start, NOTICE);
     let has_stopped = evidence.faults(Feature::stops_a_replica, storing, 0).any(|it| it.process == Some(first.process));
 
     // Redis does not tell a leader that a replica has stopped following, which looks like a replica that cannot read streams.
@@ -265,6 +269,7 @@ fn out_of_reach(evidence: &Evidence<'_>, first: &Execution, second: &Execution) 
             is_apart && is_cut_off
                 || has_lost_lease
                 || has_returned
+                || is_closed
                 || first.ended_at() <= second.start && is_first_after_loss(),
         ),
         // These have no lease, so their results stay with the requests that were waiting on their replica.

@@ -1,12 +1,12 @@
 //! Guarantee 1: no request receives a response that is not its own, that has expired, or that a write has outdated.
 
-use std::iter::successors;
+use std::{iter::successors, ops::Range};
 
 use super::{BUDGET, CATCH_UP, Evidence, Excuse::*, LEASE, QUEUED, Symptom, Violation, excuse::when};
 use crate::{
     clock::{Ms, Time},
     feature::{Feature, Feature::*},
-    history::{Change, End, Execution, FOREVER, Finish, Request},
+    history::{Change, End, Execution, FOREVER, Fault, Finish, Request},
     page::Page,
     scenario::UNREPLICATED,
     traffic::Commit,
@@ -152,9 +152,15 @@ impl Answer<'_> {
         let processes = [write.process, request.process];
         let caught_up = self.caught_up(&processes, sending.start, sending.end + when(is_undone, UNREPLICATED));
         // Work that has lost its lease, or never had one, learns of no write.
-        let lacks_lease = evidence.is_cut_off(execution.process, execution.start..sending.end);
+        let lacks_lease = self.outages(execution.process, execution.start..sending.end).next().is_some();
         let joinable = execution.ended_at().min(execution.working().end + LEASE) + evidence.round_trips();
         caught_up.min(self.last_copy()).max(when(lacks_lease, joinable))
+    }
+
+    /// Returns the faults that can hide a write from a process. A full Redis accepts writes, but they do not reach an outage cache.
+    fn outages(&self, process: usize, span: Range<Ms>) -> impl Iterator<Item = &Fault> {
+        let has_copies = self.evidence.scenario.has(OutageCache);
+        self.evidence.outages(process, span).filter(move |fault| fault.feature != RedisFull || has_copies)
     }
 
     /// Returns when the local copy of the response ends, if the request has had no way to Redis.
@@ -188,7 +194,7 @@ impl Answer<'_> {
     /// each other leave no time for that, and count as one.
     fn caught_up(&self, processes: &[usize], from: Ms, to: Ms) -> Ms {
         let end = |to: Ms| {
-            let outages = processes.iter().flat_map(|process| self.evidence.outages(*process, from..to));
+            let outages = processes.iter().flat_map(|process| self.outages(*process, from..to));
             outages.map(|fault| fault.span.end + CATCH_UP).max()
         };
         successors(end(to), |last| end(*last).filter(|later| later > last)).last().unwrap_or(0)
