@@ -15,7 +15,7 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 use tower::ServiceExt;
-use tower_singleflight::{RecentWrite, SingleflightLayer};
+use tower_singleflight::{Limits, RecentWrite, SingleflightLayer};
 
 use crate::rig::{Endpoint, MOMENT, RECOVERY, Server, group, takes};
 
@@ -299,6 +299,25 @@ async fn hedge_needs_a_free_permit() {
             fleet.give_up(0).await;
             assert_eq!(fleet.get(retried_on, 0, SECOND).await.unwrap().as_deref(), expected);
         }
+    }
+}
+
+/// Fails if abandoned work is cancelled because a hedge or a retry beside it has ended. Its query would run on without a permit.
+#[tokio::test(start_paused = true)]
+async fn abandoned_work_keeps_its_permit_after_another_execution_has_ended() {
+    let cases: [(&[Duration], &[usize]); 2] =
+        [(&[HANGS, SECOND], &[1, 1]), (&[FAILS, FAILS, HANGS, FAILS, SECOND], &[4])];
+    for (times, bursts) in cases {
+        let server = Server::start();
+        let fleet =
+            Fleet::new(&server, times, |layer| layer.max_executions(2).limits(Limits::new().max_detached(0))).await;
+        for &clients in bursts {
+            answers((0..clients).map(|_| fleet.get(0, 0, 2 * SECOND)).collect::<Vec<_>>()).await;
+            sleep(MOMENT).await;
+        }
+
+        let pages = answers([1, 2].map(|page| fleet.get(0, page, 3 * SECOND / 2))).await;
+        assert_eq!(pages.iter().flatten().count(), 1, "{times:?}");
     }
 }
 

@@ -28,7 +28,7 @@ use crate::{
             in_caller::{InCaller, TaskResult},
             local_flight::{FlightState, LocalFlight},
             outage::{Copies, FlightCopies},
-            permit_slot::{PermitGuard, PermitSlot},
+            permit_slot::PermitGuard,
             store_client::StoreReply,
             table::TableFlight,
             waiter::Waiter,
@@ -77,8 +77,6 @@ pub(in crate::group::engine) struct Worker<T> {
     max_detached: usize,
     /// Its `kept_detached`.
     kept_detached: usize,
-    /// The permit of the work that has started last.
-    permit: Option<Arc<PermitSlot>>,
 }
 
 /// A stored value from which the work may start.
@@ -111,7 +109,6 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
             reserved: None,
             max_detached: 0,
             kept_detached: 0,
-            permit: None,
         }
     }
 
@@ -310,7 +307,7 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
         let is_inline = is_brief && !self.has_waited && led.is_empty() && !refreshes;
         let name = Some(flight.monitor.name());
         let guard = permit.map(|(permit, max_work)| (PermitGuard::new(permit, name, &mut led.slot), max_work));
-        self.permit = guard.as_ref().and(led.slot.clone());
+        let permit = guard.as_ref().and(led.slot.clone());
         // The database may be slow for everyone, and then the clients of abandoned work are about to retry too.
         if !refreshes && hedge_turn.is_none() {
             flight.table.evict_surplus();
@@ -346,6 +343,7 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
             uncoordinated,
             marks,
             announces,
+            permit,
             may_be_awaited: false,
         });
         if uncoordinated.is_some() && flight.table.uncacheable.contains(flight.key.digest()) {
@@ -507,8 +505,7 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
             Some(Detachment::Refresh) => &flight.table.refreshing,
         };
 
-        // Cancelling would return the permit while the query runs on. `max_executions` bounds such work.
-        let has_permit = self.permit.as_ref().is_some_and(|permit| permit.is_bounded());
+        let has_permit = self.executions.iter().any(Execution::has_permit);
         let is_abandoned = detachment == Some(Detachment::Abandoned);
         let limit = if has_permit && is_abandoned { usize::MAX } else { self.max_detached };
         self.detached = self.reserved.take().or_else(|| budget.take(limit));
