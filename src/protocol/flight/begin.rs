@@ -84,7 +84,8 @@ impl Flight {
                 self.confirmed = self.asked;
                 let lease = self.lease(attempt, fence, failures, sent);
                 let others = match previous.filter(RecordInfo::is_usable) {
-                    Some(record) => Others::Stale(now.after(record.usable_for())),
+                    // The record has aged since the store read it.
+                    Some(record) => Others::Stale(sent.after(record.usable_for())),
                     None if is_uncacheable => Others::Released,
                     None => Others::Wait,
                 };
