@@ -62,7 +62,7 @@ const LOOK: Duration = Duration::from_secs(1);
 pub(super) enum Following {
     /// They only receive a complete recording.
     Never,
-    /// When it exceeds a limit of the cache, or has taken [`FOLLOW_AFTER`].
+    /// When it exceeds a limit of the cache, has taken [`FOLLOW_AFTER`], or is purged.
     Soon,
     Immediately,
     /// When its gRPC status has shown that they may.
@@ -112,6 +112,18 @@ impl LeaderStart {
             Lifetimes { fresh: freshness.fresh_for(), stale: freshness.stale_for(), keep: context.kept_for(freshness) };
         let fresh = self.window.fresh_time(&context.engine.ledger, response.tags(), lifetimes, self.started);
         fresh.is_provisional.then_some(fresh.length)
+    }
+
+    /// Returns whether a write has removed or expired the response, so that a request that joins now would wait in vain.
+    fn is_purged(&self, context: &Context, response: &StoredResponse) -> bool {
+        let tags = self.window.tags(response.tags().to_vec());
+        self.window.judge(&context.engine.ledger, &tags, &Lifetimes::default(), self.started) == Validity::Removed
+            || self.judge_join(context, &tags) == Validity::Removed
+    }
+
+    fn judge_join(&self, context: &Context, tags: &Tags) -> Validity {
+        let ledger = &context.engine.ledger;
+        ledger.judge(Subject::Result(tags, self.window.provenance()), Use::Join(ledger.stamp(), None))
     }
 }
 
@@ -176,7 +188,18 @@ pub(super) async fn share_body(
     let since = Instant::now();
     let ended = match (ended, following) {
         (None, Following::Never | Following::AfterStatus) => Some(recording.finish().await),
-        (None, Following::Soon) => timeout(FOLLOW_AFTER, recording.finish()).await.ok(),
+        (None, Following::Soon) => {
+            // After a purge, later requests wait in vain until the flight ends.
+            let purged = async {
+                storing.context.engine.ledger.until(|| start.is_purged(storing.context, head)).await;
+                sleep(LAST_CHANCE).await;
+            };
+            tokio::select! {
+                biased;
+                recorded = timeout(FOLLOW_AFTER, recording.finish()) => recorded.ok(),
+                () = purged => None,
+            }
+        }
         (ended, _) => ended,
     };
     let mut ended = match ended {
@@ -289,19 +312,13 @@ impl Broadcast<'_> {
         self.start.window.judge(&self.context.engine.ledger, &self.tags(), &lifetimes, self.start.started)
     }
 
-    /// Returns whether a write has removed or expired the body, so that a request that joins now would wait in vain.
     fn is_purged(&self) -> bool {
-        self.judge(Duration::ZERO) == Validity::Removed || self.judge_join() == Validity::Removed
+        self.start.is_purged(self.context, self.head)
     }
 
     /// Returns whether no write concerns a request that joins now.
     fn is_current(&self) -> bool {
-        self.judge_join() == Validity::Current
-    }
-
-    fn judge_join(&self) -> Validity {
-        let ledger = &self.context.engine.ledger;
-        ledger.judge(Subject::Result(&self.tags(), self.start.window.provenance()), Use::Join(ledger.stamp(), None))
+        self.start.judge_join(self.context, &self.tags()) == Validity::Current
     }
 
     /// Waits until it is time to offer the body again: after `pause`, or after a purge, for which later requests must not wait.
