@@ -189,6 +189,25 @@ async fn goodput_stays_near_the_capacity_under_overload() {
     }
 }
 
+/// Fails if each replica sees too few clients to notice the overload, or claims permits for clients who have waited too long.
+#[tokio::test(start_paused = true)]
+async fn goodput_stays_near_the_capacity_with_few_clients_per_replica() {
+    let capacity = CAPACITY / 15.0;
+    for (patience, are_hidden) in [(8, false), (10, true)] {
+        let service = Service::with_replicas(16, POOL, (0, 200), |layer| layer.max_executions(POOL));
+        let clients = Clients {
+            per_second: 2.0 * capacity,
+            during: (0, 100),
+            patience: secs(patience),
+            are_hidden,
+            replicas: 16,
+            ..COLD
+        };
+        let goodput = latencies(&service.serve(clients).await, 40..100).len() as f64 / 60.0;
+        assert!(goodput >= 0.9 * capacity, "{goodput}/s, hidden: {are_hidden}");
+    }
+}
+
 /// Fails if retries, which come back on other replicas, or clients who have left unseen, compete with new clients.
 #[tokio::test(start_paused = true)]
 async fn latency_is_normal_soon_after_an_overload() {

@@ -12,6 +12,12 @@ type Instant = time::Instant<time::Local>;
 /// A queue stands if a client has been in it for this long. It is also the time in which growth is measured, and for which a departure counts.
 pub(super) const SECOND: Duration = Duration::from_secs(1);
 
+/// A replica with little traffic sees too few departures per second. So a departure also counts until this many clients have arrived
+/// after it, for at most [`LONGEST_MEMORY`].
+const LATER_ARRIVALS: u8 = 16;
+
+const LONGEST_MEMORY: Duration = Duration::from_secs(10);
+
 /// Clients give up if more than one of this many leaves. Fewer are ordinary disconnects.
 const ONE_OF: u64 = 8;
 
@@ -46,10 +52,12 @@ pub(super) struct Overload {
     is_lasting: bool,
 }
 
-/// Clients that have left, each within a second of the one before.
+/// Clients that have left, each while the one before still counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Departures {
     last: Instant,
+    /// The clients that have arrived since, up to [`LATER_ARRIVALS`].
+    arrivals: u8,
     /// The position of the last one among all arrivals.
     position: u64,
     /// Rises by [`ONE_OF`] with each of them, and falls by one with each client who has arrived between two of them.
@@ -80,7 +88,7 @@ struct Growth {
 impl Overload {
     /// Notes that the client with this position among all arrivals has left, after it has `waited`.
     pub(super) fn note_departure(&mut self, now: Instant, position: u64, waited: Duration) {
-        let first = Departures { last: now, position, losses: 0, are_many: false, patience: waited };
+        let first = Departures { last: now, arrivals: 0, position, losses: 0, are_many: false, patience: waited };
         let before = self.departures(now).unwrap_or(first);
 
         let losses = before.losses.saturating_sub(position.abs_diff(before.position)) + ONE_OF;
@@ -90,6 +98,12 @@ impl Overload {
 
         if let Some(growth) = &mut self.growth {
             growth.lost += u64::from(are_many);
+        }
+    }
+
+    pub(super) fn note_arrival(&mut self) {
+        if let Some(departures) = &mut self.departures {
+            departures.arrivals = (departures.arrivals + 1).min(LATER_ARRIVALS);
         }
     }
 
@@ -104,8 +118,8 @@ impl Overload {
     pub(super) fn note_length(&mut self, now: Instant, waiting: Waiting, others: Others) {
         let Waiting { clients, has_old_client, has_many_hot_keys } = waiting;
         // Until then, new clients would wait behind a backlog that a proxy may have hidden the departures of.
-        if clients == 0 && self.departures(now).is_none() {
-            *self = Self::default();
+        if clients == 0 && self.departures.is_none_or(|departures| now.since(departures.last) >= SECOND) {
+            *self = Self { departures: self.departures(now), ..Self::default() };
             return;
         }
 
@@ -158,6 +172,8 @@ impl Overload {
     }
 
     fn departures(&self, now: Instant) -> Option<Departures> {
-        self.departures.filter(|departures| now.since(departures.last) < SECOND)
+        self.departures.filter(|departures| {
+            now.since(departures.last) < if departures.arrivals < LATER_ARRIVALS { LONGEST_MEMORY } else { SECOND }
+        })
     }
 }

@@ -109,7 +109,8 @@ impl Queue {
     ///
     /// Retries, and clients that are set back, yield to the clients of other replicas too, unless that starves them.
     pub(super) fn claims(&self, now: Instant) -> impl Iterator<Item = (Priority, Instant)> {
-        let is_starved = self.last_start.is_none_or(|start| now.since(start) >= SECOND);
+        // A permit per second for each of many replicas could be the whole capacity of the database.
+        let is_starved = self.last_start.is_none_or(|start| now.since(start).as_secs() >= self.others.replicas.max(1));
         let is_lasting = self.overload.is_lasting();
         let mut urgent = self.by_demand.iter().take_while(move |(demand, _)| !is_lasting || demand.lane != Lane::Retry);
 
@@ -134,6 +135,7 @@ impl Queue {
 
     pub(super) fn push(&mut self, now: Instant, priority: Priority, lane: Lane, arrival: Instant) -> Ticket {
         self.note_length(now);
+        self.overload.note_arrival();
         self.tickets += 1;
         let ticket = Ticket(self.tickets);
         let demand = Demand { lane, callers: 1, latest: arrival };
@@ -164,7 +166,7 @@ impl Queue {
     /// Notes that a client has given up on the work with this ticket, whether that is queued or running.
     pub(super) fn note_departure(&mut self, now: Instant, ticket: Ticket, waited: Duration) {
         // Without a queue, no order could have served it.
-        if self.clients > 0 {
+        if self.clients > 0 || self.others.queued > 0 {
             self.overload.note_departure(now, ticket.0, waited);
             self.unserved = Some((self.unserved.map_or(now, |(first, _)| first), now));
         }
@@ -174,6 +176,9 @@ impl Queue {
     pub(super) fn note_others(&mut self, now: Instant, others: Others) {
         self.others = others;
         self.note_length(now);
+
+        // Otherwise these clients would claim permits that other replicas have a better use for.
+        while self.in_time.first().copied().is_some_and(|(_, oldest)| self.set_back_if_late(now, oldest)) {}
     }
 
     /// Removes the waiter that receives the next permit.
@@ -197,20 +202,26 @@ impl Queue {
 
     /// Returns the next client that can still have its answer in time. Those before it are set back behind all such clients.
     fn next_in_time(&mut self, now: Instant) -> Option<Ticket> {
-        let too_long = self.overload.too_long(now).unwrap_or(Duration::MAX);
         loop {
             let ticket = match self.overtaker(now) {
                 Some(ticket) => return Some(ticket),
                 None if self.overload.is_lasting() => self.most_wanted()?,
                 None => self.in_time.first()?.1,
             };
-            let Waiter { arrival, demand, .. } = self.waiters[&ticket];
-            if now.since(demand.latest) < too_long {
+            if !self.set_back_if_late(now, ticket) {
                 return Some(ticket);
             }
+        }
+    }
+
+    fn set_back_if_late(&mut self, now: Instant, ticket: Ticket) -> bool {
+        let Waiter { arrival, demand, .. } = self.waiters[&ticket];
+        let is_late = self.overload.too_long(now).is_some_and(|too_long| now.since(demand.latest) >= too_long);
+        if is_late {
             self.in_time.remove(&(arrival, ticket));
             self.by_demand.remove(&(demand, ticket));
         }
+        is_late
     }
 
     /// Returns a hot key that has waited for a second among many cold ones, before there is evidence of a lasting overload.
