@@ -382,17 +382,19 @@ impl<T: Send + 'static> StoreClient<T> {
     }
 
     /// Stores a value. If that is impossible, other replicas run their own work.
+    ///
+    /// Without `lifetimes`, the flight ends without its result.
     pub(super) fn complete(
         &self,
         attempt: Attempt,
         fence: Fence,
         ended: &Ended<T>,
-        lifetimes: Lifetimes,
+        lifetimes: Option<Lifetimes>,
     ) -> StoreFuture<T> {
         let backend = self.backend.clone();
         let key = self.key.clone();
         let owner = self.owner(attempt);
-        let record = self.record(ended, lifetimes);
+        let record = lifetimes.and_then(|lifetimes| self.record(ended, lifetimes));
         let first_lease = self.timing.first_lease;
         let is_error = ended.error.is_some();
         Box::pin(async move {
@@ -408,7 +410,7 @@ impl<T: Send + 'static> StoreClient<T> {
                     }
                 },
                 // An error cannot be sent to other replicas, so the next one runs its own work.
-                None if is_error => Reason::Abandon,
+                None if is_error || lifetimes.is_none() => Reason::Abandon,
                 None => Reason::Uncacheable(UNENCODABLE),
             };
 

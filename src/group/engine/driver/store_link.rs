@@ -15,6 +15,7 @@ use crate::{
     group::{
         answer::StoredValue,
         engine::{
+            call::CallKind,
             execution::Ended,
             local_flight::{FlightState, LocalFlight},
             patience::EXTENSION,
@@ -24,7 +25,7 @@ use crate::{
     },
     monitor::{LeaseEvent, lease},
     protocol::{
-        flight::{CallerId, Input, Output, Timing},
+        flight::{Attempt, CallerId, Input, Output, Timing},
         lease::Begun,
         time::{self, Local},
     },
@@ -36,6 +37,8 @@ const LATE_NOTICE: Duration = Duration::from_millis(500);
 /// The requests of one flight, and its watch for messages.
 pub(super) struct StoreLink<T> {
     client: StoreClient<T>,
+    /// The last attempt whose result was sent.
+    completing: Option<Attempt>,
     /// The requests that are on their way, each with its [`asks_for`](StoreCommand::asks_for).
     requests: Vec<(StoreFuture<T>, Option<CallerId>)>,
     watch: Option<Watch>,
@@ -58,7 +61,15 @@ pub(super) enum StoreEvent<T> {
 
 impl<T: Send + 'static> StoreLink<T> {
     pub(super) fn new(client: StoreClient<T>) -> Self {
-        Self { client, requests: Vec::new(), watch: None, extended_to: None, awaits_notice: false, lease_lost_at: None }
+        Self {
+            client,
+            completing: None,
+            requests: Vec::new(),
+            watch: None,
+            extended_to: None,
+            awaits_notice: false,
+            lease_lost_at: None,
+        }
     }
 
     /// Returns the client of another flight, which refreshes the record with this fence before it expires.
@@ -155,11 +166,19 @@ impl<T: Send + 'static> StoreLink<T> {
             Output::HandOver { attempt, fence } => client.hand_over(attempt, fence, ended()),
             Output::Complete { attempt, fence, for_waiters } => {
                 let lifetimes = match &ended().value {
-                    // If this is a retry, a part of the lifetime has passed.
-                    Some((_, lifetimes)) if !for_waiters => lifetimes.after(ended().at.elapsed()),
+                    Some((_, lifetimes)) if !for_waiters => *lifetimes,
                     _ => Lifetimes::default(),
                 };
-                client.complete(attempt, fence, ended(), lifetimes)
+
+                // A retry must not deliver an expired result, because callers may have begun to follow since it expired. Strict
+                // callers would rather have it than a second execution.
+                let age = ended().at.elapsed();
+                let is_retry = self.completing.replace(attempt) == Some(attempt);
+                let is_expired = is_retry
+                    && age > lifetimes.usable().saturating_add(client.timing.budget)
+                    && !ended().tags.is_job()
+                    && flight.state().waiters.values().all(|waiter| waiter.terms.kind != CallKind::Job);
+                client.complete(attempt, fence, ended(), (!is_expired).then(|| lifetimes.after(age)))
             }
             Output::Answer { .. } | Output::Work { .. } | Output::Cancel | Output::Release | Output::LeaveTable => {
                 unreachable!("these are not for the store")
