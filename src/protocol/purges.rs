@@ -250,12 +250,6 @@ impl PurgeList {
         self.everything
     }
 
-    /// Returns the purge up to which tags are forgotten.
-    #[cfg_attr(not(feature = "redis"), allow(dead_code, reason = "`Memory` has no failover"))]
-    pub fn watermark(&self) -> PurgeNumber {
-        self.watermark
-    }
-
     /// Returns whether a result with these tags was purged after its work started, or may have been in a part that this copy lacks.
     pub(super) fn is_purged(&self, tags: &Tags) -> bool {
         let is_later = |tag: &Tag| self.last_removal(*tag) > tags.last_purge;

@@ -52,6 +52,27 @@ async fn lost_removal_is_replayed_beside_an_expiry() {
     assert_eq!(outdated, []);
 }
 
+/// Fails if the only replica that remembers a lost purge keeps rejecting the new results of the others.
+#[tokio::test(start_paused = true)]
+async fn lost_purge_without_a_replay_spares_later_results() {
+    let server = Server::start();
+    let witness = group(server.connect().await).ttl(LONG);
+    assert!(!has(&witness, "key").await);
+    witness.put("key", &"old".to_owned()).await.unwrap();
+    let replicated = server.snapshot();
+    sleep(SECOND).await;
+    let proxy = server.proxy();
+    group(proxy.connect().await).purge_all().await.unwrap();
+    assert!(!has(&witness, "key").await);
+
+    proxy.refuse(true);
+    proxy.cut();
+    server.fail_over(replicated);
+    sleep(3 * SECOND).await;
+    group(server.connect().await).ttl(LONG).put("key", &"new".to_owned()).await.unwrap();
+    assert!(has(&witness, "key").await);
+}
+
 /// Fails if a refresh that has begun between the failover and the replay keeps serving the removed value until it ends.
 #[tokio::test(start_paused = true)]
 async fn replay_ends_the_refresh_of_a_removed_value() {

@@ -24,6 +24,9 @@ use crate::{
     protocol::purges::{PurgeList, PurgeUpdate},
 };
 
+/// An arbitrary tag that no result has.
+const UNUSED_TAG: Tag = Tag(0x3c6e_f372_fe94_f82b);
+
 /// Returns the command that purges everything if the server has restarted from a snapshot. It is the first one on a new connection.
 pub(super) fn restart_check(names: &Names) -> Cmd {
     let settings = purge_settings(names);
@@ -156,15 +159,21 @@ impl PurgeStore {
 
     /// Copies the purges after `previous`. All pages form one update, because only the last entry of a tag identifies its earlier expiries.
     async fn copy_purges_since(&self, previous: PurgeNumber) -> Result<(), Failure> {
+        let known = self.local.purges.last();
         let mut tags = Vec::new();
         let mut copied = previous;
         loop {
-            let (page, _) = self.page_of_purges(copied).await?;
+            let (page, last) = self.page_of_purges(copied).await?;
             copied = page.last();
             tags.extend_from_slice(&page.tags);
             // A writer may add entries as fast as they are read.
             if page.tags.len() < PAGE || tags.len() >= 2 * PurgeList::CAPACITY {
                 self.local.purges.known.apply(&PurgeUpdate { previous, tags, ..page });
+                // Redis has lost a purge that nobody may replay. Replicas that never saw it would keep stamping their results with an
+                // older number, and this one would reject them all. Any new purge moves the whole fleet past it.
+                if last < known {
+                    self.send_purge(&[UNUSED_TAG.0.to_be_bytes()]).await?;
+                }
                 return Ok(());
             }
         }
@@ -238,9 +247,9 @@ impl PurgeStore {
     pub(super) async fn copy_recent_purges(&self) -> bool {
         let purges = &self.local.purges;
         let window = u64::try_from(WINDOW.as_micros()).unwrap_or(u64::MAX);
-        let (watermark, skipped) = purges.known.read(|list| (list.watermark(), list.skipped()));
+        let skipped = purges.known.read(PurgeList::skipped);
         let since = PurgeNumber(purges.last().0.saturating_sub(window)).max(skipped);
-        purges.last() == watermark || self.copy_purges_since(since).await.is_ok()
+        purges.last() == PurgeNumber::default() || self.copy_purges_since(since).await.is_ok()
     }
 }
 
