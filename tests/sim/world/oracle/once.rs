@@ -124,7 +124,10 @@ fn is_same_flight(evidence: &Evidence<'_>, one: &Execution, other: &Execution) -
     let is_one_round = one.process == other.process && one.start.abs_diff(other.start) <= evidence.round_trips();
     let is_impatient =
         one.process == other.process && evidence.follows_timeout(if one.start < other.start { other } else { one });
+    // These start one after the other if they have to queue for permits.
+    let are_released = one.process == other.process && runs_own_work(evidence, one) && runs_own_work(evidence, other);
     is_one_round
+        || are_released
         || is_impatient
         || evidence
             .requests(one.page)
@@ -289,6 +292,14 @@ fn is_last_round(evidence: &Evidence<'_>, execution: &Execution) -> bool {
     arrival + BRIEF <= execution.start && outlasted_flights(evidence, arrival, execution) >= 2
 }
 
+/// Returns whether a request is in its last round after a broken body. Another such failure could not be shared either.
+fn runs_own_work(evidence: &Evidence<'_>, execution: &Execution) -> bool {
+    let waited = began(evidence, execution)..=execution.start;
+    let mut ends = evidence.executions(execution.page).iter().filter(|it| waited.contains(&it.ended_at()));
+    ends.any(|it| it.finish() == Some(Finish::BodyBroke))
+        && outlasted_flights(evidence, evidence.caller(execution).start, execution) >= 2
+}
+
 /// Returns the number of flights that can have ended between the arrival of a request and an execution.
 fn outlasted_flights(evidence: &Evidence<'_>, arrival: Ms, execution: &Execution) -> usize {
     let is_outlasted = |other: &&&Execution| {
@@ -369,11 +380,6 @@ fn one_more(evidence: &Evidence<'_>, rivals: &[&Execution], second: &Execution) 
 
     let ended_flights = usize::from(is_at_an_edge) + 2 * late_writes.count();
 
-    // Another failure of this kind could not be shared either, so each request in its last round runs its own work.
-    let waited = began(evidence, second)..=second.start;
-    let mut ends = evidence.executions(second.page).iter().filter(|it| waited.contains(&it.ended_at()));
-    let has_broken = ends.any(|it| it.finish() == Some(Finish::BodyBroke));
-
     // The next round does not wait for work that has hung, or that a timeout has added to the last one.
     let is_left_behind =
         |rival: &Execution| rival.has_hung || rival.start < second.start && evidence.follows_timeout(rival);
@@ -398,7 +404,7 @@ fn one_more(evidence: &Evidence<'_>, rivals: &[&Execution], second: &Execution) 
     let flights = 1 + usize::from(is_at_an_edge || has_outlasted_outage || has_failed_hedge);
 
     let excuses = [
-        (LastRound, has_broken && outlasted_flights(evidence, evidence.caller(second).start, second) >= 2),
+        (LastRound, runs_own_work(evidence, second)),
         (LastRound, is_last_round(evidence, second) && retries.clone().count() <= usize::from(may_have_failed)),
         (FailedWork, has_failed && retries.filter(|it| it.ended_at() > second.start).count() < RETRIES * flights),
         (Timeout, is_after_timeout),
