@@ -349,8 +349,12 @@ fn one_more(evidence: &Evidence<'_>, rivals: &[&Execution], second: &Execution) 
     let dead_leaders = evidence.failovers(second.page).filter(|time| failing.contains(&time.start)).count();
     let has_failed = dead_leaders >= 2 || executions.filter_map(|it| it.failed_at()).any(|at| failing.contains(&at));
 
-    // Other replicas cannot tell whether a flight was still queued when their client left it.
-    let running = queued_since(evidence, first)..=first.ended_at().min(second.start);
+    // Other replicas cannot tell whether a flight was still queued when their client left it. A hedge has the priority of a
+    // refresh, so it can even start before the refresh that it hedges.
+    let caller = evidence.caller(second);
+    let is_overtaken = evidence.needs_permit(caller) && caller.waiting().end < first.start;
+    let queued = queued_since(evidence, first).min(if is_overtaken { caller.start } else { FOREVER });
+    let running = queued..=first.ended_at().min(second.start);
     let is_given_up =
         evidence.requests(second.page).iter().any(|it| has_given_up(it) && running.contains(&it.ended_at()));
 
