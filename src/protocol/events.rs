@@ -217,6 +217,8 @@ pub enum Output {
         fence: Fence,
         /// Store it for waiting callers only.
         for_waiters: bool,
+        /// An earlier request to store it has failed, so the result may have expired since.
+        is_retry: bool,
     },
     /// Tell the store that superseded work still runs for the replicas that followed it. This ends its lease, if it still has it.
     KeepFollowers {

@@ -554,7 +554,9 @@ impl Flight {
         *tries += 1;
         let attempt = *attempt;
         self.outputs.push_back(match *with {
-            Finish::Complete { fence, for_waiters } => Output::Complete { attempt, fence, for_waiters },
+            Finish::Complete { fence, for_waiters } => {
+                Output::Complete { attempt, fence, for_waiters, is_retry: *tries > 1 }
+            }
             Finish::Abort(reason) => Output::Abort { attempt, reason },
         });
     }

@@ -25,7 +25,7 @@ use crate::{
     },
     monitor::{LeaseEvent, lease},
     protocol::{
-        flight::{Attempt, CallerId, Input, Output, Timing},
+        flight::{CallerId, Input, Output, Timing},
         lease::Begun,
         time::{self, Local},
     },
@@ -37,8 +37,6 @@ const LATE_NOTICE: Duration = Duration::from_millis(500);
 /// The requests of one flight, and its watch for messages.
 pub(super) struct StoreLink<T> {
     client: StoreClient<T>,
-    /// The last attempt whose result was sent.
-    completing: Option<Attempt>,
     /// The requests that are on their way, each with its [`asks_for`](StoreCommand::asks_for).
     requests: Vec<(StoreFuture<T>, Option<CallerId>)>,
     watch: Option<Watch>,
@@ -61,15 +59,7 @@ pub(super) enum StoreEvent<T> {
 
 impl<T: Send + 'static> StoreLink<T> {
     pub(super) fn new(client: StoreClient<T>) -> Self {
-        Self {
-            client,
-            completing: None,
-            requests: Vec::new(),
-            watch: None,
-            extended_to: None,
-            awaits_notice: false,
-            lease_lost_at: None,
-        }
+        Self { client, requests: Vec::new(), watch: None, extended_to: None, awaits_notice: false, lease_lost_at: None }
     }
 
     /// Returns the client of another flight, which refreshes the record with this fence before it expires.
@@ -164,7 +154,7 @@ impl<T: Send + 'static> StoreLink<T> {
             Output::Hedge { attempt, fence } => client.hedge(attempt, fence),
             Output::KeepFollowers { attempt } => client.keep_followers(attempt),
             Output::HandOver { attempt, fence } => client.hand_over(attempt, fence, ended()),
-            Output::Complete { attempt, fence, for_waiters } => {
+            Output::Complete { attempt, fence, for_waiters, is_retry } => {
                 let lifetimes = match &ended().value {
                     Some((_, lifetimes)) if !for_waiters => *lifetimes,
                     _ => Lifetimes::default(),
@@ -173,7 +163,6 @@ impl<T: Send + 'static> StoreLink<T> {
                 // A retry must not deliver an expired result, because callers may have begun to follow since it expired. Strict
                 // callers would rather have it than a second execution.
                 let age = ended().at.elapsed();
-                let is_retry = self.completing.replace(attempt) == Some(attempt);
                 let is_expired = is_retry
                     && age > lifetimes.usable().saturating_add(client.timing.budget)
                     && !ended().tags.is_job()

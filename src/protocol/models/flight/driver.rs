@@ -439,7 +439,7 @@ impl Driver<'_> {
                 let Some(value) = holder.done else { return Err(Broken::new("value", "there is no result to send")) };
                 Op::HandOver { attempt, result: Some((fence, value)) }
             }
-            Output::Complete { attempt, fence, for_waiters } => {
+            Output::Complete { attempt, fence, for_waiters, .. } => {
                 let Some(value) = holder.done else { return Err(Broken::new("value", "there is no result to store")) };
                 let lifetimes = if for_waiters { Lifetimes::default() } else { self.setup.lifetimes };
                 Op::Complete { attempt, fence, lifetimes, value }
