@@ -125,7 +125,8 @@ fn is_same_flight(evidence: &Evidence<'_>, one: &Execution, other: &Execution) -
     let is_impatient =
         one.process == other.process && evidence.follows_timeout(if one.start < other.start { other } else { one });
     // These start one after the other if they have to queue for permits.
-    let are_released = one.process == other.process && runs_own_work(evidence, one) && runs_own_work(evidence, other);
+    let is_released = |it| runs_own_work(evidence, it) && evidence.caller(it).start <= one.start.min(other.start);
+    let are_released = one.process == other.process && is_released(one) && is_released(other);
     is_one_round
         || are_released
         || is_impatient
