@@ -127,7 +127,7 @@ impl Memory {
                 #[cfg(feature = "admin")]
                 process: Arc::downgrade(&process_state.process),
             };
-            replica.purges.set_clock(store.now());
+            replica.purges.set_clock(store.now(), Duration::ZERO);
             replica.purges.copy(&store.purges);
             store.replicas.insert(Inbox(inbox), replica);
             Inbox(inbox)

@@ -1,8 +1,11 @@
 //! The purges that the store has reported to this process.
 
-use std::sync::{
-    RwLock,
-    atomic::{AtomicU64, Ordering},
+use std::{
+    sync::{
+        RwLock,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
 };
 
 use tokio::sync::Notify;
@@ -51,9 +54,11 @@ impl KnownPurges {
         read_lock(&self.clock).map_or(time::Instant::from_micros(u64::MAX), StoreClock::now)
     }
 
-    /// Notes the time of the store. Call this before the purges that came with it are added.
-    pub(super) fn set_clock(&self, now: time::Instant<time::Store>) {
-        *write_lock(&self.clock) = Some(StoreClock::new(now));
+    /// Notes a time that the store reported at most `max_delay` ago. Call this before the purges that came with it are added.
+    pub(super) fn set_clock(&self, reported: time::Instant<time::Store>, max_delay: Duration) {
+        let mut clock = write_lock(&self.clock);
+        let now = clock.map_or(reported, StoreClock::now).clamp(reported, reported.after(max_delay));
+        *clock = Some(StoreClock::new(now));
     }
 
     /// Copies the list of the store.

@@ -4,8 +4,7 @@ use tokio::time::Instant;
 
 use crate::protocol::{time, validity::KeyWrites, writes::Writes};
 
-/// The clock of the store, continued from a time that it has reported. It is behind by the time that the report was on its way, which
-/// only makes a window longer.
+/// The clock of the store, continued from a time that it has reported. It is behind by the time that the report was on its way.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct StoreClock {
     received: Instant,

@@ -11,7 +11,7 @@ use std::{
 use axum::{Router, body::Body, extract::Request, response::Response};
 use http_body_util::BodyExt;
 use support::MS;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, advance, sleep};
 use tower::ServiceExt;
 use tower_singleflight::{Invalidation, SingleflightLayer, backend::Memory};
 
@@ -77,6 +77,10 @@ impl Shop {
             Reader::InMemory | Reader::Running => self.app.clone(),
             _ => app(SingleflightLayer::new(self.server.connect().await, "shop"), Arc::clone(&self.writes)),
         };
+        self.is_current_on(&app, path).await
+    }
+
+    async fn is_current_on(&self, app: &Router, path: &str) -> bool {
         let response = app.clone().oneshot(Request::get(path).body(Body::empty()).unwrap()).await.unwrap();
         let page = response.collect().await.unwrap().to_bytes();
         sleep(3 * MOMENT).await;
@@ -188,4 +192,24 @@ async fn failures_do_not_extend_stale_if_error() {
     }
     let age = last_served - stored;
     assert!((STALE / 2..STALE + 200 * MS).contains(&age), "served at the age of {age:?}");
+}
+
+/// Fails if a replica sets its estimate of Redis's clock by a message that has waited for it, which would restart the stale window.
+#[tokio::test(start_paused = true)]
+async fn pause_of_a_replica_does_not_extend_a_stale_window() {
+    for earlier_writes in [&[(OK, 100)][..], &[]] {
+        let shop = Shop::start(Reader::Running).await;
+        assert!(shop.serves_current("/key").await);
+        let proxy = shop.server.proxy();
+        let paused = app(SingleflightLayer::new(proxy.connect().await, "shop"), Arc::clone(&shop.writes));
+        shop.write("/rule", earlier_writes).await;
+        assert!(shop.is_current_on(&paused, "/list").await);
+
+        proxy.delay(100 * MS);
+        shop.write("/rule", &[(OK, 10)]).await;
+        proxy.delay(Duration::ZERO);
+        advance(STALE).await;
+        sleep(MOMENT).await;
+        assert!(shop.is_current_on(&paused, "/list").await, "after {earlier_writes:?}");
+    }
 }

@@ -3,6 +3,7 @@
 use std::sync::{Arc, atomic::Ordering};
 
 use redis::{Cmd, Value};
+use tokio::time::Instant;
 
 use super::{
     connection::reply::body,
@@ -88,7 +89,7 @@ impl PurgeStore {
         if !self.local.is_cluster() {
             return self.copy_purges().await;
         }
-        if purges.is_outdated(purges.gaps()) {
+        if purges.needs_page(purges.gaps()) {
             Box::pin(self.briefly(self.copy_purges())).await;
         }
         Ok(())
@@ -119,7 +120,7 @@ impl PurgeStore {
     /// Copies the purges that this process has missed.
     pub(super) async fn copy_purges(self: &Arc<Self>) -> Result<(), Failure> {
         let gaps = self.local.purges.gaps();
-        if !self.local.purges.is_outdated(gaps) {
+        if !self.local.purges.needs_page(gaps) {
             return Ok(());
         }
         let store = Arc::clone(self);
@@ -130,7 +131,7 @@ impl PurgeStore {
     async fn copy_missing_purges(&self, needed: u64) -> Result<(), Failure> {
         let purges = &self.local.purges;
         let _turn = purges.sync_lock.lock().await;
-        while purges.is_outdated(needed) {
+        if purges.needs_page(needed) {
             let gaps = purges.gaps();
             let (page, last) = self.page_of_purges(purges.last()).await?;
             purges.known.change(|list| {
@@ -185,9 +186,11 @@ impl PurgeStore {
         let numbers = [self.local.purges.last(), previous].map(|number| number.0.to_string());
         let args = numbers.each_ref().map(String::as_bytes);
         let call = script::PURGES_SINCE.call(&keys, &args);
+        let sent = Instant::now();
         let reply = on_server!(self.route_to_purges(), |server| server.commands.run(&call))?;
         let (page, last, now) = page(previous, &reply).ok_or_else(|| Failure::unexpected_reply(&reply))?;
-        self.local.purges.known.set_clock(now.max(last).time());
+        self.local.purges.known.set_clock(now.max(last).time(), sent.elapsed());
+        self.local.purges.needs_clock.store(false, Ordering::Release);
         Ok((page, last))
     }
 

@@ -3,9 +3,12 @@
 //! The copy follows by message. On a single server, each read of a record also reads the head of the list, which shows if the copy
 //! has missed a purge. On a cluster, the list is on one server, and is asked after a record with tags was read.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicU64, AtomicUsize, Ordering},
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
+    },
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -21,6 +24,9 @@ use crate::{
 /// The number of tags in one round trip.
 pub(crate) const PAGE: usize = 1000;
 
+/// A message that seems older than this does not set the clock back, because that would prolong stale windows.
+const LATE: Duration = Duration::from_millis(250);
+
 /// The copy of the list, and whether it is complete.
 #[derive(Debug)]
 pub(crate) struct PurgeCopy {
@@ -29,6 +35,8 @@ pub(crate) struct PurgeCopy {
     pub(crate) gaps: AtomicU64,
     /// The value of `gaps` before the list was last read. The copy is complete while both are equal.
     pub(crate) synced_gaps: AtomicU64,
+    /// A message was late, or the clock of Redis has jumped back. Only a reply can tell which.
+    pub(crate) needs_clock: AtomicBool,
     /// Lets one task at a time fetch missing purges.
     pub(crate) sync_lock: Mutex<()>,
     /// The same for purges that were skipped. That can take long, and must not hold up results that need none.
@@ -44,8 +52,18 @@ pub(crate) struct PurgeCopy {
 impl PurgeCopy {
     pub(crate) fn new(known: Arc<KnownPurges>, names: &Names, is_cluster: bool) -> Self {
         let head = (!is_cluster).then(|| names.purges()[0].clone());
-        let (synced_gaps, sync_lock, skipped_lock, received, may_be_long) = Default::default();
-        Self { known, gaps: AtomicU64::new(1), synced_gaps, sync_lock, skipped_lock, head, received, may_be_long }
+        let (synced_gaps, needs_clock, sync_lock, skipped_lock, received, may_be_long) = Default::default();
+        Self {
+            known,
+            gaps: AtomicU64::new(1),
+            synced_gaps,
+            needs_clock,
+            sync_lock,
+            skipped_lock,
+            head,
+            received,
+            may_be_long,
+        }
     }
 
     /// Returns the last purge that this process knows.
@@ -100,14 +118,23 @@ impl PurgeCopy {
         self.synced_gaps.load(Ordering::Acquire) < gaps
     }
 
+    /// Returns whether the list must be read, to close one of the first `gaps` gaps or to learn the time.
+    pub(crate) fn needs_page(&self, gaps: u64) -> bool {
+        self.is_outdated(gaps) || self.needs_clock.load(Ordering::Acquire)
+    }
+
     /// Adds the purges of a message.
     pub(crate) fn receive(&self, update: &PurgeUpdate, watches: &Watches) {
         if self.received.fetch_add(update.tags.len(), Ordering::Relaxed) % PAGE + update.tags.len() >= PAGE {
             self.may_be_long.notify_one();
         }
 
+        let sent = update.last().time();
+        let may_be_late = self.known.now().since(sent) > LATE;
+        self.known.set_clock(sent, if may_be_late { Duration::MAX } else { Duration::ZERO });
+        self.needs_clock.fetch_or(may_be_late, Ordering::AcqRel);
+
         let everything = self.known.everything();
-        self.known.set_clock(update.last().time());
         if !self.known.apply(update) {
             self.set_outdated();
         } else if self.known.everything() > everything {
