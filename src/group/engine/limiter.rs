@@ -66,6 +66,7 @@ pub(crate) struct Turn {
 /// The right to run one execution, until it is dropped.
 pub(crate) struct ExecutionPermit {
     limiter: Arc<Limiter>,
+    taken_at: Instant,
     /// It is beyond the limit.
     pub(super) is_overdrawn: bool,
 }
@@ -153,7 +154,7 @@ impl Limiter {
     /// Returns a permit beyond the limit, for work that runs in any case.
     pub(crate) fn overdraw(self: &Arc<Self>) -> ExecutionPermit {
         self.0.change(|state, _| state.share.overdraw());
-        ExecutionPermit { limiter: Arc::clone(self), is_overdrawn: true }
+        ExecutionPermit { limiter: Arc::clone(self), taken_at: Instant::now(), is_overdrawn: true }
     }
 
     /// Like [`overdraw`](Self::overdraw), for work that has left the queue for this reason.
@@ -313,8 +314,9 @@ impl Future for Turn {
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<ExecutionPermit> {
         ready!(Pin::new(&mut self.admitted).poll(cx)).expect("the limiter keeps the sender of each waiter");
         self.has_permit = true;
-        self.limiter.0.monitor.waited(self.queued_at.elapsed());
-        Poll::Ready(ExecutionPermit { limiter: Arc::clone(&self.limiter), is_overdrawn: false })
+        let taken_at = Instant::now();
+        self.limiter.0.monitor.waited(taken_at - self.queued_at);
+        Poll::Ready(ExecutionPermit { limiter: Arc::clone(&self.limiter), taken_at, is_overdrawn: false })
     }
 }
 
@@ -342,6 +344,10 @@ impl ExecutionPermit {
 
 impl Drop for ExecutionPermit {
     fn drop(&mut self) {
-        self.limiter.0.change(|state, now| state.share.release(now));
+        let core = &self.limiter.0;
+        core.change(|state, now| {
+            state.share.note_work(now.since(core.local(self.taken_at)));
+            state.share.release(now);
+        });
     }
 }

@@ -50,6 +50,8 @@ pub(super) struct Overload {
     /// `None` unless the queue stands.
     growth: Option<Growth>,
     is_lasting: bool,
+    /// The longest time for which a permit was held since the queue was last empty.
+    longest_work: Option<Duration>,
 }
 
 /// Clients that have left, each while the one before still counted.
@@ -114,6 +116,10 @@ impl Overload {
         }
     }
 
+    pub(super) fn note_work(&mut self, time: Duration) {
+        self.longest_work = self.longest_work.max(Some(time));
+    }
+
     /// Notes who waits now.
     pub(super) fn note_length(&mut self, now: Instant, waiting: Waiting, others: Others) {
         let Waiting { clients, has_old_client, has_many_hot_keys } = waiting;
@@ -157,9 +163,12 @@ impl Overload {
 
     /// Returns the wait after which a client is unlikely to be there when its work ends. `None` without evidence.
     pub(super) fn too_long(&self, now: Instant) -> Option<Duration> {
-        // The last quarter is left for the work. That is too little for slow work, so a growing queue leaves it half.
-        let quarters = if self.growth.is_some_and(|growth| growth.seconds > 0) && !self.is_lasting { 2 } else { 3 };
-        self.patience(now).map(|patience| patience * quarters / 4).or(self.is_lasting.then_some(SECOND))
+        // The last quarter is left for the work. That is too little for slow work, so a growing queue leaves it up to half.
+        let is_growing = self.growth.is_some_and(|growth| growth.seconds > 0) && !self.is_lasting;
+        let work =
+            if is_growing { self.longest_work.map_or(Duration::MAX, |time| time * 3 / 2) } else { Duration::ZERO };
+        let latest_start = |patience: Duration| patience - work.clamp(patience / 4, patience / 2);
+        self.patience(now).map(latest_start).or(self.is_lasting.then_some(SECOND))
     }
 
     /// Returns whether a client has waited for about as long as others did when they left.

@@ -172,6 +172,10 @@ impl Queue {
         }
     }
 
+    pub(super) fn note_work(&mut self, time: Duration) {
+        self.overload.note_work(time);
+    }
+
     /// Notes what the store has said about the rest of the fleet.
     pub(super) fn note_others(&mut self, now: Instant, others: Others) {
         self.others = others;

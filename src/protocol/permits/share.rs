@@ -186,6 +186,11 @@ impl Share {
         self.change_queue(now, |queue| queue.note_departure(now, ticket, waited));
     }
 
+    /// Notes that work has held its permit for this time.
+    pub fn note_work(&mut self, time: Duration) {
+        self.queue.note_work(time);
+    }
+
     /// Returns a ticket that has received a permit.
     pub fn poll_admitted(&mut self) -> Option<Ticket> {
         self.admitted.pop()

@@ -248,9 +248,9 @@ fn steady_queue_of_hot_keys_stays_in_order_although_clients_leave() {
     }
 }
 
-/// Fails if work that takes more than a quarter of a timeout keeps starting too late.
+/// Fails if work that takes more than a quarter of a timeout keeps starting too late, or if quick work is skipped too early.
 #[test]
-fn growing_queue_leaves_half_of_a_timeout_for_the_work() {
+fn growing_queue_leaves_up_to_half_of_a_timeout_for_the_work() {
     let mut queue = Queue::default();
     let mut tickets = Vec::new();
     for place in 0..250_usize {
@@ -258,7 +258,11 @@ fn growing_queue_leaves_half_of_a_timeout_for_the_work() {
         tickets.push(push(&mut queue, now, Lane::Miss));
         place.checked_sub(100).inspect(|oldest| give_up(&mut queue, &tickets, *oldest, now));
     }
-    assert_eq!(queue.pop(at(2495)), Some(tickets[200]));
+    assert_eq!(queue.clone().pop(at(2495)), Some(tickets[200]), "no work has ended yet");
+    for (work, place) in [(100, 175), (200, 180), (400, 200), (100, 200)] {
+        queue.note_work(Duration::from_millis(work));
+        assert_eq!(queue.clone().pop(at(2495)), Some(tickets[place]), "after work of {work} ms");
+    }
 }
 
 /// Fails if a hot page waits behind a crawler until the overload is evident, or if many hot pages starve the rest.
