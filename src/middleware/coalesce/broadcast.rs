@@ -371,7 +371,9 @@ impl Broadcast<'_> {
             if self.start.provisional_time(self.context, self.head).is_some() {
                 tags.set_provisional();
             }
-            self.outlet = Outlet::open(engine, flight, self.head, (tags, trace), self.hold.clone(), limits).await;
+            let outlets = &self.context.outlets;
+            self.outlet =
+                Outlet::open(engine, outlets, flight, self.head, (tags, trace), self.hold.clone(), limits).await;
         }
 
         let Some(outlet) = &mut self.outlet else { return Gathered::Closed };

@@ -105,13 +105,18 @@ async fn open(
             let mut head =
                 StreamHead::decode(&offer.payload, context.config.keys.shares_streams).ok_or(Unreadable::Refused)?;
             let transport = context.engine.transport().ok_or(Unreadable::Refused)?;
-            let reader =
-                context.mirrors.follow((transport, key), &head, context.space(), context.config.limits.join_window);
-            let reader = reader.await.ok_or(Unreadable::Gone)?;
+            let (reader, source) = match context.outlets.reader(&head) {
+                Some(reader) => (reader, Source::JoinedHere),
+                None => {
+                    let window = context.config.limits.join_window;
+                    let reader = context.mirrors.follow((transport, key), &head, context.space(), window).await;
+                    (reader.ok_or(Unreadable::Gone)?, Source::JoinedElsewhere)
+                }
+            };
             // An offer does not say how much of its fresh time is left.
             head.response
                 .set_fresh_time(FreshTime { length: Duration::ZERO, is_provisional: offer.tags.is_provisional() });
-            (head.response, reader, Source::JoinedElsewhere)
+            (head.response, reader, source)
         }
     };
     if reader.is_stopped() { Err(Unreadable::Gone) } else { Ok((head, reader, source)) }

@@ -36,7 +36,7 @@ use super::{
         semantics::ResponseSemantics,
         stored::{CodecWithAge, ResponseCodec, StoredResponse},
     },
-    stream::Mirrors,
+    stream::{Mirrors, Outlets},
 };
 use crate::{
     backend::AnyBackend,
@@ -70,6 +70,7 @@ pub(crate) struct Context {
     /// The memory and the disk space of bodies, for all layers over one backend.
     pub(crate) storage: Arc<Storage>,
     pub(crate) mirrors: Arc<Mirrors>,
+    pub(crate) outlets: Arc<Outlets>,
     /// The bytes of streamed bodies that wait in the store for other replicas.
     pub(crate) in_store: Arc<Budget>,
     /// The bytes of responses that were combined from parts, until their clients have read them.
@@ -92,6 +93,7 @@ pub(crate) struct LayersState {
     known_variants: Arc<KnownVariants>,
     storage: Arc<Storage>,
     mirrors: Arc<Mirrors>,
+    outlets: Arc<Outlets>,
     in_store: Arc<Budget>,
     combined: Arc<Budget>,
     abandoned_changes: Arc<Budget>,
@@ -126,6 +128,7 @@ impl Context {
             has_copies_for_errors: Arc::default(),
             storage: shared.storage,
             mirrors: shared.mirrors,
+            outlets: shared.outlets,
             in_store: shared.in_store,
             combined: shared.combined,
             abandoned_changes: shared.abandoned_changes,

@@ -14,4 +14,8 @@ pub(super) mod packet;
 #[expect(clippy::disallowed_methods, reason = "measures the silence of a mirror")]
 mod sender;
 
-pub(super) use self::{head::StreamHead, mirror::Mirrors, outlet::Outlet};
+pub(super) use self::{
+    head::StreamHead,
+    mirror::Mirrors,
+    outlet::{Outlet, Outlets},
+};

@@ -1,8 +1,15 @@
 //! The port at which other replicas ask a leader for its body.
 
-use std::{collections::HashSet, sync::Arc, time::Duration};
+use std::{
+    collections::{HashMap, HashSet},
+    sync::{Arc, Mutex},
+    time::Duration,
+};
 
-use tokio::{sync::watch, time::sleep};
+use tokio::{
+    sync::{Notify, watch},
+    time::sleep,
+};
 
 use super::{
     head::StreamHead,
@@ -12,11 +19,15 @@ use super::{
 use crate::{
     backend::{
         Fence, Lifetimes, Record, Tags, TraceId,
-        transport::{Arrival, Offered, Port, Transport},
+        transport::{Address, Arrival, Offered, Port, Transport},
     },
     group::{Budget, Engine},
     key::Key,
-    middleware::{body::spool::Hold, response::stored::StoredResponse},
+    middleware::{
+        body::spool::{Hold, reader::Reader},
+        response::stored::StoredResponse,
+    },
+    sync::lock,
 };
 
 /// The time for which the port stays open after the flight, for replicas that have received the offer in its last moment.
@@ -24,6 +35,43 @@ pub(super) const LINGER: Duration = Duration::from_millis(250);
 
 /// The port lingers this many times as long if a replica that has the offer has not asked yet. It may be busy.
 const MAX_LINGERS: u32 = 8;
+
+/// The open ports of this replica.
+///
+/// A flight that begins during a write can leave the local table and still take the lease. Later requests here then receive its offer
+/// from the store, but their bodies need not depend on the store.
+#[derive(Default)]
+pub(crate) struct Outlets(Mutex<HashMap<Address, (Hold, Arc<Notify>)>>);
+
+impl Outlets {
+    /// Returns a reader of the offered body, if this replica produces it.
+    pub(crate) fn reader(&self, head: &StreamHead) -> Option<Reader> {
+        let (hold, read_here) = lock(&self.0).get(&head.outlet).cloned()?;
+        let reader = hold.reader();
+        read_here.notify_one();
+        Some(reader)
+    }
+
+    fn insert(self: &Arc<Self>, address: Address, hold: Hold) -> Entry {
+        let read_here = Arc::default();
+        lock(&self.0).insert(address, (hold, Arc::clone(&read_here)));
+        Entry { outlets: Arc::clone(self), address, read_here }
+    }
+}
+
+/// The place of a port among the [`Outlets`].
+struct Entry {
+    outlets: Arc<Outlets>,
+    address: Address,
+    read_here: Arc<Notify>,
+}
+
+impl Drop for Entry {
+    fn drop(&mut self) {
+        // The last hold can drop the application's body, which must not happen under the lock.
+        let _hold = lock(&self.outlets.0).remove(&self.address);
+    }
+}
 
 /// The offer of a leader. Dropping it closes the port, and the replicas that have asked continue to receive the body.
 pub(crate) struct Outlet {
@@ -42,6 +90,7 @@ impl Outlet {
     /// Opens the port. Returns `None` if the store cannot be reached.
     pub(crate) async fn open(
         engine: &Engine<StoredResponse>,
+        outlets: &Arc<Outlets>,
         (transport, key, fence): (Arc<dyn Transport>, &Key, Fence),
         response: &StoredResponse,
         (tags, trace): (Tags, Option<TraceId>),
@@ -55,7 +104,8 @@ impl Outlet {
         let shared = Arc::new(Shared::new(engine, transport, key, response, (in_store, max_delay)));
         let (count, served) = watch::channel(0);
         let (followers, followed) = watch::channel(0);
-        tokio::spawn(listen(Arc::clone(&shared), port, hold, count, followed));
+        let entry = outlets.insert(port.address, hold.clone());
+        tokio::spawn(listen(Arc::clone(&shared), port, entry, hold, count, followed));
         Some(Self { shared, fence, head, tags, trace, served, followers })
     }
 
@@ -82,6 +132,7 @@ impl Outlet {
 async fn listen(
     shared: Arc<Shared>,
     mut port: Port,
+    entry: Entry,
     hold: Hold,
     served: watch::Sender<usize>,
     mut followers: watch::Receiver<usize>,
@@ -90,7 +141,16 @@ async fn listen(
         let mut mirrors = HashSet::new();
         let mut replicas = HashSet::new();
         loop {
-            let Arrival::Packet(packet) = port.next().await else { continue };
+            let arrival = tokio::select! {
+                biased;
+                () = entry.read_here.notified() => {
+                    replicas.insert(entry.address.replica);
+                    served.send_replace(replicas.len());
+                    continue;
+                }
+                arrival = port.next() => arrival,
+            };
+            let Arrival::Packet(packet) = arrival else { continue };
             if let Some((Header::Want(want), _)) = packet::decode(port.address, &packet)
                 && mirrors.insert(want.from)
             {
