@@ -19,7 +19,7 @@ const LATER_ARRIVALS: u8 = 16;
 const LONGEST_MEMORY: Duration = Duration::from_secs(10);
 
 /// Clients give up if more than one of this many leaves. Fewer are ordinary disconnects.
-const ONE_OF: u64 = 8;
+pub(super) const ONE_OF: u64 = 8;
 
 /// The losses of four clients who have arrived close together.
 const MANY_LOSSES: u64 = 3 * ONE_OF + 1;
@@ -60,6 +60,8 @@ struct Departures {
     last: Instant,
     /// The clients that have arrived since, up to [`LATER_ARRIVALS`].
     arrivals: u8,
+    /// The work that has started since.
+    started: u64,
     /// The position of the last one among all arrivals.
     position: u64,
     /// Rises by [`ONE_OF`] with each of them, and falls by one with each client who has arrived between two of them.
@@ -89,11 +91,16 @@ struct Growth {
 
 impl Overload {
     /// Notes that the client with this position among all arrivals has left, after it has `waited`.
-    pub(super) fn note_departure(&mut self, now: Instant, position: u64, waited: Duration) {
-        let first = Departures { last: now, arrivals: 0, position, losses: 0, are_many: false, patience: waited };
+    ///
+    /// `ahead` is the number of clients before it in the queue, if they are few.
+    pub(super) fn note_departure(&mut self, now: Instant, position: u64, ahead: Option<u64>, waited: Duration) {
+        let first =
+            Departures { last: now, arrivals: 0, started: 0, position, losses: 0, are_many: false, patience: waited };
         let before = self.departures(now).unwrap_or(first);
 
-        let losses = before.losses.saturating_sub(position.abs_diff(before.position)) + ONE_OF;
+        // An invalidation queues clients again in any order, so their positions can overstate how many have arrived in between.
+        let by_queue = ahead.map_or(u64::MAX, |ahead| before.started + ahead + 1);
+        let losses = before.losses.saturating_sub(position.abs_diff(before.position).min(by_queue)) + ONE_OF;
         let are_many = before.are_many || losses >= MANY_LOSSES;
         let patience = (3 * before.patience + waited) / 4;
         self.departures = Some(Departures { losses, are_many, patience, ..first });
@@ -111,6 +118,9 @@ impl Overload {
 
     /// Notes that work has received a permit.
     pub(super) fn note_start(&mut self) {
+        if let Some(departures) = &mut self.departures {
+            departures.started += 1;
+        }
         if let Some(growth) = &mut self.growth {
             growth.started += 1;
         }

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     super::time,
-    overload::{Others, Overload, SECOND, Waiting},
+    overload::{ONE_OF, Others, Overload, SECOND, Waiting},
 };
 
 type Instant = time::Instant<time::Local>;
@@ -167,7 +167,11 @@ impl Queue {
     pub(super) fn note_departure(&mut self, now: Instant, ticket: Ticket, waited: Duration) {
         // Without a queue, no order could have served it.
         if self.clients > 0 || self.others.queued > 0 {
-            self.overload.note_departure(now, ticket.0, waited);
+            let ahead = match self.waiters.contains_key(&ticket) {
+                true => (0..ONE_OF).zip(self.clients()).find_map(|(ahead, client)| (client == ticket).then_some(ahead)),
+                false => Some(0),
+            };
+            self.overload.note_departure(now, ticket.0, ahead, waited);
             self.unserved = Some((self.unserved.map_or(now, |(first, _)| first), now));
         }
     }

@@ -199,6 +199,19 @@ fn clients_who_are_about_to_leave_are_set_back() {
     assert_eq!(std::iter::from_fn(|| queue.pop(at(835))).count(), 74, "they are served when no other client waits");
 }
 
+/// Fails if timeouts look like scattered disconnects after a purge of everything has queued all clients again, in any order.
+#[test]
+fn timeouts_are_evidence_after_clients_were_queued_again() {
+    let mut queue = Queue::default();
+    let again = |place: u64| (place, queue.push(at(790), Priority::Client, Lane::Miss, at(10 * place)));
+    let by_place: std::collections::BTreeMap<_, _> = (0..80).map(|turn| turn * 37 % 80).map(again).collect();
+    let tickets: Vec<_> = by_place.into_values().collect();
+
+    assert_eq!(queue.pop(at(795)), Some(tickets[0]));
+    (0..4).for_each(|place| give_up(&mut queue, &tickets, place, 800 + 10 * place as u64));
+    assert_eq!(queue.pop(at(835)), Some(tickets[24]));
+}
+
 /// Fails if the order of arrival returns while the backlog, whose clients a proxy may have lost long ago, is still there.
 #[test]
 fn queue_that_keeps_growing_is_served_newest_first_until_it_is_empty() {
