@@ -131,6 +131,12 @@ impl<T: Clone + Send + Sync + 'static> FlightCopies<T> {
         token.filter(|token| !token.is_cancelled())
     }
 
+    /// Returns whether a refresh of the copy still runs although a client has given up on it.
+    pub(super) fn has_abandoned_refresh(&self) -> bool {
+        let refreshes = lock(&self.copies.table.outage_refreshes);
+        matches!(refreshes.get(&self.key), Some(Some(token)) if token.is_cancelled())
+    }
+
     /// Refreshes the copy that this caller receives, if it is stale.
     pub(super) fn served(&mut self, caller: &mut Waiter<T>) {
         if let Some(stale) = self.recalled.take().filter(|copy| copy.stored.source().fresh_age().is_none()) {

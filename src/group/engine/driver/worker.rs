@@ -205,7 +205,11 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
         state: &mut FlightState<T>,
         now: impl FnOnce() -> time::Instant<Local>,
     ) -> bool {
+        // Work that has replaced a slow refresh is a hedge already.
+        let is_spent =
+            || state.flight.is_cut_off() && self.outage.as_ref().is_some_and(|it| it.has_abandoned_refresh());
         state.flight.wants_hedge()
+            && (self.hedge.is_some() || !is_spent())
             && self.hedge.get_or_insert_with(|| Hedge::new(&flight.table.hedges, state)).poll(cx, state, now())
     }
 
