@@ -35,6 +35,7 @@ mod locks;
 #[cfg(not(feature = "admin"))]
 mod no_reports;
 mod permits;
+#[expect(clippy::disallowed_methods, reason = "measures how old the time in a reply can be")]
 mod purges;
 mod replay;
 #[cfg(feature = "admin")]

@@ -41,6 +41,7 @@ pub(super) struct StoreCommand {
 }
 
 /// A step towards running the work.
+#[allow(clippy::large_enum_variant, reason = "a box would cost each miss an allocation")]
 pub(super) enum WorkStep<T> {
     /// Look for a copy in the cache for outages, which may spare the work.
     Recall,
