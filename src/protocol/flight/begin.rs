@@ -250,6 +250,15 @@ impl Flight {
             notice = Notice::Retry;
         }
 
+        // The leader has no result, so only the work of an impatient caller is left, and that work may fail too.
+        if let Phase::Leading(Leading { lease: Err(Uncoordinated::WaitTimeout), runners, .. }) = &self.phase
+            && !matches!(notice, Notice::Landed(..))
+        {
+            let runners = runners.clone();
+            self.count_followed_round(now);
+            self.release_last_round(&runners);
+        }
+
         match (&mut self.phase, notice) {
             (
                 &mut Phase::Beginning { attempt, sent, followed: Some(flight), .. },

@@ -47,7 +47,12 @@ impl Flight {
             self.release(strict, true);
         }
 
-        self.count_followed_round(now);
+        // A timeout does not end the leader's round: its result can still serve the other callers.
+        let follows = matches!(self.phase, Phase::Following { .. } | Phase::Beginning { followed: Some(_), .. });
+        if !follows || lease != Err(Uncoordinated::WaitTimeout) {
+            self.count_followed_round(now);
+        }
+
         let is_alone = others != Others::Wait || lease.is_ok_and(|lease| lease.is_hedge);
         // The last round of a follower is no reason to expect a failure if the store has caused it.
         let is_healthy = runners == Runners::ByOwnFailures || lease == Err(Uncoordinated::Unavailable);
@@ -223,6 +228,10 @@ impl Flight {
             _ => Reason::Abandon,
         };
 
+        // A first failure beside a slow leader may be due to its request. Otherwise that leader is unlikely to serve anyone.
+        if self.has_failed || matches!(outcome, WorkOutcome::Uncacheable { .. }) {
+            self.count_followed_round(now);
+        }
         self.has_failed = true;
         self.count_round(now, started);
         match lease {

@@ -205,6 +205,10 @@ fn flight_follows_its_transition_table() {
         ("join 1 again & join 2 again, follow 1, wait 300, retry", "no-failures 2 & follow 2 fence 6", "work 2; leave table"),
         ("join 1 again soon, follow 1, wait 300, errors",       "follow 2 fence 6",  ""),
         ("join 1 again & join 2 again, follow 1, wait 300",     "impatient 2",       "work 2"),
+        ("join 1 & join 2, follow 1, errors, follow 2 fence 6, wait 300", "impatient 1", "work 1"), // The second leader may still succeed.
+        ("join 1 & join 2, follow 1, errors, follow 2 fence 6, wait 300, impatient 1", "landed 6 record", "[2] Value(Elsewhere); release"),
+        ("join 1 & join 2, follow 1, errors, follow 2 fence 6, wait 300, impatient 1", "errors", "[2] Uncoordinated(Poisoned)"),
+        ("join 1 & join 2, follow 1, errors, follow 2 fence 6, wait 300, errors", "impatient 1", "work 1; [2] Uncoordinated(Poisoned)"),
         // The other one of two executions under one lease is faster.
         ("join 1, lead 1, join 2, landed 10, wait 0, wait 500, join 3, lost 1", "hit 2 age 500 fence 10", "[2] Value(Elsewhere); begin 3"),
         ("join 1, lead 1, join 2",                              "offered 10",        "release; begin 2 following 10"),
@@ -288,6 +292,8 @@ fn flight_follows_its_transition_table() {
         ("join 1, lead 1",                                      "impatient 1",       ""),
         ("join 1 & join 2, follow 1",                           "impatient 1",       "work 1"),
         ("join 1 & join 2, follow 1, impatient 1",              "impatient 2",       ""),
+        ("join 1 & join 2 & join 3, follow 1, impatient 1, wait 300, error", "follow 2", ""), // One failure releases nobody.
+        ("join 1 & join 2 & join 3, follow 1, impatient 1, wait 300, error, follow 2, impatient 2, wait 300, error", "follow 3", "[3] Uncoordinated(Poisoned)"),
         ("join 1 & join 2, follow 1, impatient 1",              "landed 5 record",   "[2] Value(Elsewhere); release"),
         ("join 1 & join 2, follow 1, impatient 1",              "landed 5",          "release; begin 2 following 5"),
         ("join 1 & join 2, follow 1, impatient 1",              "value",             "[1] Value(Uncoordinated(WaitTimeout)); [2] Value(Computed(1))"),

@@ -165,6 +165,11 @@ configurations! {
         ..FAILED
     } => [FailureShared Followed];
     timed_errors: TIMED_ERRORS => [Released Followed];
+    timed_impatient: Setup {
+        callers: &[(0, false), (0, false), (1, false), (1, false)],
+        faults: &[(&[Fault::FollowerLosesPatience], 1)],
+        ..TIMED_ERRORS
+    } => [Released Uncoordinated];
     timed_failures: Setup { outcomes: &[WorkOutcome::Value, FAILURE], ..TIMED_ERRORS } => [FailureShared Uncoordinated];
     refreshed: REFRESHED => [HitFresh Stale Renewed];
     refreshed_early: REFRESHED_EARLY => [RefreshedEarly HitFresh Followed LeaseGivenBack];

@@ -212,6 +212,14 @@ fn faults(world: &World, kind: Fault, overdue: bool, actions: &mut Vec<Action>) 
             let waiting = |caller: &usize| matches!(world.callers[*caller], Person::Waiting { .. });
             actions.extend((0..world.callers.len()).filter(waiting).map(fault));
         }
+        Fault::FollowerLosesPatience => {
+            let follows = |caller: &usize| {
+                let Person::Waiting { at, .. } = world.callers[*caller] else { return false };
+                let mut holders = world.replicas[at.replica].holders.iter();
+                holders.any(|holder| holder.id == at.flight && holder.flight.follows_since().is_some())
+            };
+            actions.extend((0..world.callers.len()).filter(follows).map(fault));
+        }
         Fault::NoRoom => {
             for (replica, side) in world.replicas.iter().enumerate() {
                 let detached = side.holders.iter().filter(|holder| holder.flight.is_detached());
@@ -235,7 +243,7 @@ fn step(world: &mut World, setup: &Setup, trail: &mut Trail, action: Action) -> 
         }
         Action::Fault(kind, number) => {
             spend(world, setup, kind);
-            if !matches!(kind, Fault::Leave | Fault::LosePatience) {
+            if !matches!(kind, Fault::Leave | Fault::LosePatience | Fault::FollowerLosesPatience) {
                 return suffer(world, setup, kind, number);
             }
         }
@@ -262,7 +270,7 @@ fn step(world: &mut World, setup: &Setup, trail: &mut Trail, action: Action) -> 
             let message = driver.world.messages.0.remove(number);
             driver.notified(&message)
         }
-        Action::Fault(Fault::LosePatience, caller) => driver.lose_patience(caller),
+        Action::Fault(Fault::LosePatience | Fault::FollowerLosesPatience, caller) => driver.lose_patience(caller),
         Action::Fault(_, caller) => driver.leave(caller),
         Action::NoRoom(at) => driver.no_room(at),
         Action::Execute(_) | Action::Wait(_) => Ok(()),
@@ -303,7 +311,7 @@ fn suffer(world: &mut World, setup: &Setup, kind: Fault, number: usize) -> Resul
         Fault::EvictRecord => store::evict(world, false, true),
         Fault::Flush => store::evict(world, true, true),
         Fault::Invalidate => return store::invalidate(world, setup),
-        Fault::Leave | Fault::LosePatience | Fault::NoRoom => {}
+        Fault::Leave | Fault::LosePatience | Fault::FollowerLosesPatience | Fault::NoRoom => {}
     }
     Ok(())
 }

@@ -61,6 +61,8 @@ pub(super) enum Fault {
     Leave,
     /// A caller does not want to wait any longer.
     LosePatience,
+    /// The same, but only while the caller follows another replica.
+    FollowerLosesPatience,
     /// Too much work runs without a caller.
     NoRoom,
 }
