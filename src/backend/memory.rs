@@ -171,7 +171,7 @@ impl Backend for Memory {
         let is_given_up = if leads { entry.slot.expects_retry(now) } else { entry.slot.offers_hedge(now) };
         let watch = |()| {
             let watch = self.watches.arm(key).with_offer(offer).with_written(written);
-            watch.given_up(is_given_up).no_failures(entry.slot.has_no_failures())
+            watch.given_up(is_given_up).after_failures(entry.slot.failures().into())
         };
         Ok(begun.map(|info| entry.found(info), watch))
     }

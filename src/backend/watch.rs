@@ -72,7 +72,7 @@ impl<N> Watches<N> {
         if key.is_variant() {
             table.variants.entry(key.primary_digest()).or_default().insert(key.digest());
         }
-        Watch { mailbox, watches: self.clone(), written: None, is_given_up: false, has_no_failures: false }
+        Watch { mailbox, watches: self.clone(), written: None, is_given_up: false, failures: None }
     }
 
     /// Sends a notice to the flights of `key`.
@@ -201,8 +201,8 @@ pub struct Watch<N = Notice> {
     written: Option<Box<Written>>,
     /// A client has given up: for a follower on this flight, which can have a hedge, and for a leader on the one just before.
     is_given_up: bool,
-    /// No failure has preceded the followed flight. A custom backend cannot say so.
-    has_no_failures: bool,
+    /// The failures in a row before the followed flight. A custom backend cannot report them.
+    failures: Option<u8>,
 }
 
 impl<N> Watch<N> {
@@ -249,13 +249,13 @@ impl Watch {
         self.is_given_up
     }
 
-    pub(super) fn no_failures(mut self, has_no_failures: bool) -> Self {
-        self.has_no_failures = has_no_failures;
+    pub(super) fn after_failures(mut self, failures: u64) -> Self {
+        self.failures = Some(failures.try_into().unwrap_or(u8::MAX));
         self
     }
 
-    pub(crate) fn has_no_failures(&self) -> bool {
-        self.has_no_failures
+    pub(crate) fn failures(&self) -> Option<u32> {
+        self.failures.map(u32::from)
     }
 
     pub(crate) fn has_invalidation(&self) -> bool {

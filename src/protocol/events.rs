@@ -104,8 +104,8 @@ pub enum Input {
     LeaderWasQueued,
     /// A client has given up on the flight with this fence, which can have a hedge. It precedes the answer to this begin.
     GivenUp(Attempt, Fence),
-    /// The store has counted no failure before the flight that is about to be followed. It precedes the answer to this begin.
-    NoFailures(Attempt),
+    /// The store's count of failures before the flight that is about to be followed. It precedes the answer to this begin.
+    Failures(Attempt, u32),
     /// The hedge that the flight wants could start now.
     RoomForHedge,
     /// The store answered whether the hedge of this attempt may start. `None` if there was no answer.

@@ -239,9 +239,9 @@ impl Slot {
         })
     }
 
-    /// Returns whether no leader has failed or died since the last success.
-    pub fn has_no_failures(&self) -> bool {
-        self.state.as_ref().is_none_or(|state| state.failures == 0)
+    /// Returns how many leaders have failed or died since the last success.
+    pub fn failures(&self) -> u32 {
+        self.state.as_ref().map_or(0, |state| state.failures)
     }
 
     /// Returns whether a flight that begins now is probably the retry of a client who has given up.

@@ -439,7 +439,7 @@ impl Server {
                 FOLLOW => {
                     let left = Duration::from_micros(number(&reply, 2)?);
                     let fence = Fence(number(&reply, 1)?);
-                    let watch = watch.given_up(number(&reply, 3)? == 1).no_failures(number(&reply, 4)? == 0);
+                    let watch = watch.given_up(number(&reply, 3)? == 1).after_failures(number(&reply, 4)?);
                     let head = body_at(reply, 5).and_then(|head| record::read(head, key, fence));
                     return Ok(Begun::Follow { fence, left, watch: watch.with_offer(head) });
                 }

@@ -115,7 +115,7 @@ impl<T> StoreReply<T> {
         };
         [
             watch.is_given_up().then_some(Input::GivenUp(*attempt, *fence)),
-            watch.has_no_failures().then_some(Input::NoFailures(*attempt)),
+            watch.failures().map(|count| Input::Failures(*attempt, count)),
         ]
     }
 }

@@ -57,7 +57,8 @@ impl Flight {
 
     pub(super) fn begun(&mut self, now: Instant, attempt: Attempt, begun: Result<Begun, Unanswered>) {
         // The store does not count the failures of superseded flights.
-        let has_no_failures = self.failures.none_before.take() == Some(attempt) && self.superseded == Fence::NONE;
+        let reported = self.failures.reported.take().and_then(|(of, count)| (of == attempt).then_some(count));
+        let has_no_failures = reported == Some(0) && self.superseded == Fence::NONE;
         let (sent, since, followed) = match self.phase {
             Phase::Beginning { attempt: current, sent, since, followed, .. } if current == attempt => {
                 (sent, since, followed)
@@ -78,6 +79,9 @@ impl Flight {
             return self.skip_refresh(attempt, &begun);
         }
 
+        if let Ok(begun) = &begun {
+            self.compare_failures(begun, reported);
+        }
         match begun {
             Ok(Begun::Hit(record)) => self.hit(now, record),
             Ok(Begun::Lead { fence, failures, is_uncacheable, previous, .. }) => {

@@ -11,7 +11,7 @@ use core::time::Duration;
 use std::collections::BTreeSet;
 
 use super::{
-    super::lease::{FAILURES, Fence, Reason},
+    super::lease::{Begun, FAILURES, Fence, Reason},
     Attempt, CallerAnswer, CallerId, Flight, Instant, Origin, Uncoordinated,
     phase::{Caller, Leading, Others, Phase},
 };
@@ -47,8 +47,12 @@ pub(super) struct Failures {
     has_succeeded: bool,
     /// The number of callers that the last round here has begun with.
     pub(super) runners: usize,
-    /// The begin for which the store has just said that it knows of no failure.
-    pub(super) none_before: Option<Attempt>,
+    /// The store's count of failures, for the begin whose answer comes next.
+    pub(super) reported: Option<(Attempt, u32)>,
+    /// The store's count before the followed flight.
+    before_followed: u32,
+    /// A followed flight that seems to have ended in the queue for a permit, until the next answer of the store.
+    pub(super) uncounted: Option<(Fence, Instant)>,
 }
 
 impl Failures {
@@ -70,6 +74,18 @@ impl Flight {
             self.failures.has_succeeded = false;
             self.count_round(now, since);
         }
+    }
+
+    /// Lets a flight that seemed to be queued count as a round after all, if the store has counted another failure since.
+    pub(super) fn compare_failures(&mut self, begun: &Begun, reported: Option<u32>) {
+        let in_store = match begun {
+            Begun::Lead { failures, .. } => *failures,
+            Begun::Poisoned => FAILURES,
+            _ => reported.unwrap_or(0),
+        };
+        let failed = self.failures.uncounted.take().filter(|_| in_store > self.failures.before_followed);
+        self.awaited = self.awaited.or(failed);
+        self.failures.before_followed = reported.unwrap_or(0);
     }
 
     /// Returns the callers for whom the next round is the last one. Strict callers rule out a second execution, and may wait for ever.

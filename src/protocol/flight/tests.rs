@@ -60,7 +60,8 @@ fn input(words: &[&str], runner: CallerId, joins: Joins) -> Input {
             let fresh = if has("fresh") { Duration::MAX } else { Duration::ZERO };
             begun(Begun::Hit(record(after("age").unwrap_or(0), fresh, 0)))
         }
-        "no-failures" => Input::NoFailures(attempt),
+        "failures" => Input::Failures(attempt, after("are").unwrap() as u32),
+        "was-queued" => Input::LeaderWasQueued,
         "stale" => begun(Begun::Stale(record(0, Duration::ZERO, 1))),
         "uncacheable" => begun(Begun::Uncacheable(Duration::from_secs(3))),
         "poisoned" => begun(Begun::Poisoned),
@@ -202,7 +203,9 @@ fn flight_follows_its_transition_table() {
         ("join 1 again & join 2 again, follow 1, retry",        "lead 2 failures 1", "work 1"),
         ("join 1 again & join 2 again, follow 1, retry, lead 2 failures 1", "failure", "[1] NotShared; abort 2 Retry"),
         ("join 1 again & join 2 again, follow 1, wait 300, retry", "lead 2 failures 1", "work 1; work 2"),
-        ("join 1 again & join 2 again, follow 1, wait 300, retry", "no-failures 2 & follow 2 fence 6", "work 2; leave table"),
+        ("join 1 again & join 2 again, follow 1, wait 300, retry", "failures 2 are 0 & follow 2 fence 6", "work 2; leave table"),
+        ("join 1 again, failures 1 are 1 & follow 1, wait 300, was-queued & retry", "failures 2 are 1 & follow 2 fence 6", ""),
+        ("join 1 again, failures 1 are 1 & follow 1, wait 300, was-queued & retry", "failures 2 are 2 & follow 2 fence 6", "work 1"),
         ("join 1 again soon, follow 1, wait 300, errors",       "follow 2 fence 6",  ""),
         ("join 1 again & join 2 again, follow 1, wait 300",     "impatient 2",       "work 2"),
         ("join 1 & join 2, follow 1, errors, follow 2 fence 6, wait 300", "impatient 1", "work 1"), // The second leader may still succeed.

@@ -163,7 +163,7 @@ impl Driver<'_> {
 
     /// Delivers an answer of the store.
     pub fn answered(&mut self, response: Response) -> Checked {
-        let Response { to, mut input, is_given_up, has_no_failures, found } = response;
+        let Response { to, mut input, is_given_up, failures, found } = response;
         let Some(holder) = self.world.holder(to) else { return Ok(()) };
         holder.is_cut_off |= self.setup.invalidates()
             && !matches!(input, Input::Begun(_, Err(failure)) if failure.is_refused)
@@ -193,8 +193,8 @@ impl Driver<'_> {
         if let (Input::Begun(attempt, Ok(Begun::Follow { fence, .. })), true) = (input, is_given_up) {
             self.handle(to, Input::GivenUp(attempt, fence))?;
         }
-        if let (Input::Begun(attempt, _), true) = (input, has_no_failures) {
-            self.handle(to, Input::NoFailures(attempt))?;
+        if let (Input::Begun(attempt, _), Some(count)) = (input, failures) {
+            self.handle(to, Input::Failures(attempt, count))?;
         }
         self.handle(to, input)?;
         if hit && self.waiting(to).next().is_some() {
@@ -455,7 +455,7 @@ impl Driver<'_> {
                         to: at,
                         input: Input::Aborted(attempt, true),
                         is_given_up: false,
-                        has_no_failures: false,
+                        failures: None,
                         found: None,
                     });
                     return Ok(());

@@ -171,6 +171,13 @@ configurations! {
         ..TIMED_ERRORS
     } => [Released Uncoordinated];
     timed_failures: Setup { outcomes: &[WorkOutcome::Value, FAILURE], ..TIMED_ERRORS } => [FailureShared Uncoordinated];
+    // No work is queued, so followers are wrong whenever they suspect that their leader was parked.
+    timed_failures_mistaken_for_parking: Setup {
+        callers: &[(0, false), (0, false), (0, false), (1, false)],
+        outcomes: &[WorkOutcome::Value, FAILURE],
+        parks: true,
+        ..TIMED_ERRORS
+    } => [Followed Uncoordinated];
     refreshed: REFRESHED => [HitFresh Stale Renewed];
     refreshed_early: REFRESHED_EARLY => [RefreshedEarly HitFresh Followed LeaseGivenBack];
     deaf: DEAF => [Followed HitFollowed HitTooOld];

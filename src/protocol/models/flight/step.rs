@@ -330,7 +330,7 @@ fn no_answer(request: &Request, fault: Fault) -> Response {
         Op::Hedge { attempt, .. } => Input::Hedged(attempt, None),
         Op::GiveUp { .. } => unreachable!("no flight waits for its answer"),
     };
-    Response { to: request.from, input, is_given_up: false, has_no_failures: false, found: None }
+    Response { to: request.from, input, is_given_up: false, failures: None, found: None }
 }
 
 /// Removes the state of a replica. Its requests stay in the network.

@@ -65,11 +65,11 @@ pub(super) fn execute(world: &mut World, setup: &Setup, trail: &mut Trail, reque
         }
     };
     let follows = matches!(input, Input::Begun(_, Ok(Begun::Follow { .. })));
-    let has_no_failures = follows && world.slot.has_no_failures();
+    let failures = follows.then(|| world.slot.failures());
     let is_given_up = follows && (world.slot.offers_hedge(now) || setup.mutation == Some(Mutation::HedgesAnyFlight));
     // A flight ignores the answer to the end of a handover.
     if !orphan && !matches!(op, Op::HandOver { result: Some(_), .. }) {
-        world.responses.push(Response { to: from, input, is_given_up, has_no_failures, found });
+        world.responses.push(Response { to: from, input, is_given_up, failures, found });
     }
     Ok(())
 }

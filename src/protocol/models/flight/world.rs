@@ -202,8 +202,8 @@ pub(super) struct Response {
     pub input: Input,
     /// The flight to follow can have a hedge.
     pub is_given_up: bool,
-    /// No failure has preceded the flight to follow.
-    pub has_no_failures: bool,
+    /// The failures in a row before the flight to follow.
+    pub failures: Option<u32>,
     pub found: Option<Found>,
 }
 
