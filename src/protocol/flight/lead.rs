@@ -391,6 +391,8 @@ impl Flight {
                 *impatient = impatient.saturating_add(1);
                 self.run_also(now, caller);
             }
+            // Work beside a slow leader has ended. Only the store's answer tells whether that leader's round is over too.
+            Phase::Beginning { followed: None, .. } if self.awaited.is_some() && self.failures.runners > 0 => {}
             Phase::Beginning { attempt, sent, .. } => {
                 self.abandoned = Some((*attempt, *sent));
                 self.lead_with(now, Err(Uncoordinated::WaitTimeout), Others::Wait, Runners::Only(caller));
