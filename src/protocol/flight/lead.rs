@@ -229,7 +229,8 @@ impl Flight {
         };
 
         // A first failure beside a slow leader may be due to its request. Otherwise that leader is unlikely to serve anyone.
-        if self.has_failed || matches!(outcome, WorkOutcome::Uncacheable { .. }) {
+        let is_repeated = self.callers.values().any(|caller| caller.outlasted > 0);
+        if is_repeated || matches!(outcome, WorkOutcome::Uncacheable { .. }) {
             self.count_followed_round(now);
         }
         self.has_failed = true;

@@ -297,6 +297,8 @@ fn flight_follows_its_transition_table() {
         ("join 1 & join 2, follow 1, impatient 1",              "impatient 2",       ""),
         ("join 1 & join 2 & join 3, follow 1, impatient 1, wait 300, error", "follow 2", ""), // One failure releases nobody.
         ("join 1 & join 2 & join 3, follow 1, impatient 1, wait 300, error", "impatient 2 & follow 2", ""),
+        // Nor does it after a failure that only earlier callers have seen.
+        ("join 9, follow 1, retry, join 1 & join 2 & join 3, hit 2 fresh, follow 3 fence 6, impatient 1, wait 300, error", "follow 4 fence 6", ""),
         ("join 1 & join 2 & join 3, follow 1, impatient 1, wait 300, error, follow 2, impatient 2, wait 300, error", "follow 3", "[3] Uncoordinated(Poisoned)"),
         ("join 1 & join 2, follow 1, impatient 1",              "landed 5 record",   "[2] Value(Elsewhere); release"),
         ("join 1 & join 2, follow 1, impatient 1",              "landed 5",          "release; begin 2 following 5"),
