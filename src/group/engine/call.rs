@@ -57,6 +57,8 @@ pub(crate) struct Call {
     pub(crate) limiter: Option<Arc<Limiter>>,
     /// The time for which the caller has waited before this call.
     pub(crate) waited: Duration,
+    /// The wait timeout has ended while the leader did not send its stream. The store would only repeat that leader's offer.
+    pub(crate) skips_leader: bool,
     /// The flights on other replicas whose work makes this call.
     pub(crate) ancestors: Ancestors,
 }
@@ -73,7 +75,7 @@ impl Call {
     }
 
     /// Returns whether a caller that cannot wait is refused, instead of running its own work.
-    pub(super) fn refuses(&self) -> bool {
+    pub(crate) fn refuses(&self) -> bool {
         self.kind.is_strict() || self.options.refuses_late
     }
 
@@ -85,6 +87,13 @@ impl Call {
     /// Returns the rest of the wait timeout.
     pub(super) fn time_left(&self) -> Option<Duration> {
         self.options.wait_timeout.map(|limit| limit.saturating_sub(self.waited))
+    }
+
+    /// Returns for how much longer the caller waits for a leader.
+    ///
+    /// With `max_executions`, the timeout starts no second execution. It only ends the wait for a permit, or refuses the caller.
+    pub(crate) fn patience(&self) -> Option<Duration> {
+        self.time_left().filter(|_| self.refuses() || self.limiter.is_none())
     }
 
     /// Returns when the caller began to wait.

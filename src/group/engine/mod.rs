@@ -325,9 +325,7 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         let joined = self.enter(key, work, call, ticket, joining, miss);
         let strict = call.kind.is_strict();
         let refuses_late = call.refuses();
-        let time_left = call.time_left().map(|left| left.max(for_lease));
-        // With `max_executions`, the timeout starts no second execution. It only ends the wait for a permit, or refuses the caller.
-        let patience = call.options.wait_timeout.zip(time_left).filter(|_| refuses_late || call.limiter.is_none());
+        let patience = call.options.wait_timeout.zip(call.patience().map(|left| left.max(for_lease)));
         async move {
             let mut waiter = match joined {
                 Ok(waiter) => waiter,
@@ -373,6 +371,11 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
                     return Err(Answer::Uncoordinated(work, Uncoordinated::Nested));
                 }
             }
+        }
+
+        if call.skips_leader {
+            let impatient = Input::Impatient { caller: waiter.caller };
+            waiter.flight.update(|state| ((), state.last_start.is_none().then_some(impatient)));
         }
 
         if is_new {

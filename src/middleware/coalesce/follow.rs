@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use http::HeaderMap;
 use http_body_util::BodyExt;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{
     broadcast::PartialResponse,
@@ -70,7 +70,11 @@ pub(super) async fn open_stream(
     let since = Instant::now();
     loop {
         let (Answer::Announced(announcement, work), waiter) = answered else { return Err(answered) };
-        let uncoordinated = match open(context, key, announcement).await {
+        // A healthy leader needs time to answer, however long the request has waited.
+        let patience = call.after(since.elapsed()).patience().map(|left| left.max(context.engine.budget()));
+        let opened = timeout(patience.unwrap_or(Duration::MAX), open(context, key, announcement)).await;
+        let skips_leader = opened.is_err();
+        let uncoordinated = match opened.unwrap_or(Err(Unreadable::Gone)) {
             Ok((head, reader, source)) => return Ok(Stream { head, reader, source, work, waiter }),
             Err(Unreadable::Refused) => Some(Uncoordinated::Uncacheable),
             // The lease of a leader that has vanished would have ended by now.
@@ -81,9 +85,14 @@ pub(super) async fn open_stream(
             return Err((Answer::Uncoordinated(work, reason), None));
         }
 
+        if skips_leader && call.refuses() {
+            return Err((Answer::Refused(Uncoordinated::WaitTimeout), None));
+        }
+
         drop(waiter);
         sleep(PAUSE).await;
-        answered = context.engine.coalesce(key.clone(), work, &call.after(since.elapsed())).await;
+        let call = Call { skips_leader, ..call.after(since.elapsed()) };
+        answered = context.engine.coalesce(key.clone(), work, &call).await;
     }
 }
 

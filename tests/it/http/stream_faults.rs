@@ -7,7 +7,7 @@ use bytes::Bytes;
 use fakes::faulty_backend::{FaultyBackend, Link};
 use http_body_util::{BodyExt, channel::Channel};
 use tokio::time::{Instant, sleep};
-use tower_singleflight::{Limits, SingleflightLayer, backend::Memory};
+use tower_singleflight::{Limits, Overload, SingleflightLayer, backend::Memory};
 
 use crate::{
     http::support::{BodyEnd, Calls, URI, app, get, millis, secs, send, send_all, slow_body, text},
@@ -70,6 +70,32 @@ async fn body_resumes_in_time_after_its_leader_dies_or_hangs() {
         delays.push(longest.as_millis().next_multiple_of(100));
     }
     assert_eq!(delays, [2800, 2800, 5500, 10_500]);
+}
+
+/// The first request runs without a lease. The others join after its start, so they share one more execution.
+///
+/// Fails if requests keep asking for the stream until the lease ends, or if each of them runs the handler.
+#[tokio::test(start_paused = true)]
+async fn wait_timeout_ends_the_wait_for_the_stream_of_a_frozen_leader() {
+    let refuse = Overload::Refuse { retry_after: secs(1) };
+    for (overload, status, tenths, executions) in [(Overload::Bypass, 200, 25, 3), (refuse, 503, 5, 1)] {
+        let memory = Memory::new();
+        let backends = [(); 2].map(|()| FaultyBackend::on(&memory));
+        let calls = Calls::default();
+        let [leader, follower] = backends.clone().map(|backend| {
+            let limits = Limits::new().max_body(1).wait_timeout(millis(500)).overload(overload);
+            app(&SingleflightLayer::new(backend, "test").limits(limits), &calls, |_, _| steady_body())
+        });
+        tokio::spawn(text(send(&leader, get(URI)).await));
+        sleep(millis(100)).await;
+        backends[0].state().link = Link::Hung;
+
+        let start = Instant::now();
+        let responses = send_all((0..5).map(|_| (follower.clone(), get(URI)))).await;
+
+        assert_eq!((start.elapsed().as_millis() / 100, calls.count()), (tenths, executions), "{overload:?}");
+        assert!(responses.iter().all(|response| response.status() == status), "{overload:?}");
+    }
 }
 
 /// With the greater limit, the body proves too large after three seconds.
