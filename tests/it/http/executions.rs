@@ -47,6 +47,27 @@ async fn uncacheable_burst_takes_three_rounds_and_the_next_one_takes_one() {
     }
 }
 
+/// Until the burst's second execution ends, this page looks like one that is private for everyone.
+///
+/// Fails if one client that keeps provoking private responses, and leads when a burst arrives, causes a stampede.
+#[tokio::test(start_paused = true)]
+async fn private_responses_of_one_client_release_no_burst() {
+    let calls = Calls::default();
+    let respond = |request: &Request, _| {
+        let is_private = request.headers().contains_key("x-preview");
+        ([("cache-control", if is_private { "private" } else { "public" })], "page")
+    };
+    let fleet = fleet(|layer| layer, &calls, respond);
+    let preview = || Request::get(URI).header("x-preview", "1").body(Default::default()).unwrap();
+    for _ in 0..7 {
+        send(&fleet[0], preview()).await;
+    }
+
+    send_all([(fleet[0].clone(), preview())].into_iter().chain(burst(&fleet, 20))).await;
+
+    assert_eq!(calls.count(), 7 + 1 + 1);
+}
+
 /// Fails if only the backend remembers that a key is uncacheable, or if a replica still believes so after a shareable response.
 #[tokio::test(start_paused = true)]
 async fn uncacheable_requests_stop_waiting_for_each_other_during_an_outage() {

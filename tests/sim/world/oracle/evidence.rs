@@ -6,7 +6,7 @@ use std::{
     ptr,
 };
 
-use super::{CATCH_UP, LEASE, NOTICE, excuse::Excuses, length, overlap};
+use super::{CATCH_UP, GATHER, LEASE, NOTICE, excuse::Excuses, length, overlap};
 use crate::{
     clock::Ms,
     feature::{Feature, Feature::*},
@@ -296,11 +296,22 @@ impl<'a> Evidence<'a> {
                 |on: usize, start: Ms, end: Ms| on == process && start <= at && at <= end + self.round_trips();
             let was_sending =
                 |it: &Request| self.source(it).is_some_and(|source| was_open(source.process, it.start, it.ended_at()));
-            let may_have_led = self
-                .requests(page)
-                .iter()
-                .any(|it| was_open(it.process, it.start, it.ended_at()) || page.is_streamed() && was_sending(it))
-                || self.executions(page).iter().any(|it| was_open(it.process, it.start, it.ended_at()));
+            // The leader keeps its lease for a replica that has stopped following, because nothing tells it so.
+            let was_offering = |it: &Execution| {
+                let has_missed_it = |other: &Request| {
+                    let has_read = self.source(other).is_some_and(|source| ptr::eq(source, it));
+                    other.process != process && overlap(&other.waiting(), &it.working()) && !has_read
+                };
+                was_open(it.process, it.start, it.working().end + GATHER)
+                    && self.requests(page).iter().any(|it| has_missed_it(it))
+            };
+            let may_have_led =
+                self.requests(page)
+                    .iter()
+                    .any(|it| was_open(it.process, it.start, it.ended_at()) || page.is_streamed() && was_sending(it))
+                    || self.executions(page).iter().any(|it| {
+                        was_open(it.process, it.start, it.ended_at()) || page.is_streamed() && was_offering(it)
+                    });
 
             // A renewal that was stuck in the network revives a lease that no other replica has taken.
             let is_taken =

@@ -7,6 +7,7 @@ use crate::{
     clock::{Ms, Time},
     feature::{Feature, Feature::*},
     history::{End, Execution, FOREVER, Fault, Finish, History, Request},
+    page::Page,
     scenario::TRAFFIC,
 };
 
@@ -212,6 +213,23 @@ fn waits_twice(evidence: &Evidence<'_>, request: &Request) -> bool {
     })
 }
 
+/// Returns whether a request has waited for one or two private responses of other clients, and for nothing else.
+///
+/// Until the second one, the page looks like a public one for which a single client provokes private responses.
+fn waits_for_private_pages(evidence: &Evidence<'_>, request: &Request) -> bool {
+    let executions = evidence.executions(request.page);
+    let own = executions.iter().find(|it| ptr::eq(evidence.caller(it), request));
+    let waiting = request.start..own.map_or(request.ended_at(), |it| it.start);
+    let others = executions.iter().filter(|it| it.start + evidence.round_trips() < waiting.end);
+    let awaited: Vec<_> = others.map(|it| it.working()).filter(|time| overlap(time, &waiting)).collect();
+    let idle = waiting.clone().filter(|at| !awaited.iter().any(|time| time.contains(at))).count() as Ms;
+
+    request.page == Page::Account
+        && length(&waiting) > BUDGET
+        && awaited.len() <= 2
+        && idle <= 2 * evidence.round_trips()
+}
+
 /// Returns the time in which a client waited in vain, for a head or for the next part of its body.
 fn last_wait(evidence: &Evidence<'_>, request: &Request) -> Range<Ms> {
     request.start.max(request.ended_at().saturating_sub(evidence.scenario.patience))..request.ended_at()
@@ -291,6 +309,7 @@ fn excuse(evidence: &Evidence<'_>, request: &Request, without: &Request) -> Opti
         (Queue, request.head.is_none() && spare < overtaken_without_permit(evidence, request)),
         (NoRoom, is_held_up),
         (SlowLeader, request.head.is_none() && waits_twice(evidence, request)),
+        (SlowLeader, request.head.is_none() && waits_for_private_pages(evidence, request)),
     ];
     excuses
         .into_iter()

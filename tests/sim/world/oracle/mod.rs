@@ -30,6 +30,9 @@ const CATCH_UP: Ms = 2000;
 /// The time within which a replica notices that Redis or another replica is gone.
 const NOTICE: Ms = 1000;
 
+/// The time for which a leader offers a stream to a replica that has followed its flight, and does not read it.
+const GATHER: Ms = 750;
+
 /// The longest time for which the response to a write waits for its invalidation.
 const BUDGET: Ms = 250;
 

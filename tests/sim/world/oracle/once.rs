@@ -4,7 +4,9 @@ use std::{ops::RangeInclusive, ptr};
 
 use tower_singleflight::Outcome;
 
-use super::{BUDGET, CATCH_UP, Evidence, Excuse, Excuse::*, LEASE, NOTICE, QUEUED, Symptom, Violation, overlap};
+use super::{
+    BUDGET, CATCH_UP, Evidence, Excuse, Excuse::*, GATHER, LEASE, NOTICE, QUEUED, Symptom, Violation, overlap,
+};
 use crate::{
     clock::{Ms, Time},
     feature::Feature,
@@ -15,9 +17,6 @@ use crate::{
 
 /// The time from the start of its execution for which a streamed body must be shared.
 const JOINABLE: Ms = 1000;
-
-/// The same if a replica that has followed its flight does not read it.
-const GATHER: Ms = 750;
 
 /// The age from which an execution may hang.
 const HEDGE_AFTER: Ms = 750;
