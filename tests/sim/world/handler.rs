@@ -159,8 +159,10 @@ impl Running {
         let varies = self.world.scenario.has(VaryingBodies) || page == Page::Feed || page.is_personal();
 
         let mut hasher = DefaultHasher::new();
-        (page, version, varies.then_some(self.id)).hash(&mut hasher);
-        hasher.finish()
+        page.hash(&mut hasher);
+        // Steps of a prime give each result of a page its own bytes. Hashes would collide within the period of the bodies.
+        let steps = if varies { self.id } else { version };
+        hasher.finish() / 2 + 104_729 * steps as u64
     }
 
     /// Returns the length of a fault if it hits this execution. It hits the first read of the most popular article after its episode has
