@@ -71,6 +71,9 @@ impl Limits {
     /// waiting. With [`max_executions`](super::SingleflightLayer::max_executions), no extra request is sent, and this timeout
     /// limits the time spent in its queue.
     ///
+    /// The timeout ends with the response headers. Joining the stream of another replica can take as long again, or the
+    /// backend's `budget` if that is longer.
+    ///
     /// # Panics
     ///
     /// If `timeout` is zero.

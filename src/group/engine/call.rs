@@ -6,6 +6,7 @@ use tokio::time::Instant;
 
 use super::limiter::Limiter;
 use crate::{
+    backend::Fence,
     group::options::{DETACHED, Options},
     protocol::flight::{Ancestors, Timing},
 };
@@ -57,8 +58,8 @@ pub(crate) struct Call {
     pub(crate) limiter: Option<Arc<Limiter>>,
     /// The time for which the caller has waited before this call.
     pub(crate) waited: Duration,
-    /// The wait timeout has ended while the leader did not send its stream. The store would only repeat that leader's offer.
-    pub(crate) skips_leader: bool,
+    /// A flight whose leader has not sent its stream within the wait timeout. The store keeps repeating its offer.
+    pub(crate) silent_leader: Fence,
     /// The flights on other replicas whose work makes this call.
     pub(crate) ancestors: Ancestors,
 }
@@ -75,7 +76,7 @@ impl Call {
     }
 
     /// Returns whether a caller that cannot wait is refused, instead of running its own work.
-    pub(crate) fn refuses(&self) -> bool {
+    pub(super) fn refuses(&self) -> bool {
         self.kind.is_strict() || self.options.refuses_late
     }
 

@@ -16,7 +16,7 @@ use super::{
     waiter::{Callers, Message, Waiter},
 };
 use crate::{
-    backend::{KeptLease, PurgeNumber},
+    backend::{Fence, KeptLease, PurgeNumber},
     group::answer::{Announce, Announcement, Answer, Served, Work},
     key::Key,
     monitor::{CallerSpan, Monitor},
@@ -65,6 +65,8 @@ pub(crate) struct FlightState<T> {
     pub(super) ticket: Option<Ticket>,
     /// When work has last started.
     pub(super) last_start: Option<Instant<Local>>,
+    /// The flight whose offer is ignored, so that the callers wait as they do for a slow leader.
+    pub(super) silent_leader: Fence,
 }
 
 impl<T> LocalFlight<T> {
@@ -81,6 +83,7 @@ impl<T> LocalFlight<T> {
             work_waits: false,
             ticket: None,
             last_start: None,
+            silent_leader: Fence::NONE,
         };
         let now = tokio::time::Instant::now();
         Self {

@@ -320,8 +320,9 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         joining: Joining,
         miss: Option<MissedRead>,
     ) -> impl Future<Output = (Answer<T>, Option<WaiterHandle<T>>)> + Send + use<T> {
+        let has_lost_leader = joining.rejoins || call.silent_leader > Fence::NONE;
         // Without a lease, the result could be neither stored nor shared with other replicas.
-        let for_lease = if joining.rejoins && !call.refuses() { TIME_FOR_LEASE } else { Duration::ZERO };
+        let for_lease = if has_lost_leader && !call.refuses() { TIME_FOR_LEASE } else { Duration::ZERO };
         let joined = self.enter(key, work, call, ticket, joining, miss);
         let strict = call.kind.is_strict();
         let refuses_late = call.refuses();
@@ -371,11 +372,6 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
                     return Err(Answer::Uncoordinated(work, Uncoordinated::Nested));
                 }
             }
-        }
-
-        if call.skips_leader {
-            let impatient = Input::Impatient { caller: waiter.caller };
-            waiter.flight.update(|state| ((), state.last_start.is_none().then_some(impatient)));
         }
 
         if is_new {

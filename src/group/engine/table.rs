@@ -139,6 +139,7 @@ impl<T> Table<T> {
             is_undecided = state.flight.is_undecided();
             let caller = state.add(waiter);
             let strict = call.kind.is_strict();
+            state.silent_leader = state.silent_leader.max(call.silent_leader);
             (Ok(caller), Some(Input::Join { caller, strict, within: call.ancestors, rejoins, waited: call.waited }))
         });
         drop(shard);

@@ -70,10 +70,10 @@ pub(super) async fn open_stream(
     let since = Instant::now();
     loop {
         let (Answer::Announced(announcement, work), waiter) = answered else { return Err(answered) };
+        let leader = announcement.offer().map(|offer| offer.fence);
         // A healthy leader needs time to answer, however long the request has waited.
         let patience = call.after(since.elapsed()).patience().map(|left| left.max(context.engine.budget()));
         let opened = timeout(patience.unwrap_or(Duration::MAX), open(context, key, announcement)).await;
-        let skips_leader = opened.is_err();
         let uncoordinated = match opened.unwrap_or(Err(Unreadable::Gone)) {
             Ok((head, reader, source)) => return Ok(Stream { head, reader, source, work, waiter }),
             Err(Unreadable::Refused) => Some(Uncoordinated::Uncacheable),
@@ -85,13 +85,12 @@ pub(super) async fn open_stream(
             return Err((Answer::Uncoordinated(work, reason), None));
         }
 
-        if skips_leader && call.refuses() {
-            return Err((Answer::Refused(Uncoordinated::WaitTimeout), None));
-        }
-
         drop(waiter);
         sleep(PAUSE).await;
-        let call = Call { skips_leader, ..call.after(since.elapsed()) };
+        let mut call = call.after(since.elapsed());
+        if let (Some(leader), Some(Duration::ZERO)) = (leader, call.patience()) {
+            call.silent_leader = leader;
+        }
         answered = context.engine.coalesce(key.clone(), work, &call).await;
     }
 }

@@ -72,13 +72,13 @@ async fn body_resumes_in_time_after_its_leader_dies_or_hangs() {
     assert_eq!(delays, [2800, 2800, 5500, 10_500]);
 }
 
-/// The first request runs without a lease. The others join after its start, so they share one more execution.
+/// The handler starts 100 ms after the timeout, and takes a second.
 ///
 /// Fails if requests keep asking for the stream until the lease ends, or if each of them runs the handler.
 #[tokio::test(start_paused = true)]
 async fn wait_timeout_ends_the_wait_for_the_stream_of_a_frozen_leader() {
     let refuse = Overload::Refuse { retry_after: secs(1) };
-    for (overload, status, tenths, executions) in [(Overload::Bypass, 200, 25, 3), (refuse, 503, 5, 1)] {
+    for (overload, status, tenths, executions) in [(Overload::Bypass, 200, 16, 2), (refuse, 503, 5, 1)] {
         let memory = Memory::new();
         let backends = [(); 2].map(|()| FaultyBackend::on(&memory));
         let calls = Calls::default();

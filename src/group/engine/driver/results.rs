@@ -129,7 +129,11 @@ impl<T: Clone + Send + 'static> Results<T> {
             waiter.terms.kind.is_request()
                 && self.may_receive((Subject::Result(&head.tags, Provenance::Store), None), waiter.joining.arrival)
         };
-        if known.is_some_and(|known| known.fence > head.fence) || !flight.state().waiters.values().any(takes) {
+        let is_silent = flight.state().silent_leader == head.fence;
+        if is_silent
+            || known.is_some_and(|known| known.fence > head.fence)
+            || !flight.state().waiters.values().any(takes)
+        {
             return;
         }
 
