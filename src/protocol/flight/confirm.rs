@@ -62,6 +62,21 @@ impl Flight {
         }
     }
 
+    /// Renews the lease of running work by this time if a caller is unconfirmed. Until then, an invalidation would make it wait twice.
+    pub(super) fn confirm_by(&mut self, deadline: Instant) {
+        if self.joins > self.confirmed
+            && !self.is_all_queued()
+            && let Phase::Leading(Leading { lease: Ok(Lease { renewal: Renewal::Due(due), .. }), .. }) = &mut self.phase
+        {
+            *due = deadline.min(*due);
+        }
+    }
+
+    /// The same after a pause, so that a hot key costs only a few renewals per second.
+    pub(super) fn confirm_soon(&mut self, now: Instant) {
+        self.confirm_by(now.after(self.timing.first_lease / 3));
+    }
+
     /// Stops asking a store that does not answer.
     pub(super) fn waive_confirmation(&mut self, now: Instant) {
         if let Phase::Leading(leading) = &mut self.phase {

@@ -311,6 +311,7 @@ impl Flight {
                 leading.confirmation = Confirmation::Deferred;
                 self.confirmed = self.confirmed.max(asked);
                 self.serve_early(now);
+                self.confirm_soon(now);
             }
             Some(Renewed::Lost) if is_outrun => {
                 let fence = lease.fence;
@@ -517,6 +518,7 @@ impl Flight {
             leading.detached_until = leading.detached_until.map(|_| now.after(self.timing.detached));
             // Everybody who has arrived by now may receive the result of work without a lease.
             leading.before_start = if leading.lease.is_ok() { 0 } else { self.joins };
+            self.confirm_by(now);
         }
         self.outputs.push_back(Output::Work { caller });
     }

@@ -444,6 +444,7 @@ impl Flight {
         } else {
             self.serve_offer(now);
             self.arrived(now);
+            self.confirm_soon(now);
         }
         self.release_late();
     }

@@ -47,6 +47,44 @@ async fn uncacheable_burst_takes_three_rounds_and_the_next_one_takes_one() {
     }
 }
 
+/// Fails if a follower that arrived 400 ms before a purge waits for another execution, or if one that arrived after it does not.
+#[tokio::test(start_paused = true)]
+async fn follower_keeps_an_execution_that_is_purged_after_its_arrival() {
+    for replica in [0, 1] {
+        let calls = Calls::default();
+        let memory = Memory::new();
+        let layers = [(); 2].map(|()| SingleflightLayer::new(memory.clone(), "test"));
+        let fleet = layers.each_ref().map(|layer| app(layer, &calls, |_, call| call.to_string()));
+
+        let leader = spawn(&fleet[0], get(URI));
+        sleep(millis(300)).await;
+        let before = spawn(&fleet[replica], get(URI));
+        sleep(millis(400)).await;
+        layers[1].handle().purge_all().await.unwrap();
+        let after = spawn(&fleet[replica], get(URI));
+
+        assert_eq!(texts(join_all(vec![leader, before, after]).await).await, ["1", "1", "2"], "replica {replica}");
+    }
+}
+
+/// Fails if a purge during the work sends a follower back to the queue, although it arrived before that work began.
+#[tokio::test(start_paused = true)]
+async fn follower_of_queued_work_keeps_an_execution_that_is_purged() {
+    let layer = layer().max_executions(1);
+    let app = app(&layer, &Calls::default(), |_, call| call.to_string());
+
+    let blocker = spawn(&app, get("/other"));
+    sleep(millis(100)).await;
+    let leader = spawn(&app, get(URI));
+    sleep(millis(890)).await;
+    let before = spawn(&app, get(URI));
+    sleep(millis(30)).await;
+    layer.handle().purge_all().await.unwrap();
+    let after = spawn(&app, get(URI));
+
+    assert_eq!(texts(join_all(vec![blocker, leader, before, after]).await).await, ["1", "2", "2", "3"]);
+}
+
 /// Until the burst's second execution ends, this page looks like one that is private for everyone.
 ///
 /// Fails if one client that keeps provoking private responses, and leads when a burst arrives, causes a stampede.
