@@ -20,6 +20,9 @@ const KEPT: usize = 4;
 /// The time for which followers wait for a body that may fit the cache, before they receive it as a stream.
 const HELD_BACK: Ms = 500;
 
+/// The time within which a replica asks Redis whether a purge came before a follower. Asking for each would let a hot key flood Redis.
+const CONFIRMED: Ms = 400;
+
 /// Streamed bodies are counted apart, because they are so few that the pages would hide their loss.
 pub fn check(evidence: &Evidence<'_>) -> Vec<Violation> {
     let pairs = last_requests(evidence.with).into_iter().zip(last_requests(evidence.without));
@@ -201,7 +204,8 @@ fn waits_twice(evidence: &Evidence<'_>, request: &Request) -> bool {
     let mut joined = executions.iter().filter(|it| (it.start..it.ended_at()).contains(&request.start));
     joined.any(|first| {
         let is_purged = evidence.writes.iter().any(|write| {
-            let is_between = (first.start..=request.start + evidence.round_trips()).contains(&write.ended_at());
+            let is_between =
+                (first.start..=request.start + CONFIRMED + evidence.round_trips()).contains(&write.ended_at());
             is_between && write.page != request.page && evidence.window(write, request.page).is_some()
         });
         let closed = first.working().end + HELD_BACK.min(first.ended_at() - first.working().end);
