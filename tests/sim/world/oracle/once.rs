@@ -335,8 +335,16 @@ fn one_more(evidence: &Evidence<'_>, rivals: &[&Execution], second: &Execution) 
     let between = began(evidence, first).min(began(evidence, second))..second.start;
     // The requests from before a write and those after it are in separate flights.
     let is_split = |rival: &Execution| {
+        if rival.start == second.start {
+            let [one, other] = [rival, second].map(|it| evidence.caller(it).start);
+            return has_write(
+                evidence,
+                second.page,
+                one.min(other).saturating_sub(evidence.round_trips())..=one.max(other),
+            );
+        }
         let since = joined_flight(evidence, rival).min(joined_flight(evidence, second));
-        rival.start < second.start && has_write(evidence, second.page, since..=second.start)
+        has_write(evidence, second.page, since..=second.start)
     };
     let here = rivals.iter().filter(|rival| rival.process == second.process && !is_split(rival));
 
