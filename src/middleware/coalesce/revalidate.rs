@@ -55,7 +55,12 @@ impl StoredValue<StoredResponse> {
             (_, Use::InsteadOfQueue) if declared.never_stale => Duration::ZERO,
             (_, Use::InsteadOfQueue) => {
                 let chosen = self.value.directives().stale_if_error.unwrap_or_default();
-                declared.stale_if_error.min(chosen.max(context.config.cache.stale_if_error))
+                // After a soft purge during the work, the window has begun before the response was stored.
+                let spent = match validity {
+                    Validity::Expired { at, now } => now.since(at).saturating_sub(self.stored_at.elapsed()),
+                    _ => Duration::ZERO,
+                };
+                declared.stale_if_error.min(chosen.max(context.config.cache.stale_if_error).saturating_sub(spent))
             }
             _ => declared.stale_if_error,
         };
