@@ -214,3 +214,24 @@ async fn failed_early_refresh_does_not_prolong_the_lifetime() {
     sleep(millis(200)).await;
     assert_eq!(status().await, StatusCode::INTERNAL_SERVER_ERROR);
 }
+
+/// A soft purge of the URI keeps running work from storing its response at all.
+///
+/// Fails if `stale_if_error` counts from the end of the work, although a soft purge came 900 ms earlier.
+#[tokio::test(start_paused = true)]
+async fn window_for_a_queue_begins_with_a_soft_purge_during_the_work() {
+    for (by_tag, arrival, is_old) in [(true, 2500, true), (true, 3100, false), (false, 3100, false)] {
+        let layer = support::layer().ttl(secs(60)).stale_if_error(secs(3)).max_executions(1);
+        let app = support::app(&layer, &Calls::default(), |_, call| ([("cache-groups", "\"all\"")], call.to_string()));
+        let _first = support::spawn(&app, support::get(URI));
+        sleep(millis(100)).await;
+
+        let handle = layer.handle().expiring();
+        if by_tag { handle.purge_tag("all").await } else { handle.invalidate(URI).await }.unwrap();
+        let _queued: Vec<_> = (0..8).map(|page| support::spawn(&app, support::get(&format!("/{page}")))).collect();
+        sleep(millis(arrival)).await;
+
+        let body = support::text(support::send(&app, support::get(URI)).await).await;
+        assert_eq!(body == "1", is_old, "by tag: {by_tag}, {arrival} ms after the purge");
+    }
+}
