@@ -199,6 +199,62 @@ fn clients_who_are_about_to_leave_are_set_back() {
     assert_eq!(std::iter::from_fn(|| queue.pop(at(835))).count(), 74, "they are served when no other client waits");
 }
 
+/// Fails if one early disconnect replaces the estimated timeout, which would set back the whole queue.
+#[test]
+fn early_disconnect_lowers_the_estimated_timeout_only_in_part() {
+    let (mut queue, tickets) = clients(80);
+    (0..4).for_each(|place| give_up(&mut queue, &tickets, place, 800 + 10 * place as u64));
+    give_up(&mut queue, &tickets, 79, 835);
+
+    // The estimate falls from 800 to 611 ms, so those who have waited for 458 ms come too late.
+    assert_eq!(queue.pop(at(835)), Some(tickets[38]));
+}
+
+/// Fails if a replica with little traffic forgets each timeout before it sees the next.
+#[test]
+fn quiet_replica_remembers_timeouts() {
+    let mut queue = Queue::default();
+    let arrive = |place: u64| queue.push(at(9000), Priority::Client, Lane::Miss, at(1500 * place));
+    let tickets: Vec<_> = (0..7).map(arrive).collect();
+    for (place, ticket) in (0..4).zip(&tickets) {
+        queue.note_departure(at(9000 + 1500 * place), *ticket, Duration::from_secs(9));
+        queue.leave(*ticket);
+    }
+    assert_eq!(queue.pop(at(13_500)), Some(tickets[5]));
+}
+
+/// Fails if clients who left while nobody was queued change the order of the next burst.
+#[test]
+fn departures_without_a_queue_are_no_evidence() {
+    let (mut queue, tickets) = clients(4);
+    while queue.pop(at(30)).is_some() {}
+    (0..4).for_each(|place| give_up(&mut queue, &tickets, place, 100));
+
+    let [first, _] = [100, 200].map(|now| push(&mut queue, now, Lane::Miss));
+    assert_eq!(queue.pop(at(200)), Some(first));
+}
+
+/// Fails if a backlog counts as a lasting overload although it grows no more than random arrivals explain.
+#[test]
+fn queue_that_barely_grows_stays_in_order() {
+    let (mut queue, mut tickets) = clients(150);
+    for (place, now) in (1500..8000).step_by(10).enumerate() {
+        let arrivals = if now % 500 == 0 { 2 } else { 1 };
+        tickets.extend((0..arrivals).map(|_| push(&mut queue, now, Lane::Miss)));
+        assert_eq!(queue.pop(at(now)), Some(tickets[place]), "at {now}");
+    }
+}
+
+/// Fails if the oldest client's turn starts work that nobody will wait for.
+#[test]
+fn oldest_client_has_no_turn_if_it_is_about_to_leave() {
+    let (mut queue, tickets) = clients(80);
+    (0..4).for_each(|place| give_up(&mut queue, &tickets, place, 800 + 10 * place as u64));
+
+    let served: Vec<_> = (0..50).filter_map(|_| queue.pop(at(835))).collect();
+    assert_eq!(served, tickets[24..74]);
+}
+
 /// Fails if timeouts look like scattered disconnects after a purge of everything has queued all clients again, in any order.
 #[test]
 fn timeouts_are_evidence_after_clients_were_queued_again() {
@@ -301,6 +357,14 @@ fn misses_and_bypassing_reads_take_turns_before_retries() {
     let lanes = [Lane::Miss, Lane::Miss, Lane::Bypass, Lane::Bypass, Lane::Bypass, Lane::Retry];
     let tickets = lanes.map(|lane| push(&mut queue, 7000, lane));
     assert_eq!([(); 6].map(|()| queue.pop(at(7000))), [1, 4, 0, 3, 2, 5].map(|place| Some(tickets[place])));
+}
+
+#[test]
+fn hot_keys_have_every_second_turn() {
+    let (mut queue, _) = overloaded();
+    let lanes = [Lane::Shared, Lane::Shared, Lane::Shared, Lane::Miss, Lane::Bypass];
+    let tickets = lanes.map(|lane| push(&mut queue, 7000, lane));
+    assert_eq!([(); 5].map(|()| queue.pop(at(7000))), [2, 3, 1, 4, 0].map(|place| Some(tickets[place])));
 }
 
 /// Fails if a backlog takes its part of the limit while new clients wait on other replicas, or if it never moves.
