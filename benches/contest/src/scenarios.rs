@@ -67,7 +67,8 @@ pub async fn rising_load(fleet: &Fleet, mix: Mix, length: Duration, only: Option
     for _ in 0..only.map_or(PROBES, |_| 1) {
         fleet.await_idle().await;
         let rate = only.unwrap_or((low * high).sqrt().round() as u32);
-        let max_failures = rate as usize * length.as_secs() as usize / 100;
+        // The search needs only a verdict, but the share of successes at a chosen rate needs the whole step.
+        let max_failures = if only.is_some() { usize::MAX } else { rate as usize * length.as_secs() as usize / 100 };
         let step = visit(&fleet.clients, mix, rate, length, max_failures).await;
 
         *(if step.tally.is_normal() { &mut low } else { &mut high }) = f64::from(rate);
