@@ -49,7 +49,7 @@ jobs:
           - name: compat
             run: ./test compat
           - name: cost
-            run: tests/install --install valgrind redis-server && benches/cost/run
+            run: tests/scripts/install --install valgrind redis-server && benches/cost/run
             workspaces: benches/cost
     steps:
       - uses: actions/checkout@v4

@@ -15,7 +15,7 @@ mod group_tags;
 mod group_writes;
 mod grpc;
 mod harm;
-#[path = "../histories/mod.rs"]
+#[path = "../helpers/histories/mod.rs"]
 mod histories;
 mod http;
 mod identity_headers;

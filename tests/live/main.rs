@@ -20,7 +20,7 @@ mod foreign_data;
 mod gather_stats;
 mod greeter;
 mod guarded_routes;
-#[path = "../histories/mod.rs"]
+#[path = "../helpers/histories/mod.rs"]
 mod histories;
 mod hyper_server;
 mod idempotency;

@@ -3,7 +3,7 @@
 //!
 //! This package must not depend on `tower-singleflight`. It is a dev-dependency of that crate, so it would enable its features in the tiers
 //! that test without them, and `cargo test --lib` would compile the crate twice. Helpers that need the crate are in `tests/live/support`
-//! and `tests/histories`.
+//! and `tests/helpers/histories`.
 
 #[cfg(feature = "examples")]
 pub mod browser;

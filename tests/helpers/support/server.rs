@@ -47,7 +47,7 @@ enum Topology {
 /// Returns the words of the `ACL SETUSER` command for this user in the guide on Redis.
 pub fn documented_acl(user: &str) -> Vec<String> {
     let command = format!("ACL SETUSER {user} ");
-    let line = include_str!("../../docs/redis.md").lines().find(|line| line.starts_with(&command));
+    let line = include_str!("../../../docs/redis.md").lines().find(|line| line.starts_with(&command));
     line.expect("docs/redis.md has this user").split_whitespace().map(str::to_owned).collect()
 }
 
@@ -325,7 +325,7 @@ fn launch(port: u16, dir: &PathBuf, args: &[String]) -> Child {
         Ok(process) => process,
         Err(error) if error.kind() == ErrorKind::NotFound => {
             panic!(
-                "{} is missing: run `tests/install redis-server` and `. tests/env`, or set `REDIS_SERVER` to the path of a server",
+                "{} is missing: run `tests/scripts/install redis-server` and `. tests/scripts/env`, or set `REDIS_SERVER` to the path of a server",
                 program.display()
             )
         }

@@ -125,7 +125,8 @@ pub fn build() -> &'static PathBuf {
         // Cargo puts tests into `<target>/<profile>/deps`.
         let test = env::current_exe().expect("the path of the test is known");
         let profile = test.ancestors().nth(2).expect("the test is in the directory of its profile");
-        let workspace = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("this is `tests/support`");
+        let workspace =
+            Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(3).expect("this is `tests/helpers/support`");
 
         let mut build = without_package(env!("CARGO"));
         build.args(["build", "--quiet", "--all-features", "--examples"]);
