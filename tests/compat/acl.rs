@@ -5,7 +5,7 @@ use support::{Server, cluster::Cluster};
 use crate::{
     fleet::MixedFleet,
     process::Version::{self, Checkout},
-    release::Release,
+    release::{Release, Releases},
 };
 
 /// The permissions in a guide on Redis.
@@ -40,7 +40,7 @@ fn with_user(url: &str) -> String {
 /// Runs the scenarios with a release beside the checkout, and with the checkout in both roles.
 async fn assert_everything_works(release: Release, servers: &[Server], url: &str) {
     // Two replicas of the checkout need only one run for the same permissions.
-    let first = Release::all().find(|other| Permissions::of(*other) == Permissions::of(release));
+    let first = Release::all().oldest_and_newest().find(|other| Permissions::of(*other) == Permissions::of(release));
     let alone = (first == Some(release)).then_some([Checkout, Checkout]);
 
     for versions in Version::pairs(release).into_iter().chain(alone) {
@@ -83,7 +83,7 @@ fn documented_permissions_are_among_the_released_ones() {
 
 #[tokio::test]
 async fn released_permissions_suffice() {
-    for release in Release::all() {
+    for release in Release::all().oldest_and_newest() {
         let servers = [Server::start_with(&[])];
         create_user(&servers[0], &[&Permissions::of(release).on_a_server]).await;
         assert_everything_works(release, &servers, &servers[0].url()).await;
@@ -92,7 +92,7 @@ async fn released_permissions_suffice() {
 
 #[tokio::test]
 async fn released_permissions_suffice_on_a_cluster() {
-    for release in Release::all() {
+    for release in Release::all().oldest_and_newest() {
         let permissions = Permissions::of(release);
         let cluster = Cluster::start(2, 0).await;
         for server in &cluster.servers {
@@ -106,7 +106,7 @@ async fn released_permissions_suffice_on_a_cluster() {
 
 #[tokio::test]
 async fn released_permissions_suffice_behind_a_sentinel() {
-    for release in Release::all() {
+    for release in Release::all().oldest_and_newest() {
         let permissions = Permissions::of(release);
         let servers = [Server::start_with(&[])];
         create_user(&servers[0], &[&permissions.on_a_server]).await;
@@ -123,7 +123,7 @@ async fn released_permissions_suffice_behind_a_sentinel() {
 
 #[tokio::test]
 async fn released_permissions_suffice_in_another_database() {
-    for release in Release::all() {
+    for release in Release::all().oldest_and_newest() {
         let servers = [Server::start_with(&[])];
         create_user(&servers[0], &[&Permissions::of(release).on_a_server, "+select"]).await;
         let url = with_user(&format!("{}3", servers[0].url()));

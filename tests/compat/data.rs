@@ -15,7 +15,7 @@ use crate::{
     journal,
     observe::until,
     process::{Replica, Version},
-    release::Release,
+    release::{Release, Releases},
     samples,
 };
 
@@ -34,8 +34,8 @@ async fn fixtures_of_each_release_open_whole() {
 
 /// Fails if the fixtures can no longer be made again. `tests/compat/run record` copies one of these recordings.
 #[tokio::test]
-async fn new_recording_of_each_release_opens_whole() {
-    for release in Release::all() {
+async fn new_recording_of_a_release_opens_whole() {
+    for release in Release::all().newest() {
         let recording = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("{release}.redis"));
         fs::write(&recording, record(release).await).unwrap();
         assert_open(&recording, release).await;

@@ -9,7 +9,7 @@ use crate::{
     commands::{Command, Held, Key, Layer, Page, Served, Value},
     observe::until,
     process::{Replica, Version},
-    release::Release,
+    release::{Release, Releases},
     samples::{self, assert_whole, get, noise, page, request, value},
 };
 
@@ -35,7 +35,7 @@ macro_rules! in_both_roles {
     (@ $scenario:ident $flags:tt $releases:expr; $test:ident $order:literal) => {
         #[tokio::test]
         async fn $test() {
-            use super::{MixedFleet, Release, Server, Version};
+            use super::*;
 
             for release in $releases {
                 let servers = [Server::start_with(&[])];
@@ -47,38 +47,39 @@ macro_rules! in_both_roles {
 }
 
 in_both_roles! {
-    burst_runs_once [] for Release::all();
-    follower_replaces_a_leader_without_a_result [] for Release::all();
+    burst_runs_once [] for Release::all().oldest_and_newest();
+    follower_replaces_a_leader_without_a_result [] for Release::all().oldest_and_newest();
+    // Each release is the oldest one for some of the samples.
     stored_results_are_hits [] for Release::all();
-    writes_reach_the_other [] for Release::all();
-    write_during_a_flight_prevents_its_storing [] for Release::all();
-    purge_all_reaches_results_without_tags [] for Release::all();
-    writes_reach_the_near_cache ["--near-cache"] for Release::all();
-    lock_has_one_holder [] for Release::all();
-    nested_layers_share_hits_and_writes [] for Release::all();
+    writes_reach_the_other [] for Release::all().oldest_and_newest();
+    write_during_a_flight_prevents_its_storing [] for Release::all().oldest_and_newest();
+    purge_all_reaches_results_without_tags [] for Release::all().oldest_and_newest();
+    writes_reach_the_near_cache ["--near-cache"] for Release::all().oldest_and_newest();
+    lock_has_one_holder [] for Release::all().oldest_and_newest();
+    nested_layers_share_hits_and_writes [] for Release::all().oldest_and_newest();
 
-    large_body_runs_on_each_version [] for Release::before("0440891");
+    large_body_runs_on_each_version [] for Release::before("0440891").oldest_and_newest();
 
-    stream_reaches_the_other [] for Release::since("0440891");
-    broken_stream_resumes_on_the_other [] for Release::since("0440891");
-    permits_are_shared [] for Release::since("0440891");
-    duplicate_waits_for_the_first_attempt [] for Release::since("0440891");
-    attempt_of_a_dead_replica_is_not_repeated [] for Release::since("0440891");
-    write_with_a_large_response_is_not_repeated [] for Release::since("0440891");
-    invalidation_removes_the_fingerprint [] for Release::since("0440891");
-    multipart_retry_is_replayed [] for Release::since("0440891");
+    stream_reaches_the_other [] for Release::since("0440891").oldest_and_newest();
+    broken_stream_resumes_on_the_other [] for Release::since("0440891").oldest_and_newest();
+    permits_are_shared [] for Release::since("0440891").oldest_and_newest();
+    duplicate_waits_for_the_first_attempt [] for Release::since("0440891").oldest_and_newest();
+    attempt_of_a_dead_replica_is_not_repeated [] for Release::since("0440891").oldest_and_newest();
+    write_with_a_large_response_is_not_repeated [] for Release::since("0440891").oldest_and_newest();
+    invalidation_removes_the_fingerprint [] for Release::since("0440891").oldest_and_newest();
+    multipart_retry_is_replayed [] for Release::since("0440891").oldest_and_newest();
 
-    rules_reach_the_other [] for Release::since("a989087");
-    windows_reach_the_other [] for Release::since("a989087");
-    expiries_reach_the_other [] for Release::since("a989087");
-    failed_write_expires_the_pages_of_the_other [] for Release::since("a989087");
-    mismatch_names_the_writes_of_the_other [] for Release::since("a989087");
+    rules_reach_the_other [] for Release::since("a989087").oldest_and_newest();
+    windows_reach_the_other [] for Release::since("a989087").oldest_and_newest();
+    expiries_reach_the_other [] for Release::since("a989087").oldest_and_newest();
+    failed_write_expires_the_pages_of_the_other [] for Release::since("a989087").oldest_and_newest();
+    mismatch_names_the_writes_of_the_other [] for Release::since("a989087").oldest_and_newest();
 }
 
 /// Fails if a release without expiries ignores one, or if an expiry brings back a page that such a release has removed.
 #[tokio::test]
 async fn expiry_is_a_removal_to_an_earlier_release() {
-    for release in Release::before("a989087") {
+    for release in Release::before("a989087").oldest_and_newest() {
         let servers = [Server::start_with(&[])];
         let fleet = MixedFleet::start(Version::pairs(release)[1], &servers, &servers[0].url(), &[]).await;
         let put = |path, status| Command::Request {
@@ -102,7 +103,7 @@ async fn expiry_is_a_removal_to_an_earlier_release() {
 /// Fails if the versions do not work together in a database other than 0, where their messages differ.
 #[tokio::test]
 async fn fleet_works_in_another_database() {
-    for versions in Release::all().flat_map(Version::pairs) {
+    for versions in Release::all().oldest_and_newest().flat_map(Version::pairs) {
         let servers = [Server::start_with(&[])];
         let url = format!("{}1", servers[0].url());
         MixedFleet::start(versions, &servers, &url, &["--near-cache"]).await.writes_reach_the_near_cache().await;
@@ -117,7 +118,7 @@ async fn fleet_works_in_another_database() {
 /// Fails if a purge by one version in the database 1 removes what the other version has stored in the database 0.
 #[tokio::test]
 async fn purges_stay_in_their_database() {
-    for [production, staging] in Release::all().flat_map(Version::pairs) {
+    for [production, staging] in Release::all().oldest_and_newest().flat_map(Version::pairs) {
         let servers = [Server::start_with(&[])];
         let fleet = MixedFleet::start([production; 2], &servers, &servers[0].url(), &["--near-cache"]).await;
         let staging = Replica::start(staging, &format!("{}1", servers[0].url()), &[]).await;

@@ -12,7 +12,7 @@ use crate::{
     fleet::MixedFleet,
     observe::{PATIENCE, until},
     process::{Replica, Version},
-    release::Release,
+    release::{Release, Releases},
     samples::{get, page, value},
 };
 
@@ -47,7 +47,7 @@ enum Trace {
 async fn trim_spares_the_results_of_a_release() {
     let job = |text| Command::RunStrict { key: Key::Number(1), value: value(text, &["reports"]) };
     let mut cases = Vec::new();
-    for release in Release::all() {
+    for release in Release::all().oldest_and_newest() {
         for trace in [Trace::IsConnected, Trace::HasCreatedTheList, Trace::HasPurged] {
             let server = Server::start_with(&[]);
             let redis = checkout(&server).await;
@@ -80,7 +80,7 @@ async fn trim_spares_the_results_of_a_release() {
         assert_eq!(replica.ask::<Value>(job("second")).await.text, "first", "{release:?} {trace:?}");
     }
 
-    for (index, release) in Release::all().enumerate() {
+    for (index, release) in Release::all().oldest_and_newest().enumerate() {
         let fleet = MixedFleet::start(Version::pairs(release)[0], &trimmed, &trimmed[0].url(), &[]).await;
         let key = Key::Number(index as u64);
         fleet.a.run(&key, &value("old", &["order:1"])).await;
@@ -94,7 +94,7 @@ async fn trim_spares_the_results_of_a_release() {
 #[tokio::test]
 async fn purge_tags_reach_the_pages_of_a_release() {
     let tagged = |text| page(&[("cache-groups", "\"stock\"")], text);
-    for release in Release::all() {
+    for release in Release::all().oldest_and_newest() {
         let servers = [Server::start_with(&[])];
         let fleet = MixedFleet::start(Version::pairs(release)[0], &servers, &servers[0].url(), &[]).await;
         let layer = SingleflightLayer::new(checkout(&servers[0]).await, "plain").ttl(Duration::from_secs(3600));

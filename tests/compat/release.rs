@@ -1,7 +1,7 @@
 //! The releases in the file `releases`, with their sources and their builds.
 
 use std::{
-    fmt, fs,
+    env, fmt, fs,
     path::{Path, PathBuf},
     process::Stdio,
     sync::OnceLock,
@@ -66,6 +66,22 @@ impl fmt::Display for Release {
         f.write_str(self.0)
     }
 }
+
+/// Narrows the releases of a costly check. With `WHOLE_MATRIX`, which `.ci/run release` sets, both methods keep all of them.
+pub trait Releases: Iterator<Item = Release> + Sized {
+    /// Keeps the oldest release, whose formats differ most from the checkout's, and the newest, from which most users upgrade.
+    fn oldest_and_newest(mut self) -> impl Iterator<Item = Release> {
+        self.next().into_iter().chain(self.newest())
+    }
+
+    /// Keeps the newest release, for a check that each release has passed against the one before it.
+    fn newest(self) -> impl Iterator<Item = Release> {
+        let is_whole = env::var_os("WHOLE_MATRIX").is_some_and(|value| !value.is_empty());
+        if is_whole { Vec::from_iter(self) } else { Vec::from_iter(self.last()) }.into_iter()
+    }
+}
+
+impl<I: Iterator<Item = Release>> Releases for I {}
 
 /// Extracts and builds the releases, and returns Cargo's messages. Only the first call takes time.
 pub fn artifacts() -> &'static str {

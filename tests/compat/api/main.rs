@@ -11,7 +11,7 @@ use std::{path::Path, process::Command};
 use self::{
     items::Items,
     package::{Features, Package},
-    release::Release,
+    release::{Release, Releases},
 };
 
 /// Fails if `cargo-semver-checks` finds a break, if a type changes, or if an item moves behind a feature.
@@ -26,7 +26,7 @@ fn public_api_is_kept() {
     let (current_file, current) = document(Package::checkout());
 
     let mut breaks = Vec::new();
-    for release in Release::all() {
+    for release in Release::all().newest() {
         let (released_file, released) = document(Package::of(release));
         breaks.extend(semver_checks(&released_file, &current_file).map(|report| format!("{release}: {report}")));
 
