@@ -70,6 +70,14 @@ pub enum Command {
     InvalidateSettling(Key),
     /// The write routes that the live page names beside a mismatch of [`Layer::Journal`]. -> `Option<Vec<String>>`
     WritesBeforeMismatch,
+
+    // Since 017574d6.
+    /// Like `Request`, from a client that leaves at `GiveUp`. -> `Option<Served<Page>>`, which is `None` if it has left
+    ImpatientRequest { request: Request, page: Page },
+    /// -> `()`
+    GiveUp,
+    /// -> `()`
+    PurgeTags(Vec<String>),
 }
 
 /// The layers of a replica. Each derives its keys, or stores its responses, in another way.
@@ -123,6 +131,20 @@ pub enum Layer {
     Settling,
     /// Is in shadow mode, and keeps its findings for the live page.
     Journal,
+
+    // Since 017574d6.
+    /// On `/staff/{page}`: a layer, middleware that answers "please sign in" without `Authorization`, and a clone that ignores that header.
+    Guarded,
+    /// `Guarded` with `limit_bypassed`, and with the two permits of the limit `postgres`.
+    GuardedAndLimited,
+    /// Has `settle` and a stale window. Its writes expire responses, so a provisional response keeps that window.
+    Provisional,
+    /// Is in shadow mode on `/items/{id}`, and has a rule for that route and a `settle` of 3 s.
+    Audited,
+    /// Wraps a client.
+    Outgoing,
+    /// Wraps a client, and has a `message_key`.
+    GrpcOutgoing,
 }
 
 /// The types in the module `settings`.

@@ -12,7 +12,7 @@ use support::Server;
 
 use crate::{
     commands::{Command, Held},
-    journal,
+    journal, nesting,
     observe::until,
     process::{Replica, Version},
     release::{Release, Releases},
@@ -24,7 +24,7 @@ use crate::{
 const RUN_ID: &str = "<run_id>";
 
 /// Fails if a key, a record, a response, the list of purges, a lock, an idempotency key, a fingerprint, a pool of permits, the tag of
-/// a rule, a window, an expiry or the journal changes its name or its format.
+/// a rule, a window, an expiry, the journal, a depth, a provisional mark or the note of an inner layer changes its name or its format.
 #[tokio::test]
 async fn fixtures_of_each_release_open_whole() {
     for release in Release::all() {
@@ -49,6 +49,9 @@ async fn record(release: Release) -> String {
     if release.includes("a989087") {
         journal::write(&replica, &server).await;
     }
+    if release.includes("017574d6") {
+        nesting::write_note(&replica, &server).await;
+    }
 
     assert!(replica.ask::<bool>(Command::TryPrefixedLock).await);
     // A lock with a holder, and a caller in its queue.
@@ -69,6 +72,9 @@ async fn assert_open(commands: &Path, release: Release) {
     samples::assert_open(&checkout, release).await;
     if release.includes("a989087") {
         journal::assert_open(&checkout, &server).await;
+    }
+    if release.includes("017574d6") {
+        nesting::assert_note_opens(&checkout).await;
     }
 
     // A pool under another name would give a limit twice its permits during a deploy.

@@ -112,6 +112,8 @@ async fn axum_keeps_its_flags_and_routes() {
         ("GET", "/report/7?mode=private", "", 200),
         ("GET", "/report/7?mode=fail", "", 500),
         ("DELETE", "/report/7", "", 401),
+        ("GET", "/search?q=hats", "", 200),
+        ("GET", "/staff/report/7", "", 401),
         ("POST", "/cleanup", "", 204),
         ("GET", "/metrics", "", 200),
         ("GET", "/singleflight", "", 200),
@@ -179,6 +181,12 @@ async fn production_keeps_its_variables_and_routes() {
         ("GET", "/products/7", "", 200),
         ("DELETE", "/products/1", "", 200),
         ("GET", "/products/1", "", 404),
+        ("GET", "/products/7/reviews", "", 200),
+        ("POST", "/products/7/views", "", 200),
+        ("GET", "/popular", "", 200),
+        ("POST", "/login", "ada", 200),
+        ("GET", "/account", "", 401),
+        ("POST", "/account/reviews/7", "tasty", 401),
         ("GET", "/healthz", "", 200),
     ];
     assert_routes(&production.place, &routes).await;
@@ -220,6 +228,7 @@ async fn reverse_proxy_keeps_its_flags() {
         "--mode on --outage-ttl-ms 1000 --max-executions 2 --share-streams --idempotency-scope x-account",
         "--wait-timeout-ms 60000 --overload refuse --idempotency-scope x-account --idempotency-exempt 401,429",
         "--overload bypass --invalidate-everything --invalidate /items/{id}=/items,/items/{id} --invalidate /login= --settle-ms 1000",
+        "--verify 0.5 --max-executions 2 --limit-bypassed",
         "--mode off",
         "--mode shadow",
     ] {

@@ -74,6 +74,12 @@ in_both_roles! {
     expiries_reach_the_other [] for Release::since("a989087").oldest_and_newest();
     failed_write_expires_the_pages_of_the_other [] for Release::since("a989087").oldest_and_newest();
     mismatch_names_the_writes_of_the_other [] for Release::since("a989087").oldest_and_newest();
+
+    hedge_outruns_the_other [] for Release::since("017574d6").oldest_and_newest();
+    leader_outruns_the_hedge_of_the_other [] for Release::since("017574d6").oldest_and_newest();
+    long_queue_is_reported_to_the_other [] for Release::since("017574d6").oldest_and_newest();
+    inner_layer_is_noted_for_the_other [] for Release::since("017574d6").oldest_and_newest();
+    audit_notes_reach_the_other [] for Release::since("017574d6").oldest_and_newest();
 }
 
 /// Fails if a release without expiries ignores one, or if an expiry brings back a page that such a release has removed.

@@ -107,7 +107,7 @@ fn grpc_call(layer: &Layer, method: &str) -> Request {
     request(layer.clone(), "POST", method, &[GRPC, ("te", "trailers")], "\0\0\0\0\x03ask")
 }
 
-fn grpc_reply(text: &str) -> Page {
+pub fn grpc_reply(text: &str) -> Page {
     let length = char::from(u8::try_from(text.len()).unwrap());
     Page { trailers: lines(&[("grpc-status", "0")]), ..page(&[GRPC], &format!("\0\0\0\0{length}{text}")) }
 }
@@ -267,6 +267,25 @@ pub async fn write(replica: &Replica) {
 /// Fails if the hash of a rule's tag, a marker in the list of purges, the mark of an expired record or the times of writes change.
 pub async fn assert_open(replica: &Replica) {
     assert_effects(&all(), replica).await;
+}
+
+/// Stores one response in the window of a write, and one outside any window.
+pub async fn write_provisional(replica: &Replica) {
+    replica.ask::<Served<Page>>(put(&Layer::Provisional, "/written", 200)).await;
+    for path in ["/written", "/untouched"] {
+        let page = page(&[("cache-control", "max-age=86400")], "old");
+        assert_eq!(replica.request(&request(Layer::Provisional, "GET", path, &[], ""), &page).await.outcome, "led");
+    }
+}
+
+/// Fails if the provisional mark of a record is lost, so that a cache in front could keep an outdated page for its whole `max-age`.
+pub async fn assert_provisional_opens(replica: &Replica) {
+    for (path, lifetimes) in [("/written", 0..=600), ("/untouched", 86_400..=86_400)] {
+        let request = request(Layer::Provisional, "GET", path, &[], "");
+        let Page { headers, body, .. } = replica.request(&request, &page(&[], "new")).await.content;
+        let max_age = headers.iter().find_map(|(_, value)| value.strip_prefix("max-age=")?.parse::<u32>().ok());
+        assert!(body == "old" && max_age.is_some_and(|age| lifetimes.contains(&age)), "{path}: {headers:?} {body}");
+    }
 }
 
 impl MixedFleet<'_> {

@@ -5,10 +5,12 @@
 #![allow(deprecated, reason = "what has been deprecated since a release must still work")]
 
 mod acl;
+mod audit;
 mod commands;
 mod data;
 mod examples;
 mod fleet;
+mod hedges;
 mod idempotency;
 mod invalidation;
 mod journal;

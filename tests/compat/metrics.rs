@@ -34,6 +34,7 @@ fn released_series_are_exported() {
         |is_paused| tokio::runtime::Builder::new_current_thread().enable_all().start_paused(is_paused).build().unwrap();
     runtime(true).block_on(serve_requests());
     runtime(true).block_on(use_additions_of_0440891());
+    runtime(true).block_on(verify_a_hit());
     runtime(false).block_on(use_redis(&metrics));
 
     let exported = metrics.render();
@@ -256,6 +257,17 @@ async fn use_additions_of_0440891() {
         biased;
         _ = flood => unreachable!("the query never ends"),
         () = std::future::ready(()) => {}
+    }
+}
+
+/// Provokes a check of `verify`.
+async fn verify_a_hit() {
+    let settings = serde_json::from_value(json!({ "ttl": "1h", "verify": 1 })).unwrap();
+    let layer = SingleflightLayer::new(Memory::new(), "verified").settings(&settings);
+    let app = Router::new().fallback(handle).layer(layer);
+    for _ in 0..2 {
+        app.clone().oneshot(Request::get("/page").body(Body::empty()).unwrap()).await.unwrap();
+        sleep(10 * SECOND).await;
     }
 }
 

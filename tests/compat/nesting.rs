@@ -1,16 +1,82 @@
 //! Nested layers: a layer on the router, and a clone of it with other settings on a route.
 
+use support::Server;
+
 use crate::{
-    commands::{Layer, Page, Request},
+    commands::{Command, Key, Layer, Page, Request, Served, Value},
     fleet::MixedFleet,
+    observe::until,
     process::Replica,
-    samples::{assert_whole, page, request},
+    samples::{assert_whole, page, request, value},
 };
 
 /// Each route of [`Layer::Stacked`], with the values of `x-theme` for which it caches separate responses.
 const ROUTES: [(&str, &[&str]); 3] = [("/outer", &["dark"]), ("/ttl", &["dark"]), ("/keyed", &["dark", "light"])];
 
+fn of_staff(layer: Layer, path: &str) -> Request {
+    request(layer, "GET", path, &[("authorization", "Bearer ada")], "")
+}
+
+fn of_visitor(path: &str) -> Request {
+    request(Layer::Guarded, "GET", path, &[], "")
+}
+
+/// Stores a response of each depth under the key that both layers derive, and one of the inner layer under its separate key.
+pub async fn write_depths(replica: &Replica) {
+    for request in
+        [of_staff(Layer::Guarded, "/staff/report"), of_visitor("/staff/home"), of_staff(Layer::Guarded, "/staff/home")]
+    {
+        assert_eq!(replica.request(&request, &page(&[], "for staff")).await.outcome, "led", "{request:?}");
+    }
+}
+
+/// Fails if the outer layer serves a protected page, if the inner one serves the login page, or if the separate key changes.
+pub async fn assert_depths_open(replica: &Replica) {
+    let served = replica.request(&of_visitor("/staff/report"), &page(&[], "not cached")).await;
+    assert_eq!(served.content.body, "please sign in");
+    assert_eq!(hit(replica, &of_visitor("/staff/home")).await.body, "please sign in");
+
+    for path in ["/staff/report", "/staff/home"] {
+        assert_eq!(hit(replica, &of_staff(Layer::Guarded, path)).await.body, "for staff", "{path}");
+    }
+}
+
+/// Caches a page, and leaves the note that its route has an inner layer.
+pub async fn write_note(replica: &Replica, server: &Server) {
+    // The note is empty, and `Command::Drain` does not wait for it. No other record is fresh for ten minutes.
+    const HAS_NOTE: &str = "for _, name in ipairs(redis.call('KEYS', 'sf2:shop:*:r')) do
+        if redis.call('GETRANGE', name, 20, 27) == struct.pack('>I8', 600000) then return 1 end
+    end";
+
+    replica.request(&of_staff(Layer::GuardedAndLimited, "/staff/report"), &page(&[], "for staff")).await;
+    until(true, async || server.run(&["EVAL", HAS_NOTE, "0"]).await).await;
+}
+
+/// Fails if `replica` does not find the note, so that a hit of the inner layer waits for a permit of the outer one.
+pub async fn assert_note_opens(replica: &Replica) {
+    let before = replica.executions().await;
+    let run = |number| Command::Run { key: Key::Limited(Some("postgres".into()), number), value: value("slow", &[]) };
+    replica.execute(Command::Hold(true)).await;
+    let running = [800, 801].map(|number| replica.ask::<Served<Value>>(run(number)));
+    until(before + 2, async || replica.executions().await).await;
+
+    let request = of_staff(Layer::GuardedAndLimited, "/staff/report");
+    let served: Served<Page> = replica.ask(Command::Request { request, page: page(&[], "not cached") }).await;
+    assert_eq!((&*served.outcome, &*served.content.body), ("hit", "for staff"));
+    assert_eq!(replica.counts(["singleflight_permit_overruns_total"]).await, [0]);
+
+    replica.execute(Command::Hold(false)).await;
+    for reply in running {
+        reply.await;
+    }
+}
+
 impl MixedFleet<'_> {
+    pub async fn inner_layer_is_noted_for_the_other(&self) {
+        write_note(&self.a, &self.servers[0]).await;
+        assert_note_opens(&self.b).await;
+    }
+
     /// Fails if a response that `a` has stored is a miss on `b`, has other headers there, or outlasts a write through either replica.
     pub async fn nested_layers_share_hits_and_writes(&self) {
         let Self { a, b, .. } = self;

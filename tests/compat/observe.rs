@@ -1,4 +1,4 @@
-//! Waits for events, and listens to the messages between replicas.
+//! Waits for events, looks into Redis, and listens to the messages between replicas.
 
 use std::{
     fmt::Debug,
@@ -17,6 +17,11 @@ pub const PATIENCE: Duration = Duration::from_secs(60);
 pub async fn until<T: PartialEq + Debug>(expected: T, look: impl AsyncFnMut() -> T) {
     // Many events take a timer of the crate, and frequent looks would only use the processor meanwhile.
     Polling { timeout: PATIENCE, max_interval: Duration::from_millis(50) }.until(expected, look).await;
+}
+
+/// Returns the numbers of 8 bytes that a script has packed.
+pub fn numbers(bytes: &[u8]) -> Vec<u64> {
+    bytes.as_chunks().0.iter().copied().map(u64::from_be_bytes).collect()
 }
 
 /// The messages that replicas have published. Replicas recover from a message that they cannot read as from a lost one, only later. So

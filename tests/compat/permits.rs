@@ -5,14 +5,23 @@ use std::{collections::BTreeMap, time::Instant};
 use crate::{
     commands::{Command, Key, Layer, Page, Served, Value},
     fleet::MixedFleet,
-    observe::{Messages, until},
+    observe::{Messages, numbers, until},
     process::Replica,
     samples::{page, request, value},
     streams::PACKET,
 };
 
-/// The rank of a client that has just arrived, in microseconds. It falls while the client waits.
-const NEW_CLIENT: u64 = 2 * 24 * 3600 * 1_000_000;
+/// Ranks are times in microseconds.
+const HOUR: u64 = 3600 * 1_000_000;
+
+/// The rank of a client that has just arrived. It falls while the client waits.
+const NEW_CLIENT: u64 = 48 * HOUR;
+
+/// The same on a replica that no longer serves in the order of arrival.
+const NEW_CLIENT_OUT_OF_ORDER: u64 = 42 * HOUR;
+
+/// The last rank of a report that omits waiters is this plus their number.
+const FURTHER: u64 = 96 * HOUR;
 
 /// A replica in a pool. Released replicas read and write the fields of all members, so their layout is fixed.
 #[derive(Debug)]
@@ -80,6 +89,43 @@ impl MixedFleet<'_> {
         b.execute(Command::Drain).await;
     }
 
+    /// Fails if the ranks change by which `b` reports an overload and the length of its queue, or if `a` grants no permits for them.
+    pub async fn long_queue_is_reported_to_the_other(&self) {
+        let Self { a, b, .. } = self;
+        let run = |number| Command::Run { key: Key::Limited(Some("shared".into()), number), value: value("", &[]) };
+        let ranks =
+            async || self.pools().await.into_iter().flatten().flat_map(|member| member.ranks).collect::<Vec<_>>();
+        for replica in [a, b] {
+            replica.execute(Command::Hold(true)).await;
+        }
+        let mut calls = Vec::from([0, 1].map(|number| a.ask::<Served<Value>>(run(number))));
+        until(2, async || a.executions().await).await;
+
+        // A queue that keeps growing gives up the order of arrival.
+        let out_of_order = NEW_CLIENT_OUT_OF_ORDER - HOUR..=NEW_CLIENT_OUT_OF_ORDER;
+        until(true, async || {
+            calls.push(b.ask(run(calls.len() as u64)));
+            ranks().await.first().is_some_and(|rank| out_of_order.contains(rank))
+        })
+        .await;
+
+        // A report lists as many waiters as the limit has permits.
+        until(true, async || {
+            let waiters = calls.len() as u64 - 2 - b.executions().await;
+            matches!(ranks().await[..], [_, _, last] if last == FURTHER + waiters - 2)
+        })
+        .await;
+
+        // The reports that return the permits run the script of `a`, which reads those ranks.
+        a.execute(Command::Hold(false)).await;
+        until(2, async || b.executions().await).await;
+        b.execute(Command::Hold(false)).await;
+        for call in calls {
+            assert_eq!(call.await.outcome, "led");
+        }
+        assert_eq!(b.counts(["singleflight_permit_overruns_total"]).await, [0]);
+    }
+
     /// Waits until a pool has a member with permits, and one with a waiter and at least this many reports. Fails unless `b` stays at
     /// these executions.
     async fn until_queued(&self, reports: u64, executions: u64) -> [Member; 2] {
@@ -114,8 +160,4 @@ impl MixedFleet<'_> {
         }
         pools
     }
-}
-
-fn numbers(bytes: &[u8]) -> Vec<u64> {
-    bytes.as_chunks().0.iter().copied().map(u64::from_be_bytes).collect()
 }

@@ -4,7 +4,11 @@ use std::process::Stdio;
 
 use rustix::process::Signal;
 use serde::de::DeserializeOwned;
-use support::example::{self, Example};
+use support::{
+    Server,
+    example::{self, Example},
+};
+use tower_singleflight::backend::Redis;
 
 use crate::{
     commands::{Command, Key, Page, Request, Served, Value},
@@ -23,6 +27,11 @@ impl Version {
     pub fn pairs(release: Release) -> [[Self; 2]; 2] {
         [[Self::Release(release), Self::Checkout], [Self::Checkout, Self::Release(release)]]
     }
+}
+
+/// Returns a handle of the checkout in the process of the test.
+pub async fn checkout_handle(server: &Server) -> Redis {
+    Redis::builder("shop").budget(PATIENCE).command_timeout(PATIENCE).connect(&server.url()).await.unwrap()
 }
 
 /// A running replica. Dropping it kills its process.

@@ -1,4 +1,4 @@
-//! What the checkout does to the list of purges and the releases do not: it trims the list, and purges tags on all hosts.
+//! What replicas do to the list of purges since 017574d6: they trim it, hold its entries, and purge tags on all hosts.
 
 use std::time::Duration;
 
@@ -10,8 +10,8 @@ use tower_singleflight::{Group, Invalidation, PurgeTags, SingleflightLayer, back
 use crate::{
     commands::{Command, Key, Value},
     fleet::MixedFleet,
-    observe::{PATIENCE, until},
-    process::{Replica, Version},
+    observe::{numbers, until},
+    process::{Replica, Version, checkout_handle},
     release::{Release, Releases},
     samples::{get, page, value},
 };
@@ -20,14 +20,14 @@ use crate::{
 const KEPT: usize = 5000;
 const PURGES: usize = 6000;
 
-/// Returns a handle of the checkout in this process. It stores nothing, so its own lifetimes hold no entry.
-async fn checkout(server: &Server) -> Redis {
-    Redis::builder("shop").budget(PATIENCE).command_timeout(PATIENCE).connect(&server.url()).await.unwrap()
+fn orders(count: usize) -> Vec<String> {
+    (0..count).map(|order| format!("order:{order}")).collect()
 }
 
+/// Stores nothing, so it leaves no hold.
 async fn purge(redis: &Redis, count: usize) {
     let group = Group::<Value>::new(redis.clone(), "values");
-    group.purge_tags((0..count).map(|order| format!("order:{order}"))).await.unwrap();
+    group.purge_tags(orders(count)).await.unwrap();
 }
 
 async fn entries(server: &Server) -> usize {
@@ -42,15 +42,15 @@ enum Trace {
     HasPurged,
 }
 
-/// Fails if a trim costs the results of a release, which leave no hold, or if a release cannot use a trimmed list.
+/// Fails if a trim costs the results of a release that leaves no holds, or if a release cannot use a trimmed list.
 #[tokio::test]
 async fn trim_spares_the_results_of_a_release() {
     let job = |text| Command::RunStrict { key: Key::Number(1), value: value(text, &["reports"]) };
     let mut cases = Vec::new();
-    for release in Release::all().oldest_and_newest() {
+    for release in Release::before("017574d6").oldest_and_newest() {
         for trace in [Trace::IsConnected, Trace::HasCreatedTheList, Trace::HasPurged] {
             let server = Server::start_with(&[]);
-            let redis = checkout(&server).await;
+            let redis = checkout_handle(&server).await;
             if trace != Trace::HasCreatedTheList {
                 purge(&redis, 1).await;
             }
@@ -70,7 +70,7 @@ async fn trim_spares_the_results_of_a_release() {
 
     // This list is younger than the others, so its trim shows that theirs would have been due.
     let trimmed = [Server::start_with(&[])];
-    let redis = checkout(&trimmed[0]).await;
+    let redis = checkout_handle(&trimmed[0]).await;
     purge(&redis, PURGES).await;
     until(KEPT, async || entries(&trimmed[0]).await).await;
 
@@ -90,6 +90,47 @@ async fn trim_spares_the_results_of_a_release() {
     }
 }
 
+/// Fails if one version trims entries that the other holds, or takes the other for a release without holds and never trims.
+#[tokio::test]
+async fn trim_respects_the_holds_of_the_other() {
+    let key = Key::Number(1);
+    let check = async |[holder, trimmer]: [Version; 2]| {
+        let held = Server::start_with(&[]);
+        let replica = Replica::start(holder, &held.url(), &[]).await;
+        replica.run(&key, &value("old", &["reports"])).await;
+        // From now on, only the hold protects the result.
+        drop(replica);
+        until(0, async || held.inboxes().await.len()).await;
+        let replica = Replica::start(trimmer, &held.url(), &[]).await;
+        replica.execute(Command::PurgeTags(orders(PURGES))).await;
+
+        // This list is younger, so its trim shows that the trim of the held list would have been due.
+        let free = [Server::start_with(&[])];
+        let fleet = MixedFleet::start([holder, trimmer], &free, &free[0].url(), &[]).await;
+        fleet.b.execute(Command::PurgeTags(orders(PURGES))).await;
+        until(KEPT, async || entries(&free[0]).await).await;
+
+        // A longer lifetime needs a hold of its own, and the script that adds it trims too.
+        replica.run(&Key::Stale(2), &value("for two days", &[])).await;
+        assert_eq!(entries(&held).await, PURGES, "{holder:?}");
+        assert_eq!(replica.run(&key, &value("new", &[])).await.content.text, "old", "{holder:?}");
+        assert_eq!(held_seconds(&held).await, [1 << 17, 1 << 18], "{holder:?}");
+    };
+
+    for [one, other] in Release::since("017574d6").oldest_and_newest().map(Version::pairs) {
+        tokio::join!(check(one), check(other));
+    }
+}
+
+/// Returns the age of each hold, which is a lifetime rounded up to a power of two.
+async fn held_seconds(server: &Server) -> Vec<u64> {
+    let members: Vec<Vec<u8>> = server.run(&["ZRANGEBYSCORE", "sf2:shop:{shop}:q", "-1", "-1"]).await;
+    let [0, holds @ ..] = &numbers(&members[0])[..] else {
+        panic!("a replica counts as one without holds: {members:?}")
+    };
+    holds.as_chunks().0.iter().map(|[age, _deadline]| age / 1_000_000).collect()
+}
+
 /// Fails if `PurgeTags` misses a page of a release on its own host, or if a release serves a newer page after a purge from another host.
 #[tokio::test]
 async fn purge_tags_reach_the_pages_of_a_release() {
@@ -97,7 +138,7 @@ async fn purge_tags_reach_the_pages_of_a_release() {
     for release in Release::all().oldest_and_newest() {
         let servers = [Server::start_with(&[])];
         let fleet = MixedFleet::start(Version::pairs(release)[0], &servers, &servers[0].url(), &[]).await;
-        let layer = SingleflightLayer::new(checkout(&servers[0]).await, "plain").ttl(Duration::from_secs(3600));
+        let layer = SingleflightLayer::new(checkout_handle(&servers[0]).await, "plain").ttl(Duration::from_secs(3600));
         let layer = layer.invalidation(Invalidation::new().everything());
         let editor = Router::new().route("/edit", post(async || PurgeTags::new(["stock"]))).layer(layer);
 

@@ -1,13 +1,13 @@
 //! The releases in the file `releases`, with their sources and their builds.
 
 use std::{
-    env, fmt, fs,
+    fmt, fs,
     path::{Path, PathBuf},
     process::Stdio,
     sync::OnceLock,
 };
 
-use support::example::without_package;
+use support::{example::without_package, is_whole_matrix};
 
 /// The root of the checkout.
 pub const ROOT: &str = env!("CARGO_MANIFEST_DIR");
@@ -67,7 +67,7 @@ impl fmt::Display for Release {
     }
 }
 
-/// Narrows the releases of a costly check. With `WHOLE_MATRIX`, which `.ci/run release` sets, both methods keep all of them.
+/// Narrows the releases of a costly check. For the whole matrix, both methods keep all of them.
 pub trait Releases: Iterator<Item = Release> + Sized {
     /// Keeps the oldest release, whose formats differ most from the checkout's, and the newest, from which most users upgrade.
     fn oldest_and_newest(mut self) -> impl Iterator<Item = Release> {
@@ -76,8 +76,7 @@ pub trait Releases: Iterator<Item = Release> + Sized {
 
     /// Keeps the newest release, for a check that each release has passed against the one before it.
     fn newest(self) -> impl Iterator<Item = Release> {
-        let is_whole = env::var_os("WHOLE_MATRIX").is_some_and(|value| !value.is_empty());
-        if is_whole { Vec::from_iter(self) } else { Vec::from_iter(self.last()) }.into_iter()
+        if is_whole_matrix() { Vec::from_iter(self) } else { Vec::from_iter(self.last()) }.into_iter()
     }
 }
 

@@ -8,7 +8,7 @@ use sha2::{Digest, Sha256};
 
 use crate::{
     commands::{Command, Key, Layer, Lines, Page, Request, Served, Value},
-    idempotency, invalidation,
+    idempotency, invalidation, nesting,
     observe::until,
     permits,
     process::Replica,
@@ -134,6 +134,17 @@ fn pages_of(release: Release) -> Vec<(Request, Page)> {
         pages.push((feed(&[("last-event-id", "7")]), page(&[], "after an event")));
         pages.extend(settings::pages());
     }
+    if release.includes("017574d6") {
+        let upstream = |uri: &str| Request { uri: uri.into(), ..request(Layer::Outgoing, "GET", "", &[], "") };
+        let call =
+            request(Layer::GrpcOutgoing, "POST", "/shop.Catalog/Find", &[GRPC, ("te", "trailers")], "\0\0\0\0\x03ask");
+        pages.extend([
+            (upstream("http://127.0.0.1:3000/rates"), page(&[], "of one upstream")),
+            (upstream("http://127.0.0.1:3001/rates"), page(&[], "of another upstream")),
+            (call, invalidation::grpc_reply("by a message key")),
+            (get("/fragment", &[("hx-request", "true"), ("hx-target", "cart")]), page(&[], "for htmx")),
+        ]);
+    }
     pages
 }
 
@@ -204,6 +215,10 @@ pub async fn write(replica: &Replica, release: Release) {
         idempotency::write_since_a989087(replica).await;
         invalidation::write(replica).await;
     }
+    if release.includes("017574d6") {
+        nesting::write_depths(replica).await;
+        invalidation::write_provisional(replica).await;
+    }
 }
 
 /// Fails unless all that [`write`] has stored is a complete hit, and all that it has removed is a miss.
@@ -247,6 +262,10 @@ pub async fn assert_open(replica: &Replica, release: Release) {
     if release.includes("a989087") {
         idempotency::assert_open_since_a989087(replica).await;
         invalidation::assert_open(replica).await;
+    }
+    if release.includes("017574d6") {
+        nesting::assert_depths_open(replica).await;
+        invalidation::assert_provisional_opens(replica).await;
     }
 }
 

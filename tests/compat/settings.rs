@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 use support::Server;
 use tower::ServiceExt;
 use tower_singleflight::{
-    ExecutionLimit, Group, GrpcSingleflightLayer, HttpCaching, IdempotencyLayer, Identity, Limits, Mode, Overload,
-    SingleflightLayer,
+    ExecutionLimit, Group, GrpcSingleflightLayer, HttpCaching, IdempotencyLayer, Identity, Invalidation, Limits, Mode,
+    Overload, SingleflightLayer,
     backend::{Memory, MemoryOrRedis, Redis},
     settings::BackendSettings,
 };
@@ -77,16 +77,17 @@ async fn error(replica: &Replica, kind: Settings, file: &Value) -> Option<String
 async fn released_files_keep_their_meaning() {
     let server = Server::start_with(&[]);
     let samples: Vec<_> = [layers(), grpc_layers(), groups(), backends(&server.url())].into_iter().flatten().collect();
-    let additions = additions_of_a989087();
+    let samples =
+        [("0440891", samples), ("a989087", additions_of_a989087()), ("017574d6", additions_of_017574d6(&server.url()))];
 
     for release in Release::since("0440891") {
         let replica = Replica::start(Version::Release(release), &server.url(), &[]).await;
-        for Sample { kind, file, .. } in samples.iter().chain(additions.iter().filter(|_| release.includes("a989087")))
-        {
+        let known = samples.iter().filter(|(since, _)| release.includes(since));
+        for Sample { kind, file, .. } in known.flat_map(|(_, samples)| samples) {
             assert_eq!(error(&replica, *kind, file).await, None, "{release} refuses {file}");
         }
     }
-    for Sample { file, by_file, by_methods, .. } in samples.into_iter().chain(additions) {
+    for Sample { file, by_file, by_methods, .. } in samples.into_iter().flat_map(|(_, samples)| samples) {
         assert_eq!(by_file, by_methods, "{file}");
     }
 }
@@ -304,6 +305,42 @@ fn additions_of_a989087() -> Vec<Sample> {
         of_limits(
             json!({ "max_body": "64k", "max_buffered": "64MB", "max_spooled": "1.5GiB" }),
             Limits::new().max_body(64_000).max_buffered(64_000_000).max_spooled(3 << 29),
+        ),
+    ]
+}
+
+/// Returns the fields that 017574d6 has added, or has given a second name.
+fn additions_of_017574d6(url: &str) -> Vec<Sample> {
+    let file = json!({
+        "verify": 0.25, "max_executions": 3, "limit_bypassed": true, "limits": { "max_waiters": 11 }, "invalidation": { "expiring": true },
+    });
+    let limits = || Limits::new().max_waiters(11);
+    let layer = || SingleflightLayer::new(Memory::new(), "pages");
+    let grpc = || GrpcSingleflightLayer::new(Memory::new(), "grpc");
+
+    vec![
+        sample(
+            Settings::Layer,
+            file.clone(),
+            |settings| layer().settings(settings),
+            layer()
+                .verify(0.25)
+                .max_executions(3)
+                .limit_bypassed(true)
+                .limits(limits())
+                .invalidation(Invalidation::new().expiring()),
+        ),
+        sample(
+            Settings::Grpc,
+            file,
+            |settings| grpc().settings(settings),
+            grpc().verify(0.25).max_executions(3).limit_bypassed(true).limits(limits()).expiring(),
+        ),
+        sample(
+            Settings::Backend,
+            json!({ "address": url, "application": "shop", "transfer_timeout": "14s" }),
+            |settings: &BackendSettings| settings.connect_lazy().unwrap(),
+            Redis::builder("shop").transfer_timeout(secs(14)).connect_lazy(url).unwrap().into(),
         ),
     ]
 }

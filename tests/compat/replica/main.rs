@@ -7,6 +7,8 @@
 
 #[path = "../commands.rs"]
 mod commands;
+#[cfg(not(feature = "before-017574d6"))]
+mod since_017574d6;
 #[cfg(not(feature = "before-0440891"))]
 mod since_0440891;
 #[cfg(not(feature = "before-a989087"))]
@@ -34,7 +36,10 @@ use axum::{
 use http_body_util::BodyExt;
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
 use serde::Serialize;
-use tokio::{net::TcpListener, sync::watch};
+use tokio::{
+    net::TcpListener,
+    sync::{Notify, watch},
+};
 use tower::ServiceExt;
 use tower_singleflight::{
     BodyKey, Group, GrpcSingleflightLayer, HttpCaching, Identity, KeyBuilder, Limits, LockError, Mutex, MutexGuard,
@@ -66,6 +71,7 @@ struct Work {
     allowed_parts: watch::Sender<usize>,
     /// The number of bytes that the client of the last stream has read.
     received: AtomicUsize,
+    give_up: Notify,
 }
 
 // With one thread, `Command::Metrics` never sees only some of the counts of one event.

@@ -150,7 +150,7 @@ fn parts(stream: &Stream) -> Vec<Vec<u8>> {
     stream.parts.iter().map(|&length| pattern.repeat(length / pattern.len() + 1)[..length].to_vec()).collect()
 }
 
-fn limit(name: Option<String>) -> ExecutionLimit {
+pub fn limit(name: Option<String>) -> ExecutionLimit {
     name.map_or(PERMITS.into(), |name| ExecutionLimit::named(name, PERMITS))
 }
 

@@ -18,7 +18,7 @@ use crate::{
 };
 
 /// Redis stores the absolute time of a write, so a shorter window would close while its fixture is still in use.
-const SETTLE: Duration = DAY.saturating_mul(50 * 365);
+pub const SETTLE: Duration = DAY.saturating_mul(50 * 365);
 
 impl Replica {
     pub async fn execute_since_a989087(&self, command: Command) -> Result<Response, BoxError> {
@@ -47,6 +47,9 @@ impl Replica {
                 reply(writes.map(|writes| writes.keys().collect::<Vec<_>>()))
             }
             Command::Parse(Settings::Idempotency, file) => reply(error::<IdempotencySettings>(&file)),
+            #[cfg(not(feature = "before-017574d6"))]
+            other => self.execute_since_017574d6(other).await?,
+            #[cfg(feature = "before-017574d6")]
             other => return Err(format!("this release has no {other:?}").into()),
         })
     }
@@ -78,6 +81,9 @@ impl Replica {
                 app.layer(map_request(mark)).layer(self.layer("settling").settle(SETTLE).invalidation(lists()))
             }
             Layer::Journal => app.layer(self.retain(self.layer("journal").mode(Mode::Shadow))),
+            #[cfg(not(feature = "before-017574d6"))]
+            other => self.service_since_017574d6(other, app)?,
+            #[cfg(feature = "before-017574d6")]
             other => return Err(format!("this release has no {other:?}").into()),
         })
     }

@@ -47,3 +47,8 @@ pub use self::{
 };
 #[cfg(feature = "redis")]
 pub use self::{proxy::Proxy, server::Server};
+
+/// Returns whether a test runs every combination, and not only the corners of its matrix. `.ci/run release` sets the variable.
+pub fn is_whole_matrix() -> bool {
+    std::env::var_os("WHOLE_MATRIX").is_some_and(|value| !value.is_empty())
+}
