@@ -8,8 +8,3 @@ use baseline as singleflight;
 fn main() {
     requests::main();
 }
-
-/// An older commit may lack the setting.
-fn with_verify(layer: singleflight::SingleflightLayer) -> singleflight::SingleflightLayer {
-    layer
-}

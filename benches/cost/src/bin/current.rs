@@ -8,8 +8,3 @@ use current as singleflight;
 fn main() {
     requests::main();
 }
-
-/// The share is so small that no hit is sampled.
-fn with_verify(layer: singleflight::SingleflightLayer) -> singleflight::SingleflightLayer {
-    layer.verify(1e-9)
-}
