@@ -77,6 +77,6 @@ pub mod operations {}
 /// This guide has been replaced by [`guarantees`].
 pub mod failure_modes {}
 
-#[cfg(all(doctest, feature = "full"))]
+#[cfg(all(doctest, feature = "redis"))]
 #[doc = include_str!("../README.md")]
 mod readme {}
