@@ -3,79 +3,42 @@
 use std::{
     fs::{self, File},
     path::{Path, PathBuf},
-    process::Command,
 };
 
-use support::{Server, example::without_package, until};
+use support::{Server, example::without_package, is_whole_matrix, until};
 use tokio::process::Child;
-
-const CHECKOUT: &str = env!("CARGO_MANIFEST_DIR");
-/// Both applications share the build of their dependencies.
-const TARGET: &str = concat!(env!("CARGO_TARGET_TMPDIR"), "/package");
-const PACKAGE: &str = concat!("tower-singleflight-", env!("CARGO_PKG_VERSION"));
 
 #[tokio::test]
 async fn readme_example_runs_from_the_package() {
-    let outside = tempfile::tempdir().unwrap();
-    run(cargo(CHECKOUT.as_ref()).args(["package", "--package=tower-singleflight", "--no-verify", "--allow-dirty"]));
-    run(Command::new("tar").arg("-xzf").arg(format!("{TARGET}/package/{PACKAGE}.crate")).current_dir(&outside));
-
-    let program = build(&outside.path().join("from-package"), &format!("path = \"../{PACKAGE}\""));
-    assert_replicas_share(&program, outside.path()).await;
+    assert_replicas_share(outside("package").as_ref()).await;
 }
 
+/// The commit has the same sources as the package, so only the whole matrix compiles them again.
 #[tokio::test]
-async fn readme_example_runs_from_a_git_url() {
-    let outside = tempfile::tempdir().unwrap();
-    let program = build(&outside.path().join("from-git"), &format!("git = \"file://{CHECKOUT}\""));
-    assert_replicas_share(&program, outside.path()).await;
+async fn readme_example_finds_the_crate_at_a_git_url() {
+    let dependency = outside("git-tree");
+    assert!(dependency.starts_with("tower-singleflight v0.1.") && dependency.contains("(file://"), "{dependency}");
+
+    if is_whole_matrix() {
+        assert_replicas_share(outside("git").as_ref()).await;
+    }
 }
 
-fn cargo(directory: &Path) -> Command {
-    let mut cargo = without_package(env!("CARGO"));
-    cargo.current_dir(directory).env("CARGO_TARGET_DIR", TARGET).env("CARGO_INCREMENTAL", "0");
-    cargo
-}
-
-fn run(command: &mut Command) {
-    let output = command.output().unwrap();
-    assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
-}
-
-/// Builds the example with the dependencies that the README names, and with the version requirement of the releases.
-fn build(directory: &Path, source: &str) -> PathBuf {
-    let name = directory.file_name().unwrap().to_str().unwrap();
-    let (_, rest) = include_str!("../../README.md").split_once("```rust,no_run\n").unwrap();
-    let (program, _) = rest.split_once("```").unwrap();
-    let manifest = format!(
-        r#"
-        package = {{ name = "{name}", edition = "2024" }}
-        workspace = {{}}
-        profile.dev.debug = false
-
-        [dependencies]
-        axum = "0.8"
-        tokio = {{ version = "1", features = ["full"] }}
-        tower-singleflight = {{ version = "0.1.0", {source} }}
-        "#
-    );
-
-    fs::create_dir_all(directory.join("src")).unwrap();
-    fs::write(directory.join("src/main.rs"), program).unwrap();
-    fs::write(directory.join("Cargo.toml"), manifest).unwrap();
-    // A new release of a dependency must not fail an old commit.
-    fs::copy(Path::new(CHECKOUT).join("Cargo.lock"), directory.join("Cargo.lock")).unwrap();
-
-    run(cargo(directory).arg("build"));
-    Path::new(TARGET).join("debug").join(name)
+/// Returns the line that `tests/scripts/outside` prints.
+fn outside(subcommand: &str) -> String {
+    let mut script = without_package(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/scripts/outside"));
+    let output = script.arg(subcommand).output().unwrap();
+    assert!(output.status.success(), "{script:?}: {}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8(output.stdout).unwrap().trim_end().to_owned()
 }
 
 /// Waits until both replicas have answered a request for a new product with one query. They connect to Redis in the background, and
 /// each queries for itself until then.
-async fn assert_replicas_share(program: &Path, directory: &Path) {
+async fn assert_replicas_share(program: &Path) {
+    let directory = tempfile::tempdir().unwrap();
     let redis = Server::start_with(&[]);
-    let first = Replica::start(program, &redis, directory.join("first")).await;
-    let second = Replica::start(program, &redis, directory.join("second")).await;
+    let first = Replica::start(program, &redis, directory.path().join("first")).await;
+    let second = Replica::start(program, &redis, directory.path().join("second")).await;
 
     let mut id = 0;
     until(1, async || {
