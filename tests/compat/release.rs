@@ -7,7 +7,7 @@ use std::{
     sync::OnceLock,
 };
 
-use support::{example::without_package, is_whole_matrix};
+use support::{example::without_package, matrix::is_whole_matrix};
 
 /// The root of the checkout.
 pub const ROOT: &str = env!("CARGO_MANIFEST_DIR");

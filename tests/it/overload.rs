@@ -5,7 +5,7 @@ use std::{ops::Range, time::Duration};
 use axum::{Router, extract::Request, response::IntoResponse, routing};
 use fakes::Database;
 use rand::{RngExt, SeedableRng, rngs::StdRng};
-use support::log::Log;
+use support::{log::Log, matrix::corners};
 use tokio::time::{Instant, sleep_until, timeout};
 use tower_singleflight::{Limits, Mode, Overload, SingleflightLayer, backend::Memory};
 
@@ -167,14 +167,11 @@ fn latencies(visits: &[Visit], seconds: Range<u64>) -> Vec<Duration> {
 
 #[tokio::test(start_paused = true)]
 async fn goodput_stays_near_the_capacity_under_overload() {
-    for (load, end) in [(1.2, 28), (2.0, 12), (10.0, 8)] {
-        for (patience, retries, are_hidden) in [
-            (5 * QUERY, 0, false),
-            (5 * QUERY, 1, false),
-            (secs(2), 0, false),
-            (secs(10), 1, false),
-            (secs(2), 0, true),
-        ] {
+    for (load, end) in corners([(1.2, 28), (10.0, 8)], [(2.0, 12)]) {
+        for (patience, retries, are_hidden) in corners(
+            [(5 * QUERY, 0, false), (secs(10), 1, false), (secs(2), 0, true)],
+            [(5 * QUERY, 1, false), (secs(2), 0, false)],
+        ) {
             let service = Service::limited((0, 0), |layer| layer);
             let clients =
                 Clients { per_second: load * CAPACITY, during: (0, end), patience, retries, are_hidden, ..COLD };
@@ -223,8 +220,8 @@ async fn latency_is_normal_soon_after_an_overload() {
 /// Fails if a burst counts as an overload, or if the waits of replicas drift apart.
 #[tokio::test(start_paused = true)]
 async fn burst_loses_no_client_who_is_served_without_the_layer() {
-    for replicas in [1, 2, 16] {
-        for (load, seconds, patience) in [(1.5, 1, 2), (4.0, 1, 5), (1.3, 3, 5)] {
+    for replicas in corners([1, 16], [2]) {
+        for (load, seconds, patience) in corners([(4.0, 1, 5), (1.3, 3, 5)], [(1.5, 1, 2)]) {
             let mut lost = Vec::new();
             for mode in [Mode::Off, Mode::On] {
                 let service =
@@ -276,7 +273,7 @@ async fn burst_is_served_within_the_time_that_arrival_order_needs() {
 
 #[tokio::test(start_paused = true)]
 async fn hot_pages_stay_fresh_beside_a_patient_crawler() {
-    for (stale, crawled_replicas) in [(0, 2), (0, 1), (60, 2)] {
+    for (stale, crawled_replicas) in corners([(0, 1), (60, 2)], [(0, 2)]) {
         let service = Service::limited((0, 0), |layer| layer.ttl(secs(1)).stale_while_revalidate(secs(stale)));
         let users = Clients { per_second: 200.0, during: (0, 12), route: "hot", pages: 5, ..COLD };
         let crawler = Clients {

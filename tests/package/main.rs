@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use support::{Server, example::without_package, is_whole_matrix, until};
+use support::{Server, example::without_package, matrix::is_whole_matrix, until};
 use tokio::process::Child;
 
 #[tokio::test]

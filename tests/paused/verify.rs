@@ -18,7 +18,7 @@ use axum::{
     response::{IntoResponse, Response},
     routing::{get, put},
 };
-use support::{LONG, MS, log::Log};
+use support::{LONG, MS, log::Log, matrix::corners};
 use tokio::time::{Instant, sleep};
 use tower::ServiceExt;
 use tower_singleflight::{CacheTags, Identity, Invalidation, RecentWrite, SingleflightLayer, backend::Redis};
@@ -267,17 +267,21 @@ async fn clock_is_named_once_and_left_alone() {
 /// Fails if a personal page passes for a clock, or if checks keep publishing users' pages.
 #[tokio::test(start_paused = true)]
 async fn personal_page_keeps_its_warning_and_its_entry() {
-    for share in [0.05, 1.0] {
-        // A user in an extension cannot be told from changed data before the first check of each replica has stored its result.
-        for (header, most) in [("cookie", 1), ("x-plan", 1), ("authorization", 3)] {
-            let site = Site::new(|layer| layer.verify(share)).await;
-            let mut published = BTreeSet::new();
-            for _ in 0..2 {
-                published.extend(site.browse(55, "/pages/menu", Some(header)).await);
-                site.assert_found("may be personal");
-            }
-            assert!(published.len() <= most, "{share} {published:?}");
+    let cases = corners(
+        [(0.05, "cookie"), (0.05, "x-plan"), (0.05, "authorization"), (1.0, "authorization")],
+        [(1.0, "cookie"), (1.0, "x-plan")],
+    );
+    for (share, header) in cases {
+        let site = Site::new(|layer| layer.verify(share)).await;
+        let mut published = BTreeSet::new();
+        for _ in 0..2 {
+            published.extend(site.browse(55, "/pages/menu", Some(header)).await);
+            site.assert_found("may be personal");
         }
+
+        // A user in an extension cannot be told from changed data before the first check of each replica has stored its result.
+        let most = if header == "authorization" { 3 } else { 1 };
+        assert!(published.len() <= most, "{share} {published:?}");
     }
 }
 

@@ -24,6 +24,7 @@ pub mod json;
 pub mod locks;
 #[cfg(feature = "log")]
 pub mod log;
+pub mod matrix;
 mod noise;
 #[cfg(feature = "postgres")]
 pub mod postgres;
@@ -47,8 +48,3 @@ pub use self::{
 };
 #[cfg(feature = "redis")]
 pub use self::{proxy::Proxy, server::Server};
-
-/// Returns whether a test runs every combination, and not only the corners of its matrix. `.ci/run release` sets the variable.
-pub fn is_whole_matrix() -> bool {
-    std::env::var_os("WHOLE_MATRIX").is_some_and(|value| !value.is_empty())
-}

@@ -2,6 +2,7 @@
 
 use axum::extract::Request;
 use http::StatusCode;
+use support::matrix::corners;
 use tokio::{task::JoinSet, time::sleep};
 
 use crate::http::support::{Calls, URI, fleet, get, get_with, millis, secs, send};
@@ -51,7 +52,9 @@ async fn three_attackers_cannot_deceive_rare_visitors() {
     let more = std::env::var("ATTACKERS").ok().map(|number| number.parse().expect("ATTACKERS is a number"));
     let mut worst = 0;
     for (name, replicas, balance) in balancers {
-        for (attackers, pause) in (1..=3).chain(more).flat_map(|attackers| [(attackers, 100), (attackers, 8000)]) {
+        for (attackers, pause) in
+            corners([3], [1, 2]).chain(more).flat_map(|attackers| [(attackers, 100), (attackers, 8000)])
+        {
             let deceived = deceived_visitors(replicas, attackers, pause, balance).await;
             println!("{name}, {attackers} attackers, a visitor after {pause} ms: {deceived} of 100");
             if attackers <= 3 {

@@ -9,6 +9,7 @@ use fakes::{
 };
 use http::{Method, Response};
 use support::log::Log;
+use support::matrix::corners;
 use tokio::{
     task::JoinSet,
     time::{Instant, sleep},
@@ -86,7 +87,7 @@ async fn page_is_old_for_twice_the_lag_at_few_executions() {
         let set =
             |layer: SingleflightLayer| layer.settings(&settings).stale_while_revalidate(HOUR).limits(Limits::new());
         let cached = CachedPage::new(page, set).await;
-        for lag in [1, 300, 1500, 9900].map(|lag| lag * MS) {
+        for lag in corners([1, 9900], [300, 1500]).map(|lag| lag * MS) {
             write(&cached.writer, "200").await;
             cached.watch(secs(9)).await;
 

@@ -12,6 +12,7 @@ use axum::{
 use metrics_exporter_prometheus::PrometheusBuilder;
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use serde_json::{Value, json};
+use support::matrix::corners;
 use tokio::{task::JoinSet, time::sleep};
 use tower_singleflight::{Limits, Mode, SingleflightLayer, backend::Memory};
 
@@ -95,7 +96,7 @@ fn total(findings: &[Value], field: &str) -> u64 {
 
 #[tokio::test(start_paused = true)]
 async fn predicted_offload_ratio_is_that_of_the_mode_on() {
-    for (ttl, stale) in [(0, 0), (1, 0), (5, 0), (2, 10), (60, 0)] {
+    for (ttl, stale) in corners([(0, 0), (2, 10), (60, 0)], [(1, 0), (5, 0)]) {
         let layer =
             |mode| move |layer: SingleflightLayer| layer.ttl(secs(ttl)).stale_while_revalidate(secs(stale)).mode(mode);
         let (executions, _) = replay(layer(Mode::On)).await;
