@@ -1,6 +1,7 @@
 //! `./test` on the machine of a user who is not root, and has none of the servers. Stubs record what it would run.
 
 use std::{
+    collections::BTreeSet,
     env, fs,
     os::unix::fs::symlink,
     process::{Command, Stdio},
@@ -49,6 +50,36 @@ fn short_run_installs_redis_without_root_and_names_what_it_leaves_out() {
     assert!(calls.lines().all(|call| call.starts_with("cargo test --all-features") || call.starts_with("micromamba")));
     let last = summary.lines().last().unwrap();
     assert!(last.starts_with("left out: ") && last.contains(" live ") && !last.contains("smoke"), "{last}");
+}
+
+/// Fails if a test falls between `./test` and `./test rest`, which together are the tests of CI.
+#[test]
+fn rest_runs_the_long_loads_that_a_short_run_skips() {
+    let [short, rest, full] = [&["--no-install"][..], &["--no-install", "rest"], &["--no-install", "full"]]
+        .map(|arguments| run(arguments, &[]));
+    assert!(short.summary.contains("and long loads"), "{}", short.summary);
+
+    for target in ["--lib", "--test it", "--test paused"] {
+        let command = format!("cargo test --all-features {target}");
+        let [skipped, selected, none] = [&short, &rest, &full]
+            .map(|run| run.calls.lines().find_map(|call| call.strip_prefix(&command)).expect(target));
+
+        assert!(skipped.contains(" --skip=overload:: "), "{skipped}");
+        assert_eq!((selected, none), (&*skipped.replace("--skip=", ""), ""));
+    }
+}
+
+/// The GitHub workflow starts a job for each line.
+#[test]
+fn list_names_the_tiers_of_a_full_run() {
+    let list = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/test")).arg("--list").output().unwrap().stdout;
+    let listed = BTreeSet::from_iter(str::from_utf8(&list).unwrap().lines());
+    let Run { summary, .. } = run(&["--no-install", "full"], &[]);
+
+    assert_eq!(listed, summary.lines().filter_map(|line| line.strip_prefix("tier ")?.split(' ').next()).collect());
+    for tier in listed {
+        assert!(include_str!("../README.md").contains(&format!("\n| `{tier}` |")), "tests/README.md lacks `{tier}`");
+    }
 }
 
 #[test]

@@ -8,8 +8,7 @@ use fakes::{
     lagging::{self, HOUR, Origin, PAGES, configure, read, request, write},
 };
 use http::{Method, Response};
-use support::log::Log;
-use support::matrix::corners;
+use support::{log::Log, matrix::corners};
 use tokio::{
     task::JoinSet,
     time::{Instant, sleep},
