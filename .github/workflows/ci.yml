@@ -17,37 +17,35 @@ env:
   CARGO_INCREMENTAL: 0
 
 jobs:
+  # `.ci/run` takes its tiers from `./test` too, so a new tier needs no change here.
+  plan:
+    runs-on: ubuntu-latest
+    timeout-minutes: 5
+    outputs:
+      tiers: ${{ steps.list.outputs.tiers }}
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - id: list
+        shell: bash
+        run: ./test --list | jq --raw-input --null-input --raw-output '"tiers=\([inputs])"' >>"$GITHUB_OUTPUT"
+
   check:
+    needs: plan
     name: ${{ matrix.name }}
     runs-on: ubuntu-latest
     timeout-minutes: 30
     strategy:
       fail-fast: false
       matrix:
+        name: ${{ fromJSON(needs.plan.outputs.tiers) }}
         include:
           - name: lint
             run: bash .ci/run lint
             workspaces: |
               . -> target/lint
               fuzz -> ../target/fuzz
-          - name: short
-            run: ./test
-          - name: features
-            run: ./test default sessions examples bare
-          - name: models
-            run: ./test models
-          - name: sim
-            run: ./test sim
-          - name: live
-            run: ./test --install live
-          - name: servers
-            run: ./test servers
-          - name: postgres
-            run: ./test --install postgres
-          - name: chaos
-            run: ./test chaos
-          - name: compat
-            run: ./test compat
           - name: cost
             run: tests/scripts/install --install valgrind redis-server && benches/cost/run
             workspaces: benches/cost
@@ -67,7 +65,7 @@ jobs:
         uses: taiki-e/install-action@v2
         with:
           tool: cargo-semver-checks
-      - run: ${{ matrix.run }}
+      - run: ${{ matrix.run || format('./test --install {0}', matrix.name) }}
 
   msrv:
     runs-on: ubuntu-latest
