@@ -1,4 +1,4 @@
-//! Four replicas request 2000 cold keys, each on two of them, from a PostgreSQL that has hardly more connections than the limit.
+//! Four replicas request cold keys, each on two of them, from a PostgreSQL that has hardly more connections than the limit.
 //!
 //! `./test postgres` prints the figures of each run. The share of busy permits depends on the machine, so no test asserts it.
 
@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use support::{Server, cluster::Cluster, postgres::Postgres};
+use support::{Server, cluster::Cluster, matrix::is_whole_matrix, postgres::Postgres};
 use tokio::{
     io::{AsyncBufReadExt, AsyncWriteExt, BufReader},
     process::Command,
@@ -18,13 +18,17 @@ use tokio::{
 };
 
 const REPLICAS: i32 = 4;
-const KEYS: i32 = 2000;
 const LIMIT: usize = 20;
 
 /// The process of a closed connection takes a moment to end.
 const MAX_CONNECTIONS: usize = 30;
 
 const PATIENCE: Duration = Duration::from_secs(300);
+
+/// Each query starts a process of PostgreSQL, which is most of the cost. The smaller number still uses each permit 20 times.
+fn key_count() -> i32 {
+    if is_whole_matrix() { 2000 } else { 400 }
+}
 
 /// A query as PostgreSQL has seen it, with times in microseconds.
 struct Query {
@@ -63,7 +67,7 @@ async fn run(name: &str, redis: Option<String>, killed: Option<i32>) -> Run {
 
     let mut replicas = Vec::new();
     for replica in 0..REPLICAS {
-        let keys = (0..KEYS).filter(|key| [key % REPLICAS, (key + 1) % REPLICAS].contains(&replica));
+        let keys = (0..key_count()).filter(|key| [key % REPLICAS, (key + 1) % REPLICAS].contains(&replica));
         let mut process = Command::new(env!("CARGO_BIN_EXE_postgres-replica"))
             .args([
                 "--postgres",
@@ -85,7 +89,7 @@ async fn run(name: &str, redis: Option<String>, killed: Option<i32>) -> Run {
         replicas.push((replica, process, lines));
     }
 
-    let requests = (2 * KEYS / REPLICAS) as usize;
+    let requests = (2 * key_count() / REPLICAS) as usize;
     let mut clients = JoinSet::new();
     for (replica, mut process, mut lines) in replicas {
         clients.spawn(async move {
@@ -134,7 +138,7 @@ impl Run {
 
     fn assert_each_key_ran_once_within_the_limit(&self) {
         assert_eq!(self.failed, [0; REPLICAS as usize]);
-        assert_eq!(self.queries.len(), KEYS as usize);
+        assert_eq!(self.queries.len(), key_count() as usize);
         assert!(self.peak() <= LIMIT);
     }
 }
@@ -166,7 +170,7 @@ async fn killed_replica_loses_only_its_own_requests() {
 
     let mut last = HashMap::new();
     let repeated: Vec<_> = run.queries.iter().filter_map(|query| last.insert(query.key, query.replica)).collect();
-    assert_eq!(last.len(), KEYS as usize);
+    assert_eq!(last.len(), key_count() as usize);
     assert!(repeated.iter().all(|replica| *replica == 0), "queries of these replicas ran again: {repeated:?}");
     // Its running queries, and those whose result was on its way to Redis.
     assert!(repeated.len() <= 2 * LIMIT, "{} queries ran again", repeated.len());
