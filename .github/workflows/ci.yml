@@ -29,7 +29,7 @@ jobs:
           persist-credentials: false
       - id: list
         shell: bash
-        run: ./test --list | jq --raw-input --null-input --raw-output '"tiers=\([inputs])"' >>"$GITHUB_OUTPUT"
+        run: bash test --list | jq --raw-input --null-input --raw-output '"tiers=\([inputs])"' >>"$GITHUB_OUTPUT"
 
   check:
     needs: plan
