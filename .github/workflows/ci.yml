@@ -5,16 +5,21 @@ on:
   push:
     branches: [main]
   pull_request:
+  # These two run the whole matrix, like `.ci/run release`.
+  schedule:
+    - cron: "17 3 * * 1"
+  workflow_dispatch:
 
 permissions:
   contents: read
 
 concurrency:
-  group: ci-${{ github.ref }}
+  group: ci-${{ github.event_name }}-${{ github.ref }}
   cancel-in-progress: true
 
 env:
   CARGO_INCREMENTAL: 0
+  WHOLE_MATRIX: ${{ (github.event_name == 'schedule' || github.event_name == 'workflow_dispatch') && '1' || '' }}
 
 jobs:
   # `.ci/run` takes its tiers from `./test` too, so a new tier needs no change here.
