@@ -26,6 +26,6 @@ docs *args:
 bench *args:
     cargo bench --all-features {{ args }}
 
-# Runs everything that must pass before a merge.
-ci:
-    bash .ci/run
+# Runs everything that must pass before a merge, or before a release: `just ci release`.
+ci *part:
+    bash .ci/run {{ part }}

@@ -1,7 +1,7 @@
 //! The notes in which replicas tell each other their writes, for suggested rules and for the warning about a cache that saves little.
 //!
-//! Those findings take minutes of traffic, so the test reads the notes itself, with the layouts of 017574d6. Notes expire within a minute,
-//! which keeps them out of the fixtures.
+//! Those findings take minutes of traffic, so the test reads the notes itself, with the layouts of 017574d6. A replica's note expires within
+//! seconds, so no fixture can check it.
 
 use std::time::Duration;
 

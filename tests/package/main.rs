@@ -1,4 +1,4 @@
-//! The README's example outside the checkout, from the package and from a git URL. The URL has the last commit.
+//! The README's example outside the checkout, built from the package. A git URL, which has the last commit, must find the crate too.
 
 use std::{
     fs::{self, File},
