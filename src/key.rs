@@ -30,6 +30,8 @@ struct KeyData {
     primary: Option<Key>,
     /// See [`Key::with_tags`].
     tags: Option<Arc<[u64]>>,
+    /// See [`Key::with_route`].
+    route: u64,
 }
 
 /// Separates the primary key from the values of a variant. It takes the place of a length, and no part is that long.
@@ -79,6 +81,19 @@ impl Key {
 
     pub(crate) fn tags(&self) -> &[u64] {
         self.0.tags.as_deref().unwrap_or_default()
+    }
+
+    /// Sets the route on which a request asks for this key or its variants. Like the tags, it does not identify the key.
+    #[inline]
+    pub(crate) fn with_route(mut self, route: u64) -> Self {
+        if route != self.route() {
+            Arc::make_mut(&mut self.0).route = route;
+        }
+        self
+    }
+
+    pub(crate) fn route(&self) -> u64 {
+        self.0.route
     }
 
     /// Returns the key that this one is a variant of, or this key itself if it is not a variant.
@@ -194,7 +209,8 @@ impl KeyBuilder {
     fn finish_with(self, parent: Option<&Key>) -> Key {
         let primary = parent.map(|parent| parent.primary().clone());
         let tags = parent.and_then(|parent| parent.0.tags.clone());
-        Key(Arc::new(KeyData { canonical: self.canonical, sha256: OnceLock::new(), primary, tags }))
+        let route = parent.map_or(0, Key::route);
+        Key(Arc::new(KeyData { canonical: self.canonical, sha256: OnceLock::new(), primary, tags, route }))
     }
 }
 

@@ -31,6 +31,8 @@ pub async fn write_depths(replica: &Replica) {
 }
 
 /// Fails if the outer layer serves a protected page, if the inner one serves the login page, or if the separate key changes.
+///
+/// On a release, this also fails if new records have anything after their depth, which that release would then overlook.
 pub async fn assert_depths_open(replica: &Replica) {
     let served = replica.request(&of_visitor("/staff/report"), &page(&[], "not cached")).await;
     assert_eq!(served.content.body, "please sign in");

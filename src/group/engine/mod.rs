@@ -509,15 +509,19 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         result
     }
 
-    /// Stores an empty record as a hint for other replicas. Losing it is harmless, so it is neither retried nor replayed.
-    pub(crate) async fn leave_note(&self, key: &Key, ttl: Duration) {
-        self.leave_marker(key, ttl, Tags::default()).await;
+    /// Stores a hint for other replicas. Losing it is harmless, so it is neither retried nor replayed.
+    pub(crate) async fn leave_note(&self, key: &Key, text: Bytes, ttl: Duration) {
+        self.leave(key, text, ttl, Tags::default()).await;
     }
 
     /// Stores an empty record that a write to its primary key or to these tags ends.
     pub(crate) async fn leave_marker(&self, key: &Key, ttl: Duration, tags: Tags) {
+        self.leave(key, Bytes::new(), ttl, tags).await;
+    }
+
+    async fn leave(&self, key: &Key, payload: Bytes, ttl: Duration, tags: Tags) {
         let lifetimes = Lifetimes { fresh: ttl, ..Lifetimes::default() };
-        let record = Record { lifetimes, cost: Duration::ZERO, trace: None, tags, payload: Bytes::new() };
+        let record = Record { lifetimes, cost: Duration::ZERO, trace: None, tags, payload };
         let _ = self.within_budget(key, self.backend.put(key, record)).await;
     }
 
@@ -536,9 +540,9 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         found.filter(|found| found.is_fresh() && !found.tags.is_provisional())
     }
 
-    /// Returns whether the store has a [note](Self::leave_note), or `false` if it does not answer within its budget.
-    pub(crate) async fn has_note(&self, key: &Key) -> bool {
-        matches!(self.within_budget(key, self.backend.get(key)).await, Some(Ok(Some(_))))
+    /// Returns a [note](Self::leave_note), if the store has it and answers within its budget.
+    pub(crate) async fn read_note(&self, key: &Key) -> Option<Bytes> {
+        Some(self.within_budget(key, self.backend.get(key)).await?.ok()??.payload)
     }
 
     /// Returns whether this process has seen a value that should still be fresh in the store.

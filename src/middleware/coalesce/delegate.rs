@@ -63,7 +63,9 @@ impl Awaited {
     pub(super) fn take(context: &Context, key: &Key, head: &Parts) -> Option<Reply> {
         let Self(awaited) = head.extensions.get()?;
         let (_, stored, source) = lock(awaited).take_if(|(flight, stored, _)| {
-            flight == key && stored.serves(context.depth(), &head.headers) && !stored.freshness().is_always_validated
+            flight == key
+                && stored.serves(context.access(key), &head.headers)
+                && !stored.freshness().is_always_validated
         })?;
         Some(stored_to_response(&context.config, stored, source))
     }

@@ -172,7 +172,7 @@ async fn rerun(
         Ok(stream) => {
             return submission
                 .request
-                .selects(context.depth(), &stream.head)?
+                .selects(context.access(&submission.key), &stream.head)?
                 .then(|| stream.follow(context, submission, reruns));
         }
         Err(answered) => answered,
@@ -184,7 +184,7 @@ async fn rerun(
             _ => {
                 return submission
                     .request
-                    .selects(context.depth(), &stored)?
+                    .selects(context.access(&submission.key), &stored)?
                     .then(|| stored_to_response(&context.config, stored, source));
             }
         },

@@ -40,7 +40,7 @@ pub(crate) fn local_hit(
 ) -> Option<Reply> {
     let Hit { value, age, fence } = context.engine.reader.local(key)?;
     // A request that a gateway sends to refresh this very response must not receive it.
-    if !value.serves(context.depth(), headers) || is_refreshed_by(&ancestor_flights(headers, key), fence) {
+    if !value.serves(context.access(key), headers) || is_refreshed_by(&ancestor_flights(headers, key), fence) {
         return None;
     }
 
@@ -71,7 +71,7 @@ pub(crate) async fn remote_hit(
 ) -> Result<Reply, Read<StoredResponse>> {
     match context.engine.reader.read(key, context.config.limits.options.wait_timeout).await {
         Read::Fresh(Hit { value, age, .. })
-            if value.serves(context.depth(), headers) && !value.freshness().is_always_validated =>
+            if value.serves(context.access(key), headers) && !value.freshness().is_always_validated =>
         {
             context.remember_variant(base, key, &value);
             Ok(not_modified_if_matches(conditions, stored_to_response(&context.config, value, Source::Hit { age })))

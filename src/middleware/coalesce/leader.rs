@@ -11,6 +11,7 @@ use http::{Response, StatusCode, request, response::Parts};
 use tokio::{sync::oneshot, time::Instant};
 
 use super::{
+    audiences::{note_failure, note_refusal},
     broadcast::{Following, LeaderStart, Reach, SharedBody, share_body},
     ranges::part_index::PartRequest,
     respond::{limit_downstream, replay},
@@ -113,7 +114,8 @@ impl Candidate {
                 let Self { context, key, request, part, has_credentials, is_check } = &self;
                 // The request selects another variant than the one to refresh. It continues with its own key.
                 let previous = start.previous.as_ref().filter(|_| start.refreshes);
-                if previous.is_some_and(|previous| request.selects(context.depth(), &previous.value) == Some(false)) {
+                if previous.is_some_and(|previous| request.selects(context.access(key), &previous.value) == Some(false))
+                {
                     return WorkResult::Declined;
                 }
                 let Some((request, headers)) = request.take() else { return WorkResult::Declined };
@@ -196,12 +198,19 @@ impl Leader<'_> {
         answered.inspect(|response| inspect_ignored_purge(config, &route, response.extensions()));
         // After any other status, the result may be a response of an earlier execution.
         let is_new = answered.is_some_and(|response| response.status().is_success());
+        let is_client_error = answered.is_some_and(|response| response.status().is_client_error());
         if is_new {
             end_scouting(self.context, &destination);
         }
 
         // Boxed, so that this future stays small while it waits for the inner service.
         let result = Box::pin(self.conclude(result, cached, client, start, execution)).await;
+        match result {
+            // A gRPC refusal has the status 200.
+            WorkResult::Uncacheable { .. } if !is_new || self.is_grpc() => note_refusal(self.context, self.key),
+            WorkResult::Failed(_) if is_client_error => note_failure(self.context, self.key),
+            _ => {}
+        }
         if let WorkResult::Value { value, fresh, stale, .. } = &result
             && !fresh.saturating_add(*stale).is_zero()
         {
@@ -222,7 +231,7 @@ impl Leader<'_> {
         // Another layer with the same name may have stored it.
         let stores_no_cache = self.context.config.cache.stores_no_cache();
         let stored = stored.filter(|stored| stores_no_cache || !stored.value.freshness().is_always_validated)?;
-        Revalidation::new(stored, self.context, self.sharing.headers)
+        Revalidation::new(stored, self.context, self.key, self.sharing.headers)
     }
 
     /// Adds what the inner service needs: the validators of the cached response, the outcome, and the fence of the flight.
@@ -405,7 +414,7 @@ impl Leader<'_> {
         head.status = StatusCode::GATEWAY_TIMEOUT;
         let stored = StoredResponse::new(&head, Freshness::default(), &[], None, Bytes::new(), None);
         client.respond(replay(&self.context.config, stored.clone(), None), Duration::ZERO, Forwarded::Stale);
-        WorkResult::Failed(Some(stored.with_depth(self.context.depth())))
+        WorkResult::Failed(Some(stored.with_access(self.context.access(self.key))))
     }
 
     /// Records the body first if a failure can be in it or in the trailers, because the client must not have the head by then. Returns
@@ -469,7 +478,7 @@ impl Leader<'_> {
         };
 
         let stored = cached.stored().with_head(&renewed, freshness, targets, selection);
-        let stored = stored.with_tags(tags).with_depth(self.context.depth());
+        let stored = stored.with_tags(tags).with_access(self.context.access(self.key));
         self.list_part(&stored).await;
         respond(&stored, stored.freshness().fresh_for());
         if let Cacheability::WaitingOnly(_) = cacheability {
@@ -540,7 +549,7 @@ impl Leader<'_> {
 
         let length = shared.length;
         let draft = Draft {
-            stored: shared.into_stored(config, self.context.depth(), &response.head),
+            stored: shared.into_stored(config, self.context.access(self.key), &response.head),
             cacheability,
             replaces_cached,
         };

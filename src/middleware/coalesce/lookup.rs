@@ -1,10 +1,13 @@
 //! Looks for a cached response before a request is coalesced.
 
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use http::HeaderMap;
 
-use super::respond::{from_cached_get, not_cached, not_modified_if_matches, stored_to_response};
+use super::{
+    audiences::review_place,
+    respond::{from_cached_get, not_cached, not_modified_if_matches, stored_to_response},
+};
 use crate::{
     backend::Use,
     group::{Ancestors, Hit, Source, StoredValue, is_refreshed_by},
@@ -26,6 +29,9 @@ use crate::{
 
 /// The number of keys that a request tries, because it learns only from a response which headers select it.
 pub(crate) const MAX_VARIANT_LOOKUPS: usize = 3;
+
+/// The number of further keys that it tries, because other audiences can have taken all places but its own.
+pub(crate) const MAX_MOVES: usize = 2;
 
 #[expect(clippy::large_enum_variant, reason = "one exists per request, for a short time")]
 pub(crate) enum Lookup {
@@ -210,22 +216,27 @@ pub(crate) async fn find_stored(
     usage: Use<'_>,
 ) -> Result<Option<Hit<StoredResponse>>, BackendUnavailable> {
     let local = context.engine.reader.local(&context.variant_of(base, headers));
-    if let Some(found) = local.filter(|found| found.value.serves(context.depth(), headers)) {
+    if let Some(found) = local.filter(|found| found.value.serves(context.access(base), headers)) {
         return Ok(Some(found));
     }
     if context.engine.is_slow(base) {
         return Err(BackendUnavailable);
     }
     let find = async {
-        for _ in 0..MAX_VARIANT_LOOKUPS {
+        review_place(context, base, headers).await;
+        for _ in 0..MAX_VARIANT_LOOKUPS + MAX_MOVES {
             let key = context.variant_of(base, headers);
             let Some(stored) = context.engine.get_at_any_age(&key).await.map_err(|_| BackendUnavailable)? else {
                 break;
             };
-            if stored.value.serves(context.depth(), headers) {
+            if stored.value.serves(context.access(base), headers) {
                 return Ok(for_later_requests(context, stored, usage));
             }
-            context.remember_variant(base, &key, &stored.value);
+            if stored.value.belongs_to(context.access(base)) {
+                context.remember_variant(base, &key, &stored.value);
+            } else {
+                context.avoid(base, &key, &stored.value, Duration::ZERO);
+            }
         }
         Ok(None)
     };
@@ -234,7 +245,7 @@ pub(crate) async fn find_stored(
 
 fn find_outage_copy(context: &Context, base: &Key, headers: &HeaderMap, usage: Use<'_>) -> Option<Hit<StoredResponse>> {
     let copy = context.engine.outage_copy(&context.variant_of(base, headers))?;
-    for_later_requests(context, copy, usage).filter(|copy| copy.value.serves(context.depth(), headers))
+    for_later_requests(context, copy, usage).filter(|copy| copy.value.serves(context.access(base), headers))
 }
 
 fn for_later_requests(

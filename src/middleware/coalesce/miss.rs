@@ -9,12 +9,13 @@ use http::{HeaderMap, StatusCode, request::Parts};
 use tokio::{sync::oneshot, time::Instant};
 
 use super::{
+    audiences::{escape_refusals, review_place},
     bypass::{as_bypass, send_counted},
     delegate::{Awaited, pass_on},
     follow::{Reruns, Stream, open_stream},
     hit::{expects_remote_hit, inspect_hit, local_hit, remote_hit},
     leader::Candidate,
-    lookup::{Lookup, MAX_VARIANT_LOOKUPS, Standby, accepts_any_fresh_response, find_response, lookup},
+    lookup::{Lookup, MAX_MOVES, MAX_VARIANT_LOOKUPS, Standby, accepts_any_fresh_response, find_response, lookup},
     queued::{Exit, copy_instead_of_queue, inner_layer_instead_of_queue, or_exit},
     ranges::part_index::PartRequest,
     respond::{bad_gateway, not_modified_if_matches, overloaded, refused, stored_to_response, with_outcome},
@@ -61,14 +62,18 @@ pub(crate) struct Miss<'a> {
 
 /// How a request continues after a flight that has no response for it.
 enum Detour {
-    /// The shared response was selected by other headers, or belongs to another layer. The key of the right variant is known now.
+    /// The shared response was selected by other headers. The key of the right variant is known now.
     Retry,
+    /// Another audience uses the key. The next place for this request is known now.
+    Moved,
     /// An inner layer handles the request.
     Delegated(PendingReply<'static>),
     /// An inner layer is expected to handle the request, which has not been sent yet.
     PassOn(Pass),
     /// The inner service must confirm the shared response for this request.
     Validate(StoredResponse),
+    /// The responses under this key cannot be shared, but they may be those of another audience.
+    Uncacheable(Key),
     Bypass(BypassReason),
 }
 
@@ -156,8 +161,13 @@ impl<'a> Miss<'a> {
         &mut self,
         mut first_read: Option<Box<(Key, Read<StoredResponse>)>>,
     ) -> ReplyResult {
+        if self.context.position().places.due_review(&self.key).is_some() {
+            let headers = &self.head().headers;
+            Box::pin(review_place(self.context, &self.key, headers)).await;
+            first_read.take_if(|read| read.0 != self.context.variant_of(&self.key, &self.head().headers));
+        }
+
         let mut lookups = 0..MAX_VARIANT_LOOKUPS;
-        let mut may_change_key = self.context.depth() > 0 && self.warm_up.is_none();
         while lookups.next().is_some() {
             if self.context.position().has_inner_layer(self.head(), &self.key) {
                 return self.delegate().await;
@@ -175,24 +185,38 @@ impl<'a> Miss<'a> {
 
             let detour = match self.join_or_lead(variant, read).await {
                 Step::Break(result) => return result,
-                Step::Continue(Detour::Retry) => continue,
-                // The unshareable responses may be the refusals that an outer layer has received under the same key. A request that
-                // has waited no longer than the backend may take can afford another flight.
-                Step::Continue(Detour::Bypass(BypassReason::Uncacheable))
-                    if may_change_key && self.started.elapsed() < self.context.engine.budget() =>
-                {
-                    may_change_key = false;
-                    self.key = self.context.position().own_variant(&self.key);
-                    Detour::Retry
+                Step::Continue(Detour::Uncacheable(key)) if Box::pin(self.escapes_refusals(&key)).await => {
+                    Detour::Moved
                 }
                 Step::Continue(detour) => detour,
             };
-            match Box::pin(self.take_detour(detour)).await {
-                Some(result) => return result,
-                None => lookups = 0..MAX_VARIANT_LOOKUPS,
+            match detour {
+                Detour::Retry => {}
+                Detour::Moved => lookups.end = MAX_VARIANT_LOOKUPS + MAX_MOVES,
+                detour => match Box::pin(self.take_detour(detour)).await {
+                    Some(result) => return result,
+                    None => lookups = 0..MAX_VARIANT_LOOKUPS,
+                },
             }
         }
         Box::pin(self.bypass(BypassReason::Variants)).await
+    }
+
+    /// Leaves an uncacheable key if the refusals of another audience may be the cause. Returns whether it has done so.
+    async fn escapes_refusals(&mut self, key: &Key) -> bool {
+        // An outer layer leaves no note about a login page, nor any in 017574d6. A request that has waited no longer than the backend may
+        // take can afford another flight on suspicion.
+        let waited = self.started.elapsed();
+        let suspects_outer_layer = self.warm_up.is_none() && waited < self.context.engine.budget();
+        escape_refusals(self.context, &self.key, key, waited, suspects_outer_layer).await
+    }
+
+    /// Lets later requests leave a key whose failures may be the 404s of another audience. While those go on, nothing is stored under it.
+    fn escape_failures(&self, key: Key) {
+        let context = Arc::clone(self.context);
+        let base = self.key.clone();
+        let waited = self.started.elapsed();
+        tokio::spawn(async move { escape_refusals(&context, &base, &key, waited, false).await });
     }
 
     /// Reads the variant that the request selects, if that should be a hit. Otherwise returns its key for the flight.
@@ -238,6 +262,12 @@ impl<'a> Miss<'a> {
             answered => answered,
         };
 
+        if let Answer::Value(_, Source::Uncoordinated(Uncoordinated::Poisoned))
+        | Answer::Running(Some(Uncoordinated::Poisoned)) = answer
+        {
+            self.escape_failures(submission.key.clone());
+        }
+
         let (outcome, is_running) = match answer {
             Answer::Value(stored, source) => match self.receive(&mut submission, stored, source) {
                 Some(step) => return step,
@@ -256,6 +286,9 @@ impl<'a> Miss<'a> {
                 return match submission.own_answer.try_recv() {
                     // The response to a warm-up could not be stored.
                     Ok(own) => self.reply_with_own(own, Outcome::Bypassed(reason.into()), None),
+                    Err(_) if reason == Uncoordinated::Uncacheable => {
+                        self.take_back(&submission, Detour::Uncacheable(submission.key.clone()))
+                    }
                     Err(_) => self.take_back(&submission, Detour::Bypass(reason.into())),
                 };
             }
@@ -305,12 +338,13 @@ impl<'a> Miss<'a> {
 
     /// Handles the response that a flight shares. Returns `None` if it is of no use, and the request can no longer be taken back.
     fn receive(&mut self, submission: &mut Submission, stored: StoredResponse, source: Source) -> Option<Step> {
-        self.context.remember_variant(&self.key, &submission.key, &stored);
-        if !stored.belongs_to(self.context.depth()) {
+        if !stored.belongs_to(self.context.access(&self.key)) {
+            self.context.avoid(&self.key, &submission.key, &stored, self.started.elapsed());
             self.request = Some(submission.request.reclaim()?);
             self.expect_inner_layer(&submission.key, stored, source);
-            return Some(Step::Continue(Detour::Retry));
+            return Some(Step::Continue(Detour::Moved));
         }
+        self.context.remember_variant(&self.key, &submission.key, &stored);
         if let Some(warm_up) = &self.warm_up {
             warm_up.shared(&stored);
         }
@@ -319,7 +353,7 @@ impl<'a> Miss<'a> {
         }
 
         // `Vary` may have selected the response by other headers than those of this request.
-        let is_own_variant = submission.request.selects(self.context.depth(), &stored) == Some(true);
+        let is_own_variant = submission.request.selects(self.context.access(&self.key), &stored) == Some(true);
         if is_own_variant && !stored.freshness().is_always_validated {
             self.inspect_shared(submission, &stored);
             // A refresh that has the work of this request still needs it.
@@ -346,8 +380,12 @@ impl<'a> Miss<'a> {
 
     /// Answers with a body that another request is still producing.
     fn follow(&mut self, submission: Submission, stream: Stream) -> Step {
+        if !stream.head.belongs_to(self.context.access(&self.key)) {
+            self.context.avoid(&self.key, &submission.key, &stream.head, self.started.elapsed());
+            return self.take_back(&submission, Detour::Moved);
+        }
         self.context.remember_variant(&self.key, &submission.key, &stream.head);
-        if submission.request.selects(self.context.depth(), &stream.head) != Some(true) {
+        if submission.request.selects(self.context.access(&self.key), &stream.head) != Some(true) {
             return self.take_back(&submission, Detour::Retry);
         }
         self.inspect_shared(&submission, &stream.head);
@@ -405,13 +443,13 @@ impl<'a> Miss<'a> {
     async fn take_detour(&mut self, detour: Detour) -> Option<ReplyResult> {
         let context = self.context;
         let reason = match detour {
-            Detour::Retry => return None,
+            Detour::Retry | Detour::Moved => return None,
             Detour::Delegated(response) => return Some(response.await),
             Detour::PassOn(_pass) => return Some(self.delegate().await),
             Detour::Validate(stored) if context.config.cache.stores_no_cache() => {
                 return Some(self.validate(stored).await);
             }
-            Detour::Validate(_) => BypassReason::Uncacheable,
+            Detour::Validate(_) | Detour::Uncacheable(_) => BypassReason::Uncacheable,
             Detour::Bypass(reason) => reason,
         };
 

@@ -6,6 +6,7 @@
 
 use std::{future::pending, sync::Arc, time::Duration};
 
+use bytes::Bytes;
 use tokio::{sync::OwnedSemaphorePermit, time::Instant};
 
 use crate::middleware::{context::Context, request::position::Destination};
@@ -26,7 +27,7 @@ pub(super) async fn until_passed_on(context: &Context, destination: &Destination
     let position = context.position();
     let scout = async {
         if let Ok(turn) = position.scout_turns(destination).acquire_owned().await
-            && context.engine.has_note(&position.note_key(destination)).await
+            && context.engine.read_note(&position.note_key(destination)).await.is_some()
         {
             return Pass::Scout { _turn: turn };
         }
@@ -61,6 +62,6 @@ fn tell_fleet(context: &Context, destination: &Destination) {
     if context.config.limits_bypassed() && position.is_note_due(destination, Instant::now()) {
         let key = position.note_key(destination);
         let engine = Arc::clone(&context.engine);
-        tokio::spawn(async move { engine.leave_note(&key, NOTE_TTL).await });
+        tokio::spawn(async move { engine.leave_note(&key, Bytes::new(), NOTE_TTL).await });
     }
 }

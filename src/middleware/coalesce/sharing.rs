@@ -22,6 +22,7 @@ use crate::{
         },
         request::target::original,
         response::{
+            access::Access,
             body_check::Verdict,
             caching::{Cacheability, Share, cacheability, declared_length, refusal},
             selection::Selection,
@@ -278,11 +279,11 @@ impl Decision {
 
 impl SharedHead {
     /// Returns the copy of a new response, still without its body.
-    pub(crate) fn into_stored(self, config: &Config, depth: usize, head: &Parts) -> StoredResponse {
+    pub(crate) fn into_stored(self, config: &Config, access: Access<'_>, head: &Parts) -> StoredResponse {
         let targets = config.cache.targeted_headers();
         StoredResponse::new(head, self.freshness, targets, self.selection, Bytes::new(), None)
             .with_tags(self.tags)
-            .with_depth(depth)
+            .with_access(access)
     }
 }
 

@@ -17,7 +17,7 @@ use crate::{
         inner::{AnyError, InnerRequest, PendingReply},
         outcome::Outcome,
         request::nesting::OuterFlight,
-        response::{cache_status::Forwarded, stored::StoredResponse},
+        response::{access::Access, cache_status::Forwarded, stored::StoredResponse},
     },
     sync::lock,
 };
@@ -65,11 +65,11 @@ impl SubmittedRequest {
         Arc::new(Self(Mutex::new(State::Waiting(request))))
     }
 
-    /// Returns whether a layer at this depth may answer the request with this response, or `None` if the request was reclaimed.
-    pub(super) fn selects(&self, depth: usize, response: &StoredResponse) -> Option<bool> {
+    /// Returns whether the request, which has this access, may receive a response, or `None` if it was reclaimed.
+    pub(super) fn selects(&self, access: Access<'_>, response: &StoredResponse) -> Option<bool> {
         match &*lock(&self.0) {
-            State::Waiting(request) => Some(response.serves(depth, &request.head.headers)),
-            State::Sent(headers) => Some(response.serves(depth, headers)),
+            State::Waiting(request) => Some(response.serves(access, &request.head.headers)),
+            State::Sent(headers) => Some(response.serves(access, headers)),
             State::Reclaimed => None,
         }
     }

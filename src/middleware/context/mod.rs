@@ -30,8 +30,9 @@ use super::{
         storage::{Space, Storage},
     },
     config::{Config, family::Families},
-    request::{position::Position, route_name::route_name},
+    request::{identity::ignored::ignored_credentials, places::Place, position::Position, route_name::route_name},
     response::{
+        access::Access,
         selection::Selection,
         semantics::ResponseSemantics,
         stored::{CodecWithAge, ResponseCodec, StoredResponse},
@@ -166,6 +167,12 @@ impl Context {
         self.position.depth
     }
 
+    /// Returns the access of the request from which `key` was derived.
+    #[inline]
+    pub(crate) fn access(&self, key: &Key) -> Access<'_> {
+        Access { depth: self.depth(), route: key.route(), ignored: &self.position.ignored }
+    }
+
     /// Replaces the `max_executions` of a layer.
     pub(crate) fn set_limit(self: &mut Arc<Self>, limit: ExecutionLimit) {
         let engine = Arc::clone(&self.engine);
@@ -208,20 +215,32 @@ impl Context {
 
     /// Returns the key that has the response for a request with these headers.
     pub(crate) fn variant_of(&self, base: &Key, headers: &HeaderMap) -> Key {
-        self.variants.key_of(self.position.substitute(base).as_ref().unwrap_or(base), headers)
+        match self.position.places.get(base) {
+            None => self.variants.key_of(base, headers),
+            Some(place) => self.variant_at(place, base, headers),
+        }
     }
 
-    /// Remembers which headers selected the response that was found under `key`, or that it belongs to another layer.
+    pub(crate) fn variant_at(&self, place: Place, base: &Key, headers: &HeaderMap) -> Key {
+        self.variants.key_of(&place.key(base, self.access(base)), headers)
+    }
+
+    /// Remembers which headers selected the response that was found under `key`.
     pub(crate) fn remember_variant(&self, base: &Key, key: &Key, stored: &StoredResponse) {
-        if !stored.belongs_to(self.depth()) {
-            self.position.avoid(base);
-        } else if let Some(selection) = stored.selection() {
+        if let Some(selection) = stored.selection() {
             self.remember_selection(base, key, selection);
         }
     }
 
     pub(crate) fn remember_selection(&self, base: &Key, key: &Key, selection: &Selection) {
-        self.variants.remember(self.position.substitute(base).as_ref().unwrap_or(base), key, selection);
+        let moved = self.position.places.get(base).map(|place| place.key(base, self.access(base)));
+        self.variants.remember(moved.as_ref().unwrap_or(base), key, selection);
+    }
+
+    /// Remembers that `key` has the response of another audience, for which a request has `waited`.
+    pub(crate) fn avoid(&self, base: &Key, key: &Key, foreign: &StoredResponse, waited: Duration) {
+        let next = Place::of(key, base, self.access(base)).next(foreign.has_other_depth(self.depth()));
+        self.position.places.move_on(base, next, waited);
     }
 
     /// Returns how long a response is kept: fresh, stale, or for revalidation.
@@ -276,6 +295,7 @@ impl Context {
 fn new_position(config: &Config, depth: usize) -> Arc<Position> {
     let is_grpc = matches!(config.semantics, ResponseSemantics::Grpc(_));
     let mut position = Position::new(&config.keys, is_grpc, config.methods.clone(), depth);
+    position.ignored = ignored_credentials(&config.identity);
     position.has_rules = !config.invalidation.rules.is_empty();
     position.has_everything = config.invalidation.rules.everything;
     Arc::new(position)

@@ -16,6 +16,7 @@ use super::{
     grpc_message::MessageKey,
     identity::Identity,
     key::{Keys, bounded},
+    route_id::route_id,
     target::original,
 };
 use crate::{
@@ -136,7 +137,8 @@ impl CallKeys {
             .chain(metadata)
             .fold(key, |key, name| key.part(name).group(head.headers.get_all(name)));
         let key = key.group(accepted_encodings(&head.headers));
-        Some(chosen.variant.iter().fold(key, |key, variant| key.part(bounded(variant.canonical()))).finish())
+        let key = chosen.variant.iter().fold(key, |key, variant| key.part(bounded(variant.canonical())));
+        Some(key.finish().with_route(route_id(head, keys.is_outgoing, None)))
     }
 }
 

@@ -1,6 +1,7 @@
 //! Requests that identify a user.
 
 pub(crate) mod cookies;
+pub(crate) mod ignored;
 
 use std::{fmt, sync::Arc};
 

@@ -12,6 +12,7 @@ use super::{
     identity::Identity,
     pattern::{captures, is_valid},
     query::SelectedQuery,
+    route_id::route_id,
     target::{host, mount, original, overrides_host, plain_host, sent_authorities, strips, upstream},
 };
 use crate::{
@@ -242,7 +243,8 @@ impl<'a> RequestKey<'a> {
         if self.bypasses {
             return None;
         }
-        let primary = self.primary(layer);
+        let pattern = self.pattern.as_ref().map(|(pattern, _)| &**pattern);
+        let primary = self.primary(layer).with_route(route_id(self.head, self.is_outgoing, pattern));
         Some(match self.variant {
             Some(variant) => primary.variant(bounded(variant.finish().canonical())),
             None => primary,

@@ -17,8 +17,11 @@ pub(super) mod methods;
 pub(super) mod nesting;
 pub(super) mod paths;
 pub(super) mod pattern;
+#[expect(clippy::disallowed_methods, reason = "what a layer knows about other audiences expires")]
+pub(super) mod places;
 pub(super) mod position;
 pub(super) mod query;
+mod route_id;
 pub(super) mod route_name;
 pub(super) mod route_pattern;
 pub(super) mod sent_headers;

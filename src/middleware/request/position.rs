@@ -19,17 +19,19 @@ use tokio::{
 };
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use super::{grpc_key::MethodPattern, key::Keys, pattern::captures, route_name::declared_route, target::original};
-use crate::{group::Recent, key::Key, sync::lock};
+use super::{
+    grpc_key::MethodPattern, key::Keys, pattern::captures, places::Places, route_name::declared_route, target::original,
+};
+use crate::{group::Recent, key::Key, middleware::response::access::IgnoredCredentials, sync::lock};
 
 /// The number of paths after which a pattern of an inner router stands for all that match it. It may also match a route without an inner
 /// layer, whose first burst would then not be coalesced, so it is used only where learning path by path does not end.
 const MANY_PATHS: usize = 8;
 
-/// The time after which a route with an inner layer is noted in the backend again, which may have been flushed.
+/// The time after which a note is left in the backend again, which may have been flushed.
 const NOTE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The number of routes that are noted per interval. Without a matched route, clients can make up any number of them.
+/// The number of notes of one kind per interval. Clients can make up any number of paths.
 const MAX_NOTES: usize = 128;
 
 /// A layer at one depth.
@@ -42,6 +44,7 @@ pub(crate) struct Position {
     methods: Vec<MethodPattern>,
     /// The number of layers with the same keys that its requests have passed.
     pub(crate) depth: usize,
+    pub(crate) ignored: IgnoredCredentials,
     /// Its own `Invalidation` has a rule or `everything`.
     pub(crate) has_rules: bool,
     pub(crate) has_everything: bool,
@@ -53,12 +56,25 @@ pub(crate) struct Position {
     /// Wakes the flights of a route when it turns out to have an inner layer.
     watched: Recent<Id, Arc<Notify>>,
     uris: Recent<Id, UriBelow>,
-    /// The keys under which a layer at another depth has stored a response.
-    taken: Recent<Key, ()>,
+    pub(crate) places: Places,
     /// Each route has one turn for a scout, and is closed once a request has succeeded without an inner layer.
     scouts: Recent<Id, Arc<Semaphore>>,
-    /// The start of the current interval, and the routes that were noted in the backend since.
-    noted: Mutex<Option<(Instant, BTreeSet<u64>)>>,
+    route_notes: NoteLimit,
+    pub(crate) refusal_notes: NoteLimit,
+}
+
+/// The start of the current interval, and what was noted in the backend since.
+#[derive(Debug, Default)]
+pub(crate) struct NoteLimit(Mutex<Option<(Instant, BTreeSet<u64>)>>);
+
+impl NoteLimit {
+    /// Returns `true` at most once per subject and interval.
+    pub(crate) fn is_due(&self, subject: u64, now: Instant) -> bool {
+        let mut noted = lock(&self.0);
+        noted.take_if(|(since, _)| now.duration_since(*since) >= NOTE_INTERVAL);
+        let (_, subjects) = noted.get_or_insert_with(|| (now, BTreeSet::new()));
+        subjects.len() < MAX_NOTES && subjects.insert(subject)
+    }
 }
 
 /// The hash of a method, with a route or the key of a URI. A collision only costs hits.
@@ -120,6 +136,7 @@ impl Position {
             is_outgoing: keys.is_outgoing,
             methods,
             depth,
+            ignored: IgnoredCredentials::default(),
             has_rules: false,
             has_everything: false,
             sees_routes: AtomicBool::new(false),
@@ -127,9 +144,10 @@ impl Position {
             patterns: Recent::default(),
             watched: Recent::default(),
             uris: Recent::default(),
-            taken: Recent::default(),
+            places: Places::default(),
             scouts: Recent::default(),
-            noted: Mutex::default(),
+            route_notes: NoteLimit::default(),
+            refusal_notes: NoteLimit::default(),
         }
     }
 
@@ -240,10 +258,7 @@ impl Position {
 
     /// Returns `true` at most once per route and interval.
     pub(crate) fn is_note_due(&self, destination: &Destination, now: Instant) -> bool {
-        let mut noted = lock(&self.noted);
-        noted.take_if(|(since, _)| now.duration_since(*since) >= NOTE_INTERVAL);
-        let (_, routes) = noted.get_or_insert_with(|| (now, BTreeSet::new()));
-        routes.len() < MAX_NOTES && routes.insert(destination.route.0)
+        self.route_notes.is_due(destination.route.0, now)
     }
 
     /// Notes that an inner layer has stored the response to a request.
@@ -290,22 +305,6 @@ impl Position {
 
         self.routes.lock().insert(destination.route, RouteBelow::Mixed);
         self.patterns.lock().clear();
-    }
-
-    /// Notes that a layer at another depth uses this key.
-    pub(crate) fn avoid(&self, key: &Key) {
-        self.taken.lock().insert(key.clone(), ());
-    }
-
-    /// Returns the key to use instead of one that is [avoided](Self::avoid).
-    pub(crate) fn substitute(&self, key: &Key) -> Option<Key> {
-        self.taken.lock_if_used()?.get(key)?;
-        Some(self.own_variant(key))
-    }
-
-    /// Returns a key that only layers at this depth use. It is a variant, so an invalidation of `key` covers it.
-    pub(crate) fn own_variant(&self, key: &Key) -> Key {
-        key.variant(format!("depth {}", self.depth))
     }
 
     fn route_or_shape(&self, head: &Parts) -> Id {

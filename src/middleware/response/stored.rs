@@ -12,8 +12,9 @@
 //! This format is released, and a response of another `VERSION` is a cache miss for a replica. So old and new replicas share
 //! responses only while it stays the same. New data belongs in an optional field of the backend's record.
 //!
-//! The depth of the layer is the exception, because custom backends and the heads of streams must carry it too. It is written as the last
-//! of the targeted headers, `sf-depth-N`. Releases look for a header with that name in the response, and find none.
+//! The [`Access`] is the exception, because custom backends and the heads of streams must carry it too. It is written as two more targeted
+//! headers, `sf-access-..` and `sf-depth-N`. Releases that do not know one of these look for a header with that name in the response, and
+//! find none. The depth must come last, because 017574d6 looks for it nowhere else.
 
 use std::{sync::Arc, time::Duration};
 
@@ -21,7 +22,10 @@ use bytes::{BufMut, Bytes, BytesMut};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header::AGE, response::Parts};
 use serde::{Deserialize, Serialize};
 
-use super::selection::{EncodedSelection, Selection};
+use super::{
+    access::{Access, MARK, Mark},
+    selection::{EncodedSelection, Selection},
+};
 use crate::{
     backend::{FreshTime, Tag},
     codec::{Codec, CodecError},
@@ -62,6 +66,8 @@ struct Head {
     trailers: Option<HeaderMap>,
     /// The depth of the layer that made the response. Releases up to a989087 store none.
     depth: Option<usize>,
+    /// The rest of its access. Releases up to 017574d6 store none.
+    mark: Option<Mark>,
     /// Not encoded, because the backend's record contains them.
     tags: Vec<Tag>,
     /// A write has expired the response, or made it provisional. The record contains this too.
@@ -91,21 +97,28 @@ impl StoredResponse {
             headers,
             trailers,
             depth: None,
+            mark: None,
             tags,
             is_provisional: false,
         };
         Self { head: Arc::new(head), body }
     }
 
-    /// Reserves the response for the layers at this depth.
-    pub(crate) fn with_depth(mut self, depth: usize) -> Self {
-        Arc::make_mut(&mut self.head).depth = Some(depth);
+    /// Reserves the response for requests with this access.
+    pub(crate) fn with_access(mut self, access: Access<'_>) -> Self {
+        let head = Arc::make_mut(&mut self.head);
+        head.depth = Some(access.depth);
+        head.mark = Some(access.mark());
         self
     }
 
-    /// Returns whether a layer at this depth may use the response. Any other one would skip or repeat the middleware in between.
-    pub(crate) fn belongs_to(&self, depth: usize) -> bool {
-        self.head.depth.is_none_or(|own| own == depth)
+    /// Returns whether a request with this access may use the response. Any other one may have skipped the middleware that protects it.
+    pub(crate) fn belongs_to(&self, access: Access<'_>) -> bool {
+        !self.has_other_depth(access.depth) && self.head.mark.as_ref().is_none_or(|mark| mark.admits(access))
+    }
+
+    pub(crate) fn has_other_depth(&self, depth: usize) -> bool {
+        self.head.depth.is_some_and(|own| own != depth)
     }
 
     /// Returns whether a release up to a989087 has stored the response.
@@ -211,9 +224,9 @@ impl StoredResponse {
         self.head.selection.as_ref()
     }
 
-    /// Returns whether a layer at this depth may give the response to a request with these headers.
-    pub(crate) fn serves(&self, depth: usize, request: &HeaderMap) -> bool {
-        self.belongs_to(depth) && self.selection().is_none_or(|selection| selection.matches(request))
+    /// Returns whether a request with this access and these headers may receive the response.
+    pub(crate) fn serves(&self, access: Access<'_>, request: &HeaderMap) -> bool {
+        self.belongs_to(access) && self.selection().is_none_or(|selection| selection.matches(request))
     }
 
     /// Returns the status, the headers, the body and the trailers.
@@ -255,6 +268,8 @@ impl Codec<StoredResponse> for ResponseCodec {
         let StoredResponse { head, body } = stored;
         let freshness = &head.freshness;
         let depth = head.depth.map(|depth| format!("{DEPTH}{depth}"));
+        let mark = head.mark.as_ref().map(Mark::to_string);
+        let access = mark.iter().chain(&depth).map(String::as_str);
         let encoded = postcard::to_stdvec(&EncodedHead {
             status: head.status.as_u16(),
             times_ms: [freshness.age, freshness.lifetime, freshness.stale_while_revalidate, freshness.stale_if_error]
@@ -262,7 +277,7 @@ impl Codec<StoredResponse> for ResponseCodec {
             never_stale: freshness.never_stale,
             is_always_validated: freshness.is_always_validated,
             body_length: body.len() as u64,
-            targeted_headers: head.targeted_headers.iter().map(HeaderName::as_str).chain(depth.as_deref()).collect(),
+            targeted_headers: head.targeted_headers.iter().map(HeaderName::as_str).chain(access).collect(),
             selection: head.selection.as_ref().map(Selection::encode),
             headers: lines(&head.headers),
             trailers: head.trailers.as_ref().map(lines),
@@ -306,6 +321,8 @@ impl ResponseCodec {
         let headers = header_map(head.headers)?;
         let depth = head.targeted_headers.pop_if(|name| name.starts_with(DEPTH));
         let depth = depth.map(|name| name[DEPTH.len()..].parse()).transpose()?;
+        let mark = head.targeted_headers.pop_if(|name| name.starts_with(MARK));
+        let mark = mark.map(|name| Mark::decode(name, &payload).ok_or("the stored access is malformed")).transpose()?;
         let targeted_headers =
             head.targeted_headers.into_iter().map(HeaderName::try_from).collect::<Result<Vec<_>, _>>()?;
         let directives = ResponseDirectives::of(&headers, &targeted_headers);
@@ -345,6 +362,7 @@ impl ResponseCodec {
                 headers,
                 trailers,
                 depth,
+                mark,
                 tags: Vec::new(),
                 is_provisional: false,
             }),

@@ -3,6 +3,8 @@
 mod after_revalidation;
 #[cfg(feature = "axum")]
 mod attackers;
+#[cfg(feature = "axum")]
+mod audiences;
 mod axum;
 mod body_key;
 mod body_key_http1;

@@ -104,7 +104,7 @@ impl Check {
         let Self { context, key, route, sender } = &self;
         let verifier = &context.audit.verifier;
         let is_due = |stored: &StoredValue<StoredResponse>| {
-            stored.value.serves(context.depth(), &request.head.headers)
+            stored.value.serves(context.access(key), &request.head.headers)
                 && (stored.is_outage_copy || stored.is_untouched())
         };
         let Some(stored) = start.previous.take().filter(is_due) else { return WorkResult::Declined };

@@ -2,6 +2,7 @@ use http::Response;
 use proptest::{collection::vec, option, prelude::*};
 
 use super::*;
+use crate::middleware::response::access::IgnoredCredentials;
 
 type OwnedLines = Vec<(String, Vec<u8>)>;
 
@@ -39,6 +40,7 @@ fn stored(
         headers,
         trailers,
         depth: None,
+        mark: None,
         tags,
         is_provisional: false,
     };
@@ -60,8 +62,10 @@ fn any_stored() -> impl Strategy<Value = StoredResponse> {
 
 proptest! {
     #[test]
-    fn encoded_response_decodes_to_itself(stored in any_stored(), depth in option::of(0..20_usize)) {
-        let stored = depth.into_iter().fold(stored, StoredResponse::with_depth);
+    fn encoded_response_decodes_to_itself(stored in any_stored(), access in option::of(any::<(usize, u64)>())) {
+        let ignored = &IgnoredCredentials::new(Some(7), ["_ga", "Site-Theme"]);
+        let access = access.map(|(depth, route)| Access { depth, route, ignored });
+        let stored = access.into_iter().fold(stored, StoredResponse::with_access);
         let payload = ResponseCodec.encode(&stored).unwrap();
         prop_assert_eq!(ResponseCodec.decode(payload).unwrap(), stored);
     }
@@ -231,4 +235,14 @@ fn response_with_many_headers_is_stored() {
         StoredResponse::new(&head, Freshness::default(), &[], None, Bytes::new(), None).head.headers.len(),
         30_000
     );
+}
+
+/// Fails if the depth is not the last targeted header, because 017574d6 would then serve the response at any depth.
+#[test]
+fn depth_is_encoded_after_the_mark() {
+    let access = Access { depth: 1, route: 0xab, ignored: &IgnoredCredentials::default() };
+    let payload = ResponseCodec.encode(&stored(200, 1, &Vec::new(), None, b"").with_access(access)).unwrap();
+
+    let head: EncodedHead<'_> = postcard::from_bytes(split(&payload).unwrap().0).unwrap();
+    assert_eq!(head.targeted_headers, ["sf-access-ab-", "sf-depth-1"]);
 }

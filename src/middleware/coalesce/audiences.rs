@@ -1,0 +1,105 @@
+//! Asks the backend about the other audiences of a key: whether they still use it, and whether their refusals have made it uncacheable.
+//!
+//! `docs/internals/nesting.md` explains why each audience can need a [`Place`] of its own.
+
+use std::{sync::Arc, time::Duration};
+
+use http::HeaderMap;
+use tokio::time::Instant;
+
+use crate::{
+    backend::BackendError,
+    key::Key,
+    middleware::{
+        context::Context,
+        request::places::{Place, id},
+    },
+};
+
+/// Longer than the interval at which further refusals renew the note.
+const NOTE_TTL: Duration = Duration::from_secs(20);
+
+/// Returns to a key that another audience has left, as the old build does in a deploy. Replicas that start later never learn of that
+/// audience, so the fleet would otherwise keep two copies for ever.
+pub(super) async fn review_place(context: &Context, base: &Key, headers: &HeaderMap) {
+    let places = &context.position().places;
+    let Some((current, review)) = places.due_review(base) else { return };
+
+    let review = review.get_or_init(|| async {
+        places.settle(base, best_place(context, base, headers, current).await.unwrap_or(current));
+    });
+    // The copy for outages is in the current place.
+    if context.engine.is_slow(base) || Box::pin(context.engine.within_budget(base, review)).await.is_none() {
+        places.settle(base, current);
+    }
+}
+
+/// Returns the place at which a new replica would arrive, unless that would give up the only stale copy.
+async fn best_place(context: &Context, base: &Key, headers: &HeaderMap, current: Place) -> Result<Place, BackendError> {
+    let access = context.access(base);
+    let read = |place| async move {
+        let stored = context.engine.get_at_any_age(&context.variant_at(place, base, headers)).await?;
+        // A record can outlast its response, for the sake of slow followers.
+        let stored = stored.filter(|stored| stored.stored_at.elapsed() < context.kept_for(stored.value.freshness()));
+        Ok::<_, BackendError>(stored.map(|stored| stored.value))
+    };
+
+    let mut place = Place::Common;
+    while place < current {
+        match read(place).await? {
+            Some(stored) if !stored.belongs_to(access) => place = place.next(stored.has_other_depth(access.depth)),
+            None if read(current).await?.is_some() => return Ok(current),
+            _ => break,
+        }
+    }
+    Ok(place)
+}
+
+/// Tells the fleet which audience has received a refusal under `key`. The backend only counts such results.
+pub(super) fn note_refusal(context: &Context, key: &Key) {
+    if context.position().refusal_notes.is_due(id(key), Instant::now()) {
+        let name = context.access(key).name();
+        let key = note_key(key);
+        let engine = Arc::clone(&context.engine);
+        tokio::spawn(async move { engine.leave_note(&key, name.into(), NOTE_TTL).await });
+    }
+}
+
+/// Like [`note_refusal`], for one that counts as a failed execution, such as a 404. Only several of those harm a key, and most are single.
+pub(super) fn note_failure(context: &Context, key: &Key) {
+    if context.position().places.has_failed_before(key) {
+        note_refusal(context, key);
+    }
+}
+
+/// Leaves `key`, which is `base` or a variant of it, if the refusals of another audience keep it from being shared. Returns whether it has.
+pub(super) async fn escape_refusals(
+    context: &Context,
+    base: &Key,
+    key: &Key,
+    waited: Duration,
+    suspects_outer_layer: bool,
+) -> bool {
+    let place = Place::of(key, base, context.access(key));
+    let next = place.next(context.depth() > 0);
+
+    let escapes =
+        suspects_outer_layer && next == Place::Depth || place != Place::Own && has_foreign_refusals(context, key).await;
+    if escapes {
+        context.position().places.move_on(base, next, waited);
+    }
+    escapes
+}
+
+async fn has_foreign_refusals(context: &Context, key: &Key) -> bool {
+    let engine = &context.engine;
+    let note = note_key(key);
+    let ask = || async { engine.read_note(&note).await.is_some_and(|name| name != context.access(key).name()) };
+
+    let answer = context.position().places.blame(key);
+    !engine.is_slow(&note) && engine.within_budget(&note, answer.get_or_init(ask)).await == Some(&true)
+}
+
+fn note_key(key: &Key) -> Key {
+    Key::builder("refusal").part(key.sha256()).finish()
+}
