@@ -13,9 +13,9 @@ use tower::{Layer, Service, ServiceExt, layer::layer_fn, util::BoxCloneSyncServi
 use tower_singleflight::{BodyKey, ExecutionLimit, Identity, Invalidation, SingleflightLayer, backend::Memory};
 
 use crate::{
-    meaning::{NAME, TTL},
+    meaning::{Meaning, NAME, TTL},
     program::{self, FALLBACK, Limit, Middleware, Mount, Program, RESOURCES, Resource, Setting},
-    site::{Site, guard},
+    site::{Site, enter, guard},
 };
 
 pub type App = BoxCloneSyncService<Request, Response, Infallible>;
@@ -94,11 +94,17 @@ impl Builder<'_> {
         let (base, backend) = self.base.as_ref()?;
         let layer = drawn.name.map_or_else(|| base.clone(), |name| new_layer(backend, name));
         let layer = configure(self.program, layer, &drawn.settings);
-        Some(if drawn.body_key {
+        let wrap = if drawn.body_key {
             erase((layer.body_key(BodyKey::digest()), layer_fn(with_any_body)))
         } else {
             erase(layer)
-        })
+        };
+
+        let meaning = Arc::new(Meaning::of(self.program, drawn));
+        Some(Arc::new(move |app| {
+            let meaning = Arc::clone(&meaning);
+            App::new(wrap(app).map_request(move |request| enter(&meaning, request)))
+        }))
     }
 }
 

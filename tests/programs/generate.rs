@@ -34,8 +34,76 @@ type Draft = (Call, fn(&mut Call));
 
 /// Draws a program with its requests. `focus` selects a kind of setting that is frequent in it, so that its layers disagree about that.
 pub fn case(focus: usize) -> impl Strategy<Value = (Program, Vec<Step>)> {
-    (vec(step(), 0..50), program(focus)).prop_map(|(steps, program)| {
-        let finish = |draft| finish(&program, draft);
+    with_steps(program(focus), |program| program)
+}
+
+/// Draws a program with a protected page, another build of it, and requests for the URIs of the first.
+pub fn pair(focus: usize) -> impl Strategy<Value = ([Program; 2], Vec<Step>)> {
+    let programs = (program(focus), select(CREDENTIALS), any::<bool>(), vec(edit(focus), 1..3));
+    let programs = programs.prop_map(|(mut first, header, has_outer_layers, edits)| {
+        // A fallback with a handler would refuse no path.
+        first.resources[FALLBACK] = None;
+        if let Some(resource) = &mut first.resources[0] {
+            let layer =
+                Layer { name: None, settings: vec![Setting::Identity(Identity::Ignore(header))], body_key: false };
+            resource.get = vec![Middleware::Layer(layer), Middleware::Require(header, 401)];
+        }
+
+        let second = edits.into_iter().fold(first.clone(), |program, edit| edit.apply(program));
+        if !has_outer_layers {
+            first.routers[0].layers.clear();
+        }
+        [first, second]
+    });
+    let programs = programs.prop_filter("too many layers, or untrue settings", |both| both.iter().all(is_valid));
+    with_steps(programs, |[first, _]| first)
+}
+
+/// A difference between two builds, on the way to their first resource.
+#[derive(Clone, Debug)]
+enum Edit {
+    RemoveRoute,
+    /// The authentication moves inside a layer with these settings.
+    AuthenticateInside(Layer),
+    RouteMiddleware(Stack),
+    RouterMiddleware(Stack),
+    WrapRouter(Stack),
+}
+
+impl Edit {
+    fn apply(self, mut program: Program) -> Program {
+        match (self, &mut program.resources[0]) {
+            (Self::RemoveRoute, resource) => *resource = None,
+            (Self::AuthenticateInside(layer), Some(resource)) => {
+                resource.get.retain(|middleware| middleware.as_layer().is_none());
+                resource.get.push(Middleware::Layer(layer));
+            }
+            (Self::RouteMiddleware(stack), Some(resource)) => resource.get = stack,
+            (Self::RouterMiddleware(stack), _) => program.routers[0].layers = stack,
+            (Self::WrapRouter(stack), _) => program.routers[0].mount = Mount::Service(stack),
+            (Self::AuthenticateInside(_) | Self::RouteMiddleware(_), None) => {}
+        }
+        program
+    }
+}
+
+fn edit(focus: usize) -> impl Strategy<Value = Edit> {
+    prop_oneof![
+        3 => Just(Edit::RemoveRoute),
+        2 => layer(focus, Some(0)).prop_map(Edit::AuthenticateInside),
+        1 => stack(focus, Some(0), 0.7).prop_map(Edit::RouteMiddleware),
+        1 => stack(focus, None, 0.7).prop_map(Edit::RouterMiddleware),
+        1 => stack(focus, None, 0.7).prop_map(Edit::WrapRouter),
+    ]
+}
+
+/// Adds requests for the routes of the program that `target` selects.
+fn with_steps<P: std::fmt::Debug>(
+    programs: impl Strategy<Value = P>,
+    target: fn(&P) -> &Program,
+) -> impl Strategy<Value = (P, Vec<Step>)> {
+    (vec(step(), 0..50), programs).prop_map(move |(steps, programs)| {
+        let finish = |draft| finish(target(&programs), draft);
         let steps = steps.into_iter().map(|(reads, write, pause, restart)| Step {
             restart,
             pause,
@@ -43,7 +111,7 @@ pub fn case(focus: usize) -> impl Strategy<Value = (Program, Vec<Step>)> {
             write: write.and_then(finish),
         });
         let steps = steps.collect();
-        (program, steps)
+        (programs, steps)
     })
 }
 

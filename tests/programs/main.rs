@@ -1,5 +1,5 @@
 //! Seeded random routers with several layers, compared with the same routers without layers. The module `shops` does the same for
-//! writes, rules and tags.
+//! writes, rules and tags, and `pairs` for two programs on one backend.
 //!
 //! `PROGRAM_SEEDS=0..50000` runs more seeds, and `PROGRAM_SEEDS=7` a single one.
 
@@ -9,6 +9,7 @@ mod build;
 mod generate;
 mod meaning;
 mod oracle;
+mod pairs;
 mod print;
 mod program;
 mod run;

@@ -65,6 +65,10 @@ impl Meaning {
         self.is_on && !self.bypasses && (has_partition || self.user(call).is_empty())
     }
 
+    pub fn ignored(&self) -> Option<&'static str> {
+        if let Identity::Ignore(header) = self.identity { Some(header) } else { None }
+    }
+
     fn user(&self, call: &Call) -> Vec<&'static str> {
         call.credentials().filter(|(name, _)| self.identity != Identity::Ignore(name)).map(|(_, value)| value).collect()
     }

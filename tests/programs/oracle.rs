@@ -38,7 +38,7 @@ pub struct Oracle<'a> {
     pub counts: &'a mut Counts,
 }
 
-fn ensure(holds: bool, kind: &'static str, seen: &Seen, detail: impl FnOnce() -> String) -> Result<(), Fault> {
+pub fn ensure(holds: bool, kind: &'static str, seen: &Seen, detail: impl FnOnce() -> String) -> Result<(), Fault> {
     if holds { Ok(()) } else { Err(Fault { kind, detail: format!("#{} {}", seen.number, detail()) }) }
 }
 

@@ -1,6 +1,9 @@
 //! Sends the requests to two replicas of a program, and to the same router without layers.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, Mutex},
+    time::Duration,
+};
 
 use axum::{
     body::{Body, to_bytes},
@@ -13,7 +16,7 @@ use tower_singleflight::backend::Memory;
 use crate::{
     build::{App, app},
     program::{Call, Program, Step},
-    site::{Execution, Sent, Site},
+    site::{Access, Execution, Sent, Site},
 };
 
 /// A request, with what its client and the middleware saw.
@@ -27,7 +30,17 @@ pub struct Seen {
     pub response: String,
     /// The index of the execution that made the response.
     pub execution: Option<usize>,
+    /// The number of the request for which that execution ran.
+    pub source: Option<usize>,
     pub trace: Vec<usize>,
+    /// A background refresh can take the request to further layers after its client has the response.
+    accesses: Arc<Mutex<Vec<Access>>>,
+}
+
+impl Seen {
+    pub fn last_access(&self) -> Option<Access> {
+        self.accesses.lock().unwrap().last().cloned()
+    }
 }
 
 pub struct History {
@@ -55,10 +68,15 @@ pub struct Reference {
 }
 
 pub async fn with_layers(program: &Program, steps: &[Step]) -> History {
-    let site = Site::new(program);
+    on_replicas([&Site::new(program); 2], steps).await
+}
+
+/// Runs each site on one replica. The URIs, and the executions in the history, are those of the first.
+pub async fn on_replicas(sites: [&Arc<Site>; 2], steps: &[Step]) -> History {
+    let Site { program, executions, .. } = &**sites[0];
     let memory = Memory::new();
-    let start = || app(&site, Some(memory.replica()));
-    let mut replicas = [start(), start()];
+    let start = |replica: usize| app(sites[replica], Some(memory.replica()));
+    let mut replicas = [0, 1].map(start);
 
     let mut restarts = Vec::new();
     let mut requests = Vec::new();
@@ -66,7 +84,7 @@ pub async fn with_layers(program: &Program, steps: &[Step]) -> History {
         // With the millisecond, timestamps alone show which of two steps came first.
         sleep(Duration::from_secs(step.pause) + Duration::from_millis(1)).await;
         if let Some(replica) = step.restart {
-            replicas[replica] = start();
+            replicas[replica] = start(replica);
             restarts.push((replica, Instant::now()));
         }
 
@@ -78,7 +96,7 @@ pub async fn with_layers(program: &Program, steps: &[Step]) -> History {
             requests.push(client.await.unwrap());
         }
     }
-    History { requests, restarts, executions: site.executions.lock().unwrap().clone() }
+    History { requests, restarts, executions: executions.lock().unwrap().clone() }
 }
 
 pub async fn without_layers(program: &Program, steps: &[Step]) -> Vec<Reference> {
@@ -103,9 +121,9 @@ pub async fn without_layers(program: &Program, steps: &[Step]) -> Vec<Reference>
     references
 }
 
-async fn send(app: App, uri: String, number: usize, call: Call) -> Seen {
+pub async fn send(app: App, uri: String, number: usize, call: Call) -> Seen {
     let (method, body) = call.method.name_and_body();
-    let sent = Sent { number, call, trace: Arc::default() };
+    let sent = Sent { number, call, trace: Arc::default(), accesses: Arc::default() };
     let request = Request::builder().method(method).uri(uri).header("host", call.host).extension(sent.clone());
     let request = call.headers().fold(request, |request, (name, value)| request.header(name, value));
     sleep(Duration::from_millis(call.delay_ms)).await;
@@ -129,6 +147,8 @@ async fn send(app: App, uri: String, number: usize, call: Call) -> Seen {
         status,
         response: format!("{status} {body:?} {}", header("x-page").unwrap_or_default()),
         execution: header("x-execution").map(|index| index.parse().unwrap()),
+        source: header("x-source").map(|number| number.parse().unwrap()),
         trace: sent.trace.lock().unwrap().clone(),
+        accesses: Arc::clone(&sent.accesses),
     }
 }

@@ -6,7 +6,7 @@ use std::{
 };
 
 use axum::{
-    extract::{Request, State},
+    extract::{MatchedPath, Request, State},
     http::{HeaderValue, StatusCode},
     middleware::Next,
     response::{IntoResponse, Response},
@@ -14,7 +14,7 @@ use axum::{
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    meaning::{changes, page, varies},
+    meaning::{Meaning, changes, page, varies},
     program::{Call, Middleware, Program},
 };
 
@@ -35,6 +35,16 @@ pub struct Sent {
     pub call: Call,
     /// The places of the middleware that has run for the request, apart from layers.
     pub trace: Arc<Mutex<Vec<usize>>>,
+    pub accesses: Arc<Mutex<Vec<Access>>>,
+}
+
+/// How a request has reached a layer.
+#[derive(Clone, PartialEq)]
+pub struct Access {
+    pub name: &'static str,
+    pub depth: usize,
+    pub route: Option<String>,
+    pub ignored: Option<&'static str>,
 }
 
 /// A run of the handler for reads.
@@ -61,8 +71,8 @@ impl Site {
 
         // In a header, so that the response to a `HEAD` has it too.
         let page = format!("{} v{version}", page(&self.program, &call));
-        let mut response =
-            ([("x-page", page), ("x-execution", execution.to_string())], format!("found {body}")).into_response();
+        let headers = [("x-page", page), ("x-execution", execution.to_string()), ("x-source", number.to_string())];
+        let mut response = (headers, format!("found {body}")).into_response();
         if varies(&self.program, &call) {
             response.headers_mut().insert("vary", HeaderValue::from_static("accept-language"));
         }
@@ -87,4 +97,14 @@ pub async fn guard(State((place, middleware)): State<(usize, Middleware)>, reque
         }
     }
     next.run(request).await
+}
+
+/// Notes that a request is about to enter this layer.
+pub fn enter(layer: &Meaning, request: Request) -> Request {
+    let route = request.extensions().get::<MatchedPath>().map(|route| route.as_str().to_owned());
+    let mut accesses = request.extensions().get::<Sent>().unwrap().accesses.lock().unwrap();
+    let depth = accesses.iter().filter(|outer| outer.name == layer.name).count();
+    accesses.push(Access { name: layer.name, depth, route, ignored: layer.ignored() });
+    drop(accesses);
+    request
 }
