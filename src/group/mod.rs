@@ -76,7 +76,10 @@ pub(crate) use self::{
     options::{MIN_LEASE_TTL, Options},
     recent::Recent,
     rollout::Rollout,
-    shadow::{Fingerprint, Forecast, Hashes, Observed, Reporter, Sample, Shadow, Sharing, shadow_key},
+    shadow::{
+        Fingerprint, Forecast, Hashes, Observed, Reporter, Sample, Shadow, Sharing, may_be_unordered, shadow_key,
+        unordered_hash,
+    },
     used_tags::UsedTags,
 };
 pub use self::{

@@ -46,8 +46,11 @@ pub enum Mode {
     ///   on only if one of its clones has observed a request within five minutes.
     /// - **Routes.** A route is axum's pattern or the gRPC method. Otherwise it is the first three path segments, with
     ///   `{id}` for any that is not a lowercase word. Beyond 100 such routes, the rest count as `other`.
-    /// - **Groups.** Encoded values are compared, so use a `BTreeMap` instead of a `HashMap`, whose random order causes
-    ///   false mismatches. Each id in `run_many` counts as a request, and the first call after a `put` as a miss.
+    /// - **JSON.** With the feature `json`, the order of members is ignored in an uncompressed JSON body or value of up to
+    ///   64 KiB, and so are its `ETag` and checksum headers. Anything else is compared byte for byte, so use a `BTreeMap`
+    ///   there instead of a `HashMap`. A `HashSet` becomes an array, whose order always counts.
+    /// - **Groups.** Encoded values are compared. Each id in `run_many` counts as a request, and the first call after
+    ///   a `put` as a miss.
     Shadow,
 }
 

@@ -9,7 +9,7 @@ use super::{
     config::Config,
     engine::Engine,
     mode::Mode,
-    shadow::{Fingerprint, Observed, Reporter, Sharing, shadow_key},
+    shadow::{Fingerprint, Hashes, Observed, Reporter, Sharing, shadow_key, unordered_hash},
 };
 use crate::{codec::Codec, key::Key, monitor::ExecutionResult};
 
@@ -104,6 +104,19 @@ enum Output<T> {
     Failed,
 }
 
+impl<T: 'static> ShadowedCall<T> {
+    /// Returns the hash of the encoded value, and for JSON also the hash that ignores the order of members.
+    fn hashes(&self, output: &Output<T>) -> Option<(u64, Option<u64>)> {
+        match output {
+            Output::Value(value) => {
+                self.codec.encode(value).ok().map(|bytes| (xxh3_64(&bytes), unordered_hash(&bytes)))
+            }
+            Output::Absent => Some((0, None)),
+            Output::Failed => None,
+        }
+    }
+}
+
 impl<T: Send + Sync + 'static> Observed for ShadowedCall<T> {
     type Output = Output<T>;
 
@@ -112,24 +125,25 @@ impl<T: Send + Sync + 'static> Observed for ShadowedCall<T> {
     }
 
     fn digest(&self, output: &Output<T>) -> Option<u64> {
-        match output {
-            Output::Value(value) => Some(xxh3_64(&self.codec.encode(value).ok()?)),
-            Output::Absent => Some(0),
-            Output::Failed => None,
-        }
+        self.hashes(output).map(|(exact, unordered)| unordered.unwrap_or(exact))
     }
 
     fn fingerprint(&self, output: &Output<T>) -> Fingerprint {
-        let mut fingerprint = Fingerprint::default();
-        fingerprint.result.add("value", &self.digest(output).unwrap_or_default().to_be_bytes());
-        fingerprint
+        let parts = |digest: u64| {
+            let mut parts = Hashes::default();
+            parts.add("value", &digest.to_be_bytes());
+            parts
+        };
+        let (digest, unordered) = self.hashes(output).unzip();
+        let unordered = unordered.flatten().map(|digest| (digest, parts(digest)));
+        Fingerprint { digest, result: parts(digest.unwrap_or_default()), unordered, ..Fingerprint::default() }
     }
 
     fn sharing(&self, output: &Output<T>) -> Sharing {
         let Output::Value(value) = output else { return Sharing::Failed };
         let tags = (self.tags)(value);
         match self.config.lifetimes(value) {
-            _ if self.digest(output).is_none() => Sharing::Waiting { reason: "codec", tags },
+            _ if self.codec.encode(value).is_err() => Sharing::Waiting { reason: "codec", tags },
             (fresh, stale) if fresh.is_zero() && stale.is_zero() => Sharing::Waiting { reason: "no_ttl", tags },
             (fresh, stale) => Sharing::Stored { fresh, stale, tags },
         }

@@ -45,6 +45,24 @@ pub(crate) struct Fingerprint {
     /// Encoded after the rest, where replicas that do not know it ignore it.
     #[serde(skip)]
     pub(crate) unchanged_refill: Option<Duration>,
+    /// For JSON, `digest` and `result` without the order of members. Encoded last, because released replicas compare the exact bytes.
+    #[serde(skip)]
+    pub(crate) unordered: Option<(u64, Hashes)>,
+}
+
+impl Fingerprint {
+    /// Returns the digest as [`Observed::digest`](super::Observed::digest) has computed it.
+    pub(super) fn compared_digest(&self) -> Option<u64> {
+        self.unordered.as_ref().map(|(digest, _)| *digest).or(self.digest)
+    }
+
+    /// Returns the names of the parts in which the two results differ.
+    pub(super) fn differences<'a>(&'a self, other: &'a Self) -> Vec<&'a str> {
+        match (&self.unordered, &other.unordered) {
+            (Some((_, own)), Some((_, other))) => own.differences(other),
+            _ => self.result.differences(&other.result),
+        }
+    }
 }
 
 /// Short hashes by name. They only name a difference. With 16 bits, they identify no value, not even an IP address.
@@ -70,13 +88,16 @@ pub(super) struct FingerprintCodec;
 
 impl Codec<Arc<Fingerprint>> for FingerprintCodec {
     fn encode(&self, fingerprint: &Arc<Fingerprint>) -> Result<Bytes, CodecError> {
-        Ok(postcard::to_extend(&(&**fingerprint, fingerprint.unchanged_refill), MAGIC.to_vec())?.into())
+        let fields = (&**fingerprint, fingerprint.unchanged_refill, &fingerprint.unordered);
+        Ok(postcard::to_extend(&fields, MAGIC.to_vec())?.into())
     }
 
     fn decode(&self, payload: Bytes) -> Result<Arc<Fingerprint>, CodecError> {
         let encoded = payload.strip_prefix(MAGIC).ok_or("the record is not a fingerprint of this version")?;
         let (fingerprint, rest) = postcard::take_from_bytes(encoded)?;
-        Ok(Arc::new(Fingerprint { unchanged_refill: postcard::from_bytes(rest).unwrap_or(None), ..fingerprint }))
+        let (unchanged_refill, rest) = postcard::take_from_bytes(rest).unwrap_or_default();
+        let unordered = postcard::from_bytes(rest).unwrap_or_default();
+        Ok(Arc::new(Fingerprint { unchanged_refill, unordered, ..fingerprint }))
     }
 }
 
@@ -99,10 +120,14 @@ mod tests {
 
     /// Fails if replicas of different versions cannot read each other's fingerprints.
     #[test]
-    fn mark_of_a_refill_is_optional_in_both_directions() {
+    fn later_fields_are_optional_in_both_directions() {
         let plain = Fingerprint { digest: Some(7), ..Fingerprint::default() };
-        let marked =
-            Arc::new(Fingerprint { digest: Some(7), unchanged_refill: Some(Duration::MAX), ..Fingerprint::default() });
+        let marked = Arc::new(Fingerprint {
+            digest: Some(7),
+            unchanged_refill: Some(Duration::MAX),
+            unordered: Some((8, hashes(&[("body", "1")]))),
+            ..Fingerprint::default()
+        });
         let new = FingerprintCodec.encode(&marked).unwrap();
         let old = postcard::to_extend(&plain, MAGIC.to_vec()).unwrap();
 

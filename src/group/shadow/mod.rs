@@ -10,10 +10,12 @@ mod overlaps;
 mod prediction;
 mod sample;
 mod trial;
+mod unordered;
 
 pub(crate) use self::{
     fingerprint::{Fingerprint, Hashes},
     prediction::Shadow,
     sample::Sample,
     trial::{Forecast, Observed, Reporter, Sharing, shadow_key},
+    unordered::{may_be_unordered, unordered_hash},
 };

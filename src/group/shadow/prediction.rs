@@ -224,7 +224,7 @@ impl Shadow {
         shared: &Fingerprint,
         source: Source,
     ) -> Option<(Execution, Duration)> {
-        let (digest, shared_digest) = (trial.request.digest(&end.output)?, shared.digest?);
+        let (digest, shared_digest) = (trial.request.digest(&end.output)?, shared.compared_digest()?);
         let stored = match source {
             Source::Hit { age } | Source::Stale { age } => trial.started.checked_sub(age)?,
             _ => end.at,
@@ -234,13 +234,14 @@ impl Shadow {
         let has_joined = matches!(source, Source::JoinedHere | Source::JoinedElsewhere);
         let is_concurrent = self.overlaps.differs_from_concurrent(execution) || has_joined;
         trial.route.comparison(trial.started);
-        if digest == shared_digest {
+        // The fingerprint of a released replica has only the digest of the exact bytes.
+        let own = (digest != shared_digest).then(|| trial.request.fingerprint(&end.output));
+        let Some(own) = own.filter(|own| own.digest != shared.digest) else {
             self.versions.replace(execution);
             return None;
-        }
+        };
 
-        let own = trial.request.fingerprint(&end.output);
-        let (result, request) = (own.result.differences(&shared.result), own.request.differences(&shared.request));
+        let (result, request) = (own.differences(shared), own.request.differences(&shared.request));
         trial.route.mismatch(&Mismatch { is_concurrent, result, request });
         match source {
             Source::Hit { age } | Source::Stale { age } if !is_concurrent => {
@@ -364,7 +365,7 @@ fn lead<O: Observed>(trial: &Arc<Trial<O>>, key: &Key, versions: &Arc<Overlaps>)
             match sharing {
                 Sharing::Stored { fresh, stale, tags } => {
                     let mut fingerprint = trial.fingerprint(output, tags);
-                    if let (Some(digest), None) = (fingerprint.digest, start.uncoordinated) {
+                    if let (Some(digest), None) = (fingerprint.compared_digest(), start.uncoordinated) {
                         let key = xxh3_64(key.canonical());
                         let own = Execution { key, digest, started: trial.started, ended: *at, stored: Instant::now() };
                         let is_refill = versions.replace(own).is_some_and(|last| is_unchanged_refill(last, own, fresh));

@@ -38,10 +38,10 @@ pub(crate) trait Observed: Send + Sync + 'static {
         true
     }
 
-    /// Returns the hash of a result, if it can be compared.
+    /// Returns the hash of a result, if it can be compared. It ignores the order of JSON members.
     fn digest(&self, output: &Self::Output) -> Option<u64>;
 
-    /// Returns the details of a result, without its digest.
+    /// Returns the fingerprint of a result, without its tags.
     fn fingerprint(&self, output: &Self::Output) -> Fingerprint;
 
     /// Returns who would receive a result.
@@ -132,7 +132,7 @@ impl<O: Observed> Trial<O> {
 
     /// Returns the whole fingerprint of a result.
     pub(super) fn fingerprint(&self, output: &O::Output, tags: Vec<Tag>) -> Fingerprint {
-        Fingerprint { digest: self.request.digest(output), tags, ..self.request.fingerprint(output) }
+        Fingerprint { tags, ..self.request.fingerprint(output) }
     }
 }
 

@@ -6,12 +6,14 @@ use http_body::Frame;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_64};
 
-use crate::group::Reservation;
+use crate::group::{Reservation, may_be_unordered, unordered_hash};
 
 /// What a [`Tap`] has seen of a body.
 pub(crate) enum Tapped {
     Complete {
         hash: u64,
+        /// For JSON, the hash that ignores the order of members.
+        unordered: Option<u64>,
         length: u64,
         /// Only if it was asked for, and had room.
         content: Option<Bytes>,
@@ -24,8 +26,10 @@ pub(crate) enum Tapped {
 }
 
 impl Tapped {
+    /// The hash ignores the order of JSON members.
     pub(crate) fn hash_and_trailers(&self) -> Option<(u64, Option<&HeaderMap>)> {
-        if let Self::Complete { hash, trailers, .. } = self { Some((*hash, trailers.as_ref())) } else { None }
+        let Self::Complete { hash, unordered, trailers, .. } = self else { return None };
+        Some((unordered.unwrap_or(*hash), trailers.as_ref()))
     }
 }
 
@@ -41,6 +45,8 @@ pub(crate) struct Content {
 /// Sees the frames of a body, and reports once.
 pub(crate) struct Tap {
     hash: Hash,
+    /// The body so far, as long as it may be a small JSON document.
+    json: Option<Vec<u8>>,
     length: u64,
     /// A server stops polling a body that has reached this length.
     declared_length: Option<u64>,
@@ -63,7 +69,15 @@ impl Tap {
         report: impl FnOnce(Tapped) + Send + Sync + 'static,
     ) -> Self {
         let report = Some(Box::new(report) as _);
-        Self { hash: Hash::Whole(xxh3_64(&[])), length: 0, declared_length, content, deadline, report }
+        Self {
+            hash: Hash::Whole(xxh3_64(&[])),
+            json: Some(Vec::new()),
+            length: 0,
+            declared_length,
+            content,
+            deadline,
+            report,
+        }
     }
 
     /// Takes note of the result of a poll, after which the body may be at its end.
@@ -101,6 +115,11 @@ impl Tap {
         }
         self.length += data.len() as u64;
 
+        self.json.take_if(|json| !may_be_unordered(if json.is_empty() { data } else { json }, json.len() + data.len()));
+        if let Some(json) = &mut self.json {
+            json.extend_from_slice(data);
+        }
+
         let length = self.length;
         self.content.take_if(|copy| length > copy.max_length || !copy.reservation.grow(data.len(), copy.max_buffered));
         if let Some(copy) = &mut self.content {
@@ -115,11 +134,13 @@ impl Tap {
             Hash::Running(hasher) => hasher.digest(),
         };
         let content = self.content.take().map(|copy| copy.data.freeze());
-        self.finish(Tapped::Complete { hash, length: self.length, content, trailers });
+        let unordered = self.json.as_deref().and_then(unordered_hash);
+        self.finish(Tapped::Complete { hash, unordered, length: self.length, content, trailers });
     }
 
     fn finish(&mut self, tapped: Tapped) {
         self.content = None;
+        self.json = None;
         if let Some(report) = self.report.take() {
             report(tapped);
         }

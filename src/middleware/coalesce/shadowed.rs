@@ -138,8 +138,13 @@ impl Shadowed {
         self.conditions.removed().is_some() && matches!(head.status.as_u16(), 206 | 304 | 416)
     }
 
+    /// Returns the response for a comparison of its exact bytes.
     fn comparable<'a>(&self, own: &'a OwnResponse) -> Comparable<'a> {
-        self.context.config.comparable(own.head.status, &own.head.headers, own.body.hash_and_trailers())
+        let body = match &own.body {
+            Tapped::Complete { hash, trailers, .. } => Some((*hash, trailers.as_ref())),
+            _ => None,
+        };
+        self.context.config.comparable(own.head.status, &own.head.headers, body)
     }
 
     /// Returns who would receive a response with a shareable head, now that its body is known.
@@ -228,16 +233,19 @@ impl Observed for Shadowed {
 
     fn digest(&self, output: &Output) -> Option<u64> {
         let own = output.as_ref()?;
-        if !matches!(own.body, Tapped::Complete { .. }) || self.is_partial(&own.head) {
-            return None;
-        }
-        Some(self.comparable(own).digest())
+        let Tapped::Complete { unordered, .. } = own.body else { return None };
+        (!self.is_partial(&own.head)).then(|| self.comparable(own).unordered(unordered).digest())
     }
 
     fn fingerprint(&self, output: &Output) -> Fingerprint {
         let mut fingerprint = Fingerprint::default();
         let Some(own) = output else { return fingerprint };
-        fingerprint.result = self.comparable(own).parts();
+        let exact = self.comparable(own);
+        fingerprint.result = exact.parts();
+        if let (Some(digest), Tapped::Complete { unordered, .. }) = (self.digest(output), &own.body) {
+            fingerprint.digest = Some(exact.digest());
+            fingerprint.unordered = unordered.map(|hash| (digest, exact.unordered(Some(hash)).parts()));
+        }
 
         // Request ids always differ, and would hide the header that matters.
         for (name, line) in self.head.headers.iter().filter(|(name, _)| !describes_request(name.as_str())) {

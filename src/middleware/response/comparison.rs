@@ -5,6 +5,9 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::{group::Hashes, semantics::headers::must_not_copy};
 
+/// The headers that are usually computed from the bytes of the body.
+const CHECKSUMS: [&str; 5] = ["content-digest", "content-md5", "digest", "etag", "repr-digest"];
+
 /// A response, as shadow mode and `verify` compare it. Released replicas read its hashes, so they must not change.
 pub(crate) struct Comparable<'a> {
     pub(crate) status: StatusCode,
@@ -16,6 +19,15 @@ pub(crate) struct Comparable<'a> {
 }
 
 impl Comparable<'_> {
+    /// Ignores the order of members, if the body is JSON and so has an `unordered` hash.
+    pub(crate) fn unordered(mut self, unordered: Option<u64>) -> Self {
+        if let (Some((hash, _)), Some(unordered)) = (&mut self.body, unordered) {
+            *hash = unordered;
+            self.excluded.extend(CHECKSUMS.map(HeaderName::from_static));
+        }
+        self
+    }
+
     /// Returns the hash of all parts together.
     pub(crate) fn digest(&self) -> u64 {
         // A sum, because the order of headers has no meaning.
