@@ -13,7 +13,7 @@ tokio::task_local! {
 /// it, and a purge by tag does not cause it, because tags are known only after the work.
 ///
 /// With `settle`, a miss that runs while Redis is unavailable always has it, with an [`elapsed`](Self::elapsed) time of zero, because another
-/// replica may just have written.
+/// replica may just have written. So does a `verify` check during an outage, or of a response that was cached within a window.
 ///
 /// ```
 /// use axum::Extension;
@@ -39,6 +39,11 @@ impl RecentWrite {
     /// in tasks that you spawn.
     pub fn current() -> Option<Self> {
         CURRENT.try_with(|current| *current).ok().flatten()
+    }
+
+    /// Returns the write that work must assume if the database lags by up to `settle`, and the last write is unknown.
+    pub(crate) fn assumed(settle: Duration) -> Option<Self> {
+        (!settle.is_zero()).then_some(Self(Duration::ZERO))
     }
 
     /// Runs work that sees this as the [`current`](Self::current) write.

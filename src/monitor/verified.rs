@@ -17,18 +17,27 @@ use super::{
 };
 use crate::sync::lock;
 
-/// Why the handler's response differs from a cached one that no write has invalidated.
+/// The number of leaks after which racing writes no longer explain them.
+const RECURRING: u8 = 3;
+
+/// The time without a leak after which the count starts again, so that rare races do not add up in a long-lived process.
+const FORGOTTEN_AFTER: Duration = Duration::from_secs(3600);
+
+/// Why the handler's response differs from a cached one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Finding {
     Outdated,
     /// Different requests for one key have different results.
     Personal,
+    /// The handler refuses a request that the cache has served.
+    Refused,
     /// The same request has a new result each time.
     Clock,
 }
 
 pub(crate) struct Difference {
-    /// The age of the cached response.
+    pub(crate) stored_at: Instant,
+    /// The age of the cached response at the start of the check.
     pub(crate) age: Duration,
     /// The names of the parts that differ, such as `body`.
     pub(crate) parts: String,
@@ -46,10 +55,21 @@ struct Findings {
     checks: u64,
     differences: u64,
     logged: Option<Instant>,
+    /// Refusals have their own interval, so that their warning never waits behind another one.
+    refusal_logged: Option<Instant>,
+    refusals: Leaks,
+    personal_results: Leaks,
     is_personal: bool,
     has_clock: bool,
     /// A response has stayed the same for longer than one with a clock would.
     is_steady: bool,
+}
+
+/// The recent leaks of one kind, including those that a write may explain.
+#[derive(Debug, Default)]
+struct Leaks {
+    count: u8,
+    last: Option<Instant>,
 }
 
 /// The findings of `verify` for the route of a request.
@@ -79,13 +99,13 @@ impl VerifiedRoutes {
     #[cfg(feature = "admin")]
     pub(super) fn add_to(&self, report: &mut Report) {
         for (route, findings) in &*lock(&self.routes) {
-            let Findings { checks, differences, is_personal, has_clock, .. } = *lock(findings);
+            let Findings { checks, differences, is_personal, has_clock, refusal_logged, .. } = *lock(findings);
             report.verified.push(Verified {
                 layer: self.layer.to_string(),
                 route: route.to_string(),
                 checks,
                 differences,
-                personal: is_personal,
+                personal: is_personal || refusal_logged.is_some(),
                 clock: has_clock,
             });
         }
@@ -115,6 +135,21 @@ impl VerifiedRoute {
         }
     }
 
+    /// Counts a refusal or a personal response, and returns whether it must be reported even if an invalidation follows.
+    pub(crate) fn is_recurring(&self, leak: Finding, difference: &Difference) -> bool {
+        let mut findings = lock(&self.findings);
+        let leaks = if leak == Finding::Refused { &mut findings.refusals } else { &mut findings.personal_results };
+        if leaks.last.is_some_and(|last| last.elapsed() > FORGOTTEN_AFTER) {
+            *leaks = Leaks::default();
+        }
+
+        // One revocation can race with the checks of many responses, but only of those that were cached before it.
+        if leaks.last.is_none_or(|last| last <= difference.stored_at) {
+            *leaks = Leaks { count: leaks.count.saturating_add(1), last: Some(Instant::now()) };
+        }
+        leaks.count >= RECURRING
+    }
+
     pub(crate) fn count_check(&self) {
         lock(&self.findings).checks += 1;
         let labels = [("layer", &*self.layer), ("route", &self.label)];
@@ -132,15 +167,22 @@ impl VerifiedRoute {
 
     pub(crate) fn report(&self, finding: Finding, difference: &Difference) {
         let Self { layer, name, .. } = self;
-        let Difference { age, parts } = difference;
+        let Difference { age, parts, .. } = difference;
         let (kind, causes) = match finding {
             Finding::Clock => return self.report_clock(parts),
+            Finding::Refused => (
+                "personal",
+                "the handler refuses this request as unauthenticated or forbidden (401 or 403), so the cache leaks the response to \
+                 clients without permission: move authentication and permission checks outside the layer, or stop caching the route \
+                 and cache its data with a `Group` after the check, and then purge; the other causes are a revocation that has not \
+                 invalidated the route, or a task-local user that the handler lacks in the background (set `scope`)",
+            ),
             Finding::Outdated if !self.is_personal() => (
                 "outdated",
                 "the likely causes are a job or another service that writes without purging (call `Handle::apply_rules` or \
                  `purge_tags` there), a rule that lacks this route as a target, a response that depends on something outside the key, \
-                 a write that responds over 5 s after its commit, or a deploy; \
-                 if the route is meant to lag by its TTL, set `verify(0.0)` on its clone",
+                 a task-local value that the handler lacks in the background (set `scope`), a write that responds over 5 s after its \
+                 commit, or a deploy; if the route is meant to lag by its TTL, set `verify(0.0)` on its clone",
             ),
             Finding::Outdated | Finding::Personal => {
                 self.note_personal();
@@ -148,7 +190,7 @@ impl VerifiedRoute {
                     "personal",
                     "its results differ between requests, so it may be personal and depend on something outside the key, and clients \
                      receive each other's responses: stop ignoring the cookie or header that its handler reads, add it to the key, or \
-                     set `Identity::partition_by`; `verify` no longer replaces its entries",
+                     set `Identity::partition_by`; `verify` does not invalidate its entries",
                 )
             }
         };
@@ -156,7 +198,8 @@ impl VerifiedRoute {
         self.count_differences(kind, 1);
         let mut findings = lock(&self.findings);
         findings.differences += 1;
-        let is_logged = is_due(&mut findings.logged);
+        let logged = if finding == Finding::Refused { &mut findings.refusal_logged } else { &mut findings.logged };
+        let is_logged = is_due(logged);
         drop(findings);
 
         if is_logged {

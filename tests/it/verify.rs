@@ -21,9 +21,14 @@ use crate::{
 #[tokio::test(start_paused = true)]
 async fn grpc_reply_is_checked() {
     let log = Log::install();
-    for (later, expected) in
-        [("changed", Some("a job")), ("nonce", Some("a nonce")), ("5", Some("a job")), ("14", None)]
-    {
+    for (later, expected) in [
+        ("changed", Some("a job")),
+        ("nonce", Some("a nonce")),
+        ("5", Some("a job")),
+        ("7", Some("refuses")),
+        ("16", Some("refuses")),
+        ("14", None),
+    ] {
         let settings = serde_json::from_value(json!({ "ttl": "1h", "verify": 1 })).unwrap();
         let layer = grpc::layer(&Memory::new()).settings(&settings);
         let server = grpc::server(&layer, &Calls::default(), move |_, message, call| match later {

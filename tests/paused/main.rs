@@ -15,6 +15,7 @@ mod leftovers;
 mod log;
 mod losses;
 mod many_flights;
+mod member_order;
 mod mutex;
 mod near_cache;
 mod outage;

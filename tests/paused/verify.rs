@@ -36,6 +36,11 @@ struct Data {
 #[derive(Clone)]
 struct User(String);
 
+tokio::task_local! {
+    /// The value of the request's header, which a background task sees only with `scope`.
+    static CLIENT: String;
+}
+
 struct Site {
     server: Server,
     log: Log,
@@ -59,6 +64,13 @@ async fn show(State(data): State<Arc<Data>>, Path(page): Path<String>, request: 
                 request.extensions().get().map(|User(name)| name)
             )
         }
+        ("inbox", _) => format!("{:?} {version}", request.headers().get("cookie")),
+        ("rows", _) => CLIENT.try_with(|client| format!("rows of {client}")).unwrap_or("all rows".into()),
+        ("switch", _) => (version % 2).to_string(),
+        ("401" | "403", _) if !request.headers().contains_key("cookie") => {
+            return (page.parse::<StatusCode>().unwrap(), execution.to_string()).into_response();
+        }
+        ("revoked", 1..) => return StatusCode::FORBIDDEN.into_response(),
         ("server", _) => RecentWrite::current().map_or("standby", |_| "primary").to_owned(),
         ("deleted", 1..) => return StatusCode::NOT_FOUND.into_response(),
         ("failing", 1..) => return StatusCode::BAD_GATEWAY.into_response(),
@@ -105,8 +117,10 @@ impl Site {
     }
 
     async fn get(&self, replica: usize, path: &str, header: Option<(&str, String)>) -> String {
+        let client = header.clone().map_or("guest".into(), |(_, value)| value);
         let request = header.into_iter().fold(Request::get(path), |request, (name, value)| request.header(name, value));
-        let response = self.replicas[replica].clone().oneshot(request.body(Body::empty()).unwrap()).await.unwrap();
+        let response = self.replicas[replica].clone().oneshot(request.body(Body::empty()).unwrap());
+        let response = CLIENT.scope(client, response).await.unwrap();
         String::from_utf8(to_bytes(response.into_body(), 1024).await.unwrap().into()).unwrap()
     }
 
@@ -122,6 +136,12 @@ impl Site {
 
     fn run_job(&self) {
         self.data.version.fetch_add(1, Relaxed);
+    }
+
+    /// Changes the data, and invalidates all pages.
+    async fn write(&self) {
+        self.run_job();
+        self.layers[0].handle().purge_tags(["data"]).await.unwrap();
     }
 
     fn take_executions(&self) -> u64 {
@@ -184,7 +204,7 @@ async fn finding_has_the_age_and_no_client_waits() {
         assert_eq!(takes(..10 * MS, site.get(replica, "/pages/slow", None)).await, "s3cret 0");
         sleep(SECOND).await;
     }
-    assert_eq!(site.take_executions(), 2, "the fleet has one lease");
+    assert_eq!(site.take_executions(), 3, "each replica runs one check of a key at a time");
     sleep(30 * SECOND).await;
     site.assert_found("an age of 42.0 s differs from the handler's in: body,");
 }
@@ -207,7 +227,10 @@ async fn racing_write_is_no_finding() {
             let request = Request::put(path).header("x-status", status).body(Body::empty()).unwrap();
             tokio::spawn(site.replicas[0].clone().oneshot(request));
 
-            assert_eq!(site.browse(12, "/pages/offers", None).await[20], "s3cret 1", "a check has seen the commit");
+            site.take_executions();
+            assert_eq!(site.browse(2, "/pages/offers", None).await, ["s3cret 0"; 40]);
+            assert!(site.take_executions() > 2, "a check has seen the commit");
+            site.browse(10, "/pages/offers", None).await;
             assert_eq!(site.findings(), [""; 0], "{path} {status} {invalidation:?}");
         }
     }
@@ -254,7 +277,8 @@ async fn clock_is_named_once_and_left_alone() {
     for share in [0.05, 1.0] {
         for path in ["/pages/nonce", "/pages/clock"] {
             let site = Site::new(|layer| layer.verify(share)).await;
-            site.browse(30, path, Some("user-agent")).await;
+            let served = BTreeSet::from_iter(site.browse(30, path, Some("user-agent")).await);
+            assert_eq!(served.len(), 1, "the entry is neither replaced nor invalidated");
             site.take_executions();
             site.browse(70, path, Some("user-agent")).await;
 
@@ -264,7 +288,7 @@ async fn clock_is_named_once_and_left_alone() {
     }
 }
 
-/// Fails if a personal page passes for a clock, or if checks keep publishing users' pages.
+/// Fails if a personal page passes for a clock, or if a check or a refill publishes the page of another user.
 #[tokio::test(start_paused = true)]
 async fn personal_page_keeps_its_warning_and_its_entry() {
     let cases = corners(
@@ -279,9 +303,7 @@ async fn personal_page_keeps_its_warning_and_its_entry() {
             site.assert_found("may be personal");
         }
 
-        // A user in an extension cannot be told from changed data before the first check of each replica has stored its result.
-        let most = if header == "authorization" { 3 } else { 1 };
-        assert!(published.len() <= most, "{share} {published:?}");
+        assert_eq!(published.len(), 1, "{share} {published:?}");
     }
 }
 
@@ -296,7 +318,7 @@ async fn quiet_personal_page_is_never_published() {
     assert!(site.findings().pop().unwrap().contains("may be personal"));
 }
 
-/// Fails if repetitions and witnesses exceed twice the share while a job keeps changing all pages.
+/// Fails if repetitions, witnesses and refills exceed twice the share while a job keeps changing all pages.
 #[tokio::test(start_paused = true)]
 async fn executions_stay_below_twice_the_share() {
     for (has_job, expected) in [(false, 280..320), (true, 300..600)] {
@@ -314,22 +336,139 @@ async fn executions_stay_below_twice_the_share() {
     }
 }
 
-/// Fails if an inquiry into an earlier change discards a result that equals the entry, so that the page must run again.
+/// Fails if a client receives the result of a check, which lacks the task-local tenant, from Redis or from the outage cache.
 #[tokio::test(start_paused = true)]
-async fn equal_result_renews_the_entry_during_an_inquiry() {
-    let site = Site::new(|layer| layer.verify(1.0).ttl(10 * SECOND)).await;
-    site.get(0, "/pages/offers", None).await;
-    for replica in [0, 1] {
-        site.run_job();
-        sleep(50 * MS).await;
-        site.get(replica, "/pages/offers", None).await;
-        sleep(400 * MS).await;
-    }
-    assert_eq!(site.get(0, "/pages/offers", None).await, "s3cret 2");
+async fn check_never_stores_its_result() {
+    let site = Site::new(|layer| layer.verify(0.2)).await;
+    assert_eq!(site.browse(7, "/pages/rows", None).await, ["rows of guest"; 140]);
+    site.assert_found("`scope`");
 
-    sleep(10 * SECOND - 200 * MS).await;
+    site.server.kill();
+    assert_eq!(site.browse(3, "/pages/rows", None).await, ["rows of guest"; 60]);
+}
+
+/// Fails if an equal result renews the entry, or if a miss joins a running check or waits for it.
+#[tokio::test(start_paused = true)]
+async fn entry_expires_during_a_check() {
+    let site = Site::new(|layer| layer.verify(1.0).ttl(5 * SECOND)).await;
+    site.get(0, "/pages/slow", None).await;
+    sleep(SECOND).await;
+    site.get(0, "/pages/slow", None).await;
+    sleep(5 * SECOND).await;
     site.run_job();
-    assert_eq!(site.get(0, "/pages/offers", None).await, "s3cret 2", "it is still a hit");
+
+    assert_eq!(takes(..11 * SECOND, site.get(1, "/pages/slow", None)).await, "s3cret 1");
+}
+
+/// Fails if a quiet page stays outdated although it has changed for the user who fetched it, or for two users alike.
+#[tokio::test(start_paused = true)]
+async fn quiet_page_of_signed_in_users_is_refilled() {
+    for users in [&["id=ada"][..], &["id=bob", "id=eve"]] {
+        let site = Site::new(|layer| layer.verify(1.0)).await;
+        site.get(0, "/pages/offers", Some(("cookie", "id=ada".into()))).await;
+        site.run_job();
+        for user in users {
+            sleep(SECOND).await;
+            assert_eq!(site.get(0, "/pages/offers", Some(("cookie", (*user).into()))).await, "s3cret 0");
+            sleep(6 * SECOND).await;
+        }
+
+        site.run_job();
+        assert_eq!(site.get(1, "/pages/offers", None).await, "s3cret 2");
+    }
+}
+
+/// Fails if the log blames a job or a nonce, or if a stranger removes the entry or its outage copy.
+#[tokio::test(start_paused = true)]
+async fn refusal_is_named_as_a_leak_and_keeps_the_entry() {
+    for path in ["/pages/401", "/pages/403"] {
+        let site = Site::new(|layer| layer.verify(0.2)).await;
+        site.get(0, path, Some(("cookie", "id=ada".into()))).await;
+        assert_eq!(site.browse(7, path, None).await, ["s3cret 0"; 140]);
+
+        let line = site.findings().pop().unwrap();
+        assert!(
+            ["refuses", "`Group`", "outside the layer", "revocation", "`scope`"].iter().all(|it| line.contains(it))
+        );
+        assert!(!line.contains("a job") && !line.contains("verify(0.0)"), "{line}");
+
+        site.server.kill();
+        assert_eq!(site.browse(2, path, None).await, ["s3cret 0"; 40]);
+    }
+}
+
+/// Fails if writes hide a leak, also if they change the page or keep it provisional, or if a user runs in the scope of another.
+#[tokio::test(start_paused = true)]
+async fn third_leak_is_named_despite_a_write_every_second() {
+    for settle in [Duration::ZERO, 3 * SECOND] {
+        for (path, header, text) in [
+            ("/pages/401", "user-agent", "refuses"),
+            ("/pages/menu", "authorization", "may be personal"),
+            ("/pages/inbox", "cookie", "may be personal"),
+            ("/pages/rows", "cookie", "may be personal"),
+        ] {
+            let site =
+                Site::new(|layer| layer.verify(1.0).settle(settle).scope(|call| CLIENT.scope(CLIENT.get(), call)))
+                    .await;
+            for _ in 0..3 {
+                assert_eq!(site.findings(), [""; 0], "{path}");
+                site.get(0, path, Some(("cookie", "id=ada".into()))).await;
+                for user in 0..5 {
+                    sleep(50 * MS).await;
+                    site.get(0, path, Some((header, format!("id={user}")))).await;
+                }
+                site.write().await;
+                sleep(750 * MS).await;
+            }
+            site.assert_found(text);
+        }
+    }
+}
+
+/// Fails if data that writes switch back and forth passes for a personal page.
+#[tokio::test(start_paused = true)]
+async fn alternating_data_is_no_leak() {
+    let site = Site::new(|layer| layer.verify(1.0)).await;
+    for step in 0..90 {
+        site.get(0, "/pages/switch", Some(("cookie", format!("id={step}")))).await;
+        sleep(300 * MS).await;
+        if step % 3 == 2 { site.write().await } else { site.run_job() }
+    }
+    assert_eq!(site.findings(), [""; 0]);
+}
+
+/// Fails if one revocation counts as three leaks, because checks of several pages see it before its invalidation.
+#[tokio::test(start_paused = true)]
+async fn racing_revocation_is_no_leak() {
+    let site = Site::new(|layer| layer.verify(1.0)).await;
+    for _ in 0..3 {
+        for page in 0..4 {
+            site.get(0, &format!("/pages/revoked?{page}"), None).await;
+            sleep(100 * MS).await;
+        }
+        site.run_job();
+    }
+    site.write().await;
+
+    sleep(10 * SECOND).await;
+    assert_eq!(site.findings(), [""; 0]);
+}
+
+/// Fails if a nonce turns each check into a miss, or if the copy of a route that is known to be personal or a clock is removed.
+#[tokio::test(start_paused = true)]
+async fn outage_copy_is_removed_at_most_once_a_second() {
+    for (path, seconds_before, expected) in [("/pages/nonce", 1, 4), ("/pages/nonce", 7, 1), ("/pages/menu", 7, 1)] {
+        let site = Site::new(|layer| layer.verify(1.0)).await;
+        site.browse(seconds_before, path, Some("cookie")).await;
+        site.server.kill();
+
+        let mut served = BTreeSet::new();
+        for _ in 0..50 {
+            served.insert(site.get(0, path, None).await);
+            sleep(50 * MS).await;
+        }
+        assert_eq!(served.len(), expected, "{path} {served:?}");
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -348,7 +487,7 @@ async fn queue_suspends_checks() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn outage_copy_is_refreshed_without_a_finding() {
+async fn outage_copy_is_refilled_without_a_finding() {
     for (share, expected) in [(0.0, "s3cret 0"), (0.1, "s3cret 1")] {
         let site = Site::new(|layer| layer.verify(share)).await;
         site.browse(2, "/pages/offers", None).await;

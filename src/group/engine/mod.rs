@@ -255,25 +255,6 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         }
     }
 
-    /// Refreshes the value with this fence in the background, however fresh it is. The work is dropped if another flight has the lease.
-    pub(crate) fn refresh_now(&self, key: &Key, fence: Fence, work: Work<T>, call: &Call) {
-        let (mut waiter, _) = self.waiter(work, call, None, self.joining(Weak::new()));
-        if let Some(reservation) = self.table.refreshing.take(waiter.terms.max_detached) {
-            let store = self.store_client(key, waiter.terms.timing).refreshing(fence);
-            self.driver(LocalFlight::refreshing(key, &self.monitor, &mut waiter), store, None)
-                .start_refresh(reservation);
-        }
-    }
-
-    /// The same for a copy in the cache for outages.
-    pub(crate) fn refresh_outage_copy(&self, key: &Key, work: Work<T>, call: &Call) {
-        if let Some(copies) = self.copies()
-            && let Some(copy) = copies.recall(key)
-        {
-            Arc::new(copies).refresh(key, copy, &mut self.waiter(work, call, None, self.joining(Weak::new())).0);
-        }
-    }
-
     fn joining(&self, nested: Weak<NestedCall>) -> Joining {
         Joining { arrival: Arrival { stamp: self.ledger.stamp(), is_complete: false }, rejoins: false, nested }
     }
@@ -523,17 +504,16 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
 
     /// Returns whether the store says that no write has touched a [marker](Self::leave_marker).
     pub(crate) async fn has_marker(&self, key: &Key) -> bool {
-        self.read_untouched(key).await.is_some()
+        self.read_fresh(key).await.is_some_and(|found| !found.tags.is_provisional())
     }
 
-    /// Returns the stored value, if it is fresh and no write has shortened its lifetime.
-    pub(crate) async fn get_untouched(&self, key: &Key) -> Option<StoredValue<T>> {
-        decode(&*self.codec, &self.read_untouched(key).await?)
+    /// Returns the stored value, if it is fresh and the store answers within its budget.
+    pub(crate) async fn get_fresh(&self, key: &Key) -> Option<StoredValue<T>> {
+        decode(&*self.codec, &self.read_fresh(key).await?)
     }
 
-    async fn read_untouched(&self, key: &Key) -> Option<Found> {
-        let found = self.within_budget(key, self.read(key)).await?.ok()?;
-        found.filter(|found| found.is_fresh() && !found.tags.is_provisional())
+    async fn read_fresh(&self, key: &Key) -> Option<Found> {
+        self.within_budget(key, self.read(key)).await?.ok()?.filter(Found::is_fresh)
     }
 
     /// Returns whether the store has a [note](Self::leave_note), or `false` if it does not answer within its budget.
@@ -557,7 +537,7 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
     }
 
     /// Ends the copies for outages of a key. The backend cannot do that, because it cannot tell a new write from the retry of an old one.
-    fn end_outage_copies(&self, key: &Key) {
+    pub(crate) fn end_outage_copies(&self, key: &Key) {
         self.backend.extras().outage_cache().inspect(|cache| cache.end(key));
     }
 

@@ -94,7 +94,7 @@ impl<T: Clone + Send + Sync + 'static> Copies<T> {
     /// Refreshes a copy with the work of a caller that receives it, unless that is under way or has just failed.
     ///
     /// This is no flight. Callers that joined one would receive the copy without asking whether the store is back.
-    pub(super) fn refresh(self: &Arc<Self>, key: &Key, old: Recalled<T>, caller: &mut Waiter<T>) {
+    fn refresh(self: &Arc<Self>, key: &Key, old: Recalled<T>, caller: &mut Waiter<T>) {
         if self.table.refresh_pauses.contains(key.digest()) {
             return;
         }

@@ -39,7 +39,7 @@ impl Window {
 
     /// Returns the write that work without the store must assume if the database lags, because it cannot learn of other replicas' writes.
     pub(super) fn unknown_write(&self) -> Option<RecentWrite> {
-        (!self.settle.is_zero()).then_some(RecentWrite(Duration::ZERO))
+        RecentWrite::assumed(self.settle)
     }
 
     /// Returns the verdict on storing the result.

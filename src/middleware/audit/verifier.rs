@@ -1,10 +1,10 @@
-//! What `verify` remembers: which hits to check, and whose result may replace a stored response.
+//! What `verify` remembers: which hits to check, and what earlier checks of a key have found.
 //!
 //! A *check* runs the handler for a request that has hit. If the result differs, an *inquiry* finds out why. It repeats the same request,
-//! and has the next hit of the key checked as a *witness*.
+//! and has the next hits of the key checked as *witnesses*.
 
 use std::{
-    collections::{HashMap, HashSet},
+    collections::HashSet,
     sync::{
         Arc, Mutex,
         atomic::{AtomicU64, Ordering},
@@ -12,13 +12,16 @@ use std::{
 };
 
 use http::HeaderMap;
-use tokio::sync::oneshot;
+use tokio::{
+    sync::oneshot,
+    time::{Instant, timeout_at},
+};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::sampler::Sampler;
 use crate::{
     backend::Fence,
-    group::{Budget, Recent, Reservation},
+    group::{Recent, RecentWrite},
     key::{Digest, Key},
     middleware::{
         config::verify::VerifiedShare,
@@ -35,12 +38,12 @@ const MAX_CHECKS: usize = 32;
 /// The most inquiries at a time. Each keeps a request in memory.
 const MAX_INQUIRIES: usize = 256;
 
-/// A drawn hit earns one and a half executions, so that repetitions and witnesses stay well below twice the share.
+/// A drawn hit earns one and a half executions, so that repetitions, witnesses and refills stay well below twice the share.
 const EARNED: i64 = 3;
 const EXECUTION: i64 = 2;
 
-/// The number of results that are remembered for a key.
-const MAX_SEEN: usize = 4;
+/// The most witnesses of one inquiry. One is too few, because many users of a personal page can have the same result, as guests do.
+pub(crate) const WITNESSES: usize = 3;
 
 /// Why a hit takes the path on which it can be checked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -92,13 +95,22 @@ pub(crate) struct Seen {
     pub(crate) digest: u64,
 }
 
+impl Seen {
+    /// Returns whether another client has had the same result. Anonymous clients count even if they send equal headers.
+    pub(crate) fn confirms(self, other: Self) -> bool {
+        self.digest == other.digest && (self.sender != other.sender || matches!(self.sender, Sender::Anonymous(_)))
+    }
+}
+
 /// What this replica has seen of one key.
 #[derive(Clone, Default)]
 pub(crate) struct Page {
-    /// The latest result comes first.
-    seen: Vec<Seen>,
-    /// A check has replaced the response by a different one, which no other sender has confirmed since.
-    is_unconfirmed: bool,
+    /// The last sender whose own result was the stored response, with the digest of that response's exact bytes.
+    pub(crate) right_for: Option<Seen>,
+    /// The result of the last check that has differed without any write.
+    pub(crate) last_difference: Option<Seen>,
+    /// The time at which a check has last removed the outage copy.
+    pub(crate) copy_removed: Option<Instant>,
     /// A record from which a check has differed without any write.
     pub(crate) disputed: Option<Fence>,
     pub(crate) has_clock: bool,
@@ -106,34 +118,20 @@ pub(crate) struct Page {
     pub(crate) was_outdated: bool,
 }
 
-impl Page {
-    pub(crate) fn add(&mut self, new: Seen) {
-        self.is_unconfirmed &= !self.confirms(new);
-        self.seen.retain(|seen| *seen != new);
-        self.seen.truncate(MAX_SEEN - 1);
-        self.seen.insert(0, new);
-    }
+/// The check of another request, as an inquiry sees it.
+pub(crate) struct Witness {
+    pub(crate) seen: Seen,
+    /// The inquiry's request needs the same value, or only one of the two would read from a lagging standby.
+    pub(crate) written: Option<RecentWrite>,
+    pub(crate) again: oneshot::Sender<oneshot::Sender<Option<u64>>>,
+}
 
-    /// Returns whether all requests have been equal and without credentials, so that no other sender will confirm a result.
-    pub(crate) fn has_one_sender(&self, sender: Sender) -> bool {
-        matches!(sender, Sender::Unknown(_)) && self.seen.iter().all(|seen| seen.sender == sender)
-    }
-
-    fn confirms(&self, new: Seen) -> bool {
-        self.seen.first().is_some_and(|last| last.sender != new.sender && last.digest == new.digest)
-    }
-
-    /// Adds the result of a check, and returns whether everybody may receive it in place of the `stored` digest.
-    ///
-    /// One difference does not tell changed data from a personal response, so a user's result needs evidence for the former.
-    fn admit(&mut self, new: Seen, stored: u64) -> bool {
-        let has_changed_for_sender = self.seen.contains(&Seen { digest: stored, ..new });
-        let is_proven = new.digest == stored || has_changed_for_sender || self.confirms(new);
-        let is_presumed = !is_proven && matches!(new.sender, Sender::Anonymous(_)) && !self.is_unconfirmed;
-
-        self.add(new);
-        self.is_unconfirmed |= is_presumed;
-        is_proven || is_presumed
+impl Witness {
+    /// Has the request run again, and returns the digest of its response.
+    pub(crate) async fn repeat(self) -> Option<u64> {
+        let (answer, digest) = oneshot::channel();
+        self.again.send(answer).ok()?;
+        digest.await.ok()?
     }
 }
 
@@ -145,36 +143,62 @@ pub(crate) struct Verifier {
     wanted: AtomicU64,
     state: Mutex<State>,
     pages: Recent<Digest, Page>,
-    inquiries: Arc<Budget>,
 }
 
 #[derive(Default)]
 struct State {
     credit: i64,
     running: HashSet<Key>,
-    disputes: HashMap<Key, Dispute>,
+    disputes: Vec<Dispute>,
+    /// Each receives the next request that hits its key, because it cannot copy its own.
+    borrowers: Vec<(Key, oneshot::Sender<Box<InnerRequest>>)>,
 }
 
-/// What the other checks of a key know about its inquiry.
+impl State {
+    fn dispute(&mut self, key: &Key, fence: Fence) -> Option<&mut Dispute> {
+        self.disputes.iter_mut().find(|dispute| dispute.fence == fence && dispute.key == *key)
+    }
+}
+
+/// What the other checks of a key know about the inquiry into one of its records.
 struct Dispute {
-    found: Seen,
-    /// The number of further hits that may be tried as witnesses. A check does not run while another replica has the lease.
-    witnesses: u8,
-    is_contradicted: bool,
-    /// Receives the next request that hits, if the inquiry cannot copy its own.
-    borrower: Option<oneshot::Sender<Box<InnerRequest>>>,
+    key: Key,
+    fence: Fence,
+    /// The senders of the check that has differed, and of the witnesses so far.
+    heard: Vec<Sender>,
+    /// Set while the inquiry waits for a witness.
+    summons: Option<oneshot::Sender<Witness>>,
+    /// A later check has found the record right.
+    is_contested: bool,
 }
 
-/// Ends the dispute about a key when it is dropped.
+impl Dispute {
+    /// Makes a request the next witness, if the inquiry waits for one and can learn from this sender.
+    fn take_summons(&mut self, sender: Sender) -> Option<oneshot::Sender<Witness>> {
+        // Equal headers without credentials can still be two users, whom outer middleware has moved into an extension. The last place
+        // is kept for other headers, so that a burst from one client cannot take all.
+        let may_repeat = !matches!(sender, Sender::User(_)) && self.heard.len() < WITNESSES;
+        let summons = self.summons.take_if(|_| may_repeat || !self.heard.contains(&sender))?;
+        self.heard.push(sender);
+        Some(summons)
+    }
+}
+
+/// Ends the dispute about a record when it is dropped.
 pub(crate) struct OpenDispute {
     verifier: Arc<Verifier>,
     key: Key,
+    fence: Fence,
 }
 
 /// Lets the next check of a key start when it is dropped.
 pub(crate) struct Turn {
     verifier: Arc<Verifier>,
     key: Key,
+    /// The inquiry for which this check is a witness.
+    pub(crate) summons: Option<oneshot::Sender<Witness>>,
+    /// Only such a check may open an inquiry. Otherwise each witness could summon further witnesses, regardless of the share.
+    pub(crate) is_within_share: bool,
 }
 
 fn bit(key: &Key) -> u64 {
@@ -196,14 +220,26 @@ impl Verifier {
         let mut state = lock(&self.state);
         let result = change(&mut state);
 
-        let waiting = state.disputes.iter().filter(|(_, dispute)| dispute.witnesses > 0 || dispute.borrower.is_some());
-        self.wanted.store(waiting.fold(0, |bits, (key, _)| bits | bit(key)), Ordering::Relaxed);
+        state.borrowers.retain(|(_, borrower)| !borrower.is_closed());
+        let summoning = state.disputes.iter().filter(|dispute| dispute.summons.is_some()).map(|dispute| &dispute.key);
+        let waiting = summoning.chain(state.borrowers.iter().map(|(key, _)| key));
+        self.wanted.store(waiting.fold(0, |bits, key| bits | bit(key)), Ordering::Relaxed);
         result
     }
 
-    /// Returns the inquiry that needs a request with this key.
+    /// Asks for the next request that hits the key.
+    pub(crate) fn borrow_request(&self, key: &Key) -> oneshot::Receiver<Box<InnerRequest>> {
+        let (borrower, request) = oneshot::channel();
+        self.change(|state| state.borrowers.push((key.clone(), borrower)));
+        request
+    }
+
+    /// Returns the repetition that needs a request with this key.
     pub(crate) fn take_borrower(&self, key: &Key) -> Option<oneshot::Sender<Box<InnerRequest>>> {
-        self.change(|state| state.disputes.get_mut(key)?.borrower.take())
+        self.change(|state| {
+            let at = state.borrowers.iter().position(|(wanted, borrower)| wanted == key && !borrower.is_closed())?;
+            Some(state.borrowers.remove(at).1)
+        })
     }
 
     /// Returns `None` if a chosen hit is not checked after all.
@@ -216,15 +252,13 @@ impl Verifier {
                 return None;
             }
 
-            // Equal headers without credentials can still be two users, whom outer middleware has moved into an extension.
-            let is_other = |found: Seen| found.sender != sender || !matches!(sender, Sender::User(_));
-            match state.disputes.get_mut(key).filter(|dispute| dispute.witnesses > 0 && is_other(dispute.found)) {
-                Some(dispute) => dispute.witnesses -= 1,
-                None if chosen == Chosen::Drawn && state.credit > 0 => {}
-                None => return None,
-            }
-            state.running.insert(key.clone());
-            Some(Turn { verifier: Arc::clone(self), key: key.clone() })
+            let mut disputes = state.disputes.iter_mut().filter(|dispute| dispute.key == *key);
+            let summons = disputes.find_map(|dispute| dispute.take_summons(sender));
+            let is_within_share = chosen == Chosen::Drawn && state.credit > 0;
+            (is_within_share || summons.is_some()).then(|| {
+                state.running.insert(key.clone());
+                Turn { verifier: Arc::clone(self), key: key.clone(), summons, is_within_share }
+            })
         })
     }
 
@@ -241,56 +275,56 @@ impl Verifier {
         result
     }
 
-    /// Notes the result of a check, and returns whether it may replace the response with the `stored` digest.
-    pub(crate) fn admit(&self, key: &Key, new: Seen, stored: u64) -> bool {
-        let is_contradicted = self.change(|state| {
-            let Some(dispute) = state.disputes.get_mut(key) else { return false };
-            dispute.witnesses = 0;
-            dispute.is_contradicted |= new.digest != dispute.found.digest;
-            dispute.is_contradicted
-        });
-        // An equal result publishes nothing new, and discarding it would let a confirmed response expire.
-        let is_withheld = is_contradicted && new.digest != stored;
-        self.page(key, |page| {
-            if is_withheld {
-                page.add(new);
-            }
-            !is_withheld && page.admit(new, stored)
-        })
+    /// Tells the inquiry into a record, if there is one, that a check has found the record right.
+    pub(crate) fn contest(&self, key: &Key, fence: Fence) {
+        if let Some(dispute) = lock(&self.state).dispute(key, fence) {
+            dispute.is_contested = true;
+        }
     }
 
-    /// Opens the inquiry into a difference, unless the key has one or there are too many.
-    pub(crate) fn dispute(self: &Arc<Self>, key: &Key, found: Seen) -> Option<(OpenDispute, Reservation)> {
-        let reservation = self.inquiries.take(MAX_INQUIRIES)?;
-        self.change(|state| {
-            (!state.disputes.contains_key(key)).then(|| {
-                state
-                    .disputes
-                    .insert(key.clone(), Dispute { found, witnesses: 4, is_contradicted: false, borrower: None });
-                (OpenDispute { verifier: Arc::clone(self), key: key.clone() }, reservation)
-            })
-        })
+    /// Opens the inquiry into a record, unless it has one or there are too many.
+    pub(crate) fn dispute(self: &Arc<Self>, key: &Key, fence: Fence, sender: Sender) -> Option<OpenDispute> {
+        let mut state = lock(&self.state);
+        if state.disputes.len() >= MAX_INQUIRIES || state.dispute(key, fence).is_some() {
+            return None;
+        }
+        state.disputes.push(Dispute {
+            key: key.clone(),
+            fence,
+            heard: vec![sender],
+            summons: None,
+            is_contested: false,
+        });
+        Some(OpenDispute { verifier: Arc::clone(self), key: key.clone(), fence })
     }
 }
 
 impl OpenDispute {
-    /// Returns whether another check has had a different result since the dispute began.
-    pub(crate) fn is_contradicted(&self) -> bool {
-        lock(&self.verifier.state).disputes.get(&self.key).is_some_and(|dispute| dispute.is_contradicted)
+    /// Returns whether another check has found the record right since the dispute began.
+    pub(crate) fn is_contested(&self) -> bool {
+        lock(&self.verifier.state).dispute(&self.key, self.fence).is_some_and(|dispute| dispute.is_contested)
     }
 
-    /// Asks for the next request that hits the key.
-    pub(crate) fn borrow_request(&self) -> oneshot::Receiver<Box<InnerRequest>> {
-        let (borrower, request) = oneshot::channel();
-        self.verifier
-            .change(|state| state.disputes.get_mut(&self.key).map(|dispute| dispute.borrower = Some(borrower)));
-        request
+    /// Has the next suitable hit of the key checked. Returns `None` if none arrives before the deadline, or if its check fails.
+    pub(crate) async fn summon(&self, deadline: Instant) -> Option<Witness> {
+        let set = |summons| {
+            self.verifier.change(|state| state.dispute(&self.key, self.fence).map(|dispute| dispute.summons = summons))
+        };
+        let (summons, mut witness) = oneshot::channel();
+        set(Some(summons));
+        if let Ok(witness) = timeout_at(deadline, &mut witness).await {
+            return witness.ok();
+        }
+
+        // A check that has taken the summons may still be running.
+        set(None);
+        witness.await.ok()
     }
 }
 
 impl Drop for OpenDispute {
     fn drop(&mut self) {
-        self.verifier.change(|state| state.disputes.remove(&self.key));
+        self.verifier.change(|state| state.disputes.retain(|other| other.fence != self.fence || other.key != self.key));
     }
 }
 

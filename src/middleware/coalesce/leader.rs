@@ -146,7 +146,7 @@ impl Candidate {
                 {
                     let sender = Sender::of(&headers, &config.identity);
                     let digest = config.comparable_copy(value).digest();
-                    context.audit.verifier.page(key, |page| page.add(Seen { sender, digest }));
+                    context.audit.verifier.page(key, |page| page.right_for = Some(Seen { sender, digest }));
                 }
                 #[cfg(feature = "admin")]
                 if let WorkResult::Value { value, .. } = &result {

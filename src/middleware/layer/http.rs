@@ -381,22 +381,29 @@ impl<M> SingleflightLayer<M> {
     /// Checks this share of cache hits against the handler, and warns of each route whose cached responses are wrong. Default: 0, which
     /// is off.
     ///
-    /// The client receives its hit immediately. Its request then runs in the background, and the result replaces the cached response. See
+    /// The client receives its hit immediately. Its request then runs in the background, and the result is only compared: it is never
+    /// stored or served. If the data has changed, the layer invalidates the key about 5 s later, and the next request refills it. See
     /// [checking the cache](crate::docs::observability#verify-cache-hits).
     ///
-    /// - **Cost.** After a difference, the request runs up to three more times. In total, checks stay below twice
-    ///   `share` of the hits. They need a spare permit of `max_executions`, and pause while misses queue.
-    /// - **Coverage.** Stale responses, responses within a `settle` window, `HEAD` and ranges are not checked. A 404
-    ///   removes the cached response, and a failed check changes nothing. During a Redis outage, checks refresh the
-    ///   outage cache and report nothing.
-    /// - **Personal responses.** A request with an ignored credential or cookie, or a custom `X-` header, replaces the
-    ///   response only with evidence that the data changed, such as a second user with the same result. On a wrongly
-    ///   shared route, a check can still publish a user's response, as any miss can. A replica stops replacing the
-    ///   responses of a route that it has found to be personal.
+    /// - **Cost.** A check runs the handler once. A difference costs up to nine more executions and one refill, and later
+    ///   checks are skipped to pay for them. Over time, all of these stay below twice `share` of the hits. An invalidation
+    ///   also removes the other variants of the key, whose refills are not counted. Checks need a spare permit of
+    ///   `max_executions`, and pause while misses queue.
+    /// - **Coverage.** Stale responses, `HEAD` and ranges are not checked, and responses within a `settle` window are
+    ///   checked only for leaks. A 404 counts as changed data, and a failed check changes nothing.
+    /// - **Leaks.** A personal response, a 401, a 403 or a clock invalidates nothing, because the refill could publish another
+    ///   user's response. A request with an ignored credential or cookie invalidates only with evidence that the data
+    ///   changed, such as a second user with the same result. If all compared users of a wrongly shared route agree, the
+    ///   refill can still publish a user's response, as any miss can.
+    /// - **Outages.** While Redis is unavailable, checks report nothing. They remove a differing copy from the outage cache
+    ///   immediately, at most once a second per key, but not for a 401 or 403, or on a route that is known to be personal or
+    ///   to have a clock.
+    /// - **JSON.** With the feature `json`, the order of members is ignored in an uncompressed JSON body of up to 64 KiB, and
+    ///   so are its `ETag` and checksum headers.
     /// - **Wrong diagnoses.** A deploy without a purge, or a clock that shows only minutes, is reported as outdated
     ///   data. Data that changes every second is taken for a clock. If the request body cannot be copied, as with
     ///   hyper's `Incoming`, recognizing a clock needs a hit every few seconds.
-    /// - **Warnings** appear at most once a minute per route, and contain no body or header values.
+    /// - **Warnings** appear at most once a minute per route, plus once for refusals, and contain no body or header values.
     ///
     /// ```
     /// # use std::time::Duration;

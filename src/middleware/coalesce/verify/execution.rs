@@ -1,33 +1,65 @@
 //! Runs the handler for a request whose client has its answer already, and makes the response comparable.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
-use http::{HeaderMap, StatusCode};
-use tokio::sync::oneshot;
+use http::{HeaderMap, StatusCode, request::Parts};
+use tokio::{
+    sync::oneshot,
+    time::{Instant, timeout},
+};
 
 use crate::{
-    group::{Start, WorkResult},
+    group::{RecentWrite, Start, WorkResult, unordered_hash, with_spare_permit},
     key::Key,
     middleware::{
+        audit::verifier::Verifier,
         body::{frames::AnyBody, recorder::Recorded},
         coalesce::{
             leader::Candidate,
             submission::{LeaderAnswer, SubmittedRequest},
         },
+        config::Config,
         context::Context,
         inner::InnerRequest,
-        response::stored::StoredResponse,
+        response::{comparison::Comparable, stored::StoredResponse},
     },
     semantics::freshness::Freshness,
 };
 
-/// Returns what a leader would store, and the response as it would be shared. The latter is `None` if the handler has failed.
+/// The longest wait for a hit whose request body a repetition can use.
+const BORROW_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A request that can be sent again.
+pub(super) enum Repeatable {
+    Whole(Box<InnerRequest>),
+    /// Its body cannot be copied, like hyper's `Incoming`. A later hit of the key has an equal body, and no use for it.
+    Head(Box<Parts>),
+}
+
+impl Repeatable {
+    pub(super) fn of(request: &InnerRequest) -> Self {
+        request.copy().map_or_else(|| Self::Head(Box::new(request.head.clone())), Self::Whole)
+    }
+
+    pub(super) async fn next(&mut self, verifier: &Verifier, key: &Key) -> Option<Box<InnerRequest>> {
+        match self {
+            Self::Whole(request) => request.copy(),
+            Self::Head(head) => {
+                let mut request = timeout(BORROW_TIMEOUT, verifier.borrow_request(key)).await.ok()?.ok()?;
+                request.head = Parts::clone(head);
+                Some(request)
+            }
+        }
+    }
+}
+
+/// Returns the response as it would be shared, or `None` if the handler has failed or clients need all permits.
 pub(super) async fn execute(
     context: &Arc<Context>,
     key: &Key,
     request: Box<InnerRequest>,
-    start: Start<StoredResponse>,
-) -> (WorkResult<StoredResponse>, Option<StoredResponse>) {
+    recent_write: Option<RecentWrite>,
+) -> Option<StoredResponse> {
     let candidate = Candidate {
         context: Arc::clone(context),
         key: key.clone(),
@@ -37,26 +69,32 @@ pub(super) async fn execute(
         is_check: true,
     };
     // Without the stored response, the leader sends no validators, which could hide a difference, and serves nothing instead of an error.
-    let start = Start { previous: None, ..start };
+    let start = Start { recent_write, ..Start::without_flight() };
+    let call = context.config.call(Instant::now());
+    let context = Arc::clone(context);
     let (client, answer) = oneshot::channel();
-    let work = async {
-        match candidate.into_work(client)(start).await {
-            // The body has expired or stalled. Reading on would keep the flight open, and with it the offer to other requests.
-            WorkResult::Streamed => Err(()),
-            result => Ok(result),
-        }
-    };
-    let Ok((result, own)) = tokio::try_join!(biased; work, async { Ok(read(context, answer).await) }) else {
-        return (WorkResult::Streamed, None);
-    };
+    let work = async move { tokio::join!(biased; candidate.into_work(client)(start), read(&context, answer)) };
 
-    let response = match &result {
-        WorkResult::Value { value, .. } => Some(value.clone()),
+    let response = match with_spare_permit(&call, Box::pin(work)).await? {
+        (WorkResult::Value { value, .. }, _) => Some(value),
         // The body of a 200 can show a failure.
-        WorkResult::Failed(_) => own.filter(|own| !own.status().is_success()),
-        _ => own,
+        (WorkResult::Failed(_), own) => own.filter(|own| !own.status().is_success()),
+        (_, own) => own,
     };
-    (result, response.filter(is_about_content))
+    response.filter(is_about_content)
+}
+
+/// Returns the response as checks compare it, which is without the order of JSON members.
+pub(super) fn comparable<'a>(config: &Config, response: &'a StoredResponse) -> Comparable<'a> {
+    config.comparable_copy(response).unordered(unordered_hash(response.body()))
+}
+
+/// Returns whether the status is 401 or 403, or gRPC's `PERMISSION_DENIED` or `UNAUTHENTICATED`.
+pub(super) fn is_refusal(response: &StoredResponse) -> bool {
+    let refuses = |fields: &HeaderMap| fields.get("grpc-status").is_some_and(|code| code == "7" || code == "16");
+    matches!(response.status(), StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN)
+        || refuses(response.headers())
+        || response.trailers().is_some_and(refuses)
 }
 
 /// Reads the response in place of the client. One that is not stored, such as a 404, can be compared in no other way.

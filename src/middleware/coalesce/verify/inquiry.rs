@@ -1,22 +1,23 @@
-//! Finds out why a check has differed from the stored response: a racing write, a clock, a personal response, or changed data.
+//! Finds out why a check has differed from the stored response: a racing write, a refusal, a personal response, a clock, or changed data.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
-use http::request::Parts;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep_until};
 
-use super::execution::execute;
+use super::{
+    Check,
+    execution::{comparable, execute, is_refusal},
+};
 use crate::{
     backend::Fence,
-    group::{Reservation, Start, StoredValue, with_spare_permit},
+    group::StoredValue,
     key::Key,
     middleware::{
-        audit::verifier::{OpenDispute, Seen},
+        audit::verifier::{OpenDispute, Page, Seen, Sender, WITNESSES, Witness},
         context::Context,
-        inner::InnerRequest,
         response::stored::StoredResponse,
     },
-    monitor::{Difference, Finding, VerifiedRoute},
+    monitor::{Difference, Finding},
 };
 
 /// The time before a request is repeated, in which a clock that shows seconds has moved on.
@@ -31,150 +32,216 @@ const RACE: Duration = Duration::from_secs(5);
 /// The longest inquiry.
 const MARKER_TTL: Duration = Duration::from_secs(120);
 
-/// A request that can be sent again.
-pub(super) enum Repeatable {
-    Whole(Box<InnerRequest>),
-    /// Its body cannot be copied, like hyper's `Incoming`. A later hit of the key has an equal body, and no use for it.
-    Head(Box<Parts>),
-}
-
-impl Repeatable {
-    pub(super) fn of(request: &InnerRequest) -> Self {
-        request.copy().map_or_else(|| Self::Head(Box::new(request.head.clone())), Self::Whole)
-    }
-
-    async fn next(&mut self, dispute: &OpenDispute) -> Option<Box<InnerRequest>> {
-        match self {
-            Self::Whole(request) => request.copy(),
-            Self::Head(head) => {
-                let mut request = timeout(RACE, dispute.borrow_request()).await.ok()?.ok()?;
-                request.head = Parts::clone(head);
-                Some(request)
-            }
-        }
-    }
-}
-
 pub(super) struct Inquiry {
-    context: Arc<Context>,
-    key: Key,
-    /// Identifies the record that has differed.
-    fence: Fence,
-    /// An empty record that every invalidation of the key ends. The response cannot show that, because checks replace it too.
-    marker: Key,
+    check: Check,
+    opened: Instant,
+    record: Disputed,
+    /// An empty record that every invalidation of the key ends. The response cannot show that, because it also expires or is
+    /// refreshed. `None` if a write may explain the difference already, so that only a leak can be found.
+    marker: Option<Key>,
     found: Seen,
-    route: VerifiedRoute,
+    /// The handler has refused a request that the cache has served.
+    is_refused: bool,
     difference: Difference,
-    request: Repeatable,
-    /// While it is open, no check stores a third result.
-    dispute: Option<OpenDispute>,
-    /// The new response cannot be stored, so the outdated one must be removed instead.
-    removes: bool,
-    _reservation: Reservation,
+    dispute: OpenDispute,
+}
+
+/// The record from which the check has differed.
+struct Disputed {
+    fence: Fence,
+    /// The digest of its exact bytes.
+    digest: u64,
+    is_refusal: bool,
+}
+
+/// What other requests for the key have shown.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Testimony {
+    /// No other client has requested it.
+    Missing,
+    /// Other clients have the same new result.
+    Agrees,
+    /// Two requests each keep their own result.
+    Personal,
+    /// Another request has a different result, which could not be reproduced.
+    Unclear,
 }
 
 impl Inquiry {
-    /// Call this under the lease. Returns `None` if a write explains the difference already, or if the key has an inquiry.
+    /// Returns `None` if the record has an inquiry already, or if there are too many.
     pub(super) async fn open(
-        context: &Arc<Context>,
-        key: &Key,
+        check: Check,
         stored: &StoredValue<StoredResponse>,
+        age: Duration,
+        response: &StoredResponse,
         found: Seen,
-        route: &VerifiedRoute,
-        difference: Difference,
-        request: Repeatable,
     ) -> Option<Self> {
-        let (dispute, reservation) = context.audit.verifier.dispute(key, found)?;
-        let fence = stored.fence;
+        let Context { config, audit, .. } = &*check.context;
+        let dispute = audit.verifier.dispute(&check.key, stored.fence, found.sender)?;
+        // The first repetition, in advance, so that a job that changes many pages does not start more inquiries than the share can pay for.
+        audit.verifier.charge();
 
-        // The record shows the writes before the marker, and the marker shows all later ones.
-        let marker = key.variant(b"\0verify").variant(rand::random::<u64>().to_be_bytes());
-        context.engine.leave_marker(&marker, MARKER_TTL, stored.tags.clone()).await;
-        let is_untouched = context.engine.get_untouched(key).await.is_some_and(|now| now.fence == fence);
-
-        is_untouched.then(|| Self {
-            marker,
-            context: Arc::clone(context),
-            key: key.clone(),
-            fence,
+        let digest = config.comparable_copy(&stored.value).digest();
+        let record = Disputed { fence: stored.fence, digest, is_refusal: is_refusal(&stored.value) };
+        let [new, old] = [response, &stored.value].map(|response| comparable(config, response).parts());
+        Some(Self {
+            marker: leave_marker(&check.context, &check.key, stored).await,
+            opened: Instant::now(),
+            is_refused: is_refusal(response) && !record.is_refusal,
+            difference: Difference { stored_at: stored.stored_at, age, parts: new.differences(&old).join(", ") },
+            check,
+            record,
             found,
-            route: route.clone(),
-            difference,
-            request,
-            dispute: Some(dispute),
-            removes: false,
-            _reservation: reservation,
+            dispute,
         })
     }
 
-    pub(super) fn removing(self, removes: bool) -> Self {
-        Self { removes, ..self }
+    pub(super) async fn run(mut self) {
+        let testimony = if self.is_refused || self.check.route.is_personal() {
+            Testimony::Personal
+        } else {
+            self.hear_witnesses().await
+        };
+
+        let finding = if testimony == Testimony::Personal {
+            let leak = if self.is_refused { Finding::Refused } else { Finding::Personal };
+            if self.check.route.is_recurring(leak, &self.difference) {
+                self.check.route.report(leak, &self.difference);
+                // The open dispute keeps further checks of this record from counting it again immediately.
+                return sleep_until(self.opened + RACE).await;
+            }
+            Some(leak)
+        } else if self.marker.is_some() {
+            self.look_for_clock().await
+        } else {
+            None
+        };
+
+        sleep_until(self.opened + RACE).await;
+        if let Some(finding) = finding {
+            self.conclude(finding, testimony).await;
+        }
     }
 
-    pub(super) async fn run(mut self) {
-        let opened = Instant::now();
-        let Some(finding) = self.diagnose().await else { return };
-        if finding == Finding::Outdated && !self.removes {
-            self.dispute = None;
+    /// Has the next hits of the key checked, until one of them has another result.
+    async fn hear_witnesses(&mut self) -> Testimony {
+        let deadline = self.opened + RACE;
+        let mut testimony = Testimony::Missing;
+        for _ in (0..WITNESSES).take_while(|_| Instant::now() < deadline) {
+            let Some(witness) = self.dispute.summon(deadline).await else { continue };
+            if witness.seen.digest != self.found.digest {
+                return self.alternate_with(witness).await.unwrap_or(Testimony::Unclear);
+            }
+            if witness.seen.confirms(self.found) {
+                testimony = Testimony::Agrees;
+            }
+        }
+        testimony
+    }
+
+    /// Runs the two requests in turn, without a pause. To imitate a personal response, writes would have to switch the data back and
+    /// forth three times, once between each two executions.
+    async fn alternate_with(&mut self, witness: Witness) -> Option<Testimony> {
+        let Witness { seen, written, .. } = witness;
+        let own = self.check.repeat(written).await?;
+        if own == seen.digest {
+            let is_confirmed = seen.confirms(Seen { digest: own, ..self.found });
+            return Some(if is_confirmed { Testimony::Agrees } else { Testimony::Missing });
         }
 
-        sleep_until(opened + RACE).await;
-        let Context { engine, audit, .. } = &*self.context;
-        if !engine.has_marker(&self.marker).await {
-            return;
-        }
-
-        let (finding, has_one_sender) = audit.verifier.page(&self.key, |page| {
-            let finding = if finding == Finding::Clock && page.was_outdated { Finding::Outdated } else { finding };
-            page.disputed = Some(self.fence);
-            page.has_clock = finding == Finding::Clock;
-            page.was_outdated |= finding == Finding::Outdated;
-            (finding, page.has_one_sender(self.found.sender))
-        });
-        self.route.report(finding, &self.difference);
-
-        let is_left_over =
-            has_one_sender && engine.get_untouched(&self.key).await.is_some_and(|now| now.fence == self.fence);
-        if (self.removes || is_left_over) && finding == Finding::Outdated && !self.route.is_personal() {
-            engine.invalidate_within_budget(&self.key).await;
-        }
+        let is_reproduced = witness.repeat().await? == seen.digest
+            && (own == self.found.digest || self.check.repeat(written).await? == own);
+        is_reproduced.then_some(Testimony::Personal)
     }
 
     /// Repeats the request until two results in a row are equal. Returns `None` if the handler fails, or is needed for clients.
-    async fn diagnose(&mut self) -> Option<Finding> {
-        if self.route.is_personal() {
-            return Some(Finding::Personal);
-        }
-        let dispute = self.dispute.as_ref()?;
+    async fn look_for_clock(&mut self) -> Option<Finding> {
+        let Check { context, key, request, .. } = &mut self.check;
+        let verifier = &context.audit.verifier;
 
         let mut last = self.found.digest;
-        for _ in 0..REPETITIONS {
-            // In advance, so that a job that changes many pages does not start more inquiries than the share can pay for.
-            self.context.audit.verifier.charge();
-            sleep(PAUSE).await;
-            let Some(request) = self.request.next(dispute).await else { return Some(Finding::Outdated) };
+        let mut last_ended = self.opened;
+        for repetition in 0..REPETITIONS {
+            if repetition > 0 {
+                verifier.charge();
+            }
+            sleep_until(last_ended + PAUSE).await;
+            let Some(request) = request.next(verifier, key).await else { return Some(Finding::Outdated) };
 
-            let is_contradicted = dispute.is_contradicted();
-            let digest = repeat(&self.context, &self.key, request).await?;
+            let response = execute(context, key, request, None).await?;
+            let digest = comparable(&context.config, &response).digest();
             if digest == last {
-                // Another request had a different result between two equal results of this one.
-                let is_personal = is_contradicted && digest == self.found.digest;
-                return Some(if is_personal { Finding::Personal } else { Finding::Outdated });
+                return Some(Finding::Outdated);
             }
             last = digest;
+            last_ended = Instant::now();
         }
         Some(Finding::Clock)
     }
+
+    /// Reports the finding unless a write explains it, and invalidates the key if its data has changed.
+    async fn conclude(self, finding: Finding, testimony: Testimony) {
+        let Check { context, key, route, .. } = &self.check;
+        let Context { config, engine, audit, .. } = &**context;
+        let Some(marker) = &self.marker else { return };
+        if !engine.has_marker(marker).await {
+            return;
+        }
+
+        let is_contested = self.dispute.is_contested();
+        let (finding, has_changed) = audit.verifier.page(key, |page| {
+            let finding = match finding {
+                Finding::Outdated if is_contested => Finding::Personal,
+                Finding::Clock if page.was_outdated => Finding::Outdated,
+                finding => finding,
+            };
+            let has_changed = finding == Finding::Outdated && self.has_changed_for_all(testimony, page);
+            page.disputed = Some(self.record.fence);
+            page.last_difference = Some(self.found);
+            page.has_clock = finding == Finding::Clock;
+            page.was_outdated |= finding == Finding::Outdated;
+            (finding, has_changed)
+        });
+        route.report(finding, &self.difference);
+
+        if has_changed
+            && !route.is_personal()
+            && let Some(stored) = engine.get_fresh(key).await
+            && config.comparable_copy(&stored.value).digest() == self.record.digest
+        {
+            // For the refill.
+            audit.verifier.charge();
+            engine.invalidate_within_budget(key).await;
+        }
+    }
+
+    /// Returns whether any request may refill the key.
+    ///
+    /// For example, a guest's page is cached, and Ada is the only visitor for a while. Her personal page looks like changed data,
+    /// and after an invalidation her next request would publish it.
+    fn has_changed_for_all(&self, testimony: Testimony, page: &Page) -> bool {
+        match testimony {
+            _ if self.record.is_refusal => false,
+            Testimony::Personal | Testimony::Unclear => false,
+            Testimony::Agrees => true,
+            Testimony::Missing if page.last_difference.is_some_and(|last| last.confirms(self.found)) => true,
+            Testimony::Missing => match page.right_for.filter(|seen| seen.digest == self.record.digest) {
+                Some(seen) => seen.sender == self.found.sender,
+                None => !matches!(self.found.sender, Sender::User(_)),
+            },
+        }
+    }
 }
 
-/// Returns the digest of another response. It needs no lease, because it is never stored.
-async fn repeat(context: &Arc<Context>, key: &Key, request: Box<InnerRequest>) -> Option<u64> {
-    let call = context.config.call(Instant::now());
-    let context = Arc::clone(context);
-    let key = key.clone();
-    let work = async move {
-        let (_, response) = execute(&context, &key, request, Start::without_flight()).await;
-        Some(context.config.comparable_copy(&response?).digest())
-    };
-    with_spare_permit(&call, Box::pin(work)).await?
+/// Returns the key of a new marker, unless a write has touched the record.
+async fn leave_marker(context: &Context, key: &Key, stored: &StoredValue<StoredResponse>) -> Option<Key> {
+    if !stored.is_untouched() {
+        return None;
+    }
+
+    // The record shows the writes before the marker, and the marker shows all later ones.
+    let marker = key.variant(b"\0verify").variant(rand::random::<u64>().to_be_bytes());
+    context.engine.leave_marker(&marker, MARKER_TTL, stored.tags.clone()).await;
+    let now = context.engine.get_fresh(key).await?;
+    (now.fence == stored.fence && now.is_untouched()).then_some(marker)
 }

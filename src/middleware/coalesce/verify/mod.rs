@@ -1,6 +1,6 @@
-//! `verify`: runs the handler for a request that has hit, as an early refresh, and compares the two responses.
+//! `verify`: runs the handler for a request that has hit, and compares the two responses.
 //!
-//! `docs/internals/audit.md` explains the design.
+//! A check runs outside any flight, so its result can be neither stored nor joined. `docs/internals/audit.md` explains the design.
 
 mod execution;
 mod inquiry;
@@ -10,22 +10,25 @@ use std::{sync::Arc, time::Duration};
 use tokio::{runtime::Handle as Runtime, sync::oneshot, time::Instant};
 
 use self::{
-    execution::execute,
-    inquiry::{Inquiry, PAUSE, Repeatable},
+    execution::{Repeatable, comparable, execute, is_refusal},
+    inquiry::{Inquiry, PAUSE},
 };
 use crate::{
-    group::{Start, StoredValue, Work, WorkResult},
+    group::{RecentWrite, StoredValue},
     key::Key,
     middleware::{
-        audit::verifier::{Chosen, Seen, Sender},
+        audit::verifier::{Chosen, Seen, Sender, Turn, Witness},
         context::Context,
         inner::InnerRequest,
         outcome::Outcome,
         request::route_name::route_name,
         response::stored::StoredResponse,
     },
-    monitor::{Difference, VerifiedRoute},
+    monitor::VerifiedRoute,
 };
+
+/// The shortest time between two removals of an outage copy. Without it, each check of a page with a nonce would cause a miss.
+const REMOVAL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The check of one hit.
 struct Check {
@@ -33,6 +36,7 @@ struct Check {
     key: Key,
     route: VerifiedRoute,
     sender: Sender,
+    request: Repeatable,
 }
 
 /// Checks the response under `key` in the background, if a chosen request has received it as a fresh hit.
@@ -56,14 +60,12 @@ pub(super) fn verify(context: &Arc<Context>, key: Key, request: Box<InnerRequest
     let sender = Sender::of(&request.head.headers, &config.identity);
     let Some(turn) = verifier.start(&key, chosen, sender) else { return };
 
-    let check = Check { context: Arc::clone(context), key, route, sender };
-    let task = async move {
-        let inquiry = check.run(request, is_outage).await;
-        drop(turn);
-        if let Some(inquiry) = inquiry {
+    let check = Check { context: Arc::clone(context), key, route, sender, request: Repeatable::of(&request) };
+    let task = Box::pin(async move {
+        if let Some(inquiry) = check.run(request, turn, is_outage).await {
             inquiry.run().await;
         }
-    };
+    });
     match &config.scope {
         Some(scope) => runtime.spawn(scope.run(task)),
         None => runtime.spawn(task),
@@ -71,86 +73,92 @@ pub(super) fn verify(context: &Arc<Context>, key: Key, request: Box<InnerRequest
 }
 
 impl Check {
-    /// Refreshes the response, and returns the inquiry into a difference.
-    async fn run(self, request: Box<InnerRequest>, is_outage: bool) -> Option<Inquiry> {
+    /// Compares the handler's response with the stored one, and returns the inquiry into a difference.
+    async fn run(mut self, request: Box<InnerRequest>, mut turn: Turn, is_outage: bool) -> Option<Inquiry> {
         let context = Arc::clone(&self.context);
-        let Context { config, engine, .. } = &*context;
-        let key = self.key.clone();
+        let Context { config, engine, audit, .. } = &*context;
+        let stored = if is_outage { engine.outage_copy(&self.key) } else { engine.get_fresh(&self.key).await };
+        let stored = stored.filter(|stored| stored.value.serves(context.depth(), &request.head.headers))?;
+        let age = stored.stored_at.elapsed();
 
-        let (opened, inquiry) = oneshot::channel();
-        let mut work: Work<StoredResponse> = Box::new(move |start| Box::pin(self.lead(request, start, opened)));
-        if let Some(scope) = &config.scope {
-            work = scope.around(work);
-        }
+        // A miss could read from the primary now, and the check must not compare that with a lagging standby.
+        let may_lag = is_outage || stored.tags.is_provisional();
+        let written = RecentWrite::assumed(config.limits.options.settle).filter(|_| may_lag);
+        audit.verifier.charge();
+        let response = execute(&context, &self.key, request, written).await?;
 
-        let call = config.call(Instant::now());
+        let found = Seen { sender: self.sender, digest: comparable(config, &response).digest() };
+        let is_equal = found.digest == comparable(config, &stored.value).digest();
         if is_outage {
-            engine.refresh_outage_copy(&key, work, &call);
-        } else {
-            // The usual early refresh has one attempt, which must not find the lease taken by a check that then stores nothing.
-            let stored = engine.get_untouched(&key).await.filter(|stored| !stored.expires_soon)?;
-            engine.refresh_now(&key, stored.fence, work, &call);
+            // The writes of other replicas are expected to be missing, so there is nothing to report.
+            if !is_equal && !is_refusal(&response) && !is_refusal(&stored.value) {
+                self.remove_outage_copy();
+            }
+            return None;
         }
-        inquiry.await.ok()
+
+        self.route.count_check();
+        if is_equal {
+            self.note_match(&stored, age);
+        }
+        if let Some(inquiry) = turn.summons.take() {
+            self.testify(inquiry, found, written).await;
+        }
+        if is_equal || !turn.is_within_share {
+            return None;
+        }
+        Inquiry::open(self, &stored, age, &response, found).await
     }
 
-    /// The work of the refresh.
-    async fn lead(
-        self,
-        request: Box<InnerRequest>,
-        mut start: Start<StoredResponse>,
-        opened: oneshot::Sender<Inquiry>,
-    ) -> WorkResult<StoredResponse> {
-        let Self { context, key, route, sender } = &self;
-        let verifier = &context.audit.verifier;
-        let is_due = |stored: &StoredValue<StoredResponse>| {
-            stored.value.serves(context.depth(), &request.head.headers)
-                && (stored.is_outage_copy || stored.is_untouched())
-        };
-        let Some(stored) = start.previous.take().filter(is_due) else { return WorkResult::Declined };
-
-        let age = stored.stored_at.elapsed();
-        let repeatable = Repeatable::of(&request);
-        verifier.charge();
-        let (result, Some(response)) = execute(context, key, request, start).await else {
-            return WorkResult::Declined;
-        };
-
-        let old = context.config.comparable_copy(&stored.value);
-        let new = context.config.comparable_copy(&response);
-        let found = Seen { sender: *sender, digest: new.digest() };
-        let is_equal = found.digest == old.digest();
-        let is_admitted = verifier.admit(key, found, old.digest());
-        let is_storable = matches!(result, WorkResult::Value { .. });
-
-        if stored.is_outage_copy {
-            // The writes of other replicas are expected to be missing.
-            if is_admitted && !is_equal && !is_storable {
-                return WorkResult::Uncacheable { ttl: Duration::ZERO, evicts: true };
+    fn remove_outage_copy(&self) {
+        let Context { engine, audit, .. } = &*self.context;
+        // The copies of all variants end together.
+        let is_due = audit.verifier.page(self.key.primary(), |page| {
+            let is_due = page.copy_removed.is_none_or(|at| at.elapsed() >= REMOVAL_INTERVAL);
+            if is_due {
+                page.copy_removed = Some(Instant::now());
             }
-        } else if is_equal {
-            route.count_check();
-            self.note_match(&stored, age);
-        } else {
-            route.count_check();
-            let parts = new.parts().differences(&old.parts()).join(", ");
-            let inquiry =
-                Inquiry::open(context, key, &stored, found, route, Difference { age, parts }, repeatable).await;
-            if let Some(inquiry) = inquiry {
-                drop(opened.send(inquiry.removing(is_admitted && !is_storable)));
-            }
+            is_due
+        });
+        if is_due {
+            audit.verifier.charge();
+            engine.end_outage_copies(&self.key);
         }
-
-        if is_admitted && is_storable && !route.is_personal() { result } else { WorkResult::Declined }
     }
 
     fn note_match(&self, stored: &StoredValue<StoredResponse>, age: Duration) {
+        let Context { config, audit, .. } = &*self.context;
         if age > PAUSE {
             self.route.note_steady();
         }
+
+        let own = Seen { sender: self.sender, digest: config.comparable_copy(&stored.value).digest() };
+        let disputed = audit.verifier.page(&self.key, |page| {
+            page.right_for = Some(own);
+            page.disputed.take()
+        });
         // The record was wrong for an earlier request and is right for this one, so changed data was not the cause.
-        if self.context.audit.verifier.page(&self.key, |page| page.disputed.take()) == Some(stored.fence) {
+        audit.verifier.contest(&self.key, stored.fence);
+        if disputed == Some(stored.fence) {
             self.route.note_personal();
         }
+    }
+
+    /// Tells an inquiry the result, and repeats the request if it asks for that. Only this task has the request's `scope`.
+    async fn testify(&mut self, inquiry: oneshot::Sender<Witness>, seen: Seen, written: Option<RecentWrite>) {
+        let (again, asked) = oneshot::channel();
+        drop(inquiry.send(Witness { seen, written, again }));
+        if let Ok(answer) = asked.await {
+            let _ = answer.send(self.repeat(written).await);
+        }
+    }
+
+    /// Runs the request again, and returns the digest of its response.
+    async fn repeat(&mut self, written: Option<RecentWrite>) -> Option<u64> {
+        let verifier = &self.context.audit.verifier;
+        let request = self.request.next(verifier, &self.key).await?;
+        verifier.charge();
+        let response = execute(&self.context, &self.key, request, written).await?;
+        Some(comparable(&self.context.config, &response).digest())
     }
 }

@@ -41,7 +41,7 @@ excuses! {
     Overload: "The rate of successful responses can be 10 % below the database's capacity, or arbitrarily low while `2n` queries run without permits. Another `n` responses are lost when clients first give up, and whenever a replica takes over from a killed one. During sustained overload or a hung execution, or once a queue has grown for 3 s, misses can wait as long as the database is busy, and 10 % of their clients can be lost. So can clients with a 30 s timeout whom later arrivals overtake.",
     CloseCall: "A client can be lost if its request takes 80 % of its timeout even without the layer. If the layer delayed them, such losses are limited to four clients plus 10 % of all clients.",
     EarlyRefresh: "A response can be refreshed after half its lifetime.",
-    Check: "`verify` reruns the handler for at most twice the configured fraction of hits, plus five hits per replica. It need not replace a cached result that differs. It can report a missing invalidation if the invalidation was lost or delayed by 5 s.",
+    Check: "`verify` reruns the handler for at most twice the configured fraction of hits, plus eleven executions per replica. That includes the refill of a key that it has found outdated. The result of a check is never shared. It can report a missing invalidation if the invalidation was lost or delayed by 5 s.",
     NoRoom: "With stream budgets of a few megabytes, downloads run once per request, slow clients delay others, and `Overload::Refuse` can refuse concurrent misses.",
 }
 

@@ -68,6 +68,17 @@ pub fn check(evidence: &Evidence<'_>, findings: &[&Line]) -> Vec<Violation> {
     violations
 }
 
+/// Returns whether an inquiry can have found the page outdated in this time, and so have invalidated it.
+pub(super) fn may_invalidate(evidence: &Evidence<'_>, page: Page, between: Range<Ms>) -> bool {
+    let mut inquiries = differences(evidence).filter(|it| it.check.page == page && it.is_repeated());
+    !evidence.scenario.has(VaryingBodies)
+        && inquiries.any(|it| {
+            let earliest = it.check.ended_at() + RACE;
+            let latest = it.executions().map(Execution::ended_at).fold(earliest, Ms::max) + NOTICE;
+            overlap(&(earliest..latest), &between) && (it.is_unannounced() || it.is_delayed_until(earliest))
+        })
+}
+
 fn names(line: &Line, page: Page) -> bool {
     line.text.contains(&format!("route {:?}", page.route()))
 }

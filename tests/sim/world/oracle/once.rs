@@ -5,7 +5,8 @@ use std::{ops::RangeInclusive, ptr};
 use tower_singleflight::Outcome;
 
 use super::{
-    BUDGET, CATCH_UP, Evidence, Excuse, Excuse::*, GATHER, LEASE, NOTICE, QUEUED, Symptom, Violation, overlap,
+    BUDGET, CATCH_UP, Evidence, Excuse, Excuse::*, GATHER, LEASE, NOTICE, QUEUED, Symptom, Violation,
+    findings::may_invalidate, overlap,
 };
 use crate::{
     clock::{Ms, Time},
@@ -27,8 +28,8 @@ const RETRIES: usize = 3;
 /// A wait of less than this is no reason to stop following another replica.
 const BRIEF: Ms = 250;
 
-/// The executions for one difference: its check, that of another request, and three repetitions.
-const INQUIRY: u64 = 5;
+/// The executions for one difference: its check, three witnesses, six repetitions, and the refill.
+const INQUIRY: u64 = 11;
 
 pub fn check(evidence: &Evidence<'_>) -> Vec<Violation> {
     let mut violations = Vec::new();
@@ -55,7 +56,11 @@ pub fn check(evidence: &Evidence<'_>) -> Vec<Violation> {
             });
 
             let first = unexcused(evidence, &shared, second);
-            if evidence.excuses.grant(Check, first.is_some() && evidence.checked(second).is_some()) {
+            let is_caused_by_verify = first.is_some_and(|first| {
+                evidence.checked(second).is_some()
+                    || may_invalidate(evidence, page, began(evidence, first)..second.start)
+            });
+            if evidence.excuses.grant(Check, is_caused_by_verify) {
                 checks += 1;
             } else if let Some(first) = first {
                 let text = format!("{page} ran at {}, and again at {}", Time(first.start), Time(second.start));
@@ -85,11 +90,10 @@ fn too_many_checks(evidence: &Evidence<'_>, checks: u64) -> Option<Violation> {
     })
 }
 
-/// Returns whether a check has differed from the cached response, and no client has received its result, which might be personal.
+/// Returns whether an execution can be a check, whose result no client receives.
 fn is_withheld(evidence: &Evidence<'_>, execution: &Execution) -> bool {
     let mut sources = evidence.requests(execution.page).iter().filter_map(|request| evidence.source(request));
-    evidence.checked(execution).is_some_and(|cached| cached.content != execution.content)
-        && !sources.any(|source| ptr::eq(source, execution))
+    evidence.checked(execution).is_some() && !sources.any(|source| ptr::eq(source, execution))
 }
 
 /// Returns when an execution has had a result to share: the head of a stream, or else a whole body.
