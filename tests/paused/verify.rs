@@ -66,6 +66,7 @@ async fn show(State(data): State<Arc<Data>>, Path(page): Path<String>, request: 
         }
         ("inbox", _) => format!("{:?} {version}", request.headers().get("cookie")),
         ("rows", _) => CLIENT.try_with(|client| format!("rows of {client}")).unwrap_or("all rows".into()),
+        ("club", _) => request.headers().get("cookie").map_or("guests", |_| "members").to_owned(),
         ("switch", _) => (version % 2).to_string(),
         ("401" | "403", _) if !request.headers().contains_key("cookie") => {
             return (page.parse::<StatusCode>().unwrap(), execution.to_string()).into_response();
@@ -376,6 +377,18 @@ async fn quiet_page_of_signed_in_users_is_refilled() {
         site.run_job();
         assert_eq!(site.get(1, "/pages/offers", None).await, "s3cret 2");
     }
+}
+
+/// Fails if the page for members passes for changed data, and is refilled for guests, because all witnesses are members.
+#[tokio::test(start_paused = true)]
+async fn entry_that_is_still_right_for_a_guest_is_kept() {
+    let site = Site::new(|layer| layer.verify(1.0)).await;
+    for step in 0..14 {
+        let member = (step % 7 > 0).then(|| ("cookie", format!("id={step}")));
+        assert_eq!(site.get(0, "/pages/club", member).await, "guests");
+        sleep(500 * MS).await;
+    }
+    site.assert_found("may be personal");
 }
 
 /// Fails if the log blames a job or a nonce, or if a stranger removes the entry or its outage copy.

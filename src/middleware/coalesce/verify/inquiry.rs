@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
 use super::{
-    Check,
+    check::{Check, PAUSE},
     execution::{comparable, execute, is_refusal},
 };
 use crate::{
@@ -19,9 +19,6 @@ use crate::{
     },
     monitor::{Difference, Finding},
 };
-
-/// The time before a request is repeated, in which a clock that shows seconds has moved on.
-pub(super) const PAUSE: Duration = Duration::from_millis(1100);
 
 /// The number of repetitions that must all differ for a clock. Busy data changes within one pause too often.
 const REPETITIONS: usize = 3;
