@@ -1,39 +1,31 @@
-//! `verify`: runs the handler for a request that has hit, as an early refresh, and compares the two responses.
+//! `verify`: runs the handler for a request that has hit, and compares the two responses.
 //!
-//! `docs/internals/audit.md` explains the design.
+//! A check runs outside any flight, so its result can be neither stored nor joined. `docs/internals/audit.md` explains the design.
 
+mod check;
 mod execution;
 mod inquiry;
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
-use tokio::{runtime::Handle as Runtime, sync::oneshot, time::Instant};
+use tokio::runtime::Handle as Runtime;
 
 use self::{
-    execution::execute,
-    inquiry::{Inquiry, PAUSE, Repeatable},
+    check::Check,
+    execution::{Repeatable, comparable, execute, is_refusal},
+    inquiry::Inquiry,
 };
 use crate::{
-    group::{Start, StoredValue, Work, WorkResult},
+    group::RecentWrite,
     key::Key,
     middleware::{
-        audit::verifier::{Chosen, Seen, Sender},
+        audit::verifier::{Chosen, Seen, Sender, Turn},
         context::Context,
         inner::InnerRequest,
         outcome::Outcome,
         request::route_name::route_name,
-        response::stored::StoredResponse,
     },
-    monitor::{Difference, VerifiedRoute},
 };
-
-/// The check of one hit.
-struct Check {
-    context: Arc<Context>,
-    key: Key,
-    route: VerifiedRoute,
-    sender: Sender,
-}
 
 /// Checks the response under `key` in the background, if a chosen request has received it as a fresh hit.
 pub(super) fn verify(context: &Arc<Context>, key: Key, request: Box<InnerRequest>, chosen: Chosen, outcome: Outcome) {
@@ -56,101 +48,51 @@ pub(super) fn verify(context: &Arc<Context>, key: Key, request: Box<InnerRequest
     let sender = Sender::of(&request.head.headers, &config.identity);
     let Some(turn) = verifier.start(&key, chosen, sender) else { return };
 
-    let check = Check { context: Arc::clone(context), key, route, sender };
-    let task = async move {
-        let inquiry = check.run(request, is_outage).await;
-        drop(turn);
-        if let Some(inquiry) = inquiry {
+    let check = Check { context: Arc::clone(context), key, route, sender, request: Repeatable::of(&request) };
+    let task = Box::pin(async move {
+        if let Some(inquiry) = compare(check, request, turn, is_outage).await {
             inquiry.run().await;
         }
-    };
+    });
     match &config.scope {
         Some(scope) => runtime.spawn(scope.run(task)),
         None => runtime.spawn(task),
     };
 }
 
-impl Check {
-    /// Refreshes the response, and returns the inquiry into a difference.
-    async fn run(self, request: Box<InnerRequest>, is_outage: bool) -> Option<Inquiry> {
-        let context = Arc::clone(&self.context);
-        let Context { config, engine, .. } = &*context;
-        let key = self.key.clone();
+/// Compares the handler's response with the stored one, and returns the inquiry into a difference.
+async fn compare(mut check: Check, request: Box<InnerRequest>, mut turn: Turn, is_outage: bool) -> Option<Inquiry> {
+    let context = Arc::clone(&check.context);
+    let Context { config, engine, audit, .. } = &*context;
+    let stored = if is_outage { engine.outage_copy(&check.key) } else { engine.get_fresh(&check.key).await };
+    let stored = stored.filter(|stored| stored.value.serves(context.access(&check.key), &request.head.headers))?;
+    let age = stored.stored_at.elapsed();
 
-        let (opened, inquiry) = oneshot::channel();
-        let mut work: Work<StoredResponse> = Box::new(move |start| Box::pin(self.lead(request, start, opened)));
-        if let Some(scope) = &config.scope {
-            work = scope.around(work);
-        }
+    // A miss could read from the primary now, and the check must not compare that with a lagging standby.
+    let may_lag = is_outage || stored.tags.is_provisional();
+    let written = RecentWrite::assumed(config.limits.options.settle).filter(|_| may_lag);
+    audit.verifier.charge();
+    let response = execute(&context, &check.key, request, written).await?;
 
-        let call = config.call(Instant::now());
-        if is_outage {
-            engine.refresh_outage_copy(&key, work, &call);
-        } else {
-            // The usual early refresh has one attempt, which must not find the lease taken by a check that then stores nothing.
-            let stored = engine.get_untouched(&key).await.filter(|stored| !stored.expires_soon)?;
-            engine.refresh_now(&key, stored.fence, work, &call);
+    let found = Seen { sender: check.sender, digest: comparable(config, &response).digest() };
+    let is_equal = found.digest == comparable(config, &stored.value).digest();
+    if is_outage {
+        // The writes of other replicas are expected to be missing, so there is nothing to report.
+        if !is_equal && !is_refusal(&response) && !is_refusal(&stored.value) {
+            check.remove_outage_copy();
         }
-        inquiry.await.ok()
+        return None;
     }
 
-    /// The work of the refresh.
-    async fn lead(
-        self,
-        request: Box<InnerRequest>,
-        mut start: Start<StoredResponse>,
-        opened: oneshot::Sender<Inquiry>,
-    ) -> WorkResult<StoredResponse> {
-        let Self { context, key, route, sender } = &self;
-        let verifier = &context.audit.verifier;
-        let is_due = |stored: &StoredValue<StoredResponse>| {
-            stored.value.serves(context.access(key), &request.head.headers)
-                && (stored.is_outage_copy || stored.is_untouched())
-        };
-        let Some(stored) = start.previous.take().filter(is_due) else { return WorkResult::Declined };
-
-        let age = stored.stored_at.elapsed();
-        let repeatable = Repeatable::of(&request);
-        verifier.charge();
-        let (result, Some(response)) = execute(context, key, request, start).await else {
-            return WorkResult::Declined;
-        };
-
-        let old = context.config.comparable_copy(&stored.value);
-        let new = context.config.comparable_copy(&response);
-        let found = Seen { sender: *sender, digest: new.digest() };
-        let is_equal = found.digest == old.digest();
-        let is_admitted = verifier.admit(key, found, old.digest());
-        let is_storable = matches!(result, WorkResult::Value { .. });
-
-        if stored.is_outage_copy {
-            // The writes of other replicas are expected to be missing.
-            if is_admitted && !is_equal && !is_storable {
-                return WorkResult::Uncacheable { ttl: Duration::ZERO, evicts: true };
-            }
-        } else if is_equal {
-            route.count_check();
-            self.note_match(&stored, age);
-        } else {
-            route.count_check();
-            let parts = new.parts().differences(&old.parts()).join(", ");
-            let inquiry =
-                Inquiry::open(context, key, &stored, found, route, Difference { age, parts }, repeatable).await;
-            if let Some(inquiry) = inquiry {
-                drop(opened.send(inquiry.removing(is_admitted && !is_storable)));
-            }
-        }
-
-        if is_admitted && is_storable && !route.is_personal() { result } else { WorkResult::Declined }
+    check.route.count_check();
+    if is_equal {
+        check.note_match(&stored, age);
     }
-
-    fn note_match(&self, stored: &StoredValue<StoredResponse>, age: Duration) {
-        if age > PAUSE {
-            self.route.note_steady();
-        }
-        // The record was wrong for an earlier request and is right for this one, so changed data was not the cause.
-        if self.context.audit.verifier.page(&self.key, |page| page.disputed.take()) == Some(stored.fence) {
-            self.route.note_personal();
-        }
+    if let Some(inquiry) = turn.summons.take() {
+        check.testify(inquiry, found, written).await;
     }
+    if is_equal || !turn.is_within_share {
+        return None;
+    }
+    Inquiry::open(check, &stored, age, &response, found).await
 }
