@@ -14,7 +14,7 @@ use http::{
 use super::{
     cache_control::{RequestDirectives, ResponseDirectives, Scope},
     directives::delta_seconds,
-    headers::must_not_copy,
+    headers::{is_token, must_not_copy},
     status::is_understood,
     validators::{date_header, has_validator},
 };
@@ -233,7 +233,9 @@ impl Freshness {
         let mut shared = HeaderMap::with_capacity(headers.keys_len());
         // Removing headers from a clone would change the order of the others.
         for (name, line) in headers {
-            if *name != AGE && !self.excluded_headers.contains(name) && !must_not_copy(name, headers) {
+            // A token in the head prevents sharing, but trailers arrive after that decision.
+            let is_own = must_not_copy(name, headers) || is_token(name);
+            if *name != AGE && !self.excluded_headers.contains(name) && !is_own {
                 shared.append(name, line.clone());
             }
         }

@@ -6,7 +6,7 @@
 
 use http::{
     HeaderMap, HeaderName, HeaderValue,
-    header::{AsHeaderName, CONNECTION, CONTENT_LENGTH, TRANSFER_ENCODING},
+    header::{AsHeaderName, CONNECTION, CONTENT_LENGTH, PROXY_AUTHORIZATION, TRANSFER_ENCODING},
 };
 
 /// Returns whether a list contains `name`, with or without an argument or parameters.
@@ -93,6 +93,54 @@ fn describes_content(name: &str) -> bool {
 /// RFC 9111 allows to store these headers, but they identify a request or a client.
 fn is_of_exchange(name: &HeaderName) -> bool {
     matches!(name.as_str(), "authentication-info" | "set-cookie") || describes_request(name.as_str())
+}
+
+/// Returns whether a header or trailer of a response gives one client its session, cart or CSRF token.
+///
+/// Only known names count, because other tokens, such as that of the next page, may be for everyone.
+pub(crate) fn is_token(name: &HeaderName) -> bool {
+    const TOKENS: [&str; 20] = [
+        "access",
+        "antiforgery",
+        "auth",
+        "authentication",
+        "authorization",
+        "cart",
+        "csrf",
+        "guest",
+        "jwt",
+        "refresh",
+        "requestverification",
+        "security",
+        "session",
+        "spreeorder",
+        "swcontext",
+        "xcustomer",
+        "xid",
+        "xsrf",
+        "xsubject",
+        "xuser",
+    ];
+
+    // gRPC appends `-bin` to the names of binary metadata.
+    let text = name.as_str();
+    let text = text.strip_suffix("-bin").unwrap_or(text).as_bytes();
+    // Each hit from Redis asks this for each of its headers, and the last letters rule out nearly all of them.
+    let (text, endings): (_, &[&str]) = match text {
+        [kind @ .., b't', b'o', b'k', b'e', b'n'] => (kind, &TOKENS),
+        [.., b'i', b'o', b'n'] => (text, &["authorization", "woocommercesession", "xsession"]),
+        [.., b'i', b'd'] => (text, &["sessionid"]),
+        [.., b'e', b'y'] => (text, &["cartkey", "sessionkey"]),
+        [.., b'r', b'f'] => (text, &["csrf", "xsrf"]),
+        [.., b'w', b't'] => (text, &["jwt"]),
+        [.., b'c', b'e'] => (text, &["storeapinonce", "wpnonce"]),
+        _ => return false,
+    };
+
+    // Frameworks disagree about separators: `X-CSRF-Token`, `X-CSRFToken`, `x_csrf_token`.
+    let letters = || text.iter().copied().rev().filter(u8::is_ascii_alphanumeric);
+    // No copy contains `Proxy-Authorization`.
+    *name != PROXY_AUTHORIZATION && endings.iter().any(|ending| letters().take(ending.len()).eq(ending.bytes().rev()))
 }
 
 /// Returns whether a header is a request id, a trace context, or the state of a client's rate limit. Vendors add their own

@@ -2,12 +2,12 @@
 
 use http::{
     HeaderMap, HeaderName, StatusCode,
-    header::{CACHE_CONTROL, CONTENT_TYPE, PROXY_AUTHORIZATION, SET_COOKIE, TRANSFER_ENCODING, VARY},
+    header::{CACHE_CONTROL, CONTENT_TYPE, SET_COOKIE, TRANSFER_ENCODING, VARY},
 };
 
 use super::{
     cache_control::{ResponseDirectives, Scope},
-    headers::element_names,
+    headers::{element_names, is_token},
     status::{is_for_one_client, is_understood},
     vary::Vary,
 };
@@ -112,14 +112,6 @@ fn sets_cookie(headers: &HeaderMap, directives: &ResponseDirectives) -> bool {
 /// Services without cookies give a new client its session, cart or CSRF token in a header.
 fn gives_token(headers: &HeaderMap) -> bool {
     headers.keys().any(is_token)
-}
-
-fn is_token(name: &HeaderName) -> bool {
-    // Other tokens, such as that of the next page, may be for everyone.
-    let endings =
-        ["access-token", "auth-token", "authorization", "cart-token", "csrf-token", "session-id", "session-token"];
-    // No copy contains `Proxy-Authorization`.
-    *name != PROXY_AUTHORIZATION && endings.iter().any(|ending| name.as_str().ends_with(ending))
 }
 
 /// "A stored response with a Vary header field value containing a member "*" always fails to match" (RFC 9111 §4.1).

@@ -23,7 +23,7 @@ use crate::{
     semantics::{
         date,
         freshness::Freshness,
-        headers::{describes_request, single_line},
+        headers::{describes_request, is_token, single_line},
         revalidation::{is_confirmed, updated_headers},
         validators::EntityTag,
     },
@@ -153,7 +153,10 @@ impl Revalidation {
 
 /// Adds the headers of a 304 that are only for the client whose request it answers.
 pub(super) fn with_own_headers(mut response: Reply, head: &Parts) -> Reply {
-    let own = head.headers.iter().filter(|(name, _)| *name == SET_COOKIE || describes_request(name.as_str()));
+    let own = head
+        .headers
+        .iter()
+        .filter(|(name, _)| *name == SET_COOKIE || is_token(name) || describes_request(name.as_str()));
     response.headers_mut().extend(own.map(|(name, line)| (name.clone(), line.clone())));
     response
 }

@@ -28,7 +28,7 @@ use crate::{
     semantics::{
         cache_control::ResponseDirectives,
         freshness::Freshness,
-        headers::describes_request,
+        headers::{describes_request, is_token},
         partial::ContentRange,
         shareable::{is_shareable_stream, must_not_share},
         validators::has_validator,
@@ -335,7 +335,11 @@ impl ResponseCodec {
             has_validator: has_validator(&headers),
             excluded_headers: Vec::new(),
         };
-        let trailers = head.trailers.map(header_map).transpose()?;
+        let mut trailers = head.trailers.map(header_map).transpose()?;
+        // Releases up to 017574d6 store the tokens in trailers.
+        if let Some(trailers) = trailers.as_mut().filter(|trailers| trailers.keys().any(is_token)) {
+            *trailers = freshness.shared_headers(trailers);
+        }
         Ok(StoredResponse {
             head: Arc::new(Head {
                 status,

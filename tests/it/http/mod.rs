@@ -43,6 +43,7 @@ pub(crate) mod support;
 mod tag_mistakes;
 mod tags;
 mod task_locals;
+mod tokens;
 mod tower;
 mod two_layers;
 mod unshared;

@@ -47,6 +47,7 @@ fn stored(
 
 fn any_lines() -> impl Strategy<Value = OwnedLines> {
     let name = prop_oneof!["[a-c]", "[a-z][a-z0-9-]{0,12}"];
+    let name = name.prop_filter("tokens are withheld", |name| !is_token(&name.parse().unwrap()));
     let byte = prop_oneof![Just(b'\t'), 32..127_u8, 128..=255_u8];
     vec((name, vec(byte, 0..16)), 0..8)
 }
@@ -219,6 +220,18 @@ fn cookie_in_the_trailers_is_removed() {
     let (head, ()) = Response::new(()).into_parts();
     let stored = StoredResponse::new(&head, Freshness::default(), &[], None, Bytes::new(), Some(trailers));
     assert!(stored.head.trailers.as_ref().unwrap().is_empty());
+}
+
+/// Fails if a token is served because the release that stored it did not know its name, or did not look at trailers.
+#[test]
+fn token_in_an_old_record_is_withheld() {
+    let token = vec![("sw-context-token".into(), b"cart".to_vec())];
+    let in_head = ResponseCodec.encode(&stored(200, 0, &token, None, b"")).unwrap();
+    assert!(ResponseCodec.decode(in_head.clone()).is_err());
+    assert!(ResponseCodec::decode_head(in_head, true).is_err());
+
+    let in_trailers = ResponseCodec.encode(&stored(200, 0, &vec![], Some(&token), b"")).unwrap();
+    assert!(ResponseCodec.decode(in_trailers).unwrap().trailers().unwrap().is_empty());
 }
 
 #[test]
