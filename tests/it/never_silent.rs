@@ -79,6 +79,16 @@ async fn only_the_cause_is_named() {
     log.assert(&[&["WARN", "and no partition"]]);
 }
 
+/// Fails if following the log would let a cache hit skip a permission check.
+#[tokio::test(start_paused = true)]
+async fn advice_about_a_credential_names_its_condition() {
+    let log = Log::install();
+    for name in ["authorization", "cookie", "x-api-key"] {
+        send(&cached(layer()), get_with(URI, name, "sid=1")).await;
+        log.assert(&[&["must check no permission", "`Group`"]]);
+    }
+}
+
 /// Fails if invented names flood the log, or hide a real cause for good.
 #[tokio::test(start_paused = true)]
 async fn invented_names_are_bounded() {

@@ -167,3 +167,26 @@ async fn coalescing_layer_and_crawler_are_no_warning() {
     assert_eq!(warning(|layer| layer.ttl(secs(0)), |number| signed_in("/menu", number)).await, None);
     assert_eq!(warning(|layer| layer, |number| get(&format!("/pages/{number}?lang={number}"))).await, None);
 }
+
+/// Fails if following the warning would publish a page that is the same for everybody who may read it.
+#[tokio::test(start_paused = true)]
+async fn advice_to_ignore_an_input_names_its_condition() {
+    let traffic: [fn(usize) -> Request; 3] = [
+        |number| signed_in("/admin", number),
+        |number| get_with("/pages/1", "cookie", &format!("_ga={number}")),
+        |number| get(&format!("/pages/1?t={number}")),
+    ];
+    for traffic in traffic {
+        let line = warning(|layer| layer, traffic).await.unwrap();
+        assert!(line.contains("must check no permission") && line.contains("`Group`"), "{line}");
+    }
+}
+
+/// Fails if the signature of a link is offered because all valid links lead to the same file.
+#[tokio::test(start_paused = true)]
+async fn credential_in_the_query_is_never_offered() {
+    for name in ["access_token", "X-Amz-Signature", "sig"] {
+        let line = warning(|layer| layer, |number| get(&format!("/pages/1?{name}=s3cret{number}"))).await.unwrap();
+        assert!(line.contains(name) && !line.contains("ignore"), "{line}");
+    }
+}

@@ -5,6 +5,7 @@ mod errors;
 mod grpc;
 mod grpc_web;
 mod loaders;
+mod old_axum;
 mod prometheus;
 mod routers;
 mod sessions;

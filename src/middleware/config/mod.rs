@@ -21,7 +21,11 @@ use self::{family::Family, invalidation::Invalidation, scope::Scope, tags::TagCo
 use super::{
     limits::Limits,
     request::{
-        grpc_key::MethodPattern, identity::Identity, key::Keys, methods::possible_methods, nesting::passed_layers,
+        grpc_key::MethodPattern,
+        identity::{Identity, Partitioning},
+        key::Keys,
+        methods::possible_methods,
+        nesting::passed_layers,
         paths::Paths,
     },
     response::{
@@ -177,7 +181,8 @@ impl Config {
 
     /// Must follow each change of the settings.
     pub(super) fn update_family(&mut self) {
-        self.family.update(&self.keys, self.limits.options.settle, &self.invalidation);
+        let is_partitioned = self.takes_advice() && self.identity.partitioning() == Partitioning::Set;
+        self.family.update(&self.keys, self.limits.options.settle, &self.invalidation, is_partitioned);
     }
 
     /// Copies the head of a request, if the tags of its response depend on it.

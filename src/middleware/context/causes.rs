@@ -1,6 +1,9 @@
 //! Names the headers, cookies and methods that keep a layer from saving work, each with the setting that mends it.
 
-use std::{collections::HashMap, sync::Mutex};
+use std::{
+    collections::HashMap,
+    sync::{Mutex, OnceLock},
+};
 
 use http::{
     HeaderMap, HeaderName, HeaderValue, StatusCode,
@@ -15,6 +18,7 @@ use crate::{
         config::Config,
         outcome::BypassReason,
         request::{
+            advice::NO_PERMISSION_CHECK,
             classify::lines_with_reason,
             grpc_key::CallKeys,
             grpc_methods::UnlistedCalls,
@@ -43,12 +47,15 @@ const MAX_VALUES: usize = 4096;
 const LONG_TAGS: usize = 2048;
 
 /// One request cannot show whether a bypass is a mistake. The audit of savings warns if it is.
-const PERSONAL: &str = "that is right for personal routes, and `Identity` declares the public ones, or shares per user with `partition_by`";
+const PERSONAL: &str = "that is right for personal routes, and `Identity` declares the public ones, or shares per verified user with \
+                        `partition_by`";
 
 /// The causes that a layer and its clones have found.
 #[derive(Debug, Default)]
 pub(crate) struct Causes {
     hints: Hints,
+    /// Set after the warning, so that later requests take no lock.
+    pub(super) unknown_axum: OnceLock<()>,
     unlisted: UnlistedCalls,
     bypasses: Inspections,
     misses: Inspections,
@@ -173,7 +180,9 @@ impl Causes {
         self.hints.write(
             ("cookie", name),
             Severity::Info,
-            format_args!("requests bypass the layer {layer:?}, because their {cause}: {PERSONAL}"),
+            format_args!(
+                "requests bypass the layer {layer:?}, because their {cause}: {PERSONAL}; {NO_PERMISSION_CHECK}"
+            ),
         );
     }
 
@@ -190,7 +199,7 @@ impl Causes {
         self.hints.write(
             ("header", name),
             Severity::Info,
-            format_args!("requests bypass the layer {layer:?}, because their header {name:?} may {effect}: {remedy}"),
+            format_args!("requests bypass the layer {layer:?}, because their header {name:?} may {effect}: {remedy}; {NO_PERMISSION_CHECK}"),
         );
     }
 

@@ -6,6 +6,7 @@ mod known_variants;
 #[expect(clippy::disallowed_methods, reason = "measures for how long a page has refused")]
 pub(super) mod refusals;
 pub(super) mod rule_checks;
+mod slips;
 pub(super) mod tag_checks;
 mod variants;
 
@@ -172,8 +173,10 @@ impl Context {
         self.configure(|config| engine.set_limit(&mut config.limiter, limit, &config.keys.layer));
     }
 
-    /// Warns of settings that undo `max_executions`.
-    pub(crate) fn check_limit(&self) {
+    /// Warns of settings that drop a partition or undo `max_executions`.
+    pub(crate) fn check_settings(&self) {
+        slips::inspect_clone(&self.config);
+
         let options = &self.config.limits.options;
         if let Some(limiter) =
             self.config.limiter.as_ref().filter(|_| options.wait_timeout.is_some() && !options.refuses_late)
@@ -182,8 +185,17 @@ impl Context {
         }
     }
 
-    /// Compares the rules with a request that is neither a hit nor a write.
-    pub(crate) fn check_rules_for_read(&self, head: &mut Parts) {
+    /// Warns if the type of a request body reveals a router that hides a part of the URI.
+    #[inline]
+    pub(crate) fn check_body_type<B: 'static>(&self) {
+        if slips::is_from_unknown_axum::<B>() && !self.config.keys.is_outgoing {
+            self.causes.unknown_axum.get_or_init(|| slips::name_unknown_axum(&self.config));
+        }
+    }
+
+    /// Compares the partition and the rules with a request that is neither a hit nor a write.
+    pub(crate) fn check_read(&self, head: &mut Parts) {
+        slips::inspect_inner_layer(&self.config, &self.position, head);
         rule_checks::inspect_read(&self.config, &self.position, head);
     }
 
@@ -278,6 +290,7 @@ fn new_position(config: &Config, depth: usize) -> Arc<Position> {
     let mut position = Position::new(&config.keys, is_grpc, config.methods.clone(), depth);
     position.has_rules = !config.invalidation.rules.is_empty();
     position.has_everything = config.invalidation.rules.everything;
+    position.partitioning = config.identity.partitioning();
     Arc::new(position)
 }
 

@@ -56,7 +56,8 @@ use crate::{
 /// only in their TLS client certificate share responses, so separate them with [`Identity::partition_by`].
 ///
 /// If only some methods return personal data, let `partition_by` return the user for those methods and a constant for
-/// the others.
+/// the others. Wherever you ignore a credential, the handler must check no permission; otherwise,
+/// [use a `Group` after the check](crate::docs::choosing#when-handlers-authorize).
 ///
 /// The layer enforces each deadline itself and hides `grpc-timeout` from the handler, because one impatient client
 /// would cancel everyone's work. To bound the shared work, add a timeout inside the layer.
@@ -339,7 +340,12 @@ impl GrpcSingleflightLayer {
     }
 
     /// Sets which calls identify a user, and which users share responses: see [`Identity`].
+    ///
+    /// This replaces the whole identity, including its [`partition_by`](Identity::partition_by). Dropping a partition logs a warning,
+    /// unless `identity` starts from [`Identity::unpartitioned`].
+    #[track_caller]
     pub fn identity(self, identity: Identity) -> Self {
+        let identity = identity.replacing(&self.context.config.identity);
         self.set(|config| config.identity = identity)
     }
 
@@ -427,7 +433,7 @@ impl<S> Layer<S> for GrpcSingleflightLayer {
     fn layer(&self, inner: S) -> Singleflight<S, Grpc> {
         #[cfg(feature = "admin")]
         super::inspect::add_layer(&self.context);
-        self.context.check_limit();
+        self.context.check_settings();
         Singleflight { inner, context: Arc::clone(&self.context), traffic: Grpc(Arc::clone(&self.calls)) }
     }
 }

@@ -244,7 +244,12 @@ impl<M> SingleflightLayer<M> {
     }
 
     /// Sets which requests identify a user, and which users share responses: see [`Identity`].
+    ///
+    /// This replaces the whole identity, including its [`partition_by`](Identity::partition_by). Dropping a partition logs a warning,
+    /// unless `identity` starts from [`Identity::unpartitioned`].
+    #[track_caller]
     pub fn identity(self, identity: Identity) -> Self {
+        let identity = identity.replacing(&self.context.config.identity);
         self.set(|config| config.identity = identity)
     }
 
@@ -446,7 +451,7 @@ impl<S, M: Clone> Layer<S> for SingleflightLayer<M> {
     fn layer(&self, inner: S) -> Singleflight<S, M> {
         #[cfg(feature = "admin")]
         add_layer(&self.context);
-        self.context.check_limit();
+        self.context.check_settings();
         Singleflight { inner, context: Arc::clone(&self.context), traffic: self.traffic.clone() }
     }
 }

@@ -8,6 +8,10 @@ use http::Extensions;
 
 use crate::sync::lock;
 
+/// Ends each message that suggests ignoring a part of a request. Equal responses prove nothing, because each client may have passed a check.
+pub(crate) const NO_PERMISSION_CHECK: &str = "a hit skips the handler, so the handler must check no permission; otherwise, keep its check and \
+                                              share the work behind it with a `Group`";
+
 /// Writes to the log when the request that carries it is dropped.
 pub(crate) struct Advice(Mutex<Option<Box<dyn FnOnce() + Send>>>);
 

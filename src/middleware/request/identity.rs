@@ -2,7 +2,7 @@
 
 pub(crate) mod cookies;
 
-use std::{fmt, sync::Arc};
+use std::{fmt, panic::Location, sync::Arc};
 
 use http::{
     HeaderMap, HeaderName, HeaderValue,
@@ -36,10 +36,15 @@ use crate::{key::Key, semantics::headers::header_name};
 /// - the client's address and location, such as `X-Forwarded-For` and `CF-IPCountry`, because proxies add them to every request.
 ///   If a response depends on them, send `Vary` or add them to the key.
 ///
+/// **A cache hit skips the handler.** Wherever you ignore a credential, the handler must check no permission. Otherwise, authorize in
+/// middleware outside the layer, or [use a `Group` after the check](crate::docs::choosing#when-handlers-authorize).
+///
 /// ```
 /// # use tower_singleflight::{Identity, SingleflightLayer, backend::Memory};
+/// // Middleware outside the layer has verified the token and left the user in the extensions, so a revoked token gets no hit.
 /// // 20 tabs of one user are one execution, and two users never share a response.
-/// let per_user = Identity::new().partition_by(|request| request.headers.get("authorization").cloned());
+/// # #[derive(Clone)] struct User(String);
+/// let per_user = Identity::new().partition_by(|request| request.extensions.get::<User>().map(|user| user.0.clone()));
 /// let layer = SingleflightLayer::new(Memory::new(), "profile").identity(per_user);
 ///
 /// // An outer layer has checked the user, and left the tenant in the extensions. The handlers read nothing else about the user.
@@ -60,6 +65,19 @@ pub struct Identity {
     ignored_cookies: Vec<Box<str>>,
     rfc9111_authorization: bool,
     partition: Option<Arc<Partition>>,
+    partitioning: Partitioning,
+}
+
+/// Whether an [`Identity`] has a partition, and if not, why.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Partitioning {
+    #[default]
+    Unset,
+    Set,
+    /// The application has chosen [`Identity::unpartitioned`].
+    Waived,
+    /// The call of `identity` at this place has replaced an identity that had a partition.
+    Dropped(&'static Location<'static>),
 }
 
 /// The closure of [`Identity::partition_by`].
@@ -72,6 +90,22 @@ impl Identity {
     /// Returns the defaults.
     pub fn new() -> Self {
         Self::default()
+    }
+
+    /// Returns the defaults, like [`new`](Self::new), and declares that the responses are meant for all users and tenants.
+    ///
+    /// A clone or an inner layer logs a warning if it lacks the [`partition_by`](Self::partition_by) of its original or outer layer.
+    /// This constructor silences that warning, and changes nothing else.
+    ///
+    /// ```
+    /// # use tower_singleflight::{Identity, SingleflightLayer, backend::Memory};
+    /// # #[derive(Clone)] struct Tenant(String);
+    /// let per_tenant = Identity::new().partition_by(|request| request.extensions.get::<Tenant>().map(|tenant| tenant.0.clone()));
+    /// let orders = SingleflightLayer::new(Memory::new(), "shop").identity(per_tenant);
+    /// let help_pages = orders.clone().identity(Identity::unpartitioned());
+    /// ```
+    pub fn unpartitioned() -> Self {
+        Self { partitioning: Partitioning::Waived, ..Self::default() }
     }
 
     /// Adds a header that identifies a user.
@@ -88,6 +122,9 @@ impl Identity {
     /// Use this only for headers that no handler reads. A trailing `*` matches any suffix, as in `x-amzn-oidc-*`. With
     /// [`partition_by`](Self::partition_by), this applies only to requests that have a partition.
     ///
+    /// The handler must check no permission, even if all who pass the check receive the same response, because a hit skips it.
+    /// Otherwise, [use a `Group` after the check](crate::docs::choosing#when-handlers-authorize).
+    ///
     /// # Panics
     ///
     /// If `name` is not a valid header name.
@@ -101,7 +138,8 @@ impl Identity {
     }
 
     /// Ignores cookies by name. A trailing `*` matches any suffix, as in `_ga_*`. Use this only for cookies that no handler
-    /// reads.
+    /// reads. If you ignore a session cookie, the handler must check no permission; otherwise,
+    /// [use a `Group` after the check](crate::docs::choosing#when-handlers-authorize).
     ///
     /// If the value of an ignored cookie contains a comma, a space, a quote or JSON, some servers parse it as several cookies.
     /// The layer therefore strips it from any request whose response may be shared. Any other malformed `Cookie` header counts as
@@ -123,7 +161,8 @@ impl Identity {
     /// §3.5 allows.
     ///
     /// Requests with and without `Authorization` then share responses. Use this only if your handlers set these directives
-    /// deliberately.
+    /// deliberately. A handler that sets them must check no permission; otherwise,
+    /// [use a `Group` after the check](crate::docs::choosing#when-handlers-authorize).
     ///
     /// An error may be caused by a request's credentials, so a request with `Authorization` is less likely to
     /// [evict a stale response](crate::docs::caching#removed-and-locked-pages). A 401 or 407 never evicts, a 404 or 410
@@ -136,7 +175,11 @@ impl Identity {
     /// Partitions the cache per user or tenant: requests share responses only if `partition` returns the same bytes for them.
     ///
     /// Any headers that identify a user must also be equal. To share responses among all users of a tenant or role,
-    /// [ignore](Self::ignore_header) those headers.
+    /// [ignore](Self::ignore_header) those headers. The handler must then check no permission; otherwise,
+    /// [use a `Group` after the check](crate::docs::choosing#when-handlers-authorize).
+    ///
+    /// Return a user that middleware outside the layer has verified. If you return a raw credential that only the handler verifies, a
+    /// revoked credential still receives its cached responses until they expire or a write invalidates them.
     ///
     /// If `partition` returns `None`, the defaults apply, so a request that identifies a user bypasses the layer. A response with
     /// `private` or `Set-Cookie` is never shared. Backends store a hash of the bytes.
@@ -145,6 +188,22 @@ impl Identity {
         partition: impl Fn(&Parts) -> Option<T> + Send + Sync + 'static,
     ) -> Self {
         self.partition = Some(Arc::new(move |head| partition(head).map(|partition| partition.as_ref().to_vec())));
+        self.partitioning = Partitioning::Set;
+        self
+    }
+
+    pub(crate) fn partitioning(&self) -> Partitioning {
+        self.partitioning
+    }
+
+    /// Notes the caller if this identity drops the partition of the identity that it replaces.
+    #[track_caller]
+    pub(crate) fn replacing(mut self, original: &Self) -> Self {
+        if let (Partitioning::Unset, Partitioning::Set | Partitioning::Dropped(_)) =
+            (self.partitioning, original.partitioning)
+        {
+            self.partitioning = Partitioning::Dropped(Location::caller());
+        }
         self
     }
 

@@ -23,6 +23,7 @@ use tokio::sync::SetOnce;
 use super::{
     advice::Advice,
     effect::Effect,
+    identity::Partitioning,
     position::{Destination, Position},
     sent_headers::SentHeaders,
 };
@@ -64,6 +65,14 @@ impl OuterLayers {
 pub(crate) fn passed_layers<'a>(head: &'a Parts, name: &str) -> impl Iterator<Item = &'a Position> {
     let layers = head.extensions.get::<OuterLayers>().into_iter().flat_map(OuterLayers::iter);
     layers.map(Arc::as_ref).filter(move |layer| *layer.name == *name && !layer.is_grpc)
+}
+
+/// Returns whether `layer` decides about a request in place of an outer layer with a partition, which no layer in between has given up.
+pub(crate) fn is_inside_partition(head: &Parts, layer: &Position) -> bool {
+    let Some(outer) = head.extensions.get::<OuterLayers>() else { return false };
+    let replaced = outer.iter().filter(|outer| if layer.is_grpc { layer.lists(head) } else { !outer.is_grpc });
+    let nearest = replaced.map(|outer| outer.partitioning).filter(|outer| *outer != Partitioning::Unset).last();
+    nearest == Some(Partitioning::Set)
 }
 
 /// The agreement between an outer layer and an inner one.

@@ -19,7 +19,10 @@ use tokio::{
 };
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use super::{grpc_key::MethodPattern, key::Keys, pattern::captures, route_name::declared_route, target::original};
+use super::{
+    grpc_key::MethodPattern, identity::Partitioning, key::Keys, pattern::captures, route_name::declared_route,
+    target::original,
+};
 use crate::{group::Recent, key::Key, sync::lock};
 
 /// The number of paths after which a pattern of an inner router stands for all that match it. It may also match a route without an inner
@@ -45,6 +48,7 @@ pub(crate) struct Position {
     /// Its own `Invalidation` has a rule or `everything`.
     pub(crate) has_rules: bool,
     pub(crate) has_everything: bool,
+    pub(crate) partitioning: Partitioning,
     /// It has received a request with a matched route, so it stands inside a router.
     sees_routes: AtomicBool,
     routes: Recent<Id, RouteBelow>,
@@ -122,6 +126,7 @@ impl Position {
             depth,
             has_rules: false,
             has_everything: false,
+            partitioning: Partitioning::Unset,
             sees_routes: AtomicBool::new(false),
             routes: Recent::default(),
             patterns: Recent::default(),

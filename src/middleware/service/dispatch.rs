@@ -66,7 +66,7 @@ pub(super) fn dispatch<S: InnerService<B, R>, B: Send + 'static, R: InnerBody>(
     let inner = inner.clone();
     match (route, remote_key) {
         (Route::Bypass(reason), _) => {
-            context.check_rules_for_read(&mut head);
+            context.check_read(&mut head);
             let bypass = Bypass::new(context, &mut head, reason, probe);
             ResponseFuture::bypassed(inner, head, body, bypass)
         }
@@ -169,7 +169,7 @@ fn after_read(mut miss: Miss<'_>, read: Box<(Key, Read<StoredResponse>)>) -> Pen
 
 /// Does the work for rules that hits are spared, and returns the key with all its tags.
 fn prepare_miss(context: &Context, head: &mut Parts, key: Key) -> Key {
-    context.check_rules_for_read(head);
+    context.check_read(head);
     tag_route(&context.config.keys.layer, head, key)
 }
 
@@ -197,11 +197,11 @@ async fn follow_route(
             change(Arc::clone(context), Mode::On, request, is_rejection, execution).await
         }
         Route::Bypass(reason) => {
-            context.check_rules_for_read(&mut request.head);
+            context.check_read(&mut request.head);
             call_alone(context, request, reason, monitored).await
         }
         Route::LimitedBypass(reason) => {
-            context.check_rules_for_read(&mut request.head);
+            context.check_read(&mut request.head);
             Box::pin(call_with_permit(context, request, reason, started, monitored)).await
         }
         Route::NotCached => Ok(not_cached()),

@@ -104,6 +104,7 @@ where
 
     fn call(&mut self, request: Request<B>) -> ResponseFuture<S, B, R> {
         let Self { inner, context, .. } = &*self;
+        context.check_body_type::<B>();
         let (mut head, mut body) = request.into_parts();
         let context = match arrive(&mut head, context.position(), &|_| true) {
             Arrival::Handle { depth } => context.at_depth(depth),
@@ -139,6 +140,7 @@ where
 
     fn call(&mut self, request: Request<B>) -> Self::Future {
         let Self { inner, context, traffic: HttpWithBody(body_key) } = &*self;
+        context.check_body_type::<B>();
         let (mut head, body) = request.into_parts();
         let context = match arrive(&mut head, context.position(), &|_| true) {
             Arrival::Handle { depth } => context.at_depth(depth),
@@ -185,6 +187,7 @@ where
 
     fn call(&mut self, request: Request<B>) -> Self::Future {
         let Self { inner, context, traffic: Grpc(calls) } = &*self;
+        context.check_body_type::<B>();
         let (mut head, body) = request.into_parts();
         let is_named = |head: &_| route::is_named_call(&context.config, calls, head);
         let context = match arrive(&mut head, context.position(), &is_named) {

@@ -21,7 +21,7 @@ use crate::{
         outcome::BypassReason,
         request::{
             body_key::{BodyKey, ResponseCheck},
-            classify::is_unsafe,
+            classify::{is_unsafe, lines_with_reason},
             conditions::RequestConditions,
             effect::Effect,
             grpc_key::CallKeys,
@@ -168,7 +168,7 @@ impl<'a> OffOrShadow<'a> {
     fn observe(self, head: &mut Parts, routed: Option<(Route, Parts)>) -> Bypass {
         let route = routed.as_ref().and_then(|_| route_of_bypass(&self.context.config, head));
         if routed.is_some() {
-            self.context.check_rules_for_read(head);
+            self.context.check_read(head);
         }
         let mut probe = None;
         let reporter = routed.and_then(|(route, copy)| {
@@ -212,6 +212,12 @@ impl<'a> OffOrShadow<'a> {
             return None;
         }
         self.context.causes.inspect_key(config, &head);
+        // A request with a credential has a key only if the credential is a part of that key.
+        if config.takes_advice()
+            && lines_with_reason(&head.headers, &config.identity).any(|(.., reason)| reason == BypassReason::Identity)
+        {
+            config.family.note_partition();
+        }
 
         let route = self.route(shadow, &head);
         shadow.observe(Shadowed::new(Arc::clone(self.context), key, head, conditions), route, &config.limits.options)

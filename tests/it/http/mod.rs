@@ -18,6 +18,7 @@ mod invalidation;
 mod isolation;
 mod large;
 mod limits;
+mod lost_partitions;
 mod negotiation;
 mod never_worse;
 mod next_cache;

@@ -5,6 +5,7 @@ mod group;
 mod job_board;
 mod lag;
 mod mismatches;
+mod partitions;
 mod prediction;
 mod rules;
 mod untouched;

@@ -86,6 +86,8 @@ pub(super) struct Pair {
 
 #[derive(Default)]
 pub(super) struct Evidence {
+    /// The route is cached for each user. Only routes that this replica compares need the mark, because no rule omits the others.
+    pub(super) is_partitioned: bool,
     pub(super) reads: u64,
     /// The reads of a key that was read before.
     pub(super) repeated_reads: u64,

@@ -150,6 +150,7 @@ impl Advisor {
         let last = pages.remove(&key).map(|(_, page)| page);
         let Some(evidence) = (is_cacheable || last.is_some()).then(|| state.route(route)).flatten() else { return };
 
+        evidence.is_partitioned |= family.is_partitioned();
         evidence.count_read(execution.query, last.is_some());
         let page = last.map(|mut page| {
             evidence.compare(&mut page, result, span);
@@ -211,6 +212,7 @@ async fn run(advisor: Weak<Advisor>, family: Family, started: Instant) {
         notes.push(own);
 
         let rules = family.rules().map(|rules| rules.clone()).unwrap_or_default();
+        let has_partition = family.has_partitioned_member();
         let mut state = lock(&advisor.state);
         state.receive(&notes);
         let State { timeline, routes, has_mismatch, .. } = &mut *state;
@@ -220,9 +222,16 @@ async fn run(advisor: Weak<Advisor>, family: Family, started: Instant) {
 
         let has_overflowed = routes.len() > MAX_CACHED_ROUTES;
         let observed_for = started.elapsed();
-        let suggestion =
-            Situation { timeline, routes, rules: &rules, observed_for, has_overflowed, has_mismatch: *has_mismatch }
-                .suggestion();
+        let suggestion = Situation {
+            timeline,
+            routes,
+            rules: &rules,
+            observed_for,
+            has_overflowed,
+            has_partition,
+            has_mismatch: *has_mismatch,
+        }
+        .suggestion();
         drop(state);
         advisor.monitor.suggest(suggestion);
     }

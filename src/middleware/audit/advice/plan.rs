@@ -1,6 +1,9 @@
 //! Turns the evidence into rules that are safe to paste.
 //!
 //! A rule takes its write out of `everything()`, so it must account for every cached route. A write that leaves a doubt gets none.
+//!
+//! Each rule lists all partitioned routes. A user who has signed out requests no further page, so no comparison shows that the logout has
+//! turned that user's pages into refusals.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -37,6 +40,8 @@ pub(super) struct Situation<'a> {
     pub(super) observed_for: Duration,
     /// There are more cached routes than are told apart.
     pub(super) has_overflowed: bool,
+    /// A clone of the layer caches responses for each user.
+    pub(super) has_partition: bool,
     pub(super) has_mismatch: bool,
 }
 
@@ -97,6 +102,7 @@ impl Situation<'_> {
                 has_same_id(write.path(), route.name) && pair.is_none_or(|pair| pair.own_trials < MIN_OWN_TRIALS);
             comparisons += pair.map_or(0, |pair| pair.trials);
             match route.analysis.effect(index, write) {
+                _ if route.evidence.is_partitioned && !write.traits.has_rule => {}
                 Effect::OwnPage => targets.push(Target::OwnPage(route.name)),
                 Effect::AnyPage => targets.push(Target::AnyPage(route.name)),
                 // The author of a rule has decided about the rest.
@@ -108,6 +114,8 @@ impl Situation<'_> {
             }
         }
 
+        let mut partitioned: Vec<_> =
+            routes.iter().filter(|route| route.evidence.is_partitioned).map(|route| route.name).collect();
         if write.traits.has_rule {
             // Rules for one write add up. Its own URI needs none.
             targets.retain(|target| {
@@ -116,6 +124,13 @@ impl Situation<'_> {
             if targets.is_empty() || !self.has_mismatch {
                 return;
             }
+            partitioned.retain(|route| !self.rules.has_target(name, route));
+        } else if self.has_partition && (partitioned.is_empty() || partitioned.len() == routes.len()) {
+            // The rule would spare only the routes that nobody has read, or it would omit all partitioned routes.
+            return suggestion.open.push(format!(
+                "{name:?} gets no rule until shadow mode has seen both partitioned and unpartitioned routes, because any write may revoke \
+                 the access to a partitioned route"
+            ));
         } else if self.has_overflowed {
             return suggestion
                 .open
@@ -128,7 +143,9 @@ impl Situation<'_> {
             return;
         }
 
+        targets.retain(|target| !partitioned.contains(&target.route()));
         targets.extend(&precautions);
+        targets.extend(partitioned.iter().copied().map(Target::AnyPage));
         let Some(rule) = rule(write, &targets, self.timeline) else { return };
         suggestion.rules.push(rule);
         suggestion.comparisons += comparisons;
@@ -141,6 +158,13 @@ impl Situation<'_> {
             suggestion
                 .notes
                 .push(format!("its targets {routes} are a precaution, because they were compared too seldom"));
+        }
+        if !partitioned.is_empty() {
+            suggestion.notes.push(format!(
+                "its targets {} are partitioned, and no comparison shows whether it revokes the access to them, so also add each \
+                 partitioned route that nobody has read yet",
+                listed(partitioned)
+            ));
         }
     }
 

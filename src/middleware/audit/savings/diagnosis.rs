@@ -5,11 +5,16 @@ use std::{
     collections::{BTreeMap, BTreeSet},
 };
 
+use http::HeaderName;
+
 use super::{
     sample::{Fate, Input, Sample},
     writes::{MIN_WRITES, Reach, WriteCount, WriteCounts},
 };
-use crate::middleware::outcome::BypassReason;
+use crate::middleware::{
+    outcome::BypassReason,
+    request::{advice::NO_PERMISSION_CHECK, header_kind::is_identity},
+};
 
 /// The number of equal responses after which an input may be ignored.
 const MIN_COMPARISONS: usize = 10;
@@ -61,7 +66,8 @@ fn by_writes(samples: &[Sample], writes: &WriteCounts) -> Option<Cause> {
         Reach::Everything => (
             "empty the cache through `everything()`",
             "give each frequent write a rule with `Invalidation::route` that lists the routes which it changes, or none if it only \
-             counts or searches; shadow mode suggests such rules, and `verify` checks them",
+             counts or searches; a logout changes every route that is cached per user; shadow mode suggests such rules, and \
+             `verify` checks them",
         ),
         Reach::Targets | Reach::OwnUri => (
             "invalidate responses before they are read again",
@@ -103,9 +109,11 @@ fn by_bypass(samples: &[Sample]) -> Option<Cause> {
 
     let inputs = common_inputs(&bypasses, |input, _| !input.is_in_key());
     let remedy = offer(samples, &inputs).unwrap_or_else(|| {
-        "give the routes that are the same for everybody a clone with an `Identity` that says so, and try it in shadow mode, which \
-         compares their responses; to cache for each user, set `Identity::partition_by`"
-            .into()
+        format!(
+            "give the routes that anybody may read a clone with an `Identity` that says so, or cache for each verified user with \
+             `Identity::partition_by`; {NO_PERMISSION_CHECK}; shadow mode compares the responses, but cannot see a check that every \
+             client passes"
+        )
     });
     let text = format!("requests for {} bypass it with {}: {remedy}", listed_routes(&bypasses), described(&inputs));
     inputs.first().map(|_| Cause { samples: bypasses.len(), id: "bypass".into(), text })
@@ -192,6 +200,7 @@ fn offer(samples: &[Sample], inputs: &[&Input]) -> Option<String> {
     let setting = |input: &&Input| match input {
         // In these settings, a `*` would match other names too.
         _ if input.name().is_empty() || input.name().ends_with('*') => None,
+        Input::Parameter(name) if may_be_credential(name) => None,
         Input::Parameter(name) => Some(format!("`RequestKey::ignore_query([{name:?}])`")),
         Input::Forwarded(name) => Some(format!("`RequestKey::ignore_forwarded([{name:?}])`")),
         Input::Cookie(name)
@@ -206,8 +215,16 @@ fn offer(samples: &[Sample], inputs: &[&Input]) -> Option<String> {
     };
     let settings = inputs.iter().map(setting).collect::<Option<Vec<_>>>()?.join(" and ");
     Some(format!(
-        "their responses did not depend on it in {equal} comparisons, so set {settings} on a clone for these routes, together with `verify`"
+        "their responses did not depend on it in {equal} comparisons, so set {settings} on a clone for these routes, together with \
+         `verify`; {NO_PERMISSION_CHECK}"
     ))
+}
+
+/// Returns whether a query parameter may grant access, as in a signed link.
+fn may_be_credential(parameter: &str) -> bool {
+    HeaderName::try_from(parameter).is_ok_and(|name| {
+        is_identity(&name) || matches!(name.as_str(), "code" | "expires" | "hmac" | "sid" | "sig" | "ticket")
+    })
 }
 
 fn described(inputs: &[&Input]) -> String {
