@@ -70,6 +70,7 @@ async fn main() -> Result<(), BoxError> {
 
     // The innermost layer decides, so each clone replaces the router's settings for its route.
     let by_words = singleflight.clone().key(|key| key.only_query(["q"]));
+    // The handler must check no permission, because a hit skips it. Otherwise, use a `Group` after the check.
     let for_all_staff = singleflight.clone().identity(Identity::new().ignore_header("authorization"));
     let staff = Router::new()
         .route("/staff/report/{id}", get(replica::report))

@@ -24,40 +24,9 @@ async fn main() -> Result<(), Box<dyn Error>> {
         .budget(Duration::from_millis(env::var("REDIS_BUDGET_MS").map_or(Ok(250), |ms| ms.parse())?))
         .outage_cache(Duration::from_secs(30), 64 << 20)
         .connect_lazy(&redis_url())?;
+    let (app, cache) = app(SingleflightLayer::new(redis.clone(), "catalog"));
 
-    let invalidation = Invalidation::new()
-        .everything()
-        .route("PUT /products/{id}", ["/products", "/products/{id}"])
-        .route("POST /account/reviews/{id}", ["/products/{id}/reviews"])
-        .route("POST /products/{id}/views", [])
-        .route("POST /login", []);
-    let singleflight = SingleflightLayer::new(redis.clone(), "catalog")
-        .ttl(Duration::from_secs(60))
-        .stale_while_revalidate(Duration::from_secs(60))
-        .stale_if_error(Duration::from_secs(600))
-        .invalidation(invalidation)
-        .max_executions(20)
-        .limit_bypassed(true)
-        .verify(0.01)
-        .cache_status(true);
-
-    // These pages are the same for everyone, so signed-in users share them.
-    let public = Router::new()
-        .route("/products", get(list))
-        .route("/products/{id}", get(show).put(save).delete(remove))
-        .route("/products/{id}/reviews", get(reviews))
-        .route("/products/{id}/views", post(count_view))
-        .route("/popular", get(popular))
-        .layer(singleflight.clone().identity(Identity::new().ignore_header("cookie")));
-    // Here, reads with a cookie bypass the cache. Writes still invalidate the public pages.
-    let personal = Router::new()
-        .route("/login", post(login))
-        .route("/account", get(account))
-        .route("/account/reviews/{id}", post(add_review))
-        .layer(singleflight.clone());
-    let app = public.merge(personal).route("/healthz", get(async || "ok"));
-
-    let job = tokio::spawn(run_job(singleflight.handle(), signal(SignalKind::terminate())?));
+    let job = tokio::spawn(run_job(cache, signal(SignalKind::terminate())?));
     let mut terminate = signal(SignalKind::terminate())?;
     let stopping = redis.clone();
     let stop = async move {
@@ -73,6 +42,42 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let job = job.await;
     redis.drain(Duration::from_secs(10)).await;
     Ok(job?)
+}
+
+/// Takes the layer as an argument, so that a test can choose its backend and its mode.
+pub fn app(layer: SingleflightLayer) -> (Router, Handle) {
+    let invalidation = Invalidation::new()
+        .everything()
+        .route("PUT /products/{id}", ["/products", "/products/{id}"])
+        .route("POST /account/reviews/{id}", ["/products/{id}/reviews"])
+        .route("POST /products/{id}/views", [])
+        .route("POST /login", []);
+    let singleflight = layer
+        .ttl(Duration::from_secs(60))
+        .stale_while_revalidate(Duration::from_secs(60))
+        .stale_if_error(Duration::from_secs(600))
+        .invalidation(invalidation)
+        .max_executions(20)
+        .limit_bypassed(true)
+        .verify(0.01)
+        .cache_status(true);
+
+    // These pages are the same for everyone and their handlers check no permission, so signed-in users share them.
+    let public = Router::new()
+        .route("/products", get(list))
+        .route("/products/{id}", get(show).put(save).delete(remove))
+        .route("/products/{id}/reviews", get(reviews))
+        .route("/products/{id}/views", post(count_view))
+        .route("/popular", get(popular))
+        .layer(singleflight.clone().identity(Identity::new().ignore_header("cookie")));
+    // Here, reads with a cookie bypass the cache. Writes still invalidate the public pages.
+    let personal = Router::new()
+        .route("/login", post(login))
+        .route("/account", get(account))
+        .route("/account/reviews/{id}", post(add_review))
+        .layer(singleflight.clone());
+    let app = public.merge(personal).route("/healthz", get(async || "ok"));
+    (app, singleflight.handle())
 }
 
 fn redis_url() -> String {

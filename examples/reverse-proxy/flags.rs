@@ -138,7 +138,7 @@ pub struct Flags {
     /// Share responses to requests with `Authorization` if they permit it (RFC 9111, section 3.5).
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub share_authorized: Option<bool>,
-    /// Ignore cookies of requests. Only for an upstream that marks all responses for one user as `private`.
+    /// Ignore cookies of requests. Only for an upstream that marks all responses for one user, or behind a permission check, as `private`.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub ignore_cookies: Option<bool>,
     /// Cache all that RFC 9111 permits: `--policy origin` with the flags from `--collections` to `--ignore-cookies`. `=false` turns one of

@@ -19,6 +19,7 @@ mod harm;
 mod histories;
 mod http;
 mod identity_headers;
+mod leak_test;
 mod limit_bypassed;
 mod live_page;
 mod locks;

@@ -1,0 +1,179 @@
+//! The test that `docs/testing.md` offers to copy, on routers that leak and on their corrections.
+
+#[cfg(unix)]
+#[expect(dead_code, reason = "only the router of the example runs here")]
+#[path = "../../../examples/production/main.rs"]
+mod production;
+mod recipe;
+
+use std::net::SocketAddr;
+
+use axum::{
+    Extension, Router,
+    extract::{ConnectInfo, Request},
+    http::{HeaderMap, StatusCode},
+    middleware::{Next, from_fn, map_request},
+    routing::get,
+};
+use tokio::task::{LocalSet, spawn_local};
+use tower_singleflight::{Identity, SingleflightLayer};
+
+use self::recipe::{Visitor, assert_no_leaks};
+use crate::http::support::secs;
+
+type App = fn(SingleflightLayer) -> Router;
+
+/// Fails unless the recipe passes on `corrected`, and reports `finding` on `leaking`.
+async fn assert_finds(finding: &str, visitors: &'static [Visitor<'_>], leaking: App, corrected: App) {
+    let check = |app| assert_no_leaks(app, secs(60), visitors, &["/"]);
+    check(corrected).await;
+
+    let failure = LocalSet::new().run_until(async { spawn_local(check(leaking)).await }).await;
+    let message = failure.expect_err("the leak was not found").into_panic().downcast::<String>().unwrap();
+    assert!(message.contains(finding), "{message}");
+}
+
+const SECOND_VISITOR: &str = "for visitor 1, with 0 first and a cold cache";
+
+/// Fails if users would copy other code than these tests run.
+#[test]
+fn guide_opens_with_the_recipe() {
+    let (_, code) = include_str!("../../../docs/testing.md").split_once("```rust\n").unwrap();
+    assert!(code.starts_with(include_str!("recipe.rs")), "copy recipe.rs into docs/testing.md");
+}
+
+/// Fails if the production example leaks, or if the recipe raises a false alarm.
+#[cfg(unix)]
+#[tokio::test(start_paused = true)]
+async fn production_example_passes() {
+    use std::{env, process::Command, thread};
+
+    use crate::http::support::{get_with, header, layer, request, send, text};
+
+    // The example keeps its tables in `TMPDIR`, which only a new process can safely change.
+    if env::var_os("HAS_OWN_TMPDIR").is_none() {
+        let tables = tempfile::tempdir().unwrap();
+        let mut test = Command::new(env::current_exe().unwrap());
+        test.args(["--exact", thread::current().name().unwrap()]);
+        let output = test.env("HAS_OWN_TMPDIR", "1").env("TMPDIR", tables.path()).output().unwrap();
+        let report = String::from_utf8_lossy(&output.stdout);
+        return assert!(report.contains("ok. 1 passed"), "{report}");
+    }
+
+    let log = support::log::Log::install();
+    let app = |layer| production::app(layer).0;
+    let shop = app(layer());
+    let sign_in = async |name: &'static str| {
+        let response = send(&shop, request("POST", "/login", &[], name)).await;
+        header(&response, "set-cookie").unwrap().split(';').next().unwrap().to_owned()
+    };
+    let ann = sign_in("ann").await;
+    let bob = sign_in("bob").await;
+    assert_eq!(text(send(&shop, get_with("/account", "cookie", &ann)).await).await, "signed in as ann\n");
+
+    let visitors: [Visitor<'_>; 3] =
+        [&|guest| guest, &|user| user.header("cookie", &ann), &|user| user.header("cookie", &bob)];
+    let uris = ["/products", "/products/1", "/products/9", "/products/1/reviews", "/popular", "/account", "/healthz"];
+    assert_no_leaks(app, secs(60), &visitors, &uris).await;
+    assert!(!log.take().concat().contains("WARN"));
+}
+
+/// Fails if the recipe does not let each visitor go first: the report has always expired when the stranger returns.
+#[tokio::test(start_paused = true)]
+async fn allow_list_inside_the_layer_is_found() {
+    fn peer(host: u8) -> ConnectInfo<SocketAddr> {
+        ConnectInfo(([192, 0, 2, host], 1).into())
+    }
+    async fn allow(client: ConnectInfo<SocketAddr>, request: Request) -> Result<Request, StatusCode> {
+        if *client == *peer(1) { Ok(request) } else { Err(StatusCode::FORBIDDEN) }
+    }
+    fn report() -> Router {
+        Router::new().route("/", get(async || ([("cache-control", "must-revalidate")], "report")))
+    }
+
+    assert_finds(
+        "for visitor 0, with 1 first",
+        &[&|stranger| stranger.extension(peer(2)), &|office| office.extension(peer(1))],
+        |layer| report().layer(map_request(allow)).layer(layer.ttl(secs(10))),
+        |layer| report().layer(layer).layer(map_request(allow)),
+    )
+    .await;
+}
+
+/// Fails if the recipe does not compare the status.
+#[tokio::test(start_paused = true)]
+async fn draft_behind_an_ignored_cookie_is_found() {
+    fn app(layer: SingleflightLayer) -> Router {
+        let draft = async |headers: HeaderMap| headers.get("cookie").map(drop).ok_or(StatusCode::NOT_FOUND);
+        Router::new().route("/", get(draft)).layer(layer)
+    }
+
+    let leaking: App = |layer| app(layer.identity(Identity::new().ignore_header("cookie")));
+    assert_finds(SECOND_VISITOR, &[&|author| author.header("cookie", "sid=1"), &|guest| guest], leaking, app).await;
+}
+
+/// Fails if the recipe does not compare the body.
+#[tokio::test(start_paused = true)]
+async fn tenant_in_an_unknown_header_is_found() {
+    fn app(layer: SingleflightLayer) -> Router {
+        Router::new().route("/", get(async |headers: HeaderMap| format!("{:?}", headers["x-shop"]))).layer(layer)
+    }
+
+    let visitors: &[Visitor<'_>] = &[&|user| user.header("x-shop", "acme"), &|user| user.header("x-shop", "globex")];
+    assert_finds(SECOND_VISITOR, visitors, app, |layer| app(layer.key(|key| key.header("x-shop")))).await;
+}
+
+/// Fails if the recipe does not compare the headers.
+#[tokio::test(start_paused = true)]
+async fn personal_response_header_is_found() {
+    fn app(layer: SingleflightLayer) -> Router {
+        Router::new().route("/", get(async |Extension(Tenant(name))| [("x-basket", name)])).layer(layer)
+    }
+
+    assert_finds(SECOND_VISITOR, TENANTS, app, |layer| app(layer.identity(per_tenant()))).await;
+}
+
+#[derive(Clone, Copy)]
+struct Tenant(&'static str);
+
+const TENANTS: &[Visitor<'_>] = &[&|user| user.extension(Tenant("acme")), &|user| user.extension(Tenant("globex"))];
+
+fn per_tenant() -> Identity {
+    Identity::new().partition_by(|request| request.extensions.get().map(|Tenant(name)| *name))
+}
+
+fn orders(layer: SingleflightLayer) -> Router {
+    Router::new().route("/", get(async |Extension(Tenant(name))| name)).layer(layer)
+}
+
+/// Fails if the recipe cannot tell visitors apart whose headers are equal.
+#[tokio::test(start_paused = true)]
+async fn tenant_in_an_extension_is_found() {
+    assert_finds(SECOND_VISITOR, TENANTS, orders, |layer| orders(layer.identity(per_tenant()))).await;
+}
+
+/// Fails if a clone in the recipe's reference caches too, so that both routers leak alike.
+#[tokio::test(start_paused = true)]
+async fn dropped_partition_is_found() {
+    fn app(layer: SingleflightLayer, of_clone: Identity) -> Router {
+        let base = layer.identity(per_tenant());
+        orders(base.clone().identity(of_clone.ignore_header("cookie"))).layer(base)
+    }
+
+    assert_finds(SECOND_VISITOR, TENANTS, |layer| app(layer, Identity::new()), |layer| app(layer, per_tenant())).await;
+}
+
+/// Fails if the recipe does not read the result of a background refresh.
+#[tokio::test(start_paused = true)]
+async fn task_local_tenant_without_scope_is_found() {
+    tokio::task_local!(static TENANT: Tenant);
+
+    fn app(layer: SingleflightLayer) -> Router {
+        let rows = async || TENANT.try_with(|tenant| tenant.0).unwrap_or("the rows of all tenants");
+        let enter = |Extension(tenant), request: Request, next: Next| TENANT.scope(tenant, next.run(request));
+        Router::new().route("/", get(rows)).layer(layer.identity(per_tenant())).layer(from_fn(enter))
+    }
+
+    let corrected: App = |layer| app(layer.scope(|call| TENANT.scope(TENANT.get(), call)));
+    assert_finds("a refreshed cache", TENANTS, app, corrected).await;
+}
