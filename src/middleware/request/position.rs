@@ -20,7 +20,8 @@ use tokio::{
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::{
-    grpc_key::MethodPattern, key::Keys, pattern::captures, places::Places, route_name::declared_route, target::original,
+    grpc_key::MethodPattern, identity::Partitioning, key::Keys, pattern::captures, places::Places,
+    route_name::declared_route, target::original,
 };
 use crate::{group::Recent, key::Key, middleware::response::access::IgnoredCredentials, sync::lock};
 
@@ -48,6 +49,7 @@ pub(crate) struct Position {
     /// Its own `Invalidation` has a rule or `everything`.
     pub(crate) has_rules: bool,
     pub(crate) has_everything: bool,
+    pub(crate) partitioning: Partitioning,
     /// It has received a request with a matched route, so it stands inside a router.
     sees_routes: AtomicBool,
     routes: Recent<Id, RouteBelow>,
@@ -139,6 +141,7 @@ impl Position {
             ignored: IgnoredCredentials::default(),
             has_rules: false,
             has_everything: false,
+            partitioning: Partitioning::Unset,
             sees_routes: AtomicBool::new(false),
             routes: Recent::default(),
             patterns: Recent::default(),
