@@ -391,6 +391,18 @@ async fn entry_that_is_still_right_for_a_guest_is_kept() {
     site.assert_found("may be personal");
 }
 
+/// Fails if the only visitor of a personal page counts as several clients who agree, so that her refill publishes that page.
+#[tokio::test(start_paused = true)]
+async fn only_visitor_does_not_replace_the_page_of_guests() {
+    let site = Site::new(|layer| layer.verify(1.0)).await;
+    site.get(1, "/pages/club", None).await;
+    for step in 0..30 {
+        site.get(0, "/pages/club", Some(("cookie", format!("id=ada; _ga_X7={step}")))).await;
+        sleep(500 * MS).await;
+    }
+    assert_eq!(site.get(1, "/pages/club", None).await, "guests");
+}
+
 /// Fails if the log blames a job or a nonce, or if a stranger removes the entry or its outage copy.
 #[tokio::test(start_paused = true)]
 async fn refusal_is_named_as_a_leak_and_keeps_the_entry() {

@@ -26,7 +26,11 @@ use crate::{
     middleware::{
         config::verify::VerifiedShare,
         inner::InnerRequest,
-        request::{classify::lines_with_reason, header_kind::is_identity, identity::Identity},
+        request::{
+            classify::lines_with_reason,
+            header_kind::is_identity,
+            identity::{Identity, cookies::without_analytics},
+        },
     },
     semantics::headers::describes_request,
     sync::lock,
@@ -57,7 +61,7 @@ pub(crate) enum Chosen {
 /// Who has sent a request, as far as its key does not say so.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Sender {
-    /// A hash of the credentials and cookies that the layer was told to ignore.
+    /// A hash of the credentials and cookies that the layer was told to ignore. Analytics cookies count only if there are no others.
     User(u64),
     /// A hash of all headers of a request that has none of those.
     Anonymous(u64),
@@ -72,19 +76,27 @@ impl Sender {
 
         let mut all = 0_u64;
         let mut is_custom = false;
-        let mut ignored: Option<u64> = None;
+        let mut has_ignored = false;
+        let mut credentials = None;
         for (name, line) in headers.iter().filter(|(name, _)| !describes_request(name.as_str())) {
-            let hash = xxh3_64_with_seed(line.as_bytes(), xxh3_64(name.as_ref()));
-            all = all.wrapping_add(hash);
+            let hash = |value| xxh3_64_with_seed(value, xxh3_64(name.as_ref()));
+            all = all.wrapping_add(hash(line.as_bytes()));
             is_custom |= name
                 .as_str()
                 .strip_prefix("x-")
                 .is_some_and(|rest| !rest.starts_with("forwarded-") && rest != "real-ip");
             if is_identity(name) && !in_key.contains(&name) {
-                ignored = Some(ignored.unwrap_or_default().wrapping_add(hash));
+                has_ignored = true;
+                credentials = without_analytics(line.as_bytes()).map(hash).chain(credentials).reduce(u64::wrapping_add);
             }
         }
-        ignored.map_or(if is_custom { Self::Unknown(all) } else { Self::Anonymous(all) }, Self::User)
+
+        match credentials {
+            Some(credentials) => Self::User(credentials),
+            None if has_ignored => Self::User(all),
+            None if is_custom => Self::Unknown(all),
+            None => Self::Anonymous(all),
+        }
     }
 }
 

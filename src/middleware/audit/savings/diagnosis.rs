@@ -13,7 +13,7 @@ use super::{
 };
 use crate::middleware::{
     outcome::BypassReason,
-    request::{advice::NO_PERMISSION_CHECK, header_kind::is_identity},
+    request::{advice::NO_PERMISSION_CHECK, header_kind::is_identity, identity::cookies::is_analytics},
 };
 
 /// The number of equal responses after which an input may be ignored.
@@ -21,9 +21,6 @@ const MIN_COMPARISONS: usize = 10;
 
 /// The number of responses that were computed again within their lifetime, from which writes are a cause.
 const MIN_REFILLS: usize = 3;
-
-/// The cookies of common analytics scripts. Some of them append `_` or `.` and an id.
-const ANALYTICS: [&str; 9] = ["_ga", "_gat", "_gid", "_gcl", "_fbp", "_fbc", "_pk", "_clck", "_clsk"];
 
 /// The most names in a list.
 const MAX_LISTED: usize = 5;
@@ -203,13 +200,7 @@ fn offer(samples: &[Sample], inputs: &[&Input]) -> Option<String> {
         Input::Parameter(name) if may_be_credential(name) => None,
         Input::Parameter(name) => Some(format!("`RequestKey::ignore_query([{name:?}])`")),
         Input::Forwarded(name) => Some(format!("`RequestKey::ignore_forwarded([{name:?}])`")),
-        Input::Cookie(name)
-            if ANALYTICS.iter().any(|known| {
-                name.strip_prefix(known).is_some_and(|rest| rest.is_empty() || rest.starts_with(['_', '.']))
-            }) =>
-        {
-            Some(format!("`Identity::ignore_cookies([{name:?}])`"))
-        }
+        Input::Cookie(name) if is_analytics(name) => Some(format!("`Identity::ignore_cookies([{name:?}])`")),
         // No sample can clear a credential: few sessions may be signed in, and all authorized users may receive the same response.
         Input::Cookie(_) | Input::Header(_) => None,
     };

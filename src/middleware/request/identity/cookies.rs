@@ -1,5 +1,18 @@
 //! The cookies of a request.
 
+/// The cookies of common analytics scripts. Some of them append `_` or `.` and an id.
+const ANALYTICS: [&str; 9] = ["_ga", "_gat", "_gid", "_gcl", "_fbp", "_fbc", "_pk", "_clck", "_clsk"];
+
+pub(crate) fn is_analytics(name: &str) -> bool {
+    let mut suffixes = ANALYTICS.iter().filter_map(|known| name.strip_prefix(known));
+    suffixes.any(|suffix| suffix.is_empty() || suffix.starts_with(['_', '.']))
+}
+
+/// Returns the cookies of a line without those of analytics scripts, which can change with each page that a user views.
+pub(crate) fn without_analytics(line: &[u8]) -> impl Iterator<Item = &[u8]> {
+    pairs(line).filter(|pair| !name_for_log(pair).is_some_and(is_analytics))
+}
+
 /// Returns whether a `Cookie` line contains `ignored` cookies and nothing else.
 ///
 /// Servers read malformed lines (RFC 6265 §4.2.1) in different ways. Some end a cookie at a comma or a blank, some accept
