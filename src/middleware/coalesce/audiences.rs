@@ -12,12 +12,12 @@ use crate::{
     key::Key,
     middleware::{
         context::Context,
-        request::places::{Place, id},
+        request::places::{NOTE_INTERVAL, Place, id},
     },
 };
 
-/// Longer than the interval at which further refusals renew the note.
-const NOTE_TTL: Duration = Duration::from_secs(20);
+/// Outlasts the interval at which further results renew the note.
+const NOTE_TTL: Duration = NOTE_INTERVAL.saturating_mul(2);
 
 /// Returns to a key that another audience has left, as the old build does in a deploy. Replicas that start later never learn of that
 /// audience, so the fleet would otherwise keep two copies for ever.
@@ -55,20 +55,16 @@ async fn best_place(context: &Context, base: &Key, headers: &HeaderMap, current:
     Ok(place)
 }
 
-/// Tells the fleet which audience has received a refusal under `key`. The backend only counts such results.
-pub(super) fn note_refusal(context: &Context, key: &Key) {
-    if context.position().refusal_notes.is_due(id(key), Instant::now()) {
+/// Tells the fleet which audience has had a result under `key` that it could not share. The backend only counts such results.
+///
+/// A single one does no harm, and most keys have no second. But a refusal is likely to be repeated on another replica immediately.
+pub(super) fn note_unshared(context: &Context, key: &Key, is_refusal: bool) {
+    let position = context.position();
+    if position.places.is_note_due(key, || is_refusal && position.refusal_notes.is_due(id(key), Instant::now())) {
         let name = context.access(key).name();
         let key = note_key(key);
         let engine = Arc::clone(&context.engine);
         tokio::spawn(async move { engine.leave_note(&key, name.into(), NOTE_TTL).await });
-    }
-}
-
-/// Like [`note_refusal`], for one that counts as a failed execution, such as a 404. Only several of those harm a key, and most are single.
-pub(super) fn note_failure(context: &Context, key: &Key) {
-    if context.position().places.has_failed_before(key) {
-        note_refusal(context, key);
     }
 }
 

@@ -11,7 +11,7 @@ use http::{Response, StatusCode, request, response::Parts};
 use tokio::{sync::oneshot, time::Instant};
 
 use super::{
-    audiences::{note_failure, note_refusal},
+    audiences::note_unshared,
     broadcast::{Following, LeaderStart, Reach, SharedBody, share_body},
     ranges::part_index::PartRequest,
     respond::{limit_downstream, replay},
@@ -207,8 +207,8 @@ impl Leader<'_> {
         let result = Box::pin(self.conclude(result, cached, client, start, execution)).await;
         match result {
             // A gRPC refusal has the status 200.
-            WorkResult::Uncacheable { .. } if !is_new || self.is_grpc() => note_refusal(self.context, self.key),
-            WorkResult::Failed(_) if is_client_error => note_failure(self.context, self.key),
+            WorkResult::Uncacheable { .. } => note_unshared(self.context, self.key, !is_new || self.is_grpc()),
+            WorkResult::Failed(_) if is_client_error => note_unshared(self.context, self.key, false),
             _ => {}
         }
         if let WorkResult::Value { value, fresh, stale, .. } = &result

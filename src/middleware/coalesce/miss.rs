@@ -204,7 +204,7 @@ impl<'a> Miss<'a> {
 
     /// Leaves an uncacheable key if the refusals of another audience may be the cause. Returns whether it has done so.
     async fn escapes_refusals(&mut self, key: &Key) -> bool {
-        // An outer layer leaves no note about a login page, nor any in 017574d6. A request that has waited no longer than the backend may
+        // An outer layer of 017574d6 leaves no note about its refusals. A request that has waited no longer than the backend may
         // take can afford another flight on suspicion.
         let waited = self.started.elapsed();
         let suspects_outer_layer = self.warm_up.is_none() && waited < self.context.engine.budget();

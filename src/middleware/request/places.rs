@@ -16,6 +16,9 @@ const TRUST: Duration = Duration::from_secs(1);
 /// wait can show whether that audience still exists.
 const WAIT_FACTOR: u32 = 10;
 
+/// The time after which a note is left in the backend again, which may have been flushed.
+pub(crate) const NOTE_INTERVAL: Duration = Duration::from_secs(10);
+
 /// Where an audience keeps its responses for a key. The separate places are variants, so an invalidation of the key covers them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Place {
@@ -54,7 +57,8 @@ pub(crate) struct Places {
     moves: Recent<u64, Move>,
     /// Whether it was another audience that made a key uncacheable, and when the backend was asked.
     blame: Recent<u64, (Arc<OnceCell<bool>>, Instant)>,
-    failed: Recent<u64, ()>,
+    /// The keys with a result that could not be shared, and when each was last noted in the backend.
+    unshared: Recent<u64, Option<Instant>>,
 }
 
 struct Move {
@@ -98,12 +102,16 @@ impl Places {
         }
     }
 
-    /// Notes a failure under `key`, and returns whether it is not the first.
-    pub(crate) fn has_failed_before(&self, key: &Key) -> bool {
-        let mut failed = self.failed.lock();
-        let is_known = failed.contains_key(&id(key));
-        failed.insert(id(key), ());
-        is_known
+    /// Returns whether a result that could not be shared needs a note. For the first one of a key, `is_urgent` decides.
+    pub(crate) fn is_note_due(&self, key: &Key, is_urgent: impl FnOnce() -> bool) -> bool {
+        let mut unshared = self.unshared.lock();
+        let is_due = match unshared.get(&id(key)) {
+            None => is_urgent(),
+            Some(Some(noted)) if noted.elapsed() < NOTE_INTERVAL => return false,
+            Some(_) => true,
+        };
+        unshared.insert(id(key), is_due.then(Instant::now));
+        is_due
     }
 
     /// Returns the cell in which requests share the answer to whether another audience has made `key` uncacheable.

@@ -9,7 +9,6 @@ use std::{
         Arc, Mutex,
         atomic::{AtomicBool, Ordering},
     },
-    time::Duration,
 };
 
 use http::{Method, header::HOST, request::Parts};
@@ -20,17 +19,19 @@ use tokio::{
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::{
-    grpc_key::MethodPattern, identity::Partitioning, key::Keys, pattern::captures, places::Places,
-    route_name::declared_route, target::original,
+    grpc_key::MethodPattern,
+    identity::Partitioning,
+    key::Keys,
+    pattern::captures,
+    places::{NOTE_INTERVAL, Places},
+    route_name::declared_route,
+    target::original,
 };
 use crate::{group::Recent, key::Key, middleware::response::access::IgnoredCredentials, sync::lock};
 
 /// The number of paths after which a pattern of an inner router stands for all that match it. It may also match a route without an inner
 /// layer, whose first burst would then not be coalesced, so it is used only where learning path by path does not end.
 const MANY_PATHS: usize = 8;
-
-/// The time after which a note is left in the backend again, which may have been flushed.
-const NOTE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The number of notes of one kind per interval. Clients can make up any number of paths.
 const MAX_NOTES: usize = 128;

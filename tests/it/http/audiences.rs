@@ -238,11 +238,12 @@ async fn each_audience_is_coalesced_and_invalidated() {
 /// Fails if the refusals of one audience send all requests of the others to their handlers, whenever those arrive.
 #[tokio::test(start_paused = true)]
 async fn audiences_coalesce_beside_one_that_is_refused() {
-    for status in [302, 401, 403, 404].map(|status| StatusCode::from_u16(status).unwrap()) {
+    for status in [200, 302, 401, 403, 404].map(|status| StatusCode::from_u16(status).unwrap()) {
         for (ttl, delay) in [0, 60].into_iter().flat_map(|ttl| [1, 500, 3000].map(|delay| (ttl, delay))) {
             let memory = Memory::new();
             let layer = || layer(&memory).ttl(secs(ttl));
-            let refused = Router::new().fallback_service(page(&Calls::default(), status)).layer(layer());
+            let refusal = (status, (status == 200).then_some([("cache-control", "no-store")]), "sign in");
+            let refused = Router::new().fallback_service(page(&Calls::default(), refusal)).layer(layer());
             let calls = [Calls::default(), Calls::default()];
             let public = [(); 2].map(|()| site(layer(), ROUTE, page(&calls[0], "public")));
             let staff = [(); 2].map(|()| site(layer().identity(ignoring("cookie")), ROUTE, page(&calls[1], "staff")));
@@ -273,6 +274,19 @@ async fn audiences_coalesce_beside_one_that_is_refused() {
             assert!(refusals.await.unwrap().iter().all(|response| response.status() == status));
         }
     }
+}
+
+/// Fails if refusals of many URIs use up the notes, so that another audience cannot tell who has made its key uncacheable.
+#[tokio::test(start_paused = true)]
+async fn audience_coalesces_beside_a_refused_crawler() {
+    let memory = Memory::new();
+    let calls = Calls::default();
+    let refused = site(layer(&memory), "/{*rest}", page(&Calls::default(), StatusCode::FORBIDDEN));
+    send_all((0..200).map(|id| (refused.clone(), get(&format!("http://a.test/{id}"))))).await;
+    send_all(burst([&refused])).await;
+
+    send_all(burst([&site(layer(&memory), ROUTE, page(&calls, "report"))])).await;
+    assert_eq!(calls.count(), 2);
 }
 
 /// Fails if a replica that has met the old build keeps a copy apart from the replicas that start later.
