@@ -136,6 +136,7 @@ impl VerifiedRoute {
     }
 
     /// Counts a refusal or a personal response, and returns whether it must be reported even if an invalidation follows.
+    #[expect(clippy::disallowed_methods, reason = "occurrences that are far apart do not add up")]
     pub(crate) fn is_recurring(&self, leak: Finding, difference: &Difference) -> bool {
         let mut findings = lock(&self.findings);
         let leaks = if leak == Finding::Refused { &mut findings.refusals } else { &mut findings.personal_results };

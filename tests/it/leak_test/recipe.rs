@@ -34,6 +34,6 @@ async fn answer(app: &Router, visitor: Visitor<'_>, uri: &str) -> String {
     let (head, body) = app.clone().oneshot(request).await.unwrap().into_parts();
     let body = axum::body::to_bytes(body, usize::MAX).await.unwrap();
     let compared = head.headers.iter().filter(|(name, _)| !["age", "cache-status", "date"].contains(&name.as_str()));
-    let headers: BTreeSet<_> = compared.map(|(name, value)| (name.as_str(), value)).collect();
+    let headers: BTreeSet<_> = compared.map(|(name, value)| format!("{name}: {value:?}")).collect();
     format!("{} {headers:?} {body:?}", head.status)
 }
