@@ -11,7 +11,7 @@ use axum::{
 use serde_json::{Value, json};
 use tokio::time::sleep;
 use tower::ServiceExt;
-use tower_singleflight::{Group, SingleflightLayer, admin::LivePage, backend::Memory};
+use tower_singleflight::{Group, Identity, SingleflightLayer, admin::LivePage, backend::Memory};
 
 use crate::http::support::{Calls, app, get, get_with, header, join_all, millis, request, secs, send, spawn, text};
 
@@ -176,6 +176,22 @@ async fn page_looks_up_and_purges_a_path() {
     assert_eq!(text(send(&one.app, get(uri)).await).await, "call 2");
     assert_eq!(one.ask("data").await["layers"][0]["requests"]["led"], json!(2));
     assert_eq!(other.purge("/b").await, json!({ "purged": [] }));
+}
+
+/// Fails if a purge misses the response of a program that ignores other credentials.
+#[tokio::test(start_paused = true)]
+async fn page_purges_every_audience_of_a_path() {
+    let calls = Calls::default();
+    let [public, other] = fleet(&calls);
+    let staff = SingleflightLayer::new(other.memory, "shop").identity(Identity::new().ignore_header("authorization"));
+    let staff = app(&staff.ttl(secs(10)), &calls, respond);
+
+    for expected in [["call 1", "call 2"], ["call 3", "call 4"]] {
+        for (app, expected) in [&public.app, &staff].into_iter().zip(expected).cycle().take(4) {
+            assert_eq!(text(send(app, get("http://a.test/a")).await).await, expected);
+        }
+        assert_eq!(public.purge("/a").await, json!({ "purged": ["shop"] }));
+    }
 }
 
 /// Fails if the page purges only responses, or without the name of the application, or for another website.
