@@ -1,6 +1,9 @@
 //! The number by which a shared response records the route that axum has matched. It is stored, so it must not change.
 
+use std::cell::Cell;
+
 use http::request::Parts;
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
     route_name::{declared_route, whole_route},
@@ -10,6 +13,11 @@ use super::{
 /// Stands for a fallback, a server without axum, and a client.
 const NO_ROUTE: u64 = 0;
 
+thread_local! {
+    /// The ids of recent routes, each after a hash of the route and the pattern as written. Parsing both would add a quarter to a hit.
+    static KNOWN: [Cell<(u64, u64)>; 256] = const { [const { Cell::new((0, NO_ROUTE)) }; 256] };
+}
+
 /// Returns the id of a request's route. `pattern` is the `path_pattern` of its key.
 #[inline]
 pub(super) fn route_id(head: &Parts, is_outgoing: bool, pattern: Option<&str>) -> u64 {
@@ -17,12 +25,18 @@ pub(super) fn route_id(head: &Parts, is_outgoing: bool, pattern: Option<&str>) -
     if is_outgoing {
         return NO_ROUTE;
     }
-    match (declared_route(head), pattern) {
-        (Some(route), None) => hash(route),
-        (Some(route), Some(pattern)) => hash(&without_ignored(whole_route(head).unwrap_or(route), pattern)),
-        // `nest_service` and the fallback of a nested router match only a prefix.
-        (None, _) => mount(head).map_or(NO_ROUTE, |mount| !hash(mount)),
-    }
+    // `nest_service` and the fallback of a nested router match only a prefix.
+    let Some(route) = declared_route(head) else { return mount(head).map_or(NO_ROUTE, |mount| !hash(mount)) };
+
+    let text = xxh3_64(route.as_bytes()) ^ pattern.map_or(0, |pattern| xxh3_64(pattern.as_bytes()).rotate_left(1));
+    KNOWN.with(|known| {
+        let slot = &known[text as usize % known.len()];
+        if slot.get().0 != text {
+            let blanked = pattern.map(|pattern| without_ignored(whole_route(head).unwrap_or(route), pattern));
+            slot.set((text, hash(blanked.as_deref().unwrap_or(route))));
+        }
+        slot.get().1
+    })
 }
 
 /// Blanks the segments that a pattern ignores, so that `/en/about` and `/de/about` are one route under `/{_language}/about`.
