@@ -185,18 +185,16 @@ impl<'a> Miss<'a> {
 
             let detour = match self.join_or_lead(variant, read).await {
                 Step::Break(result) => return result,
-                Step::Continue(Detour::Uncacheable(key)) if Box::pin(self.escapes_refusals(&key)).await => {
-                    Detour::Moved
+                Step::Continue(Detour::Retry) => continue,
+                Step::Continue(Detour::Moved) => {
+                    lookups.end = MAX_VARIANT_LOOKUPS + MAX_MOVES;
+                    continue;
                 }
                 Step::Continue(detour) => detour,
             };
-            match detour {
-                Detour::Retry => {}
-                Detour::Moved => lookups.end = MAX_VARIANT_LOOKUPS + MAX_MOVES,
-                detour => match Box::pin(self.take_detour(detour)).await {
-                    Some(result) => return result,
-                    None => lookups = 0..MAX_VARIANT_LOOKUPS,
-                },
+            match Box::pin(self.take_detour(detour)).await {
+                Some(result) => return result,
+                None => lookups = 0..MAX_VARIANT_LOOKUPS,
             }
         }
         Box::pin(self.bypass(BypassReason::Variants)).await
@@ -439,7 +437,7 @@ impl<'a> Miss<'a> {
         Step::Continue(detour)
     }
 
-    /// Answers a request without a flight. Returns `None` if a warm-up has waited for the store, and starts over.
+    /// Answers a request without a flight. Returns `None` if it starts over: under another key, or as a warm-up that has waited.
     async fn take_detour(&mut self, detour: Detour) -> Option<ReplyResult> {
         let context = self.context;
         let reason = match detour {
@@ -449,6 +447,7 @@ impl<'a> Miss<'a> {
             Detour::Validate(stored) if context.config.cache.stores_no_cache() => {
                 return Some(self.validate(stored).await);
             }
+            Detour::Uncacheable(key) if self.escapes_refusals(&key).await => return None,
             Detour::Validate(_) | Detour::Uncacheable(_) => BypassReason::Uncacheable,
             Detour::Bypass(reason) => reason,
         };

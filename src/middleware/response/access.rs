@@ -1,6 +1,6 @@
 //! The access under which a response was stored, and who else may use that response. See `docs/internals/nesting.md`.
 
-use std::fmt::{self, Write};
+use std::fmt::Write;
 
 use bytes::Bytes;
 
@@ -25,7 +25,7 @@ impl Access<'_> {
 
     /// Returns a name that no other access has. It is part of keys and notes that replicas share.
     pub(crate) fn name(self) -> String {
-        format!("{} at depth {}", self.mark(), self.depth)
+        format!("{} at depth {}", self.mark().encode(), self.depth)
     }
 }
 
@@ -37,6 +37,14 @@ pub(super) struct Mark {
 }
 
 impl Mark {
+    /// Releases up to 017574d6 parse this text as a header name, and may store it again in lower case.
+    pub(super) fn encode(&self) -> String {
+        let ignored = String::from_utf8_lossy(&self.ignored.0);
+        let mut text = String::with_capacity(32 + ignored.len());
+        write!(text, "{MARK}{:x}-{ignored}", self.route).expect("writing to a string cannot fail");
+        text
+    }
+
     /// Parses `text`, which is a slice of `payload`.
     pub(super) fn decode(text: &str, payload: &Bytes) -> Option<Self> {
         let (route, ignored) = text.strip_prefix(MARK)?.split_once('-')?;
@@ -47,13 +55,6 @@ impl Mark {
     #[inline]
     pub(super) fn admits(&self, access: Access<'_>) -> bool {
         self.route == access.route && (self.ignored == *access.ignored || access.ignored.extends(&self.ignored))
-    }
-}
-
-/// Releases up to 017574d6 parse this text as a header name, and may store it again in lower case.
-impl fmt::Display for Mark {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{MARK}{:x}-{}", self.route, String::from_utf8_lossy(&self.ignored.0))
     }
 }
 
@@ -98,7 +99,7 @@ mod tests {
     #[test]
     fn mark_is_a_header_name_in_lower_case() {
         let ignored = IgnoredCredentials::new(Some(0xab), ["_ga_*", "A.b[%]"]);
-        let text = Access { depth: 1, route: 0x1f, ignored: &ignored }.mark().to_string();
+        let text = Access { depth: 1, route: 0x1f, ignored: &ignored }.mark().encode();
 
         assert_eq!(text, "sf-access-1f-ab._ga_*.%41%2eb%5b%25%5d");
         assert_eq!(HeaderName::try_from(&text).unwrap().as_str(), text);

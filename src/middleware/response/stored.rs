@@ -268,7 +268,7 @@ impl Codec<StoredResponse> for ResponseCodec {
         let StoredResponse { head, body } = stored;
         let freshness = &head.freshness;
         let depth = head.depth.map(|depth| format!("{DEPTH}{depth}"));
-        let mark = head.mark.as_ref().map(Mark::to_string);
+        let mark = head.mark.as_ref().map(Mark::encode);
         let access = mark.iter().chain(&depth).map(String::as_str);
         let encoded = postcard::to_stdvec(&EncodedHead {
             status: head.status.as_u16(),
