@@ -1,25 +1,19 @@
-use std::{
-    collections::{HashMap, HashSet},
-    convert::Infallible,
-    fmt,
-    hash::Hash,
-    ops::ControlFlow,
-    panic::resume_unwind,
-    sync::{
-        Arc, Mutex,
-        atomic::{AtomicBool, Ordering},
-    },
-    time::Duration,
-};
+//! [`Group`], and the path that all its calls take.
+
+mod job;
+mod many;
+mod write;
+
+use std::{convert::Infallible, fmt, ops::ControlFlow, panic::resume_unwind, sync::Arc, time::Duration};
 
 use thiserror::Error;
-use tokio::{sync::oneshot, task::JoinSet, time::Instant};
+use tokio::{sync::oneshot, time::Instant};
 
 use super::{
     answer::{Answer, Hit, Read, Shared, SharedError, Source, Start, Uncoordinated, Work, WorkResult},
-    batch::{BatchTicket, NotLoaded, Query, QueryStart, resume},
+    batch::BatchTicket,
     config::Config,
-    engine::{Engine, call::CallKind, nesting::LedKeys, permitted::with_permit},
+    engine::{Engine, call::CallKind, permitted::with_permit},
     key::GroupKey,
     recent_write::RecentWrite,
     shutdown::work_is_gone,
@@ -27,10 +21,9 @@ use super::{
     used_tags::UsedTags,
 };
 use crate::{
-    backend::{BackendError, Lifetimes, Purge, Record, Tag, WriteKind},
+    backend::BackendError,
     key::Key,
-    monitor::{ExecutionResult, MonitoredRequest, RequestOutcome, in_current_span, invalidation},
-    sync::lock,
+    monitor::{ExecutionResult, MonitoredRequest, RequestOutcome},
 };
 
 /// Coalesces concurrent calls with the same key into one execution, across all replicas.
@@ -57,12 +50,6 @@ pub struct Group<T> {
     pub(super) engine: Engine<T>,
     pub(super) config: Arc<Config<T>>,
 }
-
-/// The greatest number of ids in one query. Each needs a flight, with its memory and its renewals, until the query ends.
-const MAX_BATCH: usize = 32_768;
-
-/// The number of queries of a batch that are coalesced. A further one is for its own caller, who has waited long enough.
-const COALESCED_QUERIES: usize = 2;
 
 /// The method through which a call came, with what it does about errors.
 enum Run<E> {
@@ -232,200 +219,6 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
         shared.map(|shared| shared.value).inspect(|value| self.note_use(value)).map_err(error_of_work)
     }
 
-    /// Like [`run`](Self::run), but fails closed: it returns an error rather than risk running the work twice, and waits until
-    /// the result is stored.
-    ///
-    /// The result survives [`purge_all`](Self::purge_all) and eviction from a full [`Memory`](crate::backend::Memory), so that a
-    /// job does not run again. It is removed by [`invalidate`](Self::invalidate), [`put`](Self::put) or a purge of one of its
-    /// [tags](Self::tags). The guide describes the rare failures in which [a job can still run twice](crate::docs::locks).
-    ///
-    /// # Errors
-    ///
-    /// [`StrictError::Work`] contains the error of this caller's own `work`. The other variants mean that a single execution
-    /// cannot be guaranteed: [`StrictError::Refused`] if `work` was not started, and [`StrictError::NotStored`] if it was. Both
-    /// contain the reason. A value that cannot be encoded is reported as
-    /// [`Uncoordinated::Superseded`](super::Uncoordinated::Superseded).
-    ///
-    /// # Panics
-    ///
-    /// The same as for [`run`](Self::run).
-    ///
-    /// # Cancel safety
-    ///
-    /// The same as for [`run`](Self::run).
-    pub async fn run_strict<F, Fut, E>(&self, key: impl GroupKey, work: F) -> Result<T, StrictError<E>>
-    where
-        F: FnOnce() -> Fut + Send + 'static,
-        Fut: Future<Output = Result<T, E>> + Send + 'static,
-        E: Send + 'static,
-    {
-        let started = Arc::new(AtomicBool::new(false));
-        let has_started = Arc::clone(&started);
-        let work = || async move {
-            has_started.store(true, Ordering::Relaxed);
-            work().await
-        };
-        match self.call(self.key(key), work, Run::Strict, None).await {
-            Ok(shared) => Ok(shared.value).inspect(|value| self.note_use(value)),
-            Err(StrictError::Refused(reason)) if started.load(Ordering::Relaxed) => Err(StrictError::NotStored(reason)),
-            Err(error) => Err(error),
-        }
-    }
-
-    /// Returns the values for many IDs, loading all the missing ones with one batch query.
-    ///
-    /// Each ID is coalesced like a key of [`run`](Self::run). `load` is called with the IDs that are neither cached nor being
-    /// loaded by another caller, and returns their values as a map or as pairs. It is called again for IDs that another caller
-    /// failed to load, but only after its first query has succeeded. More than 32 768 IDs are loaded sequentially, in chunks of
-    /// that size.
-    ///
-    /// Each ID costs one Redis command, pipelined 512 at a time, and about 10 kB of memory until its chunk is stored.
-    /// If a query fails, every caller that was waiting for its IDs runs its own query.
-    ///
-    /// ```
-    /// # #[cfg(feature = "json")]
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() {
-    /// # use std::{collections::HashMap, convert::Infallible, time::Duration};
-    /// # use tower_singleflight::{Group, backend::Memory};
-    /// async fn load(ids: Vec<u64>) -> Result<HashMap<u64, String>, Infallible> {
-    ///     Ok(ids.into_iter().map(|id| (id, format!("user {id}"))).collect())
-    /// }
-    ///
-    /// let users: Group<String> = Group::new(Memory::new(), "users").ttl(Duration::from_secs(60));
-    /// let found = users.run_many([7, 8, 9], load).await.unwrap();
-    /// assert_eq!(found[&7], "user 7");
-    /// # }
-    /// # #[cfg(not(feature = "json"))] fn main() {}
-    /// ```
-    ///
-    /// If `load` returns no value for an ID, that ID is missing from the result, and the next caller loads it again. To cache its
-    /// absence, use a `Group<Option<T>>` and return `None` for the ID.
-    ///
-    /// # Errors
-    ///
-    /// Returns the error of this caller's own `load` as soon as one of its queries fails.
-    ///
-    /// # Panics
-    ///
-    /// If `load` panics, the panic resumes here. Also panics outside a tokio runtime.
-    ///
-    /// # Cancel safety
-    ///
-    /// Cancel safe. A query that has started continues, as in [`run`](Self::run).
-    pub async fn run_many<K, F, Fut, V, E>(
-        &self,
-        ids: impl IntoIterator<Item = K>,
-        mut load: F,
-    ) -> Result<HashMap<K, T>, E>
-    where
-        K: GroupKey + Clone + Eq + Hash + Send + 'static,
-        F: FnMut(Vec<K>) -> Fut + Send + 'static,
-        Fut: Future<Output = Result<V, E>> + Send + 'static,
-        V: IntoIterator<Item = (K, T)> + 'static,
-        E: Send + 'static,
-    {
-        let monitor = self.engine.monitor.clone();
-        let of_caller = RecentWrite::current();
-        let load = Arc::new(Mutex::new(move |ids| {
-            let mut execution = monitor.execution(|| "", None);
-            let query = match of_caller {
-                Some(written) => written.during(|| load(ids)),
-                None => load(ids),
-            };
-            async move {
-                let values = RecentWrite::scope(of_caller, query).await;
-                execution.set(if values.is_ok() { ExecutionResult::Shared } else { ExecutionResult::Failed });
-                values.map(Vec::from_iter)
-            }
-        }));
-        let without_permit = Arc::clone(&load);
-        let next_query = move |start: Option<QueryStart>| {
-            let load = Arc::clone(&load);
-            let config = Arc::clone(&self.config);
-            move |ids| async move {
-                let query = || {
-                    start.inspect(QueryStart::set);
-                    lock(&load)(ids)
-                };
-                with_permit(&config.call(CallKind::Plain, Duration::ZERO), query)
-                    .await
-                    .expect("only strict calls are refused")
-            }
-        };
-
-        let mut known = HashSet::new();
-        let mut ids: Vec<K> = ids.into_iter().filter(|id| known.insert(id.clone())).collect();
-        let mut values = HashMap::with_capacity(ids.len());
-        while !ids.is_empty() {
-            let mut missing: Vec<K> = ids.drain(..ids.len().min(MAX_BATCH)).collect();
-            if let Some(unshared) = self.unshared() {
-                let query = |ids| lock(&without_permit)(ids);
-                values.extend(unshared.run_many(missing, |id| self.key(id), query).await?);
-                continue;
-            }
-            for _ in 0..COALESCED_QUERIES {
-                if !missing.is_empty() {
-                    let start = self.config.limiter.as_ref().map(|_| QueryStart::default());
-                    missing = self.coalesce_batch(missing, next_query(start.clone()), start, &mut values).await?;
-                }
-            }
-            if !missing.is_empty() {
-                let wanted: HashSet<K> = missing.iter().cloned().collect();
-                values.extend(next_query(None)(missing).await?.into_iter().filter(|(id, _)| wanted.contains(id)));
-            }
-        }
-        values.values().for_each(|value| self.note_use(value));
-        Ok(values)
-    }
-
-    /// Adds the values of `ids`, with one call of `load` at most. Returns the ids that this caller had to load after that call had started.
-    async fn coalesce_batch<K, Fut, V, E>(
-        &self,
-        ids: Vec<K>,
-        load: impl FnOnce(Vec<K>) -> Fut + Send + 'static,
-        start: Option<QueryStart>,
-        values: &mut HashMap<K, T>,
-    ) -> Result<Vec<K>, E>
-    where
-        K: GroupKey + Clone + Eq + Hash + Send + 'static,
-        Fut: Future<Output = Result<V, E>> + Send + 'static,
-        V: IntoIterator<Item = (K, T)> + 'static,
-        E: Send + 'static,
-    {
-        let (query, loader) = Query::start(load, self.engine.budget().saturating_mul(2), start);
-        let mut calls = JoinSet::new();
-        // Another thread can run the first call before the last one has its ticket.
-        let begins = query.ticket();
-        for id in ids {
-            let group = self.clone();
-            let loader = loader.clone();
-            let ticket = query.next_ticket().await;
-            calls.spawn(LedKeys::current().carry(in_current_span(async move {
-                let key = group.key(&id);
-                let missing = id.clone();
-                let place = ticket.place.clone();
-                let kind = Run::Batch { is_late: |error| matches!(error, NotLoaded::Late) };
-                (id, group.call(key, move || loader.load(missing, place), kind, Some(ticket)).await)
-            })));
-        }
-        drop((loader, begins));
-
-        let mut late = Vec::new();
-        while let Some(call) = calls.join_next().await {
-            let (id, result) = match call {
-                Ok(ended) => ended,
-                Err(error) => resume(error).await,
-            };
-            match result.map_err(error_of_work) {
-                Ok(shared) => drop(values.insert(id, shared.value)),
-                Err(NotLoaded::Absent) => {}
-                Err(NotLoaded::Late) => late.push(id),
-                Err(NotLoaded::Failed) => return Err(query.into_error().await),
-            }
-        }
-        Ok(late)
-    }
-
     /// Joins or leads the flight of `key`. `work` is called within the driver of the flight, hence must not panic.
     async fn call<F, Fut, E>(
         &self,
@@ -555,73 +348,6 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
         ControlFlow::Break(result)
     }
 
-    /// Deletes the cached value for `key` on all replicas. The result of work already in flight is neither cached nor shared with
-    /// later callers.
-    ///
-    /// # Errors
-    ///
-    /// If Redis does not answer, in which case callers may still receive the old value. The invalidation is retried in the
-    /// background, with backoff, until it succeeds or the process exits. The backend's `drain` waits for these retries.
-    ///
-    /// # Panics
-    ///
-    /// Outside a tokio runtime.
-    ///
-    /// # Cancel safety
-    ///
-    /// If the future is dropped, the invalidation continues.
-    pub async fn invalidate(&self, key: impl GroupKey) -> Result<(), BackendError> {
-        let kind = self.config.write_kind;
-        invalidation("application");
-        let others = self.write_other_versions(&key, kind);
-        self.engine.write(&self.key(key), self.config.options.write(kind)).await.and(others.await)
-    }
-
-    /// The former spelling of [`expiring`](Self::expiring) with [`invalidate`](Self::invalidate).
-    ///
-    /// # Cancel safety
-    ///
-    /// If the future is dropped, the soft purge continues.
-    #[deprecated(since = "0.1.1", note = "use `expiring().invalidate(key)`")]
-    pub async fn expire(&self, key: impl GroupKey) -> Result<(), BackendError> {
-        self.expiring().invalidate(key).await
-    }
-
-    /// Caches a value for `key` on all replicas. The result of work already in flight is neither cached nor shared with later
-    /// callers.
-    ///
-    /// [`ttl`](Self::ttl) and [`ttl_by`](Self::ttl_by) set how long the value is cached. With a TTL of zero, this only deletes
-    /// the cached value.
-    ///
-    /// # Errors
-    ///
-    /// If the value cannot be encoded, or if the backend does not answer. The key is then [invalidated](Self::invalidate)
-    /// instead.
-    ///
-    /// # Cancel safety
-    ///
-    /// If the future is dropped, the value may or may not be stored.
-    pub async fn put(&self, key: impl GroupKey, value: &T) -> Result<(), BackendError> {
-        let others = self.write_other_versions(&key, WriteKind::Removed);
-        self.replace(self.key(key), value).await.and(others.await)
-    }
-
-    async fn replace(&self, key: Key, value: &T) -> Result<(), BackendError> {
-        let (fresh, stale) = self.config.lifetimes(value);
-        let removal = self.config.options.write(WriteKind::Removed);
-        if fresh.is_zero() && stale.is_zero() || self.unshared().is_some() {
-            return self.engine.write(&key, removal).await;
-        }
-        let payload = match self.engine.encode(value) {
-            Ok(payload) => payload,
-            // The stored value is outdated, although it cannot be replaced.
-            Err(error) => return self.engine.write(&key, removal).await.and(Err(error)),
-        };
-        let lifetimes = Lifetimes { fresh, stale, keep: Duration::ZERO };
-        let tags = self.engine.tags(value);
-        self.engine.put(&key, Record { lifetimes, cost: Duration::ZERO, trace: None, tags, payload }).await
-    }
-
     /// Returns the cached value for `key`, fresh or stale, without running any work.
     ///
     /// # Errors
@@ -648,125 +374,12 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
         Unshared::of(&self.engine, &self.config)
     }
 
-    /// Starts the invalidations of `key` under the other versions. The future waits for them.
-    fn write_other_versions<K: GroupKey>(
-        &self,
-        key: &K,
-        kind: WriteKind,
-    ) -> impl Future<Output = Result<(), BackendError>> + use<T, K> {
-        let others = self.config.also_invalidates.iter().filter(|version| **version != self.config.version);
-        let write = self.config.options.write(kind);
-        let started: Vec<_> = others.map(|version| self.engine.write(&self.key_in(*version, key), write)).collect();
-        async move {
-            let mut result = Ok(());
-            for invalidation in started {
-                result = result.and(invalidation.await);
-            }
-            result
-        }
-    }
-
     pub(super) fn key(&self, key: impl GroupKey) -> Key {
         self.key_in(self.config.version, key)
     }
 
     fn key_in(&self, version: u32, key: impl GroupKey) -> Key {
         key.add_to(Key::builder("group").part(&self.config.name).part(version.to_be_bytes())).finish()
-    }
-
-    /// Sets the tags of a value. Default: none.
-    ///
-    /// [`purge_tag`](Self::purge_tag) removes all values with a tag. Layers and groups on one backend share their tags.
-    ///
-    /// ```
-    /// # #[cfg(feature = "json")]
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # use std::{convert::Infallible, time::Duration};
-    /// # use tower_singleflight::{Group, backend::Memory};
-    /// // The value of an order contains the numbers of its products.
-    /// let orders = Group::<Vec<u64>>::new(Memory::new(), "orders")
-    ///     .ttl(Duration::from_secs(60))
-    ///     .tags(|products| products.iter().map(|id| format!("product:{id}")).collect::<Vec<_>>());
-    ///
-    /// orders.run("order 1", || async { Ok::<_, Infallible>(vec![7, 8]) }).await?;
-    /// orders.purge_tag("product:7").await?;
-    /// assert_eq!(orders.get("order 1").await?, None);
-    /// # Ok(()) }
-    /// # #[cfg(not(feature = "json"))] fn main() {}
-    /// ```
-    #[must_use]
-    pub fn tags<I>(mut self, tags: impl Fn(&T) -> I + Send + Sync + 'static) -> Self
-    where
-        I: IntoIterator<Item: AsRef<str>>,
-    {
-        let tags = move |value: &T| tags(value).into_iter().map(|name| Tag::new(name.as_ref())).collect();
-        self.engine = self.engine.with_tags(tags);
-        self
-    }
-
-    /// Purges all values with a [tag](Self::tags), on all replicas and in all groups and layers of the application. The result of
-    /// work already in flight is not shared with later callers if it has the tag.
-    ///
-    /// A purge takes one round trip to Redis, however many values it affects.
-    ///
-    /// # Errors
-    ///
-    /// The same as for [`invalidate`](Self::invalidate).
-    ///
-    /// # Panics
-    ///
-    /// Outside a tokio runtime.
-    ///
-    /// # Cancel safety
-    ///
-    /// If the future is dropped, the purge continues.
-    pub async fn purge_tag(&self, tag: impl AsRef<str>) -> Result<(), BackendError> {
-        self.purge_tags([tag]).await
-    }
-
-    /// Like [`purge_tag`](Self::purge_tag), but purges several tags in one operation.
-    ///
-    /// # Errors
-    ///
-    /// The same as for [`invalidate`](Self::invalidate).
-    ///
-    /// # Panics
-    ///
-    /// Outside a tokio runtime.
-    ///
-    /// # Cancel safety
-    ///
-    /// If the future is dropped, the purge continues.
-    pub async fn purge_tags(&self, tags: impl IntoIterator<Item: AsRef<str>>) -> Result<(), BackendError> {
-        self.engine.purge(self.engine.process_state().tag_case.purge(tags), self.config.write_kind).await
-    }
-
-    /// The former spelling of [`expiring`](Self::expiring) with [`purge_tags`](Self::purge_tags).
-    ///
-    /// # Cancel safety
-    ///
-    /// If the future is dropped, the soft purge continues.
-    #[deprecated(since = "0.1.1", note = "use `expiring().purge_tags(tags)`")]
-    pub async fn expire_tags(&self, tags: impl IntoIterator<Item: AsRef<str>>) -> Result<(), BackendError> {
-        self.expiring().purge_tags(tags).await
-    }
-
-    /// Purges all values and responses of the application, on all replicas and in all groups and layers. Locks are kept, and so
-    /// are the jobs and results of [`run_strict`](Self::run_strict).
-    ///
-    /// # Errors
-    ///
-    /// The same as for [`invalidate`](Self::invalidate).
-    ///
-    /// # Panics
-    ///
-    /// Outside a tokio runtime.
-    ///
-    /// # Cancel safety
-    ///
-    /// If the future is dropped, the purge continues.
-    pub async fn purge_all(&self) -> Result<(), BackendError> {
-        self.engine.purge(Purge::All, WriteKind::Removed).await
     }
 }
 

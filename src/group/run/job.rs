@@ -1,0 +1,51 @@
+//! Jobs: work that must not run twice.
+
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering},
+};
+
+use super::{Group, Run, StrictError};
+use crate::group::key::GroupKey;
+
+impl<T: Clone + Send + Sync + 'static> Group<T> {
+    /// Like [`run`](Self::run), but fails closed: it returns an error rather than risk running the work twice, and waits until
+    /// the result is stored.
+    ///
+    /// The result survives [`purge_all`](Self::purge_all) and eviction from a full [`Memory`](crate::backend::Memory), so that a
+    /// job does not run again. It is removed by [`invalidate`](Self::invalidate), [`put`](Self::put) or a purge of one of its
+    /// [tags](Self::tags). The guide describes the rare failures in which [a job can still run twice](crate::docs::locks).
+    ///
+    /// # Errors
+    ///
+    /// [`StrictError::Work`] contains the error of this caller's own `work`. The other variants mean that a single execution
+    /// cannot be guaranteed: [`StrictError::Refused`] if `work` was not started, and [`StrictError::NotStored`] if it was. Both
+    /// contain the reason. A value that cannot be encoded is reported as
+    /// [`Uncoordinated::Superseded`](crate::group::Uncoordinated::Superseded).
+    ///
+    /// # Panics
+    ///
+    /// The same as for [`run`](Self::run).
+    ///
+    /// # Cancel safety
+    ///
+    /// The same as for [`run`](Self::run).
+    pub async fn run_strict<F, Fut, E>(&self, key: impl GroupKey, work: F) -> Result<T, StrictError<E>>
+    where
+        F: FnOnce() -> Fut + Send + 'static,
+        Fut: Future<Output = Result<T, E>> + Send + 'static,
+        E: Send + 'static,
+    {
+        let started = Arc::new(AtomicBool::new(false));
+        let has_started = Arc::clone(&started);
+        let work = || async move {
+            has_started.store(true, Ordering::Relaxed);
+            work().await
+        };
+        match self.call(self.key(key), work, Run::Strict, None).await {
+            Ok(shared) => Ok(shared.value).inspect(|value| self.note_use(value)),
+            Err(StrictError::Refused(reason)) if started.load(Ordering::Relaxed) => Err(StrictError::NotStored(reason)),
+            Err(error) => Err(error),
+        }
+    }
+}

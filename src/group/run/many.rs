@@ -1,0 +1,184 @@
+//! Calls for many ids, which share one query.
+
+use std::{
+    collections::{HashMap, HashSet},
+    hash::Hash,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use tokio::task::JoinSet;
+
+use super::{Group, Run, error_of_work};
+use crate::{
+    group::{
+        batch::{NotLoaded, Query, QueryStart, resume},
+        engine::{call::CallKind, nesting::LedKeys, permitted::with_permit},
+        key::GroupKey,
+        recent_write::RecentWrite,
+    },
+    monitor::{ExecutionResult, in_current_span},
+    sync::lock,
+};
+
+/// The greatest number of ids in one query. Each needs a flight, with its memory and its renewals, until the query ends.
+const MAX_BATCH: usize = 32_768;
+
+/// The number of queries of a batch that are coalesced. A further one is for its own caller, who has waited long enough.
+const COALESCED_QUERIES: usize = 2;
+
+impl<T: Clone + Send + Sync + 'static> Group<T> {
+    /// Returns the values for many IDs, loading all the missing ones with one batch query.
+    ///
+    /// Each ID is coalesced like a key of [`run`](Self::run). `load` is called with the IDs that are neither cached nor being
+    /// loaded by another caller, and returns their values as a map or as pairs. It is called again for IDs that another caller
+    /// failed to load, but only after its first query has succeeded. More than 32 768 IDs are loaded sequentially, in chunks of
+    /// that size.
+    ///
+    /// Each ID costs one Redis command, pipelined 512 at a time, and about 10 kB of memory until its chunk is stored.
+    /// If a query fails, every caller that was waiting for its IDs runs its own query.
+    ///
+    /// ```
+    /// # #[cfg(feature = "json")]
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() {
+    /// # use std::{collections::HashMap, convert::Infallible, time::Duration};
+    /// # use tower_singleflight::{Group, backend::Memory};
+    /// async fn load(ids: Vec<u64>) -> Result<HashMap<u64, String>, Infallible> {
+    ///     Ok(ids.into_iter().map(|id| (id, format!("user {id}"))).collect())
+    /// }
+    ///
+    /// let users: Group<String> = Group::new(Memory::new(), "users").ttl(Duration::from_secs(60));
+    /// let found = users.run_many([7, 8, 9], load).await.unwrap();
+    /// assert_eq!(found[&7], "user 7");
+    /// # }
+    /// # #[cfg(not(feature = "json"))] fn main() {}
+    /// ```
+    ///
+    /// If `load` returns no value for an ID, that ID is missing from the result, and the next caller loads it again. To cache its
+    /// absence, use a `Group<Option<T>>` and return `None` for the ID.
+    ///
+    /// # Errors
+    ///
+    /// Returns the error of this caller's own `load` as soon as one of its queries fails.
+    ///
+    /// # Panics
+    ///
+    /// If `load` panics, the panic resumes here. Also panics outside a tokio runtime.
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe. A query that has started continues, as in [`run`](Self::run).
+    pub async fn run_many<K, F, Fut, V, E>(
+        &self,
+        ids: impl IntoIterator<Item = K>,
+        mut load: F,
+    ) -> Result<HashMap<K, T>, E>
+    where
+        K: GroupKey + Clone + Eq + Hash + Send + 'static,
+        F: FnMut(Vec<K>) -> Fut + Send + 'static,
+        Fut: Future<Output = Result<V, E>> + Send + 'static,
+        V: IntoIterator<Item = (K, T)> + 'static,
+        E: Send + 'static,
+    {
+        let monitor = self.engine.monitor.clone();
+        let of_caller = RecentWrite::current();
+        let load = Arc::new(Mutex::new(move |ids| {
+            let mut execution = monitor.execution(|| "", None);
+            let query = match of_caller {
+                Some(written) => written.during(|| load(ids)),
+                None => load(ids),
+            };
+            async move {
+                let values = RecentWrite::scope(of_caller, query).await;
+                execution.set(if values.is_ok() { ExecutionResult::Shared } else { ExecutionResult::Failed });
+                values.map(Vec::from_iter)
+            }
+        }));
+        let without_permit = Arc::clone(&load);
+        let next_query = move |start: Option<QueryStart>| {
+            let load = Arc::clone(&load);
+            let config = Arc::clone(&self.config);
+            move |ids| async move {
+                let query = || {
+                    start.inspect(QueryStart::set);
+                    lock(&load)(ids)
+                };
+                with_permit(&config.call(CallKind::Plain, Duration::ZERO), query)
+                    .await
+                    .expect("only strict calls are refused")
+            }
+        };
+
+        let mut known = HashSet::new();
+        let mut ids: Vec<K> = ids.into_iter().filter(|id| known.insert(id.clone())).collect();
+        let mut values = HashMap::with_capacity(ids.len());
+        while !ids.is_empty() {
+            let mut missing: Vec<K> = ids.drain(..ids.len().min(MAX_BATCH)).collect();
+            if let Some(unshared) = self.unshared() {
+                let query = |ids| lock(&without_permit)(ids);
+                values.extend(unshared.run_many(missing, |id| self.key(id), query).await?);
+                continue;
+            }
+            for _ in 0..COALESCED_QUERIES {
+                if !missing.is_empty() {
+                    let start = self.config.limiter.as_ref().map(|_| QueryStart::default());
+                    missing = self.coalesce_batch(missing, next_query(start.clone()), start, &mut values).await?;
+                }
+            }
+            if !missing.is_empty() {
+                let wanted: HashSet<K> = missing.iter().cloned().collect();
+                values.extend(next_query(None)(missing).await?.into_iter().filter(|(id, _)| wanted.contains(id)));
+            }
+        }
+        values.values().for_each(|value| self.note_use(value));
+        Ok(values)
+    }
+
+    /// Adds the values of `ids`, with one call of `load` at most. Returns the ids that this caller had to load after that call had started.
+    async fn coalesce_batch<K, Fut, V, E>(
+        &self,
+        ids: Vec<K>,
+        load: impl FnOnce(Vec<K>) -> Fut + Send + 'static,
+        start: Option<QueryStart>,
+        values: &mut HashMap<K, T>,
+    ) -> Result<Vec<K>, E>
+    where
+        K: GroupKey + Clone + Eq + Hash + Send + 'static,
+        Fut: Future<Output = Result<V, E>> + Send + 'static,
+        V: IntoIterator<Item = (K, T)> + 'static,
+        E: Send + 'static,
+    {
+        let (query, loader) = Query::start(load, self.engine.budget().saturating_mul(2), start);
+        let mut calls = JoinSet::new();
+        // Another thread can run the first call before the last one has its ticket.
+        let begins = query.ticket();
+        for id in ids {
+            let group = self.clone();
+            let loader = loader.clone();
+            let ticket = query.next_ticket().await;
+            calls.spawn(LedKeys::current().carry(in_current_span(async move {
+                let key = group.key(&id);
+                let missing = id.clone();
+                let place = ticket.place.clone();
+                let kind = Run::Batch { is_late: |error| matches!(error, NotLoaded::Late) };
+                (id, group.call(key, move || loader.load(missing, place), kind, Some(ticket)).await)
+            })));
+        }
+        drop((loader, begins));
+
+        let mut late = Vec::new();
+        while let Some(call) = calls.join_next().await {
+            let (id, result) = match call {
+                Ok(ended) => ended,
+                Err(error) => resume(error).await,
+            };
+            match result.map_err(error_of_work) {
+                Ok(shared) => drop(values.insert(id, shared.value)),
+                Err(NotLoaded::Absent) => {}
+                Err(NotLoaded::Late) => late.push(id),
+                Err(NotLoaded::Failed) => return Err(query.into_error().await),
+            }
+        }
+        Ok(late)
+    }
+}

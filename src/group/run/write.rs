@@ -1,0 +1,193 @@
+//! The calls that replace, invalidate and purge values.
+
+use std::time::Duration;
+
+use super::Group;
+use crate::{
+    backend::{BackendError, Lifetimes, Purge, Record, Tag, WriteKind},
+    group::key::GroupKey,
+    key::Key,
+    monitor::invalidation,
+};
+
+impl<T: Clone + Send + Sync + 'static> Group<T> {
+    /// Deletes the cached value for `key` on all replicas. The result of work already in flight is neither cached nor shared with
+    /// later callers.
+    ///
+    /// # Errors
+    ///
+    /// If Redis does not answer, in which case callers may still receive the old value. The invalidation is retried in the
+    /// background, with backoff, until it succeeds or the process exits. The backend's `drain` waits for these retries.
+    ///
+    /// # Panics
+    ///
+    /// Outside a tokio runtime.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the invalidation continues.
+    pub async fn invalidate(&self, key: impl GroupKey) -> Result<(), BackendError> {
+        let kind = self.config.write_kind;
+        invalidation("application");
+        let others = self.write_other_versions(&key, kind);
+        self.engine.write(&self.key(key), self.config.options.write(kind)).await.and(others.await)
+    }
+
+    /// The former spelling of [`expiring`](Self::expiring) with [`invalidate`](Self::invalidate).
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the soft purge continues.
+    #[deprecated(since = "0.1.1", note = "use `expiring().invalidate(key)`")]
+    pub async fn expire(&self, key: impl GroupKey) -> Result<(), BackendError> {
+        self.expiring().invalidate(key).await
+    }
+
+    /// Caches a value for `key` on all replicas. The result of work already in flight is neither cached nor shared with later
+    /// callers.
+    ///
+    /// [`ttl`](Self::ttl) and [`ttl_by`](Self::ttl_by) set how long the value is cached. With a TTL of zero, this only deletes
+    /// the cached value.
+    ///
+    /// # Errors
+    ///
+    /// If the value cannot be encoded, or if the backend does not answer. The key is then [invalidated](Self::invalidate)
+    /// instead.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the value may or may not be stored.
+    pub async fn put(&self, key: impl GroupKey, value: &T) -> Result<(), BackendError> {
+        let others = self.write_other_versions(&key, WriteKind::Removed);
+        self.replace(self.key(key), value).await.and(others.await)
+    }
+
+    async fn replace(&self, key: Key, value: &T) -> Result<(), BackendError> {
+        let (fresh, stale) = self.config.lifetimes(value);
+        let removal = self.config.options.write(WriteKind::Removed);
+        if fresh.is_zero() && stale.is_zero() || self.unshared().is_some() {
+            return self.engine.write(&key, removal).await;
+        }
+        let payload = match self.engine.encode(value) {
+            Ok(payload) => payload,
+            // The stored value is outdated, although it cannot be replaced.
+            Err(error) => return self.engine.write(&key, removal).await.and(Err(error)),
+        };
+        let lifetimes = Lifetimes { fresh, stale, keep: Duration::ZERO };
+        let tags = self.engine.tags(value);
+        self.engine.put(&key, Record { lifetimes, cost: Duration::ZERO, trace: None, tags, payload }).await
+    }
+
+    /// Starts the invalidations of `key` under the other versions. The future waits for them.
+    fn write_other_versions<K: GroupKey>(
+        &self,
+        key: &K,
+        kind: WriteKind,
+    ) -> impl Future<Output = Result<(), BackendError>> + use<T, K> {
+        let others = self.config.also_invalidates.iter().filter(|version| **version != self.config.version);
+        let write = self.config.options.write(kind);
+        let started: Vec<_> = others.map(|version| self.engine.write(&self.key_in(*version, key), write)).collect();
+        async move {
+            let mut result = Ok(());
+            for invalidation in started {
+                result = result.and(invalidation.await);
+            }
+            result
+        }
+    }
+
+    /// Sets the tags of a value. Default: none.
+    ///
+    /// [`purge_tag`](Self::purge_tag) removes all values with a tag. Layers and groups on one backend share their tags.
+    ///
+    /// ```
+    /// # #[cfg(feature = "json")]
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # use std::{convert::Infallible, time::Duration};
+    /// # use tower_singleflight::{Group, backend::Memory};
+    /// // The value of an order contains the numbers of its products.
+    /// let orders = Group::<Vec<u64>>::new(Memory::new(), "orders")
+    ///     .ttl(Duration::from_secs(60))
+    ///     .tags(|products| products.iter().map(|id| format!("product:{id}")).collect::<Vec<_>>());
+    ///
+    /// orders.run("order 1", || async { Ok::<_, Infallible>(vec![7, 8]) }).await?;
+    /// orders.purge_tag("product:7").await?;
+    /// assert_eq!(orders.get("order 1").await?, None);
+    /// # Ok(()) }
+    /// # #[cfg(not(feature = "json"))] fn main() {}
+    /// ```
+    #[must_use]
+    pub fn tags<I>(mut self, tags: impl Fn(&T) -> I + Send + Sync + 'static) -> Self
+    where
+        I: IntoIterator<Item: AsRef<str>>,
+    {
+        let tags = move |value: &T| tags(value).into_iter().map(|name| Tag::new(name.as_ref())).collect();
+        self.engine = self.engine.with_tags(tags);
+        self
+    }
+
+    /// Purges all values with a [tag](Self::tags), on all replicas and in all groups and layers of the application. The result of
+    /// work already in flight is not shared with later callers if it has the tag.
+    ///
+    /// A purge takes one round trip to Redis, however many values it affects.
+    ///
+    /// # Errors
+    ///
+    /// The same as for [`invalidate`](Self::invalidate).
+    ///
+    /// # Panics
+    ///
+    /// Outside a tokio runtime.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the purge continues.
+    pub async fn purge_tag(&self, tag: impl AsRef<str>) -> Result<(), BackendError> {
+        self.purge_tags([tag]).await
+    }
+
+    /// Like [`purge_tag`](Self::purge_tag), but purges several tags in one operation.
+    ///
+    /// # Errors
+    ///
+    /// The same as for [`invalidate`](Self::invalidate).
+    ///
+    /// # Panics
+    ///
+    /// Outside a tokio runtime.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the purge continues.
+    pub async fn purge_tags(&self, tags: impl IntoIterator<Item: AsRef<str>>) -> Result<(), BackendError> {
+        self.engine.purge(self.engine.process_state().tag_case.purge(tags), self.config.write_kind).await
+    }
+
+    /// The former spelling of [`expiring`](Self::expiring) with [`purge_tags`](Self::purge_tags).
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the soft purge continues.
+    #[deprecated(since = "0.1.1", note = "use `expiring().purge_tags(tags)`")]
+    pub async fn expire_tags(&self, tags: impl IntoIterator<Item: AsRef<str>>) -> Result<(), BackendError> {
+        self.expiring().purge_tags(tags).await
+    }
+
+    /// Purges all values and responses of the application, on all replicas and in all groups and layers. Locks are kept, and so
+    /// are the jobs and results of [`run_strict`](Self::run_strict).
+    ///
+    /// # Errors
+    ///
+    /// The same as for [`invalidate`](Self::invalidate).
+    ///
+    /// # Panics
+    ///
+    /// Outside a tokio runtime.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the purge continues.
+    pub async fn purge_all(&self) -> Result<(), BackendError> {
+        self.engine.purge(Purge::All, WriteKind::Removed).await
+    }
+}
