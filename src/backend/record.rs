@@ -61,6 +61,11 @@ impl FreshTime {
     pub(crate) fn provisional(length: Duration) -> Self {
         Self { length, is_provisional: true }
     }
+
+    /// Returns the longest fresh time of a result that is built from the record at this age, if a write limits it.
+    pub(crate) fn derived(self, age: Duration) -> Option<Duration> {
+        self.is_provisional.then(|| writes::derived_fresh_time(self.length, age))
+    }
 }
 
 /// Returns the age from which a result should be refreshed, so that no caller waits when it expires. It is the end of the fresh time if

@@ -7,7 +7,7 @@ use tokio::{
     time::Instant,
 };
 
-use super::{Window, mode::Mode, recent_write::RecentWrite};
+use super::{Window, engine::nesting::limit_own_ttl, mode::Mode, recent_write::RecentWrite};
 pub use crate::protocol::flight::Uncoordinated;
 use crate::{
     backend::{Fence, Found, FreshTime, Provenance, Stamp, Subject, Tag, Tags, TraceId},
@@ -46,6 +46,8 @@ pub(crate) struct Start<T> {
     pub(crate) announce: Announce,
     /// The work can set the id of its trace here.
     pub(crate) trace: Option<WorkTrace>,
+    /// For a refresh: closes when later callers find its result.
+    pub(crate) stored: Option<oneshot::Receiver<()>>,
 }
 
 impl<T> Start<T> {
@@ -65,6 +67,7 @@ impl<T> Start<T> {
             window: Window::default(),
             announce: Box::new(|_| Served(None)),
             trace: None,
+            stored: None,
         }
     }
 }
@@ -102,6 +105,14 @@ impl<T> StoredValue<T> {
     /// Returns whether it is fresh, and no write has shortened its lifetime.
     pub(crate) fn is_untouched(&self) -> bool {
         self.source().fresh_age().is_some() && !self.tags.is_provisional()
+    }
+
+    /// Returns the value for the current task, whose own result it may make provisional.
+    #[expect(clippy::disallowed_methods, reason = "measures its age")]
+    pub(super) fn into_shared(self) -> Shared<T> {
+        let fresh = FreshTime { length: self.fresh, is_provisional: self.tags.is_provisional() };
+        limit_own_ttl(fresh.derived(self.stored_at.elapsed()));
+        Shared { source: self.source(), value: self.value }
     }
 
     /// Returns the source for a caller that receives it now, fresh or stale.
@@ -190,7 +201,7 @@ pub(crate) enum WorkResult<T> {
     },
     /// All waiting callers have received the announcement, and there is nothing to store. Later callers start new work.
     Streamed,
-    /// No result. The work belongs to another flight, and the next caller runs its own work.
+    /// No result. The work belongs to another flight or has ended with its caller, and the next caller runs its own work.
     Declined,
     /// No result. All callers run their own work, because something else coalesces it.
     Delegated,
@@ -247,6 +258,16 @@ pub(crate) struct Hit<T> {
     /// The time since it was stored.
     pub(crate) age: Duration,
     pub(crate) fence: Fence,
+    /// See [`FreshTime::derived`].
+    pub(crate) derived_ttl: Option<Duration>,
+}
+
+impl<T> Hit<T> {
+    /// Returns the value for the current task, whose own result it may make provisional.
+    pub(super) fn into_shared(self) -> Shared<T> {
+        limit_own_ttl(self.derived_ttl);
+        Shared { value: self.value, source: Source::Hit { age: self.age } }
+    }
 }
 
 /// The result of the read with which a caller tries to avoid a flight.
@@ -304,7 +325,7 @@ pub enum Source {
         /// The time since it was stored.
         age: Duration,
     },
-    /// A stale cached value, served while one caller refreshes it.
+    /// A stale cached value, served while one caller refreshes it, or [in place of an error](super::Group::stale_if_error).
     Stale {
         /// The time since it was stored.
         age: Duration,

@@ -46,14 +46,15 @@ impl QueryStart {
     }
 }
 
-/// The reason why a query returned no value for an id.
-#[derive(Debug)]
+/// The reason why work that runs apart from its flight, such as the query of a batch, returned no value for a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum NotLoaded {
     /// The query succeeded without a value for the id.
     Absent,
-    /// The query failed.
+    /// The work failed.
     Failed,
-    /// The query had started without the id. Another one beside it would multiply the load on a failing database.
+    /// The query had started without the id, and another one beside it would multiply the load on a failing database. Or the caller
+    /// of borrowed work has left.
     Late,
 }
 
@@ -162,6 +163,13 @@ impl<E: Send + 'static> Query<E> {
         let mut ticket = self.ticket();
         ticket.reading = reading;
         ticket
+    }
+
+    /// Resumes a panic of the query, which stale values must not hide as they hide an error.
+    pub(super) async fn resume_panic(mut self) {
+        if let Ok(Err(panicked)) = self.failures.try_recv() {
+            resume(panicked).await;
+        }
     }
 
     /// Returns the error of the query, or resumes its panic.

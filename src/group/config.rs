@@ -22,6 +22,7 @@ pub(super) struct Config<T> {
     pub(super) also_invalidates: Arc<[u32]>,
     pub(super) ttl: Duration,
     pub(super) stale_while_revalidate: Duration,
+    pub(super) stale_if_error: Duration,
     pub(super) ttl_by: Arc<TtlBy<T>>,
     /// Asked after `ttl_by`.
     pub(super) negative_ttl: Arc<TtlBy<T>>,
@@ -55,6 +56,7 @@ impl<T> fmt::Debug for Config<T> {
             .field("also_invalidates", &self.also_invalidates)
             .field("ttl", &self.ttl)
             .field("stale_while_revalidate", &self.stale_while_revalidate)
+            .field("stale_if_error", &self.stale_if_error)
             .field("options", &self.options)
             .field("limiter", &self.limiter)
             .field("rollout", &self.rollout)
@@ -70,6 +72,7 @@ impl<T> Config<T> {
             also_invalidates: Arc::new([]),
             ttl: Duration::ZERO,
             stale_while_revalidate: Duration::ZERO,
+            stale_if_error: Duration::ZERO,
             ttl_by: Arc::new(|_| None),
             negative_ttl: Arc::new(|_| None),
             options: Options::default(),
@@ -86,19 +89,37 @@ impl<T> Config<T> {
 
     /// Returns how long a value is fresh, and how long it is stale after that.
     pub(super) fn lifetimes(&self, value: &T) -> (Duration, Duration) {
-        match (self.ttl_by)(value).or_else(|| (self.negative_ttl)(value)) {
+        match self.own_ttl(value) {
             Some(ttl) => (ttl, Duration::ZERO),
             None => (self.ttl, self.stale_while_revalidate),
         }
     }
 
-    /// Returns the result of work that returned `value`.
-    pub(super) fn result(&self, value: T) -> WorkResult<T> {
-        match self.lifetimes(&value) {
-            (Duration::ZERO, Duration::ZERO) => WorkResult::ForWaiters(value),
-            (fresh, stale) => {
-                WorkResult::Value { value, fresh, stale, keep: Duration::ZERO, earlier_cost: Duration::ZERO }
-            }
+    fn own_ttl(&self, value: &T) -> Option<Duration> {
+        (self.ttl_by)(value).or_else(|| (self.negative_ttl)(value))
+    }
+
+    /// Returns for how long after its TTL a value replaces an error.
+    pub(super) fn error_window(&self, value: &T) -> Duration {
+        if self.stale_if_error.is_zero() || self.own_ttl(value).is_some() {
+            Duration::ZERO
+        } else {
+            self.stale_if_error
         }
+    }
+
+    /// Returns whether the value says that the item does not exist, and is not cached.
+    pub(super) fn is_uncached_absence(&self, value: &T) -> bool {
+        (self.negative_ttl)(value) == Some(Duration::ZERO) && (self.ttl_by)(value).is_none()
+    }
+
+    /// Returns the result of work that returned `value`.
+    pub(super) fn result(&self, value: T, kind: CallKind) -> WorkResult<T> {
+        let (fresh, stale) = self.lifetimes(&value);
+        let keep = if kind.is_strict() { Duration::ZERO } else { self.error_window(&value).saturating_sub(stale) };
+        if [fresh, stale, keep] == [Duration::ZERO; 3] {
+            return WorkResult::ForWaiters(value);
+        }
+        WorkResult::Value { value, fresh, stale, keep, earlier_cost: Duration::ZERO }
     }
 }

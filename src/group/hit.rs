@@ -95,7 +95,10 @@ impl<T: Clone + Send + Sync + 'static> HitReader<T> {
 
         let mut value = found.value(|payload| self.codec.decode(payload).ok())?;
         self.set_fresh_time.inspect(|set| set(&mut value, found.fresh));
-        Some((Hit { value, age: found.age, fence: found.fence }, found.now))
+        Some((
+            Hit { value, age: found.age, fence: found.fence, derived_ttl: found.fresh.derived(found.age) },
+            found.now,
+        ))
     }
 
     /// Returns whether [`read`](Self::read) is likely to find a value. Otherwise the caller joins the flight of the key.
@@ -185,7 +188,8 @@ impl<T: Clone + Send + Sync + 'static> HitReader<T> {
             Ok(Some(found)) if found.is_fresh() && is_valid(&found.tags) => {
                 let expires_soon = found.expires_soon();
                 let fresh = FreshTime::of(&found.lifetimes, &found.tags);
-                let hit = Hit { value: (found.payload, fresh), age: found.age, fence: found.fence };
+                let derived_ttl = fresh.derived(found.age);
+                let hit = Hit { value: (found.payload, fresh), age: found.age, fence: found.fence, derived_ttl };
                 if expires_soon { Read::ExpiresSoon(hit) } else { Read::Fresh(hit) }
             }
             _ => {
@@ -199,10 +203,10 @@ impl<T: Clone + Send + Sync + 'static> HitReader<T> {
 
     /// A value that cannot be decoded is a miss, whose flight replaces it.
     fn decode(&self, read: Read<Payload>) -> Read<T> {
-        let decode = |Hit { value: (bytes, fresh), age, fence }| {
+        let decode = |Hit { value: (bytes, fresh), age, fence, derived_ttl }| {
             let mut value = catch_unwind(AssertUnwindSafe(|| self.codec.decode(bytes))).ok()?.ok()?;
             self.set_fresh_time.inspect(|set| set(&mut value, fresh));
-            Some(Hit { value, age, fence })
+            Some(Hit { value, age, fence, derived_ttl })
         };
         let decoded = match read {
             Read::Fresh(hit) => decode(hit).map(Read::Fresh),

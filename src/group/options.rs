@@ -38,6 +38,8 @@ pub(crate) struct Options {
     pub(crate) kept_detached: usize,
     /// The time after a write in which results are provisional.
     pub(crate) settle: Duration,
+    /// The work of a group may have a hedge, as that of a request always may.
+    pub(crate) hedges: bool,
 }
 
 impl Default for Options {
@@ -52,6 +54,7 @@ impl Default for Options {
             max_detached: MAX_DETACHED,
             kept_detached: KEPT_DETACHED,
             settle: Duration::ZERO,
+            hedges: false,
         }
     }
 }

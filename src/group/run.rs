@@ -1,21 +1,22 @@
 //! [`Group`], and the path that all its calls take.
 
+mod borrowed;
 mod job;
 mod many;
+mod work;
 mod write;
 
 use std::{convert::Infallible, fmt, ops::ControlFlow, panic::resume_unwind, sync::Arc, time::Duration};
 
 use thiserror::Error;
-use tokio::{sync::oneshot, time::Instant};
+use tokio::time::Instant;
 
 use super::{
-    answer::{Answer, Hit, Read, Shared, SharedError, Source, Start, Uncoordinated, Work, WorkResult},
-    batch::BatchTicket,
+    answer::{Answer, Read, Shared, SharedError, Source, Start, StoredValue, Uncoordinated, Work, WorkResult},
+    batch::{BatchTicket, NotLoaded},
     config::Config,
-    engine::{Engine, call::CallKind, permitted::with_permit},
+    engine::{Engine, call::CallKind, nesting::limit_own_ttl, permitted::with_permit},
     key::GroupKey,
-    recent_write::RecentWrite,
     shutdown::work_is_gone,
     unshared::Unshared,
     used_tags::UsedTags,
@@ -23,7 +24,7 @@ use super::{
 use crate::{
     backend::BackendError,
     key::Key,
-    monitor::{ExecutionResult, MonitoredRequest, RequestOutcome},
+    monitor::{MonitoredRequest, RequestOutcome},
 };
 
 /// Coalesces concurrent calls with the same key into one execution, across all replicas.
@@ -55,9 +56,10 @@ pub struct Group<T> {
 enum Run<E> {
     Plain,
     Strict,
-    /// `is_late` tells whether an error only means that the work did not run.
-    Batch {
-        is_late: fn(&E) -> bool,
+    /// The work only waits for a batch or for borrowed work, and `cause` tells what its error means.
+    Apart {
+        kind: CallKind,
+        cause: fn(&E) -> NotLoaded,
     },
     SharingErrors {
         erase: fn(&E) -> SharedError,
@@ -78,16 +80,19 @@ impl<E> Run<E> {
         match self {
             Self::Plain => CallKind::Plain,
             Self::Strict => CallKind::Job,
-            Self::Batch { .. } => CallKind::Batch,
+            Self::Apart { kind, .. } => kind,
             Self::SharingErrors { .. } => CallKind::SharingErrors,
         }
+    }
+
+    fn cause(self, error: &E) -> NotLoaded {
+        if let Self::Apart { cause, .. } = self { cause(error) } else { NotLoaded::Failed }
     }
 
     /// Returns what the flight learns about an error of the work.
     fn failure<T>(self, error: &E) -> WorkResult<T> {
         match self {
             Self::SharingErrors { erase, .. } => WorkResult::Error(erase(error)),
-            Self::Batch { is_late } if is_late(error) => WorkResult::Declined,
             _ => WorkResult::Failed(None),
         }
     }
@@ -100,6 +105,14 @@ impl<E> Run<E> {
 
 /// Breaks with the result of a call, or with `None` if its own work has failed. Continues with work that has to run without a flight.
 type Conclusion<T, E> = ControlFlow<Option<Result<Shared<T>, StrictError<E>>>, (Work<T>, Uncoordinated)>;
+
+/// A call that needs a flight.
+struct Miss<T> {
+    read: Read<T>,
+    /// The duration of the read.
+    waited: Duration,
+    monitored: MonitoredRequest,
+}
 
 impl<T> Clone for Group<T> {
     fn clone(&self) -> Self {
@@ -116,7 +129,8 @@ impl<T> fmt::Debug for Group<T> {
 impl<T: Clone + Send + Sync + 'static> Group<T> {
     /// Returns the value for `key` from the cache, from an execution that is already in flight, or by running `work`.
     ///
-    /// The work may run in the caller's task or in another one, so it must not rely on the caller's task-local values.
+    /// The work may run in the caller's task or in another one, so it must not rely on the caller's task-local values. For work
+    /// that borrows, such as the handler's connection, use [`run_borrowed`](Self::run_borrowed).
     ///
     /// The work runs without coordination if the backend does not answer, if [too many](Self::max_waiters) callers are waiting,
     /// or if the call is recursive: the work for the same key is waiting for it, directly or through other keys. A cycle that
@@ -219,7 +233,7 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
         shared.map(|shared| shared.value).inspect(|value| self.note_use(value)).map_err(error_of_work)
     }
 
-    /// Joins or leads the flight of `key`. `work` is called within the driver of the flight, hence must not panic.
+    /// Returns a hit, or the result of a flight. `work` is called within the driver of the flight, hence must not panic.
     async fn call<F, Fut, E>(
         &self,
         key: Key,
@@ -243,30 +257,11 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
             return Ok(hit);
         }
 
-        let mut monitored = self.engine.monitor.request(|| "");
-        let (read, waited) = self.read(&key, kind).await;
-        if let Read::Fresh(Hit { value, age, .. }) = read {
-            monitored.set(|| RequestOutcome::Hit);
-            return Ok(Shared { value, source: Source::Hit { age } });
-        }
-
-        let (work, mut own_error) = self.flight_work(&key, work, run);
-        let call = self.config.call(kind, waited);
-        let answer = self.engine.coalesce_after(read, key, work, &call, ticket).await.0;
-        match Self::conclude(answer, run, &mut monitored) {
-            ControlFlow::Break(Some(result)) => return result,
-            ControlFlow::Break(None) => {}
-            ControlFlow::Continue((work, reason)) => {
-                monitored.set(|| Source::Uncoordinated(reason).into());
-                let result =
-                    with_permit(&call, || work(Start::without_flight())).await.map_err(StrictError::Refused)?;
-                if let WorkResult::Value { value, .. } | WorkResult::ForWaiters(value) = result {
-                    return Ok(Shared { value, source: Source::Uncoordinated(reason) });
-                }
-            }
-        }
-        let Ok(error) = own_error.try_recv() else { work_is_gone().await };
-        Err(StrictError::Work(error))
+        let miss = match self.read(&key, kind).await {
+            ControlFlow::Break(hit) => return Ok(hit),
+            ControlFlow::Continue(miss) => miss,
+        };
+        self.coalesce(key, miss, |_| work(), run, ticket).await
     }
 
     /// Returns the value in the memory of this process. A job asks the store in any case.
@@ -274,70 +269,82 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
         if kind.is_strict() {
             return None;
         }
-        let (Hit { value, age, .. }, now) = self.engine.reader.local_with_time(key)?;
+        let (hit, now) = self.engine.reader.local_with_time(key)?;
         self.engine.monitor.local_hit(|| now.unwrap_or_else(Instant::now));
-        Some(Shared { value, source: Source::Hit { age } })
+        Some(hit.into_shared())
     }
 
-    /// Reads the value without a flight if it should be fresh. Also returns the time that this took.
-    async fn read(&self, key: &Key, kind: CallKind) -> (Read<T>, Duration) {
+    /// Reads the value without a flight if it should be fresh.
+    async fn read(&self, key: &Key, kind: CallKind) -> ControlFlow<Shared<T>, Miss<T>> {
+        let mut monitored = self.engine.monitor.request(|| "");
         if kind.is_strict() || !self.engine.reader.expects_hit(key) {
-            return (Read::Skipped, Duration::ZERO);
+            return ControlFlow::Continue(Miss { read: Read::Skipped, waited: Duration::ZERO, monitored });
         }
+
         let arrived = Instant::now();
         let read = self.engine.reader.read(key, self.config.options.wait_timeout).await;
-        (read, arrived.elapsed())
+        match read {
+            Read::Fresh(hit) => {
+                monitored.set(|| RequestOutcome::Hit);
+                return ControlFlow::Break(hit.into_shared());
+            }
+            Read::ExpiresSoon(ref hit) => limit_own_ttl(hit.derived_ttl),
+            Read::Missed(_) | Read::Skipped => {}
+        }
+        ControlFlow::Continue(Miss { read, waited: arrived.elapsed(), monitored })
     }
 
-    /// Returns the work for the flight, and the channel on which its error goes past the flight to its own caller.
-    fn flight_work<F, Fut, E>(&self, key: &Key, work: F, run: Run<E>) -> (Work<T>, oneshot::Receiver<E>)
+    /// Joins or leads the flight of `key`.
+    async fn coalesce<F, Fut, E>(
+        &self,
+        key: Key,
+        mut miss: Miss<T>,
+        work: F,
+        run: Run<E>,
+        ticket: Option<BatchTicket>,
+    ) -> Result<Shared<T>, StrictError<E>>
     where
-        F: FnOnce() -> Fut + Send + 'static,
+        F: FnOnce(&mut Start<T>) -> Fut + Send + 'static,
         Fut: Future<Output = Result<T, E>> + Send + 'static,
         E: Send + 'static,
     {
-        let (failed, own_error) = oneshot::channel();
-        let config = Arc::clone(&self.config);
-        let monitor = self.engine.monitor.clone();
-        let key = key.clone();
-        let of_caller = RecentWrite::current();
-        let work: Work<T> = Box::new(move |start| {
-            // The query of a batch is counted once, for all its ids.
-            let mut execution = (run.kind() != CallKind::Batch).then(|| monitor.execution(|| "", Some(&key)));
-            let result = RecentWrite::scope(start.recent_write.or(of_caller), work());
-            Box::pin(async move {
-                let result = match result.await {
-                    Ok(value) => config.result(value),
-                    Err(error) => {
-                        let result = run.failure(&error);
-                        let _ = failed.send(error);
-                        result
-                    }
-                };
-                if let Some(execution) = &mut execution {
-                    if start.is_alone() && !matches!(result, WorkResult::Failed(_) | WorkResult::Error(_)) {
-                        execution.set(ExecutionResult::Bypassed);
-                    }
-                    result.report(execution);
+        let (work, mut own_failure) = self.flight_work(&key, work, run);
+        let call = self.config.call(run.kind(), miss.waited);
+        let answer = self.engine.coalesce_after(miss.read, key, work, &call, ticket).await.0;
+        match self.conclude(answer, run, &mut miss.monitored) {
+            ControlFlow::Break(Some(result)) => return result,
+            ControlFlow::Break(None) => {}
+            ControlFlow::Continue((work, reason)) => {
+                miss.monitored.set(|| Source::Uncoordinated(reason).into());
+                let result =
+                    with_permit(&call, || work(Start::without_flight())).await.map_err(StrictError::Refused)?;
+                if let WorkResult::Value { value, .. } | WorkResult::ForWaiters(value) = result {
+                    return Ok(Shared { value, source: Source::Uncoordinated(reason) });
                 }
-                result
-            })
-        });
-        (work, own_error)
+            }
+        }
+
+        let Ok(failure) = own_failure.try_recv() else { work_is_gone().await };
+        let result = failure.map(|stand_in| Arc::unwrap_or_clone(stand_in).into_shared());
+        miss.monitored.set(|| result.as_ref().map_or(RequestOutcome::Led, |shared| shared.source.into()));
+        result.map_err(StrictError::Work)
     }
 
     /// Turns the answer of the flight into the result of the call.
-    fn conclude<E>(answer: Answer<T>, run: Run<E>, monitored: &mut MonitoredRequest) -> Conclusion<T, E> {
+    fn conclude<E>(&self, answer: Answer<T>, run: Run<E>, monitored: &mut MonitoredRequest) -> Conclusion<T, E> {
         let (outcome, result) = match answer {
-            Answer::Value(value, source) => (source.into(), Some(Ok(Shared { value, source }))),
-            Answer::Refused(reason) => {
-                (RequestOutcome::Refused(reason.label()), Some(Err(StrictError::Refused(reason))))
+            Answer::Value(value, source) => (source.into(), Ok(Shared { value, source })),
+            Answer::Refused(reason) => (RequestOutcome::Refused(reason.label()), Err(StrictError::Refused(reason))),
+            Answer::NotShared => return ControlFlow::Break(None),
+            Answer::Error(error, work) => {
+                if let Some(stand_in) = error.downcast_ref::<StoredValue<T>>().filter(|it| self.replaces_error(it)) {
+                    (stand_in.source().into(), Ok(stand_in.clone().into_shared()))
+                } else if let Some(error) = run.shared_error(error) {
+                    (RequestOutcome::Joined, Err(StrictError::Work(error)))
+                } else {
+                    return ControlFlow::Continue((work, Uncoordinated::Poisoned));
+                }
             }
-            Answer::NotShared => (RequestOutcome::Led, None),
-            Answer::Error(error, work) => match run.shared_error(error) {
-                Some(error) => (RequestOutcome::Joined, Some(Err(StrictError::Work(error)))),
-                None => return ControlFlow::Continue((work, Uncoordinated::Poisoned)),
-            },
             Answer::Uncoordinated(work, reason) => return ControlFlow::Continue((work, reason)),
             Answer::Panicked(panic) => resume_unwind(panic),
             Answer::Running(_) | Answer::Announced(..) | Answer::Outdated(..) => {
@@ -345,7 +352,7 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
             }
         };
         monitored.set(|| outcome);
-        ControlFlow::Break(result)
+        ControlFlow::Break(Some(result))
     }
 
     /// Returns the cached value for `key`, fresh or stale, without running any work.

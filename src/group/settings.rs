@@ -66,6 +66,31 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
         self.set(|config| config.stale_while_revalidate = stale_while_revalidate)
     }
 
+    /// Sets how long after its [`ttl`](Self::ttl) a value is returned in place of an error. Default: zero.
+    ///
+    /// Callers receive a current value while the work succeeds. When it fails, its caller and those waiting in the same process
+    /// receive the expired value, and the next call tries again. **Every `Err` counts**, so return "not found" and "forbidden" as
+    /// values, such as `Ok(None)`. Otherwise a deleted row is served for this long.
+    ///
+    /// A value that was invalidated or purged never returns, unless the purge was [soft](Self::expiring). This setting does not apply
+    /// to [`run_strict`](Self::run_strict), to panics, or to values whose TTL comes from [`ttl_by`](Self::ttl_by) or
+    /// [`negative_ttl`](Self::negative_ttl). [`run_many`](Self::run_many) returns its error unless each missing ID has such a value.
+    #[doc(alias = "fail-safe")]
+    #[must_use]
+    pub fn stale_if_error(self, stale_if_error: Duration) -> Self {
+        self.set(|config| config.stale_if_error = stale_if_error)
+    }
+
+    /// Lets a retry escape work that hangs. Default: `false`, so callers wait for such work until [`max_work`](Self::max_work).
+    ///
+    /// Once a caller has left and the work is 750 ms old, the next call on any replica starts one extra execution, and the first
+    /// result serves everyone waiting. So does a call from the hedge of a layer or of another group. Enable this only if the work has
+    /// no side effects. It never applies to [`run_strict`](Self::run_strict). See [Work that hangs](crate::docs::group#work-that-hangs).
+    #[must_use]
+    pub fn hedge(self, hedge: bool) -> Self {
+        self.set(|config| config.options.hedges = hedge)
+    }
+
     /// Sets how long the database may take to show a write, for example on a standby. Default: zero.
     ///
     /// For this long after a key or tag was invalidated, values are cached only briefly, so an old one lasts for about twice the real lag
@@ -282,7 +307,7 @@ impl<T: Clone + Send + Sync + 'static> Group<Option<T>> {
     /// Sets how long `None` is cached (negative caching), so that lookups of missing items do not all reach the database.
     /// Default: the same as for other values.
     ///
-    /// `None` is then never served stale. [`ttl_by`](Self::ttl_by) takes precedence.
+    /// `None` is then never served stale. With zero it is not cached, and removes the stored value. [`ttl_by`](Self::ttl_by) takes precedence.
     ///
     /// ```
     /// # #[cfg(feature = "json")] {

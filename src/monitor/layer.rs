@@ -191,6 +191,30 @@ impl Monitor {
         }
     }
 
+    /// Warns of a failure that a stored result hides from the callers.
+    pub(crate) fn refresh_failed(&self) {
+        if !self.0.is_muted && self.0.warnings.is_new("refresh") {
+            log!(
+                WARN,
+                "a refresh of {:?} has failed, so callers receive the stored result while its TTL and stale windows last: log the \
+                 error inside the work or the handler, and check what it depends on",
+                self.name()
+            );
+        }
+    }
+
+    /// Warns that borrowed work never ends, because its callers leave first.
+    pub(crate) fn leaders_leave(&self) {
+        if self.0.warnings.is_new("leave") {
+            log!(
+                WARN,
+                "callers of {:?} keep leaving before their work in `run_borrowed` ends, so its result is never cached: use `run`, \
+                 whose work outlives its caller, or raise their timeout",
+                self.name()
+            );
+        }
+    }
+
     /// Warns that a call was not coalesced, because it would have waited for itself.
     pub(crate) fn cycle(&self) {
         if self.0.warnings.is_new("cycle") {

@@ -51,6 +51,8 @@ impl Monitor {
     pub(crate) fn local_hit(&self, _: impl FnOnce() -> Instant) {}
     pub(crate) fn early_refresh(&self) {}
     pub(crate) fn released(&self) {}
+    pub(crate) fn refresh_failed(&self) {}
+    pub(crate) fn leaders_leave(&self) {}
     pub(crate) fn cycle(&self) {}
     #[cfg(feature = "idempotency")]
     pub(crate) fn warn(&self, _: &str) {}

@@ -32,6 +32,8 @@ pub struct Timing {
     pub shares_failures: bool,
     /// Work may run once more beside an execution that callers have given up on.
     pub hedges: bool,
+    /// Work ends when its caller leaves, and is then [declined](WorkOutcome::Declined).
+    pub is_borrowed: bool,
 }
 
 impl Timing {
@@ -86,6 +88,11 @@ pub enum Input {
     },
     /// A caller has waited for as long as it wants to. Its own work may run as well.
     Impatient {
+        /// Its number.
+        caller: CallerId,
+    },
+    /// The caller that has just joined is part of a hedge. The first attempt of its client may be stuck in this flight, and never leaves.
+    Retry {
         /// Its number.
         caller: CallerId,
     },
@@ -173,7 +180,7 @@ pub enum WorkOutcome {
         /// The stored record is no longer valid.
         evicts: bool,
     },
-    /// None. The work belongs to another flight, and the next caller runs its own work.
+    /// None. The work belongs to another flight or has ended with its caller, and the next caller runs its own work.
     Declined,
     /// None. All callers run their own work, because something else coalesces it.
     Delegated,

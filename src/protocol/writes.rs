@@ -159,6 +159,14 @@ impl Writes {
     }
 }
 
+/// Returns the fresh time of a result that is built from a provisional or expired value with this fresh time and age.
+///
+/// An expired value is being refreshed, however long ago it expired, so the result lasts for [`GRACE`] at most.
+pub fn derived_fresh_time(fresh: Duration, age: Duration) -> Duration {
+    let distance = fresh.abs_diff(age).saturating_add(MARGIN);
+    if age < fresh { distance } else { distance.min(GRACE) }
+}
+
 /// Returns a record as it is `now`, if its fresh time ends at `expiry`. Its stale window follows, and it is kept as long as before.
 pub fn expire(record: RecordInfo, expiry: Instant, now: Instant) -> RecordInfo {
     let RecordInfo { fence, age, lifetimes } = record;

@@ -10,8 +10,8 @@ use crate::group::{Group, Mode};
 
 /// The configuration of a [`Group`], applied with [`Group::settings`].
 ///
-/// All fields are optional: `mode`, `shadow_sample`, `max_executions`, `ttl`, `stale_while_revalidate`, `settle`, `lease_ttl`, `wait_timeout`, `max_work`,
-/// `max_waiters` and `max_detached`.
+/// All fields are optional: `mode`, `shadow_sample`, `max_executions`, `ttl`, `stale_while_revalidate`, `stale_if_error`, `settle`,
+/// `hedge`, `lease_ttl`, `wait_timeout`, `max_work`, `max_waiters` and `max_detached`.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct GroupSettings {
@@ -20,7 +20,9 @@ pub struct GroupSettings {
     max_executions: Setting<Executions>,
     ttl: Setting<Time>,
     stale_while_revalidate: Setting<Time>,
+    stale_if_error: Setting<Time>,
     settle: Setting<Time>,
+    hedge: Setting<bool>,
     lease_ttl: Setting<Lease>,
     wait_timeout: Setting<Limit>,
     max_work: Setting<Limit>,
@@ -37,7 +39,9 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
             .with(&settings.max_executions, |group, limit| group.max_executions(limit))
             .with(&settings.ttl, |group, time| group.ttl(time.0))
             .with(&settings.stale_while_revalidate, |group, time| group.stale_while_revalidate(time.0))
+            .with(&settings.stale_if_error, |group, time| group.stale_if_error(time.0))
             .with(&settings.settle, |group, time| group.settle(time.0))
+            .with(&settings.hedge, |group, is_on| group.hedge(*is_on))
             .with(&settings.lease_ttl, |group, time| group.lease_ttl(time.0))
             .with(&settings.wait_timeout, |group, time| group.wait_timeout(time.0))
             .with(&settings.max_work, |group, time| group.max_work(time.0))

@@ -41,6 +41,8 @@ pub(super) struct Queueing {
     max_queued: usize,
     /// Beyond these two bounds, the caller is refused. Otherwise its work starts without a permit.
     refuses: bool,
+    /// The caller waits for its work even if that is a refresh.
+    is_borrowed: bool,
 }
 
 /// The place of some work in the queue. A flight keeps it if the work of another caller replaces the first one.
@@ -101,7 +103,8 @@ impl Queueing {
         let lane = if call.kind == CallKind::Bypass { Lane::Bypass } else { Lane::Miss };
         let arrival = call.arrival();
         let max_queued = call.options.max_waiters;
-        Some(Box::new(Self { limiter, priority, lane, arrival, deadline, max_queued, refuses }))
+        let is_borrowed = call.kind == CallKind::Borrowed;
+        Some(Box::new(Self { limiter, priority, lane, arrival, deadline, max_queued, refuses, is_borrowed }))
     }
 
     /// Returns the same for work that waits until a permit is free which no client needs.
@@ -192,6 +195,9 @@ impl Admission {
 
         if wanted.joined > place.known.1.joined {
             place.latest = now;
+        }
+        if work.is_borrowed {
+            priority = work.priority;
         }
         // A value that is still in demand must not grow old behind a queue that never drains.
         if priority == Priority::Refresh && place.latest >= place.queued_at + REFRESH_YIELDS {

@@ -23,6 +23,8 @@ pub(crate) enum CallKind {
     /// A value. If its own work fails, only this caller receives the error.
     #[default]
     Plain,
+    /// Like `Plain`, and the work ends when its caller leaves.
+    Borrowed,
     /// A value, or the first error of any work in this process.
     SharingErrors,
     /// The value of one id of a batch. The query takes one permit for all its ids, so this call takes none.
@@ -115,7 +117,8 @@ impl Call {
             max_work: self.options.max_work,
             detached: DETACHED,
             shares_failures: self.kind == CallKind::SharingErrors,
-            hedges: self.kind == CallKind::Request,
+            hedges: self.kind == CallKind::Request || self.options.hedges && !self.kind.is_strict(),
+            is_borrowed: self.kind == CallKind::Borrowed,
         }
     }
 }

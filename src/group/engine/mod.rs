@@ -41,7 +41,7 @@ use self::{
     execution::WorkHistory,
     limiter::Limiter,
     local_flight::{LocalFlight, Received, WaiterHandle},
-    nesting::{Cycle, LedKeys, is_led_here},
+    nesting::{Cycle, LedKeys, is_led_here, limit_own_ttl},
     outage::Copies,
     patience::within_budget,
     permit_slot::NestedCall,
@@ -62,8 +62,8 @@ use super::{
 };
 use crate::{
     backend::{
-        AnyBackend, BackendError, ErrorKind, Fence, Found, Ledger, Lifetimes, Provenance, Purge, Record, Subject, Tag,
-        Tags, Use, Validity, Write, WriteKind, transport::Transport,
+        AnyBackend, BackendError, ErrorKind, Fence, Found, FreshTime, Ledger, Lifetimes, Provenance, Purge, Record,
+        Subject, Tag, Tags, Use, Validity, Write, WriteKind, transport::Transport,
     },
     codec::Codec,
     key::Key,
@@ -200,7 +200,7 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
     ) -> (Answer<T>, Option<WaiterHandle<T>>) {
         let miss = match read {
             Read::Fresh(Hit { value, age, .. }) => return (Answer::Value(value, Source::Hit { age }), None),
-            Read::ExpiresSoon(Hit { value, age, fence }) => {
+            Read::ExpiresSoon(Hit { value, age, fence, .. }) => {
                 self.refresh_early(&key, fence, self.waiter(work, call, ticket, self.joining(Weak::new())).0);
                 return (Answer::Value(value, Source::Hit { age }), None);
             }
@@ -340,6 +340,7 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
 
         let caller = self.waiter(work, call, ticket, joining);
         let timing = caller.0.terms.timing;
+        let is_retry = caller.0.is_retry();
         let spent = miss.as_ref().map_or(Duration::ZERO, |miss| miss.spent);
         let (mut waiter, is_new) = self
             .table
@@ -355,6 +356,9 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
             }
         }
 
+        if is_retry {
+            waiter.flight.update(|_| ((), Some(Input::Retry { caller: waiter.caller })));
+        }
         if is_new {
             let mut store = self.store_client(&waiter.flight.key, timing);
             store.miss = miss;
@@ -451,6 +455,7 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
 
     /// Notes that the refresh of a stale value has failed. The next one waits for the `asked` pause, or with backoff if that is zero.
     pub(crate) fn pause_refreshes(&self, key: &Key, asked: Duration) {
+        self.monitor.refresh_failed();
         self.table.refresh_pauses.failed(key.digest(), asked);
     }
 
@@ -547,19 +552,19 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
 
     /// Returns the stored value, fresh or stale.
     pub(crate) async fn get(&self, key: &Key) -> Result<Option<Shared<T>>, BackendError> {
-        if let Some(Hit { value, age, .. }) = self.reader.local(key) {
-            return Ok(Some(Shared { value, source: Source::Hit { age } }));
+        if let Some(hit) = self.reader.local(key) {
+            return Ok(Some(hit.into_shared()));
         }
         let found = match self.read(key).await {
             Ok(found) => found.filter(Found::is_usable),
             Err(error) => {
                 let copy = self.copies().and_then(|copies| copies.recall(key)).filter(|copy| copy.is_usable);
-                let copy = copy.ok_or(error)?.stored;
-                return Ok(Some(Shared { source: copy.source(), value: copy.value }));
+                return Ok(Some(copy.ok_or(error)?.stored.into_shared()));
             }
         };
         Ok(found.and_then(|found| {
             let age = found.age;
+            limit_own_ttl(FreshTime::of(&found.lifetimes, &found.tags).derived(age));
             let source = if found.is_fresh() { Source::Hit { age } } else { Source::Stale { age } };
             Some(Shared { value: self.codec.decode(found.payload).ok()?, source })
         }))

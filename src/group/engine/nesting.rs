@@ -1,11 +1,12 @@
-//! Work that requests its own key, or a key whose work waits for it. It would wait for itself.
+//! The work around a nested call. Work that requests its own key, or a key whose work waits for it, would wait for itself.
 
 use std::{
     collections::{BTreeMap, HashSet},
     sync::{Arc, Mutex, MutexGuard},
+    time::Duration,
 };
 
-use super::permit_slot::PermitSlot;
+use super::{permit_slot::PermitSlot, window::Inputs};
 use crate::{key::Key, sync::lock};
 
 tokio::task_local! {
@@ -33,6 +34,8 @@ struct Level {
     waits: Arc<Waits>,
     /// For the query of a batch: the flights of its ids wait for it.
     _awaited_by: Vec<Wait>,
+    inputs: Arc<Inputs>,
+    is_hedge: bool,
 }
 
 /// The flights that the work of one flight waits for, by their address, each with the number of its calls.
@@ -59,6 +62,16 @@ impl LedKeys {
         self.level.is_none()
     }
 
+    /// Returns whether the work, or work around it, is a hedge.
+    pub(super) fn is_in_hedge(&self) -> bool {
+        self.levels().any(|level| level.is_hedge)
+    }
+
+    /// Makes the results of the work and of the work around it provisional, with at most this fresh time.
+    pub(super) fn limit_ttl(&self, ttl: Duration) {
+        self.levels().for_each(|level| level.inputs.limit(ttl));
+    }
+
     /// Returns the keys of several ids that one caller requested.
     pub(crate) fn merged(all: impl IntoIterator<Item = Self>) -> Self {
         let mut slot = None;
@@ -74,7 +87,12 @@ impl LedKeys {
             Some(levels.iter().flat_map(|level| level.batch.iter().flatten().chain([&level.key])).cloned().collect());
         let waits = Arc::default();
         let _awaited_by = levels.iter().map(|level| Wait::new(&level.waits, &waits)).collect();
-        Self { level: Some(Arc::new(Level { key, batch, outer, waits, _awaited_by })), slot }
+        let inputs = Arc::default();
+        for level in &levels {
+            level.inputs.of_query.get_or_init(|| Arc::clone(&inputs));
+        }
+        let is_hedge = levels.iter().any(|level| level.is_hedge);
+        Self { level: Some(Arc::new(Level { key, batch, outer, waits, _awaited_by, inputs, is_hedge })), slot }
     }
 
     /// Notes that this work, if the task runs any, waits for the flight with these waits.
@@ -102,30 +120,30 @@ impl LedKeys {
     }
 
     /// Starts the work of one more key.
-    pub(crate) fn start<T, S: FnOnce() -> F, F: Future>(
+    pub(super) fn start<T, S: FnOnce() -> F, F: Future>(
         self,
         table: &T,
         key: &Key,
         waits: &Arc<Waits>,
+        inputs: Arc<Inputs>,
+        is_hedge: bool,
         start: S,
     ) -> impl Future<Output = F::Output> + use<T, S, F> {
         let key = (address(table), key.clone());
         let slot = self.slot.clone();
-        let level = Level { key, batch: None, outer: self, waits: Arc::clone(waits), _awaited_by: Vec::new() };
+        let waits = Arc::clone(waits);
+        let level = Level { key, batch: None, outer: self, waits, _awaited_by: Vec::new(), inputs, is_hedge };
         let led = Self { level: Some(Arc::new(level)), slot };
         let work = LED.sync_scope(led.clone(), start);
         led.carry(work)
     }
 
     fn contains(&self, led: &Led) -> bool {
-        let mut next = self;
-        while let Some(level) = &next.level {
-            if level.key == *led || level.batch.as_ref().is_some_and(|batch| batch.contains(led)) {
-                return true;
-            }
-            next = &level.outer;
-        }
-        false
+        self.levels().any(|level| level.key == *led || level.batch.as_ref().is_some_and(|batch| batch.contains(led)))
+    }
+
+    fn levels(&self) -> impl Iterator<Item = &Level> {
+        std::iter::successors(self.level.as_deref(), |level| level.outer.level.as_deref())
     }
 }
 
@@ -157,6 +175,14 @@ impl Drop for Wait {
 /// Returns whether the current task runs the work of `key`.
 pub(crate) fn is_led_here<T>(table: &T, key: &Key) -> bool {
     LED.try_with(|led| led.level.is_some() && led.contains(&(address(table), key.clone()))).unwrap_or(false)
+}
+
+/// Applies [`LedKeys::limit_ttl`] to the work that the current task runs, if there is a limit.
+#[inline]
+pub(crate) fn limit_own_ttl(ttl: Option<Duration>) {
+    if let Some(ttl) = ttl {
+        LedKeys::current().limit_ttl(ttl);
+    }
 }
 
 fn address<T>(value: &T) -> usize {

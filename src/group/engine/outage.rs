@@ -2,12 +2,13 @@
 
 use std::{collections::hash_map::Entry, sync::Arc, time::Duration};
 
-use tokio::time::Instant;
+use tokio::{sync::oneshot, time::Instant};
 use tokio_util::sync::CancellationToken;
 
 use super::{
     admission::Queueing,
     execution::{Ended, Marks},
+    nesting::LedKeys,
     permitted::run_spare,
     store_client::decode,
     table::Table,
@@ -203,7 +204,7 @@ impl<T: Clone + Send + Sync + 'static> Refresh<T> {
         let pauses = &copies.table.refresh_pauses;
         let started = Instant::now();
         let ledger = copies.backend.ledger();
-        let window = Window { stamp: ledger.stamp(), settle, of_key: None };
+        let window = Window::new(ledger.stamp(), settle, None);
         let mark = copies.mark(key, &window);
         // A write may have ended the copy while this waited for a permit, and the work must not return it then. Purges after
         // the stamp are noticed through the tags of the result.
@@ -211,17 +212,21 @@ impl<T: Clone + Send + Sync + 'static> Refresh<T> {
             return;
         }
 
+        let (_storing, stored) = oneshot::channel();
         let start = Start {
             previous: Some(old.stored),
             refreshes: true,
             uncoordinated: Some(Uncoordinated::Unavailable),
             recent_write: window.unknown_write().or_else(|| window.recent_write(ledger, key, started)),
             window: window.clone(),
+            stored: Some(stored),
             ..Start::without_flight()
         };
         lock(&copies.table.outage_refreshes).insert(key.clone(), Some(CancellationToken::new()));
         *has_failed = true;
-        let result = work(start).await;
+        let inputs = Arc::clone(&window.inputs);
+        let result =
+            LedKeys::current().start(&*copies.table, key, &Arc::default(), inputs, false, || work(start)).await;
         *has_failed = false;
 
         match result {

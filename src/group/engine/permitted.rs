@@ -51,6 +51,17 @@ pub(crate) async fn with_permit<F: Future<Output: Send> + Send + 'static>(
     }
 }
 
+/// Waits for other work that needs a permit. If this task holds one of the same limit, it returns that permit meanwhile.
+pub(crate) async fn without_permit<F: Future>(limiter: Option<&Arc<Limiter>>, wait: F) -> F::Output {
+    let nested = limiter.and_then(|limiter| NestedCall::new(limiter, LedKeys::current().slot));
+    nested.iter().for_each(NestedCall::wait);
+    let output = wait.await;
+    if let Some(nested) = &nested {
+        nested.end().await;
+    }
+    output
+}
+
 /// Runs work that no caller waits for, with a permit that no client needs. Returns `None` if either takes too long.
 pub(crate) async fn with_spare_permit<F: Future<Output: Send> + Send + 'static>(
     call: &Call,

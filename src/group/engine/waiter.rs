@@ -95,13 +95,19 @@ impl<T> Waiter<T> {
         self.ticket.is_none() && !self.terms.kind.is_strict() && self.terms.max_detached > 0
     }
 
+    /// Returns whether a hedge makes this call to a group, which then counts as a [retry](crate::protocol::flight::Input::Retry).
+    pub(super) fn is_retry(&self) -> bool {
+        let WorkTerms { kind, timing, led, .. } = &self.terms;
+        timing.hedges && !kind.is_request() && self.work.is_some() && led.is_in_hedge()
+    }
+
     /// Takes the work out of a caller that is answered, for a refresh that nobody waits for.
     pub(super) fn for_refresh(&mut self) -> Self {
         let own = &mut self.terms;
         let terms = WorkTerms {
             kind: if own.kind == CallKind::Job { CallKind::Job } else { CallKind::Plain },
             queueing: own.queueing.take(),
-            led: mem::take(&mut own.led),
+            led: own.led.clone(),
             span: own.span.clone(),
             ..*own
         };

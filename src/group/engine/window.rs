@@ -1,6 +1,9 @@
 //! What an execution knows about the writes before it.
 
-use std::time::Duration;
+use std::{
+    sync::{Arc, Mutex, OnceLock},
+    time::Duration,
+};
 
 use tokio::time::Instant;
 
@@ -11,6 +14,7 @@ use crate::{
     group::recent_write::RecentWrite,
     key::Key,
     protocol::lease::RecordInfo,
+    sync::lock,
 };
 
 /// The writes that preceded one execution.
@@ -20,9 +24,34 @@ pub(crate) struct Window {
     pub(super) settle: Duration,
     /// The writes to its key, which came with its lease.
     pub(super) of_key: Option<Box<Written>>,
+    pub(super) inputs: Arc<Inputs>,
+}
+
+/// What writes have done to the values that an execution has taken from groups.
+#[derive(Default)]
+pub(super) struct Inputs {
+    /// The longest fresh time of its result, if one of the values was expired or provisional.
+    ttl: Mutex<Option<Duration>>,
+    /// For an id of a batch: the inputs of its query.
+    pub(super) of_query: OnceLock<Arc<Inputs>>,
+}
+
+impl Inputs {
+    pub(super) fn limit(&self, ttl: Duration) {
+        let mut known = lock(&self.ttl);
+        *known = Some(known.map_or(ttl, |known| known.min(ttl)));
+    }
+
+    fn ttl(&self) -> Option<Duration> {
+        self.of_query.get().map_or_else(|| *lock(&self.ttl), |query| query.ttl())
+    }
 }
 
 impl Window {
+    pub(super) fn new(stamp: Stamp, settle: Duration, of_key: Option<Box<Written>>) -> Self {
+        Self { stamp, settle, of_key, inputs: Arc::default() }
+    }
+
     pub(crate) fn provenance(&self) -> Provenance {
         Provenance::Work(self.stamp.own)
     }
@@ -44,7 +73,16 @@ impl Window {
 
     /// Returns the verdict on storing the result.
     pub(crate) fn judge(&self, ledger: &Ledger, tags: &Tags, lifetimes: &Lifetimes, began: Instant) -> Validity {
-        ledger.judge(Subject::Result(tags, self.provenance()), Use::Store(lifetimes, &self.windows(began)))
+        let validity =
+            ledger.judge(Subject::Result(tags, self.provenance()), Use::Store(lifetimes, &self.windows(began)));
+        // A job must not run again.
+        let Some(ttl) = self.inputs.ttl().filter(|_| !tags.is_job()) else { return validity };
+        let limited = match validity {
+            Validity::Current => *lifetimes,
+            Validity::Provisional(limited) => limited,
+            _ => return validity,
+        };
+        Validity::Provisional(Lifetimes { fresh: limited.fresh.min(ttl), keep: limited.total(), ..limited })
     }
 
     /// Returns the fresh time that the result would have if it were stored now.

@@ -54,12 +54,13 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     /// # #[cfg(not(feature = "json"))] fn main() {}
     /// ```
     ///
-    /// If `load` returns no value for an ID, that ID is missing from the result, and the next caller loads it again. To cache its
-    /// absence, use a `Group<Option<T>>` and return `None` for the ID.
+    /// If `load` returns no value for an ID, that ID is missing from the result, its stale value is removed, and the next caller
+    /// loads it again. To cache its absence, use a `Group<Option<T>>` and return `None` for the ID.
     ///
     /// # Errors
     ///
-    /// Returns the error of this caller's own `load` as soon as one of its queries fails.
+    /// Returns the error of this caller's own `load` as soon as one of its queries fails, unless
+    /// [`stale_if_error`](Self::stale_if_error) has kept a value for each ID of that query.
     ///
     /// # Panics
     ///
@@ -127,11 +128,26 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
             }
             if !missing.is_empty() {
                 let wanted: HashSet<K> = missing.iter().cloned().collect();
-                values.extend(next_query(None)(missing).await?.into_iter().filter(|(id, _)| wanted.contains(id)));
+                let loaded = match next_query(None)(missing).await {
+                    Ok(loaded) => loaded,
+                    Err(error) => self.stand_ins(wanted.clone()).await.ok_or(error)?,
+                };
+                values.extend(loaded.into_iter().filter(|(id, _)| wanted.contains(id)));
             }
         }
         values.values().for_each(|value| self.note_use(value));
         Ok(values)
+    }
+
+    /// Returns the expired values that replace a failed query, if each id has one.
+    async fn stand_ins<K: GroupKey>(&self, ids: HashSet<K>) -> Option<Vec<(K, T)>> {
+        let mut values = Vec::new();
+        for id in ids {
+            let key = self.key(&id);
+            values.push((id, self.stand_in(&key).await?.into_shared().value));
+        }
+        self.engine.monitor.refresh_failed();
+        Some(values)
     }
 
     /// Adds the values of `ids`, with one call of `load` at most. Returns the ids that this caller had to load after that call had started.
@@ -160,7 +176,7 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
                 let key = group.key(&id);
                 let missing = id.clone();
                 let place = ticket.place.clone();
-                let kind = Run::Batch { is_late: |error| matches!(error, NotLoaded::Late) };
+                let kind = Run::Apart { kind: CallKind::Batch, cause: |cause| *cause };
                 (id, group.call(key, move || loader.load(missing, place), kind, Some(ticket)).await)
             })));
         }
@@ -179,6 +195,7 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
                 Err(NotLoaded::Failed) => return Err(query.into_error().await),
             }
         }
+        query.resume_panic().await;
         Ok(late)
     }
 }

@@ -38,7 +38,7 @@ pub(crate) fn local_hit(
     conditions: &RequestConditions,
     headers: &HeaderMap,
 ) -> Option<Reply> {
-    let Hit { value, age, fence } = context.engine.reader.local(key)?;
+    let Hit { value, age, fence, .. } = context.engine.reader.local(key)?;
     // A request that a gateway sends to refresh this very response must not receive it.
     if !value.serves(context.access(key), headers) || is_refreshed_by(&ancestor_flights(headers, key), fence) {
         return None;

@@ -183,7 +183,7 @@ pub(crate) async fn find(
         Ok(found) => found.map(|found| (found, false)),
         Err(BackendUnavailable) => find_outage_copy(context, base, headers, usage).map(|found| (found, true)),
     };
-    let Some((Hit { value, age, fence }, is_outage_copy)) = found else { return otherwise };
+    let Some((Hit { value, age, fence, .. }, is_outage_copy)) = found else { return otherwise };
 
     let source = |stale| Source::stored(age, stale, is_outage_copy);
     match value.freshness().reuse(age, request) {
@@ -254,5 +254,5 @@ fn for_later_requests(
     usage: Use<'_>,
 ) -> Option<Hit<StoredResponse>> {
     let StoredValue { value, stored_at, fence, for_waiters, .. } = stored.judged(context, usage)?;
-    (!for_waiters).then(|| Hit { value, age: stored_at.elapsed(), fence })
+    (!for_waiters).then(|| Hit { value, age: stored_at.elapsed(), fence, derived_ttl: None })
 }

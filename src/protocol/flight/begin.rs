@@ -252,6 +252,8 @@ impl Flight {
         if notice == Notice::ERROR {
             self.failures.unshareable = Some(Uncoordinated::Poisoned);
             notice = Notice::Retry;
+        } else if notice == Notice::Retry && self.timing.is_borrowed {
+            self.failures.interrupt();
         }
 
         // The leader has no result, so only the work of an impatient caller is left, and that work may fail too.

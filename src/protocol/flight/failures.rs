@@ -53,11 +53,19 @@ pub(super) struct Failures {
     before_followed: u32,
     /// A followed flight that seems to have ended in the queue for a permit, until the next answer of the store.
     pub(super) uncounted: Option<(Fence, Instant)>,
+    /// The last successor of borrowed work was the eldest caller.
+    chose_eldest: bool,
 }
 
 impl Failures {
     pub(super) fn after_success() -> Self {
         Self { has_succeeded: true, ..Self::default() }
+    }
+
+    /// Ends a series of failures, because a leader has left. Otherwise one error and one departure would release all callers.
+    pub(super) fn interrupt(&mut self) {
+        self.in_a_row = 0;
+        self.unshareable = None;
     }
 }
 
@@ -138,7 +146,11 @@ impl Flight {
     ///
     /// After a failure the choice is random, because the failure may be due to the requests of one client. A client that
     /// tries again joins after the failure, and has outlasted fewer than others. Such callers are chosen last.
-    pub(super) fn choose(&self, now: Instant, count: usize, fence: Fence) -> BTreeSet<CallerId> {
+    pub(super) fn choose(&mut self, now: Instant, count: usize, fence: Fence) -> BTreeSet<CallerId> {
+        if let Some(successor) = self.choose_successor(now, fence) {
+            return BTreeSet::from([successor]);
+        }
+
         // Clients cannot know these times to the microsecond.
         let seed = now.as_micros() ^ fence.0.rotate_left(32);
         let order = |id: &CallerId, caller: &Caller| {
@@ -152,6 +164,26 @@ impl Flight {
             callers.truncate(count);
         }
         callers.into_iter().map(|(.., id)| id).collect()
+    }
+
+    /// Chooses among callers whose work ends when they leave, if they have waited and nothing has failed.
+    ///
+    /// The newest caller has the most time left. In order of arrival, each would start a query just before its timeout. But a patient
+    /// caller must not wait behind new arrivals for ever, so after two rounds the eldest has every second turn.
+    fn choose_successor(&mut self, now: Instant, fence: Fence) -> Option<CallerId> {
+        if !self.timing.is_borrowed || self.failures.unshareable.is_some() {
+            return None;
+        }
+        let is_confirmed = |caller: &Caller| fence == Fence::NONE || caller.position <= self.confirmed;
+        let mut waiting = self.callers.iter().filter(|(id, caller)| !self.is_running(**id) && is_confirmed(caller));
+        let (&eldest, first) = waiting.next()?;
+        if first.outlasted == 0 && now.since(first.joined) < BRIEF {
+            return None;
+        }
+
+        let newest = waiting.next_back().map_or(eldest, |(id, _)| *id);
+        self.failures.chose_eldest = first.outlasted >= RETRIED && !self.failures.chose_eldest;
+        Some(if self.failures.chose_eldest { eldest } else { newest })
     }
 
     /// Ends a round whose last work, that of `runner`, has failed. Returns the reason for the store.

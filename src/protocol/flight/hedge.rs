@@ -27,7 +27,14 @@ pub(super) enum Hedge {
 impl Flight {
     /// Returns whether a hedge waits for [`Input::RoomForHedge`](super::Input::RoomForHedge).
     pub fn wants_hedge(&self) -> bool {
-        self.hedge() == Some(Hedge::Wanted) && self.has_caller_for_hedge()
+        let is_wanted = match self.hedge() {
+            None | Some(Hedge::GivenUp) => {
+                self.retry.is_some_and(|retry| self.callers.contains_key(&retry) && !self.is_running(retry))
+                    && self.hedgeable().is_some()
+            }
+            Some(hedge) => hedge == Hedge::Wanted,
+        };
+        is_wanted && self.has_caller_for_hedge()
     }
 
     /// Returns whether a hedge waits for the answer of the store.
@@ -125,6 +132,13 @@ impl Flight {
         }
     }
 
+    /// Notes a caller that wants a hedge at any age of the flight: the outer flight has spent its hedge, so no further retry will arrive.
+    pub(super) fn retried(&mut self, now: Instant, caller: CallerId) {
+        if self.serves_stale_until().is_none_or(|until| until <= now) {
+            self.retry = Some(caller);
+        }
+    }
+
     /// Notes what the store says about the flight that this begin is about to follow. It counts for new callers, and for those whose own
     /// begin was just too early, which is one check ago.
     pub(super) fn given_up(&mut self, now: Instant, attempt: Attempt, fence: Fence) {
@@ -138,6 +152,7 @@ impl Flight {
 
     pub(super) fn ask_for_hedge(&mut self, now: Instant) {
         let Some(fence) = self.hedgeable().filter(|_| self.wants_hedge()) else { return };
+        self.retry = None;
         let attempt = match &self.phase {
             Phase::Leading(Leading { lease: Ok(lease), .. }) => lease.attempt,
             Phase::Leading(_) => return self.run_hedge(now),

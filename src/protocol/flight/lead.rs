@@ -78,6 +78,7 @@ impl Flight {
 
         self.spent = Duration::ZERO;
         self.hedge = None;
+        self.retry = None;
         self.failures.runners = runners.len();
         self.outputs.extend(runners.iter().map(|runner| Output::Work { caller: *runner }));
         let is_job = !self.is_early_refresh && runners.iter().any(|runner| self.callers[runner].strict);
@@ -190,10 +191,11 @@ impl Flight {
         // Impatient callers would replace each runner that ends, and keep the others in this round for as long as requests arrive. After
         // a failure, the first of them may still succeed for all.
         let is_prolonged = leading.impatient > u8::from(!matches!(outcome, WorkOutcome::Uncacheable { .. }));
+        let has_left = outcome == WorkOutcome::Declined && self.timing.is_borrowed;
         // Overdue or hedged work may never end. Nor may the hedge, and a retry could escape it only in another round.
         let is_last = has_offered
             || is_prolonged
-            || leading.hedged == Some(caller) && leading.runners.is_disjoint(&leading.announced.by)
+            || leading.hedged == Some(caller) && !has_left && leading.runners.is_disjoint(&leading.announced.by)
             || leading.runners.iter().all(|other| leading.overdue.contains(other) || leading.hedged == Some(*other));
         let has_stalled = outcome == WorkOutcome::Declined && !has_offered && leading.announced.by.contains(&caller);
         let Leading { lease, started, .. } = *leading;
@@ -208,6 +210,9 @@ impl Flight {
             return;
         }
 
+        if has_left {
+            self.failures.interrupt();
+        }
         if has_stalled {
             self.end_for_hedge(now);
         }

@@ -77,6 +77,8 @@ pub struct Flight {
     failures: Failures,
     /// The last flight that callers have given up on, by its fence.
     hedge: Option<(Fence, Hedge)>,
+    /// The last [retry](Input::Retry), until it has caused a hedge or new work has started.
+    retry: Option<CallerId>,
     /// Work has ended without a shared result.
     has_failed: bool,
     /// The flight only refreshes a record before it expires. No caller waits for it.
@@ -109,6 +111,7 @@ impl Flight {
             awaited: None,
             failures: Failures::default(),
             hedge: None,
+            retry: None,
             has_failed: false,
             is_early_refresh: false,
             left_table: false,
@@ -288,6 +291,7 @@ impl Flight {
             }
             Input::Leave { caller } => self.leave(now, caller),
             Input::Impatient { caller } => self.impatient(now, caller),
+            Input::Retry { caller } => self.retried(now, caller),
             Input::Begun(attempt, begun) => self.begun(now, attempt, begun),
             Input::Queued { caller } => self.queued(caller),
             Input::Permitted => self.permitted(now),

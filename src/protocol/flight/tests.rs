@@ -20,6 +20,7 @@ const TIMING: Timing = Timing {
     detached: Duration::from_secs(3),
     shares_failures: false,
     hedges: false,
+    is_borrowed: false,
 };
 
 fn input(words: &[&str], runner: CallerId, joins: Joins) -> Input {

@@ -15,7 +15,7 @@ use tokio::{
 use crate::{
     group::{
         answer::Work,
-        engine::{admission::Queueing, limiter::ExecutionPermit, local_flight::FlightState},
+        engine::{admission::Queueing, limiter::ExecutionPermit, local_flight::FlightState, waiter::Waiter},
     },
     monitor::{LeaseEvent, lease},
     protocol::{
@@ -59,7 +59,9 @@ pub(super) enum Hedge {
 impl Hedge {
     /// Starts to wait for room. Hedges run one at a time, so that a database that is slow for everyone does not receive each query twice.
     pub(super) fn new<T>(turns: &Arc<Semaphore>, state: &FlightState<T>) -> Box<Self> {
-        let turns = Arc::clone(turns);
+        // A call from a hedge would wait for the turn that this hedge holds.
+        let has_turn = state.waiters.values().any(Waiter::is_retry);
+        let turns = if has_turn { Arc::new(Semaphore::new(1)) } else { Arc::clone(turns) };
         let waiter = state.waiters.values().find(|waiter| waiter.work.is_some());
         let queueing = waiter.and_then(|waiter| waiter.terms.queueing.as_deref()).map(Queueing::for_spare_permit);
         Box::new(Self::Waiting(Box::pin(async move {

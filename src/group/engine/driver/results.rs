@@ -15,6 +15,7 @@ use crate::{
         engine::{
             execution::Ended,
             local_flight::LocalFlight,
+            nesting::LedKeys,
             store_client::StoreReply,
             table::TableFlight,
             waiter::{Joining, Waiter},
@@ -145,12 +146,18 @@ impl<T: Clone + Send + 'static> Results<T> {
     /// Sends each caller its answer, or sends it to another flight if the value is purged. `running` is the trace of the running work.
     pub(super) fn answer(&mut self, answered: Answered<T>, flight: &TableFlight<T>, running: Option<&WorkTrace>) {
         let Answered { waiters, answer, announced } = answered;
-        for (caller, Waiter { work, terms, joining, answer: sender, reservation, ticket, unserved: _unserved }) in
-            waiters
-        {
-            let arrival = self.arrival(&joining);
+        for (caller, waiter) in waiters {
+            let arrival = self.arrival(&waiter.joining);
             let is_valid =
                 || self.lasting(answer, announced.as_ref()).is_none_or(|value| self.may_receive(value, arrival));
+            let is_outrun = waiter.work.is_none() && is_from_other_work(caller, answer);
+            // A request has its own channel to its work. The caller of a group is answered when its work, which is detached next, ends.
+            if is_outrun && !waiter.terms.kind.is_request() && (self.is_error(answer) || !is_valid()) {
+                flight.state().waiters.insert(caller, waiter);
+                continue;
+            }
+
+            let Waiter { work, terms, answer: sender, reservation, ticket, unserved: _unserved, .. } = waiter;
             let answer = match work {
                 Some(work) if answer == CallerAnswer::Outdated => Answer::Outdated(work, arrival),
                 Some(work) if !is_valid() => {
@@ -158,10 +165,10 @@ impl<T: Clone + Send + 'static> Results<T> {
                     Answer::Outdated(work, arrival)
                 }
                 // The other one of two executions has produced it, and this caller has to wait for its own.
-                None if is_from_other_work(caller, answer) && !is_valid() => Answer::NotShared,
+                None if is_outrun && !is_valid() => Answer::NotShared,
                 work => {
                     let mut value = self.value_for(caller, work, answer, announced.as_ref());
-                    self.apply_fresh_time(&mut value, answer);
+                    self.apply_fresh_time(&mut value, answer, &terms.led);
                     value
                 }
             };
@@ -173,11 +180,21 @@ impl<T: Clone + Send + 'static> Results<T> {
         }
     }
 
-    fn apply_fresh_time(&self, answer: &mut Answer<T>, kind: CallerAnswer) {
-        if let (Some(set), Answer::Value(value, _)) = (self.set_fresh_time, answer)
+    fn is_error(&self, answer: CallerAnswer) -> bool {
+        matches!(answer, CallerAnswer::Value(Origin::Computed(_))) && self.ended().is_some_and(|it| it.error.is_some())
+    }
+
+    /// Tells a response its fresh time. For the value of a group, it tells the `outer` work that has asked for it.
+    fn apply_fresh_time(&self, answer: &mut Answer<T>, kind: CallerAnswer, outer: &LedKeys) {
+        if let Answer::Value(value, _) = answer
+            && (self.set_fresh_time.is_some() || !outer.is_empty())
             && let Some((result, Some(record))) = self.lasting(kind, None)
         {
-            set(value, self.ledger.fresh_time(result, record));
+            let fresh = self.ledger.fresh_time(result, record);
+            match self.set_fresh_time {
+                Some(set) => set(value, fresh),
+                None => fresh.derived(record.age).into_iter().for_each(|ttl| outer.limit_ttl(ttl)),
+            }
         }
     }
 

@@ -105,7 +105,8 @@ impl<T: Send + 'static> StoreLink<T> {
         if let (Output::Begin { .. }, Some(first)) = (&output, first) {
             // Any of the callers may lead, and a strict one needs a longer first lease.
             let first_lease = timings().map(|timing| timing.first_lease).max().unwrap_or(first.first_lease);
-            self.client.timing = Timing { first_lease, ..first };
+            let is_borrowed = timings().any(|timing| timing.is_borrowed);
+            self.client.timing = Timing { first_lease, is_borrowed, ..first };
             state.flight.set_timing(now(), self.client.stretch());
         } else if let Output::Renew { .. } = output {
             state.flight.set_lease(self.client.stretch().lease);

@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use tokio::time::Instant;
+use tokio::{sync::oneshot, time::Instant};
 
 use super::{
     action::{Action, Answered, ChosenWork, WorkStep},
@@ -69,6 +69,8 @@ pub(in crate::group::engine) struct Worker<T> {
     has_waited: bool,
     /// For an id of a batch: its place in the window of that batch, until its result is stored.
     batch_place: Option<BatchPlace>,
+    /// Dropping it closes [`Start::stored`].
+    storing: Option<oneshot::Sender<()>>,
     /// Counts the flight against `max_detached` while its work runs without a waiting caller.
     detached: Option<Reservation>,
     /// An early refresh has its reservation before its work starts, and keeps it here until then.
@@ -105,6 +107,7 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
             history,
             has_waited: false,
             batch_place: None,
+            storing: None,
             detached: None,
             reserved: None,
             max_detached: 0,
@@ -151,7 +154,8 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
         let waiter = refresher.as_mut().or_else(|| state.waiters.get_mut(caller));
         let Waiter { work, terms, answer, ticket, .. } = waiter.expect("the caller waits until its work starts");
         *timing = terms.timing;
-        self.max_detached = terms.max_detached;
+        // Borrowed work never outlives its caller, not even a refresh.
+        self.max_detached = if timing.is_borrowed { usize::MAX } else { terms.max_detached };
         self.kept_detached = terms.kept_detached;
         // Before the queue, or the watchdog would renew the short first lease of queued work again and again.
         if let Some((_, kept)) = &*lock(&flight.asked_lease) {
@@ -179,7 +183,7 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
             work: work.take().expect("a waiting caller has its work until it starts"),
             kind: terms.kind,
             settle: terms.settle,
-            led: mem::take(&mut terms.led),
+            led: terms.led.clone(),
             span: terms.span.clone(),
             lease: state.flight.led_under(),
             // The caller of a refresh has its answer already, and polls nothing.
@@ -208,8 +212,10 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
         // Work that has replaced a slow refresh is a hedge already.
         let is_spent =
             || state.flight.is_cut_off() && self.outage.as_ref().is_some_and(|it| it.has_abandoned_refresh());
+        // The work of any waiting caller may be chosen, and clones of a group can differ in `hedge`.
+        let all_agree = || state.waiters.values().all(|waiter| waiter.terms.timing.hedges);
         state.flight.wants_hedge()
-            && (self.hedge.is_some() || !is_spent())
+            && (self.hedge.is_some() || !is_spent() && all_agree())
             && self.hedge.get_or_insert_with(|| Hedge::new(&flight.table.hedges, state)).poll(cx, state, now())
     }
 
@@ -284,7 +290,7 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
         let is_job = kind == CallKind::Job;
         let refreshes = self.refreshes();
         let uncoordinated = lease.and_then(Result::err);
-        let window = Window { stamp: ledger.stamp(), settle, of_key: self.written.clone() };
+        let window = Window::new(ledger.stamp(), settle, self.written.clone());
         let marks = self.outage.as_mut().filter(|_| !is_job).map(|outage| outage.start(&window));
 
         // The work may return the previous value. It is judged after the stamp is taken, so that no purge falls between the two.
@@ -295,6 +301,8 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
         let trace = span.work(flight.monitor.name(), || flight.key.digest(), refreshes);
         let started = Instant::now();
         let unknown_write = window.unknown_write().filter(|_| uncoordinated == Some(Uncoordinated::Unavailable));
+        let (storing, stored) = refreshes.then(oneshot::channel).unzip();
+        self.storing = storing;
         let start = Start {
             previous,
             refreshes,
@@ -304,6 +312,7 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
             window: window.clone(),
             announce: flight.local.announce(caller, Arc::clone(&announces)),
             trace: Some(trace.clone()),
+            stored,
         };
 
         // Nested work always has its own task, because a stack is limited.
@@ -312,6 +321,7 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
         let name = Some(flight.monitor.name());
         let guard = permit.map(|(permit, max_work)| (PermitGuard::new(permit, name, &mut led.slot), max_work));
         let permit = guard.as_ref().and(led.slot.clone());
+        let is_hedge = hedge_turn.is_some();
         // The database may be slow for everyone, and then the clients of abandoned work are about to retry too.
         if !refreshes && hedge_turn.is_none() {
             flight.table.evict_surplus();
@@ -325,7 +335,8 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
             Some((guard, max_work)) => Box::pin(guard.run(max_work, work(start))),
             None => work(start),
         };
-        let work = trace.carry(led.start(&*flight.table, &flight.key, flight.waits(), work));
+        let inputs = Arc::clone(&window.inputs);
+        let work = trace.carry(led.start(&*flight.table, &flight.key, flight.waits(), inputs, is_hedge, work));
         let task = match poller {
             Some(caller) => {
                 let (in_caller, poller) = InCaller::new(work, started);
@@ -545,6 +556,7 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
             StoreReply::Begun { .. } => self.previous = None,
             StoreReply::Other(input @ (Input::Completed(..) | Input::Unstorable(_) | Input::Aborted(..))) => {
                 self.batch_place = None;
+                self.storing = None;
                 match (&mut self.outage, input) {
                     (Some(outage), Input::Completed(_, None)) => outage.not_stored(ended),
                     (Some(outage), Input::Completed(..) | Input::Unstorable(_)) => outage.store_answered(),

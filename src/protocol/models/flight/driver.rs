@@ -47,6 +47,7 @@ impl Driver<'_> {
             trust,
             max_work: self.setup.max_work.unwrap_or(TIMING.max_work),
             hedges: self.setup.hedges,
+            is_borrowed: self.setup.borrows,
             ..TIMING
         };
         let refreshes = if self.setup.is_refresher(caller) { FIRST } else { Fence::NONE };
@@ -87,7 +88,9 @@ impl Driver<'_> {
         if can_be_uncacheable && self.world.ledger.unshared > 1 && is_running {
             self.handle(address, Input::Uncacheable)?;
         }
-        self.handle(address, if refreshes == FIRST { Input::Refresh { caller } } else { joins })
+        self.handle(address, if refreshes == FIRST { Input::Refresh { caller } } else { joins })?;
+        let is_retry = self.setup.retries && caller as usize + 1 == self.setup.callers.len();
+        if is_retry { self.handle(address, Input::Retry { caller }) } else { Ok(()) }
     }
 
     /// Lets a caller leave.
@@ -100,7 +103,11 @@ impl Driver<'_> {
         {
             holder.works.retain(|work| work.caller != caller as CallerId);
         }
-        self.handle(at, Input::Leave { caller: caller as CallerId })
+        self.handle(at, Input::Leave { caller: caller as CallerId })?;
+
+        let holder = self.world.holder(at).filter(|_| self.setup.borrows);
+        let own = holder.and_then(|holder| holder.works.iter().position(|work| work.caller == caller as CallerId));
+        own.map_or(Ok(()), |number| self.worked(at, number, WorkOutcome::Declined))
     }
 
     pub fn lose_patience(&mut self, caller: usize) -> Checked {

@@ -33,6 +33,8 @@ pub(super) const CALM: Setup = Setup {
     limited: false,
     parks: false,
     hedges: false,
+    retries: false,
+    borrows: false,
     max_work: None,
     faults: &[],
     past: Past::Nothing,
@@ -223,6 +225,9 @@ configurations! {
         ..HEDGED
     } => [HedgedHere Uncoordinated Rejoined];
     hedged_strict: Setup { callers: &[(0, false), (0, true), (0, false)], ..HEDGED } => [HedgedHere Landed];
+    hedged_by_retry: Setup { callers: PAIR, retries: true, faults: &[(&[Fault::Invalidate], 1)], ..HEDGED } => [HedgedElsewhere HedgeWon];
+    borrowed: Setup { borrows: true, faults: &[(&[Fault::Leave], 2)], horizon: 2, beat: 1, ..CALM } => [TakenOver Followed];
+    borrowed_and_hedged: Setup { callers: &[(0, false); 3], borrows: true, retries: true, ..HEDGED } => [HedgedHere TakenOver];
     queued: Setup { limited: true, horizon: 1, ..LEAVING } => [Permitted TakenOver LeaseGivenBack];
     queued_invalidated: Setup { limited: true, ..INVALIDATED_STALE } => [Permitted Rejoined Stale];
     parked: Setup { callers: PAIR, limited: true, parks: true, ..CALM } => [Parked Permitted LeaseGivenBack];

@@ -24,6 +24,7 @@ pub(super) const TIMING: Timing = Timing {
     detached: Duration::from_secs(3),
     shares_failures: false,
     hedges: false,
+    is_borrowed: false,
 };
 
 pub(super) const STATE_RETENTION: Duration = Duration::from_secs(60);
@@ -114,6 +115,10 @@ pub(super) struct Setup {
     pub parks: bool,
     /// A flight that a caller has left can have a hedge, for which there is room at any time.
     pub hedges: bool,
+    /// The last caller is part of a hedge.
+    pub retries: bool,
+    /// Work ends when its caller leaves.
+    pub borrows: bool,
     /// The time limit of work, or `None` if all work ends earlier.
     pub max_work: Option<Duration>,
     /// The kinds of faults, and how many of them may happen.

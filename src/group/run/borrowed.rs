@@ -1,0 +1,214 @@
+//! Work that borrows from its caller, and therefore stays there.
+//!
+//! The flight receives a *stub* in its place, which it treats like any other work. When the stub runs, it gives the caller its
+//! [`Turn`], and waits for the result.
+
+use std::{ops::ControlFlow, pin::pin, sync::Arc, thread, time::Duration};
+
+use tokio::{
+    sync::oneshot::{self, error::TryRecvError},
+    time::{Instant, timeout},
+};
+
+use super::{Group, Miss, Run};
+use crate::{
+    group::{
+        answer::Start,
+        batch::NotLoaded,
+        engine::{call::CallKind, nesting::LedKeys, permitted::without_permit},
+        key::GroupKey,
+        recent::Recent,
+        recent_write::RecentWrite,
+        shutdown::work_is_gone,
+    },
+    key::{Digest, Key},
+};
+
+/// A caller that has the stored value waits no longer than this for the permit to refresh it.
+const REFRESH_PATIENCE: Duration = Duration::from_secs(1);
+
+/// The number of leaders in a row whose departure is more than bad luck.
+const MANY_DEPARTURES: u8 = 3;
+
+/// Departures that are further apart are no series, because another replica has probably succeeded in between.
+const SERIES_GAP: Duration = Duration::from_secs(120);
+
+/// The request of a flight that a caller runs its work. Dropping it tells the flight that the caller has left.
+struct Turn<T> {
+    led: LedKeys,
+    recent_write: Option<RecentWrite>,
+    /// See [`Start::stored`].
+    stored: Option<oneshot::Receiver<()>>,
+    reply: Reply<T>,
+}
+
+/// The channel to the stub, for the value, or for `None` after a failure.
+struct Reply<T>(Option<oneshot::Sender<Option<T>>>);
+
+impl<T> Reply<T> {
+    fn send(&mut self, value: Option<T>) {
+        drop(self.0.take().map(|stub| stub.send(value)));
+    }
+}
+
+impl<T> Drop for Reply<T> {
+    fn drop(&mut self) {
+        if thread::panicking() {
+            self.send(None);
+        }
+    }
+}
+
+/// For each key, how many of its leaders in this process have left in a row, and when the last one did.
+#[derive(Default)]
+struct Departures(Recent<Digest, (u8, Instant)>);
+
+impl Departures {
+    fn add(&self, key: Digest) -> u8 {
+        let mut keys = self.0.lock();
+        let series = keys.get(&key).filter(|(_, last)| last.elapsed() < SERIES_GAP);
+        let count = series.map_or(1, |(count, _)| count.saturating_add(1));
+        keys.insert(key, (count, Instant::now()));
+        count
+    }
+
+    fn end(&self, key: Digest) {
+        if let Some(mut keys) = self.0.lock_if_used() {
+            keys.remove(&key);
+        }
+    }
+}
+
+impl<T: Clone + Send + Sync + 'static> Group<T> {
+    /// Like [`run`](Self::run), but the work runs in the caller's task, so it can borrow, and sees the caller's task-local values and
+    /// span. Both methods share their flights and values.
+    ///
+    /// ```
+    /// # use std::io;
+    /// # use tower_singleflight::Group;
+    /// # struct Connection;
+    /// # async fn load_user(_: &mut Connection, id: u64) -> io::Result<String> { Ok(id.to_string()) }
+    /// async fn user(users: &Group<String>, conn: &mut Connection, id: u64) -> io::Result<String> {
+    ///     users.run_borrowed(id, || load_user(conn, id)).await
+    /// }
+    /// ```
+    ///
+    /// The result is shared with other callers, so do not lend a transaction that has written or has an older snapshot.
+    ///
+    /// Where `run` would refresh a value in the background, one caller waits for its own work and receives the new value, and the
+    /// others receive the stored one. So does that caller if its work fails, or has no [permit](Self::max_executions) within a second.
+    ///
+    /// Work that has started is never dropped while its caller waits, even if another execution ends first. Keep polling the future
+    /// or drop it: if it is merely set aside, the other callers of its key can wait until [`max_work`](Self::max_work).
+    ///
+    /// # Errors
+    ///
+    /// Returns the error of this caller's own `work`.
+    ///
+    /// # Panics
+    ///
+    /// The same as for [`run`](Self::run).
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future drops its work and returns its permit, although the database may still run the query. The newest waiting
+    /// caller takes over immediately, and after two such departures, one caller on each replica. If the work takes longer than callers
+    /// wait, nothing is ever cached, and the log recommends `run`.
+    #[doc(alias = "get_with")]
+    pub async fn run_borrowed<F, Fut, E>(&self, key: impl GroupKey, work: F) -> Result<T, E>
+    where
+        F: FnOnce() -> Fut,
+        Fut: Future<Output = Result<T, E>>,
+    {
+        let key = self.key(key);
+        let value = if let Some(unshared) = self.unshared() {
+            Box::pin(unshared.run(&key, async { work().await })).await?.value
+        } else if let Some(hit) = self.local_hit(&key, CallKind::Borrowed) {
+            hit.value
+        } else {
+            match self.read(&key, CallKind::Borrowed).await {
+                ControlFlow::Break(hit) => hit.value,
+                ControlFlow::Continue(miss) => Box::pin(self.coalesce_borrowed(&key, miss, work)).await?,
+            }
+        };
+        self.note_use(&value);
+        Ok(value)
+    }
+
+    async fn coalesce_borrowed<F, Fut, E>(&self, key: &Key, miss: Miss<T>, work: F) -> Result<T, E>
+    where
+        F: FnOnce() -> Fut,
+        Fut: Future<Output = Result<T, E>>,
+    {
+        let (caller, mut turn) = oneshot::channel();
+        let mut answer = pin!(self.coalesce_stub(key, miss, caller));
+        let value = tokio::select! {
+            biased;
+            Ok(turn) = &mut turn => {
+                let (own, answer) = tokio::join!(biased; self.take_turn(key, turn, work), answer);
+                return own.or_else(|error| answer.ok_or(error));
+            }
+            value = &mut answer => value,
+        };
+        let Some(value) = value else { work_is_gone().await };
+
+        // The flight drops the stub before it answers, unless it needs the stub for a refresh.
+        let refreshed = match turn.try_recv() {
+            Err(TryRecvError::Closed) => None,
+            Ok(turn) => self.take_turn(key, turn, work).await.ok(),
+            Err(TryRecvError::Empty) => {
+                let patience = self.config.options.wait_timeout.unwrap_or(Duration::MAX).min(REFRESH_PATIENCE);
+                let refresh = async {
+                    let turn = timeout(patience, turn).await.ok()?.ok()?;
+                    self.take_turn(key, turn, work).await.ok()
+                };
+                without_permit(self.config.limiter.as_ref(), refresh).await
+            }
+        };
+        Ok(refreshed.unwrap_or(value))
+    }
+
+    /// Joins the flight with a stub. Returns `None` if the caller's own work has failed, and no value replaces its error.
+    async fn coalesce_stub(&self, key: &Key, miss: Miss<T>, caller: oneshot::Sender<Turn<T>>) -> Option<T> {
+        let departures: Arc<Departures> = self.engine.process_state().get();
+        let monitor = self.engine.monitor.clone();
+        let digest = key.digest();
+        let stub = move |start: &mut Start<T>| {
+            let stored = start.stored.take();
+            async move {
+                let (reply, result) = oneshot::channel();
+                let reply = Reply(Some(reply));
+                let turn = Turn { led: LedKeys::current(), recent_write: RecentWrite::current(), stored, reply };
+                caller.send(turn).map_err(|_| NotLoaded::Late)?;
+
+                let Ok(value) = result.await else {
+                    if departures.add(digest) >= MANY_DEPARTURES {
+                        monitor.leaders_leave();
+                    }
+                    return Err(NotLoaded::Late);
+                };
+                departures.end(digest);
+                value.ok_or(NotLoaded::Failed)
+            }
+        };
+
+        let run = Run::Apart { kind: CallKind::Borrowed, cause: |cause| *cause };
+        self.coalesce(key.clone(), miss, stub, run, None).await.ok().map(|shared| shared.value)
+    }
+
+    async fn take_turn<F, Fut, E>(&self, key: &Key, turn: Turn<T>, work: F) -> Result<T, E>
+    where
+        F: FnOnce() -> Fut,
+        Fut: Future<Output = Result<T, E>>,
+    {
+        let Turn { led, recent_write, stored, mut reply } = turn;
+        let result = led.carry(RecentWrite::scope(recent_write, async { work().await })).await;
+        reply.send(result.as_ref().ok().cloned());
+
+        // Otherwise the next call of this caller could return the value from before its refresh.
+        if let Some(stored) = stored {
+            self.engine.within_budget(key, stored).await;
+        }
+        result
+    }
+}

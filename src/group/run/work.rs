@@ -1,0 +1,124 @@
+//! What the result of a caller's work means for its flight, and for the value that is still stored.
+
+use std::sync::Arc;
+
+use tokio::sync::oneshot;
+
+use super::{Group, Run};
+use crate::{
+    backend::{Use, Validity},
+    group::{
+        answer::{Start, StoredValue, Work, WorkResult},
+        batch::NotLoaded,
+        engine::call::CallKind,
+        recent_write::RecentWrite,
+    },
+    key::Key,
+    monitor::ExecutionResult,
+};
+
+/// The expired value that replaces the error of some work, or else that error.
+type Failure<T, E> = Result<Arc<StoredValue<T>>, E>;
+
+impl<T: Clone + Send + Sync + 'static> Group<T> {
+    /// Returns the work for the flight, and the channel on which its failure goes past the flight to its own caller.
+    pub(super) fn flight_work<F, Fut, E>(
+        &self,
+        key: &Key,
+        work: F,
+        run: Run<E>,
+    ) -> (Work<T>, oneshot::Receiver<Failure<T, E>>)
+    where
+        F: FnOnce(&mut Start<T>) -> Fut + Send + 'static,
+        Fut: Future<Output = Result<T, E>> + Send + 'static,
+        E: Send + 'static,
+    {
+        let (failed, own_failure) = oneshot::channel();
+        let group = self.clone();
+        let key = key.clone();
+        let of_caller = RecentWrite::current();
+        let work: Work<T> = Box::new(move |mut start| {
+            // The query of a batch is counted once, for all its ids.
+            let execution = (run.kind() != CallKind::Batch).then(|| group.engine.monitor.execution(|| "", Some(&key)));
+            let result = RecentWrite::scope(start.recent_write.or(of_caller), work(&mut start));
+            Box::pin(async move {
+                let result = result.await;
+                let is_absent = match &result {
+                    Ok(value) => !run.kind().is_strict() && group.config.is_uncached_absence(value),
+                    Err(error) => run.cause(error) == NotLoaded::Absent,
+                };
+                if is_absent {
+                    Box::pin(group.remove_previous(&key, &start)).await;
+                }
+
+                let result = match result {
+                    Ok(value) => group.config.result(value, run.kind()),
+                    Err(error) => {
+                        let (result, failure) = Box::pin(group.fail(&key, &start, run, error)).await;
+                        let _ = failed.send(failure);
+                        result
+                    }
+                };
+                // Without a result, the execution counts as abandoned.
+                if let Some(mut execution) = execution.filter(|_| !matches!(result, WorkResult::Declined)) {
+                    if start.is_alone() && !matches!(result, WorkResult::Failed(_) | WorkResult::Error(_)) {
+                        execution.set(ExecutionResult::Bypassed);
+                    }
+                    result.report(&mut execution);
+                }
+                result
+            })
+        });
+        (work, own_failure)
+    }
+
+    /// Removes the stored value of an item that the work has not found, because no result will replace it.
+    async fn remove_previous(&self, key: &Key, start: &Start<T>) {
+        let may_be_served = match &start.previous {
+            Some(previous) => !previous.for_waiters || self.replaces_error(previous),
+            // The stored value arrives only with a lease.
+            None => start.fence.is_none() && self.stand_in(key).await.is_some(),
+        };
+        if may_be_served {
+            self.engine.invalidate_within_budget(key).await;
+        }
+    }
+
+    /// Returns what an error means for the flight, and for the caller of the work.
+    async fn fail<E>(&self, key: &Key, start: &Start<T>, run: Run<E>, error: E) -> (WorkResult<T>, Failure<T, E>) {
+        let stand_in = match run.cause(&error) {
+            NotLoaded::Late => return (WorkResult::Declined, Err(error)),
+            NotLoaded::Absent => return (run.failure(&error), Err(error)),
+            NotLoaded::Failed if run.kind().is_strict() => None,
+            NotLoaded::Failed => self.stand_in(key).await.map(Arc::new),
+        };
+        if start.refreshes || stand_in.is_some() {
+            self.engine.monitor.refresh_failed();
+        }
+
+        match stand_in {
+            // It is shared like an error, within this process. Storing it would serve it on replicas without `stale_if_error`.
+            Some(stand_in) => (WorkResult::Error(Arc::clone(&stand_in) as _), Ok(stand_in)),
+            None => (run.failure(&error), Err(error)),
+        }
+    }
+
+    /// Returns the value that replaces an error. It is read now, because a write may have removed it while the work ran.
+    pub(super) async fn stand_in(&self, key: &Key) -> Option<StoredValue<T>> {
+        if self.config.stale_if_error.is_zero() {
+            return None;
+        }
+        let stored = match self.engine.within_budget(key, self.engine.get_at_any_age(key)).await {
+            Some(Ok(stored)) => stored,
+            _ => self.engine.outage_copy(key),
+        };
+        stored.filter(|stored| self.replaces_error(stored))
+    }
+
+    pub(super) fn replaces_error(&self, stored: &StoredValue<T>) -> bool {
+        let window = self.config.error_window(&stored.value);
+        !window.is_zero()
+            && stored.stored_at.elapsed() < stored.fresh.saturating_add(window)
+            && self.engine.ledger.judge(stored.subject(), Use::InsteadOfError) != Validity::Removed
+    }
+}
