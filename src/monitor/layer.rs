@@ -193,7 +193,7 @@ impl Monitor {
 
     /// Warns of a failure that a stored result hides from the callers.
     pub(crate) fn refresh_failed(&self) {
-        if !self.0.is_muted && self.0.warnings.is_new("refresh") {
+        if !self.0.is_muted && self.0.warnings.is_due("refresh") {
             log!(
                 WARN,
                 "a refresh of {:?} has failed, so callers receive the stored result while its TTL and stale windows last: log the \
@@ -205,7 +205,7 @@ impl Monitor {
 
     /// Warns that borrowed work never ends, because its callers leave first.
     pub(crate) fn leaders_leave(&self) {
-        if self.0.warnings.is_new("leave") {
+        if self.0.warnings.is_due("leave") {
             log!(
                 WARN,
                 "callers of {:?} keep leaving before their work in `run_borrowed` ends, so its result is never cached: use `run`, \

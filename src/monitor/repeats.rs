@@ -27,14 +27,23 @@ impl Repeats {
 
     /// Records a cause. Returns whether its message should be written.
     pub(super) fn is_new(&self, message: &str) -> bool {
+        self.record(message, QUIET)
+    }
+
+    /// Like [`is_new`](Self::is_new), for a lasting cause that shows only now and then, for example because of a backoff.
+    pub(super) fn is_due(&self, message: &str) -> bool {
+        self.record(message, INTERVAL)
+    }
+
+    fn record(&self, message: &str, quiet: Duration) -> bool {
         let now = Instant::now();
         let mut messages = lock(&self.0);
         if let Some(last) = messages.get_mut(message) {
-            let is_new = now.duration_since(last.seen) >= QUIET || now.duration_since(last.written) >= INTERVAL;
+            let is_new = now.duration_since(last.seen) >= quiet || now.duration_since(last.written) >= INTERVAL;
             *last = Last { seen: now, written: if is_new { now } else { last.written } };
             return is_new;
         }
-        messages.retain(|_, last| now.duration_since(last.seen) < QUIET);
+        messages.retain(|_, last| now.duration_since(last.seen) < INTERVAL);
         messages.insert(message.to_owned(), Last { seen: now, written: now });
         true
     }

@@ -7,6 +7,7 @@ mod dead_leaders;
 mod expiries;
 mod failovers;
 mod faults;
+mod groups;
 mod hedges;
 mod hung;
 mod idempotency;

@@ -65,7 +65,8 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     async fn replace(&self, key: Key, value: &T) -> Result<(), BackendError> {
         let (fresh, stale) = self.config.lifetimes(value);
         let removal = self.config.options.write(WriteKind::Removed);
-        if fresh.is_zero() && stale.is_zero() || self.unshared().is_some() {
+        let on_error = self.config.error_window(value);
+        if [fresh, stale, on_error] == [Duration::ZERO; 3] || self.unshared().is_some() {
             return self.engine.write(&key, removal).await;
         }
         let payload = match self.engine.encode(value) {
@@ -73,7 +74,7 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
             // The stored value is outdated, although it cannot be replaced.
             Err(error) => return self.engine.write(&key, removal).await.and(Err(error)),
         };
-        let lifetimes = Lifetimes { fresh, stale, keep: Duration::ZERO };
+        let lifetimes = Lifetimes { fresh, stale, keep: fresh.saturating_add(on_error) };
         let tags = self.engine.tags(value);
         self.engine.put(&key, Record { lifetimes, cost: Duration::ZERO, trace: None, tags, payload }).await
     }
