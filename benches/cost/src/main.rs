@@ -27,7 +27,7 @@ enum Backend {
 
 /// The scenarios of `requests.rs`, each with its number of requests. The start of Redis varies by some 100 000 instructions, so a
 /// scenario that costs it little needs many.
-const SCENARIOS: [(Backend, &str, usize); 11] = [
+const SCENARIOS: [(Backend, &str, usize); 15] = [
     (Backend::Memory, "hit", 2048),
     (Backend::Memory, "hit, http_caching", 2048),
     (Backend::Memory, "hit, tags", 2048),
@@ -35,8 +35,12 @@ const SCENARIOS: [(Backend, &str, usize); 11] = [
     (Backend::Memory, "bypass", 2048),
     (Backend::Memory, "bypass, http_caching", 2048),
     (Backend::Memory, "miss", 2048),
+    (Backend::Memory, "hit, run", 2048),
+    (Backend::Memory, "hit, run_borrowed", 2048),
     (Backend::Redis, "hit", 16_384),
     (Backend::Redis, "hit, tags", 16_384),
+    (Backend::Redis, "hit, run", 16_384),
+    (Backend::Redis, "hit, run_borrowed", 16_384),
     (Backend::Redis, CONCURRENT, 131_072),
     (Backend::Redis, "miss", 2048),
 ];

@@ -2,7 +2,13 @@
 //!
 //! The number is that of all allocations. For the scenario `waiting`, it is the bytes that the layer adds to all requests.
 
-use std::{alloc::System, convert::Infallible, fmt::Debug, future::pending, time::Duration};
+use std::{
+    alloc::System,
+    convert::Infallible,
+    fmt::Debug,
+    future::{Ready, pending, ready},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use http::{HeaderValue, Request, Response};
@@ -12,7 +18,7 @@ use tokio::{runtime::Builder, task::JoinSet, time::sleep};
 use tower::{Layer, Service, ServiceExt, service_fn};
 
 use crate::singleflight::{
-    HttpCaching, Outcome, SingleflightLayer,
+    Group, HttpCaching, Outcome, SingleflightLayer,
     backend::{Memory, Redis},
 };
 
@@ -35,6 +41,20 @@ trait Verify: Sized {
 }
 
 impl Verify for SingleflightLayer {}
+
+type Loaded = Result<u64, Infallible>;
+
+/// In a commit that lacks the method, it is compared with `run`.
+#[allow(dead_code, reason = "the group's own method takes precedence")]
+trait RunBorrowed {
+    fn run_borrowed(&self, key: u64, work: fn() -> Ready<Loaded>) -> impl Future<Output = Loaded>;
+}
+
+impl RunBorrowed for Group<u64> {
+    fn run_borrowed(&self, key: u64, work: fn() -> Ready<Loaded>) -> impl Future<Output = Loaded> {
+        self.run(key, work)
+    }
+}
 
 pub fn main() {
     #[cfg(feature = "monitored")]
@@ -105,6 +125,14 @@ async fn run(scenario: &str, requests: usize, url: Option<&String>) {
                 assert!(matches!(send(service.clone(), hot()).await, Outcome::Hit { .. }));
             }
         }
+        "hit, run" | "hit, run_borrowed" => {
+            let group = match &redis {
+                Some(redis) => Group::new(redis.clone(), "cost").ttl(TTL),
+                None => Group::new(memory.clone(), "cost").ttl(TTL),
+            };
+            group.put(7, &1).await.expect("the backend answers");
+            Box::pin(hit_group(&group, requests, scenario == "hit, run_borrowed")).await;
+        }
         "64 hits on one key" => {
             for _ in 0..requests / 64 {
                 let hits: JoinSet<_> = (0..64).map(|_| send(service.clone(), hot())).collect();
@@ -126,6 +154,14 @@ async fn run(scenario: &str, requests: usize, url: Option<&String>) {
             }
         }
         other => panic!("no such scenario: {other}"),
+    }
+}
+
+async fn hit_group(group: &Group<u64>, requests: usize, borrows: bool) {
+    let miss: fn() -> Ready<Loaded> = || ready(Ok(0));
+    for _ in 0..requests {
+        let value = if borrows { group.run_borrowed(7_u64, miss).await } else { group.run(7_u64, miss).await };
+        assert_eq!(value, Ok(1));
     }
 }
 
