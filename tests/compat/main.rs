@@ -10,6 +10,7 @@ mod commands;
 mod data;
 mod examples;
 mod fleet;
+mod groups;
 mod hedges;
 mod idempotency;
 mod invalidation;

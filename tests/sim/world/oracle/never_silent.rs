@@ -47,7 +47,7 @@ enum Cause {
 }
 
 /// The words by which a warning names its cause. Any other warning is false.
-const PHRASES: [(&str, Cause); 22] = [
+const PHRASES: [(&str, Cause); 23] = [
     ("has restarted from a snapshot", Cause::Restart),
     ("replicas do not share responses", Cause::NoRedis),
     ("redis does not hand out the permits", Cause::NoRedis),
@@ -55,6 +55,7 @@ const PHRASES: [(&str, Cause); 22] = [
     ("misses queue", Cause::StandingQueue),
     ("work runs beyond the limit", Cause::BeyondLimit),
     ("has failed several times in a row", Cause::FailingWork),
+    ("has failed, so callers receive the stored result", Cause::FailingWork),
     ("keeps failing", Cause::FailingWork),
     ("takes longer than 60s", Cause::SlowWork),
     ("has stalled", Cause::Stall),
