@@ -17,6 +17,7 @@
 //! | call | use |
 //! |---|---|
 //! | [`run`](Group::run) | Runs the work once for all callers of a key. With a [TTL](Group::ttl), later callers receive the cached value. |
+//! | [`run_borrowed`](Group::run_borrowed) | Like `run`, for work that borrows from its caller, and ends when that caller leaves. |
 //! | [`run_sharing_errors`](Group::run_sharing_errors) | Like `run`, and the waiting callers also receive the error of that execution. |
 //! | [`run_many`](Group::run_many) | Batch-loads the missing values for many IDs with one query. |
 //! | [`run_strict`](Group::run_strict) | Returns an error instead of running the work twice, for [jobs that run once](crate::docs::locks). |
