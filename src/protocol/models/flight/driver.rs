@@ -319,7 +319,12 @@ impl Driver<'_> {
     /// Checks a hedge that starts under this fence.
     fn check_hedge(&mut self, caller: CallerId, fence: Option<Fence>, is_here: bool) -> Checked {
         self.trail.saw(if is_here { Event::HedgedHere } else { Event::HedgedElsewhere });
-        Broken::unless(self.world.suffered(self.setup, &[Fault::Leave]), "hedge", "no caller has given up")?;
+        let has_retried = self.setup.retries && self.world.callers.last() != Some(&Person::Away);
+        Broken::unless(
+            has_retried || self.world.suffered(self.setup, &[Fault::Leave]),
+            "hedge",
+            "no caller has given up",
+        )?;
 
         let replica = self.setup.callers[caller as usize].0;
         let mut callers = self.setup.callers.iter().zip(&self.world.callers);
