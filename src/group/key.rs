@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use crate::key::KeyBuilder;
 
-/// A key of a [`Group`](super::Group): an integer, text, bytes, or a tuple of them.
+/// A key of a [`Group`](super::Group): an integer, a `bool`, text, bytes, or an `Option` or a tuple of them.
 ///
 /// Each part is stored with its kind and its length. `("ab", "c")` and `("a", "bc")` are therefore different keys, and so
 /// are `7` and `"7"`. The type of an integer does not matter: `7_u64` and `7_i32` are the same key.
@@ -24,7 +24,7 @@ use crate::key::KeyBuilder;
 /// ```
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not a key of a `Group`",
-    note = "use an integer, text, bytes or a tuple of them, such as `id.to_string()`, or implement `GroupKey` for your own type"
+    note = "use an integer, a `bool`, text, bytes, or an `Option` or a tuple of them, such as `uuid.as_bytes()` or `id.to_string()`, or implement `GroupKey` for your own type"
 )]
 pub trait GroupKey {
     /// Appends the parts of this value to `key`.
@@ -34,6 +34,22 @@ pub trait GroupKey {
 impl<K: GroupKey + ?Sized> GroupKey for &K {
     fn add_to(&self, key: KeyBuilder) -> KeyBuilder {
         (**self).add_to(key)
+    }
+}
+
+impl GroupKey for bool {
+    fn add_to(&self, key: KeyBuilder) -> KeyBuilder {
+        key.part("bool").part([u8::from(*self)])
+    }
+}
+
+impl<K: GroupKey> GroupKey for Option<K> {
+    fn add_to(&self, key: KeyBuilder) -> KeyBuilder {
+        match self {
+            // Tuples add no parts of their own, so without an end, `Some((1, 2))` would equal `(Some(1), 2)`.
+            Some(inner) => inner.add_to(key.part("some")).part("end"),
+            None => key.part("none"),
+        }
     }
 }
 
@@ -108,6 +124,22 @@ mod tests {
             key((1, 2, 3, 4)),
             key(u128::MAX),
             key(i128::MIN),
+            key(true),
+            key(false),
+            key(1),
+            key([1]),
+            key("none"),
+            key(None::<u8>),
+            key(Some(())),
+            key(Some(1)),
+            key(Some(Some(1))),
+            key(Some(None::<u8>)),
+            key((Some(()), None::<u8>)),
+            key((Some(()), 1)),
+            key((None::<u8>, Some(1))),
+            key((Some(1), None::<u8>)),
+            key(Some((1, 2))),
+            key((Some(1), 2)),
         ];
         assert_eq!(keys.iter().collect::<HashSet<_>>().len(), keys.len());
     }
