@@ -3,7 +3,7 @@ use std::{
     collections::HashMap,
     fmt,
     panic::{RefUnwindSafe, UnwindSafe},
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, OnceLock},
     time::Duration,
 };
 
@@ -27,6 +27,8 @@ pub struct ProcessState {
     pub(crate) unfinished: TaskTracker,
     /// The number of reasons to expect the end of the process: a shutdown that has begun, and each drain that runs.
     stops: Arc<watch::Sender<usize>>,
+    /// Adds to the unfinished tasks what would otherwise be sent only later.
+    pub(crate) before_drain: Arc<OnceLock<fn(&Self)>>,
     pub(crate) ledger: Arc<Ledger>,
     pub(crate) tag_case: Arc<TagCase>,
     pub(crate) codec_monitor: Arc<CodecMonitor>,
@@ -53,6 +55,7 @@ impl Default for ProcessState {
         Self {
             unfinished,
             stops: Arc::new(watch::Sender::new(0)),
+            before_drain: Arc::default(),
             ledger: Arc::default(),
             tag_case: Arc::default(),
             codec_monitor: Arc::default(),
@@ -71,7 +74,7 @@ impl ProcessState {
     /// Returns the state of a module, and creates it on first use.
     ///
     /// Each module has one struct: `EngineState`, `LayersState` and `ProcessLocks`. Only tables that are generic over the type of
-    /// a value have entries of their own.
+    /// a value, and the schedules for late commits, have entries of their own.
     pub(crate) fn get<S: Any + Send + Sync + Default>(&self) -> Arc<S> {
         let mut modules = lock(&self.modules);
         let any = modules.entry(TypeId::of::<S>()).or_insert_with(|| Arc::<S>::default());
@@ -91,6 +94,9 @@ impl ProcessState {
 
         self.begin_shutdown();
         let _draining = Draining(&self.stops);
+        if let Some(prepare) = self.before_drain.get() {
+            prepare(self);
+        }
         let _ = timeout(limit, self.unfinished.wait()).await;
     }
 

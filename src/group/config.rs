@@ -6,6 +6,7 @@ use super::{
         call::{Call, CallKind},
         limiter::Limiter,
     },
+    jitter::Jitter,
     options::Options,
     rollout::Rollout,
 };
@@ -21,6 +22,7 @@ pub(super) struct Config<T> {
     /// The other versions that a write invalidates.
     pub(super) also_invalidates: Arc<[u32]>,
     pub(super) ttl: Duration,
+    pub(super) ttl_jitter: Jitter,
     pub(super) stale_while_revalidate: Duration,
     pub(super) ttl_by: Arc<TtlBy<T>>,
     /// Asked after `ttl_by`.
@@ -54,6 +56,7 @@ impl<T> fmt::Debug for Config<T> {
             .field("version", &self.version)
             .field("also_invalidates", &self.also_invalidates)
             .field("ttl", &self.ttl)
+            .field("ttl_jitter", &self.ttl_jitter)
             .field("stale_while_revalidate", &self.stale_while_revalidate)
             .field("options", &self.options)
             .field("limiter", &self.limiter)
@@ -69,6 +72,7 @@ impl<T> Config<T> {
             version: 1,
             also_invalidates: Arc::new([]),
             ttl: Duration::ZERO,
+            ttl_jitter: Jitter::default(),
             stale_while_revalidate: Duration::ZERO,
             ttl_by: Arc::new(|_| None),
             negative_ttl: Arc::new(|_| None),
@@ -77,6 +81,11 @@ impl<T> Config<T> {
             limiter: None,
             rollout: Rollout::default(),
         }
+    }
+
+    /// Applies `ttl_jitter`. Not for jobs, which would run again too early.
+    pub(super) fn jittered(&self, ttl: Duration) -> Duration {
+        self.ttl_jitter.shorten(ttl)
     }
 
     /// Returns a call of this group that has waited for `waited`.

@@ -21,6 +21,7 @@
 //! | [`run_many`](Group::run_many) | Batch-loads the missing values for many IDs with one query. |
 //! | [`run_strict`](Group::run_strict) | Returns an error instead of running the work twice, for [jobs that run once](crate::docs::locks). |
 //! | [`run_with_source`](Group::run_with_source) | Also returns the [`Source`] of the value. |
+//! | [`write`](Group::write) | Runs a database write and invalidates its key, even if the caller is cancelled. |
 //! | [`get`](Group::get), [`put`](Group::put), [`invalidate`](Group::invalidate) | Read, replace and delete cached values on all replicas. |
 //!
 //! `run` returns an error only to the caller whose work failed. One waiting caller then retries with its own work, and after a
@@ -38,6 +39,7 @@ mod config;
 mod engine;
 #[expect(clippy::disallowed_methods, reason = "measures how long a read takes")]
 mod hit;
+mod jitter;
 mod key;
 mod limit;
 mod mode;
@@ -72,6 +74,7 @@ pub(crate) use self::{
         permitted::{HeldPermit, name_permit, release_permit, with_permit, with_spare_permit},
         window::Window,
     },
+    jitter::Jitter,
     mode::ModeSwitch,
     options::{MIN_LEASE_TTL, Options},
     recent::Recent,

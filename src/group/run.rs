@@ -306,7 +306,7 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
             let mut execution = (run.kind() != CallKind::Batch).then(|| monitor.execution(|| "", Some(&key)));
             let result = RecentWrite::scope(start.recent_write.or(of_caller), work());
             Box::pin(async move {
-                let result = match result.await {
+                let mut result = match result.await {
                     Ok(value) => config.result(value),
                     Err(error) => {
                         let result = run.failure(&error);
@@ -314,6 +314,11 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
                         result
                     }
                 };
+                if let WorkResult::Value { fresh, .. } = &mut result
+                    && run.kind() != CallKind::Job
+                {
+                    *fresh = config.jittered(*fresh);
+                }
                 if let Some(execution) = &mut execution {
                     if start.is_alone() && !matches!(result, WorkResult::Failed(_) | WorkResult::Error(_)) {
                         execution.set(ExecutionResult::Bypassed);

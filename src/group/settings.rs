@@ -7,6 +7,7 @@ use bytes::Bytes;
 use super::{
     config::Config,
     engine::Engine,
+    jitter::Jitter,
     limit::ExecutionLimit,
     mode::{Mode, ModeSwitch},
     run::Group,
@@ -59,6 +60,20 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
         self.set(|config| config.ttl = ttl)
     }
 
+    /// Shortens each TTL by a random part of up to `share`, so that the values of a batch do not all expire at the same time. Default: 0.
+    ///
+    /// With 0.1, a TTL of 60 s lasts between 54 and 60 s. This includes the TTLs of [`ttl_by`](Self::ttl_by) and
+    /// [`negative_ttl`](Self::negative_ttl), and values from [`put`](Self::put). Stale windows keep their length, and the results of
+    /// [`run_strict`](Self::run_strict) keep their whole TTL. Shadow mode predicts without jitter.
+    ///
+    /// # Panics
+    ///
+    /// Unless `share` is from 0 to 1.
+    #[must_use]
+    pub fn ttl_jitter(self, share: f64) -> Self {
+        self.set(|config| config.ttl_jitter = Jitter::new(share))
+    }
+
     /// Sets how long a value is still returned after its [`ttl`](Self::ttl), while one caller on one replica refreshes it.
     /// Default: zero.
     #[must_use]
@@ -76,7 +91,7 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
         self.set(|config| config.options.settle = window)
     }
 
-    /// Returns a clone whose [`invalidate`](Self::invalidate) and [`purge_tags`](Self::purge_tags) are
+    /// Returns a clone whose [`write`](Self::write), [`invalidate`](Self::invalidate) and [`purge_tags`](Self::purge_tags) are
     /// [soft purges](crate::docs::invalidation#soft-purge): they end the TTL of values instead of deleting them. Within the
     /// [stale window](Self::stale_while_revalidate), callers receive the outdated value while one of them refreshes it.
     /// **This gives up read-your-writes.**
@@ -188,8 +203,8 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
         self.set(|config| config.version = version)
     }
 
-    /// Makes [`invalidate`](Self::invalidate) and [`put`](Self::put) also delete the values of these [versions](Self::version). Default:
-    /// none.
+    /// Makes [`write`](Self::write), [`invalidate`](Self::invalidate) and [`put`](Self::put) also delete the values of these
+    /// [versions](Self::version). Default: none.
     ///
     /// During a rolling deploy, replicas on the old and the new version each cache their own value, and a write on either must
     /// invalidate both. So list the next version one release ahead, and list the previous version in the release that switches.

@@ -4,13 +4,13 @@ use serde::Deserialize;
 
 use super::{
     read::{Setting, With},
-    values::{Count, Executions, Lease, Limit, MaxCount, Share, Time},
+    values::{Count, Executions, Lease, Limit, MaxCount, Share, ShareOfTtl, Time},
 };
 use crate::group::{Group, Mode};
 
 /// The configuration of a [`Group`], applied with [`Group::settings`].
 ///
-/// All fields are optional: `mode`, `shadow_sample`, `max_executions`, `ttl`, `stale_while_revalidate`, `settle`, `lease_ttl`, `wait_timeout`, `max_work`,
+/// All fields are optional: `mode`, `shadow_sample`, `max_executions`, `ttl`, `ttl_jitter`, `stale_while_revalidate`, `settle`, `lease_ttl`, `wait_timeout`, `max_work`,
 /// `max_waiters` and `max_detached`.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -19,6 +19,7 @@ pub struct GroupSettings {
     shadow_sample: Setting<Share>,
     max_executions: Setting<Executions>,
     ttl: Setting<Time>,
+    ttl_jitter: Setting<ShareOfTtl>,
     stale_while_revalidate: Setting<Time>,
     settle: Setting<Time>,
     lease_ttl: Setting<Lease>,
@@ -36,6 +37,7 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
             .with(&settings.shadow_sample, |group, share| group.shadow_sample(share.0))
             .with(&settings.max_executions, |group, limit| group.max_executions(limit))
             .with(&settings.ttl, |group, time| group.ttl(time.0))
+            .with(&settings.ttl_jitter, |group, share| group.ttl_jitter(share.0))
             .with(&settings.stale_while_revalidate, |group, time| group.stale_while_revalidate(time.0))
             .with(&settings.settle, |group, time| group.settle(time.0))
             .with(&settings.lease_ttl, |group, time| group.lease_ttl(time.0))

@@ -7,7 +7,7 @@ use super::{
     list::List,
     read::{Section, Setting, With, clearable},
     sections::{IdentitySettings, LimitSettings},
-    values::{Code, Executions, Header, MaxSize, Method, Share, ShareOfHits, Time},
+    values::{Code, Executions, Header, MaxSize, Method, Share, ShareOfHits, ShareOfTtl, Time},
 };
 use crate::{group::Mode, middleware::GrpcSingleflightLayer};
 
@@ -16,7 +16,7 @@ use crate::{group::Mode, middleware::GrpcSingleflightLayer};
 ///
 /// | section | fields |
 /// |---|---|
-/// | | `mode`, `shadow_sample`, `verify`, `max_executions`, `limit_bypassed`, `ttl`, `stale_while_revalidate`, `settle`, `stale_if_error`, `cache_status`, `max_message`; the lists `methods`, `share_streams`, `metadata` and `share_codes` |
+/// | | `mode`, `shadow_sample`, `verify`, `max_executions`, `limit_bypassed`, `ttl`, `ttl_jitter`, `stale_while_revalidate`, `settle`, `stale_if_error`, `cache_status`, `max_message`; the lists `methods`, `share_streams`, `metadata` and `share_codes` |
 /// | [`key`](GrpcSingleflightLayer::key) | the boolean `ignore_host` |
 /// | [`invalidation`](GrpcSingleflightLayer::rule) | the boolean `expiring`; the list `rules`, each like `/shop.Prices/Set*=/shop.Prices/Get*,/shop.Cart/Total` |
 /// | `identity`, `limits` | as in [`LayerSettings`](super::LayerSettings) |
@@ -35,6 +35,7 @@ pub struct GrpcSettings {
     max_executions: Setting<Executions>,
     limit_bypassed: Setting<bool>,
     ttl: Setting<Time>,
+    ttl_jitter: Setting<ShareOfTtl>,
     stale_while_revalidate: Setting<Time>,
     settle: Setting<Time>,
     stale_if_error: Setting<Time>,
@@ -76,6 +77,7 @@ impl GrpcSingleflightLayer {
             .with(&settings.max_executions, |layer, limit| layer.max_executions(limit))
             .with(&settings.limit_bypassed, |layer, is_on| layer.limit_bypassed(*is_on))
             .with(&settings.ttl, |layer, time| layer.ttl(time.0))
+            .with(&settings.ttl_jitter, |layer, share| layer.ttl_jitter(share.0))
             .with(&settings.stale_while_revalidate, |layer, time| layer.stale_while_revalidate(time.0))
             .with(&settings.settle, |layer, time| layer.settle(time.0))
             .with(&settings.stale_if_error, |layer, time| layer.stale_if_error(time.0))

@@ -7,7 +7,7 @@ use super::{
     list::List,
     read::{Section, Setting, Value, With},
     sections::{IdentitySettings, LimitSettings},
-    values::{Executions, Header, KeptParameter, PathPattern, Share, ShareOfHits, Time},
+    values::{Executions, Header, KeptParameter, PathPattern, Share, ShareOfHits, ShareOfTtl, Time},
 };
 use crate::{
     group::Mode,
@@ -18,7 +18,7 @@ use crate::{
 ///
 /// | section | fields |
 /// |---|---|
-/// | | `mode`, `shadow_sample`, `verify`, `max_executions`, `limit_bypassed`, `ttl`, `stale_while_revalidate`, `settle`, `stale_if_error`, `cache_status`, `stream_followers`, `share_streams` |
+/// | | `mode`, `shadow_sample`, `verify`, `max_executions`, `limit_bypassed`, `ttl`, `ttl_jitter`, `stale_while_revalidate`, `settle`, `stale_if_error`, `cache_status`, `stream_followers`, `share_streams` |
 /// | [`key`](RequestKey) | the lists `headers`, `ignore_query`, `only_query`, `ignore_forwarded` and `path_patterns`; the booleans `host`, `ignore_host` and `sort_query` |
 /// | [`identity`](crate::Identity) | the lists `headers`, `ignore_headers` and `ignore_cookies`; the boolean `rfc9111_authorization` |
 /// | [`invalidation`](crate::Invalidation) | the booleans `everything` and `expiring`; the list [`rules`](crate::Rule), which a single string separates with `;` |
@@ -33,6 +33,7 @@ pub struct LayerSettings {
     max_executions: Setting<Executions>,
     limit_bypassed: Setting<bool>,
     ttl: Setting<Time>,
+    ttl_jitter: Setting<ShareOfTtl>,
     stale_while_revalidate: Setting<Time>,
     settle: Setting<Time>,
     stale_if_error: Setting<Time>,
@@ -96,6 +97,7 @@ impl<M> SingleflightLayer<M> {
             .with(&settings.max_executions, |layer, limit| layer.max_executions(limit))
             .with(&settings.limit_bypassed, |layer, is_on| layer.limit_bypassed(*is_on))
             .with(&settings.ttl, |layer, time| layer.ttl(time.0))
+            .with(&settings.ttl_jitter, |layer, share| layer.ttl_jitter(share.0))
             .with(&settings.stale_while_revalidate, |layer, time| layer.stale_while_revalidate(time.0))
             .with(&settings.settle, |layer, time| layer.settle(time.0))
             .with(&settings.stale_if_error, |layer, time| layer.stale_if_error(time.0))

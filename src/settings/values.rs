@@ -10,7 +10,7 @@ use super::{
     read::{Section, Setting, Value, required, unexpected},
 };
 use crate::{
-    group::{ExecutionLimit, MIN_LEASE_TTL, Mode, Sample},
+    group::{ExecutionLimit, Jitter, MIN_LEASE_TTL, Mode, Sample},
     middleware::{VerifiedShare, is_cookie_name, is_method_pattern, is_path_pattern, is_shareable_code},
     monitor::warn_of_setting,
 };
@@ -152,6 +152,19 @@ impl Value for ShareOfHits {
 
     fn parse(text: &str) -> Result<Self, String> {
         number(text).filter(|share| VerifiedShare::is_valid(*share)).map(Self).ok_or_else(|| unexpected::<Self>(text))
+    }
+}
+
+/// Unlike the other shares, it cannot be `true`, which would mean the whole TTL.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ShareOfTtl(pub(super) f64);
+
+impl Value for ShareOfTtl {
+    const EXPECTED: &str = "a share: use a number from 0 to 1, such as 0.1";
+
+    fn parse(text: &str) -> Result<Self, String> {
+        let share = number(text).filter(|share| Jitter::is_valid(*share) && switch(text) != Some(true));
+        share.map(Self).ok_or_else(|| unexpected::<Self>(text))
     }
 }
 

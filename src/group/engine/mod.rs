@@ -5,6 +5,7 @@ pub(super) mod call;
 mod driver;
 mod execution;
 mod in_caller;
+mod late_commits;
 pub(super) mod limiter;
 pub(super) mod local_flight;
 pub(super) mod nesting;

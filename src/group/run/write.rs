@@ -1,18 +1,131 @@
 //! The calls that replace, invalidate and purge values.
 
-use std::time::Duration;
+use std::{cell::RefCell, future::poll_fn, iter, mem, time::Duration};
+
+use tokio::runtime::Handle;
 
 use super::Group;
 use crate::{
-    backend::{BackendError, Lifetimes, Purge, Record, Tag, WriteKind},
+    backend::{BackendError, Lifetimes, ProcessState, Purge, Record, Tag, WriteKind},
     group::key::GroupKey,
     key::Key,
     monitor::invalidation,
 };
 
+tokio::task_local! {
+    /// The backends for which nested writes have stopped waiting, during the current poll of the enclosing write.
+    static TIMED_OUT: RefCell<Vec<ProcessState>>;
+}
+
+/// A write that the database may commit. If it is dropped with its keys, its outcome is unknown.
+struct OpenWrite<'a, T: Clone + Send + Sync + 'static> {
+    group: &'a Group<T>,
+    keys: Vec<Key>,
+    /// For a drop on a thread without a runtime.
+    runtime: Option<Handle>,
+}
+
+impl<T: Clone + Send + Sync + 'static> OpenWrite<'_, T> {
+    /// Invalidates the keys. It does not wait for a backend on which a nested write has just `timed_out`.
+    async fn committed(mut self, mut timed_out: Vec<ProcessState>) {
+        let Group { engine, config } = self.group;
+        let kind = if config.write_kind.removes() { WriteKind::Accepted } else { config.write_kind };
+        let has_budget = !timed_out.iter().any(|state| state.is(engine.process_state()));
+
+        invalidation("application");
+        if engine.write_all(&mem::take(&mut self.keys), config.options.write(kind), has_budget).await.is_none() {
+            timed_out.push(engine.process_state().clone());
+        }
+        let _ = TIMED_OUT.try_with(|enclosing| enclosing.borrow_mut().extend(timed_out));
+    }
+}
+
+impl<T: Clone + Send + Sync + 'static> Drop for OpenWrite<'_, T> {
+    fn drop(&mut self) {
+        if !self.keys.is_empty()
+            && let Some(runtime) = Handle::try_current().ok().or(self.runtime.take())
+        {
+            invalidation("unknown_outcome");
+            for key in self.keys.drain(..) {
+                self.group.engine.expect_late_commit(key, self.group.config.options.settle, &runtime);
+            }
+        }
+    }
+}
+
 impl<T: Clone + Send + Sync + 'static> Group<T> {
+    /// Runs a database write and invalidates `key` on all replicas, as in `users.write(id, tx.commit()).await?`.
+    ///
+    /// **`future` must include the commit.** It may borrow, runs in the caller's task, and its result is returned unchanged. Unlike a
+    /// call of [`invalidate`](Self::invalidate) after the commit, this also works if the caller is cancelled in between.
+    ///
+    /// ```
+    /// # use std::io;
+    /// # use tower_singleflight::Group;
+    /// # struct Transaction;
+    /// # impl Transaction { async fn commit(self) -> io::Result<()> { Ok(()) } }
+    /// # async fn example(users: Group<String>, teams: Group<String>, id: u64, team: u64) -> io::Result<()> {
+    /// # let tx = Transaction;
+    /// users.write(id, tx.commit()).await?;
+    ///
+    /// # let tx = Transaction;
+    /// // Nest the calls for several keys or groups.
+    /// users.write(id, teams.write(team, tx.commit())).await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// **After `Ok`**, the value is deleted before this returns. New values are then cached only briefly for 5 s, or for
+    /// [`settle`](Self::settle) if that is longer. On an [`expiring`](Self::expiring) clone, it is an ordinary soft purge instead.
+    ///
+    /// **After an `Err`, a panic or a cancellation**, the database may still commit, for example once it gets a row lock. The value
+    /// therefore expires within a second, and again at doubling intervals. A commit that is up to a minute late shows after at most twice
+    /// its delay plus 2 s, apart from stale windows. This covers 10 000 keys per backend handle; further keys expire only once, with a
+    /// warning in the log. The backend's `drain` sends one more invalidation per key, and does not wait for the rest.
+    ///
+    /// Both apply in every [mode](Self::mode), and to [other versions](Self::also_invalidate_versions). They also end the result of a
+    /// [job](Self::run_strict) with this key. A custom backend always deletes the value, and caches new ones for their whole TTL.
+    ///
+    /// # Errors
+    ///
+    /// Only the error of `future`. If Redis does not answer within its budget, the invalidation is retried in the background, and other
+    /// replicas may return the old value meanwhile. Directly nested calls wait for that timeout only once.
+    ///
+    /// # Panics
+    ///
+    /// If `future` panics, or if this is polled outside a tokio runtime.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping this drops `future`, and the key is invalidated all the same. That holds even before the first poll, because `future` may
+    /// be the handle of a task that is already running.
+    pub fn write<Fut, R, E>(&self, key: impl GroupKey, future: Fut) -> impl Future<Output = Result<R, E>>
+    where
+        Fut: Future<Output = Result<R, E>>,
+    {
+        let keys = iter::once(self.key(&key)).chain(self.keys_in_other_versions(&key)).collect();
+        let mut open = OpenWrite { group: self, keys, runtime: Handle::try_current().ok() };
+        // Otherwise each level of nesting would double the size of the future.
+        let mut future = Box::pin(future);
+
+        async move {
+            open.runtime = Some(Handle::current());
+            let (result, timed_out) = poll_fn(move |cx| {
+                let poll = || future.as_mut().poll(cx).map(|result| (result, TIMED_OUT.with(RefCell::take)));
+                TIMED_OUT.sync_scope(RefCell::default(), poll)
+            })
+            .await;
+
+            if result.is_ok() {
+                open.committed(timed_out).await;
+            }
+            result
+        }
+    }
+
     /// Deletes the cached value for `key` on all replicas. The result of work already in flight is neither cached nor shared with
     /// later callers.
+    ///
+    /// In a request handler, prefer [`write`](Self::write): a handler that is cancelled during its commit never reaches this call.
     ///
     /// # Errors
     ///
@@ -73,9 +186,14 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
             // The stored value is outdated, although it cannot be replaced.
             Err(error) => return self.engine.write(&key, removal).await.and(Err(error)),
         };
-        let lifetimes = Lifetimes { fresh, stale, keep: Duration::ZERO };
+        let lifetimes = Lifetimes { fresh: self.config.jittered(fresh), stale, keep: Duration::ZERO };
         let tags = self.engine.tags(value);
         self.engine.put(&key, Record { lifetimes, cost: Duration::ZERO, trace: None, tags, payload }).await
+    }
+
+    fn keys_in_other_versions(&self, key: &impl GroupKey) -> impl Iterator<Item = Key> {
+        let others = self.config.also_invalidates.iter().filter(|version| **version != self.config.version);
+        others.map(move |version| self.key_in(*version, key))
     }
 
     /// Starts the invalidations of `key` under the other versions. The future waits for them.
@@ -84,9 +202,8 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
         key: &K,
         kind: WriteKind,
     ) -> impl Future<Output = Result<(), BackendError>> + use<T, K> {
-        let others = self.config.also_invalidates.iter().filter(|version| **version != self.config.version);
         let write = self.config.options.write(kind);
-        let started: Vec<_> = others.map(|version| self.engine.write(&self.key_in(*version, key), write)).collect();
+        let started: Vec<_> = self.keys_in_other_versions(key).map(|key| self.engine.write(&key, write)).collect();
         async move {
             let mut result = Ok(());
             for invalidation in started {

@@ -130,6 +130,7 @@ impl Candidate {
                 let mut execution = context.monitor.execution(|| original(&request.head).path(), Some(key));
                 let sharing = Sharing {
                     config,
+                    jitter: config.cache.ttl_jitter,
                     key,
                     method: request.head.method.clone(),
                     headers: &headers,

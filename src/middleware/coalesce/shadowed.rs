@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use super::sharing::{self, Occasion};
 use crate::{
     backend::Tag,
-    group::{Fingerprint, Forecast, Observed, Reporter, Sharing, shadow_key},
+    group::{Fingerprint, Forecast, Jitter, Observed, Reporter, Sharing, shadow_key},
     key::Key,
     middleware::{
         audit::{
@@ -124,6 +124,8 @@ impl Shadowed {
     fn sharing_rules(&self) -> sharing::Sharing<'_> {
         sharing::Sharing {
             config: &self.context.config,
+            // The prediction takes a miss before the end of the TTL for the effect of a write.
+            jitter: Jitter::default(),
             key: &self.base,
             method: self.head.method.clone(),
             headers: &self.head.headers,

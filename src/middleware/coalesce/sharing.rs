@@ -13,6 +13,7 @@ use http::{
 use super::ranges::part_index::PartRequest;
 use crate::{
     backend::Tag,
+    group::Jitter,
     key::Key,
     middleware::{
         body::recorder::Recorded,
@@ -42,6 +43,7 @@ use crate::{
 /// A request whose response other clients may receive.
 pub(crate) struct Sharing<'a> {
     pub(crate) config: &'a Config,
+    pub(crate) jitter: Jitter,
     pub(crate) key: &'a Key,
     pub(crate) method: Method,
     pub(crate) headers: &'a HeaderMap,
@@ -170,6 +172,10 @@ impl Sharing<'_> {
         }
         if let Some(freshness) = cacheability.freshness_mut() {
             freshness.excluded_headers.extend(self.config.tags.removed_headers().cloned());
+        }
+        if let Cacheability::Cacheable(freshness) = &mut cacheability {
+            let fresh = freshness.fresh_for();
+            freshness.lifetime -= fresh - self.jitter.shorten(fresh);
         }
         cacheability
     }

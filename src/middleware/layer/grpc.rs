@@ -8,7 +8,7 @@ use tower_layer::Layer;
 use super::{handle::Handle, http::named};
 use crate::{
     backend::Backend,
-    group::{ExecutionLimit, Mode, ModeSwitch, Sample},
+    group::{ExecutionLimit, Jitter, Mode, ModeSwitch, Sample},
     middleware::{
         config::{
             Config,
@@ -266,6 +266,18 @@ impl GrpcSingleflightLayer {
     /// Sets how long a response is cached. Default: 0, which shares it only with calls that are already waiting.
     pub fn ttl(self, ttl: Duration) -> Self {
         self.set(|config| config.cache.ttl = ttl)
+    }
+
+    /// Shortens each TTL by a random part of up to `share`, so that responses that were cached together, as in a warm-up, do not all expire
+    /// at the same time. Default: 0.
+    ///
+    /// With 0.1, a TTL of 60 s lasts between 54 and 60 s. Stale windows keep their length. Shadow mode predicts without jitter.
+    ///
+    /// # Panics
+    ///
+    /// Unless `share` is from 0 to 1.
+    pub fn ttl_jitter(self, share: f64) -> Self {
+        self.set(|config| config.cache.ttl_jitter = Jitter::new(share))
     }
 
     /// Sets how long a response is still served after its TTL, while one replica refreshes it in the background. Default: 0.

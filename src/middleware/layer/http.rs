@@ -10,7 +10,7 @@ use super::handle::Handle;
 use super::inspect::add_layer;
 use crate::{
     backend::{AnyBackend, Backend},
-    group::{ExecutionLimit, Mode, ModeSwitch, Sample},
+    group::{ExecutionLimit, Jitter, Mode, ModeSwitch, Sample},
     middleware::{
         config::{
             Config,
@@ -116,6 +116,21 @@ impl<M> SingleflightLayer<M> {
     /// [`Limits::max_detached`](crate::middleware::Limits::max_detached) limits these refreshes.
     pub fn ttl(self, ttl: Duration) -> Self {
         self.set(|config| config.cache.ttl = ttl)
+    }
+
+    /// Shortens each TTL by a random part of up to `share`, so that responses that were cached together, as in a warm-up, do not all expire
+    /// at the same time. Default: 0.
+    ///
+    /// With 0.1, a TTL of 60 s lasts between 54 and 60 s. Stale windows keep their length. Shadow mode predicts without jitter.
+    ///
+    /// It also shortens lifetimes from the response's headers and from [`share`](Self::share), and is drawn again at each revalidation.
+    /// `Cache-Status` reports the shortened TTL, while `Cache-Control` and `Age` are unchanged.
+    ///
+    /// # Panics
+    ///
+    /// Unless `share` is from 0 to 1.
+    pub fn ttl_jitter(self, share: f64) -> Self {
+        self.set(|config| config.cache.ttl_jitter = Jitter::new(share))
     }
 
     /// Sets how long a response is still served after its TTL, while one replica refreshes it in the background. Default: 0.

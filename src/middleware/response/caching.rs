@@ -12,15 +12,18 @@ use super::{
     body_check::BodyChecks,
     http_caching::{DAY, HttpCaching},
 };
-use crate::semantics::{
-    cache_control::{RequestDirectives, ResponseDirectives},
-    freshness::{
-        Freshness, FreshnessLimits, RequestInfo, ResponseTime, explicit_lifetime, heuristic_lifetime, initial_age,
+use crate::{
+    group::Jitter,
+    semantics::{
+        cache_control::{RequestDirectives, ResponseDirectives},
+        freshness::{
+            Freshness, FreshnessLimits, RequestInfo, ResponseTime, explicit_lifetime, heuristic_lifetime, initial_age,
+        },
+        headers::parse_digits,
+        shareable::{for_one_client, is_json_stream, must_not_share},
+        status::StatusClass,
+        validators::has_validator,
     },
-    headers::parse_digits,
-    shareable::{for_one_client, is_json_stream, must_not_share},
-    status::StatusClass,
-    validators::has_validator,
 };
 
 /// What the closure passed to [`SingleflightLayer::share`](super::super::SingleflightLayer::share) decides for a response.
@@ -50,6 +53,7 @@ type Decide = dyn Fn(&Parts) -> Share + Send + Sync;
 #[derive(Clone, Default)]
 pub(crate) struct CacheConfig {
     pub(crate) ttl: Duration,
+    pub(crate) ttl_jitter: Jitter,
     pub(crate) stale_while_revalidate: Duration,
     pub(crate) stale_if_error: Duration,
     /// `None` if only the TTL counts, and the response's headers can only shorten it.
@@ -108,6 +112,7 @@ impl fmt::Debug for CacheConfig {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("CacheConfig")
             .field("ttl", &self.ttl)
+            .field("ttl_jitter", &self.ttl_jitter)
             .field("stale_while_revalidate", &self.stale_while_revalidate)
             .field("stale_if_error", &self.stale_if_error)
             .field("http", &self.http)

@@ -35,6 +35,7 @@ pub(super) async fn store_posted(
     let key = context.variant_of(&base, &get.headers);
     let sharing = Sharing {
         config,
+        jitter: config.cache.ttl_jitter,
         key: &key,
         method: Method::GET,
         headers: &get.headers,

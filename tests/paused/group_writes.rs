@@ -1,0 +1,288 @@
+//! `Group::write`.
+
+use std::{
+    convert::Infallible,
+    future::{pending, ready},
+    thread,
+    time::Duration,
+};
+
+use axum::{Router, extract::State, routing::put};
+use fakes::faulty_backend::FaultyBackend;
+use support::{LONG, MS, log::Log};
+use tokio::{
+    runtime::Builder,
+    task::JoinSet,
+    time::{sleep, timeout},
+};
+use tower_singleflight::{
+    Group,
+    backend::{Backend, Memory, Redis},
+    group::{Mode, Source},
+};
+
+use crate::rig::{APP, BUDGET, Endpoint, MOMENT, RECOVERY, Server, takes};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// The row before and after the commit.
+const OLD: u32 = 1;
+const NEW: u32 = 2;
+
+fn rows(backend: impl Backend) -> Group<u32> {
+    Group::new(backend, "rows").ttl(LONG)
+}
+
+/// Reads a key while the database has this `row`.
+async fn read(group: &Group<u32>, key: u32, row: u32) -> u32 {
+    group.run(key, move || ready(Ok::<_, Infallible>(row))).await.unwrap()
+}
+
+async fn commit() -> Result<&'static str, Infallible> {
+    Ok("committed")
+}
+
+async fn fail(group: &Group<u32>, key: u32) {
+    assert_eq!(group.write(key, ready(Err::<(), _>("reset"))).await, Err("reset"));
+}
+
+/// Caches the old row just before a commit with this delay, and checks the documented bound.
+async fn assert_commit_shows(reader: &Group<u32>, key: u32, delay: Duration) {
+    sleep(delay).await;
+    assert_eq!(read(reader, key, OLD).await, OLD);
+    sleep(delay + 2 * SECOND).await;
+    assert_eq!(read(reader, key, NEW).await, NEW, "key {key}, committed after {delay:?}");
+}
+
+/// Fails if `write` returns before other replicas miss, skips a version or a mode, or opens no window.
+#[tokio::test(start_paused = true)]
+async fn success_invalidates_before_it_returns() {
+    let server = Server::start();
+    let reader = rows(server.connect().await);
+    let readers = [reader.clone(), reader.version(2)];
+    for (key, mode) in (0..).zip([Mode::On, Mode::Shadow, Mode::Off]) {
+        let proxy = server.proxy();
+        let writer = rows(proxy.connect().await).also_invalidate_versions([2]).mode(mode);
+        proxy.delay(20 * MS);
+        for reader in &readers {
+            reader.put(key, &0).await.unwrap();
+        }
+
+        assert_eq!(writer.write(key, commit()).await, Ok("committed"));
+        let [own, other] = readers.each_ref().map(|reader| assert_commit_shows(reader, key, Duration::ZERO));
+        tokio::join!(own, other);
+    }
+}
+
+/// Fails if `write` ignores `expiring`.
+#[tokio::test(start_paused = true)]
+async fn expiring_write_keeps_the_stale_window() {
+    let group = rows(Memory::new()).stale_while_revalidate(LONG);
+    read(&group, 0, OLD).await;
+    group.expiring().write(0, commit()).await.unwrap();
+    sleep(MOMENT).await;
+    assert!(matches!(group.get(0).await.unwrap().unwrap().source, Source::Stale { .. }));
+}
+
+/// Fails if the schedule has a gap or ends early, on any backend, or misses a near cache or another version.
+#[tokio::test(start_paused = true)]
+async fn late_commit_shows_within_twice_its_delay() {
+    let server = Server::start();
+    let near = server.connect_with(Redis::builder(APP).near_cache(1 << 20)).await;
+    let memory = Memory::new();
+    let custom = Memory::new();
+    let fleets = [
+        (rows(server.connect().await).also_invalidate_versions([2]), rows(near).version(2)),
+        (rows(memory.clone()), rows(memory)),
+        (rows(FaultyBackend::on(&custom)), rows(FaultyBackend::on(&custom))),
+    ];
+
+    let mut trials = JoinSet::new();
+    for fleet in fleets {
+        for millis in (0..5000).step_by(125).chain((5000..=60_000).step_by(1000)) {
+            let (writer, reader) = fleet.clone();
+            trials.spawn(async move {
+                read(&reader, millis, OLD).await;
+                fail(&writer, millis).await;
+                assert_commit_shows(&reader, millis, millis * MS).await;
+            });
+        }
+    }
+    trials.join_all().await;
+}
+
+/// Fails if any way to abandon a write starts no schedule.
+#[tokio::test(start_paused = true)]
+async fn abandoned_write_expects_a_late_commit() {
+    let group = rows(Memory::new());
+    let hung = pending::<Result<(), ()>>;
+
+    timeout(SECOND, group.write(0, group.write(1, hung()))).await.unwrap_err();
+    drop(group.write(2, hung()));
+    let moved = group.write(3, hung());
+    thread::scope(|scope| drop(scope.spawn(|| drop(moved))));
+    let writer = group.clone();
+    let panics = async move { writer.write::<_, (), ()>(4, async { panic!("in the commit") }).await };
+    assert!(tokio::spawn(panics).await.unwrap_err().is_panic());
+
+    let trial = |key| {
+        let group = group.clone();
+        async move { assert_commit_shows(&group, key, 30 * SECOND).await }
+    };
+    (0..5).map(trial).collect::<JoinSet<_>>().join_all().await;
+}
+
+/// Fails if a caller that leaves after the commit cancels the invalidation of any key.
+#[tokio::test(start_paused = true)]
+async fn invalidation_outlives_its_caller() {
+    let server = Server::start();
+    let writer = rows(server.connect().await);
+    let reader = rows(server.connect().await);
+    for key in 0..2 {
+        reader.put(key, &OLD).await.unwrap();
+    }
+
+    server.pause();
+    timeout(MOMENT, writer.write(0, writer.write(1, commit()))).await.unwrap_err();
+    server.resume();
+    sleep(SECOND + MOMENT).await;
+    assert_eq!([read(&reader, 0, NEW).await, read(&reader, 1, NEW).await], [NEW; 2]);
+}
+
+/// Fails if keys or versions each wait for a budget, if the writer reads an old value, or if an invalidation is lost.
+#[tokio::test(start_paused = true)]
+async fn nested_writes_wait_one_budget_while_redis_hangs() {
+    let server = Server::start();
+    let proxy = server.proxy();
+    let redis = proxy.connect_with(Redis::builder(APP).near_cache(1 << 20)).await;
+    let writer = rows(redis).also_invalidate_versions([2, 3]);
+    let reader = rows(server.connect().await);
+    let healthy = reader.clone().version(9);
+    healthy.put(0, &OLD).await.unwrap();
+    for key in 0..3 {
+        reader.put(key, &OLD).await.unwrap();
+        read(&writer, key, OLD).await;
+    }
+
+    proxy.hang(true);
+    let nested = writer.write(0, healthy.write(0, writer.write(1, writer.write(2, commit()))));
+    // The budget is extended once, by 15 ms, if it ends just before the command counts as late.
+    takes(BUDGET..=BUDGET + 2 * MOMENT, nested).await.unwrap();
+    for key in 0..3 {
+        assert_eq!(read(&writer, key, NEW).await, NEW);
+    }
+    assert_eq!(healthy.get(0).await.unwrap(), None);
+
+    proxy.hang(false);
+    sleep(RECOVERY).await;
+    for key in 0..3 {
+        assert_eq!(read(&reader, key, NEW).await, NEW);
+    }
+}
+
+/// Fails if the writer's outage cache hides a late commit, or if an outage fails a write.
+#[tokio::test(start_paused = true)]
+async fn writer_sees_its_commits_during_an_outage() {
+    let server = Server::start();
+    let group = rows(server.connect_with(Redis::builder(APP).outage_cache(LONG, 1 << 20)).await);
+    server.kill();
+    fail(&group, 0).await;
+    assert_commit_shows(&group, 0, 10 * SECOND).await;
+
+    assert_eq!(read(&group, 0, 3).await, NEW);
+    group.write(0, commit()).await.unwrap();
+    assert_eq!(read(&group, 0, 3).await, 3);
+}
+
+/// Fails if each failure costs a command or postpones the next one, or if the schedule does not start over, or never ends.
+#[tokio::test(start_paused = true)]
+async fn failures_of_one_key_share_a_schedule() {
+    let memory = Memory::new();
+    // Each invalidation by a custom backend is a removal, so the misses count them.
+    let group = rows(FaultyBackend::on(&memory));
+    let mut misses = 0;
+    for _ in 0..1000 {
+        fail(&group, 0).await;
+        sleep(100 * MS).await;
+        misses = read(&group, 0, misses + 1).await;
+    }
+    assert!((85..=100).contains(&misses), "{misses} in 100 s");
+
+    for delay in [SECOND, 60 * SECOND] {
+        sleep(40 * SECOND).await;
+        group.put(0, &OLD).await.unwrap();
+        fail(&group, 0).await;
+        assert_commit_shows(&group, 0, delay).await;
+    }
+    sleep(LONG / 2).await;
+    assert_eq!(read(&group, 0, 3).await, NEW);
+}
+
+/// Fails if `drain` sends nothing, waits for the schedule or ends it, or if `begin_shutdown` uses up its invalidation.
+#[tokio::test(start_paused = true)]
+async fn drain_sends_one_more_invalidation() {
+    let server = Server::start();
+    let redis = server.connect().await;
+    let reader = rows(server.connect().await);
+    fail(&rows(redis.clone()), 0).await;
+    redis.begin_shutdown();
+    sleep(25 * SECOND).await;
+    reader.put(0, &0).await.unwrap();
+
+    takes(MS..=MOMENT, redis.drain(LONG)).await;
+    sleep(SECOND + MOMENT).await;
+    assert_eq!(read(&reader, 0, OLD).await, OLD);
+    assert_commit_shows(&reader, 0, 20 * SECOND).await;
+}
+
+/// Fails if the schedules have no limit, or if a key above it is not invalidated or not logged.
+#[tokio::test(start_paused = true)]
+async fn key_above_the_limit_is_invalidated_once_and_logged() {
+    let log = Log::install();
+    let group = rows(Memory::new());
+    for key in 1..=10_000 {
+        fail(&group, key).await;
+    }
+    log.assert(&[]);
+
+    read(&group, 0, OLD).await;
+    fail(&group, 0).await;
+    fail(&group, 0).await;
+    log.assert(&[&["WARN", "10000 keys"]]);
+    sleep(SECOND + MOMENT).await;
+    assert_eq!(read(&group, 0, NEW).await, NEW);
+}
+
+/// Fails if a drop after the end of the runtime panics, is silent, or leaves a schedule that no task runs.
+#[test]
+fn write_outlives_its_runtime() {
+    let runtime = || Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
+    let log = Log::install();
+    let group = rows(Memory::new());
+    let mut write = Box::pin(group.write(0, pending::<Result<(), ()>>()));
+    runtime().block_on(async { timeout(MS, &mut write).await.unwrap_err() });
+    drop(write);
+    log.assert(&[&["WARN", "has shut down"]]);
+
+    runtime().block_on(async {
+        fail(&group, 0).await;
+        assert_commit_shows(&group, 0, 10 * SECOND).await;
+    });
+}
+
+/// Fails if the future is not `Send` with borrowed keys and a borrowed connection.
+#[test]
+fn write_compiles_in_a_handler() {
+    async fn rename(conn: &mut String, name: &str) -> Result<(), String> {
+        conn.push_str(name);
+        Ok(())
+    }
+
+    async fn handler(State(group): State<Group<u32>>, name: String) -> Result<String, String> {
+        let mut conn = String::new();
+        group.write(&name, group.expiring().write((Some(name.as_str()), true), rename(&mut conn, &name))).await?;
+        Ok(conn)
+    }
+
+    drop(Router::new().route("/", put(handler)));
+}
