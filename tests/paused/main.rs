@@ -8,6 +8,7 @@ mod expiries;
 mod failovers;
 mod faults;
 mod group_writes;
+mod groups;
 mod hedges;
 mod hung;
 mod idempotency;
