@@ -32,8 +32,8 @@ async fn show(app: State<App>, user: Extension<UserId>, Path(id): Path<Uuid>) ->
     let mut conn = app.pool.acquire().await.map_err(internal)?;
     authorize(&mut conn, &user, id).await?; // runs for every request
 
-    let load = || query_scalar("SELECT text FROM notes WHERE id = $1").bind(id).fetch_optional(&mut *conn);
-    let note = app.notes.run_borrowed(id.as_bytes(), load).await.map_err(internal)?;
+    let select = query_scalar("SELECT text FROM notes WHERE id = $1").bind(id);
+    let note = app.notes.run_borrowed(id.as_bytes(), || select.fetch_optional(&mut *conn)).await.map_err(internal)?;
     note.ok_or(StatusCode::NOT_FOUND)
 }
 
