@@ -8,7 +8,7 @@ use crate::{
     protocol::{lease::RecordInfo, time, writes},
 };
 
-/// The duration from which work is not refreshed early. Flights cancel work that runs for so long without a caller.
+/// The duration from which work is not refreshed early. With the default `max_work`, such a refresh would be cancelled.
 const TOO_LONG: Duration = Duration::from_secs(60);
 
 /// A result to be stored.

@@ -88,6 +88,8 @@ impl Limits {
     ///
     /// The client whose request hangs keeps waiting for its own response. To limit that, add a timeout outside the layer.
     ///
+    /// A background refresh is cancelled after this time or 60 s, whichever is longer.
+    ///
     /// # Panics
     ///
     /// If `time` is zero.

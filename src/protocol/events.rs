@@ -28,6 +28,8 @@ pub struct Timing {
     pub max_work: Duration,
     /// The time limit of work without a waiting caller.
     pub detached: Duration,
+    /// The same for work that refreshes a record.
+    pub refresh: Duration,
     /// The callers accept the first failure, so concurrent attempts would add nothing.
     pub shares_failures: bool,
     /// Work may run once more beside an execution that callers have given up on.

@@ -1,5 +1,7 @@
 //! Strict calls return an error instead of risking a second execution.
 
+mod slow_refreshes;
+
 use std::time::Duration;
 
 use fakes::{

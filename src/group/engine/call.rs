@@ -114,6 +114,7 @@ impl Call {
             budget,
             max_work: self.options.max_work,
             detached: DETACHED,
+            refresh: DETACHED.max(self.options.max_work),
             shares_failures: self.kind == CallKind::SharingErrors,
             hedges: self.kind == CallKind::Request,
         }

@@ -103,10 +103,10 @@ impl<T: Clone + Send + Sync + 'static> Copies<T> {
         let Some(work) = caller.work.take() else { return };
 
         let settle = caller.terms.settle;
-        let max_work = caller.terms.timing.max_work;
+        let timing = caller.terms.timing;
         let queueing = caller.terms.queueing.as_deref().map(Queueing::for_spare_permit);
         tokio::spawn(async move {
-            run_spare(queueing, max_work, refresh.run(old, work, settle)).await;
+            run_spare(queueing, timing.max_work, timing.refresh, refresh.run(old, work, settle)).await;
             drop(room);
         });
     }

@@ -56,16 +56,18 @@ pub(crate) async fn with_spare_permit<F: Future<Output: Send> + Send + 'static>(
     call: &Call,
     work: F,
 ) -> Option<F::Output> {
-    run_spare(Queueing::new(call, false).map(|queueing| queueing.for_spare_permit()), call.options.max_work, work).await
+    let queueing = Queueing::new(call, false).map(|queueing| queueing.for_spare_permit());
+    run_spare(queueing, call.options.max_work, DETACHED, work).await
 }
 
-/// Like [`with_spare_permit`]. `queueing` is `None` without a limit.
+/// Like [`with_spare_permit`]. `queueing` is `None` without `max_executions`, and the work is cancelled after `limit`.
 pub(super) async fn run_spare<F: Future<Output: Send> + Send + 'static>(
     queueing: Option<Queueing>,
     max_work: Duration,
+    limit: Duration,
     work: F,
 ) -> Option<F::Output> {
-    let run = || timeout(DETACHED, work);
+    let run = || timeout(limit, work);
     let Some(queueing) = queueing else { return run().await.ok() };
     let (permit, _) = timeout(DETACHED, queueing.permit(|| ())).await.ok()?.ok()?;
     run_with(permit, max_work, run).await.ok()

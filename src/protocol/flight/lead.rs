@@ -85,7 +85,7 @@ impl Flight {
         match others {
             Others::Wait => self.release_last_round(&runners),
             Others::Stale(_) => {
-                detached_until = Some(now.after(self.timing.detached));
+                detached_until = Some(now.after(self.timing.refresh));
                 self.answer_up_to(self.confirmed, CallerAnswer::Stale);
             }
             Others::Released => self.release_others(&runners),
@@ -515,7 +515,7 @@ impl Flight {
         leading.overdue_at = now.after(self.timing.max_work);
         if is_first {
             leading.started = now;
-            leading.detached_until = leading.detached_until.map(|_| now.after(self.timing.detached));
+            leading.detached_until = leading.detached_until.map(|_| now.after(leading.detached_limit(&self.timing)));
             // Everybody who has arrived by now may receive the result of work without a lease.
             leading.before_start = if leading.lease.is_ok() { 0 } else { self.joins };
             self.confirm_by(now);

@@ -118,8 +118,12 @@ impl Flight {
 
     /// Applies the time limits of the caller that begins, or whose work starts: callers of one flight can have different ones.
     pub fn set_timing(&mut self, now: Instant, timing: Timing) {
+        let has_other_limit = self.is_refreshing() && timing.refresh != self.timing.refresh;
         self.timing = timing;
         if let Phase::Leading(leading) = &mut self.phase {
+            if has_other_limit {
+                leading.detached_until = leading.detached_until.map(|_| now.after(timing.refresh));
+            }
             leading.overdue_at = now.after(timing.max_work);
         }
     }
@@ -491,7 +495,8 @@ impl Flight {
             Phase::Following { .. } => self.become_idle(),
             Phase::Leading(leading) if !leading.announced.audience.is_empty() => {}
             Phase::Leading(leading) => {
-                leading.detached_until.get_or_insert(now.after(self.timing.detached));
+                let limit = leading.detached_limit(&self.timing);
+                leading.detached_until.get_or_insert(now.after(limit));
             }
             Phase::Finishing(finishing) => finishing.patience = None,
             Phase::Idle => {}

@@ -1,9 +1,10 @@
 //! The phases of a flight.
 
+use core::time::Duration;
 use std::collections::BTreeSet;
 
 use super::super::{
-    events::{Ancestors, Attempt, CallerId, Joins, Uncoordinated},
+    events::{Ancestors, Attempt, CallerId, Joins, Timing, Uncoordinated},
     lease::{Fence, Reason},
     time,
 };
@@ -88,6 +89,13 @@ pub(super) struct Leading {
     /// The time limit of work without a waiting caller.
     pub(super) detached_until: Option<Instant>,
     pub(super) announced: Announced,
+}
+
+impl Leading {
+    /// Returns for how long the work may run without a waiting caller.
+    pub(super) fn detached_limit(&self, timing: &Timing) -> Duration {
+        if matches!(self.others, Others::Stale(_)) { timing.refresh } else { timing.detached }
+    }
 }
 
 /// How running work confirms callers that joined late.

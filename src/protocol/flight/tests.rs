@@ -18,6 +18,7 @@ const TIMING: Timing = Timing {
     budget: Duration::from_secs(1),
     max_work: Duration::from_secs(60),
     detached: Duration::from_secs(3),
+    refresh: Duration::from_secs(3),
     shares_failures: false,
     hedges: false,
 };

@@ -22,6 +22,7 @@ pub(super) const TIMING: Timing = Timing {
     budget: Duration::from_secs(1),
     max_work: Duration::from_secs(2000),
     detached: Duration::from_secs(3),
+    refresh: Duration::from_secs(3),
     shares_failures: false,
     hedges: false,
 };
