@@ -22,6 +22,9 @@ const KEPT_DETACHED: usize = 4;
 /// The time limit of work without a waiting caller.
 pub(super) const DETACHED: Duration = Duration::from_secs(60);
 
+/// The same for a job. Cancelling one may leave it half done, so this only frees the key of a job that hangs.
+const DETACHED_JOB: Duration = Duration::from_secs(3600);
+
 /// The settings of a layer or group, which are the same for all its calls.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Options {
@@ -31,10 +34,11 @@ pub(crate) struct Options {
     /// A caller that no longer waits is refused, instead of running its own work.
     pub(crate) refuses_late: bool,
     pub(crate) max_work: Duration,
+    pub(crate) is_max_work_explicit: bool,
     pub(crate) max_waiters_per_key: usize,
     pub(crate) max_waiters: usize,
     pub(crate) max_detached: usize,
-    /// The number of abandoned flights that continue even when other work starts.
+    /// The number of abandoned flights that continue even when other work starts. It equals an explicit `max_detached`.
     pub(crate) kept_detached: usize,
     /// The time after a write in which results are provisional.
     pub(crate) settle: Duration,
@@ -47,6 +51,7 @@ impl Default for Options {
             wait_timeout: None,
             refuses_late: false,
             max_work: Duration::from_secs(60),
+            is_max_work_explicit: false,
             max_waiters_per_key: MAX_WAITERS_PER_KEY,
             max_waiters: MAX_WAITERS,
             max_detached: MAX_DETACHED,
@@ -60,6 +65,11 @@ impl Options {
     /// Returns a write by this layer or group.
     pub(crate) fn write(&self, kind: WriteKind) -> Write {
         Write { kind, settle: self.settle }
+    }
+
+    /// Returns for how long a job continues after its callers have left. A short `max_work` is meant for the reads of its group.
+    pub(super) fn job_limit(&self) -> Duration {
+        if self.is_max_work_explicit && self.max_work >= DETACHED { self.max_work } else { DETACHED_JOB }
     }
 
     pub(crate) fn set_lease_ttl(&mut self, lease_ttl: Duration) {
@@ -84,6 +94,7 @@ impl Options {
             "`max_work` is zero, so no caller would wait: set the longest time that the work takes"
         );
         self.max_work = max_work;
+        self.is_max_work_explicit = true;
     }
 
     pub(crate) fn set_max_detached(&mut self, flights: usize) {

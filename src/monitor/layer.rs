@@ -231,6 +231,42 @@ impl Monitor {
         }
     }
 
+    /// Warns that a job still runs a minute after its callers have left.
+    pub(crate) fn job_abandoned(&self, limit: Duration) {
+        if self.0.warnings.is_new("job abandoned") {
+            log!(
+                WARN,
+                "a job of {:?} still runs a minute after its callers have left, and holds its key for up to {limit:?}: if it hangs, \
+                 put a timeout inside its work, and otherwise let its callers wait for longer",
+                self.name()
+            );
+        }
+    }
+
+    /// Warns that a job without a caller has been cancelled.
+    pub(crate) fn job_cancelled(&self, limit: Duration) {
+        if self.0.warnings.is_new("job cancelled") {
+            log!(
+                WARN,
+                "a job of {:?} was cancelled, so it may be half done and can run again; it has outlived its callers by {limit:?}, or \
+                 exceeded an explicit `max_detached`: put a timeout inside its work, or raise `max_work` or `max_detached`",
+                self.name()
+            );
+        }
+    }
+
+    /// Warns that a job has not started, because too many are `running` without a caller.
+    pub(crate) fn job_refused(&self, running: usize) {
+        if self.0.warnings.is_new("job refused") {
+            log!(
+                WARN,
+                "new jobs of {:?} are refused, because {running} jobs still run without a caller: put a timeout inside their work, or \
+                 let their callers wait for longer",
+                self.name()
+            );
+        }
+    }
+
     /// Returns the reason why a response for `path` was not cached, and its header, as far as this process remembers it.
     #[cfg(feature = "admin")]
     pub(crate) fn why_not_cached(&self, path: &str) -> Option<(&'static str, Option<String>)> {

@@ -57,6 +57,9 @@ impl Monitor {
     #[cfg(feature = "idempotency")]
     pub(crate) fn warn_of(&self, _: &'static str, _: &dyn fmt::Display) {}
     pub(crate) fn overdue(&self, _: Duration) {}
+    pub(crate) fn job_abandoned(&self, _: Duration) {}
+    pub(crate) fn job_cancelled(&self, _: Duration) {}
+    pub(crate) fn job_refused(&self, _: usize) {}
     pub(crate) fn no_pointer_matches(&self, _: &impl fmt::Debug) {}
     pub(crate) fn response_bytes(&self, _: usize) {}
     pub(crate) fn not_cached(&self, _: &Target, _: impl FnOnce() -> (&'static str, Option<String>)) {}

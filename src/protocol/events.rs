@@ -30,6 +30,8 @@ pub struct Timing {
     pub detached: Duration,
     /// The same for work that refreshes a record.
     pub refresh: Duration,
+    /// The work is a [job](super::flight::Flight::runs_job), which keeps its lease when its callers leave.
+    pub is_job: bool,
     /// The callers accept the first failure, so concurrent attempts would add nothing.
     pub shares_failures: bool,
     /// Work may run once more beside an execution that callers have given up on.
@@ -332,7 +334,7 @@ pub enum Uncoordinated {
     Poisoned,
     /// The lease was lost before the result was stored.
     Superseded,
-    /// Too many callers were waiting.
+    /// Too many callers were waiting, or too many jobs of `run_strict` were still running after their callers had left.
     Overloaded,
 }
 
@@ -360,7 +362,7 @@ impl fmt::Display for Uncoordinated {
             Self::Unavailable => "the store is unavailable",
             Self::Poisoned => "too many leaders in a row died or failed",
             Self::Superseded => "the lease was lost while the work ran",
-            Self::Overloaded => "too many callers were waiting",
+            Self::Overloaded => "too many callers were waiting, or too many jobs were running without a caller",
         })
     }
 }

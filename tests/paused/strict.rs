@@ -1,5 +1,6 @@
 //! Strict calls return an error instead of risking a second execution.
 
+mod abandoned;
 mod slow_refreshes;
 
 use std::time::Duration;

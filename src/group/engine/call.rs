@@ -29,7 +29,8 @@ pub(crate) enum CallKind {
     Batch,
     /// A value that is stored. The caller is refused if its work could be a second execution.
     Strict,
-    /// Like `Strict`, and the result survives a purge of everything, because the work must not run again.
+    /// Like `Strict`, and the result survives a purge of everything, because the work must not run again. It also keeps its lease
+    /// when its callers leave.
     Job,
     /// The response to a request. The work runs within its caller, who can also follow the stream of another replica.
     Request,
@@ -106,6 +107,8 @@ impl Call {
     /// Returns the time limits of its flight. `budget` is that of the backend.
     pub(super) fn timing(&self, budget: Duration) -> Timing {
         let lease = self.options.lease_ttl;
+        let is_job = self.kind == CallKind::Job;
+        let detached = if is_job { self.options.job_limit() } else { DETACHED };
         Timing {
             lease,
             // A job must not run twice, even if its process is paused for a moment.
@@ -113,8 +116,9 @@ impl Call {
             trust: MAX_LEADER_SILENCE,
             budget,
             max_work: self.options.max_work,
-            detached: DETACHED,
-            refresh: DETACHED.max(self.options.max_work),
+            detached,
+            refresh: detached.max(self.options.max_work),
+            is_job,
             shares_failures: self.kind == CallKind::SharingErrors,
             hedges: self.kind == CallKind::Request,
         }

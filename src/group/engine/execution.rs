@@ -35,9 +35,6 @@ use crate::{
     protocol::flight::{CallerId, Uncoordinated, WorkOutcome},
 };
 
-/// The time limit of work whose caller has left.
-const ABANDONED: Duration = Duration::from_secs(60);
-
 /// Work that runs.
 pub(super) struct Execution<T> {
     pub(super) caller: CallerId,
@@ -88,8 +85,14 @@ impl<T: Send + 'static> Execution<T> {
     }
 
     /// Lets the work end for its own caller only, because the flight has a result. Without the caller, it needs a place in
-    /// `detached`.
-    pub(super) fn continue_alone(mut self, waiter: Option<Waiter<T>>, detached: Arc<Budget>, max_detached: usize) {
+    /// `detached`, and is cancelled after `limit`.
+    pub(super) fn continue_alone(
+        mut self,
+        waiter: Option<Waiter<T>>,
+        detached: Arc<Budget>,
+        max_detached: usize,
+        limit: Duration,
+    ) {
         tokio::spawn(async move {
             if let Some(mut waiter) = waiter {
                 let uncoordinated = self.uncoordinated;
@@ -113,7 +116,7 @@ impl<T: Send + 'static> Execution<T> {
                 biased;
                 () = self.announces.notified() => {}
                 _ = &mut self.task => {}
-                () = sleep(reservation.as_ref().map_or(Duration::ZERO, |_| ABANDONED)) => self.task.abort(),
+                () = sleep(reservation.as_ref().map_or(Duration::ZERO, |_| limit)) => self.task.abort(),
             }
         });
     }

@@ -60,6 +60,8 @@ pub(crate) struct Table<T> {
     pub(crate) detached: Arc<Budget>,
     /// Those of them that are cancelled when other work starts, unless a caller has joined them since.
     surplus: Mutex<BTreeMap<Digest, Weak<LocalFlight<T>>>>,
+    /// The jobs that run without a waiting caller. New jobs are refused while there are too many.
+    pub(super) jobs: Arc<Budget>,
     /// The flights that refresh a stale value. Clients that leave must not prevent this.
     pub(crate) refreshing: Arc<Budget>,
     /// The fence of each value that expires soon, and the number of requests that have received it.
@@ -76,12 +78,13 @@ impl<T> Default for Table<T> {
     fn default() -> Self {
         let shards = Default::default();
         let waiters = Budget::with_gauge("singleflight_waiters");
-        let [detached, refreshing] = [(); 2].map(|()| Budget::with_gauge("singleflight_detached"));
+        let [detached, jobs, refreshing] = [(); 3].map(|()| Budget::with_gauge("singleflight_detached"));
         Self {
             shards,
             waiters,
             detached,
             surplus: Mutex::default(),
+            jobs,
             refreshing,
             near_expiry: Recent::default(),
             refresh_pauses: RefreshPauses::default(),
@@ -198,7 +201,9 @@ impl<T> Table<T> {
         let surplus = std::mem::take(&mut *lock(&self.surplus));
         for flight in surplus.values().filter_map(Weak::upgrade) {
             flight.update(|state| {
-                ((), (state.flight.detachment() == Some(Detachment::Abandoned)).then_some(Input::Evict))
+                // A job may have taken over the flight since it was added.
+                let yields = state.flight.detachment() == Some(Detachment::Abandoned) && !state.flight.runs_job();
+                ((), yields.then_some(Input::Evict))
             });
         }
     }

@@ -29,7 +29,13 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     ///
     /// # Cancel safety
     ///
-    /// The same as for [`run`](Self::run).
+    /// Cancel safe. A job that has started keeps running and keeps its key when its callers leave, so a retry waits for its result.
+    /// **A timeout around this call does not stop the job**, so put one inside `work`. The job is cancelled an hour after its
+    /// callers have left, or after [`max_work`](Self::max_work) if you have set that to at least 60 s. Retries do not extend this time.
+    ///
+    /// While 256 jobs run without a caller, new ones are refused with
+    /// [`Uncoordinated::Overloaded`](crate::group::Uncoordinated::Overloaded). Groups with the same `T` on clones of the same backend
+    /// handle are counted together. An explicit [`max_detached`](Self::max_detached) instead cancels the jobs above its limit.
     pub async fn run_strict<F, Fut, E>(&self, key: impl GroupKey, work: F) -> Result<T, StrictError<E>>
     where
         F: FnOnce() -> Fut + Send + 'static,

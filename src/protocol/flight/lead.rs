@@ -7,7 +7,9 @@ use super::{
     super::lease::{Completed, Fence, Reason, Renewed, Uncacheable},
     Attempt, CallerAnswer, CallerId, Flight, Instant, Joins, Origin, Output, Uncoordinated, WorkOutcome,
     failures::Failures,
-    phase::{Announced, Confirmation, Finish, Finishing, Leading, Lease, Others, Phase, Renewal, Unconfirmed},
+    phase::{
+        Announced, Confirmation, Finish, Finishing, JobCallers, Leading, Lease, Others, Phase, Renewal, Unconfirmed,
+    },
 };
 
 /// Whose work runs in a round.
@@ -98,6 +100,7 @@ impl Flight {
             runners,
             queued: BTreeSet::new(),
             is_job,
+            job_callers: JobCallers::Own,
             only_fails: true,
             started: now,
             before_start: if lease.is_ok() { 0 } else { self.joins },
@@ -336,11 +339,12 @@ impl Flight {
     ///
     /// Without another caller, the lease is no longer renewed, so that another replica can lead.
     pub(super) fn overdue(&mut self, now: Instant) {
+        let runs_job = self.runs_job();
         let Phase::Leading(leading) = &mut self.phase else { return };
         leading.overdue_at = now.after(self.timing.max_work);
         let is_strict = |id: &CallerId| self.callers.get(id).is_some_and(|caller| caller.strict);
         // The work of a strict caller must not run twice, however long it takes. And time in the queue is not work.
-        if leading.runners.iter().any(is_strict) || !leading.queued.is_empty() {
+        if runs_job || leading.runners.iter().any(is_strict) || !leading.queued.is_empty() {
             return;
         }
         leading.overdue.clone_from(&leading.runners);
@@ -382,7 +386,11 @@ impl Flight {
     /// Runs the work of a caller that does not want to wait any longer, unless another one does that already.
     pub(super) fn impatient(&mut self, now: Instant, caller: CallerId) {
         // One execution could no longer be guaranteed to strict callers.
-        if !self.callers.contains_key(&caller) || self.is_running(caller) || self.has_strict_callers() {
+        if !self.callers.contains_key(&caller)
+            || self.is_running(caller)
+            || self.has_strict_callers()
+            || self.runs_job()
+        {
             return;
         }
         match &mut self.phase {
@@ -429,7 +437,14 @@ impl Flight {
 
     /// Cancels work that runs without a waiting caller.
     pub(super) fn evict(&mut self, now: Instant) {
-        let Phase::Leading(Leading { lease, detached_until: Some(_), .. }) = self.phase else { return };
+        if self.is_detached() {
+            self.cancel(now);
+        }
+    }
+
+    /// Cancels the running work, whose own callers must have left.
+    pub(super) fn cancel(&mut self, now: Instant) {
+        let Phase::Leading(Leading { lease, .. }) = self.phase else { return };
         self.outputs.push_back(Output::Cancel);
         // This is no failure.
         match lease {

@@ -15,6 +15,7 @@ mod begin;
 mod confirm;
 mod failures;
 mod hedge;
+mod job;
 mod lead;
 mod phase;
 #[cfg(test)]
@@ -126,6 +127,7 @@ impl Flight {
             }
             leading.overdue_at = now.after(timing.max_work);
         }
+        self.limit_abandoned_job(now);
     }
 
     /// Sets the length of the lease that the next renewal asks for.
@@ -158,7 +160,7 @@ impl Flight {
                     Ok(Renewal::Sent(_) | Renewal::Ended) => None,
                     Err(_) => self.begins_again_at().or(self.handover.and_then(|handover| handover.due)),
                 };
-                store.into_iter().chain(*detached_until).chain([*overdue_at]).min()
+                store.into_iter().chain(*detached_until).chain(self.job_deadline()).chain([*overdue_at]).min()
             }
             Phase::Finishing(Finishing { retry_at, patience, unconfirmed, .. }) => {
                 let waived_at = unconfirmed.as_ref().map(|unconfirmed| unconfirmed.until);
@@ -324,6 +326,9 @@ impl Flight {
         if self.poll_timeout().is_none_or(|due| due > now) {
             return;
         }
+        if self.job_deadline().is_some_and(|due| due <= now) {
+            return self.cancel(now);
+        }
         if self.begins_again_at().is_some_and(|due| due <= now) {
             // If the store still hangs, the flight leads again immediately, and chooses among the callers that are not runners.
             self.withdraw_unstarted();
@@ -479,6 +484,7 @@ impl Flight {
                 return self.lead(now, lease, others);
             }
         }
+        self.limit_abandoned_job(now);
         self.detach_if_unawaited(now);
     }
 

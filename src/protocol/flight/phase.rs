@@ -70,6 +70,7 @@ pub(super) struct Leading {
     pub(super) queued: BTreeSet<CallerId>,
     /// The runner is a strict caller, even if it has left since.
     pub(super) is_job: bool,
+    pub(super) job_callers: JobCallers,
     /// All work that has ended has failed.
     pub(super) only_fails: bool,
     /// The start of their work. Callers that joined later do not receive a failure.
@@ -96,6 +97,17 @@ impl Leading {
     pub(super) fn detached_limit(&self, timing: &Timing) -> Duration {
         if matches!(self.others, Others::Stale(_)) { timing.refresh } else { timing.detached }
     }
+}
+
+/// Whether the callers of a [job](super::job) still wait for it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) enum JobCallers {
+    /// Its own caller waits, or the work is no job.
+    Own,
+    /// Its own caller has left after so many had joined, and a strict one of those still waits.
+    UpTo(Joins),
+    /// The last of them has left at this time.
+    Left(Instant),
 }
 
 /// How running work confirms callers that joined late.

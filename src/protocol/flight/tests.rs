@@ -19,6 +19,7 @@ const TIMING: Timing = Timing {
     max_work: Duration::from_secs(60),
     detached: Duration::from_secs(3),
     refresh: Duration::from_secs(3),
+    is_job: false,
     shares_failures: false,
     hedges: false,
 };
@@ -284,6 +285,7 @@ fn flight_follows_its_transition_table() {
         ("join 1, lead 1, wait 60000",                          "value",             "[1] Value(Computed(1)); complete 1"),
         ("join 1, lead 1, wait 60000",                          "join 2 & wait 0 & wait 0", "work 2; renew 1"),
         ("join 1 strict & join 2, lead 1, wait 60000",          "wait 0",            "renew 1"),
+        ("join 1 strict & join 2, lead 1, leave 1",             "wait 60000",        "work 2"), // A warm-up is no job.
         ("join 1 & join 2 strict, lead 1",                      "wait 60000",        "[2] Refused(WaitTimeout)"),
         // A caller that does not want to wait any longer.
         ("join 1 & join 2 & join 3, lead 1",                    "impatient 2",       "work 2"),

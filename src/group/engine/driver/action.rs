@@ -27,6 +27,8 @@ pub(super) enum Action<T> {
     Answer(Answered<T>),
     /// The store has answered, and the callers with these spans wait for work from now on.
     Wait(Vec<CallerSpan>),
+    /// A job has not started, because too many run without a caller.
+    RefuseJob(Answered<T>),
     Cancel,
     /// Stop waiting for work that another result has outrun.
     DetachOutrun,

@@ -213,7 +213,11 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
             Action::Wait(spans) => {
                 spans.iter().for_each(|span| span.start(flight.monitor.name(), || flight.key.digest()));
             }
-            Action::Cancel => worker.cancel(),
+            Action::RefuseJob(answered) => {
+                flight.monitor.job_refused(flight.table.jobs.used());
+                self.answer(answered);
+            }
+            Action::Cancel => worker.cancel(flight),
             Action::DetachOutrun => worker.detach_outrun(flight),
             Action::LeaveTable => flight.leave_table(),
         }

@@ -77,6 +77,10 @@ pub(in crate::group::engine) struct Worker<T> {
     max_detached: usize,
     /// Its `kept_detached`.
     kept_detached: usize,
+    /// Its time limit without a waiting caller.
+    detached_limit: Duration,
+    /// The log says already that the running job may hang.
+    has_reported_job: bool,
 }
 
 /// A stored value from which the work may start.
@@ -109,6 +113,8 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
             reserved: None,
             max_detached: 0,
             kept_detached: 0,
+            detached_limit: Duration::ZERO,
+            has_reported_job: false,
         }
     }
 
@@ -140,7 +146,7 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
     /// Takes the work of a caller, whose time limits then apply to the flight. Returns `None` if it is queued instead.
     pub(super) fn take_or_queue(
         &mut self,
-        flight: &LocalFlight<T>,
+        flight: &TableFlight<T>,
         state: &mut FlightState<T>,
         now: time::Instant<Local>,
         caller: CallerId,
@@ -153,6 +159,15 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
         *timing = terms.timing;
         self.max_detached = terms.max_detached;
         self.kept_detached = terms.kept_detached;
+        self.detached_limit = timing.detached;
+        self.has_reported_job = false;
+
+        // Work that comes from the queue has passed this check before.
+        if timing.is_job && self.spares_jobs() && self.queue.is_none() && flight.table.jobs.used() >= self.max_detached
+        {
+            return Some(Self::refuse_job(state, now, caller));
+        }
+
         // Before the queue, or the watchdog would renew the short first lease of queued work again and again.
         if let Some((_, kept)) = &*lock(&flight.asked_lease) {
             kept.lengthen(timing.lease);
@@ -187,6 +202,14 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
             permit: permit.map(|permit| (permit, timing.max_work)),
             hedge_turn,
         })))
+    }
+
+    /// Takes back the chosen job, so that the next caller leads. The caller of a refresh still receives the stale value.
+    fn refuse_job(state: &mut FlightState<T>, now: time::Instant<Local>, caller: CallerId) -> Action<T> {
+        let refused = (!state.flight.is_refreshing()).then_some(caller);
+        state.flight.handle(now, Input::Queued { caller });
+        state.flight.handle(now, Input::Leave { caller });
+        Action::RefuseJob(Answered::take(state, refused, CallerAnswer::Refused(Uncoordinated::Overloaded)))
     }
 
     /// Returns the room for the work of this caller, if that is a hedge.
@@ -442,11 +465,19 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
         let outrun: Vec<_> = outrun.collect();
         for execution in outrun {
             let waiter = state.waiters.remove(execution.caller);
-            execution.continue_alone(waiter, Arc::clone(&flight.table.detached), self.max_detached);
+            let (budget, places) = if execution.tags.is_job() && self.spares_jobs() {
+                (&flight.table.jobs, usize::MAX)
+            } else {
+                (&flight.table.detached, self.max_detached)
+            };
+            execution.continue_alone(waiter, Arc::clone(budget), places, self.detached_limit);
         }
     }
 
-    pub(super) fn cancel(&mut self) {
+    pub(super) fn cancel(&mut self, flight: &LocalFlight<T>) {
+        if self.runs_job() {
+            flight.monitor.job_cancelled(self.detached_limit);
+        }
         self.executions.drain(..).for_each(|execution| execution.task.abort());
     }
 
@@ -467,7 +498,7 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
     pub(super) fn handle_timeout(&mut self, instant: Instant, flight: &LocalFlight<T>, timing: Timing) {
         flight.serves_hits.store(false, Ordering::Relaxed);
         let now = flight.now();
-        let (is_overdue, others_wait) = {
+        let (is_overdue, may_job_hang, others_wait) = {
             let mut state = flight.state();
             // The work of a batch is overdue `max_work` after its query has left the queue.
             let worked = self.query_start().map(|start| instant.duration_since(start));
@@ -475,11 +506,15 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
                 state.flight.set_timing(now.before(worked), timing);
             }
             state.flight.handle_timeout(now);
-            (state.flight.is_overdue(), state.waiters.values().any(|waiter| waiter.work.is_some()))
+            let others_wait = state.waiters.values().any(|waiter| waiter.work.is_some());
+            (state.flight.is_overdue(), state.flight.may_job_hang(now), others_wait)
         };
 
         if is_overdue {
             flight.monitor.overdue(timing.max_work);
+        }
+        if may_job_hang && !mem::replace(&mut self.has_reported_job, true) {
+            flight.monitor.job_abandoned(timing.detached);
         }
         self.in_callers().for_each(|work| work.look(instant, others_wait));
     }
@@ -496,6 +531,15 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
         self.reserved = Some(reservation);
     }
 
+    fn runs_job(&self) -> bool {
+        self.executions.iter().any(|execution| execution.tags.is_job())
+    }
+
+    /// Returns whether jobs are bounded by refusing new ones. An explicit `max_detached` cancels them like any other work.
+    fn spares_jobs(&self) -> bool {
+        self.kept_detached < self.max_detached
+    }
+
     pub(super) fn is_counted_as(&self, detachment: Option<Detachment>) -> bool {
         detachment.is_some() == self.detached.is_some()
     }
@@ -505,6 +549,9 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
         let budget = match detachment {
             None => return self.detached = None,
             Some(_) if self.detached.is_some() => return,
+            Some(_) if self.runs_job() && self.spares_jobs() => {
+                return self.detached = flight.table.jobs.take(usize::MAX);
+            }
             Some(Detachment::Abandoned) => &flight.table.detached,
             Some(Detachment::Refresh) => &flight.table.refreshing,
         };

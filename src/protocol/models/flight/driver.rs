@@ -6,8 +6,8 @@ use super::{
     event::{Event, Trail},
     mutation::Mutation,
     world::{
-        Address, Arrival, BEFORE, Confirmation, FIRST, Fault, Found, Holder, Message, Op, Person, Request, Response,
-        Setup, TIMING, Value, Work, World, inbox, local_time,
+        Address, Arrival, BEFORE, Confirmation, FIRST, Fault, Found, Holder, JOB, Message, Op, Person, Request,
+        Response, Setup, TIMING, Value, Work, World, inbox, local_time,
     },
 };
 use crate::protocol::{
@@ -39,16 +39,24 @@ impl Driver<'_> {
         self.enter(caller, arrival, self.mutated(Mutation::ConfirmsEveryone))
     }
 
+    fn is_job(&self, caller: CallerId) -> bool {
+        self.setup.jobs && self.setup.callers[caller as usize].1
+    }
+
+    fn timing(&self, caller: CallerId) -> Timing {
+        if self.is_job(caller) {
+            let detached = if self.mutated(Mutation::CancelsJobEarly) { TIMING.detached } else { JOB.detached };
+            return Timing { is_job: !self.mutated(Mutation::JobNeedsCaller), detached, ..JOB };
+        }
+
+        let trust = if self.mutated(Mutation::FollowsForever) { Duration::MAX } else { TIMING.trust };
+        Timing { trust, max_work: self.setup.max_work.unwrap_or(TIMING.max_work), hedges: self.setup.hedges, ..TIMING }
+    }
+
     /// Lets a caller join the flight in the table, or start one.
     pub fn enter(&mut self, caller: usize, arrival: Arrival, rejoins: bool) -> Checked {
         let (at, strict) = self.setup.callers[caller];
-        let trust = if self.mutated(Mutation::FollowsForever) { Duration::MAX } else { TIMING.trust };
-        let timing = Timing {
-            trust,
-            max_work: self.setup.max_work.unwrap_or(TIMING.max_work),
-            hedges: self.setup.hedges,
-            ..TIMING
-        };
+        let timing = self.timing(caller as CallerId);
         let refreshes = if self.setup.is_refresher(caller) { FIRST } else { Fence::NONE };
         let replica = &mut self.world.replicas[at];
         // A flight that refreshes early is in no table.
@@ -100,7 +108,37 @@ impl Driver<'_> {
         {
             holder.works.retain(|work| work.caller != caller as CallerId);
         }
+        self.abandon_job(at, caller as CallerId);
         self.handle(at, Input::Leave { caller: caller as CallerId })
+    }
+
+    /// Notes the deadline of this caller's work, if that is a running job.
+    fn abandon_job(&mut self, at: Address, caller: CallerId) {
+        let deadline = self.world.now + JOB.detached.as_micros() as u64;
+        if self.is_job(caller)
+            && let Some(holder) = self.world.holder(at)
+        {
+            holder
+                .works
+                .iter_mut()
+                .filter(|work| work.caller == caller)
+                .for_each(|work| work.deadline = Some(deadline));
+        }
+    }
+
+    /// Applies the limits of work that has just started, and checks that no job runs beside it.
+    fn start_among_jobs(&mut self, at: Address, caller: CallerId) -> Checked {
+        let now = local_time(self.world.now);
+        let timing = self.timing(caller);
+        let Some(holder) = self.world.holder(at) else { return Ok(()) };
+        holder.flight.set_timing(now, timing);
+        if holder.flight.is_refreshing() {
+            self.abandon_job(at, caller);
+        }
+
+        let holders = self.world.replicas.iter().flat_map(|replica| &replica.holders);
+        let mut others = holders.flat_map(|holder| &holder.works).filter(|work| work.caller != caller);
+        Broken::unless(!others.any(|work| self.is_job(work.caller)), "I14", "work starts beside a job")
     }
 
     pub fn lose_patience(&mut self, caller: usize) -> Checked {
@@ -143,6 +181,8 @@ impl Driver<'_> {
             WorkOutcome::Failed { shareable: true } => value(work.since),
             _ => None,
         };
+        let is_in_time = work.deadline.is_none_or(|deadline| self.world.now <= deadline);
+        Broken::unless(is_in_time, "I14", "a job outlives its time limit")?;
         let ledger = &mut self.world.ledger;
         ledger.troubled |= outcome != WorkOutcome::Value;
         ledger.failures += u8::from(matches!(outcome, WorkOutcome::Failed { .. }));
@@ -402,8 +442,11 @@ impl Driver<'_> {
                 }
                 let can_fail = self.setup.outcomes.contains(&WorkOutcome::Failed { shareable: true });
                 let since = (can_fail || self.setup.timed).then_some(now);
-                holder.works.push(Work { caller, epoch, since, has_announced: false });
+                holder.works.push(Work { caller, epoch, since, has_announced: false, deadline: None });
                 (holder.done, holder.ran) = (None, None);
+                if self.setup.jobs {
+                    self.start_among_jobs(at, caller)?;
+                }
                 hedge.map(|fence| self.check_hedge(caller, fence, is_beside)).transpose()?;
                 let person = self.world.callers[caller as usize];
                 if let Person::Waiting { joined, .. } = person {
@@ -415,6 +458,8 @@ impl Driver<'_> {
                 return Broken::unless(fresh, "I7", "the work of one caller ran twice");
             }
             Output::Cancel => {
+                let is_early = holder.works.iter().any(|work| work.deadline.is_some_and(|deadline| now < deadline));
+                Broken::unless(!is_early, "I14", "a job is cancelled before its time limit")?;
                 holder.works.clear();
                 self.trail.saw(Event::Evicted);
                 return Ok(());

@@ -4,7 +4,8 @@ use super::{
     mutation::Mutation,
     runs::{
         CACHED, CALM, CRASH, DEAF, EVICTED, HEDGED, INVALIDATED, INVALIDATED_HIT, INVALIDATED_STALE,
-        INVALIDATED_UNCACHED, LEAVING, LOSING, OUTCOMES, REFRESHED_EARLY, STREAMED, SUPERSEDED, TIMED_ERRORS,
+        INVALIDATED_UNCACHED, JOB_RETRIED, LEAVING, LOSING, OUTCOMES, REFRESHED_EARLY, STREAMED, SUPERSEDED,
+        TIMED_ERRORS,
     },
     world::{Fault, Setup, World},
 };
@@ -43,6 +44,8 @@ mutants! {
     one_result_makes_key_uncacheable: BelievesOneResult in OUTCOMES => "I7";
     result_for_waiting_replica_is_not_stored: DropsResultOfWaiting in CALM => "stored";
     early_refresh_is_repeated: RefreshesAnyRecord in REFRESHED_EARLY => "early";
+    abandoned_job_loses_its_lease: JobNeedsCaller in JOB_RETRIED => "I4";
+    abandoned_job_is_cancelled_early: CancelsJobEarly in JOB_RETRIED => "I14";
     each_replica_hedges: ForgetsHedge in HEDGED => "hedge";
     patient_callers_hedge: HedgesAnyFlight in HEDGED => "hedge";
 }

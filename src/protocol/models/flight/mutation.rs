@@ -61,4 +61,8 @@ pub(super) enum Mutation {
     ForgetsHedge,
     /// Each followed flight counts as given up.
     HedgesAnyFlight,
+    /// A job is only protected while its caller waits.
+    JobNeedsCaller,
+    /// A job without a caller has the time limit of other work.
+    CancelsJobEarly,
 }

@@ -33,6 +33,7 @@ pub(super) const CALM: Setup = Setup {
     limited: false,
     parks: false,
     hedges: false,
+    jobs: false,
     max_work: None,
     faults: &[],
     past: Past::Nothing,
@@ -144,6 +145,18 @@ pub(super) const LEAVING: Setup = Setup {
 pub(super) const HEDGED: Setup = Setup { hedges: true, faults: &[(&[Fault::Leave], 1)], horizon: 2, beat: 1, ..CALM };
 
 const HEDGED_PAIR: Setup = Setup { callers: PAIR, lifetimes: CACHED, ..HEDGED };
+
+/// A job loses its caller, and another replica retries it.
+pub(super) const JOB_RETRIED: Setup =
+    Setup { callers: &[(0, true), (1, true)], jobs: true, faults: &[(&[Fault::Leave], 1)], horizon: 6, ..CALM };
+
+/// A plain caller joins such a job, and may leave again.
+pub(super) const JOB_JOINED: Setup = Setup {
+    callers: &[(0, true), (0, false)],
+    faults: &[(&[Fault::Leave], 2), (&[Fault::LosePatience], 1)],
+    horizon: 7,
+    ..JOB_RETRIED
+};
 
 configurations! {
     calm: CALM => [Followed CameWithMessage HitFollowed HitTooOld Renewed Joined];
@@ -258,6 +271,9 @@ configurations! {
         horizon: 4,
         ..CALM
     } => [Landed Refused];
+    job_retried: JOB_RETRIED => [Followed Renewed Evicted];
+    job_joined: JOB_JOINED => [Outlived Evicted];
+    job_refreshing: Setup { lifetimes: CACHED, past: Past::Stale, faults: &[], horizon: 10, ..JOB_RETRIED } => [Stale Followed Evicted];
     endless: Setup {
         max_work: Some(Duration::from_secs(4)),
         faults: &[(&[Fault::LosePatience], 1)],

@@ -23,8 +23,18 @@ pub(super) const TIMING: Timing = Timing {
     max_work: Duration::from_secs(2000),
     detached: Duration::from_secs(3),
     refresh: Duration::from_secs(3),
+    is_job: false,
     shares_failures: false,
     hedges: false,
+};
+
+/// The limits of a job, which can outlast both `max_work` and its first lease.
+pub(super) const JOB: Timing = Timing {
+    max_work: Duration::from_secs(1),
+    detached: Duration::from_secs(5),
+    refresh: Duration::from_secs(5),
+    is_job: true,
+    ..TIMING
 };
 
 pub(super) const STATE_RETENTION: Duration = Duration::from_secs(60);
@@ -115,6 +125,8 @@ pub(super) struct Setup {
     pub parks: bool,
     /// A flight that a caller has left can have a hedge, for which there is room at any time.
     pub hedges: bool,
+    /// The work of strict callers is a job. Each replica may have one such caller.
+    pub jobs: bool,
     /// The time limit of work, or `None` if all work ends earlier.
     pub max_work: Option<Duration>,
     /// The kinds of faults, and how many of them may happen.
@@ -224,6 +236,8 @@ pub(super) struct Work {
     /// The start, if the work can fail or is timed.
     pub since: Option<u64>,
     pub has_announced: bool,
+    /// When a job has to be cancelled, once its caller has left.
+    pub deadline: Option<u64>,
 }
 
 /// A flight with the state of its driver.
