@@ -10,6 +10,9 @@ pub type CodecError = Box<dyn Error + Send + Sync>;
 /// A payload that fails to decode is treated as a cache miss, never as an error for the caller. Change the group's
 /// [version](crate::Group::version) whenever the type or the codec changes.
 ///
+/// The result of a [job](crate::Group::run_strict) is the exception: it is kept, and the call is refused. A new version would run the
+/// job again.
+///
 /// A value that fails to encode is returned to the callers waiting in this process, but is not cached. Both kinds of failure are
 /// [counted and logged](crate::docs::group#values-and-codecs).
 ///

@@ -185,7 +185,7 @@ impl From<Uncoordinated> for BypassReason {
         match reason {
             Uncoordinated::WaitTimeout => Self::WaitTimeout,
             Uncoordinated::Nested => Self::Nested,
-            Uncoordinated::Uncacheable => Self::Uncacheable,
+            Uncoordinated::Uncacheable | Uncoordinated::Undecodable => Self::Uncacheable,
             Uncoordinated::Unavailable => Self::BackendUnavailable,
             Uncoordinated::Poisoned => Self::RepeatedFailures,
             Uncoordinated::Superseded => Self::LeaseLost,

@@ -156,6 +156,8 @@ pub struct Unanswered {
     pub may_have_run: bool,
     /// The store has refused it, for example for lack of memory, and may still acknowledge invalidations.
     pub is_refused: bool,
+    /// The store has the result of a job, which this replica can neither decode nor replace.
+    pub is_undecodable: bool,
 }
 
 /// The outcome of the work.
@@ -336,6 +338,8 @@ pub enum Uncoordinated {
     Superseded,
     /// Too many callers were waiting, or too many jobs of `run_strict` were still running after their callers had left.
     Overloaded,
+    /// The key has the stored result of a job, which this group cannot decode. It is kept, so that the job does not run again.
+    Undecodable,
 }
 
 impl Uncoordinated {
@@ -349,6 +353,7 @@ impl Uncoordinated {
             Self::Poisoned => "repeated failures",
             Self::Superseded => "lease lost",
             Self::Overloaded => "overloaded",
+            Self::Undecodable => "undecodable",
         }
     }
 }
@@ -363,6 +368,7 @@ impl fmt::Display for Uncoordinated {
             Self::Poisoned => "too many leaders in a row died or failed",
             Self::Superseded => "the lease was lost while the work ran",
             Self::Overloaded => "too many callers were waiting, or too many jobs were running without a caller",
+            Self::Undecodable => "the job has already run, but its stored result cannot be decoded",
         })
     }
 }

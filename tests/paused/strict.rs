@@ -2,6 +2,7 @@
 
 mod abandoned;
 mod slow_refreshes;
+mod undecodable;
 
 use std::time::Duration;
 

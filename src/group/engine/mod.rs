@@ -561,7 +561,7 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         Ok(found.and_then(|found| {
             let age = found.age;
             let source = if found.is_fresh() { Source::Hit { age } } else { Source::Stale { age } };
-            Some(Shared { value: self.codec.decode(found.payload).ok()?, source })
+            Some(Shared { value: decode(&*self.codec, &found)?.value, source })
         }))
     }
 

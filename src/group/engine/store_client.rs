@@ -18,7 +18,7 @@ use crate::{
     codec::Codec,
     group::answer::{MissedRead, StoredValue},
     key::Key,
-    monitor::{LeaseEvent, lease},
+    monitor::{CodecMonitor, LeaseEvent, lease},
     protocol::{
         flight::{Attempt, Input, Joins, Timing, Unanswered},
         lease::Begun,
@@ -38,6 +38,8 @@ pub(super) struct StoreClient<T> {
     codec: Arc<dyn Codec<T>>,
     key: Key,
     pub(super) timing: Timing,
+    /// A caller of `run_strict` was waiting at the last begin.
+    pub(super) has_job_caller: bool,
     /// The start of the flight.
     started: Instant,
     /// The backend's interval of upkeep, as of the last begin or renewal.
@@ -122,7 +124,19 @@ impl<T> StoreReply<T> {
 
 /// Returns the value of a record, or `None` if it cannot be decoded.
 pub(super) fn decode<T: 'static>(codec: &dyn Codec<T>, found: &Found) -> Option<StoredValue<T>> {
-    let value = codec.decode(found.payload.clone()).ok()?;
+    decode_for(false, codec, found)
+}
+
+/// Returns whether a record may be the only evidence that a job has run.
+///
+/// The first release does not tag those, so the caller of a job must assume it of any result of work. A value from `put` has no cost.
+fn is_job_result(has_job_caller: bool, found: &Found) -> bool {
+    found.tags.is_job() || has_job_caller && !found.cost.is_zero()
+}
+
+fn decode_for<T: 'static>(has_job_caller: bool, codec: &dyn Codec<T>, found: &Found) -> Option<StoredValue<T>> {
+    let is_job = is_job_result(has_job_caller, found);
+    let value = CodecMonitor::decoding(is_job, || codec.decode(found.payload.clone())).ok()?;
     let now = Instant::now();
     let stored_at = now.checked_sub(found.age).unwrap_or(now);
     Some(StoredValue {
@@ -148,6 +162,7 @@ impl<T: Send + 'static> StoreClient<T> {
             codec,
             key,
             timing,
+            has_job_caller: false,
             started: Instant::now(),
             interval: Duration::ZERO,
             first_owner: rand::random(),
@@ -179,7 +194,7 @@ impl<T: Send + 'static> StoreClient<T> {
     }
 
     pub(super) fn decode(&self, found: &Found) -> Option<StoredValue<T>> {
-        let mut stored = decode(&*self.codec, found)?;
+        let mut stored = decode_for(self.has_job_caller, &*self.codec, found)?;
         // The leader may lack the rules of this replica.
         stored.tags.include(self.key.tags());
         Some(stored)
@@ -201,6 +216,7 @@ impl<T: Send + 'static> StoreClient<T> {
             codec: Arc::clone(&self.codec),
             key: self.key.clone(),
             attempt,
+            has_job_caller: self.has_job_caller,
             begin: Begin { owner, lease, followed, refreshes: self.refreshes, expects_record },
         };
         let max_work = self.timing.max_work;
@@ -438,6 +454,7 @@ struct BeginRequest<T> {
     codec: Arc<dyn Codec<T>>,
     key: Key,
     attempt: Attempt,
+    has_job_caller: bool,
     begin: Begin,
 }
 
@@ -465,7 +482,8 @@ impl<T: 'static> BeginRequest<T> {
     async fn read_instead(&self, has_read: bool, spares_stale: bool, sent: WriteNumber) -> Option<StoreReply<T>> {
         let Self { backend, key, .. } = self;
         let reply = |found: Found| {
-            let value = (!self.awaits_purge(&found.tags, sent)).then(|| decode(&*self.codec, &found))??;
+            let value = (!self.awaits_purge(&found.tags, sent))
+                .then(|| decode_for(self.has_job_caller, &*self.codec, &found))??;
             let begun = if found.is_fresh() { Begun::Hit(found.info()) } else { Begun::Stale(found.info()) };
             Some(StoreReply::Begun { attempt: self.attempt, begun: Ok(begun), value: Some(value), watch: None })
         };
@@ -493,20 +511,27 @@ impl<T: 'static> BeginRequest<T> {
         loop {
             let mut value = None;
             let mut watch = None;
+            let mut job_tags = None;
             let mut begun = match backend.begin(key, self.begin).await {
                 Ok(begun) => begun.map(
                     |found| {
-                        value = decode(&*self.codec, &found);
+                        value = decode_for(self.has_job_caller, &*self.codec, &found);
+                        if value.is_none() && is_job_result(self.has_job_caller, &found) {
+                            job_tags = Some(found.tags.clone());
+                        }
                         found.info()
                     },
                     |armed| watch = Some(armed),
                 ),
                 Err(error) => {
                     let may_have_run = has_led || error.may_have_run();
-                    return self
-                        .unanswered(Unanswered { may_have_run, is_refused: error.kind() == ErrorKind::Refused });
+                    let is_refused = error.kind() == ErrorKind::Refused;
+                    return self.unanswered(Unanswered { may_have_run, is_refused, is_undecodable: false });
                 }
             };
+
+            let is_undecodable = job_tags.is_some();
+            let is_job_purged = job_tags.is_some_and(|tags| self.awaits_purge(&tags, sent));
 
             // A notice names no flight, so one for the last flight would end this one too, and waste its execution. Another begin returns
             // the same lease if that is still valid. Only once, because frequent writes could overtake each reply.
@@ -518,7 +543,7 @@ impl<T: 'static> BeginRequest<T> {
             }
 
             // A purge of this record has failed. A leader only drops the record, and any other caller sends the purge first.
-            if value.take_if(|value| self.awaits_purge(&value.tags, sent)).is_some()
+            if (is_job_purged || value.take_if(|value| self.awaits_purge(&value.tags, sent)).is_some())
                 && !matches!(begun, Begun::Lead { .. })
             {
                 if !flush_purges(backend).await {
@@ -529,6 +554,10 @@ impl<T: 'static> BeginRequest<T> {
             }
 
             match &mut begun {
+                // Removing it would run the job again, each time that the other build of a deploy is asked.
+                Begun::Hit(_) | Begun::Stale(_) if is_undecodable => {
+                    return self.unanswered(Unanswered { is_undecodable, ..Unanswered::default() });
+                }
                 // The record cannot be decoded, and would be returned until it expires. Invalidate it once.
                 Begun::Hit(_) | Begun::Stale(_) if value.is_none() => {
                     if mem::replace(&mut has_invalidated, true) || backend.invalidate(key).await.is_err() {

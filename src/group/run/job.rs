@@ -23,6 +23,10 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     /// contain the reason. A value that cannot be encoded is reported as
     /// [`Uncoordinated::Superseded`](crate::group::Uncoordinated::Superseded).
     ///
+    /// A stored result that cannot be decoded is kept, and the call is refused with
+    /// [`Uncoordinated::Undecodable`](crate::group::Uncoordinated::Undecodable). [`run`](Self::run) does not replace such a result
+    /// either, but runs its work without coordination.
+    ///
     /// # Panics
     ///
     /// The same as for [`run`](Self::run).

@@ -130,6 +130,11 @@ impl Flight {
                 }
                 self.lead_uncoordinated(now, Uncoordinated::Poisoned);
             }
+            Err(Unanswered { is_undecodable: true, .. }) => {
+                // A result without a TTL is only for its followers, so later callers must not ask for it.
+                self.followed = Fence::NONE;
+                self.lead_uncoordinated(now, Uncoordinated::Undecodable);
+            }
             Err(Unanswered { may_have_run, .. }) => {
                 if may_have_run {
                     self.outputs.push_back(Output::GiveBack { attempt });

@@ -67,7 +67,10 @@ fn input(words: &[&str], runner: CallerId, joins: Joins) -> Input {
         "stale" => begun(Begun::Stale(record(0, Duration::ZERO, 1))),
         "uncacheable" => begun(Begun::Uncacheable(Duration::from_secs(3))),
         "poisoned" => begun(Begun::Poisoned),
-        "unanswered" => Input::Begun(attempt, Err(Unanswered { may_have_run: has("maybe"), is_refused: has("full") })),
+        "unanswered" => Input::Begun(
+            attempt,
+            Err(Unanswered { may_have_run: has("maybe"), is_refused: has("full"), is_undecodable: false }),
+        ),
         "announced" => Input::Announced { caller: runner, open: has("open") },
         "offered" => Input::Offered(Fence(number)),
         "value" => Input::Worked(runner, WorkOutcome::Value),

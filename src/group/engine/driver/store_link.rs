@@ -106,6 +106,7 @@ impl<T: Send + 'static> StoreLink<T> {
             // Any of the callers may lead, and a strict one needs a longer first lease.
             let first_lease = timings().map(|timing| timing.first_lease).max().unwrap_or(first.first_lease);
             self.client.timing = Timing { first_lease, ..first };
+            self.client.has_job_caller = timings().any(|timing| timing.is_job);
             state.flight.set_timing(now(), self.client.stretch());
         } else if let Output::Renew { .. } = output {
             state.flight.set_lease(self.client.stretch().lease);
