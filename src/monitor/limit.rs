@@ -118,7 +118,7 @@ impl LimitMonitor {
             log!(
                 WARN,
                 "the limit {name:?} will not hold under overload, because work starts beyond it after `wait_timeout`: remove \
-                 `wait_timeout`, or set `Overload::Refuse` on a layer and use `run_strict` on a group"
+                 `wait_timeout`, or set `Overload::Refuse` on a layer; for a group, put a timeout around the call instead"
             );
         });
     }
