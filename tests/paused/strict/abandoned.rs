@@ -41,6 +41,7 @@ async fn job_keeps_its_lease_without_callers() {
         sleep(59 * SECOND).await;
         log.assert(&[]);
         sleep(11 * SECOND).await;
+        log.assert(&[STILL_RUNS]);
 
         let impatient = call(&groups[0].clone().wait_timeout(SECOND), "key", &job);
         sleep(5 * SECOND).await;
@@ -53,7 +54,7 @@ async fn job_keeps_its_lease_without_callers() {
             assert_eq!(value.unwrap(), "run 1");
         }
         assert_eq!(job.runs(), 1);
-        log.assert(&[STILL_RUNS]);
+        log.assert(if has_permit { &[&["will not hold", "a timeout around the call"]] } else { &[] });
     }
 }
 

@@ -273,7 +273,7 @@ configurations! {
     } => [Landed Refused];
     job_retried: JOB_RETRIED => [Followed Renewed Evicted];
     job_joined: JOB_JOINED => [Outlived Evicted];
-    job_refreshing: Setup { lifetimes: CACHED, past: Past::Stale, faults: &[], horizon: 10, ..JOB_RETRIED } => [Stale Followed Evicted];
+    job_refreshing: Setup { lifetimes: CACHED, past: Past::Stale, horizon: 10, ..JOB_RETRIED } => [Stale Followed Evicted];
     endless: Setup {
         max_work: Some(Duration::from_secs(4)),
         faults: &[(&[Fault::LosePatience], 1)],
