@@ -28,6 +28,10 @@ pub struct Timing {
     pub max_work: Duration,
     /// The time limit of work without a waiting caller.
     pub detached: Duration,
+    /// The same for work that refreshes a record.
+    pub refresh: Duration,
+    /// The work is a [job](super::flight::Flight::runs_job), which keeps its lease when its callers leave.
+    pub is_job: bool,
     /// The callers accept the first failure, so concurrent attempts would add nothing.
     pub shares_failures: bool,
     /// Work may run once more beside an execution that callers have given up on.
@@ -159,6 +163,8 @@ pub struct Unanswered {
     pub may_have_run: bool,
     /// The store has refused it, for example for lack of memory, and may still acknowledge invalidations.
     pub is_refused: bool,
+    /// The store has the result of a job, which this replica can neither decode nor replace.
+    pub is_undecodable: bool,
 }
 
 /// The outcome of the work.
@@ -337,8 +343,10 @@ pub enum Uncoordinated {
     Poisoned,
     /// The lease was lost before the result was stored.
     Superseded,
-    /// Too many callers were waiting.
+    /// Too many callers were waiting, or too many jobs of `run_strict` were still running after their callers had left.
     Overloaded,
+    /// The key has the stored result of a job, which this group cannot decode. It is kept, so that the job does not run again.
+    Undecodable,
 }
 
 impl Uncoordinated {
@@ -352,6 +360,7 @@ impl Uncoordinated {
             Self::Poisoned => "repeated failures",
             Self::Superseded => "lease lost",
             Self::Overloaded => "overloaded",
+            Self::Undecodable => "undecodable",
         }
     }
 }
@@ -365,7 +374,8 @@ impl fmt::Display for Uncoordinated {
             Self::Unavailable => "the store is unavailable",
             Self::Poisoned => "too many leaders in a row died or failed",
             Self::Superseded => "the lease was lost while the work ran",
-            Self::Overloaded => "too many callers were waiting",
+            Self::Overloaded => "too many callers were waiting, or too many jobs were running without a caller",
+            Self::Undecodable => "the job has already run, but its stored result cannot be decoded",
         })
     }
 }

@@ -1,5 +1,9 @@
 //! Strict calls return an error instead of risking a second execution.
 
+mod abandoned;
+mod slow_refreshes;
+mod undecodable;
+
 use std::time::Duration;
 
 use fakes::{

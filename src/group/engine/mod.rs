@@ -567,7 +567,7 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
             let age = found.age;
             limit_own_ttl(FreshTime::of(&found.lifetimes, &found.tags).derived(age));
             let source = if found.is_fresh() { Source::Hit { age } } else { Source::Stale { age } };
-            Some(Shared { value: self.codec.decode(found.payload).ok()?, source })
+            Some(Shared { value: decode(&*self.codec, &found)?.value, source })
         }))
     }
 

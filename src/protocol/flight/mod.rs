@@ -15,6 +15,7 @@ mod begin;
 mod confirm;
 mod failures;
 mod hedge;
+mod job;
 mod lead;
 mod phase;
 #[cfg(test)]
@@ -121,10 +122,15 @@ impl Flight {
 
     /// Applies the time limits of the caller that begins, or whose work starts: callers of one flight can have different ones.
     pub fn set_timing(&mut self, now: Instant, timing: Timing) {
+        let has_other_limit = self.is_refreshing() && timing.refresh != self.timing.refresh;
         self.timing = timing;
         if let Phase::Leading(leading) = &mut self.phase {
+            if has_other_limit {
+                leading.detached_until = leading.detached_until.map(|_| now.after(timing.refresh));
+            }
             leading.overdue_at = now.after(timing.max_work);
         }
+        self.limit_abandoned_job(now);
     }
 
     /// Sets the length of the lease that the next renewal asks for.
@@ -157,7 +163,7 @@ impl Flight {
                     Ok(Renewal::Sent(_) | Renewal::Ended) => None,
                     Err(_) => self.begins_again_at().or(self.handover.and_then(|handover| handover.due)),
                 };
-                store.into_iter().chain(*detached_until).chain([*overdue_at]).min()
+                store.into_iter().chain(*detached_until).chain(self.job_deadline()).chain([*overdue_at]).min()
             }
             Phase::Finishing(Finishing { retry_at, patience, unconfirmed, .. }) => {
                 let waived_at = unconfirmed.as_ref().map(|unconfirmed| unconfirmed.until);
@@ -324,6 +330,9 @@ impl Flight {
         if self.poll_timeout().is_none_or(|due| due > now) {
             return;
         }
+        if self.job_deadline().is_some_and(|due| due <= now) {
+            return self.cancel(now);
+        }
         if self.begins_again_at().is_some_and(|due| due <= now) {
             // If the store still hangs, the flight leads again immediately, and chooses among the callers that are not runners.
             self.withdraw_unstarted();
@@ -479,6 +488,7 @@ impl Flight {
                 return self.lead(now, lease, others);
             }
         }
+        self.limit_abandoned_job(now);
         self.detach_if_unawaited(now);
     }
 
@@ -495,7 +505,8 @@ impl Flight {
             Phase::Following { .. } => self.become_idle(),
             Phase::Leading(leading) if !leading.announced.audience.is_empty() => {}
             Phase::Leading(leading) => {
-                leading.detached_until.get_or_insert(now.after(self.timing.detached));
+                let limit = leading.detached_limit(&self.timing);
+                leading.detached_until.get_or_insert(now.after(limit));
             }
             Phase::Finishing(finishing) => finishing.patience = None,
             Phase::Idle => {}

@@ -107,6 +107,7 @@ impl<T: Send + 'static> StoreLink<T> {
             let first_lease = timings().map(|timing| timing.first_lease).max().unwrap_or(first.first_lease);
             let is_borrowed = timings().any(|timing| timing.is_borrowed);
             self.client.timing = Timing { first_lease, is_borrowed, ..first };
+            self.client.has_job_caller = timings().any(|timing| timing.is_job);
             state.flight.set_timing(now(), self.client.stretch());
         } else if let Output::Renew { .. } = output {
             state.flight.set_lease(self.client.stretch().lease);
