@@ -118,6 +118,7 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     pub(super) fn replaces_error(&self, stored: &StoredValue<T>) -> bool {
         let window = self.config.error_window(&stored.value);
         !window.is_zero()
+            && !stored.tags.is_job()
             && stored.stored_at.elapsed() < stored.fresh.saturating_add(window)
             && self.engine.ledger.judge(stored.subject(), Use::InsteadOfError) != Validity::Removed
     }
