@@ -187,7 +187,8 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     /// Sets how long work may run before it is considered hung. Another caller then runs its own work as well, and the first
     /// result serves everyone waiting. Default: 60 s.
     ///
-    /// This limit does not apply to [`run_strict`](Self::run_strict).
+    /// A background refresh is cancelled after this time or 60 s, whichever is longer. A job of [`run_strict`](Self::run_strict) has no
+    /// limit while its callers wait. After they have left, it has an hour, or this time if you set at least 60 s.
     ///
     /// # Panics
     ///
@@ -220,6 +221,8 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     /// Sets the schema version of `T`. Values that were cached under another version are ignored. Default: 1.
     ///
     /// While replicas with two different versions are running, use [`also_invalidate_versions`](Self::also_invalidate_versions).
+    ///
+    /// A new version runs each job of [`run_strict`](Self::run_strict) again.
     ///
     /// A purge by tag reaches all versions. To drop all values of one group, change its version or add a generation
     /// number to its keys.
@@ -279,6 +282,9 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     /// The limit applies separately to work whose callers have all been dropped and to background refreshes. Work above the limit
     /// is cancelled. With zero, cached values are not refreshed in the background. Work that holds a permit of
     /// [`max_executions`](Self::max_executions) continues in any case.
+    ///
+    /// **A fixed limit also cancels jobs of [`run_strict`](Self::run_strict).** Without it, started jobs continue, and new ones are
+    /// refused while 256 run without a caller.
     ///
     /// Groups with the same `T` on clones of the same backend handle are counted together.
     #[must_use]

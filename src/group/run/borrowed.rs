@@ -93,7 +93,8 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     /// }
     /// ```
     ///
-    /// The result is shared with other callers, so do not lend a transaction that has written or has an older snapshot.
+    /// Write the closure directly in the call, so that Rust infers `FnOnce`. The result is shared with other callers, so do not lend a
+    /// [transaction](crate::docs::group#connections-and-transactions) that has written or has an older snapshot.
     ///
     /// Where `run` would refresh a value in the background, one caller waits for its own work and receives the new value, and the
     /// others receive the stored one. So does that caller if its work fails, or has no [permit](Self::max_executions) within a second.
