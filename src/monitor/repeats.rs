@@ -31,6 +31,7 @@ impl Repeats {
     }
 
     /// Like [`is_new`](Self::is_new), for a lasting cause that shows only now and then, for example because of a backoff.
+    #[cfg(feature = "__monitor")]
     pub(super) fn is_due(&self, message: &str) -> bool {
         self.record(message, INTERVAL)
     }
