@@ -1,6 +1,7 @@
 //! [`Group`], and the path that all its calls take.
 
 mod borrowed;
+mod departures;
 mod job;
 mod many;
 mod work;
@@ -15,7 +16,12 @@ use super::{
     answer::{Answer, Read, Shared, SharedError, Source, Start, StoredValue, Uncoordinated, Work, WorkResult},
     batch::{BatchTicket, NotLoaded},
     config::Config,
-    engine::{Engine, call::CallKind, nesting::limit_own_ttl, permitted::with_permit},
+    engine::{
+        Engine,
+        call::CallKind,
+        nesting::{LedKeys, limit_own_ttl},
+        permitted::with_permit,
+    },
     key::GroupKey,
     shutdown::work_is_gone,
     unshared::Unshared,
@@ -112,6 +118,7 @@ struct Miss<T> {
     /// The duration of the read.
     waited: Duration,
     monitored: MonitoredRequest,
+    is_retry: bool,
 }
 
 impl<T> Clone for Group<T> {
@@ -278,7 +285,12 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     async fn read(&self, key: &Key, kind: CallKind) -> ControlFlow<Shared<T>, Miss<T>> {
         let mut monitored = self.engine.monitor.request(|| "");
         if kind.is_strict() || !self.engine.reader.expects_hit(key) {
-            return ControlFlow::Continue(Miss { read: Read::Skipped, waited: Duration::ZERO, monitored });
+            return ControlFlow::Continue(Miss {
+                read: Read::Skipped,
+                waited: Duration::ZERO,
+                monitored,
+                is_retry: false,
+            });
         }
 
         let arrived = Instant::now();
@@ -291,7 +303,7 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
             Read::ExpiresSoon(ref hit) => limit_own_ttl(hit.derived_ttl),
             Read::Missed(_) | Read::Skipped => {}
         }
-        ControlFlow::Continue(Miss { read, waited: arrived.elapsed(), monitored })
+        ControlFlow::Continue(Miss { read, waited: arrived.elapsed(), monitored, is_retry: false })
     }
 
     /// Joins or leads the flight of `key`.
@@ -309,8 +321,20 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
         E: Send + 'static,
     {
         let (work, mut own_failure) = self.flight_work(&key, work, run);
-        let call = self.config.call(run.kind(), miss.waited);
-        let answer = self.engine.coalesce_after(miss.read, key, work, &call, ticket).await.0;
+        let mut call = self.config.call(run.kind(), miss.waited);
+        if !call.kind.is_strict() {
+            call.is_retry = miss.is_retry || call.options.hedges && LedKeys::current().is_in_hedge();
+            call.failed_elsewhere = (!self.config.stale_if_error.is_zero()).then(Arc::default);
+        }
+
+        let answer = match &call.failed_elsewhere {
+            None => self.engine.coalesce_after(miss.read, key, work, &call, ticket).await.0,
+            Some(failed) => tokio::select! {
+                biased;
+                (answer, _) = Box::pin(self.engine.coalesce_after(miss.read, key.clone(), work, &call, ticket)) => answer,
+                Shared { value, source } = Box::pin(self.stand_in_after(failed, &key)) => Answer::Value(value, source),
+            },
+        };
         match self.conclude(answer, run, &mut miss.monitored) {
             ControlFlow::Break(Some(result)) => return result,
             ControlFlow::Break(None) => {}

@@ -83,7 +83,7 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
 
     /// Sets how long after its [`ttl`](Self::ttl) a value is returned in place of an error. Default: zero.
     ///
-    /// Callers receive a current value while the work succeeds. When it fails, its caller and those waiting in the same process
+    /// Callers receive a current value while the work succeeds. When it fails, its caller and those waiting for it on any replica
     /// receive the expired value, and the next call tries again. **Every `Err` counts**, so return "not found" and "forbidden" as
     /// values, such as `Ok(None)`. Otherwise a deleted row is served for this long.
     ///

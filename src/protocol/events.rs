@@ -95,7 +95,8 @@ pub enum Input {
         /// Its number.
         caller: CallerId,
     },
-    /// The caller that has just joined is part of a hedge. The first attempt of its client may be stuck in this flight, and never leaves.
+    /// The caller that has just joined wants its own work to be the hedge, at any age of the flight. It is part of an outer hedge, whose
+    /// first attempt may be stuck in this flight, or borrowed work keeps starting too late for its callers.
     Retry {
         /// Its number.
         caller: CallerId,

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use tokio::time::Instant;
+use tokio::{sync::Notify, time::Instant};
 
 use super::limiter::Limiter;
 use crate::{
@@ -65,6 +65,10 @@ pub(crate) struct Call {
     pub(crate) silent_leader: Fence,
     /// The flights on other replicas whose work makes this call.
     pub(crate) ancestors: Ancestors,
+    /// The caller is a [retry](crate::protocol::flight::Input::Retry).
+    pub(crate) is_retry: bool,
+    /// Notified when work on another replica that the caller waits for has ended with an error.
+    pub(crate) failed_elsewhere: Option<Arc<Notify>>,
 }
 
 impl Call {

@@ -341,7 +341,6 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
 
         let caller = self.waiter(work, call, ticket, joining);
         let timing = caller.0.terms.timing;
-        let is_retry = caller.0.is_retry();
         let spent = miss.as_ref().map_or(Duration::ZERO, |miss| miss.spent);
         let (mut waiter, is_new) = self
             .table
@@ -357,7 +356,7 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
             }
         }
 
-        if is_retry {
+        if call.is_retry {
             waiter.flight.update(|_| ((), Some(Input::Retry { caller: waiter.caller })));
         }
         if is_new {

@@ -63,7 +63,7 @@ impl LedKeys {
     }
 
     /// Returns whether the work, or work around it, is a hedge.
-    pub(super) fn is_in_hedge(&self) -> bool {
+    pub(crate) fn is_in_hedge(&self) -> bool {
         self.levels().any(|level| level.is_hedge)
     }
 

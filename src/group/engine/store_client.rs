@@ -413,6 +413,7 @@ impl<T: Send + 'static> StoreClient<T> {
         let record = lifetimes.and_then(|lifetimes| self.record(ended, lifetimes));
         let first_lease = self.timing.first_lease;
         let is_error = ended.error.is_some();
+        let has_stand_in = ended.error.as_ref().is_some_and(|error| error.is::<StoredValue<T>>());
         Box::pin(async move {
             let reason = match record {
                 Some(record) => match backend.complete(&key, owner, fence, record).await {
@@ -425,6 +426,8 @@ impl<T: Send + 'static> StoreClient<T> {
                         return StoreReply::Other(Input::Completed(attempt, completed.ok()));
                     }
                 },
+                // Replicas with `stale_if_error` then read the expired value themselves.
+                None if has_stand_in => Reason::ERROR,
                 // An error cannot be sent to other replicas, so the next one runs its own work.
                 None if is_error || lifetimes.is_none() => Reason::Abandon,
                 None => Reason::Uncacheable(UNENCODABLE),

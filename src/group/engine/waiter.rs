@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 
 use super::{
     admission::Queueing,
@@ -53,6 +53,8 @@ pub(super) struct WorkTerms {
     /// The keys for which the caller itself runs work.
     pub(super) led: LedKeys,
     pub(super) span: CallerSpan,
+    /// See [`Call::failed_elsewhere`].
+    pub(super) failed_elsewhere: Option<Arc<Notify>>,
 }
 
 /// The circumstances in which a caller joins a flight.
@@ -84,6 +86,7 @@ impl<T> Waiter<T> {
             queueing: Queueing::new(call, joining.nested.strong_count() > 0),
             led: LedKeys::current(),
             span: CallerSpan::current(),
+            failed_elsewhere: call.failed_elsewhere.clone(),
         };
         let (answer, receiver) = AnswerSender::new();
         (Self { work: Some(work), terms, joining, answer, reservation: None, ticket, unserved: None }, receiver)
@@ -95,12 +98,6 @@ impl<T> Waiter<T> {
         self.ticket.is_none() && !self.terms.kind.is_strict() && self.terms.max_detached > 0
     }
 
-    /// Returns whether a hedge makes this call to a group, which then counts as a [retry](crate::protocol::flight::Input::Retry).
-    pub(super) fn is_retry(&self) -> bool {
-        let WorkTerms { kind, timing, led, .. } = &self.terms;
-        timing.hedges && !kind.is_request() && self.work.is_some() && led.is_in_hedge()
-    }
-
     /// Takes the work out of a caller that is answered, for a refresh that nobody waits for.
     pub(super) fn for_refresh(&mut self) -> Self {
         let own = &mut self.terms;
@@ -109,6 +106,7 @@ impl<T> Waiter<T> {
             queueing: own.queueing.take(),
             led: own.led.clone(),
             span: own.span.clone(),
+            failed_elsewhere: None,
             ..*own
         };
         let joining = Joining { rejoins: false, nested: Weak::new(), ..self.joining };

@@ -10,28 +10,24 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-use super::{Group, Miss, Run};
+use super::{
+    Group, Miss, Run,
+    departures::{Departures, Leader},
+};
 use crate::{
     group::{
         answer::Start,
         batch::NotLoaded,
         engine::{call::CallKind, nesting::LedKeys, permitted::without_permit},
         key::GroupKey,
-        recent::Recent,
         recent_write::RecentWrite,
         shutdown::work_is_gone,
     },
-    key::{Digest, Key},
+    key::Key,
 };
 
 /// A caller that has the stored value waits no longer than this for the permit to refresh it.
 const REFRESH_PATIENCE: Duration = Duration::from_secs(1);
-
-/// The number of leaders in a row whose departure is more than bad luck.
-const MANY_DEPARTURES: u8 = 3;
-
-/// Departures that are further apart are no series, because another replica has probably succeeded in between.
-const SERIES_GAP: Duration = Duration::from_secs(120);
 
 /// The request of a flight that a caller runs its work. Dropping it tells the flight that the caller has left.
 struct Turn<T> {
@@ -42,39 +38,27 @@ struct Turn<T> {
     reply: Reply<T>,
 }
 
-/// The channel to the stub, for the value, or for `None` after a failure.
-struct Reply<T>(Option<oneshot::Sender<Option<T>>>);
+/// The way back to the stub.
+struct Reply<T> {
+    /// For the value, or for `None` after a failure.
+    stub: Option<oneshot::Sender<Option<T>>>,
+    leader: Leader,
+}
 
 impl<T> Reply<T> {
     fn send(&mut self, value: Option<T>) {
-        drop(self.0.take().map(|stub| stub.send(value)));
+        self.leader.finished();
+        drop(self.stub.take().map(|stub| stub.send(value)));
     }
 }
 
 impl<T> Drop for Reply<T> {
     fn drop(&mut self) {
-        if thread::panicking() {
-            self.send(None);
-        }
-    }
-}
-
-/// For each key, how many of its leaders in this process have left in a row, and when the last one did.
-#[derive(Default)]
-struct Departures(Recent<Digest, (u8, Instant)>);
-
-impl Departures {
-    fn add(&self, key: Digest) -> u8 {
-        let mut keys = self.0.lock();
-        let series = keys.get(&key).filter(|(_, last)| last.elapsed() < SERIES_GAP);
-        let count = series.map_or(1, |(count, _)| count.saturating_add(1));
-        keys.insert(key, (count, Instant::now()));
-        count
-    }
-
-    fn end(&self, key: Digest) {
-        if let Some(mut keys) = self.0.lock_if_used() {
-            keys.remove(&key);
+        match self.stub {
+            None => {}
+            Some(_) if thread::panicking() => self.send(None),
+            // The stub would learn of it only after an immediate retry has arrived.
+            Some(_) => self.leader.left(),
         }
     }
 }
@@ -97,7 +81,8 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     /// [transaction](crate::docs::group#connections-and-transactions) that has written or has an older snapshot.
     ///
     /// Where `run` would refresh a value in the background, one caller waits for its own work and receives the new value, and the
-    /// others receive the stored one. So does that caller if its work fails, or has no [permit](Self::max_executions) within a second.
+    /// others receive the stored one. If that work fails, or has no [permit](Self::max_executions) within a second, its caller receives the
+    /// value that was stored when it arrived, as it would from `run`.
     ///
     /// Work that has started is never dropped while its caller waits, even if another execution ends first. Keep polling the future
     /// or drop it: if it is merely set aside, the other callers of its key can wait until [`max_work`](Self::max_work).
@@ -113,7 +98,8 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     /// # Cancel safety
     ///
     /// Dropping the future drops its work and returns its permit, although the database may still run the query. The newest waiting
-    /// caller takes over immediately, and after two such departures, one caller on each replica. If the work takes longer than callers
+    /// caller takes over immediately, and after two such departures, one caller on each replica. A successor has used part of its own
+    /// timeout, so if it leaves too, the next new caller starts at once beside the running work. If the work takes longer than callers
     /// wait, nothing is ever cached, and the log recommends `run`.
     #[doc(alias = "get_with")]
     pub async fn run_borrowed<F, Fut, E>(&self, key: impl GroupKey, work: F) -> Result<T, E>
@@ -170,26 +156,30 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     }
 
     /// Joins the flight with a stub. Returns `None` if the caller's own work has failed, and no value replaces its error.
-    async fn coalesce_stub(&self, key: &Key, miss: Miss<T>, caller: oneshot::Sender<Turn<T>>) -> Option<T> {
+    async fn coalesce_stub(&self, key: &Key, mut miss: Miss<T>, caller: oneshot::Sender<Turn<T>>) -> Option<T> {
         let departures: Arc<Departures> = self.engine.process_state().get();
         let monitor = self.engine.monitor.clone();
         let digest = key.digest();
+        let arrived = Instant::now();
+        miss.is_retry = departures.take_retry(digest);
+
         let stub = move |start: &mut Start<T>| {
             let stored = start.stored.take();
             async move {
-                let (reply, result) = oneshot::channel();
-                let reply = Reply(Some(reply));
-                let turn = Turn { led: LedKeys::current(), recent_write: RecentWrite::current(), stored, reply };
-                caller.send(turn).map_err(|_| NotLoaded::Late)?;
-
-                let Ok(value) = result.await else {
-                    if departures.add(digest) >= MANY_DEPARTURES {
-                        monitor.leaders_leave();
-                    }
+                // A caller that has stopped waiting for its turn is no leader that leaves.
+                if caller.is_closed() {
                     return Err(NotLoaded::Late);
-                };
-                departures.end(digest);
-                value.ok_or(NotLoaded::Failed)
+                }
+                let (stub, result) = oneshot::channel();
+                let leader = Leader { departures, monitor, key: digest, arrived, started: Instant::now() };
+                let reply = Reply { stub: Some(stub), leader };
+                drop(caller.send(Turn {
+                    led: LedKeys::current(),
+                    recent_write: RecentWrite::current(),
+                    stored,
+                    reply,
+                }));
+                result.await.map_err(|_| NotLoaded::Late)?.ok_or(NotLoaded::Failed)
             }
         };
 

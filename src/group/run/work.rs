@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 
 use super::{Group, Run};
 use crate::{
     backend::{Use, Validity},
     group::{
-        answer::{Start, StoredValue, Work, WorkResult},
+        answer::{Shared, Start, StoredValue, Work, WorkResult},
         batch::NotLoaded,
         engine::call::CallKind,
         recent_write::RecentWrite,
@@ -100,6 +100,17 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
             // It is shared like an error, within this process. Storing it would serve it on replicas without `stale_if_error`.
             Some(stand_in) => (WorkResult::Error(Arc::clone(&stand_in) as _), Ok(stand_in)),
             None => (run.failure(&error), Err(error)),
+        }
+    }
+
+    /// Waits until work on another replica has `failed`, and a value replaces its error. Otherwise replicas would fail one after the other.
+    pub(super) async fn stand_in_after(&self, failed: &Notify, key: &Key) -> Shared<T> {
+        loop {
+            failed.notified().await;
+            if let Some(stand_in) = self.stand_in(key).await {
+                self.engine.monitor.refresh_failed();
+                return stand_in.into_shared();
+            }
         }
     }
 

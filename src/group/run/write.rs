@@ -82,8 +82,8 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     /// its delay plus 2 s, apart from stale windows. This covers 10 000 keys per backend handle; further keys expire only once, with a
     /// warning in the log. The backend's `drain` sends one more invalidation per key, and does not wait for the rest.
     ///
-    /// Both apply in every [mode](Self::mode), and to [other versions](Self::also_invalidate_versions). They also end the result of a
-    /// [job](Self::run_strict) with this key. A custom backend always deletes the value, and caches new ones for their whole TTL.
+    /// Both apply in every [mode](Self::mode), and to [other versions](Self::also_invalidate_versions). Do not use the key of a
+    /// [job](Self::run_strict), because each invalidation lets it run again. A custom backend always deletes the value, and caches new ones for their whole TTL.
     ///
     /// # Errors
     ///
@@ -96,7 +96,7 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     ///
     /// # Cancel safety
     ///
-    /// Dropping this drops `future`, and the key is invalidated all the same. That holds even before the first poll, because `future` may
+    /// Dropping this drops `future`, and the value expires as described above. That holds even before the first poll, because `future` may
     /// be the handle of a task that is already running.
     pub fn write<Fut, R, E>(&self, key: impl GroupKey, future: Fut) -> impl Future<Output = Result<R, E>>
     where

@@ -147,7 +147,8 @@ impl Flight {
     /// After a failure the choice is random, because the failure may be due to the requests of one client. A client that
     /// tries again joins after the failure, and has outlasted fewer than others. Such callers are chosen last.
     pub(super) fn choose(&mut self, now: Instant, count: usize, fence: Fence) -> BTreeSet<CallerId> {
-        if let Some(successor) = self.choose_successor(now, fence) {
+        let retry = self.waiting_retry().filter(|_| count == 1);
+        if let Some(successor) = retry.or_else(|| self.choose_successor(now, fence)) {
             return BTreeSet::from([successor]);
         }
 

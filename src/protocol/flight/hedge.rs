@@ -28,13 +28,15 @@ impl Flight {
     /// Returns whether a hedge waits for [`Input::RoomForHedge`](super::Input::RoomForHedge).
     pub fn wants_hedge(&self) -> bool {
         let is_wanted = match self.hedge() {
-            None | Some(Hedge::GivenUp) => {
-                self.retry.is_some_and(|retry| self.callers.contains_key(&retry) && !self.is_running(retry))
-                    && self.hedgeable().is_some()
-            }
+            None | Some(Hedge::GivenUp) => self.waiting_retry().is_some() && self.hedgeable().is_some(),
             Some(hedge) => hedge == Hedge::Wanted,
         };
         is_wanted && self.has_caller_for_hedge()
+    }
+
+    /// Returns the [retry](super::Input::Retry) whose work would be the hedge.
+    pub fn waiting_retry(&self) -> Option<CallerId> {
+        self.retry.filter(|retry| self.callers.contains_key(retry) && !self.is_running(*retry))
     }
 
     /// Returns whether a hedge waits for the answer of the store.
@@ -74,7 +76,7 @@ impl Flight {
 
     /// Returns the fence of the flight that callers wait for, if it can have a hedge. Work without a lease has [`Fence::NONE`].
     fn hedgeable(&self) -> Option<Fence> {
-        if !self.timing.hedges || self.left_table {
+        if !self.timing.hedges && self.waiting_retry().is_none() || self.left_table {
             return None;
         }
         match &self.phase {
@@ -132,7 +134,7 @@ impl Flight {
         }
     }
 
-    /// Notes a caller that wants a hedge at any age of the flight: the outer flight has spent its hedge, so no further retry will arrive.
+    /// Notes a retry, unless it is about to receive the stale record.
     pub(super) fn retried(&mut self, now: Instant, caller: CallerId) {
         if self.serves_stale_until().is_none_or(|until| until <= now) {
             self.retry = Some(caller);
@@ -152,7 +154,6 @@ impl Flight {
 
     pub(super) fn ask_for_hedge(&mut self, now: Instant) {
         let Some(fence) = self.hedgeable().filter(|_| self.wants_hedge()) else { return };
-        self.retry = None;
         let attempt = match &self.phase {
             Phase::Leading(Leading { lease: Ok(lease), .. }) => lease.attempt,
             Phase::Leading(_) => return self.run_hedge(now),
@@ -193,6 +194,7 @@ impl Flight {
             None => self.set_hedge(Hedge::GivenUp),
             Some(false) => {}
         }
+        self.retry.take_if(|_| can_start);
     }
 
     /// Follows the other one of two executions, if it is the first to offer its result as a stream. The work here continues for its own caller.

@@ -78,7 +78,7 @@ pub struct Flight {
     failures: Failures,
     /// The last flight that callers have given up on, by its fence.
     hedge: Option<(Fence, Hedge)>,
-    /// The last [retry](Input::Retry), until it has caused a hedge or new work has started.
+    /// The last [retry](Input::Retry), until the store has answered about its hedge, or new work has started.
     retry: Option<CallerId>,
     /// Work has ended without a shared result.
     has_failed: bool,

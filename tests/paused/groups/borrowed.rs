@@ -142,6 +142,26 @@ async fn steady_timeouts_cause_no_stampede() {
     }
 }
 
+/// Fails if each successor times out because it has waited for the one before, although the work fits into a whole timeout.
+#[tokio::test(start_paused = true)]
+async fn chain_of_late_successors_ends() {
+    for (replicas, gap, work) in [(1, 300, 800), (3, 300, 800), (1, 510, 520), (3, 510, 520), (2, 500, 700)] {
+        let server = Server::start();
+        let groups = fleet(&server, |group| group.ttl(HOUR)).await;
+        let database = Database::default();
+        let mut calls = Vec::new();
+        for n in 0..40 {
+            let (patience, work) = if n == 0 { ((2 * gap - 20) * MS, HOUR) } else { (SECOND, work * MS) };
+            calls.push(spawn(timeout(patience, Borrowed.call(&groups[n % replicas], query(&database, work)))));
+            sleep(gap * MS).await;
+        }
+
+        let lost = answers(calls).await.iter().filter(|answer| answer.is_err()).count();
+        println!("{lost} callers are lost on {replicas} replicas");
+        assert!(lost <= 4 + replicas, "a call every {gap} ms");
+    }
+}
+
 /// Fails if a stale or an early refresh is skipped, delays other callers, returns its error, or is followed by the older value.
 #[tokio::test(start_paused = true)]
 async fn one_caller_refreshes_in_the_foreground() {

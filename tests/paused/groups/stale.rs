@@ -15,9 +15,9 @@ use tower_singleflight::{
 };
 
 use super::{Down, HOUR, Method, QUICK, SECOND, failure, fleet, query};
-use crate::rig::{APP, Endpoint, Server};
+use crate::rig::{APP, Endpoint, MOMENT, Server};
 
-/// Fails if the expired value is served while the work succeeds, not served while it fails, or if failures extend its life.
+/// Fails if the expired value is served while the work succeeds, not served on all replicas after one failure, or if failures extend its life.
 #[tokio::test(start_paused = true)]
 async fn expired_value_replaces_errors_within_its_window() {
     for (method, ttl) in Method::ALL.into_iter().flat_map(|method| [(method, SECOND), (method, Duration::ZERO)]) {
@@ -33,8 +33,11 @@ async fn expired_value_replaces_errors_within_its_window() {
         log.assert(&[]);
 
         let calls: Vec<_> = (0..30).map(|n| spawn(method.call(&groups[n % 3], failure(&database)))).collect();
+        sleep(QUICK + MOMENT).await;
+        assert!(calls.iter().filter(|call| !call.is_finished()).count() <= 1, "only borrowed work is awaited");
         assert_eq!(answers(calls).await, [Ok(1); 30], "{method:?}");
-        assert_eq!(database.queries(), 2 + 3, "one per replica for {method:?}");
+        assert!(database.queries() <= 2 + 2, "{method:?}");
+        sleep(2 * QUICK).await;
         log.assert(&[&["a refresh of \"rows\" has failed"][..]; 3]);
 
         let without = groups[1].clone().stale_if_error(Duration::ZERO);

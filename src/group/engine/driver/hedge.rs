@@ -15,7 +15,7 @@ use tokio::{
 use crate::{
     group::{
         answer::Work,
-        engine::{admission::Queueing, limiter::ExecutionPermit, local_flight::FlightState, waiter::Waiter},
+        engine::{admission::Queueing, limiter::ExecutionPermit, local_flight::FlightState},
     },
     monitor::{LeaseEvent, lease},
     protocol::{
@@ -59,8 +59,8 @@ pub(super) enum Hedge {
 impl Hedge {
     /// Starts to wait for room. Hedges run one at a time, so that a database that is slow for everyone does not receive each query twice.
     pub(super) fn new<T>(turns: &Arc<Semaphore>, state: &FlightState<T>) -> Box<Self> {
-        // A call from a hedge would wait for the turn that this hedge holds.
-        let has_turn = state.waiters.values().any(Waiter::is_retry);
+        // A retry takes no turn: its outer hedge may hold that, and borrowed work must start with its whole timeout.
+        let has_turn = state.flight.waiting_retry().is_some();
         let turns = if has_turn { Arc::new(Semaphore::new(1)) } else { Arc::clone(turns) };
         let waiter = state.waiters.values().find(|waiter| waiter.work.is_some());
         let queueing = waiter.and_then(|waiter| waiter.terms.queueing.as_deref()).map(Queueing::for_spare_permit);

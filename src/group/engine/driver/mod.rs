@@ -19,7 +19,7 @@ use std::{
     task::{Context, Poll, Waker},
 };
 
-use tokio::{runtime::Handle, time::Instant};
+use tokio::{runtime::Handle, sync::Notify, time::Instant};
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use self::{
@@ -35,7 +35,10 @@ use crate::{
         answer::{Answer, Uncoordinated},
         budget::Reservation,
     },
-    protocol::flight::{CallerAnswer, CallerId, Detachment, Input, Origin, Output},
+    protocol::{
+        flight::{CallerAnswer, CallerId, Detachment, Input, Origin, Output},
+        lease,
+    },
     sync::lock,
 };
 
@@ -307,6 +310,12 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
                     flight.handle(Input::LeaderWasQueued);
                 }
                 let notice = notice.map(|found| results.note_landed(found?, |found| store.decode(found)));
+                if notice == lease::Notice::ERROR {
+                    let state = flight.state();
+                    let listeners =
+                        state.waiters.values().filter_map(|waiter| waiter.terms.failed_elsewhere.as_deref());
+                    listeners.for_each(Notify::notify_one);
+                }
                 flight.handle(Input::Notified(notice));
             }
             Event::Store(StoreEvent::Offered(head)) => results.note_offer(*head, flight),

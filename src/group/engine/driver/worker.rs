@@ -235,8 +235,10 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
         // Work that has replaced a slow refresh is a hedge already.
         let is_spent =
             || state.flight.is_cut_off() && self.outage.as_ref().is_some_and(|it| it.has_abandoned_refresh());
-        // The work of any waiting caller may be chosen, and clones of a group can differ in `hedge`.
-        let all_agree = || state.waiters.values().all(|waiter| waiter.terms.timing.hedges);
+        // Without a retry, the work of any waiting caller may be chosen, and clones of a group can differ in `hedge`.
+        let all_agree = || {
+            state.flight.waiting_retry().is_some() || state.waiters.values().all(|waiter| waiter.terms.timing.hedges)
+        };
         state.flight.wants_hedge()
             && (self.hedge.is_some() || !is_spent() && all_agree())
             && self.hedge.get_or_insert_with(|| Hedge::new(&flight.table.hedges, state)).poll(cx, state, now())

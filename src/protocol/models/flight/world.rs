@@ -126,7 +126,7 @@ pub(super) struct Setup {
     pub parks: bool,
     /// A flight that a caller has left can have a hedge, for which there is room at any time.
     pub hedges: bool,
-    /// The last caller is part of a hedge.
+    /// The last caller is a retry.
     pub retries: bool,
     /// Work ends when its caller leaves.
     pub borrows: bool,
