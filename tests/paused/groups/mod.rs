@@ -8,7 +8,7 @@ mod stale;
 use std::{pin::Pin, time::Duration};
 
 use fakes::Database;
-use tower_singleflight::Group;
+use tower_singleflight::{Group, backend::Memory};
 
 use crate::rig::{Endpoint, Server};
 
@@ -72,3 +72,16 @@ impl Method {
 }
 
 type Call = Pin<Box<dyn Future<Output = Loaded> + Send>>;
+
+/// Fails if a settings file cannot turn these settings on, or off again.
+#[tokio::test]
+async fn settings_file_equals_the_methods() {
+    let plain = Group::<usize>::new(Memory::new(), "rows");
+    let set = plain.clone().hedge(true).stale_if_error(HOUR);
+    let read =
+        |group: &Group<usize>, file| format!("{:?}", group.clone().settings(&serde_json::from_str(file).unwrap()));
+
+    assert_ne!(format!("{plain:?}"), format!("{set:?}"));
+    assert_eq!(read(&plain, r#"{ "hedge": true, "stale_if_error": "1h" }"#), format!("{set:?}"));
+    assert_eq!(read(&set, r#"{ "hedge": "off", "stale_if_error": "0s" }"#), format!("{plain:?}"));
+}
