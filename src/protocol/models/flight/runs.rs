@@ -241,7 +241,8 @@ configurations! {
     hedged_by_retry: Setup { callers: PAIR, retries: true, faults: &[(&[Fault::Invalidate], 1)], ..HEDGED } => [HedgedElsewhere HedgeWon];
     borrowed: Setup { borrows: true, faults: &[(&[Fault::Leave], 2)], horizon: 2, beat: 1, ..CALM } => [TakenOver Followed];
     borrowed_and_hedged: Setup { callers: &[(0, false); 3], borrows: true, retries: true, ..HEDGED } => [HedgedHere TakenOver];
-    borrowed_and_retried: Setup { hedges: false, borrows: true, retries: true, horizon: 1, ..HEDGED } => [HedgedElsewhere HedgeWon];
+    borrowed_and_retried: Setup { callers: PAIR, hedges: false, borrows: true, retries: true, ..HEDGED }
+        => [HedgedElsewhere HedgeWon];
     queued: Setup { limited: true, horizon: 1, ..LEAVING } => [Permitted TakenOver LeaseGivenBack];
     queued_invalidated: Setup { limited: true, ..INVALIDATED_STALE } => [Permitted Rejoined Stale];
     parked: Setup { callers: PAIR, limited: true, parks: true, ..CALM } => [Parked Permitted LeaseGivenBack];

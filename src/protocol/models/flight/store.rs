@@ -170,8 +170,8 @@ impl Visit<'_> {
                 self.world.suffered(self.setup, DEADLY) || !self.setup.prompt || self.setup.max_work.is_some();
             // A hedge can inherit a lease although it has never started.
             let mut holders = self.world.replicas.iter().flat_map(|replica| &replica.holders);
-            let is_unused =
-                self.setup.hedges && !holders.any(|holder| holder.flight.led_under() == Some(Ok(lease.fence)));
+            let is_unused = (self.setup.hedges || self.setup.retries)
+                && !holders.any(|holder| holder.flight.led_under() == Some(Ok(lease.fence)));
             Broken::unless(excused || is_unused, "I4", "a living leader was replaced")?;
             self.trail.saw(Event::LedAfterDead);
         }
