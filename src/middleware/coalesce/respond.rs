@@ -69,10 +69,7 @@ pub(crate) fn stored_to_response(config: &Config, stored: StoredResponse, source
 pub(crate) fn replay(config: &Config, stored: StoredResponse, time_in_cache: Option<Duration>) -> Reply {
     let age = stored.freshness().age.saturating_add(time_in_cache.unwrap_or_default());
     let left = stored.is_provisional().then(|| stored.freshness().lifetime.saturating_sub(age));
-    let (status, mut headers, body, trailers) = stored.into_parts();
-    if let Some(left) = left {
-        limit_downstream(config, &mut headers, left);
-    }
+    let (status, headers, body, trailers) = stored.into_parts();
 
     let mut response = Response::new(ReplyBody::complete(body, trailers));
     *response.status_mut() = status;
@@ -83,6 +80,9 @@ pub(crate) fn replay(config: &Config, stored: StoredResponse, time_in_cache: Opt
             (age, _) => drop(response.headers_mut().insert(AGE, age_value(age))),
         }
     }
+    if let Some(left) = left {
+        limit_downstream(config, response.headers_mut(), left);
+    }
     response
 }
 
@@ -90,7 +90,7 @@ pub(crate) fn replay(config: &Config, stored: StoredResponse, time_in_cache: Opt
 #[cold]
 pub(crate) fn limit_downstream(config: &Config, headers: &mut HeaderMap, left: Duration) {
     if config.semantics.has_age() {
-        limit_lifetime(headers, config.cache.targeted_headers(), left);
+        limit_lifetime(headers, config.cache.targeted_headers(), left, SystemTime::now());
     }
 }
 

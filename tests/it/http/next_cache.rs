@@ -6,9 +6,10 @@ use axum::{
     Router,
     body::Body,
     extract::Request,
+    middleware::map_response,
     response::{AppendHeaders, IntoResponse, Response},
 };
-use http::{Method, StatusCode};
+use http::{HeaderValue, Method, StatusCode};
 use tokio::time::sleep;
 use tower_singleflight::{CacheTags, HttpCaching, Invalidation, PurgeTags, SingleflightLayer};
 
@@ -82,10 +83,10 @@ fn rules() -> Invalidation {
 
 #[track_caller]
 fn assert_max_age(response: &Response, seconds: u64) {
-    let window = if (1..600).contains(&seconds) { ", stale-while-revalidate=0" } else { "" };
     for name in ["cache-control", "cdn-cache-control"] {
-        assert_eq!(header(response, name), Some(&*format!("max-age={seconds}{window}")), "{response:?}");
+        assert_eq!(header(response, name), Some(&*format!("max-age={seconds}")), "{response:?}");
     }
+    assert!(header(response, "age").is_none_or(|age| age.parse::<u64>().unwrap() < seconds), "{response:?}");
 }
 
 /// Fails if any kind of request receives a provisional page with the handler's lifetime, or a later page without it.
@@ -124,7 +125,7 @@ async fn page_in_a_window_is_limited_despite_a_short_ttl() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn provisional_stream_is_not_fresh_downstream() {
+async fn provisional_stream_lasts_a_second_downstream() {
     for page in PAGES {
         let site = Site::new(STRONG, |layer| layer.settle(secs(10)).stream_followers(true));
         site.origin.lock().unwrap().is_slow_body = true;
@@ -132,13 +133,13 @@ async fn provisional_stream_is_not_fresh_downstream() {
 
         let responses = site.flight(page).await;
         assert_eq!(responses.iter().filter(|response| is_joined(response)).count(), 2);
-        responses.iter().for_each(|response| assert_max_age(response, 0));
+        responses.iter().for_each(|response| assert_max_age(response, 1));
     }
 }
 
-/// Fails if an expired page looks fresh, in its stale window or after it was stored again in place of an error.
+/// Fails if an expired page keeps its lifetime or cannot be stored, in its stale window or after it was stored again in place of an error.
 #[tokio::test(start_paused = true)]
-async fn expired_page_is_stale_downstream() {
+async fn expired_page_lasts_a_second_downstream() {
     for (page, window) in PAGES.into_iter().flat_map(|page| [(page, 0), (page, 60)]) {
         let site =
             Site::new(STRONG, |layer| layer.stale_while_revalidate(secs(window)).invalidation(rules().expiring()));
@@ -149,7 +150,7 @@ async fn expired_page_is_stale_downstream() {
         for _ in 0..20 {
             sleep(millis(300)).await;
             for response in site.flight(page).await {
-                assert_max_age(&response, 0);
+                assert_max_age(&response, 1);
                 assert!(is_joined(&response) || header(&response, "cache-status").unwrap().contains("ttl=-"));
             }
         }
@@ -158,15 +159,15 @@ async fn expired_page_is_stale_downstream() {
 
 /// Fails if a request that arrives after an expiry receives the result of earlier work as if it were fresh.
 #[tokio::test(start_paused = true)]
-async fn page_that_expires_during_its_work_is_stale_downstream() {
+async fn page_that_expires_during_its_work_lasts_a_second_downstream() {
     let site = Site::new(STRONG, |layer| layer.stale_while_revalidate(secs(60)).invalidation(rules().expiring()));
     let write = spawn(&site.apps[1], request("PUT", "/item", &[], Body::empty()));
     sleep(millis(500)).await;
     let leader = spawn(&site.apps[0], get("/list"));
     write.await.unwrap();
 
-    site.flight("/list").await.iter().for_each(|response| assert_max_age(response, 0));
-    assert_max_age(&leader.await.unwrap(), 0);
+    site.flight("/list").await.iter().for_each(|response| assert_max_age(response, 1));
+    assert_max_age(&leader.await.unwrap(), 1);
 }
 
 /// Fails if removals that overtake each execution keep a page out of the next cache, which would cache it without the layer.
@@ -222,5 +223,22 @@ async fn only_a_strong_tag_renews_a_touched_page() {
             site.read(page).await;
             assert_eq!(site.origin.lock().unwrap().confirmed, 1);
         }
+    }
+}
+
+/// Fails if the layer gives a provisional page a `Cache-Control`, which displaces the default of outer middleware.
+#[tokio::test(start_paused = true)]
+async fn provisional_page_receives_the_default_of_outer_middleware() {
+    let respond =
+        |request: &Request, _| if request.method() == Method::PUT { StatusCode::ACCEPTED } else { StatusCode::OK };
+    let [app, _] = fleet(|layer| layer.ttl(secs(600)), &Calls::default(), respond);
+    let app = app.layer(map_response(async |mut response: Response| {
+        response.headers_mut().entry("cache-control").or_insert(HeaderValue::from_static("private, no-store"));
+        response
+    }));
+
+    send(&app, request("PUT", "/item", &[], Body::empty())).await;
+    for _ in 0..3 {
+        assert_eq!(header(&send(&app, get("/item")).await, "cache-control"), Some("private, no-store"));
     }
 }
