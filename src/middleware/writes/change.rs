@@ -23,7 +23,7 @@ use super::{
     call::purge_before_status,
     ending::{End, ReadAhead},
     posted::store_posted,
-    target::{Target, is_unknown_outcome},
+    target::{Target, has_succeeded, is_unknown_outcome},
 };
 use crate::{
     group::Mode,
@@ -119,7 +119,7 @@ const BRIEF_WAIT: Duration = Duration::from_millis(5);
 /// The same for a body that is hardly ever a stream, because it has a length or is meant for the cache.
 const LONG_WAIT: Duration = Duration::from_millis(100);
 
-/// Sends a request that may change its URI, and invalidates the cached responses before the client receives a 2xx or 3xx. After a
+/// Sends a request that may change its URI, and invalidates the cached responses before the client learns of its success. After a
 /// 5xx, a 408 or an error they only expire. If an inner layer finds that the request is a read, they stay as they are.
 ///
 /// With `is_rejection`, the body of the response can show that nothing has changed. Unless the `mode` is "on", the request and the
@@ -170,8 +170,7 @@ pub(crate) fn change(
         };
         let time = ResponseTime { received_at: SystemTime::now(), delay: started.elapsed() };
         let status = response.status();
-        let may_have_changed =
-            (status.is_success() || status.is_redirection()) && !(is_call && is_grpc(response.headers()));
+        let may_have_changed = has_succeeded(status, response.headers()) && !(is_call && is_grpc(response.headers()));
         let response = if is_grpc_layer {
             Box::pin(purge_before_status(Arc::clone(&changed), response)).await.map(ReplyBody::untouched)
         } else if !may_have_changed {

@@ -178,17 +178,15 @@ impl Target {
     /// there now, and its own path may lead somewhere else than before.
     fn outdated_redirects(&self, status: StatusCode, response: &HeaderMap) -> Vec<Tag> {
         let Context { config, engine, .. } = &*self.context;
-        if !response.contains_key(LOCATION)
-            || !(status.is_success() || status.is_redirection())
-            || !engine.has_windows()
-        {
+        let name = inertia_redirect(status, response).unwrap_or(LOCATION);
+        if !response.contains_key(&name) || !has_succeeded(status, response) || !engine.has_windows() {
             return Vec::new();
         }
 
         // Rules cover all hosts and queries. Without them, a write stays within its origin, and a 201 invalidates its exact URI anyway.
         let location = match config.family.rules().is_some() {
-            true => self.reference(response, &LOCATION),
-            false => self.location(response, &LOCATION).filter(|_| status != StatusCode::CREATED),
+            true => self.reference(response, &name),
+            false => self.location(response, &name).filter(|_| status != StatusCode::CREATED),
         };
         let keys = location.map(|location| self.keys_with([location])).unwrap_or_default();
         keys.iter().map(|(key, _)| redirect_tag(key)).collect()
@@ -340,6 +338,19 @@ impl Target {
     fn reference(&self, headers: &HeaderMap, name: &HeaderName) -> Option<Uri> {
         resolve(original(&self.head), headers.get(name)?.as_bytes())
     }
+}
+
+/// Returns whether a response reports that its write has happened. Precognition validates a form with a dry run of the write.
+pub(super) fn has_succeeded(status: StatusCode, response: &HeaderMap) -> bool {
+    let is_dry_run =
+        response.get("precognition-success").is_some_and(|line| line.as_bytes().eq_ignore_ascii_case(b"true"));
+    !is_dry_run && (status.is_success() || status.is_redirection() || inertia_redirect(status, response).is_some())
+}
+
+/// Returns the header with the target of a redirect that Inertia sends as a 409, so that its script follows it instead of the browser.
+fn inertia_redirect(status: StatusCode, response: &HeaderMap) -> Option<HeaderName> {
+    let mut names = ["x-inertia-redirect", "x-inertia-location"].into_iter();
+    names.find(|name| status == StatusCode::CONFLICT && response.contains_key(*name)).map(HeaderName::from_static)
 }
 
 /// Returns whether a write with this status may have committed although it has failed. Timeout middleware answers with a 408.

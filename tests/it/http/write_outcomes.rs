@@ -211,6 +211,30 @@ async fn write_that_times_out_with_408_has_an_unknown_outcome() {
     }
 }
 
+/// Fails if Inertia's redirect counts as a refusal, or a dry run as a write.
+#[tokio::test(start_paused = true)]
+async fn headers_of_frontends_decide_whether_a_write_has_happened() {
+    for (status, header, invalidates) in [
+        (409, ("x-inertia-redirect", "/stock#new"), true),
+        (409, ("x-inertia-location", "https://pay.test/"), true),
+        (409, ("location", "/stock"), false),
+        (403, ("x-inertia-location", "/login"), false),
+        (204, ("precognition-success", "true"), false),
+        (204, ("precognition-success", "false"), true),
+        (204, ("precognition", "true"), true),
+    ] {
+        let order = async move || (StatusCode::from_u16(status).unwrap(), [header]);
+        let routes = Router::new().route("/{page}", Commits::default().page().post(order));
+        let [writer, reader] = replicas(&routes, &everything());
+
+        for page in ["/orders", "/stock"] {
+            read(&reader, page).await;
+            assert_eq!(write(&writer, "/orders").await.status(), status);
+            assert_eq!(!is_hit(&send(&reader, get(page)).await), invalidates, "{status} {header:?} {page}");
+        }
+    }
+}
+
 /// Returns a site whose product changes its slug with each write. The other slug has the status `moved`.
 ///
 /// `form` is the `Location` of a write, with `*` for the slug.
@@ -226,7 +250,8 @@ fn renaming(moved: StatusCode, saved: StatusCode, form: &'static str) -> Router 
     };
     let rename = async move || {
         commits.commit();
-        (saved, location(&commits, form))
+        let [(name, uri)] = location(&commits, form);
+        (saved, [(if saved == StatusCode::CONFLICT { "x-inertia-redirect" } else { name }, uri)])
     };
     Router::new().route("/products/{slug}", on_get(page).post(rename))
 }
@@ -240,6 +265,7 @@ async fn location_of_a_write_loses_its_cached_redirect() {
             (308, 303, "/products/*"),
             (301, 302, "/products/*?saved#top"),
             (308, 200, "*"),
+            (308, 409, "/products/*#top"),
             (404, 303, "../products/*"),
         ] {
             let [moved, saved] = [moved, saved].map(|status| StatusCode::from_u16(status).unwrap());
