@@ -90,24 +90,25 @@ pub(crate) fn is_server_failure(fields: &HeaderMap) -> bool {
 
 /// Returns whether a write may have committed although its headers or trailers report a failure.
 ///
-/// tonic reports its timeouts as `CANCELLED`. A reply that is too large to send has the code of a rate limit or of a bad argument, so only
-/// the message tells them apart.
+/// tonic reports its timeouts as `CANCELLED`. A reply that is too large to send, or for a gateway to receive, has the code of a rate limit
+/// or of a bad argument, so only the message tells them apart. An oversized request has the same message, and counts too.
 pub(crate) fn may_have_committed(fields: &HeaderMap) -> bool {
-    const TOO_LARGE_TO_SEND: [&str; 5] = [
+    const TOO_LARGE: [&str; 6] = [
         // tonic
-        "encoded message length too large",
+        "message length too large",
         "Cannot return body with more than",
-        // Go, the C core, and Node.js
-        "send message larger than max",
-        "Sent message larger than max",
-        "send message with a size larger than",
+        "exceeded while decompressing",
+        // Go, the C core, Node.js and Java
+        "larger than max",
+        "a size larger than",
+        "message exceeds maximum size",
     ];
 
     match single_line(fields, "grpc-status").map(HeaderValue::as_bytes) {
         Some(b"1") => true,
         Some(b"8" | b"11") => single_line(fields, "grpc-message").is_some_and(|message| {
             let message = String::from_utf8_lossy(message.as_bytes()).replace("%20", " ");
-            TOO_LARGE_TO_SEND.iter().any(|words| message.contains(words))
+            TOO_LARGE.iter().any(|words| message.contains(words))
         }),
         _ => is_server_failure(fields),
     }

@@ -319,7 +319,7 @@ async fn clients_of_two_servers_share_a_stream_and_a_large_reply() {
     assert_eq!(calls.count(), 2);
 }
 
-/// Fails if a write counts as refused although its handler has run, or as applied although tonic has refused it.
+/// Fails if a write counts as refused although its handler has run, or as applied although its status shows a refusal.
 #[tokio::test(start_paused = true)]
 async fn write_has_an_unknown_outcome_after_a_timeout_or_an_oversized_reply() {
     let calls = Calls::default();
@@ -330,11 +330,18 @@ async fn write_has_an_unknown_outcome_after_a_timeout_or_an_oversized_reply() {
         Routes::from(axum::Router::new().fallback(answer))
     };
 
+    // The upstream completes the write, but the gateway's client refuses the reply.
+    let upstream = GreeterClient::new(Routes::new(greeter())).max_decoding_message_size(1);
+    let gateway = async move || upstream.clone().say_hello(ada()).await.unwrap_err().into_http::<axum::body::Body>();
+
     let mut outcomes = Vec::new();
     for writes in [
         failing(|| tonic::TimeoutExpired(()).into()),
         Routes::new(greeter().max_encoding_message_size(1)),
+        Routes::from(axum::Router::new().fallback(gateway)),
+        // An oversized request has the same status as that reply.
         Routes::new(greeter().max_decoding_message_size(1)),
+        failing(|| Status::out_of_range("the amount is too large").into()),
         failing(|| tower::load_shed::error::Overloaded::new().into()),
     ] {
         let layer = GrpcSingleflightLayer::new(Memory::new(), "test").ttl(secs(600));
@@ -350,6 +357,8 @@ async fn write_has_an_unknown_outcome_after_a_timeout_or_an_oversized_reply() {
         outcomes,
         [
             (Code::Cancelled, true),
+            (Code::OutOfRange, true),
+            (Code::OutOfRange, true),
             (Code::OutOfRange, true),
             (Code::OutOfRange, false),
             (Code::ResourceExhausted, false)
