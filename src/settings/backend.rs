@@ -8,7 +8,7 @@ use serde::Deserialize;
 use super::read::With;
 use super::{
     read::{Section, Setting, required},
-    values::{Limit, MaxSize, Size, Time},
+    values::{Capacity, Limit, MaxSize, Time},
 };
 #[cfg(feature = "redis")]
 use crate::backend::{Redis, is_memory, redis::RedisBuilder};
@@ -38,7 +38,7 @@ pub struct BackendSettings {
     state_retention: Setting<Limit>,
     breaker_pause: Setting<Limit>,
     inline_limit: Setting<MaxSize>,
-    near_cache: Setting<Size>,
+    near_cache: Setting<Capacity>,
     outage_cache: Setting<OutageSettings>,
 }
 
@@ -49,7 +49,7 @@ struct OutageSettings {
     #[serde(deserialize_with = "required")]
     ttl: Setting<Time>,
     #[serde(deserialize_with = "required")]
-    bytes: Setting<Size>,
+    bytes: Setting<Capacity>,
 }
 
 impl Section for OutageSettings {
@@ -95,17 +95,19 @@ impl BackendSettings {
     #[cfg(feature = "redis")]
     fn redis_builder(&self) -> RedisBuilder {
         Redis::builder(&self.application)
-            .with(&self.connect_timeout, |redis, time| redis.connect_timeout(time.0))
-            .with(&self.budget, |redis, time| redis.budget(time.0))
-            .with(&self.command_timeout, |redis, time| redis.command_timeout(time.0))
-            .with(&self.transfer_timeout, |redis, time| redis.transfer_timeout(time.0))
-            .with(&self.state_retention, |redis, time| redis.state_retention(time.0))
-            .with(&self.breaker_pause, |redis, time| redis.breaker_pause(time.0))
-            .with(&self.inline_limit, |redis, bytes| redis.inline_limit(bytes.0))
-            .with(&self.near_cache, |redis, bytes| redis.near_cache(bytes.0))
-            .with(&self.outage_cache, |redis, cache| match (cache.ttl.get(), cache.bytes.get()) {
-                (Some(ttl), Some(bytes)) => redis.outage_cache(ttl.0, bytes.0),
-                _ => redis,
+            .with("connect_timeout", &self.connect_timeout, |redis, time| redis.connect_timeout(time.0))
+            .with("budget", &self.budget, |redis, time| redis.budget(time.0))
+            .with("command_timeout", &self.command_timeout, |redis, time| redis.command_timeout(time.0))
+            .with("transfer_timeout", &self.transfer_timeout, |redis, time| redis.transfer_timeout(time.0))
+            .with("state_retention", &self.state_retention, |redis, time| redis.state_retention(time.0))
+            .with("breaker_pause", &self.breaker_pause, |redis, time| redis.breaker_pause(time.0))
+            .with("inline_limit", &self.inline_limit, |redis, bytes| redis.inline_limit(bytes.0))
+            .with("near_cache", &self.near_cache, |redis, bytes| redis.near_cache(bytes.0))
+            .with("outage_cache", &self.outage_cache, |redis, cache| {
+                match (cache.ttl.get("outage_cache.ttl"), cache.bytes.get("outage_cache.bytes")) {
+                    (Some(ttl), Some(bytes)) => redis.outage_cache(ttl.0, bytes.0),
+                    _ => redis,
+                }
             })
     }
 }

@@ -35,19 +35,21 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     /// Applies [settings from a file](crate::settings). Settings that the file omits are left unchanged.
     #[must_use]
     pub fn settings(self, settings: &GroupSettings) -> Self {
-        self.with(&settings.mode, |group, mode| group.mode(*mode))
-            .with(&settings.shadow_sample, |group, share| group.shadow_sample(share.0))
-            .with(&settings.max_executions, |group, limit| group.max_executions(limit))
-            .with(&settings.ttl, |group, time| group.ttl(time.0))
-            .with(&settings.ttl_jitter, |group, share| group.ttl_jitter(share.0))
-            .with(&settings.stale_while_revalidate, |group, time| group.stale_while_revalidate(time.0))
-            .with(&settings.stale_if_error, |group, time| group.stale_if_error(time.0))
-            .with(&settings.settle, |group, time| group.settle(time.0))
-            .with(&settings.hedge, |group, is_on| group.hedge(*is_on))
-            .with(&settings.lease_ttl, |group, time| group.lease_ttl(time.0))
-            .with(&settings.wait_timeout, |group, time| group.wait_timeout(time.0))
-            .with(&settings.max_work, |group, time| group.max_work(time.0))
-            .with(&settings.max_waiters, |group, callers| group.max_waiters(callers.0))
-            .with(&settings.max_detached, |group, flights| group.max_detached(flights.0))
+        self.with("mode", &settings.mode, |group, mode| group.mode(*mode))
+            .with("shadow_sample", &settings.shadow_sample, |group, share| group.shadow_sample(share.0))
+            .with("max_executions", &settings.max_executions, |group, limit| group.max_executions(limit))
+            .with("ttl", &settings.ttl, |group, time| group.ttl(time.0))
+            .with("ttl_jitter", &settings.ttl_jitter, |group, share| group.ttl_jitter(share.0))
+            .with("stale_while_revalidate", &settings.stale_while_revalidate, |group, time| {
+                group.stale_while_revalidate(time.0)
+            })
+            .with("stale_if_error", &settings.stale_if_error, |group, time| group.stale_if_error(time.0))
+            .with("settle", &settings.settle, |group, time| group.settle(time.0))
+            .with("hedge", &settings.hedge, |group, is_on| group.hedge(*is_on))
+            .with("lease_ttl", &settings.lease_ttl, |group, time| group.lease_ttl(time.0))
+            .with("wait_timeout", &settings.wait_timeout, |group, time| group.wait_timeout(time.0))
+            .with("max_work", &settings.max_work, |group, time| group.max_work(time.0))
+            .with("max_waiters", &settings.max_waiters, |group, callers| group.max_waiters(callers.0))
+            .with("max_detached", &settings.max_detached, |group, flights| group.max_detached(flights.0))
     }
 }

@@ -5,11 +5,14 @@ use serde::Deserialize;
 use super::{
     invalidation::GrpcInvalidationSettings,
     list::List,
-    read::{Section, Setting, With, clearable},
+    read::{OneWaySwitch, Section, Setting, With, clearable},
     sections::{IdentitySettings, LimitSettings},
-    values::{Code, Executions, Header, MaxSize, Method, Share, ShareOfHits, ShareOfTtl, Time},
+    values::{Code, Executions, Header, LimitSwitch, MaxSize, Method, Share, ShareOfHits, ShareOfTtl, Time},
 };
-use crate::{group::Mode, middleware::GrpcSingleflightLayer};
+use crate::{
+    group::Mode,
+    middleware::{GrpcSingleflightLayer, RequestKey},
+};
 
 /// The configuration of a [`GrpcSingleflightLayer`], applied with [`settings`](GrpcSingleflightLayer::settings). All fields are
 /// optional.
@@ -33,7 +36,7 @@ pub struct GrpcSettings {
     share_codes: Setting<List<Code>>,
     max_message: Setting<MaxSize>,
     max_executions: Setting<Executions>,
-    limit_bypassed: Setting<bool>,
+    limit_bypassed: Setting<LimitSwitch>,
     ttl: Setting<Time>,
     ttl_jitter: Setting<ShareOfTtl>,
     stale_while_revalidate: Setting<Time>,
@@ -57,33 +60,35 @@ impl Section for KeySettings {}
 impl GrpcSingleflightLayer {
     /// Applies [settings from a file](crate::settings). Settings that the file omits are left unchanged.
     pub fn settings(self, settings: &GrpcSettings) -> Self {
-        let ignores_host = settings.key.get().is_some_and(|key| key.ignore_host.is_on());
-        #[expect(
-            clippy::redundant_closure_for_method_calls,
-            reason = "the method alone is not generic over the lifetime of the key"
-        )]
-        let layer = if ignores_host { self.key(|key| key.ignore_host()) } else { self };
+        let ignore_host = settings.key.get("key").map(|key| OneWaySwitch::new("key.ignore_host", &key.ignore_host));
+        let layer = self.with_some(ignore_host.filter(OneWaySwitch::is_set), |layer, switch| {
+            layer.key(move |key| switch.apply(key.switches.ignore_host, key, RequestKey::ignore_host))
+        });
         layer
             .methods(settings.methods.items("methods").iter().map(|path| path.0.as_str()))
             .share_streams(settings.share_streams.items("share_streams").iter().map(|path| path.0.as_str()))
             .metadata(settings.metadata.items("metadata").iter().map(|name| name.0.as_str()))
-            .with(&settings.mode, |layer, mode| layer.mode(*mode))
-            .with(&settings.shadow_sample, |layer, share| layer.shadow_sample(share.0))
-            .with(&settings.verify, |layer, share| layer.verify(share.0))
+            .with("mode", &settings.mode, |layer, mode| layer.mode(*mode))
+            .with("shadow_sample", &settings.shadow_sample, |layer, share| layer.shadow_sample(share.0))
+            .with("verify", &settings.verify, |layer, share| layer.verify(share.0))
             .with_some(settings.share_codes.list("share_codes"), |layer, codes| {
                 layer.share_codes(codes.iter().map(|code| code.0))
             })
-            .with(&settings.max_message, |layer, bytes| layer.max_message(bytes.0))
-            .with(&settings.max_executions, |layer, limit| layer.max_executions(limit))
-            .with(&settings.limit_bypassed, |layer, is_on| layer.limit_bypassed(*is_on))
-            .with(&settings.ttl, |layer, time| layer.ttl(time.0))
-            .with(&settings.ttl_jitter, |layer, share| layer.ttl_jitter(share.0))
-            .with(&settings.stale_while_revalidate, |layer, time| layer.stale_while_revalidate(time.0))
-            .with(&settings.settle, |layer, time| layer.settle(time.0))
-            .with(&settings.stale_if_error, |layer, time| layer.stale_if_error(time.0))
-            .with(&settings.cache_status, |layer, is_on| layer.cache_status(*is_on))
-            .with(&settings.identity, |layer, settings| layer.map_identity(|identity| settings.apply(identity)))
-            .with(&settings.invalidation, |layer, settings| settings.apply(layer))
-            .with(&settings.limits, |layer, settings| layer.map_limits(|limits| settings.apply(limits)))
+            .with("max_message", &settings.max_message, |layer, bytes| layer.max_message(bytes.0))
+            .with("max_executions", &settings.max_executions, |layer, limit| layer.max_executions(limit))
+            .with("limit_bypassed", &settings.limit_bypassed, |layer, is_on| layer.limit_bypassed(is_on.0))
+            .with("ttl", &settings.ttl, |layer, time| layer.ttl(time.0))
+            .with("ttl_jitter", &settings.ttl_jitter, |layer, share| layer.ttl_jitter(share.0))
+            .with("stale_while_revalidate", &settings.stale_while_revalidate, |layer, time| {
+                layer.stale_while_revalidate(time.0)
+            })
+            .with("settle", &settings.settle, |layer, time| layer.settle(time.0))
+            .with("stale_if_error", &settings.stale_if_error, |layer, time| layer.stale_if_error(time.0))
+            .with("cache_status", &settings.cache_status, |layer, is_on| layer.cache_status(*is_on))
+            .with("identity", &settings.identity, |layer, settings| {
+                layer.map_identity(|identity| settings.apply(identity))
+            })
+            .with("invalidation", &settings.invalidation, |layer, settings| settings.apply(layer))
+            .with("limits", &settings.limits, |layer, settings| layer.map_limits(|limits| settings.apply(limits)))
     }
 }

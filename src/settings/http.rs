@@ -5,9 +5,9 @@ use serde::Deserialize;
 use super::{
     invalidation::InvalidationSettings,
     list::List,
-    read::{Section, Setting, Value, With},
+    read::{OneWaySwitch, Section, Setting, Value, With},
     sections::{IdentitySettings, LimitSettings},
-    values::{Executions, Header, KeptParameter, PathPattern, Share, ShareOfHits, ShareOfTtl, Time},
+    values::{Executions, Header, KeptParameter, LimitSwitch, PathPattern, Share, ShareOfHits, ShareOfTtl, Time},
 };
 use crate::{
     group::Mode,
@@ -31,7 +31,7 @@ pub struct LayerSettings {
     shadow_sample: Setting<Share>,
     verify: Setting<ShareOfHits>,
     max_executions: Setting<Executions>,
-    limit_bypassed: Setting<bool>,
+    limit_bypassed: Setting<LimitSwitch>,
     ttl: Setting<Time>,
     ttl_jitter: Setting<ShareOfTtl>,
     stale_while_revalidate: Setting<Time>,
@@ -86,31 +86,41 @@ impl Section for CachingSettings {
     fn shorthand(text: &str) -> Option<Self> {
         bool::parse(text).ok().map(|is_on| Self { is_off: !is_on, ..Self::default() })
     }
+
+    fn doubt_of_shorthand(text: &str) -> Option<String> {
+        bool::doubt(text)
+    }
 }
 
 impl<M> SingleflightLayer<M> {
     /// Applies [settings from a file](crate::settings). Settings that the file omits are left unchanged.
     pub fn settings(self, settings: &LayerSettings) -> Self {
-        self.with(&settings.mode, |layer, mode| layer.mode(*mode))
-            .with(&settings.shadow_sample, |layer, share| layer.shadow_sample(share.0))
-            .with(&settings.verify, |layer, share| layer.verify(share.0))
-            .with(&settings.max_executions, |layer, limit| layer.max_executions(limit))
-            .with(&settings.limit_bypassed, |layer, is_on| layer.limit_bypassed(*is_on))
-            .with(&settings.ttl, |layer, time| layer.ttl(time.0))
-            .with(&settings.ttl_jitter, |layer, share| layer.ttl_jitter(share.0))
-            .with(&settings.stale_while_revalidate, |layer, time| layer.stale_while_revalidate(time.0))
-            .with(&settings.settle, |layer, time| layer.settle(time.0))
-            .with(&settings.stale_if_error, |layer, time| layer.stale_if_error(time.0))
-            .with(&settings.cache_status, |layer, is_on| layer.cache_status(*is_on))
-            .with(&settings.stream_followers, |layer, is_on| layer.stream_followers(*is_on))
-            .with(&settings.share_streams, |layer, is_on| layer.share_streams(*is_on))
-            .with(&settings.key, |layer, settings| layer.key(settings.to_closure()))
-            .with(&settings.http_caching, |layer, settings| {
+        self.with("mode", &settings.mode, |layer, mode| layer.mode(*mode))
+            .with("shadow_sample", &settings.shadow_sample, |layer, share| layer.shadow_sample(share.0))
+            .with("verify", &settings.verify, |layer, share| layer.verify(share.0))
+            .with("max_executions", &settings.max_executions, |layer, limit| layer.max_executions(limit))
+            .with("limit_bypassed", &settings.limit_bypassed, |layer, is_on| layer.limit_bypassed(is_on.0))
+            .with("ttl", &settings.ttl, |layer, time| layer.ttl(time.0))
+            .with("ttl_jitter", &settings.ttl_jitter, |layer, share| layer.ttl_jitter(share.0))
+            .with("stale_while_revalidate", &settings.stale_while_revalidate, |layer, time| {
+                layer.stale_while_revalidate(time.0)
+            })
+            .with("settle", &settings.settle, |layer, time| layer.settle(time.0))
+            .with("stale_if_error", &settings.stale_if_error, |layer, time| layer.stale_if_error(time.0))
+            .with("cache_status", &settings.cache_status, |layer, is_on| layer.cache_status(*is_on))
+            .with("stream_followers", &settings.stream_followers, |layer, is_on| layer.stream_followers(*is_on))
+            .with("share_streams", &settings.share_streams, |layer, is_on| layer.share_streams(*is_on))
+            .with("key", &settings.key, |layer, settings| layer.key(settings.to_closure()))
+            .with("http_caching", &settings.http_caching, |layer, settings| {
                 layer.map_http_caching(|caching| (!settings.is_off).then(|| settings.apply(caching)))
             })
-            .with(&settings.identity, |layer, settings| layer.map_identity(|identity| settings.apply(identity)))
-            .with(&settings.invalidation, |layer, settings| layer.map_invalidation(|rules| settings.apply(rules)))
-            .with(&settings.limits, |layer, settings| layer.map_limits(|limits| settings.apply(limits)))
+            .with("identity", &settings.identity, |layer, settings| {
+                layer.map_identity(|identity| settings.apply(identity))
+            })
+            .with("invalidation", &settings.invalidation, |layer, settings| {
+                layer.map_invalidation(|rules| settings.apply(rules))
+            })
+            .with("limits", &settings.limits, |layer, settings| layer.map_limits(|limits| settings.apply(limits)))
     }
 }
 
@@ -122,9 +132,9 @@ impl KeySettings {
         let ignore_query = self.ignore_query.items("key.ignore_query").to_vec();
         let ignore_forwarded = self.ignore_forwarded.items("key.ignore_forwarded").to_vec();
         let only_query = self.only_query.list("key.only_query").map(<[_]>::to_vec);
-        let sort_query = self.sort_query.is_on();
-        let host = self.host.is_on();
-        let ignore_host = self.ignore_host.is_on();
+        let sort_query = OneWaySwitch::new("key.sort_query", &self.sort_query);
+        let host = OneWaySwitch::new("key.host", &self.host);
+        let ignore_host = OneWaySwitch::new("key.ignore_host", &self.ignore_host);
 
         move |key| {
             let key = headers.iter().fold(key, |key, name| key.header(&name.0));
@@ -133,15 +143,9 @@ impl KeySettings {
             if !ignore_query.is_empty() {
                 key = key.ignore_query(&ignore_query);
             }
-            if sort_query {
-                key = key.sort_query();
-            }
-            if host {
-                key = key.host();
-            }
-            if ignore_host {
-                key = key.ignore_host();
-            }
+            key = sort_query.apply(key.switches.sort_query, key, RequestKey::sort_query);
+            key = host.apply(key.switches.host, key, RequestKey::host);
+            key = ignore_host.apply(key.switches.ignore_host, key, RequestKey::ignore_host);
             key.with_some(only_query.as_ref(), |key, names| key.only_query(names.iter().map(|name| name.0.as_str())))
                 .ignore_forwarded(ignore_forwarded.iter().map(|name| name.0.as_str()))
         }
@@ -151,18 +155,24 @@ impl KeySettings {
 impl CachingSettings {
     fn apply(&self, caching: HttpCaching) -> HttpCaching {
         caching
-            .with(&self.max_ttl, |caching, time| caching.max_ttl(time.0))
-            .with(&self.max_stale, |caching, time| caching.max_stale(time.0))
-            .with(&self.revalidation_window, |caching, time| caching.revalidation_window(time.0))
+            .with("http_caching.max_ttl", &self.max_ttl, |caching, time| caching.max_ttl(time.0))
+            .with("http_caching.max_stale", &self.max_stale, |caching, time| caching.max_stale(time.0))
+            .with("http_caching.revalidation_window", &self.revalidation_window, |caching, time| {
+                caching.revalidation_window(time.0)
+            })
             .with_some(self.targeted_headers.list("http_caching.targeted_headers"), |caching, names| {
                 caching.targeted_headers(names.iter().map(|name| &*name.0))
             })
-            .with(&self.heuristic_ttl, |caching, time| caching.heuristic_ttl(time.0))
-            .with(&self.cache_errors, |caching, is_on| caching.cache_errors(*is_on))
-            .with(&self.store_no_cache, |caching, is_on| caching.store_no_cache(*is_on))
-            .with(&self.cache_ranges, |caching, is_on| caching.cache_ranges(*is_on))
-            .with(&self.cache_post, |caching, is_on| caching.cache_post(*is_on))
-            .with(&self.normalize_headers, |caching, is_on| caching.normalize_headers(*is_on))
-            .with(&self.request_directives, |caching, is_on| caching.request_directives(*is_on))
+            .with("http_caching.heuristic_ttl", &self.heuristic_ttl, |caching, time| caching.heuristic_ttl(time.0))
+            .with("http_caching.cache_errors", &self.cache_errors, |caching, is_on| caching.cache_errors(*is_on))
+            .with("http_caching.store_no_cache", &self.store_no_cache, |caching, is_on| caching.store_no_cache(*is_on))
+            .with("http_caching.cache_ranges", &self.cache_ranges, |caching, is_on| caching.cache_ranges(*is_on))
+            .with("http_caching.cache_post", &self.cache_post, |caching, is_on| caching.cache_post(*is_on))
+            .with("http_caching.normalize_headers", &self.normalize_headers, |caching, is_on| {
+                caching.normalize_headers(*is_on)
+            })
+            .with("http_caching.request_directives", &self.request_directives, |caching, is_on| {
+                caching.request_directives(*is_on)
+            })
     }
 }

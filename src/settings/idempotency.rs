@@ -29,13 +29,13 @@ pub struct IdempotencySettings {
 impl IdempotencyLayer {
     /// Applies [settings from a file](crate::settings). Settings that the file omits are left unchanged.
     pub fn settings(self, settings: &IdempotencySettings) -> Self {
-        self.with(&settings.require_key, |layer, is_on| layer.require_key(*is_on))
-            .with(&settings.retention, |layer, time| layer.retention(time.0))
-            .with(&settings.wait_timeout, |layer, time| layer.wait_timeout(time.0))
-            .with(&settings.lease_ttl, |layer, time| layer.lease_ttl(time.0))
-            .with(&settings.max_request_body, |layer, bytes| layer.max_request_body(bytes.0))
-            .with(&settings.max_response_body, |layer, bytes| layer.max_response_body(bytes.0))
-            .with(&settings.rerun_unknown, |layer, is_on| layer.rerun_unknown(*is_on))
+        self.with("require_key", &settings.require_key, |layer, is_on| layer.require_key(*is_on))
+            .with("retention", &settings.retention, |layer, time| layer.retention(time.0))
+            .with("wait_timeout", &settings.wait_timeout, |layer, time| layer.wait_timeout(time.0))
+            .with("lease_ttl", &settings.lease_ttl, |layer, time| layer.lease_ttl(time.0))
+            .with("max_request_body", &settings.max_request_body, |layer, bytes| layer.max_request_body(bytes.0))
+            .with("max_response_body", &settings.max_response_body, |layer, bytes| layer.max_response_body(bytes.0))
+            .with("rerun_unknown", &settings.rerun_unknown, |layer, is_on| layer.rerun_unknown(*is_on))
             .with_some(settings.exempt.list("exempt"), |layer, statuses| {
                 let statuses = statuses.to_vec();
                 layer.exempt(move |head| statuses.iter().any(|status| status.0 == u32::from(head.status.as_u16())))

@@ -50,9 +50,9 @@ impl Section for GrpcInvalidationSettings {}
 
 impl InvalidationSettings {
     pub(super) fn apply(&self, mut invalidation: Invalidation) -> Invalidation {
-        invalidation.expires = self.expiring.get().copied().unwrap_or(invalidation.expires);
+        invalidation.expires = self.expiring.get("invalidation.expiring").copied().unwrap_or(invalidation.expires);
         invalidation.with_settings(
-            self.everything.get().copied(),
+            self.everything.get("invalidation.everything").copied(),
             self.rules.items("invalidation.rules").iter().map(|rule| rule.0.clone()),
         )
     }
@@ -60,7 +60,11 @@ impl InvalidationSettings {
 
 impl GrpcInvalidationSettings {
     pub(super) fn apply(&self, layer: GrpcSingleflightLayer) -> GrpcSingleflightLayer {
-        let layer = self.expiring.get().into_iter().fold(layer, |layer, expire| layer.set_expiring(*expire));
+        let layer = self
+            .expiring
+            .get("invalidation.expiring")
+            .into_iter()
+            .fold(layer, |layer, expire| layer.set_expiring(*expire));
         self.rules.items("invalidation.rules").iter().fold(layer, |layer, rule| layer.parsed_rule(rule.0.clone()))
     }
 }

@@ -118,7 +118,7 @@ impl<T: Item, const SEPARATOR: char> Value for List<T, SEPARATOR> {
 impl<T, const SEPARATOR: char> Setting<List<T, SEPARATOR>> {
     /// Returns the list in order to apply it, and logs its warning with the name of its field.
     pub(super) fn list(&self, field: &str) -> Option<&[T]> {
-        let list = self.get()?;
+        let list = self.get(field)?;
         if let Some(doubt) = &list.doubt {
             warn_of_setting(&format!("`{field}` {doubt}"));
         }

@@ -34,6 +34,7 @@
 //! | duration | `"250ms"`, `"1m 30s"`, `"2h"`, or `0`. Any other number needs a unit. |
 //! | size | `65536`, `"64MB"` or `"1.5GiB"`, in any case. `kB`, `MB`, `GB` and `TB` are powers of 1000, and `KiB` to `TiB` powers of 1024. The `B` is optional. |
 //! | number | `20` or `"20"` |
+//! | share | a number up to 1, such as `0.01` for 1 % |
 //! | boolean | `true`, `on`, `yes` or `1`, and `false`, `off`, `no` or `0`, in any case |
 //! | list | `["a", "b"]` or `"a, b"`. An item that contains a comma or a space needs the first form. `rules` are separated by `;` instead, and may contain both. |
 //! | `mode` | `on`, `off` or `shadow`, in any case. `true` and `false` stand for `on` and `off`. |
@@ -46,7 +47,11 @@
 //! - `"5M"` means five months. Five minutes are `"5m"`.
 //! - An empty `spool_dir` means the working directory. An empty `application` works only with `memory://`, and an empty `name` in
 //!   `max_executions` is a name like any other.
-//! - A fraction where a whole number belongs is rounded, and `true` counts as 1.
+//! - A fraction where a whole number belongs is rounded, `true` counts as 1, and `off` as 0. `off` is fine for `near_cache` and `max_spooled`.
+//! - `verify = true` counts as 1, so every hit can run the handler. Write a share such as 0.01. The same holds for `shadow_sample`.
+//! - Any number but 0 in a switch counts as `true`, so `limit_bypassed = 20` sets no limit. The limit is `max_executions`.
+//! - `false` cannot undo `identity.rfc9111_authorization` or a switch of `key` that your code has turned on. For `key`, the warning comes with
+//!   the first request.
 //! - A list in one string has brackets, quotes, spaces or a separator such as `;` (`[q,page]`, `q page`, `q;page`), or is a word such as `off` or `null`. Names
 //!   such as `ids[]` are fine, and a real list such as `["off"]` or `["first name"]` is taken literally.
 //!

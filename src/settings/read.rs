@@ -3,7 +3,7 @@
 //! Loaders disagree about types: for `20`, envy passes a string and figment a number, and YAML 1.1 turns `off` into `false`. So every
 //! scalar becomes text first, and each [`Value`] has one parser.
 
-use std::{any::type_name, fmt, iter::empty, marker::PhantomData};
+use std::{any::type_name, fmt, iter::empty, marker::PhantomData, sync::Once};
 
 use serde::{
     Deserialize, Deserializer,
@@ -79,10 +79,10 @@ pub(super) struct Setting<T> {
 }
 
 impl<T> Setting<T> {
-    /// Returns the value in order to apply it, and logs its warning.
-    pub(super) fn get(&self) -> Option<&T> {
+    /// Returns the value in order to apply it, and logs its warning with the name of its field.
+    pub(super) fn get(&self, field: &str) -> Option<&T> {
         if let Some(doubt) = &self.doubt {
-            warn_of_setting(doubt);
+            warn_of_setting(&format!("in `{field}`, {doubt}"));
         }
         self.value.as_ref()
     }
@@ -92,9 +92,33 @@ impl<T> Setting<T> {
     }
 }
 
-impl Setting<bool> {
-    pub(super) fn is_on(&self) -> bool {
-        self.get() == Some(&true)
+/// A switch for a method that cannot be undone.
+pub(super) struct OneWaySwitch {
+    field: &'static str,
+    value: Option<bool>,
+    warning: Once,
+}
+
+impl OneWaySwitch {
+    pub(super) fn new(field: &'static str, setting: &Setting<bool>) -> Self {
+        Self { field, value: setting.get(field).copied(), warning: Once::new() }
+    }
+
+    pub(super) fn is_set(&self) -> bool {
+        self.value.is_some()
+    }
+
+    /// Calls the method if the file turns the switch on, and warns once if the file turns off what `was_on`.
+    pub(super) fn apply<T>(&self, was_on: bool, target: T, turn_on: impl FnOnce(T) -> T) -> T {
+        if was_on && self.value == Some(false) {
+            self.warning.call_once(|| {
+                warn_of_setting(&format!(
+                    "`{} = false` has no effect, because the code or an earlier file turns it on: remove it there",
+                    self.field
+                ));
+            });
+        }
+        if self.value == Some(true) { turn_on(target) } else { target }
     }
 }
 
@@ -143,8 +167,8 @@ pub(super) fn required<'de, D: Deserializer<'de>, T: Value>(deserializer: D) -> 
 
 /// Calls a setter if the file has a value for it.
 pub(super) trait With: Sized {
-    fn with<V>(self, setting: &Setting<V>, set: impl FnOnce(Self, &V) -> Self) -> Self {
-        self.with_some(setting.get(), set)
+    fn with<V>(self, field: &str, setting: &Setting<V>, set: impl FnOnce(Self, &V) -> Self) -> Self {
+        self.with_some(setting.get(field), set)
     }
 
     fn with_some<V>(self, value: Option<V>, set: impl FnOnce(Self, V) -> Self) -> Self {
@@ -174,6 +198,11 @@ pub(super) trait Section: DeserializeOwned {
     fn shorthand(_text: &str) -> Option<Self> {
         None
     }
+
+    /// Like [`Value::doubt`], for that scalar.
+    fn doubt_of_shorthand(_text: &str) -> Option<String> {
+        None
+    }
 }
 
 impl<T: Section> Value for T {
@@ -181,6 +210,10 @@ impl<T: Section> Value for T {
 
     fn parse(text: &str) -> Result<Self, String> {
         T::shorthand(text).ok_or_else(|| unexpected::<T>(text))
+    }
+
+    fn doubt(text: &str) -> Option<String> {
+        T::doubt_of_shorthand(text)
     }
 
     fn from_list<'de, A: SeqAccess<'de>>(list: A) -> Result<Self, A::Error> {

@@ -9,8 +9,8 @@ use serde::{
 
 use super::{
     list::List,
-    read::{Section, Setting, Value, With, fields, unexpected},
-    values::{Cookie, Count, Header, IdentityHeader, Lease, Limit, MaxCount, MaxSize, Size, Time},
+    read::{OneWaySwitch, Section, Setting, Value, With, fields, unexpected},
+    values::{Capacity, Cookie, Count, Header, IdentityHeader, Lease, Limit, MaxCount, MaxSize, Time},
 };
 use crate::{
     middleware::{Identity, Limits, Overload},
@@ -40,7 +40,8 @@ impl IdentitySettings {
             self.headers.items("identity.headers").iter().fold(identity, |identity, name| identity.header(&name.0.0));
         let identity =
             identity.ignore_cookies(self.ignore_cookies.items("identity.ignore_cookies").iter().map(|name| &name.0));
-        if self.rfc9111_authorization.is_on() { identity.rfc9111_authorization() } else { identity }
+        let switch = OneWaySwitch::new("identity.rfc9111_authorization", &self.rfc9111_authorization);
+        switch.apply(identity.rfc9111_authorization, identity, Identity::rfc9111_authorization)
     }
 }
 
@@ -54,7 +55,7 @@ pub(super) struct LimitSettings {
     body_timeout: Setting<Limit>,
     max_body: Setting<MaxSize>,
     max_buffered: Setting<MaxSize>,
-    max_spooled: Setting<Size>,
+    max_spooled: Setting<Capacity>,
     spool_dir: Option<PathBuf>,
     join_window: Setting<Time>,
     #[serde(alias = "max_waiting")]
@@ -120,22 +121,23 @@ impl LimitSettings {
         });
 
         limits
-            .with(&self.wait_timeout, |limits, time| limits.wait_timeout(time.0))
-            .with(&self.max_work, |limits, time| limits.max_work(time.0))
-            .with(&self.lease_ttl, |limits, time| limits.lease_ttl(time.0))
-            .with(&self.uncacheable_ttl, |limits, time| limits.uncacheable_ttl(time.0))
-            .with(&self.body_timeout, |limits, time| limits.body_timeout(time.0))
-            .with(&self.max_body, |limits, bytes| limits.max_body(bytes.0))
-            .with(&self.max_buffered, |limits, bytes| limits.max_buffered(bytes.0))
-            .with(&self.max_spooled, |limits, bytes| limits.max_spooled(bytes.0))
-            .with(&self.join_window, |limits, time| limits.join_window(time.0))
-            .with(&self.max_waiters, |limits, requests| limits.max_waiters(requests.0))
-            .with(&self.max_detached, |limits, calls| limits.max_detached(calls.0))
-            .with(&self.overload, |limits, overload| {
+            .with("limits.wait_timeout", &self.wait_timeout, |limits, time| limits.wait_timeout(time.0))
+            .with("limits.max_work", &self.max_work, |limits, time| limits.max_work(time.0))
+            .with("limits.lease_ttl", &self.lease_ttl, |limits, time| limits.lease_ttl(time.0))
+            .with("limits.uncacheable_ttl", &self.uncacheable_ttl, |limits, time| limits.uncacheable_ttl(time.0))
+            .with("limits.body_timeout", &self.body_timeout, |limits, time| limits.body_timeout(time.0))
+            .with("limits.max_body", &self.max_body, |limits, bytes| limits.max_body(bytes.0))
+            .with("limits.max_buffered", &self.max_buffered, |limits, bytes| limits.max_buffered(bytes.0))
+            .with("limits.max_spooled", &self.max_spooled, |limits, bytes| limits.max_spooled(bytes.0))
+            .with("limits.join_window", &self.join_window, |limits, time| limits.join_window(time.0))
+            .with("limits.max_waiters", &self.max_waiters, |limits, requests| limits.max_waiters(requests.0))
+            .with("limits.max_detached", &self.max_detached, |limits, calls| limits.max_detached(calls.0))
+            .with("limits.overload", &self.overload, |limits, overload| {
                 limits.overload(match overload {
                     OverloadSetting::Bypass => Overload::Bypass,
                     OverloadSetting::Refuse(refusal) => {
-                        let time = refusal.get().and_then(|refusal| refusal.retry_after.get());
+                        let time =
+                            refusal.get("limits.overload").and_then(|refusal| refusal.retry_after.get("retry_after"));
                         Overload::Refuse { retry_after: time.map_or(Duration::from_secs(1), |time| time.0) }
                     }
                 })

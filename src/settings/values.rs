@@ -35,6 +35,26 @@ impl Value for bool {
     fn parse(text: &str) -> Result<Self, String> {
         number(text).map(|number| number != 0.0).ok_or_else(|| unexpected::<Self>(text))
     }
+
+    fn doubt(text: &str) -> Option<String> {
+        (!matches!(number(text)?, 0.0 | 1.0)).then(|| format!("{text:?} counts as `true`: write `true` or `false`"))
+    }
+}
+
+/// The switch `limit_bypassed`, whose name suggests a number.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct LimitSwitch(pub(super) bool);
+
+impl Value for LimitSwitch {
+    const EXPECTED: &str = bool::EXPECTED;
+
+    fn parse(text: &str) -> Result<Self, String> {
+        bool::parse(text).map(Self)
+    }
+
+    fn doubt(text: &str) -> Option<String> {
+        bool::doubt(text).map(|doubt| format!("{doubt}, and set the limit itself as in `max_executions = 20`"))
+    }
 }
 
 impl Value for Mode {
@@ -87,7 +107,7 @@ impl Value for Count {
 
     fn doubt(text: &str) -> Option<String> {
         let number = number(text)?;
-        (switch(text) == Some(true) || number.round() != number)
+        (switch(text).is_some() || number.round() != number)
             .then(|| format!("{text:?} counts as {}: write the whole number that you mean", number.round()))
     }
 }
@@ -131,6 +151,22 @@ impl Value for Size {
     }
 }
 
+/// The size of something that zero turns off, so `off` means what it says. For a limit, it could also mean "unlimited".
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Capacity(pub(super) usize);
+
+impl Value for Capacity {
+    const EXPECTED: &str = Size::EXPECTED;
+
+    fn parse(text: &str) -> Result<Self, String> {
+        Size::parse(text).map(|size| Self(size.0))
+    }
+
+    fn doubt(text: &str) -> Option<String> {
+        Size::doubt(text).filter(|_| switch(text) != Some(false))
+    }
+}
+
 /// A share of all keys.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Share(pub(super) f64);
@@ -140,6 +176,10 @@ impl Value for Share {
 
     fn parse(text: &str) -> Result<Self, String> {
         number(text).filter(|share| Sample::is_valid(*share)).map(Self).ok_or_else(|| unexpected::<Self>(text))
+    }
+
+    fn doubt(text: &str) -> Option<String> {
+        switch(text)?.then(|| format!("{text:?} counts as 1, which is all keys: write a share such as 0.1"))
     }
 }
 
@@ -152,6 +192,12 @@ impl Value for ShareOfHits {
 
     fn parse(text: &str) -> Result<Self, String> {
         number(text).filter(|share| VerifiedShare::is_valid(*share)).map(Self).ok_or_else(|| unexpected::<Self>(text))
+    }
+
+    fn doubt(text: &str) -> Option<String> {
+        switch(text)?.then(|| {
+            format!("{text:?} counts as 1, so 100 % of the hits can run the handler: write a share such as 0.01")
+        })
     }
 }
 
@@ -312,7 +358,7 @@ impl Item for ErrorStatus {
 
 fn code<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u32, D::Error> {
     let code: Setting<Count> = required(deserializer)?;
-    Ok(code.get().and_then(|code| code.0.try_into().ok()).unwrap_or(u32::MAX))
+    Ok(code.get("status code").and_then(|code| code.0.try_into().ok()).unwrap_or(u32::MAX))
 }
 
 /// A limit of executions: a number, or a table with the name under which layers and groups share it.
@@ -332,7 +378,7 @@ fn name<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<String>, D:
 
 fn executions<'de, D: Deserializer<'de>>(deserializer: D) -> Result<usize, D::Error> {
     let limit: Setting<Executions> = required(deserializer)?;
-    Ok(limit.get().map_or(1, |limit| limit.executions))
+    Ok(limit.get("max_executions").map_or(1, |limit| limit.executions))
 }
 
 impl Section for Executions {

@@ -4,9 +4,10 @@ use axum::{Extension, Router};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use support::log::Log;
+use tower::Layer;
 use tower_singleflight::{
-    ExecutionLimit, Group, GrpcSingleflightLayer, HttpCaching, Identity, Limits, Mode, Mutex, Overload, RecentWrite,
-    SingleflightLayer,
+    ExecutionLimit, Group, GrpcSingleflightLayer, HttpCaching, Identity, Invalidation, Limits, Mode, Mutex, Overload,
+    RecentWrite, SingleflightLayer,
     backend::{ErrorKind, Memory, MemoryOrRedis},
     settings::{BackendSettings, GroupSettings, GrpcSettings, LayerSettings},
 };
@@ -18,6 +19,11 @@ use crate::{
 
 fn read<T: DeserializeOwned>(file: Value) -> T {
     serde_json::from_value(file).unwrap()
+}
+
+/// Returns a file with one field, such as `key.host`.
+fn file_with(field: &str, value: Value) -> Value {
+    field.rsplit('.').fold(value, |value, name| json!({ name: value }))
 }
 
 /// Fails if a field sets nothing, or another setting than its method.
@@ -199,10 +205,9 @@ fn only_ambiguous_lists_are_logged() {
         (grpc, "metadata", "'x-a'", json!("x-a")),
         (grpc, "invalidation.rules", "/a.B/Set=/a.B/Get List", json!("/a.B/Set = /a.B/Get, /a.B/List; /a.B/Add=")),
     ] {
-        let file = |value| field.rsplit('.').fold(value, |value, name| json!({ name: value }));
-        apply(file(plain));
+        apply(file_with(field, plain));
         log.assert(&[]);
-        apply(file(json!(ambiguous)));
+        apply(file_with(field, json!(ambiguous)));
         let warning = ["WARN", &format!("`{field}`")];
         if ambiguous == "/a=/b|/c" {
             log.assert(&[&warning, &["WARN", "does not have axum's syntax"]]);
@@ -210,6 +215,79 @@ fn only_ambiguous_lists_are_logged() {
             log.assert(&[&warning]);
         }
     }
+}
+
+/// Fails if a switch in place of a number, or a number in place of a switch, is refused or applied without a word about its field.
+#[test]
+fn confused_share_or_switch_loads_and_warns() {
+    const SWITCHES: &str = "cache_status stream_followers share_streams key.sort_query key.host key.ignore_host \
+        identity.rfc9111_authorization invalidation.everything invalidation.expiring http_caching http_caching.cache_errors \
+        http_caching.store_no_cache http_caching.cache_ranges http_caching.cache_post http_caching.normalize_headers \
+        http_caching.request_directives";
+
+    let log = Log::install();
+    let http: fn(Value) = |file| drop(layer().settings(&read(file)));
+    let grpc: fn(Value) = |file| drop(GrpcSingleflightLayer::new(Memory::new(), "test").settings(&read(file)));
+    let group: fn(Value) = |file| drop(Group::<u8>::new(Memory::new(), "test").settings(&read(file)));
+
+    // The values that are confused, and those that are plain.
+    let share = &[json!([true, "on", "Yes"]), json!([1, 0.01])];
+    let switch = &[json!([20, "0.5", -1]), json!([true, "off", 1, 0])];
+    let count = &[json!([true, "off"]), json!([0, 1])];
+    let optional = &[json!([true]), json!(["off", 0])];
+    for (apply, fields, [confused, plain], remedy) in [
+        (http, "verify shadow_sample", share, "such as 0."),
+        (grpc, "verify shadow_sample", share, "such as 0."),
+        (group, "shadow_sample", share, "such as 0."),
+        (http, SWITCHES, switch, "`true` or `false`"),
+        (grpc, "cache_status key.ignore_host invalidation.expiring", switch, "`true` or `false`"),
+        (group, "hedge", switch, "`true` or `false`"),
+        (http, "limit_bypassed", switch, "`max_executions = "),
+        (grpc, "limit_bypassed", switch, "`max_executions = "),
+        (http, "limits.max_detached", count, "whole number"),
+        (http, "verify limits.max_spooled", optional, "write"),
+    ] {
+        for field in fields.split(' ') {
+            plain.as_array().unwrap().iter().for_each(|value| apply(file_with(field, value.clone())));
+            log.assert(&[]);
+
+            for value in confused.as_array().unwrap() {
+                apply(file_with(field, value.clone()));
+                log.assert(&[&["WARN", &format!("`{field}`"), remedy]]);
+            }
+        }
+    }
+}
+
+/// Fails if a switch that cannot work is silent, or if the order of the settings causes a warning.
+#[tokio::test(start_paused = true)]
+async fn switch_without_effect_is_named_once() {
+    let log = Log::install();
+    let no_window = HttpCaching::new().revalidation_window(secs(0));
+    for (code, field, value) in [
+        (layer(), "limit_bypassed", true),
+        (layer().http_caching(no_window), "http_caching.store_no_cache", true),
+        (layer().invalidation(Invalidation::none()), "http_caching.cache_post", true),
+        (layer().identity(Identity::new().rfc9111_authorization()), "identity.rfc9111_authorization", false),
+        (layer().key(|key| key.part("a").host()), "key.host", false),
+        (layer().key(|key| key.part("a").ignore_host()), "key.ignore_host", false),
+        (layer().settings(&read(file_with("key.sort_query", json!(true)))), "key.sort_query", false),
+    ] {
+        let settings = read(file_with(field, json!(value)));
+        let serve = async |layer: SingleflightLayer| {
+            for _ in 0..2 {
+                send(&app(&layer, &Calls::default(), call_number), get("/")).await;
+            }
+        };
+
+        serve(code.settings(&settings)).await;
+        log.assert(&[&["WARN", field.rsplit('.').next().unwrap(), "no effect"]]);
+        serve(layer().settings(&settings).max_executions(1)).await;
+        log.assert(&[]);
+    }
+
+    drop(GrpcSingleflightLayer::new(Memory::new(), "test").methods(["/a.B/Get"]).limit_bypassed(true).layer(()));
+    log.assert(&[&["WARN", "`limit_bypassed`", "`max_executions`"]]);
 }
 
 /// Fails if a mistake is ignored, or panics later when it is applied.

@@ -142,7 +142,7 @@ impl Invalidation {
             Arc::make_mut(&mut self.rules).everything = everything.unwrap_or(self.rules.everything);
             return rules.fold(self, Self::rule);
         }
-        if everything == Some(true) || rules.next().is_some() {
+        if everything == Some(true) || self.expires || rules.next().is_some() {
             warn_of_setting("`invalidation` has no effect, because the code sets `Invalidation::none`");
         }
         self

@@ -120,6 +120,28 @@ impl Config {
         self.limit_bypassed && self.limiter.is_some()
     }
 
+    /// Warns of the switches that are on, but need another setting.
+    pub(super) fn inspect_switches(&self) {
+        let layer = &self.keys.layer;
+        let warn = |switch: &str, needed: &str| {
+            self.family.warn(
+                ("no effect", switch),
+                format_args!("`{switch}` has no effect in the layer {layer:?}: set {needed}, or turn `{switch}` off"),
+            );
+        };
+
+        if self.limit_bypassed && self.limiter.is_none() {
+            warn("limit_bypassed", "`max_executions` to a number such as 20");
+        }
+        let Some(http) = &self.cache.http else { return };
+        if http.stores_no_cache && !self.cache.stores_no_cache() {
+            warn("store_no_cache", "`revalidation_window` above zero");
+        }
+        if http.caches_post && !self.invalidation.is_enabled {
+            warn("cache_post", "`Invalidation::new()` instead of `Invalidation::none()`");
+        }
+    }
+
     /// Gives the key of a read the tags with which the rules of its family purge its response.
     pub(super) fn tag_key(&self, head: &request::Parts, key: Key) -> Key {
         match self.family.rules() {

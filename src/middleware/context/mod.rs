@@ -180,9 +180,10 @@ impl Context {
         self.configure(|config| engine.set_limit(&mut config.limiter, limit, &config.keys.layer));
     }
 
-    /// Warns of settings that drop a partition or undo `max_executions`.
+    /// Warns of settings that drop a partition, have no effect, or undo `max_executions`.
     pub(crate) fn check_settings(&self) {
         slips::inspect_clone(&self.config);
+        self.config.inspect_switches();
 
         let options = &self.config.limits.options;
         if let Some(limiter) =

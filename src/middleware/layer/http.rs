@@ -295,7 +295,7 @@ impl<M> SingleflightLayer<M> {
     }
 
     /// Makes reads that bypass the layer, such as those of signed-in users, wait for a permit of
-    /// [`max_executions`](Self::max_executions) too. They still share nothing. Default: off.
+    /// [`max_executions`](Self::max_executions) too. They still share nothing. Without that limit, the layer logs a warning. Default: off.
     ///
     /// Such a read returns its permit with the head of its response, so turn this off on a clone for long polls. Writes, uploads and
     /// upgrades take no permit. Of several layers on a path, the innermost one decides. See [Protecting the

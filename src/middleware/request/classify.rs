@@ -5,8 +5,13 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, header, request::Parts};
 use super::{conditions::is_condition, header_kind::HeaderKind, identity::Identity};
 use crate::{
     middleware::outcome::BypassReason,
-    semantics::headers::{line_contains, list_contains},
+    semantics::headers::{element_names, line_contains, list_contains},
 };
+
+const EVENT_STREAM: &str = "text/event-stream";
+
+/// The types of page fragments that Turbo and React Server Components request, possibly without a header of their own.
+const FRAGMENT_TYPES: [&str; 2] = ["text/vnd.turbo-stream.html", "text/x-component"];
 
 /// The content that a request may have.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -48,7 +53,6 @@ pub(crate) fn scan_headers<'h>(
         match line_reason((name, kind), line, identity, has_partition, content) {
             None => {}
             Some(BypassReason::Identity) => scan.has_identity = true,
-            Some(BypassReason::EventStream) => scan.accepts_events = true,
             Some(reason) => return Err(reason),
         }
     }
@@ -82,11 +86,14 @@ pub(crate) fn lines_with_reason<'h>(
     identity: &Identity,
 ) -> impl Iterator<Item = (&'h HeaderName, &'h HeaderValue, BypassReason)> {
     headers.iter().filter_map(|(name, line)| {
+        if name == header::ACCEPT && line_contains(line, EVENT_STREAM) {
+            return Some((name, line, BypassReason::EventStream));
+        }
         Some((name, line, line_reason((name, HeaderKind::of(name)), line, identity, false, Content::Forbidden)?))
     })
 }
 
-/// Returns the reason why a request with this line bypasses.
+/// Returns the reason why a request with this line bypasses, apart from the media types that it accepts.
 fn line_reason(
     (name, kind): (&HeaderName, HeaderKind),
     line: &HeaderValue,
@@ -113,7 +120,6 @@ fn standard_reason(name: &HeaderName, line: &HeaderValue) -> Option<BypassReason
         header::CACHE_CONTROL => (BypassReason::NoStore, line_contains(line, "no-store")),
         // Some clients offer HTTP/2 with every request, and expect a usual response. `Connection` alone asks for nothing.
         header::UPGRADE => (BypassReason::Upgrade, !line.as_bytes().eq_ignore_ascii_case(b"h2c")),
-        header::ACCEPT => (BypassReason::EventStream, line_contains(line, "text/event-stream")),
         header::IF_MATCH | header::IF_UNMODIFIED_SINCE => (BypassReason::Conditional, true),
         header::EXPECT => (BypassReason::Expect, true),
         header::TRANSFER_ENCODING | header::TRAILER => (BypassReason::Content, true),
@@ -172,6 +178,8 @@ pub(crate) struct Scan<'h> {
     pub(crate) has_identity: bool,
     /// The client asks for an event stream.
     pub(super) accepts_events: bool,
+    /// Which of the [`FRAGMENT_TYPES`] the client accepts.
+    fragment_types: [bool; FRAGMENT_TYPES.len()],
 }
 
 impl<'h> Scan<'h> {
@@ -186,10 +194,33 @@ impl<'h> Scan<'h> {
         match *name {
             header::HOST => self.has_several_hosts |= self.host.replace(line).is_some(),
             header::CACHE_CONTROL => self.has_cache_control = true,
-            header::ACCEPT => self.names_media_types |= line.as_bytes() != b"*/*",
+            header::ACCEPT if line.as_bytes() == b"*/*" => {}
+            header::ACCEPT => self.add_media_types(line),
             _ if is_condition(name) => self.has_conditions = true,
             _ => self.has_forwarding |= kind == HeaderKind::Forwarding,
         }
+    }
+
+    fn add_media_types(&mut self, line: &HeaderValue) {
+        self.names_media_types = true;
+        // This saves the hits of most APIs the parsing.
+        if line == "application/json" {
+            return;
+        }
+        for name in element_names(line) {
+            self.accepts_events |= name.eq_ignore_ascii_case(EVENT_STREAM.as_bytes());
+            for (is_accepted, fragment) in self.fragment_types.iter_mut().zip(FRAGMENT_TYPES) {
+                *is_accepted |= name.eq_ignore_ascii_case(fragment.as_bytes());
+            }
+        }
+    }
+
+    /// Returns the types of page fragments that the client accepts.
+    pub(super) fn fragment_types(&self) -> impl Iterator<Item = &'static str> {
+        FRAGMENT_TYPES
+            .into_iter()
+            .zip(self.fragment_types)
+            .filter_map(|(name, is_accepted)| is_accepted.then_some(name))
     }
 
     /// Returns the reason why the request bypasses, unless the settings of the layer give it a key.

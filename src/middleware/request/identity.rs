@@ -64,7 +64,7 @@ pub struct Identity {
     /// Headers that the application has added (`true`) or removed (`false`). The last entry for a header counts.
     headers: Vec<(HeaderName, bool)>,
     ignored_cookies: Vec<Box<str>>,
-    rfc9111_authorization: bool,
+    pub(crate) rfc9111_authorization: bool,
     partition: Option<Arc<Partition>>,
     partitioning: Partitioning,
 }

@@ -66,11 +66,11 @@ const DOMAIN_LAYER_AND_HOST: usize = 3;
 /// | library | headers in the key |
 /// |---|---|
 /// | htmx | `HX-Request`, `HX-Request-Type`, `HX-Target`, `HX-Boosted`, `HX-History-Restore-Request` |
-/// | Turbo | `Turbo-Frame` |
+/// | Turbo | `Turbo-Frame`, and whether `Accept` names `text/vnd.turbo-stream.html` |
 /// | Inertia | `X-Inertia`, `X-Inertia-*` |
 /// | Unpoly | `X-Up-Version`, `X-Up-Validate`, `X-Up-Origin-Mode`, and `X-Up-Target`, `X-Up-Mode` and `X-Up-Context` with their `X-Up-Fail-` forms |
 /// | Alpine AJAX | `X-Alpine-Request`, `X-Alpine-Target` |
-/// | React Server Components, Next.js | `RSC`, `Next-Router-*`, `Next-Url`, `Next-HMR-Refresh`, `X-Nextjs-Data`, `X-Middleware-Prefetch` |
+/// | React Server Components, Next.js | `RSC`, `Next-Router-*`, `Next-Url`, `Next-HMR-Refresh`, `X-Nextjs-Data`, `X-Middleware-Prefetch`, and whether `Accept` names `text/x-component` |
 /// | Datastar, fixi, Barba, pjax, swup | `Datastar-Request`, `FX-Request`, `X-Barba`, `X-PJAX`, `X-PJAX-Container`, `X-Requested-With` |
 #[derive(Clone, Debug)]
 #[must_use]
@@ -90,6 +90,15 @@ pub struct RequestKey<'a> {
     variant: Option<KeyBuilder>,
     bypasses: bool,
     is_outgoing: bool,
+    pub(crate) switches: KeySwitches,
+}
+
+/// The methods that were called on a key, and that a settings file can turn on but not off.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct KeySwitches {
+    pub(crate) sort_query: bool,
+    pub(crate) host: bool,
+    pub(crate) ignore_host: bool,
 }
 
 impl<'a> RequestKey<'a> {
@@ -129,6 +138,7 @@ impl<'a> RequestKey<'a> {
             variant: None,
             bypasses: false,
             is_outgoing: false,
+            switches: KeySwitches::default(),
         }
     }
 
@@ -165,6 +175,7 @@ impl<'a> RequestKey<'a> {
     ///
     /// Use this only if the handler includes them in its response, for example in links.
     pub fn host(mut self) -> Self {
+        self.switches.host = true;
         self.add_host();
         self
     }
@@ -174,6 +185,7 @@ impl<'a> RequestKey<'a> {
     /// If a handler puts the host into its response, add [`host`](Self::host) as well. Each host then has its own response, and they
     /// are invalidated together.
     pub fn ignore_host(mut self) -> Self {
+        self.switches.ignore_host = true;
         self.host = None;
         self
     }
@@ -194,7 +206,8 @@ impl<'a> RequestKey<'a> {
     }
 
     /// Ignores the order of the query parameters. Repeated parameters keep their order.
-    pub fn sort_query(self) -> Self {
+    pub fn sort_query(mut self) -> Self {
+        self.switches.sort_query = true;
         self.select_query(SelectedQuery::sort)
     }
 
@@ -446,9 +459,12 @@ impl Keys {
         }
         let mut key = key.finish(&self.layer).ok_or(BypassReason::NoKey)?;
 
-        // Handlers choose between a stream and a document by `Accept`, and resume a stream after `Last-Event-ID`, without a `Vary`.
+        // Handlers choose a stream, a fragment or a document by `Accept`, and resume a stream after `Last-Event-ID`, without a `Vary`.
         if scan.accepts_events {
             key = key.variant("event stream");
+        }
+        for fragment in scan.fragment_types() {
+            key = key.variant(fragment);
         }
         if self.shares_streams {
             for id in head.headers.get_all("last-event-id") {
