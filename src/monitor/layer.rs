@@ -333,7 +333,7 @@ impl Claim {
         self.0.store(true, Ordering::Relaxed);
     }
 
-    fn is_taken(&self) -> bool {
+    pub(crate) fn is_taken(&self) -> bool {
         self.0.load(Ordering::Relaxed)
     }
 }

@@ -25,6 +25,10 @@ pub(crate) struct Claim(());
 
 impl Claim {
     pub(crate) fn take(&self) {}
+
+    pub(crate) fn is_taken(&self) -> bool {
+        false
+    }
 }
 
 impl Monitor {

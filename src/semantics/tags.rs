@@ -18,20 +18,46 @@ pub(crate) fn groups(headers: &HeaderMap, name: &str) -> Result<Vec<String>, Inv
     if lines.is_empty() {
         return Ok(Vec::new());
     }
-    parse_groups(&lines.join(&b", "[..])).ok_or(InvalidGroups)
+    let literal = parse_groups(&lines.join(&b", "[..]));
+    let is_plain = |line: &&[u8]| without_brackets(line).is_none() || (lines.len() == 1 && array_items(line).is_some());
+    if lines.iter().all(is_plain) {
+        return literal.ok_or(InvalidGroups);
+    }
+
+    // Released replicas take the brackets for a part of the tags. With both readings, a response is only purged more often.
+    let items: Vec<_> = lines.iter().map(|line| without_brackets(line).unwrap_or(line)).collect();
+    let readings = literal.into_iter().chain(parse_groups(&items.join(&b", "[..])));
+    let mut groups = readings.reduce(|one, other| [one, other].concat()).ok_or(InvalidGroups)?;
+    groups.sort_unstable();
+    groups.dedup();
+    Ok(groups)
+}
+
+/// Returns whether a line is a collection as some language prints it, other than an array of strings or numbers.
+pub(crate) fn is_foreign_list(line: &[u8]) -> bool {
+    without_brackets(line).is_some() && array_items(line).is_none()
+}
+
+/// Returns the items of a printed collection, such as `[a, b]`, `{a,b}` or `List(a, b)`.
+pub(crate) fn without_brackets(line: &[u8]) -> Option<&[u8]> {
+    let line = line.trim_ascii();
+    // Any other word may begin a tag, as in `Product(7)`.
+    let unnamed = ["List", "Set", "HashSet", "Vector", "#"].iter().find_map(|name| line.strip_prefix(name.as_bytes()));
+    match unnamed.unwrap_or(line) {
+        [b'[', items @ .., b']'] | [b'(', items @ .., b')'] | [b'{', items @ .., b'}'] => Some(items),
+        _ => None,
+    }
+}
+
+/// Returns the items of an array of strings or numbers, whose brackets cannot belong to a tag.
+fn array_items(list: &[u8]) -> Option<&[u8]> {
+    let ([b'[', items @ .., b']'] | [b'(', items @ .., b')']) = list.trim_ascii() else { return None };
+    matches!(items.trim_ascii(), [] | [b'"' | b'\'' | b'-' | b'0'..=b'9', ..]).then_some(items)
 }
 
 /// Reads a structured list, or any other whose meaning is clear.
 fn parse_groups(list: &[u8]) -> Option<Vec<String>> {
-    let mut rest = match list.trim_ascii() {
-        [b'[', array @ .., b']'] | [b'(', array @ .., b')']
-            if matches!(array.trim_ascii(), [] | [b'"' | b'\'' | b'-' | b'0'..=b'9', ..]) =>
-        {
-            array
-        }
-        list => list,
-    };
-
+    let mut rest = array_items(list).unwrap_or(list.trim_ascii());
     let mut groups = Vec::new();
     let mut follows_string = false;
     loop {
@@ -188,7 +214,7 @@ mod tests {
     /// Fails if a list that is not structured loses a tag, or changes one that is valid by itself.
     #[test]
     fn groups_are_read_as_people_write_them() {
-        let lists: [(&str, &[&str]); 16] = [
+        let lists: [(&str, &[&str]); 18] = [
             ("a; b;c", &["a", "b", "c"]),
             ("id=7; id=8", &["id=7", "id=8"]),
             (r#""a"; "b";x=1;y=2"#, &["a", "b"]),
@@ -202,6 +228,8 @@ mod tests {
             (r#"("a" "b")"#, &["a", "b"]),
             ("['a', 'b']", &["a", "b"]),
             ("[]", &[]),
+            ("[a, b, c]", &["[a", "a", "b", "c", "c]"]),
+            ("Product(7)", &["Product(7)"]),
             ("[1,-2]", &["1", "-2"]),
             (r#"["caf\u00e9", "a\/b\ud83d\ude00"]"#, &["café", "a/b\u{1f600}"]),
             ("a b, l'été", &["a", "b", "a b", "l'été"]),

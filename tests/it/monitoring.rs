@@ -347,3 +347,14 @@ async fn idempotency_keys_count_each_outcome_once() {
     metrics.assert_executions(&[("shared", 2), ("uncacheable", 1)]);
     assert_eq!(metrics.sum("singleflight_in_flight", &[]), 0.0);
 }
+
+/// Fails if a series appears only with its first event, in which Prometheus sees no increase.
+#[tokio::test(start_paused = true)]
+async fn lease_events_start_at_zero() {
+    let (metrics, _recorder) = Metrics::install();
+    send(&app(&SingleflightLayer::new(Memory::new(), "shop"), &Calls::default(), respond), get("/")).await;
+
+    for event in ["lost", "taken_over", "superseded", "poisoned", "hedged"] {
+        assert!(metrics.0.render().contains(&format!("singleflight_leases_total{{event=\"{event}\"}} 0\n")), "{event}");
+    }
+}

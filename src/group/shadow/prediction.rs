@@ -141,7 +141,7 @@ impl Shadow {
     async fn predict<O: Observed>(&self, trial: &Arc<Trial<O>>, call: &Call) {
         let prediction = self.find(trial, call).await;
         let end = trial.end().await;
-        if end.is_some_and(|end| trial.request.is_delegated(&end.output)) {
+        if trial.request.is_delegated() {
             return;
         }
 
@@ -341,13 +341,14 @@ fn lead<O: Observed>(trial: &Arc<Trial<O>>, key: &Key, versions: &Arc<Overlaps>)
             if previous.is_some_and(|previous| !trial.request.accepts(&key, &previous.value)) {
                 return WorkResult::Declined;
             }
-            let Some(End { output, at }) = trial.end().await else {
+            let end = trial.end().await;
+            if trial.request.is_delegated() {
+                return WorkResult::Declined;
+            }
+            let Some(End { output, at }) = end else {
                 trial.route.execution("cancelled", began);
                 return WorkResult::Declined;
             };
-            if trial.request.is_delegated(output) {
-                return WorkResult::Declined;
-            }
 
             // The own work had a head start, at least of the round trip that made this request the leader.
             let rest = at.duration_since(trial.started).saturating_sub(began.elapsed());

@@ -56,8 +56,7 @@ pub(crate) trait Observed: Send + Sync + 'static {
     fn missed_write(&self) {}
 
     /// Returns whether an inner layer has handled the request, which then counts there.
-    fn is_delegated(&self, output: &Self::Output) -> bool {
-        let _ = output;
+    fn is_delegated(&self) -> bool {
         false
     }
 }

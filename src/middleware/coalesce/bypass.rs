@@ -159,12 +159,17 @@ pub(crate) fn count_alone(
     monitored: &mut MonitoredRequest,
 ) -> MonitoredExecution {
     monitored.set_header(|| header_with_reason(&head.headers, &context.config.identity, reason));
+    advise_on_bypass(context, head, reason);
+    let execution = monitored.call_alone(reason.text());
+    mark_bypass(&mut head.extensions, context.position(), &execution);
+    execution
+}
+
+/// Names the headers and cookies because of which an HTTP request bypasses, unless an inner layer takes the request over.
+pub(crate) fn advise_on_bypass(context: &Arc<Context>, head: &mut Parts, reason: BypassReason) {
     if context.causes.is_bypass_due(&context.config, reason) && !context.position().is_route_passed_on(head) {
         let context = Arc::clone(context);
         let copy = head.clone();
         Advice::defer(&mut head.extensions, move || context.causes.name_all(&context.config, &copy, &[]));
     }
-    let execution = monitored.call_alone(reason.text());
-    mark_bypass(&mut head.extensions, context.position(), &execution);
-    execution
 }

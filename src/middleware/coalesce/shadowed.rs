@@ -24,7 +24,8 @@ use crate::{
         context::Context,
         outcome::{BypassReason, Outcome},
         request::{
-            conditions::RequestConditions, identity::cookies::name_for_log, route_name::route_name, target::original,
+            conditions::RequestConditions, identity::cookies::name_for_log, nesting::OuterFlight,
+            route_name::route_name, target::original,
         },
         response::{
             body_check::Verdict,
@@ -34,15 +35,30 @@ use crate::{
             semantics::ResponseSemantics,
         },
     },
+    monitor::{Claim, ShadowRoute},
     semantics::{
         freshness::{Freshness, ResponseTime},
         grpc::response::ResponseClass,
         headers::describes_request,
         shareable::is_stream,
-        tags::CACHE_GROUPS,
         vary::Vary,
     },
 };
+
+/// A request that would bypass. It is counted when this is dropped, unless an inner layer has taken over the count.
+pub(crate) struct PredictedBypass {
+    pub(crate) route: ShadowRoute,
+    pub(crate) reason: BypassReason,
+    pub(crate) claim: Claim,
+}
+
+impl Drop for PredictedBypass {
+    fn drop(&mut self) {
+        if !self.claim.is_taken() {
+            self.route.bypass(self.reason.text());
+        }
+    }
+}
 
 /// A request that would be coalesced.
 pub(crate) struct Shadowed {
@@ -53,6 +69,7 @@ pub(crate) struct Shadowed {
     head: request::Parts,
     conditions: RequestConditions,
     probe: Option<Probe>,
+    flight: OuterFlight,
 }
 
 /// Its own response, or `None` after an error of the inner service.
@@ -72,10 +89,11 @@ impl Shadowed {
         key: &Key,
         mut head: request::Parts,
         conditions: RequestConditions,
+        flight: OuterFlight,
     ) -> Self {
         context.config.inspect_method(&head);
         let probe = context.probe(&mut head);
-        Self { context, base: shadow_key(key), head, conditions, probe }
+        Self { context, base: shadow_key(key), head, conditions, probe, flight }
     }
 
     /// Observes a response with this head. Returns the tap that reports it when its client has read the body, or `None` if it is
@@ -86,7 +104,7 @@ impl Shadowed {
         let received = Instant::now();
         let time = ResponseTime { received_at: SystemTime::now(), delay: received - reporter.started() };
 
-        request.context.causes.inspect_tags(config, &head.headers, CACHE_GROUPS, "CacheTags");
+        request.context.causes.inspect_page_tags(config, &head.headers);
 
         let is_grpc = matches!(config.semantics, ResponseSemantics::Grpc(_));
         let is_empty = request.head.method == Method::HEAD || is_body_empty;
@@ -341,8 +359,8 @@ impl Observed for Shadowed {
         self.context.audit.advisor.note_missed_write();
     }
 
-    fn is_delegated(&self, output: &Output) -> bool {
-        output.as_ref().is_some_and(|own| own.head.extensions.get::<Outcome>().is_some())
+    fn is_delegated(&self) -> bool {
+        self.flight.has_reached_inner_layer()
     }
 }
 

@@ -42,6 +42,7 @@ const REDIRECT_TAGS: u64 = 4096;
 /// not replace [`Invalidation::everything`](crate::Invalidation::everything).
 ///
 /// - Tags are case-sensitive. They may be UTF-8 or Latin-1, quoted or not, separated by commas or semicolons, or a JSON array.
+/// - Any other list in brackets, such as Java's `[items, product:7]`, is read both with and without them, and logs a warning once.
 /// - A response with unbalanced quotes in `Cache-Groups` is not shared. If `Cache-Group-Invalidation` cannot be read, the write purges the
 ///   application's whole cache and logs a warning.
 /// - `Cache-Groups` reaches clients, and can exceed a proxy's header buffer (4 KiB in nginx), so the log warns above 2 KiB.
@@ -170,6 +171,11 @@ impl TagConfig {
         all.dedup();
         let per_name = if self.ignores_case() { 7 } else { 3 };
         if count <= MAX_TAGS && all.len() <= per_name * MAX_TAGS { Ok(all) } else { Err(UnknownTags) }
+    }
+
+    /// Returns the headers that the application has named.
+    pub(crate) fn headers(&self) -> impl Iterator<Item = (&HeaderName, Separator)> {
+        self.headers.iter().map(|header| (&header.name, header.separator))
     }
 
     /// Returns the headers that clients do not receive.

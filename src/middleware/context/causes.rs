@@ -33,6 +33,7 @@ use crate::{
         accept::excludes,
         grpc::message::{is_grpc, is_grpc_web},
         headers::list_contains,
+        tags::{CACHE_GROUPS, Separator, is_foreign_list, without_brackets},
     },
     sync::lock,
 };
@@ -65,13 +66,6 @@ pub(crate) struct Causes {
 }
 
 impl Causes {
-    /// Names the headers and cookies because of which an HTTP request bypasses, if a setting can change that.
-    pub(crate) fn inspect_bypass(&self, config: &Config, reason: BypassReason, head: &Parts) {
-        if self.is_bypass_due(config, reason) {
-            self.name_all(config, head, &[]);
-        }
-    }
-
     /// Counts a bypass of an HTTP request, and returns whether to [name](Self::name_all) its causes.
     pub(crate) fn is_bypass_due(&self, config: &Config, reason: BypassReason) -> bool {
         matches!(config.semantics, ResponseSemantics::Http) && self.is_due(reason)
@@ -234,6 +228,9 @@ impl Causes {
         let Some(content_type) = response.get(CONTENT_TYPE).filter(|_| status.is_success()) else { return };
         if !excludes(&head.headers, content_type.as_bytes())
             || list_contains(response, VARY, "accept")
+            // A frontend's own header selects the format: Inertia accepts only HTML, and expects JSON. Any script may send
+            // `X-Requested-With`, so that header says nothing about the format.
+            || head.headers.keys().any(|name| selects_fragment(name) && name != "x-requested-with")
             || !self.excluded_types.is_due()
             || config.keys.added_headers(head).contains(&ACCEPT)
         {
@@ -253,9 +250,37 @@ impl Causes {
         );
     }
 
-    /// Warns of a header with tags that is so long that a proxy may refuse the response. `extension` carries the same tags.
+    /// Warns of the mistakes in all headers that carry the tags of a page.
+    pub(crate) fn inspect_page_tags(&self, config: &Config, response: &HeaderMap) {
+        self.inspect_tags(config, response, CACHE_GROUPS, "CacheTags");
+        for (name, separator) in config.tags.headers() {
+            if response.get_all(name).iter().any(|line| without_brackets(line.as_bytes()).is_some()) {
+                let form = if separator == Separator::Comma { "items, product:7" } else { "items product:7" };
+                self.name_foreign_list(config, name.as_str(), form, "CacheTags");
+            }
+        }
+    }
+
+    fn name_foreign_list(&self, config: &Config, name: &str, form: &str, extension: &str) {
+        let layer = &config.keys.layer;
+        self.hints.write(
+            ("foreign list", name),
+            Severity::Warning,
+            format_args!(
+                "a response of the layer {layer:?} has brackets around the list in its header {name:?}, so a purge can miss its tags: \
+                 write the list as `{form}`, or return the extension `{extension}`"
+            ),
+        );
+    }
+
+    /// Warns of groups in a foreign syntax, or of so many that a proxy may refuse the response. `extension` carries the same tags.
     pub(crate) fn inspect_tags(&self, config: &Config, response: &HeaderMap, name: &'static str, extension: &str) {
-        let length: usize = response.get_all(name).iter().map(HeaderValue::len).sum();
+        let lines = response.get_all(name);
+        if lines.iter().any(|line| is_foreign_list(line.as_bytes())) {
+            self.name_foreign_list(config, name, r#""items", "product:7""#, extension);
+        }
+
+        let length: usize = lines.iter().map(HeaderValue::len).sum();
         if length > LONG_TAGS {
             let layer = &config.keys.layer;
             self.hints.write(

@@ -31,7 +31,7 @@ use crate::{
     backend::Fence,
     group::{Ancestors, HeldPermit},
     key::Key,
-    monitor::{Claim, IS_COUNTING, MonitoredExecution},
+    monitor::{Claim, IS_COUNTING, IS_ENABLED, MonitoredExecution},
 };
 
 /// The layers that a request has passed. They are in its extensions.
@@ -92,16 +92,30 @@ struct Delegation {
 pub(crate) struct OuterFlight(Arc<Delegation>);
 
 impl OuterFlight {
-    /// Marks a request that leads a flight, before [`add_flight`] adds its fence.
-    pub(crate) fn start(head: &mut Parts, layer: &Arc<Position>) -> Self {
-        let delegation = Arc::new(Delegation {
+    fn new(head: &Parts, layer: &Position) -> Self {
+        Self(Arc::new(Delegation {
             is_grpc: layer.is_grpc,
             earlier_fences: count_fences(&head.headers),
             requested: SetOnce::new(),
             granted: SetOnce::new(),
-        });
-        OuterLayers::add(&mut head.extensions, layer, Some(Arc::clone(&delegation)));
-        Self(delegation)
+        }))
+    }
+
+    /// Marks a request that leads a flight, before [`add_flight`] adds its fence.
+    pub(crate) fn start(head: &mut Parts, layer: &Arc<Position>) -> Self {
+        let flight = Self::new(head, layer);
+        OuterLayers::add(&mut head.extensions, layer, Some(Arc::clone(&flight.0)));
+        flight
+    }
+
+    /// Follows [`mark_bypass`] for a request that shadow mode would coalesce, so that the same inner layers decide as in the mode "on".
+    pub(crate) fn predicted(head: &mut Parts, layer: &Position) -> Self {
+        let flight = Self::new(head, layer);
+        let _ = flight.0.granted.set(());
+        if let Some(outer) = head.extensions.get_mut::<OuterLayers>() {
+            outer.delegation = Some(Arc::clone(&flight.0));
+        }
+        flight
     }
 
     /// Marks a request that is left to an inner layer from the start, so that layer need not wait.
@@ -200,7 +214,7 @@ pub(crate) fn arrive(head: &mut Parts, layer: &Arc<Position>, applies: &dyn Fn(&
     outer.iter().filter(|outer| takes_over(outer.is_grpc)).for_each(|outer| outer.route_has_inner_layer(head));
     let takes_over_bypass = takes_over(outer.nearest.is_grpc);
     let depth = outer.iter().filter(|outer| outer.shares_keys_with(layer)).count();
-    if IS_COUNTING && let Some(claim) = head.extensions.remove::<Claim>() {
+    if IS_ENABLED && let Some(claim) = head.extensions.remove::<Claim>() {
         claim.take();
     }
     if takes_over_bypass {

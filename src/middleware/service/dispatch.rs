@@ -30,7 +30,6 @@ use crate::{
         writes::change::change,
     },
     monitor::MonitoredRequest,
-    semantics::tags::CACHE_GROUPS,
 };
 
 /// Answers a request as a local hit, with one read, or as a bypass. Anything else continues without the types of the application.
@@ -231,7 +230,7 @@ pub(super) fn finish_request(
             if let Some(probe) = probe {
                 probe.watch(&context.config, response);
             }
-            context.causes.inspect_tags(&context.config, response.headers(), CACHE_GROUPS, "CacheTags");
+            context.causes.inspect_page_tags(&context.config, response.headers());
             finish_response(context, &mut monitored, response);
         }
         Err(_) => monitored.set(|| Outcome::Led.into()),

@@ -23,7 +23,11 @@ use crate::{
             response_body::ResponseBody,
             tap::Tap,
         },
-        coalesce::{bypass::count_alone, respond::add_outcome, shadowed::Shadowed},
+        coalesce::{
+            bypass::count_alone,
+            respond::add_outcome,
+            shadowed::{PredictedBypass, Shadowed},
+        },
         context::{
             Context,
             tag_checks::{inspect_ignored_purge, route_of_bypass},
@@ -69,6 +73,7 @@ pub(super) struct Bypass {
     pub(super) monitored: Option<(MonitoredRequest, MonitoredExecution)>,
     /// Receives the response in shadow mode.
     pub(super) reporter: Option<Reporter<Shadowed>>,
+    pub(super) predicted: Option<Box<PredictedBypass>>,
     /// With the reason for which the request bypasses in the mode "on".
     pub(super) probe: Option<(Probe, BypassReason)>,
 }
@@ -90,11 +95,13 @@ impl Bypass {
             route: route_of_bypass(&context.config, head),
             monitored: Some((monitored, execution)),
             reporter: None,
+            predicted: None,
             probe: probe.map(|probe| (probe, reason)),
         }
     }
 
     fn count(&mut self, result: ExecutionResult) {
+        self.predicted = None;
         if let Some((monitored, mut execution)) = self.monitored.take() {
             monitored.record();
             execution.set(result);

@@ -15,7 +15,10 @@ use crate::{
     key::Key,
     middleware::{
         body::request_body::RequestBody,
-        coalesce::shadowed::Shadowed,
+        coalesce::{
+            bypass::advise_on_bypass,
+            shadowed::{PredictedBypass, Shadowed},
+        },
         context::{Context, tag_checks::route_of_bypass},
         inner::{InnerBody, InnerRequest, InnerService, PendingReply},
         outcome::BypassReason,
@@ -25,14 +28,14 @@ use crate::{
             conditions::RequestConditions,
             effect::Effect,
             grpc_key::CallKeys,
-            nesting::mark_bypass,
+            nesting::{OuterFlight, mark_bypass},
             route_name::route_name,
             target::original,
         },
         route::{self, Route},
         writes::change::change,
     },
-    monitor::ShadowRoute,
+    monitor::{MonitoredExecution, ShadowRoute},
 };
 
 /// A layer that shares nothing.
@@ -151,13 +154,14 @@ impl<'a> OffOrShadow<'a> {
     }
 
     /// A write invalidates in every mode, because other replicas may be on.
-    fn write(self, request: Box<InnerRequest>, is_rejection: Option<ResponseCheck>) -> PendingReply<'static> {
-        self.count_bypass(&request.head, BypassReason::Method);
+    fn write(self, mut request: Box<InnerRequest>, is_rejection: Option<ResponseCheck>) -> PendingReply<'static> {
         let context = Arc::clone(self.context);
         let mode = self.mode;
         Box::pin(async move {
             let mut monitored = context.monitor.request(|| original(&request.head).path());
             let execution = monitored.call_alone(BypassReason::Method.text());
+            let layer = OffOrShadow { context: &context, mode };
+            let _predicted = layer.predict_bypass(&mut request.head, BypassReason::Method, &execution);
             let result = change(context, mode, request, is_rejection, execution).await;
             monitored.record();
             result
@@ -170,26 +174,33 @@ impl<'a> OffOrShadow<'a> {
         if routed.is_some() {
             self.context.check_read(head);
         }
-        let mut probe = None;
-        let reporter = routed.and_then(|(route, copy)| {
-            match route {
-                Route::Coalesce(key, conditions) => return self.shadow_flight(&key, copy, conditions),
-                Route::Bypass(reason) | Route::LimitedBypass(reason) => {
-                    // The sample of keys must not shift the mix of requests towards bypasses.
-                    if self.count_bypass(head, reason) && route.is_read() {
-                        probe = self.context.probe(head).map(|probe| (probe, reason));
-                    }
-                }
-                Route::NotCached => _ = self.count_bypass(head, BypassReason::OnlyIfCached),
-                Route::Write(_) => {}
-            }
-            None
-        });
 
         let reason = BypassReason::of_mode(self.mode);
         let mut monitored = self.context.monitor.request(|| original(head).path());
         let execution = monitored.call_alone(reason.text());
         mark_bypass(&mut head.extensions, self.context.position(), &execution);
+
+        let mut probe = None;
+        let mut predicted = None;
+        let reporter = routed.filter(|_| self.shadow().is_some()).and_then(|(route, copy)| {
+            match route {
+                Route::Coalesce(key, conditions) => {
+                    let flight = OuterFlight::predicted(head, self.context.position());
+                    return self.shadow_flight(&key, copy, conditions, flight);
+                }
+                Route::Bypass(reason) | Route::LimitedBypass(reason) => {
+                    predicted = self.predict_bypass(head, reason, &execution);
+                    // The sample of keys must not shift the mix of requests towards bypasses.
+                    if predicted.is_some() && route.is_read() {
+                        probe = self.context.probe(head).map(|probe| (probe, reason));
+                    }
+                }
+                Route::NotCached => predicted = self.predict_bypass(head, BypassReason::OnlyIfCached, &execution),
+                Route::Write(_) => {}
+            }
+            None
+        });
+
         let context = Arc::clone(self.context);
         Bypass {
             reason,
@@ -198,11 +209,18 @@ impl<'a> OffOrShadow<'a> {
             route,
             monitored: Some((monitored, execution)),
             reporter,
+            predicted,
             probe,
         }
     }
 
-    fn shadow_flight(self, key: &Key, head: Parts, conditions: RequestConditions) -> Option<Reporter<Shadowed>> {
+    fn shadow_flight(
+        self,
+        key: &Key,
+        head: Parts,
+        conditions: RequestConditions,
+        flight: OuterFlight,
+    ) -> Option<Reporter<Shadowed>> {
         let config = &self.context.config;
         let shadow = self.shadow()?;
         if !config.rollout.sample.contains(|| key.primary().canonical()) {
@@ -220,25 +238,32 @@ impl<'a> OffOrShadow<'a> {
         }
 
         let route = self.route(shadow, &head);
-        shadow.observe(Shadowed::new(Arc::clone(self.context), key, head, conditions), route, &config.limits.options)
+        let request = Shadowed::new(Arc::clone(self.context), key, head, conditions, flight);
+        shadow.observe(request, route, &config.limits.options)
     }
 
-    /// Returns whether shadow mode observes the request.
-    fn count_bypass(self, head: &Parts, reason: BypassReason) -> bool {
-        let Some(shadow) = self.shadow() else { return false };
-        let Context { config, causes, .. } = &**self.context;
-        causes.inspect_bypass(config, reason, head);
+    /// Returns `None` unless shadow mode observes the request.
+    fn predict_bypass(
+        self,
+        head: &mut Parts,
+        reason: BypassReason,
+        execution: &MonitoredExecution,
+    ) -> Option<Box<PredictedBypass>> {
+        let shadow = self.shadow()?;
+        let config = &self.context.config;
+        advise_on_bypass(self.context, head, reason);
 
         // By the key of its URI, so that the sample has the same mix of requests as the whole.
         let key = || match config.keys.primary_of(head) {
             Some(key) => key.canonical().to_vec(),
             None => original(head).path().into(),
         };
-        let is_observed = config.rollout.sample.contains(key);
-        if is_observed {
-            self.route(shadow, head).bypass(reason.text());
-        }
-        is_observed
+        config.rollout.sample.contains(key).then(|| {
+            // In a build that only logs, `mark_bypass` attaches no claim.
+            let claim = execution.claim();
+            head.extensions.insert(claim.clone());
+            Box::new(PredictedBypass { route: self.route(shadow, head), reason, claim })
+        })
     }
 
     fn route(self, shadow: &Shadow, head: &Parts) -> ShadowRoute {

@@ -10,6 +10,7 @@ use super::support::{
 };
 
 const JSON: &str = "application/json";
+const BROWSER: &str = "text/html,application/xhtml+xml,application/xml;q=0.9,*/*;q=0.8";
 
 /// Fails if a fragment answers a navigation or another fragment, is not cached, or makes the log advise against its header.
 #[tokio::test(start_paused = true)]
@@ -29,6 +30,44 @@ async fn fragments_have_their_own_keys() {
         assert_eq!(text(send(&other, get_with("/", name, "a")).await).await, "call 1", "{name}");
     }
     log.assert(&[]);
+}
+
+/// Fails if a fragment that only `Accept` selects is shared with a visit, is not cached, or outlasts a write.
+#[tokio::test(start_paused = true)]
+async fn fragment_types_have_their_own_keys() {
+    for accept in [
+        &[("accept", "text/vnd.turbo-stream.html, text/html, application/xhtml+xml")][..],
+        &[("accept", "text/html;q=0.9, Text/VND.Turbo-Stream.html;charset=utf-8")],
+        &[("accept", "text/vnd.turbo-stream.html"), ("accept", "text/html")],
+        &[("accept", "text/x-component")],
+    ] {
+        let [one, other] = caching_fleet(&Calls::default(), call_number);
+        let fragment = async |app| text(send(app, request("GET", "/", accept, "")).await).await;
+        assert_eq!(fragment(&one).await, "call 1");
+        assert_eq!(text(send(&other, get_with("/", "accept", BROWSER)).await).await, "call 2", "{accept:?}");
+        assert_eq!(text(send(&one, get("/")).await).await, "call 2");
+        assert_eq!(fragment(&other).await, "call 1");
+
+        send(&one, request("PUT", "/", &[], "")).await;
+        assert_eq!(fragment(&other).await, "call 4");
+    }
+}
+
+/// Fails if a correct JSON API or Inertia page causes a warning, or if any script's request escapes the check.
+#[tokio::test(start_paused = true)]
+async fn json_for_a_browser_or_inertia_leaves_the_log_quiet() {
+    let log = Log::install();
+    let html = ("accept", "text/html, application/xhtml+xml");
+    let script = ("x-requested-with", "XMLHttpRequest");
+    for (headers, warnings) in
+        [(&[("accept", BROWSER)][..], 0), (&[html, script, ("x-inertia", "true")], 0), (&[html, script], 1)]
+    {
+        let [app, _] = caching_fleet(&Calls::default(), |_, _| ([("content-type", JSON)], "{}"));
+        for _ in 0..2 {
+            send_all([(); 2].map(|()| (app.clone(), request("GET", "/", headers, "")))).await;
+        }
+        assert_eq!(log.take().len(), warnings, "{headers:?}");
+    }
 }
 
 fn html(configure: fn(SingleflightLayer) -> SingleflightLayer, status: StatusCode, vary: &'static str) -> [Router; 2] {

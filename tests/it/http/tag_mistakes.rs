@@ -8,10 +8,11 @@ use axum::{
 };
 use support::log::Log;
 use tower_singleflight::{
-    BodyKey, CacheTags, Group, Invalidation, Mode, PurgeTags, SingleflightLayer, backend::Memory, codec::Postcard,
+    BodyKey, CacheTags, Group, Invalidation, Mode, PurgeTags, SingleflightLayer, TagHeader, backend::Memory,
+    codec::Postcard,
 };
 
-use super::support::{get, request, secs, send, text};
+use super::support::{get, is_hit, request, secs, send, text};
 
 fn layer() -> SingleflightLayer {
     SingleflightLayer::new(Memory::new(), "shop").ttl(secs(60)).invalidation(Invalidation::new().everything())
@@ -100,5 +101,47 @@ async fn page_without_the_tag_of_its_group_value_is_named_once() {
         }
         let warning: &[&str] = &["\"/products/{id}\"", "`Group` \"products\"", "`CacheTags`"];
         log.assert(is_named.then_some(warning).as_slice());
+    }
+}
+
+/// Fails if a list as another language prints it misses its page or is not logged once, or if a documented form is logged.
+#[tokio::test(start_paused = true)]
+async fn foreign_list_purges_and_is_named_once() {
+    let log = Log::install();
+    let of_page: &[_] = &["WARN", r#""cache-groups""#, r#"`"items", "product:7"`"#];
+    let of_write: &[_] = &["WARN", r#""cache-group-invalidation""#];
+    for (groups, purged, warnings) in [
+        ("[items, product:7]", "[product:7]", &[of_page, of_write][..]),
+        ("[items product:7]", r#""product:7""#, &[of_page]),
+        ("items, product:7", "{product:7,cart}", &[of_write]),
+        (r#"{"items", "product:7"}"#, "('product:7',)", &[of_page]),
+        ("List(items, product:7, cart)", "product:7", &[of_page]),
+        (r#"["items", "product:7"]"#, "product:7, ids[]", &[]),
+        (r#""[draft]", "a)""#, r#"["[draft]"]"#, &[]),
+    ] {
+        let app = Router::new()
+            .route("/page", on_get(async move || [("cache-groups", groups)]))
+            .fallback(async move || [("cache-group-invalidation", purged)])
+            .layer(layer().invalidation(Invalidation::new()));
+
+        for _ in 0..3 {
+            assert!(!is_hit(&send(&app, get("/page")).await), "{groups} {purged}");
+            assert!(is_hit(&send(&app, get("/page")).await), "{groups}");
+            send(&app, request("PUT", "/write", &[], "")).await;
+        }
+        log.assert(warnings);
+    }
+}
+
+/// Fails if the brackets in a CDN's header silently become a part of its tags.
+#[tokio::test(start_paused = true)]
+async fn foreign_list_in_a_tag_header_is_named() {
+    let log = Log::install();
+    for (header, line, form) in [
+        (TagHeader::surrogate_key(), ("surrogate-key", "[a b]"), "`items product:7`"),
+        (TagHeader::cache_tag(), ("cache-tag", r#"["a","b"]"#), "`items, product:7`"),
+    ] {
+        send(&Router::new().fallback(async move || [line]).layer(layer().tag_header(header)), get("/")).await;
+        log.assert(&[&["WARN", line.0, form]]);
     }
 }

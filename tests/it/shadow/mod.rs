@@ -5,6 +5,7 @@ mod group;
 mod job_board;
 mod lag;
 mod mismatches;
+mod nested;
 mod partitions;
 mod prediction;
 mod rules;
