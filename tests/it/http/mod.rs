@@ -9,6 +9,7 @@ mod axum;
 mod body_key;
 mod body_key_http1;
 mod body_readers;
+mod builds;
 mod conditions;
 mod executions;
 mod flight;

@@ -244,6 +244,31 @@ async fn trigger_fires_on_a_logical_subscriber() {
     }
 }
 
+/// Fails if the guide is wrong about the changes to partitions that fire no trigger, or about its remedy.
+#[tokio::test]
+async fn job_that_changes_partitions_must_notify() {
+    const REMEDY: &str = "NOTIFY purge, '*'";
+    assert!(GUIDE.contains(REMEDY));
+
+    let shop = Shop::start().await;
+    shop.execute("DROP FUNCTION purge_product CASCADE; ALTER TABLE products RENAME TO early").await;
+    shop.execute(&format!("{TABLE} PARTITION BY RANGE (id)")).await;
+    let attach = "ALTER TABLE products ATTACH PARTITION early FOR VALUES FROM (0) TO (100)";
+    shop.execute(attach).await;
+    shop.execute(block("sql")).await;
+    shop.listen(shop.postgres.port).await;
+
+    let mut listener = PgListener::connect(&shop.postgres.url).await.unwrap();
+    listener.listen("purge").await.unwrap();
+    for (job, after) in [("ALTER TABLE products DETACH PARTITION early", ""), (attach, "cap"), ("TRUNCATE early", "")] {
+        shop.execute(&format!("{job}; NOTIFY purge, 'done'; {REMEDY}")).await;
+        for expected in ["done", "*"] {
+            assert_eq!(listener.recv().await.unwrap().payload(), expected, "{job}");
+        }
+        shop.await_page("/products/1", after).await;
+    }
+}
+
 /// Fails if the guide states a cost that the trigger no longer has.
 #[tokio::test]
 async fn trigger_prevents_a_prepared_transaction() {
