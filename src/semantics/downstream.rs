@@ -25,7 +25,7 @@ pub(crate) fn declares_lifetime(name: &HeaderName) -> bool {
 /// nothing is added, and at least a second remains: nginx does not store `max-age=0`, and goes on serving its older entry.
 pub(crate) fn limit_lifetime(headers: &mut HeaderMap, targeted: &[HeaderName], left: Duration, now: SystemTime) {
     // The origin's clock may be ahead, and an `Expires` before the `Date` would mean "already expired".
-    let now = headers.get(DATE).and_then(|date| date::parse(date.as_bytes(), now)).map_or(now, |date| date.max(now));
+    let now = date_in(headers, DATE, now).map_or(now, |date| date.max(now));
     let age = headers.get(AGE).and_then(|age| parse_digits(age.as_bytes())).unwrap_or(0);
     let mut limit = Limit { seconds: left.as_secs().max(1), now, age, was_fresh: false };
 
@@ -38,9 +38,31 @@ pub(crate) fn limit_lifetime(headers: &mut HeaderMap, targeted: &[HeaderName], l
     // Varnish subtracts the age from the lifetime, and stores nothing if no time remains. Other caches take the age from `Date`.
     if limit.was_fresh && age >= limit.seconds {
         headers.insert(AGE, (limit.seconds - 1).into());
-        if let (Some(line), Some(date)) = (headers.get_mut(DATE), date::format(now)) {
-            *line = date;
-        }
+        replace_date(headers, DATE, now);
+    }
+}
+
+/// Moves an `Expires` that has passed during the `age` of a response into the next second.
+///
+/// nginx does not store an expired response. If each of its background updates received a stale one, it would keep its older entry for
+/// good. `Date` moves too, so the response remains stale for every cache that counts its `Age`.
+#[cold]
+pub(crate) fn keep_storable(headers: &mut HeaderMap, age: Duration, now: SystemTime) {
+    let Some(expires) = date_in(headers, EXPIRES, now) else { return };
+    let produced = date_in(headers, DATE, now).or(now.checked_sub(age));
+    if produced.is_some_and(|produced| produced < expires) && expires <= now {
+        replace_date(headers, EXPIRES, now + Duration::from_secs(1));
+        replace_date(headers, DATE, now);
+    }
+}
+
+fn date_in(headers: &HeaderMap, name: HeaderName, now: SystemTime) -> Option<SystemTime> {
+    date::parse(headers.get(name)?.as_bytes(), now)
+}
+
+fn replace_date(headers: &mut HeaderMap, name: HeaderName, time: SystemTime) {
+    if let (Some(line), Some(date)) = (headers.get_mut(name), date::format(time)) {
+        *line = date;
     }
 }
 

@@ -24,7 +24,7 @@ use crate::{
     },
     semantics::{
         conditional::{is_not_modified, not_modified_headers},
-        downstream::limit_lifetime,
+        downstream::{keep_storable, limit_lifetime},
         partial::DESCRIBE_CONTENT,
         range::{RangeResponse, select_range},
     },
@@ -68,7 +68,8 @@ pub(crate) fn stored_to_response(config: &Config, stored: StoredResponse, source
 /// Returns a stored response with its `Age`. `time_in_cache` is `None` if the response was made or validated just now.
 pub(crate) fn replay(config: &Config, stored: StoredResponse, time_in_cache: Option<Duration>) -> Reply {
     let age = stored.freshness().age.saturating_add(time_in_cache.unwrap_or_default());
-    let left = stored.is_provisional().then(|| stored.freshness().lifetime.saturating_sub(age));
+    let lifetime = stored.freshness().lifetime;
+    let left = stored.is_provisional().then(|| lifetime.saturating_sub(age));
     let (status, headers, body, trailers) = stored.into_parts();
 
     let mut response = Response::new(ReplyBody::complete(body, trailers));
@@ -78,6 +79,9 @@ pub(crate) fn replay(config: &Config, stored: StoredResponse, time_in_cache: Opt
         match (age.as_secs(), time_in_cache) {
             (0, None) => drop(response.headers_mut().remove(AGE)),
             (age, _) => drop(response.headers_mut().insert(AGE, age_value(age))),
+        }
+        if age >= lifetime && time_in_cache.is_some() {
+            keep_storable(response.headers_mut(), age, SystemTime::now());
         }
     }
     if let Some(left) = left {

@@ -1,6 +1,9 @@
 //! What a cache in front of the layer learns about a copy that a write has expired or made provisional, and what can renew that copy.
 
-use std::sync::{Arc, Mutex};
+use std::{
+    sync::{Arc, Mutex},
+    time::SystemTime,
+};
 
 use axum::{
     Router,
@@ -240,5 +243,25 @@ async fn provisional_page_receives_the_default_of_outer_middleware() {
     send(&app, request("PUT", "/item", &[], Body::empty())).await;
     for _ in 0..3 {
         assert_eq!(header(&send(&app, get("/item")).await, "cache-control"), Some("private, no-store"));
+    }
+}
+
+/// Fails if nginx could not store a stale page because its `Expires` has passed in the layer, or if one that began expired is revived.
+#[tokio::test(start_paused = true)]
+async fn stale_page_remains_storable_by_its_expires() {
+    for (ago, is_storable) in [(10, true), (100_000, false)] {
+        // The system clock stands almost still, so the date is already as it would be when the page is stale.
+        let start = SystemTime::now();
+        let headers = [("cache-control", "max-age=60".into()), ("expires", httpdate::fmt_http_date(start - secs(ago)))];
+        let configure = |layer: SingleflightLayer| layer.ttl(secs(60)).stale_while_revalidate(secs(7200));
+        let [app, _] = fleet(configure, &Calls::default(), move |_, _| headers.clone());
+        send(&app, get("/")).await;
+        sleep(secs(3600)).await;
+
+        let stale = send(&app, get("/")).await;
+        let expires = httpdate::parse_http_date(header(&stale, "expires").unwrap()).unwrap();
+        assert_eq!(expires > start, is_storable, "{stale:?}");
+        assert!(expires <= SystemTime::now() + secs(1));
+        assert_eq!(header(&stale, "age"), Some("3600"));
     }
 }
