@@ -1,5 +1,7 @@
 //! Tags in the headers of a response.
 
+use std::cmp::Ordering;
+
 use http::{HeaderMap, HeaderName, HeaderValue};
 
 /// The groups of a response (RFC 9875 §2).
@@ -7,6 +9,9 @@ pub(crate) const CACHE_GROUPS: &str = "cache-groups";
 
 /// The groups that a change invalidates (RFC 9875 §3).
 pub(crate) const CACHE_GROUP_INVALIDATION: &str = "cache-group-invalidation";
+
+const OPENING: &[u8] = b"[({";
+const CLOSING: &[u8] = b"])}";
 
 /// A header with groups that cannot be parsed.
 #[derive(Debug, PartialEq, Eq)]
@@ -25,7 +30,7 @@ pub(crate) fn groups(headers: &HeaderMap, name: &str) -> Result<Vec<String>, Inv
     }
 
     // Released replicas take the brackets for a part of the tags. With both readings, a response is only purged more often.
-    let items: Vec<_> = lines.iter().map(|line| without_brackets(line).unwrap_or(line)).collect();
+    let items: Vec<_> = lines.iter().map(|line| without_brackets(line).unwrap_or_else(|| line.to_vec())).collect();
     let readings = literal.into_iter().chain(parse_groups(&items.join(&b", "[..])));
     let mut groups = readings.reduce(|one, other| [one, other].concat()).ok_or(InvalidGroups)?;
     groups.sort_unstable();
@@ -33,13 +38,35 @@ pub(crate) fn groups(headers: &HeaderMap, name: &str) -> Result<Vec<String>, Inv
     Ok(groups)
 }
 
-/// Returns whether a line is a collection as some language prints it, other than an array of strings or numbers.
+/// Returns whether a line has a collection as some language prints it, other than an array of strings or numbers.
 pub(crate) fn is_foreign_list(line: &[u8]) -> bool {
     without_brackets(line).is_some() && array_items(line).is_none()
 }
 
+/// Returns a line without the brackets of the collections in it, or `None` if it has none. Middleware may have appended to a collection.
+pub(crate) fn without_brackets(line: &[u8]) -> Option<Vec<u8>> {
+    // A bracket in a string belongs to its tag.
+    if line.contains(&b'"') {
+        return collection_items(line).map(<[u8]>::to_vec);
+    }
+    if !CLOSING.iter().any(|bracket| line.contains(bracket)) {
+        return None;
+    }
+
+    let items = line.split(|byte| *byte == b',').map(|item| {
+        let count = |brackets: &[u8]| item.iter().filter(|byte| brackets.contains(byte)).count();
+        let bare = match count(OPENING).cmp(&count(CLOSING)) {
+            Ordering::Greater => item.splitn(2, |byte| OPENING.contains(byte)).last(),
+            Ordering::Less => item.rsplitn(2, |byte| CLOSING.contains(byte)).last(),
+            Ordering::Equal => collection_items(item),
+        };
+        bare.unwrap_or(item)
+    });
+    Some(items.collect::<Vec<_>>().join(&b',')).filter(|bare| bare != line)
+}
+
 /// Returns the items of a printed collection, such as `[a, b]`, `{a,b}` or `List(a, b)`.
-pub(crate) fn without_brackets(line: &[u8]) -> Option<&[u8]> {
+fn collection_items(line: &[u8]) -> Option<&[u8]> {
     let line = line.trim_ascii();
     // Any other word may begin a tag, as in `Product(7)`.
     let unnamed = ["List", "Set", "HashSet", "Vector", "#"].iter().find_map(|name| line.strip_prefix(name.as_bytes()));

@@ -42,7 +42,8 @@ const REDIRECT_TAGS: u64 = 4096;
 /// not replace [`Invalidation::everything`](crate::Invalidation::everything).
 ///
 /// - Tags are case-sensitive. They may be UTF-8 or Latin-1, quoted or not, separated by commas or semicolons, or a JSON array.
-/// - Any other list in brackets, such as Java's `[items, product:7]`, is read both with and without them, and logs a warning once.
+/// - A list such as Java's `[items, product:7]` is read both with and without its brackets, and logs a warning once. In a CDN's header, it
+///   only logs the warning.
 /// - A response with unbalanced quotes in `Cache-Groups` is not shared. If `Cache-Group-Invalidation` cannot be read, the write purges the
 ///   application's whole cache and logs a warning.
 /// - `Cache-Groups` reaches clients, and can exceed a proxy's header buffer (4 KiB in nginx), so the log warns above 2 KiB.

@@ -115,7 +115,8 @@ async fn foreign_list_purges_and_is_named_once() {
         ("[items product:7]", r#""product:7""#, &[of_page]),
         ("items, product:7", "{product:7,cart}", &[of_write]),
         (r#"{"items", "product:7"}"#, "('product:7',)", &[of_page]),
-        ("List(items, product:7, cart)", "product:7", &[of_page]),
+        ("ArraySeq(product:7, cart)", "List(product:7)", &[of_page, of_write]),
+        ("[items, product:7], extra", "[cart], [product:7]", &[of_page, of_write]),
         (r#"["items", "product:7"]"#, "product:7, ids[]", &[]),
         (r#""[draft]", "a)""#, r#"["[draft]"]"#, &[]),
     ] {
