@@ -17,7 +17,7 @@ use std::{
     },
 };
 
-use http::{Extensions, HeaderMap, HeaderName, HeaderValue, request::Parts};
+use http::{Extensions, HeaderMap, HeaderName, HeaderValue, Method, request::Parts};
 use tokio::sync::SetOnce;
 
 use super::{
@@ -205,7 +205,12 @@ pub(crate) fn arrive(head: &mut Parts, layer: &Arc<Position>, applies: &dyn Fn(&
     let is_listed_outside = layer.is_grpc && !is_listed && outer.iter().any(|outer| outer.lists(head));
     // A layer for HTTP knows nothing about gRPC calls.
     let takes_over = |from_grpc: bool| applies && (layer.is_grpc || !from_grpc);
-    if is_listed_outside || outer.delegation.as_ref().is_some_and(|delegation| !takes_over(delegation.is_grpc)) {
+    // A page that bypasses a layer for HTTP counts there, like the pages that it coalesces.
+    let is_page = !applies && !outer.nearest.is_grpc && head.method != Method::POST;
+    if is_page
+        || is_listed_outside
+        || outer.delegation.as_ref().is_some_and(|delegation| !takes_over(delegation.is_grpc))
+    {
         // The depth of further layers must not depend on whether the outer one has coalesced this request.
         OuterLayers::add(&mut head.extensions, layer, None);
         return Arrival::Pass;

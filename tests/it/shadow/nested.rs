@@ -74,5 +74,7 @@ async fn page_is_predicted_despite_an_inner_layer_for_grpc() {
     for _ in 0..3 {
         read(&app, get("/")).await;
     }
-    assert_eq!(counts(&metrics), [3, 3, 1]);
+    read(&app, request("GET", "/", TOKEN, "")).await;
+    assert_eq!(counts(&metrics), [4, 4, 2]);
+    assert_eq!(metrics.sum("singleflight_shadow_requests_total", &[("layer", "shop")]), 4.0);
 }
