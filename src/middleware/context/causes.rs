@@ -228,9 +228,8 @@ impl Causes {
         let Some(content_type) = response.get(CONTENT_TYPE).filter(|_| status.is_success()) else { return };
         if !excludes(&head.headers, content_type.as_bytes())
             || list_contains(response, VARY, "accept")
-            // A frontend's own header selects the format: Inertia accepts only HTML, and expects JSON. Any script may send
-            // `X-Requested-With`, so that header says nothing about the format.
-            || head.headers.keys().any(|name| selects_fragment(name) && name != "x-requested-with")
+            // Inertia accepts only HTML, and expects JSON.
+            || head.headers.contains_key("x-inertia")
             || !self.excluded_types.is_due()
             || config.keys.added_headers(head).contains(&ACCEPT)
         {

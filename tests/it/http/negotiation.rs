@@ -53,15 +53,17 @@ async fn fragment_types_have_their_own_keys() {
     }
 }
 
-/// Fails if a correct JSON API or Inertia page causes a warning, or if any script's request escapes the check.
+/// Fails if a correct JSON API or Inertia page causes a warning, or if another frontend's request escapes the check.
 #[tokio::test(start_paused = true)]
 async fn json_for_a_browser_or_inertia_leaves_the_log_quiet() {
     let log = Log::install();
     let html = ("accept", "text/html, application/xhtml+xml");
     let script = ("x-requested-with", "XMLHttpRequest");
-    for (headers, warnings) in
-        [(&[("accept", BROWSER)][..], 0), (&[html, script, ("x-inertia", "true")], 0), (&[html, script], 1)]
-    {
+    for (headers, warnings) in [
+        (&[("accept", BROWSER)][..], 0),
+        (&[html, script, ("x-inertia", "true")], 0),
+        (&[html, script, ("hx-request", "true")], 1),
+    ] {
         let [app, _] = caching_fleet(&Calls::default(), |_, _| ([("content-type", JSON)], "{}"));
         for _ in 0..2 {
             send_all([(); 2].map(|()| (app.clone(), request("GET", "/", headers, "")))).await;
