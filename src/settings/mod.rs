@@ -47,7 +47,8 @@
 //! - `"5M"` means five months. Five minutes are `"5m"`.
 //! - An empty `spool_dir` means the working directory. An empty `application` works only with `memory://`, and an empty `name` in
 //!   `max_executions` is a name like any other.
-//! - A fraction where a whole number belongs is rounded, `true` counts as 1, and `off` as 0. `off` is fine for `near_cache` and `max_spooled`.
+//! - A fraction where a whole number belongs is rounded, `true` counts as 1, and `off` as 0 where 0 is valid. `off` causes no
+//!   warning in `near_cache` and `max_spooled`.
 //! - `verify = true` counts as 1, so every hit can run the handler. Write a share such as 0.01. The same holds for `shadow_sample`.
 //! - Any number but 0 in a switch counts as `true`, so `limit_bypassed = 20` sets no limit. The limit is `max_executions`.
 //! - `false` cannot undo `identity.rfc9111_authorization` or a switch of `key` that your code has turned on. For `key`, the warning comes with

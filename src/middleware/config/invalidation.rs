@@ -10,7 +10,8 @@ use crate::{middleware::strings::Strings, monitor::warn_of_setting};
 /// Configures which cached responses a successful `POST`, `PUT`, `PATCH` or `DELETE` invalidates.
 ///
 /// By default, a write invalidates its own URI on all replicas. It also invalidates the `Location` of a 201 and the
-/// `Content-Location` of a 2xx, if they are on the same host. Only a 2xx or 3xx response removes them (RFC 9111 §4.4).
+/// `Content-Location` of a 2xx, if they are on the same host. Only a 2xx, a 3xx (RFC 9111 §4.4) or Inertia's redirect with a 409
+/// removes them, and no dry run with `Precognition-Success: true`.
 /// Any other `Location` loses only a cached redirect, 404 or 410. `MOVE` and `COPY` also invalidate their `Destination`. A write that
 /// streams its response invalidates again when the body ends.
 ///
