@@ -63,6 +63,8 @@ in_both_roles! {
     stream_reaches_the_other [] for Release::since("0440891").oldest_and_newest();
     broken_stream_resumes_on_the_other [] for Release::since("0440891").oldest_and_newest();
     permits_are_shared [] for Release::since("0440891").oldest_and_newest();
+    // Each release has another script, which must delete the summary of the pool.
+    limit_holds_after_each_has_used_it [] for Release::since("0440891");
     duplicate_waits_for_the_first_attempt [] for Release::since("0440891").oldest_and_newest();
     attempt_of_a_dead_replica_is_not_repeated [] for Release::since("0440891").oldest_and_newest();
     write_with_a_large_response_is_not_repeated [] for Release::since("0440891").oldest_and_newest();

@@ -89,6 +89,27 @@ impl MixedFleet<'_> {
         b.execute(Command::Drain).await;
     }
 
+    /// Fails if `b` relies on what it saw of the pool before `a` took all permits, or if `a` takes the summary for a replica.
+    pub async fn limit_holds_after_each_has_used_it(&self) {
+        let Self { a, b, .. } = self;
+        let run = |number| Command::Run { key: Key::Limited(Some("shared".into()), number), value: value("", &[]) };
+        for (number, replica) in [(0, a), (1, b)] {
+            replica.ask::<Served<Value>>(run(number)).await;
+        }
+
+        a.execute(Command::Hold(true)).await;
+        let mut calls = Vec::from([2, 3].map(|number| a.ask::<Served<Value>>(run(number))));
+        until(3, async || a.executions().await).await;
+        calls.push(b.ask(run(4)));
+        let [_, waiter] = self.until_queued(0, 1).await;
+        self.until_queued(waiter.report + 2, 1).await;
+
+        a.execute(Command::Hold(false)).await;
+        for call in calls {
+            assert_eq!(call.await.outcome, "led");
+        }
+    }
+
     /// Fails if the ranks change by which `b` reports an overload and the length of its queue, or if `a` grants no permits for them.
     pub async fn long_queue_is_reported_to_the_other(&self) {
         let Self { a, b, .. } = self;
@@ -155,7 +176,7 @@ impl MixedFleet<'_> {
         for server in self.servers {
             for pool in server.run::<Vec<String>>(&["KEYS", "sf2:shop:*}:e"]).await {
                 let fields: BTreeMap<String, Vec<u8>> = server.run(&["HGETALL", &pool]).await;
-                pools.push(fields.into_iter().map(member).collect());
+                pools.push(fields.into_iter().filter(|(name, _)| name != "summary").map(member).collect());
             }
         }
         pools

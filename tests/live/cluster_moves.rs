@@ -216,9 +216,7 @@ async fn move_replays_only_the_writes_of_its_slot() {
     let scripts = async || {
         let mut scripts = 0;
         for server in &cluster.servers {
-            let stats: String = server.run(&["INFO", "commandstats"]).await;
-            let calls = stats.split_once("cmdstat_evalsha:calls=").and_then(|(_, rest)| rest.split_once(','));
-            scripts += calls.map_or(0, |(calls, _)| calls.parse::<u64>().unwrap());
+            scripts += server.calls("evalsha").await;
         }
         scripts
     };

@@ -33,7 +33,7 @@ async fn connect(url: &str) -> Redis {
 async fn members(server: &Server) -> usize {
     let names: Vec<String> = server.run(&["KEYS", "sf2:*:e"]).await;
     let Some(name) = names.first() else { return 0 };
-    server.run(&["HLEN", name]).await
+    server.run::<Vec<String>>(&["HKEYS", name]).await.iter().filter(|field| *field != "summary").count()
 }
 
 /// Leases are endless or over, and waits are whole minutes, so that the two clocks make no difference.
@@ -80,6 +80,61 @@ async fn script_replies_like_the_model_in_random_histories() {
     assert!(grants > 100, "{grants}");
 }
 
+/// Returns a report for a limit of one, whose leases outlast the test.
+fn report(seq: u64, seen: u64, held: u64, ranks: &[u64]) -> Report {
+    Report { seq, limit: 1, seen, held, ranks: ranks.into(), leases: Leases { short: LONG, member: LONG } }
+}
+
+/// Fails if a free permit or a heartbeat in the queue reads all replicas, or if `NUMSUB` asks about more than a winner.
+#[tokio::test]
+async fn reports_read_the_whole_fleet_only_for_the_first_waiter() {
+    const REPLICAS: u64 = 50;
+
+    let server = Server::start();
+    let store = connect(&server.url()).await.permit_store().unwrap();
+    let key = Key::builder("limit").finish();
+    let send = async |replica, report| store.report(&key, replica, &report).await.unwrap();
+    let scans_and_questions = async || (server.calls("hgetall").await, server.calls("pubsub").await);
+    for replica in 0..REPLICAS {
+        send(replica, report(1, 0, 0, &[])).await;
+    }
+    let () = server.run(&["CONFIG", "RESETSTAT"]).await;
+
+    for replica in 0..REPLICAS {
+        assert_eq!(send(replica, report(2, 0, 0, &[2 * DAY])).await.grant.granted, 1);
+        assert_eq!(send(replica, report(3, 1, 0, &[])).await.grant.replicas, REPLICAS);
+    }
+    assert_eq!(scans_and_questions().await, (0, 0));
+
+    send(0, report(4, 1, 1, &[])).await;
+    for seq in [4, 5] {
+        for replica in 1..REPLICAS {
+            send(replica, report(seq, 1, 0, &[2 * DAY - (REPLICAS - replica) * MINUTE])).await;
+        }
+    }
+    assert_eq!(scans_and_questions().await, (1, 0));
+
+    assert_eq!(send(0, report(5, 1, 0, &[])).await.queued_elsewhere, REPLICAS - 1);
+    assert_eq!(scans_and_questions().await, (2, 1));
+    assert_eq!(send(1, report(6, 1, 0, &[2 * DAY])).await.grant.granted, 2);
+}
+
+/// Fails if the first waiter receives a permit although its replica is gone, or keeps the next waiter from receiving it.
+#[tokio::test]
+async fn permit_passes_over_a_disconnected_replica() {
+    let server = Server::start();
+    let key = Key::builder("limit").finish();
+    let living = connect(&server.url()).await.permit_store().unwrap();
+    let dying = connect(&server.url()).await.permit_store().unwrap();
+    living.report(&key, 1, &report(1, 0, 1, &[])).await.unwrap();
+    dying.report(&key, 1, &report(1, 0, 0, &[DAY])).await.unwrap();
+    drop(dying);
+    until(1, async || server.inboxes().await.len()).await;
+
+    assert_eq!(living.report(&key, 1, &report(2, 0, 0, &[])).await.unwrap().used, 0);
+    assert_eq!(living.report(&key, 1, &report(3, 0, 0, &[2 * DAY])).await.unwrap().grant.granted, 1);
+}
+
 /// Fails if the released permissions do not suffice, with or without `PUBSUB NUMSUB`.
 #[tokio::test]
 async fn replicas_share_the_permits_with_the_documented_acl() {
@@ -110,8 +165,7 @@ async fn foreign_data_is_replaced() {
     let store = connect(&server.url()).await.permit_store().unwrap();
     let key = Key::builder("limit").finish();
     let name = format!("sf2:{APP}:{{{}}}:e", key.digest());
-    let report =
-        Report { seq: 1, limit: 1, seen: 0, held: 0, ranks: vec![0], leases: Leases { short: LONG, member: LONG } };
+    let report = report(1, 0, 0, &[0]);
 
     let member = format!("{}1", "0".repeat(24));
     for command in [&["SET", &name, "x"][..], &["HSET", &name, "x", "y"], &["HSET", &name, &member, &"z".repeat(32)]] {
@@ -120,5 +174,10 @@ async fn foreign_data_is_replaced() {
         let reply = store.report(&key, 1, &report).await.unwrap();
         assert_eq!((reply.grant.granted, reply.grant.replicas), (1, 1), "{command:?}");
         assert!(server.run::<i64>(&["PTTL", &name]).await > 0);
+    }
+    for length in [1, 200] {
+        let _: redis::Value = server.run(&["HSET", &name, "summary", &"z".repeat(length)]).await;
+        let reply = store.report(&key, 1, &report).await.unwrap();
+        assert_eq!((reply.used, reply.grant.replicas), (1, 1), "a summary of {length} bytes");
     }
 }

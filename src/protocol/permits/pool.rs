@@ -53,7 +53,8 @@ impl<M> Default for Pool<M> {
 impl<M: Copy + Ord> Pool<M> {
     /// Applies the report of a replica, and gives away all free permits. Returns the reply, and the messages for other replicas.
     ///
-    /// `is_connected` returns whether a replica receives messages, if the store can tell.
+    /// `is_connected` returns whether a replica receives messages, if the store can tell. It decides only about grants, because
+    /// Redis needs a command for each answer.
     pub fn report(
         &mut self,
         now: Instant<Store>,
@@ -66,23 +67,24 @@ impl<M: Copy + Ord> Pool<M> {
         self.update(now, from, report);
 
         let mut told: Vec<M> = if is_new { self.members.keys().copied().collect() } else { Vec::new() };
-        // A grant to a replica that has just died would stay unused until its lease ends.
-        let first = |id: M, member: &Member| {
-            let waits = now.since(member.at) < report.leases.short && is_connected(id) != Some(false);
+        let first = |member: &Member| {
+            let waits = now.since(member.at) < report.leases.short;
             member.ranks.front().filter(|_| waits).map(|rank| First::new(member.at, *rank))
         };
-        let is_in_order = self.members.iter().filter_map(|(id, member)| first(*id, member)).all(|it| it.is_in_order);
+        let is_in_order = self.members.values().filter_map(first).all(|it| it.is_in_order);
         // Equal claims take turns, beginning after the replica that reports.
         let order = |id: M, member: &Member| {
-            let First { priority, arrival, .. } = first(id, member)?;
+            let First { priority, arrival, .. } = first(member)?;
             Some((priority, if is_in_order { arrival } else { member.held }, id <= from, id))
         };
 
-        let others = self.members.iter().filter(|(id, member)| **id != from && first(**id, member).is_some());
+        let others = self.members.iter().filter(|(id, member)| **id != from && first(member).is_some());
         let queued_elsewhere = others.map(|(_, member)| member.queued()).sum();
         let mut used: u64 = self.members.values().map(|member| member.held).sum();
         while used < report.limit {
-            let waiting = self.members.iter_mut().filter_map(|(id, member)| Some((order(*id, member)?, member)));
+            // A grant to a replica that has just died would stay unused until its lease ends.
+            let reachable = self.members.iter_mut().filter(|(id, _)| is_connected(**id) != Some(false));
+            let waiting = reachable.filter_map(|(id, member)| Some((order(*id, member)?, member)));
             let Some(((.., id), member)) = waiting.min_by_key(|(order, _)| *order) else { break };
             member.ranks.pop_front();
             member.granted += 1;

@@ -404,6 +404,20 @@ fn permits_of_a_silent_replica_are_free_after_its_lease() {
     }
 }
 
+/// Fails if a permit stays unused until the lease of a dead waiter ends.
+#[test]
+fn permit_passes_over_a_disconnected_replica() {
+    let mut fleet = Fleet::new(3, 1);
+    for replica in 0..3 {
+        fleet.enqueue(replica, Priority::Client, 1);
+        fleet.wait(10);
+    }
+    fleet.stopped.push((1, false));
+
+    fleet.release(0);
+    assert_eq!(fleet.held(), [0, 0, 1]);
+}
+
 /// Fails if the first report after a pause of the whole fleet takes the permits of running work.
 #[test]
 fn pause_of_all_replicas_ends_no_lease() {

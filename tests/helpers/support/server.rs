@@ -205,6 +205,16 @@ impl Server {
         run.query_async(&mut self.short_connection().await).await.expect("the command is accepted")
     }
 
+    /// Returns how often clients and scripts have called a command, with any subcommand. Its name is in lower case.
+    pub async fn calls(&self, command: &str) -> u64 {
+        let stats: String = self.run(&["INFO", "commandstats"]).await;
+        let calls = |line: &str| {
+            let (name, rest) = line.strip_prefix("cmdstat_")?.split_once(":calls=")?;
+            rest.split(',').next().filter(|_| name.split('|').next() == Some(command))?.parse::<u64>().ok()
+        };
+        stats.lines().filter_map(calls).sum()
+    }
+
     /// Returns the channels of all replicas.
     ///
     /// They also have a common one for the live page, whose name is shorter.
