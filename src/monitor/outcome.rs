@@ -127,6 +127,9 @@ pub(crate) struct LimitUsage {
     pub(crate) queued: u64,
     /// The permits that the replica gives itself, while the store is unavailable.
     pub(crate) alone: Option<u64>,
+    /// A layer or group of this process still has the limit.
+    #[cfg_attr(not(feature = "admin"), expect(dead_code, reason = "only the live page lists limits"))]
+    pub(crate) is_set: bool,
 }
 
 /// A result that differs from the one that its request would have received.

@@ -128,7 +128,7 @@ impl Process {
             let waiting = flights.waiting().into_iter().filter(|(_, waiting)| *waiting > 0);
             report.waiting.extend(waiting.map(|(key, waiting)| (key.to_string(), waiting as u64)));
         }
-        for limit in living(&self.limits) {
+        for limit in living(&self.limits).iter().filter(|limit| lock(&limit.usage).is_set) {
             let usage = *lock(&limit.usage);
             let (name, alone) = (limit.name.to_string(), usage.alone.is_some());
             report.limits.push(Limit { name, permits: usage.limit, in_use: usage.held, queued: usage.queued, alone });

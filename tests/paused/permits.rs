@@ -1,18 +1,127 @@
-//! The permits of `max_executions` while Redis fails.
+//! The permits of `max_executions` while time passes, and while Redis fails.
+
+use std::time::Duration;
 
 use fakes::{
     forge::group_key,
     job::{Job, answers, call},
 };
-use support::LONG;
-use tower_singleflight::backend::Redis;
+use rand::{RngExt, SeedableRng, rngs::StdRng};
+use support::{LONG, MS};
+use tokio::time::sleep;
+use tower_singleflight::{
+    Key,
+    backend::{
+        Extras, Memory, Redis,
+        permits::{Leases, Report},
+    },
+};
 
 use crate::rig::{APP, BUDGET, Endpoint, MOMENT, Server, group, takes, until, until_followed};
 
 /// Returns the number of replicas that Redis knows for the only limit.
 async fn members(server: &Server) -> usize {
     let Some(name) = server.keys().into_iter().find(|name| name.ends_with(":e")) else { return 0 };
-    server.run::<Vec<redis::Value>>(&["HGETALL", &name]).await.len() / 2
+    let fields: Vec<(String, redis::Value)> = server.run(&["HGETALL", &name]).await;
+    fields.iter().filter(|(name, _)| name != "summary").count()
+}
+
+/// Fails if the script's summary of the pool outlasts a lease, or loses track of the first waiter.
+#[tokio::test(start_paused = true)]
+async fn script_replies_like_the_model_while_leases_end() {
+    const REPLICAS: usize = 6;
+    const STEPS: u64 = 200;
+    const MINUTE: u64 = 60_000_000;
+    const DAY: u64 = 24 * 60 * MINUTE;
+
+    let server = Server::start();
+    let stores = [Memory::new().permit_store().unwrap(), server.connect().await.permit_store().unwrap()];
+    // The two clocks differ by microseconds, so no lease may end on a whole millisecond.
+    let leases = Leases { short: 100 * MS + MS / 2, member: 400 * MS + MS / 2 };
+    // Loading the script takes a further round trip.
+    let idle = Report { seq: 1, limit: 1, seen: 0, held: 0, ranks: Vec::new(), leases };
+    stores[1].report(&Key::builder("first").finish(), 0, &idle).await.unwrap();
+
+    for seed in 0..24 {
+        let mut random = StdRng::seed_from_u64(seed);
+        let key = Key::builder("limit").part(seed.to_string()).finish();
+        let limit = random.random_range(1..10);
+        let busy = random.random_range(0.1..0.9);
+        let overloaded = [0.0, 0.1, 0.6][seed as usize % 3];
+        let mut seen = [0; REPLICAS];
+        for seq in 0..STEPS {
+            let longest_pause = if random.random_ratio(1, 15) { 200 } else { 5 };
+            sleep(random.random_range(0..longest_pause) * MS).await;
+
+            let at = random.random_range(0..REPLICAS);
+            let waited = seq * 37 % STEPS * MINUTE + if random.random_bool(overloaded) { DAY / 4 } else { 0 };
+            let [held, waiters] =
+                [(); 2].map(|()| if random.random_bool(busy) { random.random_range(1..4) } else { 0 });
+            let mut ranks: Vec<_> = (0..waiters).map(|_| random.random_range(1..4) * DAY - waited).collect();
+            ranks.sort_unstable();
+            let report = Report { seq, limit, seen: seen[at], held, ranks, leases };
+
+            let mut replies = Vec::new();
+            for store in &stores {
+                let mut reply = store.report(&key, at as u64, &report).await.unwrap();
+                for waited in reply.rival.iter_mut().flat_map(|rival| &mut rival.waited) {
+                    *waited = Duration::from_millis((*waited + MS / 2).as_millis() as u64);
+                }
+                replies.push(reply);
+            }
+            assert_eq!(replies[0], replies[1], "seed {seed}, replica {at}: {report:?}");
+            if random.random_ratio(3, 4) {
+                seen[at] = replies[0].grant.granted;
+            }
+        }
+    }
+}
+
+/// Fails if each group joins the pool as another replica, if its hits send reports, or if its place keeps the handle connected.
+#[tokio::test(start_paused = true)]
+async fn group_that_is_built_for_each_call_is_one_member() {
+    let server = Server::start();
+    let redis = server.connect().await;
+    let run = async |key: u8, pause| {
+        let group = group(redis.clone()).ttl(LONG).max_executions(2);
+        takes(..=MOMENT, answers([call(&group, [key], &Job::quick())])).await;
+        drop(group);
+        sleep(pause).await;
+    };
+    for key in 0..50 {
+        // The next group comes before, during or after the last report of this one.
+        run(key, u32::from(key % 5) * MS).await;
+    }
+    assert_eq!(members(&server).await, 1);
+
+    let before = server.scripts_run();
+    for key in 0..50 {
+        run(key, MOMENT).await;
+    }
+    assert_eq!(server.scripts_run(), before);
+
+    drop(redis);
+    takes(..=MOMENT, until(0, async || server.connections())).await;
+}
+
+/// Fails if a new group forgets the size of the fleet, and takes the whole limit during an outage.
+#[tokio::test(start_paused = true)]
+async fn group_that_is_built_for_each_call_keeps_to_its_share() {
+    let server = Server::start();
+    let handles = [server.connect().await, server.connect().await];
+    for redis in &handles {
+        let _group = group(redis.clone()).max_executions(4);
+        sleep(MOMENT).await;
+    }
+    sleep(MOMENT).await;
+    server.kill();
+
+    let job = Job::held();
+    let calls: Vec<_> = (0..9_u8).map(|key| call(&group(handles[1].clone()).max_executions(4), [key], &job)).collect();
+    sleep(2 * BUDGET).await;
+    job.release();
+    answers(calls).await;
+    assert_eq!(job.peak(), 2);
 }
 
 #[tokio::test(start_paused = true)]

@@ -18,7 +18,11 @@ use tokio::{
 
 use super::patience::within_budget;
 use crate::{
-    backend::{AnyBackend, permits::PermitStore, transport::Arrival},
+    backend::{
+        AnyBackend,
+        permits::PermitStore,
+        transport::{Arrival, Port},
+    },
     group::answer::Uncoordinated,
     key::Key,
     monitor::{Holder, LimitMonitor, LimitUsage},
@@ -33,13 +37,14 @@ use crate::{
 const START: Duration = Duration::from_secs(3600);
 
 /// One limit in this process. Its task ends when the last layer, waiter and permit are gone.
-pub(crate) struct Limiter(Arc<Core>);
+pub(crate) struct Limiter(Arc<Member>, AnyBackend);
 
-struct Core {
+/// The place of this process in the pool of a limit.
+///
+/// It outlives its limiter, or a group that is built for each call would join the pool as another replica each time. It therefore must not
+/// hold the backend, whose connections close with its last user.
+pub(super) struct Member {
     key: Key,
-    backend: AnyBackend,
-    /// `None` if the backend has no permits, and the limit applies to each process.
-    store: Option<Arc<dyn PermitStore>>,
     origin: Instant,
     state: Mutex<State>,
     /// Tells the task that its next report is due earlier.
@@ -50,8 +55,15 @@ struct Core {
 struct State {
     share: Share,
     waiters: HashMap<Ticket, oneshot::Sender<()>>,
-    has_task: bool,
-    is_closed: bool,
+    task: Task,
+    /// There are two limiters only while the older one is being dropped.
+    limiters: usize,
+}
+
+enum Task {
+    Running,
+    /// With the port of the last task, whose number is this replica's name in the pool.
+    Stopped(Option<Port>),
 }
 
 /// A place in the queue, and the future of its permit. Dropping it leaves the queue.
@@ -72,25 +84,9 @@ pub(crate) struct ExecutionPermit {
 }
 
 impl Limiter {
-    pub(super) fn new(backend: &AnyBackend, name: &str, executions: u64) -> Arc<Self> {
-        let store = backend.extras().permit_store();
-        let mut share = Share::new(executions, Leases::USUAL);
-        if store.is_none() {
-            share.replied(time::Instant::ZERO, None);
-        }
-
-        let monitor = Arc::new(LimitMonitor::new(name));
-        #[cfg(feature = "admin")]
-        backend.process_state().process.add_limit(&monitor);
-        Arc::new(Self(Arc::new(Core {
-            key: Key::builder("limit").part(name).finish(),
-            backend: backend.clone(),
-            store,
-            origin: Instant::now(),
-            state: Mutex::new(State { share, waiters: HashMap::new(), has_task: false, is_closed: false }),
-            changed: Notify::new(),
-            monitor,
-        })))
+    pub(super) fn new(backend: &AnyBackend, member: &Arc<Member>) -> Arc<Self> {
+        lock(&member.state).limiters += 1;
+        Arc::new(Self(Arc::clone(member), backend.clone()))
     }
 
     pub(super) fn limit(&self) -> u64 {
@@ -100,7 +96,7 @@ impl Limiter {
     pub(super) fn set_limit(&self, executions: u64) {
         self.0.change(|state, now| state.share.set_limit(now, executions));
         // An idle replica reports too, so that the others know the size of the fleet.
-        self.0.start_task();
+        self.start_task();
     }
 
     /// Queues work whose caller arrived at `since`. Returns `None` if `max_queued` wait already.
@@ -111,7 +107,7 @@ impl Limiter {
         since: Instant,
         max_queued: usize,
     ) -> Option<Turn> {
-        self.0.start_task();
+        self.start_task();
         let (sender, admitted) = oneshot::channel();
         let ticket = self.0.change(|state, now| {
             let ticket = (state.share.queued() < max_queued)
@@ -162,11 +158,26 @@ impl Limiter {
         self.0.monitor.skipped(reason.label());
         self.overdraw()
     }
+
+    /// Starts the task, unless it runs or there is no runtime yet.
+    fn start_task(&self) {
+        let Self(member, backend) = self;
+        let mut state = lock(&member.state);
+        let Task::Stopped(port) = &mut state.task else { return };
+        let Some(store) = backend.extras().permit_store() else { return };
+        let Ok(runtime) = Handle::try_current() else { return };
+        let port = port.take().or_else(|| Some(store.port()));
+        state.task = Task::Running;
+
+        // A runtime that is shutting down drops the task immediately, which takes the lock.
+        drop(state);
+        runtime.spawn(Reporter { member: Arc::clone(member), port }.run(backend.clone(), store));
+    }
 }
 
 impl Drop for Limiter {
     fn drop(&mut self) {
-        lock(&self.0.state).is_closed = true;
+        self.0.change(|state, _| state.limiters -= 1);
         self.0.changed.notify_one();
     }
 }
@@ -177,7 +188,32 @@ impl fmt::Debug for Limiter {
     }
 }
 
-impl Core {
+impl Member {
+    pub(super) fn new(backend: &AnyBackend, name: &str, executions: u64) -> Arc<Self> {
+        let mut share = Share::new(executions, Leases::USUAL);
+        // If the backend has no permits, the limit applies to each process.
+        if backend.extras().permit_store().is_none() {
+            share.replied(time::Instant::ZERO, None);
+        }
+
+        let monitor = Arc::new(LimitMonitor::new(name));
+        #[cfg(feature = "admin")]
+        backend.process_state().process.add_limit(&monitor);
+        Arc::new(Self {
+            key: Key::builder("limit").part(name).finish(),
+            origin: Instant::now(),
+            state: Mutex::new(State { share, waiters: HashMap::new(), task: Task::Stopped(None), limiters: 0 }),
+            changed: Notify::new(),
+            monitor,
+        })
+    }
+
+    /// Returns whether neither this process nor the pool has a use for it.
+    pub(super) fn has_left(&self) -> bool {
+        let State { share, task, limiters, .. } = &*lock(&self.state);
+        *limiters == 0 && matches!(task, Task::Stopped(_)) && !share.is_member(self.local(Instant::now()))
+    }
+
     fn local(&self, at: Instant) -> time::Instant<Local> {
         let start = time::Instant::ZERO.after(START);
         start.after(at.saturating_duration_since(self.origin)).before(self.origin.saturating_duration_since(at))
@@ -190,14 +226,20 @@ impl Core {
         let now = self.local(Instant::now());
         let result = change(&mut state, now);
 
-        let State { share, waiters, has_task, .. } = &mut *state;
+        let State { share, waiters, task, limiters } = &mut *state;
         let admitted: Vec<_> =
             std::iter::from_fn(|| share.poll_admitted()).filter_map(|ticket| waiters.remove(&ticket)).collect();
         let is_due_earlier = share.poll_timeout() < before;
         // Without the task, the runtime has ended, which is no failure of the store.
-        let alone = share.alone().filter(|_| *has_task);
+        let alone = share.alone().filter(|_| matches!(task, Task::Running));
         // Under the lock, so that two changes cannot be reported in the wrong order.
-        self.monitor.set(LimitUsage { limit: share.limit(), held: share.held(), queued: share.queued() as u64, alone });
+        self.monitor.set(LimitUsage {
+            limit: share.limit(),
+            held: share.held(),
+            queued: share.queued() as u64,
+            alone,
+            is_set: *limiters > 0,
+        });
         let overload = share.is_overloaded(now).then(|| share.limit());
         drop(state);
 
@@ -213,57 +255,54 @@ impl Core {
     }
 
     /// Sends a report. Queued work waits for its reply no longer than other callers wait for the store.
-    async fn report(&self, store: &dyn PermitStore, port: u64, report: &Report) -> Option<Reply> {
-        let mut reply = pin!(store.report(&self.key, port, report));
-        if let Some(reply) = within_budget(&self.backend, &self.key, &mut reply).await {
+    async fn report(&self, backend: &AnyBackend, store: &dyn PermitStore, port: u64, report: Report) -> Option<Reply> {
+        let mut reply = pin!(store.report(&self.key, port, &report));
+        if let Some(reply) = within_budget(backend, &self.key, &mut reply).await {
             return reply.ok();
         }
         self.change(|state, now| state.share.reply_is_late(now));
         reply.await.ok()
     }
-
-    /// Starts the task, unless it runs or there is no runtime yet.
-    fn start_task(self: &Arc<Self>) {
-        let Some(store) = &self.store else { return };
-        let Ok(runtime) = Handle::try_current() else { return };
-        if !std::mem::replace(&mut lock(&self.state).has_task, true) {
-            runtime.spawn(Reporter(Arc::clone(self)).run(Arc::clone(store)));
-        }
-    }
 }
 
 /// The task of a limiter.
-struct Reporter(Arc<Core>);
+struct Reporter {
+    member: Arc<Member>,
+    /// `None` once the task has ended, and has left its port to the next task.
+    port: Option<Port>,
+}
 
 impl Reporter {
-    async fn run(self, store: Arc<dyn PermitStore>) {
-        let core = &*self.0;
-        let store = &*store;
-        let mut port = store.port();
-        let number = port.address.port;
+    async fn run(mut self, backend: AnyBackend, store: Arc<dyn PermitStore>) {
+        let member = &*self.member;
         let mut request: Option<Pin<Box<dyn Future<Output = Option<Reply>> + Send + '_>>> = None;
         loop {
-            let (report, due, is_closed) =
-                core.change(|state, now| (state.share.poll_report(now), state.share.poll_timeout(), state.is_closed));
+            let (report, due) = member.change(|state, now| {
+                let report = state.share.poll_report(now);
+                // The task ends under the lock, because a new limiter would otherwise rely on it in between.
+                if state.limiters == 0 && report.is_none() && request.is_none() {
+                    state.task = Task::Stopped(self.port.take());
+                }
+                (report, state.share.poll_timeout())
+            });
+            let Some(port) = &mut self.port else { return };
             if let Some(report) = report {
-                request = Some(Box::pin(async move { core.report(store, number, &report).await }));
-            } else if is_closed && request.is_none() {
-                return;
+                request = Some(Box::pin(member.report(&backend, &*store, port.address.port, report)));
             }
 
-            let due = due.map(|due| core.origin + due.since(core.local(core.origin)));
+            let due = due.map(|due| member.origin + due.since(member.local(member.origin)));
             tokio::select! {
                 biased;
                 reply = or_pending(request.as_mut()) => {
                     request = None;
-                    core.change(|state, now| state.share.replied(now, reply));
+                    member.change(|state, now| state.share.replied(now, reply));
                 }
                 arrival = port.next() => {
                     if let Arrival::Packet(message) = arrival && let Some(grant) = Grant::decode(&message) {
-                        core.change(|state, now| state.share.granted(now, grant));
+                        member.change(|state, now| state.share.granted(now, grant));
                     }
                 }
-                () = core.changed.notified() => {}
+                () = member.changed.notified() => {}
                 () = or_pending(due.map(sleep_until)) => {}
             }
         }
@@ -273,8 +312,9 @@ impl Reporter {
 /// If the task ends with its runtime, waiters on other runtimes continue with the share of this replica. The next one starts another task.
 impl Drop for Reporter {
     fn drop(&mut self) {
-        self.0.change(|state, now| {
-            state.has_task = false;
+        let Some(port) = self.port.take() else { return };
+        self.member.change(|state, now| {
+            state.task = Task::Stopped(Some(port));
             if state.share.queued() > 0 || state.share.poll_timeout().is_none() {
                 state.share.replied(now, None);
             }
@@ -296,15 +336,15 @@ impl Turn {
 
     /// Moves the work to the place of a caller who arrived earlier.
     pub(super) fn backdate(&self, arrival: Instant) {
-        let core = &self.limiter.0;
-        core.change(|state, now| state.share.backdate(now, self.ticket, core.local(arrival)));
+        let member = &self.limiter.0;
+        member.change(|state, now| state.share.backdate(now, self.ticket, member.local(arrival)));
     }
 
     /// Changes what the work would serve: this many callers, of which the `latest` arrived then.
     pub(super) fn update(&self, priority: Priority, lane: Lane, callers: u64, latest: Instant) {
-        let core = &self.limiter.0;
-        let demand = Demand { lane, callers, latest: core.local(latest) };
-        core.change(|state, now| state.share.update(now, self.ticket, priority, demand));
+        let member = &self.limiter.0;
+        let demand = Demand { lane, callers, latest: member.local(latest) };
+        member.change(|state, now| state.share.update(now, self.ticket, priority, demand));
     }
 }
 
@@ -344,9 +384,9 @@ impl ExecutionPermit {
 
 impl Drop for ExecutionPermit {
     fn drop(&mut self) {
-        let core = &self.limiter.0;
-        core.change(|state, now| {
-            state.share.note_work(now.since(core.local(self.taken_at)));
+        let member = &self.limiter.0;
+        member.change(|state, now| {
+            state.share.note_work(now.since(member.local(self.taken_at)));
             state.share.release(now);
         });
     }

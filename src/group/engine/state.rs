@@ -5,7 +5,7 @@ use std::{
     sync::{Arc, Mutex, Weak},
 };
 
-use super::limiter::Limiter;
+use super::limiter::{Limiter, Member};
 use crate::{
     backend::AnyBackend,
     group::limit::ExecutionLimit,
@@ -16,8 +16,13 @@ use crate::{
 /// The entry of this module in the [`ProcessState`](crate::backend::ProcessState).
 #[derive(Default)]
 pub(in crate::group) struct EngineState {
-    limiters: Mutex<HashMap<Arc<str>, Weak<Limiter>>>,
+    limits: Mutex<HashMap<Arc<str>, NamedLimit>>,
     hints: Hints,
+}
+
+struct NamedLimit {
+    member: Arc<Member>,
+    limiter: Weak<Limiter>,
 }
 
 /// The limiter that a layer or group, or one of its clones, has made from a plain number.
@@ -62,14 +67,18 @@ impl EngineState {
     }
 
     fn named(&self, backend: &AnyBackend, name: Arc<str>, executions: u64) -> Arc<Limiter> {
-        let mut limiters = lock(&self.limiters);
-        limiters.retain(|_, limiter| limiter.strong_count() > 0);
-        let known = limiters.get(&name).and_then(Weak::upgrade);
-        let limiter = known.unwrap_or_else(|| Limiter::new(backend, &name, executions));
-        limiters.insert(Arc::clone(&name), Arc::downgrade(&limiter));
-        drop(limiters);
+        let mut limits = lock(&self.limits);
+        if limits.get(&name).is_none_or(|limit| limit.member.has_left()) {
+            limits.retain(|_, limit| !limit.member.has_left());
+        }
+        let new = || NamedLimit { member: Member::new(backend, &name, executions), limiter: Weak::new() };
+        let limit = limits.entry(Arc::clone(&name)).or_insert_with(new);
+        let known = limit.limiter.upgrade();
+        let former = known.as_ref().map_or(executions, |known| known.limit());
+        let limiter = known.unwrap_or_else(|| Limiter::new(backend, &limit.member));
+        limit.limiter = Arc::downgrade(&limiter);
+        drop(limits);
 
-        let former = limiter.limit();
         if former != executions {
             self.hints.write(
                 &name,

@@ -125,9 +125,14 @@ impl Share {
 
     /// Changes the number of permits in the fleet.
     pub fn set_limit(&mut self, now: Instant, limit: u64) {
+        self.has_changed |= limit != self.limit;
         self.limit = limit;
-        self.has_changed = true;
         self.admit_alone(now);
+    }
+
+    /// Returns whether the store may still count this replica.
+    pub fn is_member(&self, now: Instant) -> bool {
+        (self.last.at..self.last.at.after(self.leases.member)).contains(&now)
     }
 
     /// Returns the number of permits in use on this replica.
