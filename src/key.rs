@@ -96,6 +96,13 @@ impl Key {
         self.0.route
     }
 
+    /// Returns the memory that this key keeps alive.
+    #[cfg(feature = "redis")]
+    pub(crate) fn heap_size(&self) -> usize {
+        let primary = self.0.primary.as_ref().map_or(0, Self::heap_size);
+        size_of::<KeyData>() + self.0.canonical.capacity() + size_of_val(self.tags()) + primary
+    }
+
     /// Returns the key that this one is a variant of, or this key itself if it is not a variant.
     pub fn primary(&self) -> &Self {
         self.0.primary.as_ref().unwrap_or(self)

@@ -13,11 +13,12 @@ use std::{
     time::Duration,
 };
 
+use bytes::Bytes;
 use quick_cache::{Weighter, sync::Cache};
 use tokio::time::Instant;
 
 use super::{
-    AtHand, Fence, Found, FreshTime, Ledger, Lifetimes, Provenance, Record, Subject, Tags, Use, Validity,
+    AtHand, Fence, Found, FreshTime, Ledger, Lifetimes, Provenance, Record, Subject, Tag, Tags, Use, Validity,
     at_hand::KeptPayload,
     outage::{Mark, OutageCache},
     record::fresh_until_refresh,
@@ -32,8 +33,11 @@ use crate::{
     sync::lock,
 };
 
-/// The memory for the parts of a copy whose size is not counted.
-const OVERHEAD: usize = 256;
+/// The fixed size of a copy. The number stands for its entry in the cache's tables, and for the headers of its eight allocations.
+const OVERHEAD: usize = size_of::<NearCopy>() + size_of::<KeptPayload>() + 256;
+
+/// A local hit leaves its decoded value with the copy. This is enough for the head of a usual response.
+const DECODED: usize = 1024;
 
 /// A size that is larger than most copies. The cache is divided into parts, and each fits at least 32 copies of this size.
 const USUAL_SIZE: usize = 64 * 1024;
@@ -109,11 +113,14 @@ pub(super) struct NearRead {
 }
 
 #[derive(Clone)]
-struct ByBytes;
+struct ByBytes {
+    overhead: usize,
+}
 
 impl Weighter<Key, Arc<NearCopy>> for ByBytes {
     fn weight(&self, key: &Key, copy: &Arc<NearCopy>) -> u64 {
-        (key.canonical().len() + copy.payload.bytes().len() + OVERHEAD) as u64
+        let tags = copy.tags.tags.capacity() * size_of::<Tag>();
+        (key.heap_size() + copy.payload.bytes().len() + tags + self.overhead) as u64
     }
 }
 
@@ -135,8 +142,9 @@ impl NearCache {
     /// Returns `None` if the settings need no copies.
     pub(super) fn new(NearSettings { hit_bytes, outage }: NearSettings) -> Option<Self> {
         let bytes = hit_bytes.max(outage.map_or(0, |(_, bytes)| bytes));
+        let overhead = if hit_bytes > 0 { OVERHEAD + DECODED } else { OVERHEAD };
         (bytes > 0).then(|| Self {
-            copies: Cache::with_weighter(bytes / USUAL_SIZE, bytes as u64, ByBytes),
+            copies: Cache::with_weighter(bytes / USUAL_SIZE, bytes as u64, ByBytes { overhead }),
             serves_hits: hit_bytes > 0,
             changes: Counters::new(),
             outage: outage.map(|(ttl, _)| Outage { ttl, writes: Counters::new(), proved: Mutex::default() }),
@@ -174,7 +182,7 @@ impl NearCache {
             let Found { fence, lifetimes, cost, .. } = *found;
             let mark = Mark { at: sent, known, provenance: Provenance::Store };
             let tags = found.tags.clone();
-            let payload = KeptPayload::new(found.payload.clone());
+            let payload = compact(&found.payload);
             let copy = NearCopy { mark, counter, fence, stored, until, lifetimes, cost, tags, payload };
             self.copies.insert(key.clone(), Arc::new(copy));
         }
@@ -243,7 +251,7 @@ impl OutageCache for NearCache {
     fn keep(&self, key: &Key, mark: Mark, record: Record) {
         let Record { lifetimes, cost, tags, payload, .. } = record;
         let counter = counter_of(key.primary_digest());
-        let payload = KeptPayload::new(payload);
+        let payload = compact(&payload);
         // It is never a hit, because its work had no lease, or has lost it.
         let now = Instant::now();
         let copy =
@@ -284,6 +292,11 @@ impl OutageCache for NearCache {
     fn end(&self, key: &Key) {
         self.changed(key.primary_digest());
     }
+}
+
+/// Copies a payload, which would otherwise keep a larger buffer alive: its whole record, or the spare capacity of an encoder.
+fn compact(payload: &[u8]) -> Arc<KeptPayload> {
+    KeptPayload::new(Bytes::copy_from_slice(payload))
 }
 
 fn counter_of(primary: Digest) -> u16 {

@@ -200,3 +200,24 @@ async fn result_is_no_copy_if_its_key_was_written_during_its_work() {
         assert_eq!(cache.recall(&key).is_some(), is_kept);
     }
 }
+
+/// Fails if the budget overlooks the fixed parts of a copy, its tags, or the buffer of which its payload is a slice.
+#[tokio::test(start_paused = true)]
+async fn small_copies_stay_within_the_budget() {
+    let buffer = Bytes::from(vec![0; 4096]);
+    for tags in [0, 300] {
+        let (cache, _inbox, _) = copy_for_outages();
+        for number in 0..4000 {
+            let key = Key::builder("test").part(number.to_string()).finish();
+            let lifetimes = Lifetimes { fresh: TIME, ..Lifetimes::default() };
+            let tags = Tags { tags: (0..tags).map(Tag).collect(), ..Tags::default() };
+            let record = Record { lifetimes, tags, payload: buffer.slice(..10), ..Record::of("") };
+            NearCache::keep(&cache, &key, cache.start(&key), &record.found(Fence(1)));
+        }
+
+        // A key has a buffer of 128 bytes, and about 100 further ones.
+        let each = size_of::<NearCopy>() + size_of::<KeptPayload>() + 228 + 8 * tags as usize;
+        assert!((1 << 19..1 << 20).contains(&(cache.copies.len() * each)), "{} copies", cache.copies.len());
+        assert!(buffer.is_unique());
+    }
+}
