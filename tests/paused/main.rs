@@ -28,6 +28,7 @@ mod permits;
 mod reconnecting;
 mod rig;
 mod round_trips;
+mod shadow_notes;
 mod strict;
 mod trimming;
 mod verify;

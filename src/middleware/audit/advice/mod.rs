@@ -26,7 +26,7 @@ use tokio::{
 
 use self::{
     evidence::{Evidence, Page},
-    exchange::{Note, Outbox, TICK, exchange},
+    exchange::{Exchange, Outbox, Sent, TICK},
     plan::Situation,
     timeline::Timeline,
 };
@@ -46,7 +46,7 @@ use crate::{
 const MAX_CACHED_ROUTES: usize = 256;
 const MAX_PAGES: usize = 16_384;
 
-/// The time in which a write on another replica has responded, and its note has arrived.
+/// The time in which a write on another replica has responded, and its note has arrived, directly or in a digest.
 const DELAY: Duration = Duration::from_secs(6);
 
 /// The time without a request in shadow mode after which the advisor stops.
@@ -171,7 +171,7 @@ impl State {
         self.routes.get_mut(name)
     }
 
-    fn receive(&mut self, notes: &[(u64, Note, Instant)]) {
+    fn receive(&mut self, notes: &[Sent]) {
         let mut replaced = 0;
         for (replica, note, sent) in notes {
             for (route, traits, spans) in note.writes_after(self.known.get(replica).copied().unwrap_or(0), *sent) {
@@ -182,7 +182,9 @@ impl State {
             }
         }
 
-        self.known = notes.iter().map(|(replica, note, _)| (*replica, note.last)).collect();
+        // A digest can be older than the notes that this replica has collected itself.
+        let last = |(replica, note, _): &Sent| (*replica, note.last.max(self.known.get(replica).copied().unwrap_or(0)));
+        self.known = notes.iter().map(last).collect();
         if replaced != 0 {
             self.routes.values_mut().for_each(|route| route.forget(replaced));
         }
@@ -192,6 +194,7 @@ impl State {
 /// Exchanges writes with the other replicas, and reviews the evidence, until shadow mode is no longer used.
 async fn run(advisor: Weak<Advisor>, family: Family, started: Instant) {
     let replica = rand::random();
+    let mut exchange = Exchange::default();
     let mut complete_since = started;
     loop {
         sleep(TICK).await;
@@ -205,7 +208,7 @@ async fn run(advisor: Weak<Advisor>, family: Family, started: Instant) {
         };
 
         // A change beside a write that this replica has missed would clear that write.
-        let mut notes = exchange(&advisor.notes, replica, &own.1).await.unwrap_or_else(|_| {
+        let mut notes = exchange.run(&advisor.notes, &own).await.unwrap_or_else(|_| {
             complete_since = Instant::now();
             Vec::new()
         });
