@@ -184,6 +184,30 @@ async fn writer_replays_what_a_failover_has_lost() {
     assert_eq!(old(&reader, &["untouched"]).await, ["untouched"]);
 }
 
+/// A reader knows a late purge of its server, which then takes over the data of another primary and is promoted again.
+///
+/// Fails if the same process counts as proof that the reader has missed no earlier purge.
+#[tokio::test]
+async fn reader_learns_the_purges_that_its_server_has_replicated() {
+    let [first, second] = [(); 2].map(|()| Server::start_with(&[]));
+    let proxy = Proxy::start(first.port()).await;
+    let (_, reader) = connect(&proxy.url()).await;
+    fill(&reader).await;
+    let (_, elsewhere) = connect(&second.url()).await;
+    fill(&elsewhere).await;
+    elsewhere.purge_tag("tag").await.unwrap();
+    reader.purge_tag("later").await.unwrap();
+
+    proxy.refuse(true);
+    proxy.cut();
+    let () = first.run(&["REPLICAOF", "127.0.0.1", &second.port().to_string()]).await;
+    until(true, async || first.run::<String>(&["INFO", "replication"]).await.contains("link_status:up")).await;
+    let () = first.run(&["REPLICAOF", "NO", "ONE"]).await;
+    proxy.refuse(false);
+
+    until(vec!["untouched"], async || old(&reader, &["tagged", "untouched"]).await).await;
+}
+
 /// Fails if the replay after a mere reconnect removes what came after the writes.
 #[tokio::test]
 async fn replay_changes_nothing_if_nothing_was_lost() {

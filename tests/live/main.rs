@@ -7,6 +7,7 @@ mod attacks;
 mod busy;
 mod cluster;
 mod cluster_moves;
+mod cluster_purges;
 mod compression;
 mod conformance;
 mod connecting;

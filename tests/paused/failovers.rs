@@ -73,6 +73,41 @@ async fn lost_purge_without_a_replay_spares_later_results() {
     assert!(has(&witness, "key").await);
 }
 
+/// Fails if a reconnect to the same server downloads known purges or skips a missed one, or if it trusts a server without an id.
+#[tokio::test(start_paused = true)]
+async fn reconnect_downloads_recent_purges_only_if_the_server_may_have_changed() {
+    const PURGES: usize = 900;
+
+    for has_info in [true, false] {
+        let server = Server::start();
+        server.fail_command((!has_info).then_some("INFO"));
+        let proxy = server.proxy();
+        let [reader, writer] = [proxy.connect().await, server.connect().await].map(group);
+        let received = || proxy.traffic().iter().map(|traffic| traffic.received).sum::<usize>();
+        writer.purge_tags((0..PURGES).map(|tag| tag.to_string())).await.unwrap();
+
+        for fails_over in [false, true, false] {
+            writer.clone().ttl(LONG).tags(|_| ["missed"]).put("key", &"old".to_owned()).await.unwrap();
+            assert!(has(&reader, "key").await);
+            sleep(SECOND).await;
+
+            let before = received();
+            proxy.refuse(true);
+            proxy.cut();
+            if fails_over {
+                server.fail_over(server.snapshot());
+            }
+            writer.purge_tag("missed").await.unwrap();
+            proxy.refuse(false);
+            sleep(2 * SECOND).await;
+
+            assert_eq!(reader.get("key").await.unwrap(), None);
+            let bytes = received() - before;
+            assert_eq!(bytes > 16 * PURGES, fails_over || !has_info, "{bytes} bytes, INFO: {has_info}");
+        }
+    }
+}
+
 /// Fails if a refresh that has begun between the failover and the replay keeps serving the removed value until it ends.
 #[tokio::test(start_paused = true)]
 async fn replay_ends_the_refresh_of_a_removed_value() {

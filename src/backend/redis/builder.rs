@@ -19,6 +19,7 @@ use super::{
     credentials::{CredentialSource, Credentials},
     data::{names::Names, purge_copy::PurgeCopy},
     handle::Redis,
+    head_reads::HeadReads,
     local::{Local, RedisSettings},
     purges::{PurgeStore, restart_check},
     replay::replay_writes,
@@ -227,8 +228,9 @@ impl RedisBuilder {
     /// A write on another replica takes effect here when its notification arrives, usually within a millisecond. If the
     /// connection to Redis is lost, local copies are served for at most 2 s. A write on this replica takes effect immediately.
     ///
-    /// For example, `near_cache(64 << 20)` allows 64 MiB. Each copy takes the uncompressed size of its result, plus its key and
-    /// 256 bytes. Decoded [`Group`](crate::Group) values use additional memory.
+    /// For example, `near_cache(64 << 20)` allows 64 MiB. Each copy counts with the uncompressed size of its result, its key
+    /// and its tags, about 700 bytes for bookkeeping, and 1 KiB for its decoded value. A larger [`Group`](crate::Group) value, or
+    /// a response with many headers, uses additional memory. An outage cache alone keeps no decoded values.
     ///
     /// When the cache is full, rarely used copies are evicted first. To verify that invalidations are arriving, a
     /// replica with a near cache or an outage cache sends three Redis commands every 500 ms.
@@ -487,7 +489,11 @@ impl RedisBuilder {
         };
 
         let due = local.ledger.log.subscribe();
-        let purges = Arc::new(PurgeStore { local: local.clone(), servers: Arc::clone(&servers) });
+        let purges = Arc::new(PurgeStore {
+            local: local.clone(),
+            servers: Arc::clone(&servers),
+            head_reads: HeadReads::default(),
+        });
         let retention = Arc::new(Retention::new(Arc::clone(&purges), process_state.unfinished.clone()));
         let trims = AbortOnDropHandle::new(tokio::spawn(Arc::clone(&retention).run()));
         let client = Arc::new(Client { process_state, local, servers, purges, retention, _tasks: [recoveries, trims] });

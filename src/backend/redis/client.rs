@@ -6,6 +6,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::{
     error::Failure,
+    head_reads::Arrived,
     leases::MANY_FLIGHTS,
     local::Local,
     purges::PurgeStore,
@@ -48,6 +49,7 @@ impl Client {
         let mut verdict = Verdict::default();
         let mut has_led = false;
         loop {
+            let arrived = self.purges.head_reads.arrive();
             let begun = on_server!(self.route(key), |server| server.begin(key, begin, verdict));
             // The caller must give back a lease after an error.
             let mut begun = begun.map_err(|failure| if has_led { failure.after_possible_effect() } else { failure })?;
@@ -58,7 +60,7 @@ impl Client {
             };
             // The reply may show another purge. The work must know all purges from before its start.
             let checked = match &mut found {
-                Some(found) => self.judge(found).await.map(|is_kept| (!is_kept).then_some(found.fence)),
+                Some(found) => self.judge(found, arrived).await.map(|is_kept| (!is_kept).then_some(found.fence)),
                 // On a cluster, the head is on another server. A follower needs it to know which purges came before its callers, and
                 // so does the successor of a dead leader.
                 None if self.local.is_cluster() && begin.expects_record != has_led => {
@@ -92,8 +94,8 @@ impl Client {
     }
 
     /// Applies the verdict to a record that was just read. Returns `false` if it was removed.
-    async fn judge(&self, found: &mut Found) -> Result<bool, Failure> {
-        let validity = self.purges.judge(found).await?;
+    async fn judge(&self, found: &mut Found, arrived: Arrived) -> Result<bool, Failure> {
+        let validity = self.purges.judge(found, arrived).await?;
         if let Validity::Expired { at, now } = validity {
             found.expire(at, now);
         }
@@ -160,9 +162,14 @@ impl Client {
         Ok(on_server!(self.route(key), |server| server.abort(key, owner, reason))?)
     }
 
-    pub(super) async fn unless_purged(&self, key: &Key, found: Option<Found>) -> Result<Option<Found>, BackendError> {
+    pub(super) async fn unless_purged(
+        &self,
+        key: &Key,
+        found: Option<Found>,
+        arrived: Arrived,
+    ) -> Result<Option<Found>, BackendError> {
         if let Some(mut found) = found
-            && self.judge(&mut found).await?
+            && self.judge(&mut found, arrived).await?
         {
             return Ok(Some(found));
         }

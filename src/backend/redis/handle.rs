@@ -214,8 +214,9 @@ impl Backend for Redis {
     async fn get(&self, key: &Key) -> Result<Option<Found>, BackendError> {
         let read = async {
             let near_read = self.0.local.start_near_read(key);
+            let arrived = self.0.purges.head_reads.arrive();
             let found = on_server!(self.0.route(key), |server| server.get(key))?;
-            let found = self.0.unless_purged(key, found).await?;
+            let found = self.0.unless_purged(key, found, arrived).await?;
             self.0.local.keep_near_copy(key, near_read, found.as_ref());
             Ok(found)
         };

@@ -50,12 +50,13 @@ async fn read(
 ) -> Result<Option<Found>, BackendError> {
     server.health.check_reads()?;
     let near_read = client.local.start_near_read(key);
+    let arrived = client.purges.head_reads.arrive();
 
     let (reply, epoch) = send(server, key, known.size).await?;
     server.health.check_restart()?;
     let found = body(reply).and_then(|body| record::read(body, key, known.fence));
     let found = found.filter(|found| found.fence > epoch).map(|found| Found { age: known.stored.elapsed(), ..found });
-    let found = client.unless_purged(key, found).await?;
+    let found = client.unless_purged(key, found, arrived).await?;
 
     client.local.keep_near_copy(key, near_read, found.as_ref());
     Ok(found)

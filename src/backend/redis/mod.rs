@@ -25,6 +25,7 @@ mod data;
 mod error;
 #[expect(clippy::disallowed_methods, reason = "notes when a result was sent")]
 mod handle;
+mod head_reads;
 mod hedge;
 #[expect(clippy::disallowed_methods, reason = "measures the age of a record")]
 mod hit;

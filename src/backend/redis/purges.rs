@@ -13,6 +13,7 @@ use super::{
         purge_copy::PAGE,
     },
     error::Failure,
+    head_reads::{Arrived, HeadReads},
     local::Local,
     script,
     topology::{Route, Servers, on_server, slot::slot_of},
@@ -45,6 +46,7 @@ fn purge_settings(names: &Names) -> [String; 3] {
 pub(super) struct PurgeStore {
     pub(super) local: Local,
     pub(super) servers: Arc<Servers>,
+    pub(super) head_reads: HeadReads,
 }
 
 impl PurgeStore {
@@ -53,7 +55,7 @@ impl PurgeStore {
     }
 
     /// Returns the verdict on a record, after fetching the purges that it needs.
-    pub(super) async fn judge(self: &Arc<Self>, found: &Found) -> Result<Validity, Failure> {
+    pub(super) async fn judge(self: &Arc<Self>, found: &Found, arrived: Arrived) -> Result<Validity, Failure> {
         let judge = || self.local.ledger.judge(Subject::Result(&found.tags, Provenance::Store), Use::Hit);
         let purges = &self.local.purges;
         if !found.tags.is_tagged() {
@@ -62,7 +64,11 @@ impl PurgeStore {
         }
 
         if self.local.is_cluster() {
-            Box::pin(self.compare_purges()).await?;
+            let read = || {
+                let store = Arc::clone(self);
+                async move { store.compare_purges().await }
+            };
+            Box::pin(self.head_reads.share(arrived, read)).await?;
         } else {
             self.copy_purges().await?;
         }
@@ -245,14 +251,28 @@ impl PurgeStore {
         Ok(Some(update))
     }
 
-    /// Copies the last purges again. While two primaries accepted writes, this process may have seen a later purge on the old one
-    /// than those that it has missed on the new one. Returns whether that is done.
-    pub(super) async fn copy_recent_purges(&self) -> bool {
+    /// Copies the missed purges after a reconnect, and all recent ones if the [server may have changed](super::data::purge_source).
+    pub(super) async fn copy_recent_purges(&self) -> Result<(), Failure> {
         let purges = &self.local.purges;
+        if purges.last() == PurgeNumber::default() {
+            return Ok(());
+        }
+
+        // Only the subscription may be new, while a proxy has moved the connection for commands to another server.
+        let (id, source) = on_server!(self.route_to_purges(), |server| async {
+            let endpoint = &server.endpoint;
+            let reply = server.commands.command(&endpoint.restart_check).await?;
+            let id = endpoint.finish_restart_check(&endpoint.address, Ok(reply))?;
+            Ok((id, Arc::clone(&endpoint.events.purge_source)))
+        })?;
+        if source.adopt(&id) {
+            return self.copy_purges_since(purges.last()).await;
+        }
+
         let window = u64::try_from(WINDOW.as_micros()).unwrap_or(u64::MAX);
         let skipped = purges.known.read(PurgeList::skipped);
         let since = PurgeNumber(purges.last().0.saturating_sub(window)).max(skipped);
-        purges.last() == PurgeNumber::default() || self.copy_purges_since(since).await.is_ok()
+        self.copy_purges_since(since).await.inspect_err(|_| source.forget())
     }
 }
 

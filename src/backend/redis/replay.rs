@@ -36,7 +36,7 @@ pub(super) async fn replay_writes(client: Weak<Client>, mut due: watch::Receiver
             _unfinished = (!writes.is_empty()).then(|| client.process_state.unfinished.token());
 
             let needs_purges = lacks_purges || suspect.contains(|| slot_of_purges);
-            let copy = async { needs_purges && !client.purges.copy_recent_purges().await };
+            let copy = async { needs_purges && client.purges.copy_recent_purges().await.is_err() };
             (failed, lacks_purges) = tokio::join!(replay(&client, writes), copy);
             if failed.is_empty() && !lacks_purges {
                 client.local.ledger.log.set_replayed();

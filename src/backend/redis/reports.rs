@@ -5,8 +5,7 @@
 //! 8 | report: JSON                   the answer, published to that inbox
 //! ```
 //!
-//! A question takes one command, and so does each answer. On a cluster, a message reaches all nodes, so that a replica receives each
-//! question several times.
+//! A question takes one command, and so does each answer. A replica can receive a question twice while it changes its subscription.
 
 use std::{sync::Arc, time::Duration};
 

@@ -25,7 +25,7 @@ use super::{
     },
     data::{
         known_records::KnownRecord,
-        names::hex,
+        names::{hex, node_suffix},
         record,
         writes::{expire, writes_in},
     },
@@ -76,9 +76,9 @@ const AWAITED: u64 = 4;
 #[derive(Clone)]
 pub(super) struct Server {
     pub(super) local: Local,
+    pub(super) endpoint: Arc<Endpoint>,
     clock: Arc<ServerClock>,
     pub(super) subscription: Arc<Subscription>,
-    #[cfg_attr(not(feature = "admin"), expect(dead_code, reason = "only the live page asks other replicas"))]
     pub(super) reports: Reports,
     pub(super) commands: Arc<Connection>,
     /// The connection of `commands`, with time for a large reply.
@@ -136,7 +136,7 @@ impl Server {
             AbortOnDropHandle::new(tokio::spawn(async move {
                 tokio::join!(
                     send_pings(&commands, connected),
-                    writes.run(&commands, &endpoint.events.monitor),
+                    writes.run(&commands, &endpoint.events),
                     retry_restart_check(&commands, &endpoint, &purges),
                     follow_changes(&commands, &endpoint, &purges),
                 );
@@ -147,7 +147,7 @@ impl Server {
         let reports = Reports::new(&local, Arc::clone(&commands));
         let subscription = Arc::new(Subscription::new(endpoint.clone(), &local, reports.clone()));
         let leases = Arc::new(Leases::new(&local, &subscription));
-        let watchdog = Arc::new(Watchdog::new(endpoint, Arc::clone(&leases)));
+        let watchdog = Arc::new(Watchdog::new(endpoint.clone(), Arc::clone(&leases)));
         let proofs = local.near.clone().map(|near| {
             let inbox = subscription.state.clone();
             let prove = prove(near, local.clone(), inbox, Arc::clone(&commands), Arc::clone(&writes));
@@ -158,6 +158,7 @@ impl Server {
         let probe = Arc::new(probe);
         Self {
             local,
+            endpoint: Arc::new(endpoint),
             clock,
             subscription,
             reports,
@@ -526,7 +527,7 @@ impl Server {
         let ttl = micros(ttl);
         let retention = &self.leases.retention;
         let flag = |is_set: bool| if is_set { &b"1"[..] } else { b"0" };
-        let database = self.local.names.database().to_string();
+        let scope = self.scope_of_copies();
         let args: [&[u8]; 9] = [
             owner.as_bytes(),
             reason.as_bytes(),
@@ -536,7 +537,7 @@ impl Server {
             ttl.as_bytes(),
             flag(waited),
             flag(evicts),
-            database.as_bytes(),
+            scope.as_bytes(),
         ];
         let keys = [&*name, &*state];
         let call = script::ABORT.call(&keys, &args).in_family(family.as_deref());
@@ -566,8 +567,8 @@ impl Server {
             keys.extend([name, state].into_iter().chain(family));
         }
 
-        let database = self.local.names.database().to_string();
-        let mut args = vec![self.local.names.channel().as_bytes(), database.as_bytes()];
+        let scope = self.scope_of_copies();
+        let mut args = vec![self.local.names.channel().as_bytes(), scope.as_bytes()];
         for (digest, is_variant, fence, is_expiry) in &items {
             args.extend([&digest.0[..], is_variant, fence.as_bytes(), is_expiry]);
         }
@@ -579,11 +580,10 @@ impl Server {
     pub(super) async fn write(&self, key: &Key, write: Write) -> Result<Option<Fence>, Failure> {
         self.local.known.remove(key.digest());
         let (name, state) = self.local.names.record_and_state(key);
-        let database = self.local.names.database().to_string();
+        let scope = self.scope_of_copies();
         let kind = [b'0' + write.kind as u8];
         let window = micros(write.window());
-        let args =
-            [self.local.names.channel().as_bytes(), database.as_bytes(), &key.digest().0, &kind, window.as_bytes()];
+        let args = [self.local.names.channel().as_bytes(), scope.as_bytes(), &key.digest().0, &kind, window.as_bytes()];
         let reply = self.commands.run(&script::WRITE.call(&[&name, &state], &args)).await?;
         Ok(Some(Fence(number(&reply, 0)?)).filter(|fence| *fence > Fence::NONE))
     }
@@ -598,9 +598,9 @@ impl Server {
         let record = Record { lifetimes: Lifetimes { keep, ..record.lifetimes }, ..record.clone() };
         // A placeholder: the script chooses the fence, and writes it into the record.
         let fence = Fence(1);
-        let database = self.local.names.database().to_string();
+        let scope = self.scope_of_copies();
         let reply =
-            self.store(&script::PUT, key, owner, &[database.as_bytes(), retention.as_bytes()], fence, &record).await?;
+            self.store(&script::PUT, key, owner, &[scope.as_bytes(), retention.as_bytes()], fence, &record).await?;
         match number(&reply, 0)? {
             0 => Err(upload_lost()),
             fence => Ok(Fence(fence)),
@@ -661,6 +661,11 @@ impl Server {
         let keys = [&*name, &*state, &*upload];
         let call = script.call(&keys, &args).in_family(family.as_deref());
         Ok(self.connection(bytes.len()).run_between(Some(set), &call, None).await?.0)
+    }
+
+    /// Returns the argument from which `copies.lua` learns the near caches that a change concerns.
+    fn scope_of_copies(&self) -> String {
+        self.local.names.database().to_string() + &self.endpoint.node.as_ref().map(node_suffix).unwrap_or_default()
     }
 
     /// Returns the names of a key's record and state, and for a variant that of the state of its primary key.

@@ -147,6 +147,9 @@ impl Store {
             ("INFO", [section]) if self.was_promoted && section == b"stats" => {
                 Reply::text("total_net_repl_input_bytes:1\r\n")
             }
+            ("INFO", [section]) if section == b"replication" => {
+                Reply::text(format!("master_replid:{:040x}\r\n", self.restarts))
+            }
             ("INFO", [_]) => Reply::text(format!("run_id:{:040x}\r\nmaxmemory_policy:noeviction\r\n", self.restarts)),
             ("WAIT", [_, _]) => Reply::count(0),
             ("TIME", []) => {

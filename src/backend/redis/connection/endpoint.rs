@@ -40,6 +40,8 @@ pub(crate) struct Endpoint {
     sentinels: Option<Arc<Sentinels>>,
     credentials: Option<CredentialSource>,
     is_in_cluster: bool,
+    /// The address that a cluster has announced, which is the same for all replicas, whatever their `address_map` is.
+    pub(crate) node: Option<Host>,
     /// Runs on each new connection for commands, before any read.
     pub(crate) restart_check: Cmd,
     /// Learns if the restart check is refused. A connection that only asks for the slots of a cluster has none.
@@ -96,6 +98,7 @@ impl Endpoint {
             sentinels,
             credentials,
             is_in_cluster: address.topology == Topology::Cluster,
+            node: None,
             restart_check,
             health: Weak::new(),
             last_access: Arc::default(),
@@ -113,7 +116,7 @@ impl Endpoint {
 
     /// Returns a node that the cluster has announced, possibly with a host name beside its address.
     pub(crate) fn at_announced(&self, host: &Host, hostname: Option<&str>) -> Self {
-        self.with(self.dialer.to_announced(host, hostname))
+        Self { node: Some(host.clone()), ..self.with(self.dialer.to_announced(host, hostname)) }
     }
 
     fn with(&self, dialer: Dialer) -> Self {
@@ -200,17 +203,20 @@ impl Endpoint {
         patient_timeout(self.connect_timeout, connect).await.unwrap_or_else(|| Err(Failure::no_answer_from(&address)))
     }
 
-    /// Logs what the restart check has found. Fails if it has not run, and must be retried.
-    pub(crate) fn finish_restart_check(&self, address: &str, reply: Result<Value, Failure>) -> Result<(), Failure> {
+    /// Logs what the restart check has found, and returns the id of the server. Fails if the check has not run, and must be retried.
+    pub(crate) fn finish_restart_check(&self, address: &str, reply: Result<Value, Failure>) -> Result<String, Failure> {
         let reply = match reply {
             Ok(reply) => reply,
             // This node of a cluster does not have the purges.
-            Err(Failure { redirect: Some(Redirect::Moved(_) | Redirect::Ask(_)), .. }) => return Ok(()),
-            Err(failure) if failure.is_for_unassigned_slot() => return Ok(()),
-            Err(failure) => return Err(failure),
+            Err(Failure { redirect: Some(Redirect::Moved(_) | Redirect::Ask(_)), .. }) => return Ok(String::new()),
+            Err(failure) if failure.is_for_unassigned_slot() => return Ok(String::new()),
+            Err(failure) => {
+                self.events.purge_source.forget();
+                return Err(failure);
+            }
         };
 
-        let (has_purged, policy): (bool, String) =
+        let (has_purged, policy, id): (bool, String, String) =
             redis::from_redis_value_ref(&reply).map_err(|_| Failure::unexpected_reply(&reply))?;
         if has_purged {
             self.events.monitor.restarted(address);
@@ -218,7 +224,8 @@ impl Endpoint {
         if !matches!(&*policy, "" | "noeviction") {
             self.events.monitor.evicts(address, &policy);
         }
-        Ok(())
+        self.events.purge_source.meet(&id);
+        Ok(id)
     }
 
     /// Fails if the server does not accept writes to all keys. `hello` is its reply to `HELLO`: pairs of a name and a value, or

@@ -16,15 +16,14 @@ use tokio::{
     time::{Instant, sleep, sleep_until, timeout},
 };
 
-use super::{Connection, endpoint::Endpoint, reply::body};
+use super::{Connection, endpoint::Endpoint, reconnect::ConnectionEvents, reply::body};
 use crate::{
     backend::redis::{
         data::{names::Names, purge_copy::PurgeCopy},
-        error::Failure,
+        error::{Failure, Redirect},
         script,
         topology::slot::SLOTS,
     },
-    monitor::BackendMonitor,
     sync::lock,
 };
 
@@ -68,12 +67,20 @@ impl WriteProbe {
     }
 
     /// Sends probes, until it is dropped.
-    pub(crate) async fn run(&self, connection: &Connection, monitor: &BackendMonitor) {
+    pub(crate) async fn run(&self, connection: &Connection, events: &ConnectionEvents) {
         let set_refusal = |refusal: Option<Failure>| {
-            refusal.iter().for_each(|refusal| refusal.report(monitor));
+            refusal.iter().for_each(|refusal| refusal.report(&events.monitor));
             connection.health.set_refusal(refusal);
         };
-        repeat_probe(|| self.send(connection), set_refusal, &connection.identity.forgotten).await;
+        let send = || async {
+            let result = self.send(connection).await;
+            // An idle replica would otherwise not learn that the list of purges has moved.
+            if let Err(Failure { redirect: Some(Redirect::Moved(_)), .. }) = result {
+                events.failed.notify_one();
+            }
+            result
+        };
+        repeat_probe(send, set_refusal, &connection.identity.forgotten).await;
     }
 
     async fn send(&self, connection: &Connection) -> Result<(), Failure> {
@@ -148,6 +155,7 @@ pub(crate) async fn follow_changes(connection: &Connection, endpoint: &Endpoint,
     loop {
         connection.identity.changed.notified().await;
         purges.set_outdated();
+        endpoint.events.purge_source.forget();
         endpoint.events.write_log.connected();
         connection.health.was_unchecked.notify_one();
     }
@@ -163,7 +171,7 @@ pub(crate) async fn retry_restart_check(connection: &Connection, endpoint: &Endp
 
         let reply = connection.uncounted(&endpoint.restart_check).await;
         match endpoint.finish_restart_check(&endpoint.address, reply) {
-            Ok(()) => {
+            Ok(_) => {
                 // The check of this or another replica may have purged everything, and the message may arrive after the next read.
                 purges.set_outdated();
                 connection.health.set_checked();

@@ -7,11 +7,14 @@ use tokio::{
     time::{Instant, sleep, sleep_until},
 };
 
-use super::{identity::ServerIdentity, pulse::Pulse};
+use super::{address::Host, identity::ServerIdentity, pulse::Pulse};
 use crate::{
     backend::{
         Backoff, ErrorKind, patient_timeout,
-        redis::error::{CommandOutcome, Failure},
+        redis::{
+            data::purge_source::PurgeSource,
+            error::{CommandOutcome, Failure},
+        },
         write_log::WriteLog,
     },
     monitor::{BackendMonitor, ConnectionMonitor},
@@ -131,14 +134,17 @@ pub(crate) struct ConnectionEvents {
     pub(crate) failed: Arc<Notify>,
     /// Learns of each connection to any of the servers, and of the changes of a cluster. Each may follow a loss of writes.
     pub(crate) write_log: Arc<WriteLog>,
+    pub(crate) purge_source: Arc<PurgeSource>,
+    /// The node of a cluster that has the list of purges.
+    pub(crate) purge_node: watch::Sender<Option<Host>>,
     pub(crate) pulse: Pulse,
 }
 
 impl ConnectionEvents {
     /// Returns separate events, whose failures and connections are reported together with these.
     pub(crate) fn for_other_server(&self) -> Self {
-        let Self { monitor, failed, write_log, pulse, .. } = self.clone();
-        Self { monitor, failed, write_log, pulse, ..Self::default() }
+        let Self { monitor, failed, write_log, purge_source, purge_node, pulse, .. } = self.clone();
+        Self { monitor, failed, write_log, purge_source, purge_node, pulse, ..Self::default() }
     }
 }
 

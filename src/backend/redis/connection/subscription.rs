@@ -1,4 +1,8 @@
 //! The pub/sub connection on which this replica receives messages about flights and locks.
+//!
+//! A cluster delivers each message on all its nodes, so a replica subscribes to the channels of the whole fleet only on the node with the
+//! list of purges. The cluster bus can lose a message unnoticed, so each other node repeats its own invalidations for near caches. Those
+//! nodes also deliver each purge of everything, because hits without tags never read the list.
 
 use std::{future::poll_fn, pin::Pin, sync::Arc, time::Duration};
 
@@ -13,6 +17,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::{
     Connection,
+    address::Host,
     endpoint::Endpoint,
     probes::WriteProbe,
     pulse::Pulse,
@@ -26,7 +31,10 @@ use crate::{
         near_cache::{NearCache, NearInbox},
         patient_timeout,
         redis::{
-            data::message::{self, Message, proof},
+            data::{
+                message::{self, Message, proof},
+                names::node_suffix,
+            },
             error::Failure,
             local::Local,
             reports::Reports,
@@ -105,21 +113,28 @@ async fn supervise(
     let mut backoff = ReconnectBackoff::new(endpoint.events.clone(), endpoint.monitor("inbox"));
     let mut moved = endpoint.events.moved.subscribe();
     let mut switched = endpoint.events.switched.subscribe();
+    let mut purge_node = endpoint.events.purge_node.subscribe();
     let mut successor = None;
     let mut _predecessor;
     let subscribe = async || {
         // A new name each time, because messages to the previous one may be lost.
         let inbox = Inbox(rand::random());
         let names = &local.names;
-        // `holders` precedes `all_inboxes`, or this replica would look like a release in between.
-        let mut channels = vec![names.inbox(inbox), names.holders(), names.all_inboxes(), names.packets(replica)];
-        channels.extend(near.as_ref().map(|_| names.near()));
+        let mut channels = vec![names.inbox(inbox), names.packets(replica)];
+        let other_node = node_without_purges(&endpoint, endpoint.events.purge_node.borrow().as_ref());
+        match other_node {
+            None => channels.extend(broadcast_channels(&local)),
+            Some(node) => {
+                channels.push(names.everything());
+                channels.extend(near.as_ref().map(|_| names.near() + &node_suffix(node)));
+            }
+        }
         let (subscription, ends) = endpoint.subscribe(channels).await?;
-        Ok((inbox, subscription, ends))
+        Ok((inbox, subscription, ends, other_node))
     };
 
     loop {
-        let ((inbox, subscription, ends), since) = match successor.take() {
+        let ((inbox, subscription, ends, other_node), since) = match successor.take() {
             Some(subscribed) => (subscribed, Instant::now()),
             None => {
                 let attempt = || {
@@ -144,6 +159,8 @@ async fn supervise(
             () = receive(&mut stream, &local, near.as_deref(), &reports) => DisconnectReason::Closed,
             _ = moved.changed() => DisconnectReason::Moved,
             _ = switched.changed() => DisconnectReason::Moved,
+            // The documented ACL does not permit `UNSUBSCRIBE`, so other channels need a new connection.
+            _ = purge_node.wait_for(|node| node_without_purges(&endpoint, node.as_ref()) != other_node) => DisconnectReason::Moved,
             () = async {
                 tokio::join!(retry(flights, watches, &Notice::Retry), retry(locks, lock_watches, &LockMessage::Retry));
                 heartbeat(&mut sink, endpoint.command_timeout.max(HEARTBEAT)).await;
@@ -165,6 +182,27 @@ async fn supervise(
         // The connections for commands may be broken as well.
         endpoint.events.lost.send_replace(());
         backoff.disconnected(&publish, since, &endpoint.address, reason).await;
+    }
+}
+
+/// Returns the node of an endpoint, if the list of purges is known to be on another one.
+fn node_without_purges<'a>(endpoint: &'a Endpoint, purge_node: Option<&Host>) -> Option<&'a Host> {
+    endpoint.node.as_ref().filter(|node| purge_node.is_some_and(|purge_node| purge_node != *node))
+}
+
+/// Returns the channels that all replicas share.
+fn broadcast_channels(Local { names, near, .. }: &Local) -> Vec<String> {
+    // `holders` precedes `all_inboxes`, or this replica would look like a release in between.
+    [names.holders(), names.all_inboxes()].into_iter().chain(near.as_ref().map(|_| names.near())).collect()
+}
+
+/// Receives the messages for all replicas on a further connection, until that fails.
+pub(crate) async fn receive_broadcasts(endpoint: &Endpoint, local: &Local, reports: &Reports) {
+    let Ok((subscription, _)) = endpoint.subscribe(broadcast_channels(local)).await else { return };
+    let (mut sink, mut stream) = subscription.split();
+    tokio::select! {
+        () = receive(&mut stream, local, None, reports) => {}
+        () = heartbeat(&mut sink, endpoint.command_timeout.max(HEARTBEAT)) => {}
     }
 }
 

@@ -6,5 +6,6 @@ pub(super) mod known_records;
 pub(super) mod message;
 pub(super) mod names;
 pub(super) mod purge_copy;
+pub(super) mod purge_source;
 pub(super) mod record;
 pub(super) mod writes;

@@ -1,6 +1,8 @@
 //! The names of all keys and channels in Redis.
 
-use std::ops::RangeInclusive;
+use std::{fmt::Display, ops::RangeInclusive};
+
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::{
     backend::{
@@ -163,6 +165,11 @@ impl Names {
         format!("{}all", self.channel)
     }
 
+    /// Returns the channel that repeats each purge of everything. `purges.lua` contains its name too.
+    pub(crate) fn everything(&self) -> String {
+        format!("{}all:everything", self.channel)
+    }
+
     /// Returns the channel of all replicas that leave holds in the list of purges. It has no messages, and only counts them.
     pub(crate) fn holders(&self) -> String {
         format!("{}holds", self.channel)
@@ -186,6 +193,11 @@ impl Names {
         name.push_str(kind);
         name
     }
+}
+
+/// Returns the end of the name of a channel that replicas subscribe to only on this node of a cluster. Each message repeats it.
+pub(crate) fn node_suffix(node: &impl Display) -> String {
+    format!(":{:08x}", xxh3_64(node.to_string().as_bytes()) as u32)
 }
 
 /// Returns the bytes as hexadecimal digits.

@@ -17,7 +17,7 @@ use tokio::sync::{Mutex, Notify};
 
 use super::names::Names;
 use crate::{
-    backend::{KnownPurges, Notice, PurgeNumber, Watches, redis::connection::reply::body},
+    backend::{KnownPurges, Notice, PurgeNumber, Tag, Watches, redis::connection::reply::body},
     protocol::purges::PurgeUpdate,
 };
 
@@ -137,7 +137,15 @@ impl PurgeCopy {
         let everything = self.known.everything();
         if !self.known.apply(update) {
             self.set_outdated();
-        } else if self.known.everything() > everything {
+            // On a cluster, results without tags are served even while the missed purges cannot be fetched.
+            if self.head.is_none() && update.tags.iter().any(|(tag, _)| *tag == Tag::EVERYTHING) {
+                self.known.change(|list| {
+                    list.skip_to(update.previous);
+                    list.apply(update)
+                });
+            }
+        }
+        if self.known.everything() > everything {
             watches.notify_all(&Notice::Invalidated);
         }
     }

@@ -2,7 +2,7 @@
 --
 -- KEYS  record, state; for a variant also the state of its primary key
 -- ARGV  owner, reason, retention of the state (us), digest, channel prefix, uncacheable time (us), '1' if callers of the
---       leader's replica waited, '1' if the record is no longer valid, database
+--       leader's replica waited, '1' if the record is no longer valid, scope (see copies.lua)
 --       reasons: 'retry' (the work failed), 'abandon' (no caller waits), 'uncacheable' (the result cannot be shared),
 --       'error' (the work failed, and that cannot be shared)
 -- Returns 1 if the owner led, else 0

@@ -1,7 +1,7 @@
 -- Deletes records, and prevents their current flights from storing their results. The same applies to all variants.
 --
 -- KEYS  for each key its record and state; for a variant also the state of its primary key
--- ARGV  channel prefix; database; for each key its digest, 1 for a variant or else 0, an empty string or the fence of a write that is
+-- ARGV  channel prefix; scope; for each key its digest, 1 for a variant or else 0, an empty string or the fence of a write that is
 --       replayed, so that only what is older is invalidated, and 1 if that write was an expiry or else 0
 -- Returns a fence above those of everything that it has invalidated for the last key
 

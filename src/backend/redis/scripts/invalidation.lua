@@ -1,10 +1,10 @@
--- Shared by the scripts that invalidate a key: inserted after copies.lua. Their first arguments are the channel prefix and the database.
+-- Shared by the scripts that invalidate a key: inserted after copies.lua. Their first arguments are the channel prefix and the scope.
 
 -- Removes the record `name` and those of its variants, and ends their flights. An expiry marks the record instead.
 -- A replayed expiry has no time of its own on a server that has lost it, so it removes all that is not marked yet.
 -- Returns the fence of the invalidation, and the header that the record had.
 local function invalidate(now, name, key, primary, digest, replayed, is_expiry)
-  local channel, database = ARGV[1], ARGV[2]
+  local channel, scope = ARGV[1], ARGV[2]
   local record = seen(name)
   local state = ours('HMGET', key, 'f', 'i', 'w', 'v', 'g', 'j', 'o', 'y', 'h')
   local fence = replayed or math.max(now, tonumber(state[1] or 0) + 1, (record and record.fence or 0) + 1)
@@ -40,7 +40,7 @@ local function invalidate(now, name, key, primary, digest, replayed, is_expiry)
     redis.call('HSET', key, 'h', int(replayed))
   end
 
-  drop_copies(name, channel, database)
+  drop_copies(name, channel, scope)
   tell(told, channel, message(4, digest, 0))
   if has_variants then
     tell(state[6], channel, message(5, digest, 0))

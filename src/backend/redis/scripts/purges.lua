@@ -76,6 +76,10 @@ local function purge(list, tags, known, channel, capacity, database)
   entries = table.concat(entries)
   local text = string.char(12) .. struct.pack('>I8I8', database, previous) .. entries
   redis.call('PUBLISH', channel, text)
+  if list.everything > previous then
+    -- On a cluster, replicas listen for this on all other nodes (see subscription.rs).
+    redis.call('PUBLISH', channel .. ':everything', text)
+  end
 
   -- Replicas of the first release apply a purge from any database. Outside the usual one, they are only told that they have missed a
   -- purge, and read the list of their own.

@@ -1,7 +1,7 @@
 -- Invalidates a key, and stores a new record for it.
 --
 -- KEYS  record, state; for a large record also its upload; for a variant also the state of its primary key
--- ARGV  database, retention of the state (us), total lifetime (ms), digest, channel prefix; for a small record also the record
+-- ARGV  scope, retention of the state (us), total lifetime (ms), digest, channel prefix; for a small record also the record
 -- Returns the fence, or 0 if the upload is missing
 
 local ready, primary = KEYS[3], KEYS[4]

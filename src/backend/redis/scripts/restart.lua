@@ -2,7 +2,7 @@
 --
 -- KEYS  as in purges.lua
 -- ARGV  channel of all replicas; greatest number of tags; database
--- Returns { 1 if it has purged, else 0; the eviction policy, or an empty string if it is unknown }
+-- Returns { 1 if it has purged, else 0; the eviction policy; the id of the server's data }. An unknown policy or id is empty
 
 local problem = lacks_wide_numbers()
 if problem then
@@ -11,13 +11,16 @@ end
 
 local run = run_id()
 local policy = run ~= '' and string.match(info('memory'), 'maxmemory_policy:([%w-]+)') or ''
+-- A process that was a replica in between has another primary's data. Its promotion has then changed the replication id.
+local replication = run ~= '' and string.match(info('replication'), 'master_replid:(%x+)')
+local id = replication and run .. replication or ''
 if run == '' or redis.call('EXISTS', KEYS[1]) == 0 then
-  return { 0, policy }
+  return { 0, policy, id }
 end
 local list = read(0)
 local before = list.run
 if before == run then
-  return { 0, policy }
+  return { 0, policy, id }
 end
 
 local function has_loaded_snapshot()
@@ -42,7 +45,7 @@ write(list)
 list.run = run
 if before == '' or not has_loaded_snapshot() then
   write(list)
-  return { 0, policy }
+  return { 0, policy, id }
 end
 purge(list, { EVERYTHING }, 0, ARGV[1], tonumber(ARGV[2]), tonumber(ARGV[3]))
-return { 1, policy }
+return { 1, policy, id }

@@ -3,7 +3,7 @@
 -- To released replicas, every kind of write is an invalidation.
 --
 -- KEYS  record, state
--- ARGV  channel prefix; database; digest; kind; window (us)
+-- ARGV  channel prefix; scope; digest; kind; window (us)
 -- Returns the fence of the invalidation, or 0 if the write only continues a series
 
 -- The places in the field t, which has 8 bytes for each time. The first four are the kinds of write.

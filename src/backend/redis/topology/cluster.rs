@@ -20,7 +20,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::{
     majority::ask_all,
-    slot::{SLOTS, Slot},
+    slot::{SLOTS, Slot, slot_of},
 };
 use crate::{
     backend::{
@@ -31,7 +31,7 @@ use crate::{
                 endpoint::Endpoint,
                 pulse::Pulse,
                 reconnect::{ConnectionState, connected},
-                subscription::retry_all,
+                subscription::{receive_broadcasts, retry_all},
             },
             error::{Failure, Redirect},
             local::{Local, RedisSettings},
@@ -239,11 +239,17 @@ async fn supervise(
 ) {
     let mut map = Arc::<SlotMap>::default();
     let mut backoff = BACKOFF;
+    let mut _stand_in;
+    let purge_slot = slot_of(&local.names.purges()[0]);
     loop {
         guests.remove_unused();
         match ranges(&seeds, &endpoint, &map).await {
             Ok(ranges) if ranges != map.ranges => {
                 backoff = BACKOFF;
+                let with_purges = ranges.iter().find(|range| (range.first..=range.last).contains(&purge_slot));
+                let purge_node = with_purges.map(|range| &range.host);
+                endpoint.events.purge_node.send_replace(purge_node.cloned());
+
                 let mut servers = BTreeMap::new();
                 for Range { first, last, host, hostname } in &ranges {
                     // A guest does not know the announced name, which its certificate may need.
@@ -251,12 +257,18 @@ async fn supervise(
                     let new = || Arc::new(Server::new(local.clone(), endpoint.at_announced(host, hostname.as_deref())));
                     servers.entry(host.clone()).or_insert_with(|| {
                         let server = known().unwrap_or_else(new);
-                        server.writes.set_key(local.names.probe(*first..=*last));
+                        server.writes.set_key(if purge_node == Some(host) {
+                            let [beside_purges, ..] = local.names.probe_with_mark();
+                            beside_purges
+                        } else {
+                            local.names.probe(*first..=*last)
+                        });
                         server
                     });
                 }
                 let old = mem::replace(&mut map, Arc::new(SlotMap { ranges, servers }));
                 publish.send_replace(ConnectionState::Connected(Arc::clone(&map)));
+                _stand_in = AbortOnDropHandle::new(tokio::spawn(stand_in(Arc::clone(&map), purge_slot)));
                 if !old.servers.is_empty() {
                     let moved = (0..SLOTS).filter(|slot| old.host_of(*slot) != map.host_of(*slot));
                     endpoint.events.write_log.moved(moved.collect());
@@ -289,6 +301,31 @@ async fn supervise(
                     backoff = BACKOFF;
                 }
             }
+        }
+    }
+}
+
+/// Listens on another node whenever the node with the list of purges cannot be reached. Other replicas may still reach that node, or
+/// may know its successor already.
+async fn stand_in(map: Arc<SlotMap>, purge_slot: Slot) {
+    let Some(owner) = map.owner(purge_slot) else { return };
+    let mut state = owner.subscription.state.clone();
+    let listen = || async {
+        let mut backoff = BACKOFF;
+        loop {
+            for server in map.servers.values() {
+                if server.subscription.current_inbox().is_some() {
+                    receive_broadcasts(&server.endpoint, &server.local, &server.reports).await;
+                }
+            }
+            sleep(backoff.pause()).await;
+        }
+    };
+
+    while state.wait_for(|state| matches!(state, ConnectionState::Failed(_))).await.is_ok() {
+        tokio::select! {
+            _ = state.wait_for(|state| state.connection().is_some()) => {}
+            () = listen() => {}
         }
     }
 }
