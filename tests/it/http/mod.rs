@@ -47,6 +47,7 @@ pub(crate) mod support;
 mod tag_mistakes;
 mod tags;
 mod task_locals;
+mod tenants;
 mod tokens;
 mod tower;
 mod two_layers;
