@@ -2,12 +2,13 @@
 //!
 //! `cargo bench --bench flight -- hits` runs one of [`COSTS`].
 //!
-//! The parts `harm`, `goodput` and `streams` run only when they are named. So do `proxies` and `downloads`, which need other programs
+//! The parts `fleet`, `harm`, `goodput` and `streams` run only when they are named. So do `proxies` and `downloads`, which need other programs
 //! and are started by `benches/peers/run`.
 
 mod cluster;
 mod compression;
 mod downloads;
+mod fleet;
 mod goodput;
 #[path = "../../examples/tonic/greeter.rs"]
 #[allow(clippy::allow_attributes_without_reason, unused_qualifications, reason = "generated")]
@@ -37,11 +38,14 @@ fn main() -> ExitCode {
     match part.as_deref() {
         Some("harm") => return harm::compare(&words),
         Some("goodput") => return goodput::compare(&words),
+        Some("fleet") => {
+            tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(fleet::run())
+        }
         Some("streams") => streams::run(),
         Some("proxies") => proxies::run(&words),
         Some("downloads") => downloads::run(&words),
         Some(unknown) if !COSTS.split(' ').any(|name| name == unknown) => {
-            eprintln!("there is no part `{unknown}`: name one of {COSTS} harm goodput streams");
+            eprintln!("there is no part `{unknown}`: name one of {COSTS} fleet harm goodput streams");
             return ExitCode::FAILURE;
         }
         _ => costs(part),
