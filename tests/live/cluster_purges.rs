@@ -167,6 +167,33 @@ async fn purge_reaches_a_replica_that_is_cut_off_from_the_list() {
     until(vec![2, 0], async || listeners(&cluster.servers, "all").await).await;
 }
 
+/// Fails if a purge that a replica misses before it listens on another node hides the later ones, or costs hits after the outage.
+#[tokio::test]
+async fn missed_purge_ends_the_copies_of_a_replica_that_is_cut_off() {
+    let cluster = start(2, 0).await;
+    let writer = connect(&cluster, patient(APP)).await;
+    let (proxies, reader) = proxied(&cluster, patient(APP).outage_cache(LONG, 1 << 20)).await;
+    let kept = put(&cluster, &writer, Some("kept")).await;
+    let keys = [put(&cluster, &writer, Some("missed")).await, put(&cluster, &writer, Some("later")).await];
+    for key in &keys {
+        assert!(is_old(&reader, key).await);
+    }
+
+    proxies[0].mute(true);
+    writer.purge_tag("missed").await.unwrap();
+    proxies[0].refuse(true);
+    proxies[0].cut();
+    until(vec![1, 1], async || listeners(&cluster.servers, "all").await).await;
+    writer.purge_tag("later").await.unwrap();
+    for key in &keys {
+        until(false, async || is_old(&reader, key).await).await;
+    }
+
+    proxies[0].mute(false);
+    proxies[0].refuse(false);
+    until(true, async || reader.get(&kept).await.is_ok_and(|found| found.is_some())).await;
+}
+
 /// Fails if results without tags, which never read the list, depend on its node to learn of `purge_all`.
 #[tokio::test]
 async fn purge_of_everything_arrives_through_every_node() {

@@ -10,7 +10,7 @@ use super::{
     data::{
         message::{entries_of, purge_of},
         names::Names,
-        purge_copy::PAGE,
+        purge_copy::{PAGE, Via},
     },
     error::Failure,
     head_reads::{Arrived, HeadReads},
@@ -196,7 +196,7 @@ impl PurgeStore {
         let reply = on_server!(self.route_to_purges(), |server| server.commands.run(&call))?;
         let (page, last, now) = page(previous, &reply).ok_or_else(|| Failure::unexpected_reply(&reply))?;
         self.local.purges.known.set_clock(now.max(last).time(), sent.elapsed());
-        self.local.purges.needs_clock.store(false, Ordering::Release);
+        self.local.purges.needs_header.store(false, Ordering::Release);
         Ok((page, last))
     }
 
@@ -247,7 +247,7 @@ impl PurgeStore {
             _ => None,
         };
         let update = update.ok_or_else(|| Failure::unexpected_reply(&reply))?;
-        self.local.purges.receive(&update, &self.local.watches);
+        self.local.purges.receive(&update, Via::ListServer, &self.local.watches);
         Ok(Some(update))
     }
 

@@ -34,6 +34,7 @@ use crate::{
             data::{
                 message::{self, Message, proof},
                 names::node_suffix,
+                purge_copy::Via,
             },
             error::Failure,
             local::Local,
@@ -148,6 +149,7 @@ async fn supervise(
         };
 
         let (mut sink, mut stream) = subscription.split();
+        let via = if other_node.is_some() { Via::OtherNode } else { Via::ListServer };
         // Watches that exist now belong to an older inbox, or to none yet: for those a retry is harmless.
         let Local { watches, lock_watches, purges, .. } = &local;
         let flights = watches.keys();
@@ -156,7 +158,7 @@ async fn supervise(
         near.iter().for_each(|near| near.connected());
         publish.send_replace(ConnectionState::Connected(inbox));
         let reason = tokio::select! {
-            () = receive(&mut stream, &local, near.as_deref(), &reports) => DisconnectReason::Closed,
+            () = receive(&mut stream, via, &local, near.as_deref(), &reports) => DisconnectReason::Closed,
             _ = moved.changed() => DisconnectReason::Moved,
             _ = switched.changed() => DisconnectReason::Moved,
             // The documented ACL does not permit `UNSUBSCRIBE`, so other channels need a new connection.
@@ -172,7 +174,7 @@ async fn supervise(
                 let reports = reports.clone();
                 // Messages to the old inbox arrive until its credentials end, or until the next change.
                 _predecessor = AbortOnDropHandle::new(tokio::spawn(async move {
-                    receive(&mut stream, &local, near.as_deref(), &reports).await;
+                    receive(&mut stream, via, &local, near.as_deref(), &reports).await;
                     drop(sink);
                 }));
                 continue;
@@ -201,13 +203,13 @@ pub(crate) async fn receive_broadcasts(endpoint: &Endpoint, local: &Local, repor
     let Ok((subscription, _)) = endpoint.subscribe(broadcast_channels(local)).await else { return };
     let (mut sink, mut stream) = subscription.split();
     tokio::select! {
-        () = receive(&mut stream, local, None, reports) => {}
+        () = receive(&mut stream, Via::OtherNode, local, None, reports) => {}
         () = heartbeat(&mut sink, endpoint.command_timeout.max(HEARTBEAT)) => {}
     }
 }
 
 /// Forwards messages to the watches until the connection ends.
-async fn receive(stream: &mut PubSubStream, local: &Local, near: Option<&NearInbox>, reports: &Reports) {
+async fn receive(stream: &mut PubSubStream, via: Via, local: &Local, near: Option<&NearInbox>, reports: &Reports) {
     let Local { watches, lock_watches, purges, .. } = local;
     while let Some(message) = poll_fn(|cx| Pin::new(&mut *stream).poll_next(cx)).await {
         let Ok(bytes) = message.get_payload::<Vec<u8>>() else { continue };
@@ -233,7 +235,7 @@ async fn receive(stream: &mut PubSubStream, local: &Local, near: Option<&NearInb
                 watches.offered(&key, &head.into_found());
             }
             Some(Message::Arrived(port, arrival)) => local.ports.deliver(port, arrival),
-            Some(Message::Purged(update)) => purges.receive(&update, watches),
+            Some(Message::Purged(update)) => purges.receive(&update, via, watches),
             Some(Message::PurgedSomewhere(number)) if number > purges.last() => purges.set_outdated(),
             Some(Message::Changed(primary)) => local.near.iter().for_each(|near| near.changed(primary)),
             Some(Message::Proof(sent)) => {

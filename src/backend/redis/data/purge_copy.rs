@@ -17,7 +17,7 @@ use tokio::sync::{Mutex, Notify};
 
 use super::names::Names;
 use crate::{
-    backend::{KnownPurges, Notice, PurgeNumber, Tag, Watches, redis::connection::reply::body},
+    backend::{KnownPurges, Notice, PurgeNumber, Watches, redis::connection::reply::body},
     protocol::purges::PurgeUpdate,
 };
 
@@ -27,6 +27,14 @@ pub(crate) const PAGE: usize = 1000;
 /// A message that seems older than this does not set the clock back, because that would prolong stale windows.
 const LATE: Duration = Duration::from_millis(250);
 
+/// The server through which a purge has arrived.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Via {
+    ListServer,
+    /// Another node of a cluster. The node with the list may be unreachable.
+    OtherNode,
+}
+
 /// The copy of the list, and whether it is complete.
 #[derive(Debug)]
 pub(crate) struct PurgeCopy {
@@ -35,8 +43,9 @@ pub(crate) struct PurgeCopy {
     pub(crate) gaps: AtomicU64,
     /// The value of `gaps` before the list was last read. The copy is complete while both are equal.
     pub(crate) synced_gaps: AtomicU64,
-    /// A message was late, or the clock of Redis has jumped back. Only a reply can tell which.
-    pub(crate) needs_clock: AtomicBool,
+    /// Whether to read a page for its header alone. Its time tells a late message from a clock that has jumped back, and its last purge
+    /// of everything may be among those that were skipped.
+    pub(crate) needs_header: AtomicBool,
     /// Lets one task at a time fetch missing purges.
     pub(crate) sync_lock: Mutex<()>,
     /// The same for purges that were skipped. That can take long, and must not hold up results that need none.
@@ -52,12 +61,12 @@ pub(crate) struct PurgeCopy {
 impl PurgeCopy {
     pub(crate) fn new(known: Arc<KnownPurges>, names: &Names, is_cluster: bool) -> Self {
         let head = (!is_cluster).then(|| names.purges()[0].clone());
-        let (synced_gaps, needs_clock, sync_lock, skipped_lock, received, may_be_long) = Default::default();
+        let (synced_gaps, needs_header, sync_lock, skipped_lock, received, may_be_long) = Default::default();
         Self {
             known,
             gaps: AtomicU64::new(1),
             synced_gaps,
-            needs_clock,
+            needs_header,
             sync_lock,
             skipped_lock,
             head,
@@ -118,13 +127,13 @@ impl PurgeCopy {
         self.synced_gaps.load(Ordering::Acquire) < gaps
     }
 
-    /// Returns whether the list must be read, to close one of the first `gaps` gaps or to learn the time.
+    /// Returns whether the list must be read, to close one of the first `gaps` gaps or for the header of a page.
     pub(crate) fn needs_page(&self, gaps: u64) -> bool {
-        self.is_outdated(gaps) || self.needs_clock.load(Ordering::Acquire)
+        self.is_outdated(gaps) || self.needs_header.load(Ordering::Acquire)
     }
 
     /// Adds the purges of a message.
-    pub(crate) fn receive(&self, update: &PurgeUpdate, watches: &Watches) {
+    pub(crate) fn receive(&self, update: &PurgeUpdate, via: Via, watches: &Watches) {
         if self.received.fetch_add(update.tags.len(), Ordering::Relaxed) % PAGE + update.tags.len() >= PAGE {
             self.may_be_long.notify_one();
         }
@@ -132,13 +141,15 @@ impl PurgeCopy {
         let sent = update.last().time();
         let may_be_late = self.known.now().since(sent) > LATE;
         self.known.set_clock(sent, if may_be_late { Duration::MAX } else { Duration::ZERO });
-        self.needs_clock.fetch_or(may_be_late, Ordering::AcqRel);
+        self.needs_header.fetch_or(may_be_late, Ordering::AcqRel);
 
         let everything = self.known.everything();
         if !self.known.apply(update) {
             self.set_outdated();
-            // On a cluster, results without tags are served even while the missed purges cannot be fetched.
-            if self.head.is_none() && update.tags.iter().any(|(tag, _)| *tag == Tag::EVERYTHING) {
+            // On a cluster, outage copies and results without tags are served even while the missed purges cannot be fetched. Later
+            // purges must still end them. Older results with tags count as purged until the gap is fetched.
+            if via == Via::OtherNode {
+                self.needs_header.store(true, Ordering::Release);
                 self.known.change(|list| {
                     list.skip_to(update.previous);
                     list.apply(update)
