@@ -139,6 +139,8 @@ impl Digest {
 pub(super) struct Exchange {
     /// The number of routes in its last note and the time of that note, if it had no writes.
     quiet: Option<(usize, Instant)>,
+    /// The time by which a digest may have delayed the notes of the last exchange.
+    pub(super) delay: Duration,
 }
 
 impl Exchange {
@@ -156,6 +158,7 @@ impl Exchange {
 
         // If several replicas find no digest, the last one to write it remains the collector.
         let needs_digest = index.len() > SMALL_FLEET;
+        self.delay = if needs_digest { DIGEST_TTL } else { Duration::ZERO };
         if needs_digest
             && let Some((digest, sent)) = notes.get::<Digest>(DIGEST).await?
             && digest.collector != own.0
@@ -255,7 +258,7 @@ mod tests {
                 let spans = others.iter().flat_map(|(_, note, sent)| note.writes_after(0, *sent)).flat_map(|it| it.2);
                 known.extend(spans.map(|span| span.end));
                 assert!(known.is_subset(&writes));
-                assert!(writes.difference(known).all(|at| now - *at <= DIGEST_TTL), "{replica} at {tick}");
+                assert!(writes.difference(known).all(|at| now - *at <= exchange.delay), "{replica} at {tick}");
 
                 let routes: Vec<_> = others.iter().chain([&own]).flat_map(|(_, note, _)| &note.cached_routes).collect();
                 assert!(tick < 2 || (LASTING..REPLICAS).all(|other| routes.contains(&&format!("/{other}"))));

@@ -46,7 +46,7 @@ use crate::{
 const MAX_CACHED_ROUTES: usize = 256;
 const MAX_PAGES: usize = 16_384;
 
-/// The time in which a write on another replica has responded, and its note has arrived, directly or in a digest.
+/// The time in which a write on another replica has responded, and its note has arrived.
 const DELAY: Duration = Duration::from_secs(6);
 
 /// The time without a request in shadow mode after which the advisor stops.
@@ -220,7 +220,7 @@ async fn run(advisor: Weak<Advisor>, family: Family, started: Instant) {
         state.receive(&notes);
         let State { timeline, routes, has_mismatch, .. } = &mut *state;
         for route in routes.values_mut() {
-            route.settle(timeline, complete_since, DELAY);
+            route.settle(timeline, complete_since, DELAY + exchange.delay);
         }
 
         let has_overflowed = routes.len() > MAX_CACHED_ROUTES;
