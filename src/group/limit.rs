@@ -12,6 +12,9 @@ use std::sync::Arc;
 /// If a clone sets another plain number, it gets separate permits and leaves the first limit as it is. The log then asks you to
 /// [name](Self::named) it, so that replicas keep sharing those permits when a deploy changes the number.
 ///
+/// Keep the layer or group for the life of the process. If you build one for each call, a replica leaves the fleet after 15 s without
+/// a call, and would then use the whole limit during a Redis outage.
+///
 /// ```
 /// # #[cfg(feature = "json")] {
 /// use tower_singleflight::{ExecutionLimit, Group, SingleflightLayer, backend::Memory};
