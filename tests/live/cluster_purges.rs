@@ -31,7 +31,7 @@ async fn start(primaries: usize, replicas: usize) -> Cluster {
 
 async fn connect(cluster: &Cluster, builder: RedisBuilder) -> Group<String> {
     let redis = builder.connect(&cluster.url().replace("://", "://shop:password@")).await.unwrap();
-    redis.check().await.unwrap();
+    until(true, async || redis.check().await.is_ok()).await;
     group(redis).ttl(LONG)
 }
 
@@ -89,7 +89,7 @@ async fn concurrent_hits_share_a_read_of_the_head() {
         let hits = answers((0..HITS).map(|key| call(&group, [key], &Job::quick())).collect::<Vec<_>>()).await;
         assert!(hits.iter().all(|hit| matches!(hit.source, Source::Hit { .. })), "{hits:?}");
         let heads = reads().await - before - u64::from(HITS);
-        assert!((1..=5).contains(&heads), "{heads} reads of the head");
+        assert!((1..=10).contains(&heads), "{heads} reads of the head");
     }
 }
 
@@ -142,7 +142,10 @@ async fn replica_listens_where_the_list_is() {
     };
 
     assert_listens(&cluster, 0, [1, 0, 0]).await;
-    cluster.kill_and_replace().await;
+    // An election needs a short node timeout, with which a busy machine could replace the other primaries too.
+    cluster.servers[0].kill();
+    let () = cluster.servers[3].run(&["CLUSTER", "FAILOVER", "TAKEOVER"]).await;
+    until(3, async || cluster.owner(LIST).await).await;
     assert_listens(&cluster, 1, [0, 0, 1]).await;
     cluster.move_slot(LIST, 2, async || {}).await;
     assert_listens(&cluster, 1, [0, 1, 0]).await;

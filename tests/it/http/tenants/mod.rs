@@ -22,7 +22,7 @@ async fn write_invalidates_only_its_own_tenant() {
     const HOSTS: [&str; 4] = ["a.test", "a.example", "b.test", "c.test"];
 
     for (status, expected) in [(200, &HOSTS[..2]), (500, &HOSTS[..2]), (403, &[])] {
-        let (log, _guard) = Log::install();
+        let log = Log::install();
         let routes = Router::new()
             .route("/products", routing::get(async || "products"))
             .route("/write/{status}", routing::put(async |Path(status)| StatusCode::from_u16(status).unwrap()));
@@ -46,6 +46,6 @@ async fn write_invalidates_only_its_own_tenant() {
             }
         }
         assert_eq!(missed, expected, "{status}");
-        assert!(!log.lines().contains("WARN"), "{}", log.lines());
+        log.assert(&[]);
     }
 }
