@@ -39,7 +39,7 @@ fn main() -> ExitCode {
         Some("harm") => return harm::compare(&words),
         Some("goodput") => return goodput::compare(&words),
         Some("fleet") => {
-            tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(fleet::run())
+            tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(fleet::run());
         }
         Some("streams") => streams::run(),
         Some("proxies") => proxies::run(&words),
