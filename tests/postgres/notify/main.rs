@@ -188,12 +188,14 @@ async fn listener_purges_once_per_transaction() {
     shop.listen(shop.postgres.port).await;
 
     let one_purge = shop.messages_for("UPDATE products SET name = 'boot' WHERE id = 2", "/products/2", "boot").await;
-    for (write, page, after) in [
-        ("UPDATE products SET name = 'clog' WHERE id <= 500", "/products/500", "clog"),
-        ("UPDATE products SET name = 'mule'", "/products/4000", "mule"),
-        ("TRUNCATE products", "/products/2", ""),
+    // `purge_all` repeats its message on a further channel, for clusters.
+    let one_purge_all = one_purge + 1;
+    for (write, page, after, messages) in [
+        ("UPDATE products SET name = 'clog' WHERE id <= 500", "/products/500", "clog", one_purge),
+        ("UPDATE products SET name = 'mule'", "/products/4000", "mule", one_purge_all),
+        ("TRUNCATE products", "/products/2", "", one_purge_all),
     ] {
-        assert_eq!(shop.messages_for(write, page, after).await, one_purge, "{write}");
+        assert_eq!(shop.messages_for(write, page, after).await, messages, "{write}");
     }
 }
 
