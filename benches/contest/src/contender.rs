@@ -2,8 +2,6 @@
 
 use clap::ValueEnum;
 
-use crate::scenarios::Part;
-
 #[derive(Clone, Copy, PartialEq, ValueEnum)]
 pub enum Contender {
     NoCache,
@@ -29,17 +27,6 @@ impl Contender {
             Self::TowerHttpCacheMemory => "tower-http-cache, in memory",
             Self::Hitbox => "hitbox",
             Self::Varnish => "Varnish",
-        }
-    }
-
-    /// Returns whether a complete run includes this part, which keeps it to about 20 minutes.
-    pub fn enters(self, part: Part) -> bool {
-        match self {
-            Self::NoCache | Self::Ttl | Self::Everything => matches!(part, Part::FewWrites | Part::ManyWrites),
-            // Its tiers share pages between the replicas, but store nothing while Redis is down. Each part gets the better backend.
-            Self::TowerHttpCache => part != Part::Outage,
-            Self::TowerHttpCacheMemory => part == Part::Outage,
-            Self::Rules | Self::Tags | Self::Hitbox | Self::Varnish => true,
         }
     }
 

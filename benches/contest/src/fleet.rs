@@ -21,7 +21,7 @@ use crate::{
     cpu::Meter,
     database::Databases,
     load::{Clients, http_client},
-    verify::{LOG, Overrides},
+    overrides::{LOG, Overrides},
     workload::all_pages,
 };
 

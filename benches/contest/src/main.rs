@@ -7,6 +7,7 @@ mod database;
 mod fleet;
 mod load;
 mod oracle;
+mod overrides;
 mod replica;
 mod report;
 mod scenarios;
@@ -24,9 +25,10 @@ use crate::{
     contender::Contender,
     database::Databases,
     fleet::Fleet,
+    overrides::Overrides,
     report::Report,
     scenarios::Part,
-    verify::{Overrides, Rounds},
+    verify::Rounds,
     workload::{FEW_WRITES, MANY_WRITES},
 };
 
@@ -69,7 +71,7 @@ enum Role {
 impl Flags {
     fn selects(&self, contender: Contender, part: Part) -> bool {
         let takes_part =
-            if self.contenders.is_empty() { contender.enters(part) } else { self.contenders.contains(&contender) };
+            if self.contenders.is_empty() { part.includes(contender) } else { self.contenders.contains(&contender) };
         takes_part && (self.parts.is_empty() || self.parts.contains(&part))
     }
 }

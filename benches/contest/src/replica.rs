@@ -11,7 +11,7 @@ use tokio::net::TcpListener;
 use crate::{
     caches::{hitbox, purge::Peers, singleflight, tower_http_cache, varnish},
     contender::Contender,
-    verify::Overrides,
+    overrides::Overrides,
 };
 
 #[derive(clap::Args)]

@@ -6,6 +6,7 @@ use clap::ValueEnum;
 use tokio::time::sleep;
 
 use crate::{
+    contender::Contender,
     cpu::{Cpu, Meter},
     fleet::Fleet,
     load::Clients,
@@ -41,6 +42,21 @@ pub enum Part {
     Crawler,
     Flush,
     Outage,
+}
+
+impl Part {
+    /// Returns whether a complete run includes the contender in this part, which keeps it to about 20 minutes.
+    pub fn includes(self, contender: Contender) -> bool {
+        match contender {
+            Contender::NoCache | Contender::Ttl | Contender::Everything => {
+                matches!(self, Self::FewWrites | Self::ManyWrites)
+            }
+            // Its tiers share pages between the replicas, but store nothing while Redis is down. Each part gets the better backend.
+            Contender::TowerHttpCache => self != Self::Outage,
+            Contender::TowerHttpCacheMemory => self == Self::Outage,
+            Contender::Rules | Contender::Tags | Contender::Hitbox | Contender::Varnish => true,
+        }
+    }
 }
 
 pub struct Step {

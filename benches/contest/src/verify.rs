@@ -1,23 +1,12 @@
 //! Removes one target at a time from the blog's rules, and measures how soon `verify` names its route in the log.
 
-use std::{fmt::Write, fs::File, time::Duration};
+use std::{fmt::Write, time::Duration};
 
 use tokio::time::{Instant, sleep};
-use tower_singleflight::{Invalidation, SingleflightLayer};
-use tracing_subscriber::filter::LevelFilter;
 
-use crate::{contender::Contender, database::Databases, fleet::Fleet, scenarios};
+use crate::{contender::Contender, database::Databases, fleet::Fleet, overrides::Overrides, scenarios};
 
-/// The file in a replica's private directory that receives its warnings.
-pub const LOG: &str = "warnings.log";
-
-/// The rules in the blog's `ladder.rs` for the two writes of the workload.
-const RULES: [(&str, &[&str]); 2] = [
-    ("PUT /articles/{slug}", &["/articles", "/articles/{slug}", "/search", "/topics"]),
-    ("/articles/{slug}/comments", &["/articles/{slug}/comments"]),
-];
-
-/// The targets of these rules that visitors read.
+/// The targets of the blog's rules that visitors read.
 const TARGETS: [&str; 4] = ["/articles", "/search", "/articles/{slug}", "/articles/{slug}/comments"];
 
 const DEFAULT_SHARE: f64 = 0.01;
@@ -33,40 +22,6 @@ pub struct Rounds {
     /// The length of the last round, which has the right rules. 0 skips it.
     #[arg(long, default_value_t = 10)]
     minutes: u32,
-}
-
-/// How a replica's layer differs from the blog's. Only this crate's contenders use it.
-#[derive(clap::Args)]
-pub struct Overrides {
-    #[arg(long)]
-    pub verify: Option<f64>,
-    #[arg(long)]
-    pub without: Option<String>,
-}
-
-impl Overrides {
-    pub fn to_args(&self) -> impl Iterator<Item = String> {
-        let verify = self.verify.iter().map(|share| format!("--verify={share}"));
-        verify.chain(self.without.iter().map(|target| format!("--without={target}")))
-    }
-
-    /// Changes the layer, and sends the warnings of this process to [`LOG`].
-    pub fn apply(&self, layer: SingleflightLayer) -> SingleflightLayer {
-        let Some(share) = self.verify else { return layer };
-        let log = File::create(LOG).expect("the directory is writable");
-        tracing_subscriber::fmt().with_max_level(LevelFilter::WARN).with_writer(log).init();
-
-        match &self.without {
-            Some(target) => layer.verify(share).invalidation(rules_without(target)),
-            None => layer.verify(share),
-        }
-    }
-}
-
-fn rules_without(target: &str) -> Invalidation {
-    RULES.iter().fold(Invalidation::new().everything(), |rules, (write, reads)| {
-        rules.route(write, reads.iter().copied().filter(|read| *read != target).collect::<Vec<_>>())
-    })
 }
 
 pub fn parse_share(text: &str) -> Result<f64, &'static str> {

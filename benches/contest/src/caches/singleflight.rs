@@ -6,7 +6,7 @@ use blog::ladder::{self, Step};
 use tower_singleflight::backend::Redis;
 
 use super::{Routes, SETTLE};
-use crate::verify::Overrides;
+use crate::overrides::Overrides;
 
 pub async fn cache(routes: Routes, step: Step, url: &str, overrides: &Overrides) -> Routes {
     let redis = Redis::builder("blog").outage_cache(Duration::from_secs(60), 64 << 20).connect(url).await.unwrap();
