@@ -24,6 +24,13 @@ const UNDO_WRITES: &str = "
     DELETE FROM comments WHERE id > (SELECT max(last_comment) FROM seeded);
     UPDATE articles SET body = seeded.body FROM seeded WHERE articles.slug = seeded.slug AND articles.body <> seeded.body";
 
+#[derive(Clone, Copy, PartialEq)]
+pub enum Schema {
+    /// The blog's own, whose expensive queries have no index.
+    Plain,
+    Indexed,
+}
+
 pub struct Databases {
     pub progress: Progress,
     pub standby: Postgres,
@@ -31,14 +38,15 @@ pub struct Databases {
 }
 
 impl Databases {
-    pub async fn start() -> Self {
+    pub async fn start(schema: Schema) -> Self {
         let primary = Postgres::start(100);
         let mut connection = primary.connect().await;
         for setting in SETTINGS {
             raw_sql(&format!("ALTER SYSTEM SET {setting}")).execute(&mut connection).await.unwrap();
         }
-        let schema = include_str!("../../../examples/blog/schema.sql");
-        for sql in ["SELECT pg_reload_conf()", schema, include_str!("seed.sql"), "VACUUM (FREEZE, ANALYZE)"] {
+        let tables = include_str!("../../../examples/blog/schema.sql");
+        let indexes = if schema == Schema::Indexed { include_str!("indexes.sql") } else { "" };
+        for sql in ["SELECT pg_reload_conf()", tables, include_str!("seed.sql"), indexes, "VACUUM (FREEZE, ANALYZE)"] {
             raw_sql(sql).execute(&mut connection).await.unwrap();
         }
 

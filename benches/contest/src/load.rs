@@ -75,7 +75,7 @@ impl Clients {
         // From the planned arrival, so that a late load generator cannot hide a delay.
         let deadline = start + after + TIMEOUT;
         let outcome = timeout_at(deadline, outcome).await.ok().flatten().filter(|_| Instant::now() <= deadline);
-        Sample { after, outcome: outcome.unwrap_or(Outcome::Failed) }
+        Sample { after, latency: (start + after).elapsed(), outcome: outcome.unwrap_or(Outcome::Failed) }
     }
 
     /// Returns `None` if the request fails.

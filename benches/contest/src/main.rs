@@ -1,6 +1,7 @@
 //! Runs the blog on a real PostgreSQL behind each cache, and prints how many clients it serves and how many pages are old. See README.md.
 
 mod caches;
+mod commands;
 mod contender;
 mod cpu;
 mod database;
@@ -16,14 +17,14 @@ mod tally;
 mod verify;
 mod workload;
 
-use std::{process::ExitCode, time::Duration};
+use std::{num::NonZeroUsize, process::ExitCode, time::Duration};
 
 use clap::{Parser, Subcommand, ValueEnum};
 use tokio::{runtime, signal::ctrl_c, time::Instant};
 
 use crate::{
     contender::Contender,
-    database::Databases,
+    database::{Databases, Schema},
     fleet::Fleet,
     overrides::Overrides,
     report::Report,
@@ -35,6 +36,9 @@ use crate::{
 /// Compares caches in front of a real database. Progress goes to stderr, and the tables to stdout.
 #[derive(Parser)]
 struct Flags {
+    /// Give the database the indexes that its queries need, and search a higher range of rates.
+    #[arg(long)]
+    indexed: bool,
     /// Run only these parts.
     #[arg(long, value_name = "PART,...", value_delimiter = ',')]
     parts: Vec<Part>,
@@ -47,7 +51,8 @@ struct Flags {
     /// Instead of searching for the highest rate, try only this one.
     #[arg(long, value_name = "REQUESTS/S", value_parser = clap::value_parser!(u32).range(1..))]
     rate: Option<u32>,
-    /// The rate of visitors during the crawler, the flush and the outage.
+    /// The rate of visitors during the crawler, the flush and the outage; 1500 with `--indexed`.
+    #[arg(default_value_if("indexed", "true", "1500"))]
     #[arg(long, value_name = "REQUESTS/S", default_value_t = 400, value_parser = clap::value_parser!(u32).range(2..))]
     peak: u32,
     /// Send all reads to the primary, so that only a cache can make a page old.
@@ -56,6 +61,12 @@ struct Flags {
     /// The share of hits that this crate's contenders check. Default: none, or 0.01 for the command `verify`.
     #[arg(long, value_name = "SHARE", value_parser = verify::parse_share)]
     verify: Option<f64>,
+    /// The limit of this crate's contenders. Default: twice the cores.
+    #[arg(long, value_name = "PERMITS")]
+    max_executions: Option<NonZeroUsize>,
+    /// Let each handler wait before its query, as if it called another service.
+    #[arg(long, value_name = "MILLISECONDS")]
+    wait: Option<u64>,
     #[command(subcommand)]
     role: Option<Role>,
 }
@@ -69,6 +80,14 @@ enum Role {
 }
 
 impl Flags {
+    fn schema(&self) -> Schema {
+        if self.indexed { Schema::Indexed } else { Schema::Plain }
+    }
+
+    fn overrides(&self) -> Overrides {
+        Overrides { verify: self.verify, without: None, max_executions: self.max_executions, wait: self.wait }
+    }
+
     fn selects(&self, contender: Contender, part: Part) -> bool {
         let takes_part =
             if self.contenders.is_empty() { part.includes(contender) } else { self.contenders.contains(&contender) };
@@ -85,7 +104,9 @@ fn main() -> ExitCode {
 
     let tables = async {
         match &flags.role {
-            Some(Role::Verify(rounds)) => verify::measure(rounds, flags.verify, flags.peak, !flags.no_standby).await,
+            Some(Role::Verify(rounds)) => {
+                verify::measure(rounds, flags.schema(), &flags.overrides(), flags.peak, !flags.no_standby).await
+            }
             _ => measure(&flags).await.to_string(),
         }
     };
@@ -104,9 +125,9 @@ fn main() -> ExitCode {
 async fn measure(flags: &Flags) -> Report {
     let start = Instant::now();
     let step = Duration::from_secs(flags.step);
-    let databases = Databases::start().await;
-    let overrides = Overrides { verify: flags.verify, without: None };
-    let mut report = Report::new(step, flags.peak, !flags.no_standby);
+    let databases = Databases::start(flags.schema()).await;
+    let overrides = flags.overrides();
+    let mut report = Report::new(flags.schema(), flags.rate, step, flags.peak, !flags.no_standby);
 
     for &contender in Contender::value_variants() {
         let parts: Vec<_> = Part::value_variants().iter().filter(|part| flags.selects(contender, **part)).collect();
@@ -122,7 +143,11 @@ async fn measure(flags: &Flags) -> Report {
             match part {
                 Part::FewWrites | Part::ManyWrites => {
                     let mix = if *part == Part::FewWrites { FEW_WRITES } else { MANY_WRITES };
-                    report.rising_load(contender, mix, &scenarios::rising_load(&fleet, mix, step, flags.rate).await);
+                    report.rising_load(
+                        contender,
+                        mix,
+                        &scenarios::rising_load(&fleet, flags.schema(), mix, step, flags.rate).await,
+                    );
                 }
                 Part::Crawler => report.crawler(contender, &scenarios::crawler(&fleet, flags.peak).await),
                 Part::Flush => report.flush(contender, &scenarios::flush(&fleet, flags.peak).await),

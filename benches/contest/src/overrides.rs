@@ -1,7 +1,10 @@
-//! The settings that a run changes in the blog's layer.
+//! The settings that a run changes in the blog and its layer.
 
-use std::fs::File;
+use std::{fs::File, num::NonZeroUsize, time::Duration};
 
+use axum::{Router, extract::Request, middleware::map_request};
+use blog::database::Database;
+use tokio::time::sleep;
 use tower_singleflight::{Invalidation, SingleflightLayer};
 use tracing_subscriber::filter::LevelFilter;
 
@@ -14,19 +17,34 @@ const RULES: [(&str, &[&str]); 2] = [
     ("/articles/{slug}/comments", &["/articles/{slug}/comments"]),
 ];
 
-/// How a replica's layer differs from the blog's. Only this crate's contenders use it.
+/// How a replica differs from the blog. All but `wait` concern only this crate's contenders.
 #[derive(clap::Args)]
 pub struct Overrides {
     #[arg(long)]
     pub verify: Option<f64>,
     #[arg(long)]
     pub without: Option<String>,
+    #[arg(long)]
+    pub max_executions: Option<NonZeroUsize>,
+    #[arg(long)]
+    pub wait: Option<u64>,
 }
 
 impl Overrides {
     pub fn to_args(&self) -> impl Iterator<Item = String> {
         let verify = self.verify.iter().map(|share| format!("--verify={share}"));
-        verify.chain(self.without.iter().map(|target| format!("--without={target}")))
+        let without = self.without.iter().map(|target| format!("--without={target}"));
+        let limit = self.max_executions.iter().map(|limit| format!("--max-executions={limit}"));
+        verify.chain(without).chain(limit).chain(self.wait.iter().map(|millis| format!("--wait={millis}")))
+    }
+
+    /// Returns the blog's routes, whose handlers may first wait as if for another service.
+    pub fn routes(&self) -> Router<Database> {
+        let Some(millis) = self.wait else { return blog::routes() };
+        blog::routes().route_layer(map_request(move |request: Request| async move {
+            sleep(Duration::from_millis(millis)).await;
+            request
+        }))
     }
 
     /// Changes the layer, and sends the warnings of this process to [`LOG`].

@@ -30,7 +30,7 @@ pub async fn serve(Flags { contender, address, redis, primary, standby, override
     let standby = standby.map(|url| Standby { pool: PgPool::connect_lazy(&url).unwrap(), primary_after_write: true });
     let database = Database::connect(&primary, standby).await.unwrap();
 
-    let routes = blog::routes();
+    let routes = overrides.routes();
     let peers = Peers::new();
     let app = match contender {
         Contender::NoCache => routes,

@@ -1,10 +1,10 @@
-//! The tables, in Markdown. `docs/images/contest` draws the first one.
+//! The tables, in Markdown. `docs/images/contest` draws the steady load.
 
 use std::{fmt, num::NonZeroUsize, thread, time::Duration};
 
 use crate::{
     contender::Contender,
-    database::LAG,
+    database::{LAG, Schema},
     load::TIMEOUT,
     scenarios::{AFTER_FLUSH, CRAWL, Crawl, Flush, GOODPUT, OUTAGE, Step},
     tally::Outcome,
@@ -12,7 +12,8 @@ use crate::{
 };
 
 /// The columns with which each table ends.
-const COMMON: &str = "old pages | older than the database | cores: generator | PostgreSQL | service";
+const COMMON: &str = "old pages | older than the database | cores: generator | PostgreSQL | service | p50, ms | p99, ms | \
+                      commands per request | with those in scripts";
 
 pub struct Report {
     setup: String,
@@ -29,18 +30,21 @@ struct Table {
 }
 
 impl Report {
-    pub fn new(step: Duration, peak: u32, uses_standby: bool) -> Self {
+    pub fn new(schema: Schema, rate: Option<u32>, step: Duration, peak: u32, uses_standby: bool) -> Self {
         let cores = thread::available_parallelism().map_or(1, NonZeroUsize::get);
         let source = if uses_standby { format!("a standby that lags by {LAG:?}") } else { "the primary".into() };
+        let indexes = if schema == Schema::Indexed { "has" } else { "lacks" };
+        let seconds = step.as_secs();
+        let load = match rate {
+            Some(rate) => format!("Steady load: {rate} requests/s for {seconds} s"),
+            None => format!("Rising load: the highest rate at which 99 % arrive in time, in steps of {seconds} s"),
+        };
         Self {
             setup: format!(
-                "Two replicas read from {source}, on {cores} cores in all. Clients leave after {} s.",
+                "Two replicas read from {source}, on {cores} cores in all. The database {indexes} its indexes. Clients leave after {} s.",
                 TIMEOUT.as_secs()
             ),
-            rising_load: Table::new(
-                format!("Rising load: the highest rate at which 99 % arrive in time, in steps of {} s", step.as_secs()),
-                "lines | writes | requests/s | older than the database, in all steps",
-            ),
+            rising_load: Table::new(load, "lines | writes | requests/s | older than the database, in all steps"),
             flush: Table::new(
                 format!("The cache is flushed at {peak} requests/s"),
                 &format!("answers/s in the next {GOODPUT} s | normal after"),
@@ -105,9 +109,13 @@ impl Table {
         Self { title, columns: format!("{columns} | {COMMON}"), rows: Vec::new() }
     }
 
-    fn push(&mut self, contender: Contender, cells: &str, Step { tally, cpu, .. }: &Step) {
+    fn push(&mut self, contender: Contender, cells: &str, Step { tally, cpu, commands, .. }: &Step) {
+        let [p50, p99] = [50, 99].map(|percent| {
+            tally.latency(percent).map_or("–".into(), |time| format!("{:.1}", 1000.0 * time.as_secs_f64()))
+        });
+        let commands = commands.map_or("– | –".into(), |mean| format!("{:.2} | {:.1}", mean.sent, mean.executed));
         self.rows.push(format!(
-            "| {} | {cells} | {} ({:.2} %) | {} | {:.2} | {:.2} | {:.2} |",
+            "| {} | {cells} | {} ({:.2} %) | {} | {:.2} | {:.2} | {:.2} | {p50} | {p99} | {commands} |",
             contender.name(),
             tally.old_pages(),
             tally.old_percent(),

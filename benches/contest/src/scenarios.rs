@@ -6,16 +6,19 @@ use clap::ValueEnum;
 use tokio::time::sleep;
 
 use crate::{
+    commands::Commands,
     contender::Contender,
     cpu::{Cpu, Meter},
+    database::Schema,
     fleet::Fleet,
     load::Clients,
     tally::{Outcome, Tally},
     workload::{self, FEW_WRITES, Mix},
 };
 
-/// The search halves this range of requests per second [`PROBES`] times, on a logarithmic scale. That leaves steps of 14 %.
+/// The search halves a range of requests per second [`PROBES`] times, on a logarithmic scale. That leaves steps of 14 % and of 9 %.
 const RATES: (f64, f64) = (50.0, 3200.0);
+const INDEXED_RATES: (f64, f64) = (800.0, 12_800.0);
 const PROBES: usize = 5;
 
 /// The seconds of normal load before the flush and the outage.
@@ -63,6 +66,8 @@ pub struct Step {
     pub rate: u32,
     pub tally: Tally,
     pub cpu: Cpu,
+    /// Per request. `None` if Redis is down.
+    pub commands: Option<Commands>,
 }
 
 pub struct Crawl {
@@ -77,15 +82,15 @@ pub struct Flush {
 }
 
 /// Searches for the highest rate at which 99 % arrive in time, unless `only` names one. Returns all steps.
-pub async fn rising_load(fleet: &Fleet, mix: Mix, length: Duration, only: Option<u32>) -> Vec<Step> {
-    let (mut low, mut high) = RATES;
+pub async fn rising_load(fleet: &Fleet, schema: Schema, mix: Mix, length: Duration, only: Option<u32>) -> Vec<Step> {
+    let (mut low, mut high) = if schema == Schema::Indexed { INDEXED_RATES } else { RATES };
     let mut steps = Vec::new();
     for _ in 0..only.map_or(PROBES, |_| 1) {
         fleet.await_idle().await;
         let rate = only.unwrap_or((low * high).sqrt().round() as u32);
         // The search needs only a verdict, but the share of successes at a chosen rate needs the whole step.
         let max_failures = if only.is_some() { usize::MAX } else { rate as usize * length.as_secs() as usize / 100 };
-        let step = visit(&fleet.clients, mix, rate, length, max_failures).await;
+        let step = visit(&fleet.clients, &fleet.redis.url(), mix, rate, length, max_failures).await;
 
         *(if step.tally.is_normal() { &mut low } else { &mut high }) = f64::from(rate);
         steps.push(step);
@@ -96,8 +101,7 @@ pub async fn rising_load(fleet: &Fleet, mix: Mix, length: Duration, only: Option
 /// A crawler asks for uncached pages, at half the rate of the visitors.
 pub async fn crawler(fleet: &Fleet, peak: u32) -> Crawl {
     let requests = workload::crawler(peak / 2, Duration::from_secs(CRAWL));
-    let (visitors, crawler) =
-        tokio::join!(at_peak(&fleet.clients, peak, CRAWL), fleet.clients.offer(requests, usize::MAX));
+    let (visitors, crawler) = tokio::join!(at_peak(fleet, peak, CRAWL), fleet.clients.offer(requests, usize::MAX));
     Crawl { visitors, crawler }
 }
 
@@ -106,7 +110,7 @@ pub async fn flush(fleet: &Fleet, peak: u32) -> Flush {
         sleep(Duration::from_secs(LEAD)).await;
         fleet.flush().await;
     };
-    let (step, ()) = tokio::join!(at_peak(&fleet.clients, peak, LEAD + AFTER_FLUSH), flush);
+    let (step, ()) = tokio::join!(at_peak(fleet, peak, LEAD + AFTER_FLUSH), flush);
 
     let during = |second, length| step.tally.during(LEAD + second..LEAD + second + length);
     let is_normal_from = |start: &u64| (*start..AFTER_FLUSH).all(|second| during(second, 1).is_normal());
@@ -120,23 +124,28 @@ pub async fn flush(fleet: &Fleet, peak: u32) -> Flush {
 /// Kills Redis, and returns the requests since then.
 pub async fn outage(fleet: &mut Fleet, peak: u32) -> Step {
     let Fleet { clients, redis, .. } = fleet;
+    let url = redis.url();
+    let load = visit(clients, &url, FEW_WRITES, peak, Duration::from_secs(LEAD + OUTAGE), usize::MAX);
     let kill = async {
         sleep(Duration::from_secs(LEAD)).await;
         redis.kill();
     };
-    let (step, ()) = tokio::join!(at_peak(clients, peak, LEAD + OUTAGE), kill);
+    let (step, ()) = tokio::join!(load, kill);
     Step { tally: step.tally.during(LEAD..LEAD + OUTAGE), ..step }
 }
 
-pub async fn at_peak(clients: &Clients, peak: u32, seconds: u64) -> Step {
-    visit(clients, FEW_WRITES, peak, Duration::from_secs(seconds), usize::MAX).await
+pub async fn at_peak(fleet: &Fleet, peak: u32, seconds: u64) -> Step {
+    visit(&fleet.clients, &fleet.redis.url(), FEW_WRITES, peak, Duration::from_secs(seconds), usize::MAX).await
 }
 
-async fn visit(clients: &Clients, mix: Mix, rate: u32, length: Duration, max_failures: usize) -> Step {
+async fn visit(clients: &Clients, redis: &str, mix: Mix, rate: u32, length: Duration, max_failures: usize) -> Step {
     let arrivals = workload::visitors(mix, rate, length);
+    let before = Commands::total(redis).await;
     let meter = Meter::start();
     let tally = clients.offer(arrivals, max_failures).await;
     let cpu = meter.cores();
+    let commands =
+        Commands::total(redis).await.zip(before).map(|(after, before)| after.per_request(before, tally.0.len()));
 
     eprintln!(
         "  {rate:>4}/s with {} % writes: {:.1} % of {} in time, {} failed, {} old, {} older than the database; \
@@ -151,5 +160,5 @@ async fn visit(clients: &Clients, mix: Mix, rate: u32, length: Duration, max_fai
         cpu.postgres,
         cpu.service,
     );
-    Step { rate, tally, cpu }
+    Step { rate, tally, cpu, commands }
 }

@@ -18,6 +18,8 @@ pub enum Outcome {
 pub struct Sample {
     /// The time of its arrival, since the start of the load.
     pub after: Duration,
+    /// The time from its planned arrival to the end of its response.
+    pub latency: Duration,
     pub outcome: Outcome,
 }
 
@@ -44,6 +46,14 @@ impl Tally {
     /// Returns whether 99 % have succeeded in time.
     pub fn is_normal(&self) -> bool {
         self.count(Outcome::Failed) <= self.0.len() / 100
+    }
+
+    /// Returns the time within which this share of all requests has succeeded, or `None` if too many have failed.
+    pub fn latency(&self, percent: usize) -> Option<Duration> {
+        let successes = self.0.iter().filter(|sample| sample.outcome != Outcome::Failed);
+        let mut latencies: Vec<_> = successes.map(|sample| sample.latency).collect();
+        latencies.sort_unstable();
+        latencies.get((self.0.len() * percent).div_ceil(100).checked_sub(1)?).copied()
     }
 
     pub fn old_pages(&self) -> usize {

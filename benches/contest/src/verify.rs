@@ -4,7 +4,13 @@ use std::{fmt::Write, time::Duration};
 
 use tokio::time::{Instant, sleep};
 
-use crate::{contender::Contender, database::Databases, fleet::Fleet, overrides::Overrides, scenarios};
+use crate::{
+    contender::Contender,
+    database::{Databases, Schema},
+    fleet::Fleet,
+    overrides::Overrides,
+    scenarios,
+};
 
 /// The targets of the blog's rules that visitors read.
 const TARGETS: [&str; 4] = ["/articles", "/search", "/articles/{slug}", "/articles/{slug}/comments"];
@@ -29,12 +35,12 @@ pub fn parse_share(text: &str) -> Result<f64, &'static str> {
 }
 
 /// Runs the rounds, and returns their table in Markdown.
-pub async fn measure(rounds: &Rounds, share: Option<f64>, peak: u32, uses_standby: bool) -> String {
-    let share = share.unwrap_or(DEFAULT_SHARE);
-    let databases = Databases::start().await;
+pub async fn measure(rounds: &Rounds, schema: Schema, overrides: &Overrides, peak: u32, uses_standby: bool) -> String {
+    let share = overrides.verify.unwrap_or(DEFAULT_SHARE);
+    let databases = Databases::start(schema).await;
     let start = async |without| {
         databases.reset().await;
-        let overrides = Overrides { verify: Some(share), without };
+        let overrides = Overrides { verify: Some(share), without, ..*overrides };
         let fleet = Fleet::start(Contender::Rules, &databases, uses_standby, &overrides).await;
         fleet.warm_up().await;
         fleet
@@ -70,7 +76,7 @@ async fn load_until_finding(fleet: &Fleet, peak: u32, seconds: u64) -> String {
             let route = line.split('"').nth(3).expect("a finding names its route");
             format!("`{route}` after {elapsed:.0} s")
         }
-        step = scenarios::at_peak(&fleet.clients, peak, seconds) => {
+        step = scenarios::at_peak(fleet, peak, seconds) => {
             let tally = step.tally;
             format!("none in {seconds} s, with {} old pages; {:.1} % succeed", tally.old_pages(), tally.success_percent())
         }

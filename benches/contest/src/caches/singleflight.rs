@@ -11,6 +11,6 @@ use crate::overrides::Overrides;
 pub async fn cache(routes: Routes, step: Step, url: &str, overrides: &Overrides) -> Routes {
     let redis = Redis::builder("blog").outage_cache(Duration::from_secs(60), 64 << 20).connect(url).await.unwrap();
     // A query only needs CPU time. With two per core, no core is idle while a result and the next query are on their way.
-    let max_executions = NonZeroUsize::new(2 * thread::available_parallelism().unwrap().get());
-    ladder::cache(routes, step, Some(SETTLE), max_executions, redis, |layer| overrides.apply(layer))
+    let limit = NonZeroUsize::new(2 * thread::available_parallelism().unwrap().get());
+    ladder::cache(routes, step, Some(SETTLE), overrides.max_executions.or(limit), redis, |layer| overrides.apply(layer))
 }
