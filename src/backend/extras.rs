@@ -52,7 +52,7 @@ pub trait Extras: Send + Sync + 'static {
         None
     }
 
-    /// Returns whether `get_if_known_fresh` would read, if the backend can tell without preparing that read.
+    /// Returns whether `get_if_known_fresh` is likely to find a record, if the backend can tell without preparing that read.
     fn is_known_fresh(&self, key: &Key) -> Option<bool> {
         None
     }

@@ -80,7 +80,7 @@ pub trait Backend: Send + Sync + 'static {
     /// Reads the record for `key`, if this handle knows that a fresh one exists.
     ///
     /// The future must not change the store, so that it can be dropped at any time. It returns `None` if the record has
-    /// been deleted or replaced. The caller then continues with [`begin`](Self::begin).
+    /// been deleted, and may do so if it has been replaced. The caller then continues with [`begin`](Self::begin).
     ///
     /// Default: `None`, because the handle knows no records.
     fn get_if_known_fresh(

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use super::{
-    FreshTime, Purge, WriteKind,
+    FreshTime, Purge, PurgeNumber, Tag, WriteKind,
     purges::{KnownPurges, report_overflow},
     write_log::WriteLog,
 };
@@ -75,6 +75,13 @@ impl Ledger {
             Validity::Expired { at, now } => FreshTime::provisional(expire(record, at, now).lifetimes.fresh),
             _ => FreshTime { length: record.lifetimes.fresh, is_provisional },
         }
+    }
+
+    /// Returns the last known removal of any of these tags. A result with them is certainly removed if its work began earlier, whereas
+    /// only [`judge`](Self::judge) can permit its use.
+    #[cfg_attr(not(feature = "redis"), allow(dead_code, reason = "`Memory` has no round trip to save"))]
+    pub(super) fn last_removal(&self, tags: impl Iterator<Item = Tag>) -> PurgeNumber {
+        self.purges.read(|list| tags.map(|tag| list.last_removal(tag)).max()).unwrap_or_default()
     }
 
     /// Waits until a condition on a verdict holds. It is checked after each purge.

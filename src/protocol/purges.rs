@@ -258,7 +258,7 @@ impl PurgeList {
             || tags.tags.iter().any(is_later)
     }
 
-    fn last_removal(&self, tag: Tag) -> PurgeNumber {
+    pub(crate) fn last_removal(&self, tag: Tag) -> PurgeNumber {
         let replaced = self.marked.get(&tag).and_then(|_| self.tags.get(&tag.marker(WriteKind::Removed)));
         self.tags.get(&tag).max(replaced).copied().unwrap_or_default()
     }

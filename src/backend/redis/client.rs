@@ -5,6 +5,7 @@ use std::{sync::Arc, time::Duration};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{
+    data::known_records::KnownRecord,
     error::Failure,
     head_reads::Arrived,
     leases::MANY_FLIGHTS,
@@ -46,7 +47,7 @@ impl Client {
     }
 
     pub(super) async fn begin(&self, key: &Key, begin: Begin) -> Result<Begun, BackendError> {
-        let mut verdict = Verdict::default();
+        let mut verdict = self.known_verdict(key);
         let mut has_led = false;
         loop {
             let arrived = self.purges.head_reads.arrive();
@@ -91,6 +92,27 @@ impl Client {
 
             self.local.known.remove(key.digest());
         }
+    }
+
+    /// Returns what the known purges say about the record of a key, which spares reading that record and beginning again.
+    fn known_verdict(&self, key: &Key) -> Verdict {
+        let purged = self.local.known.get(key.digest()).filter(|known| self.is_purged(known));
+        if purged.is_some() {
+            self.local.known.remove(key.digest());
+        }
+        let purged = purged.map_or(Fence::NONE, |known| known.fence);
+        Verdict {
+            purged,
+            purged_before: self.local.ledger.last_removal(key.tags().iter().copied().map(Tag)),
+            ..Verdict::default()
+        }
+    }
+
+    pub(super) fn is_purged(&self, known: &KnownRecord) -> bool {
+        known.tags.as_ref().is_some_and(|tags| {
+            tags.last_purge < self.local.purges.last()
+                && tags.last_purge < self.local.ledger.last_removal(tags.tags.iter().copied())
+        })
     }
 
     /// Applies the verdict to a record that was just read. Returns `false` if it was removed.

@@ -346,7 +346,7 @@ impl Extras for Redis {
     }
 
     fn is_known_fresh(&self, key: &Key) -> Option<bool> {
-        Some(hit::known_fresh(&self.0, key).is_some())
+        Some(hit::known_fresh(&self.0, key).is_some_and(|(known, _)| !self.0.is_purged(&known)))
     }
 
     #[cfg(feature = "idempotency")]

@@ -1,15 +1,16 @@
 //! Reads a record that is known to be fresh, in one round trip and without a script.
 //!
-//! Only a script can tell the age of a record. So a replica's first read of each record runs `begin.lua`, and the replica
+//! A record does not contain its age. So a replica's first read of each key runs `begin.lua`, and the replica
 //! [remembers](super::data::known_records) the fence and the age. Later reads only have to find the same fence.
 
-use std::{pin::pin, sync::Arc};
+use std::{pin::pin, sync::Arc, time::Duration};
 
 use redis::Value;
+use tokio::time::Instant;
 
 use super::{
     client::Client,
-    connection::reply::body,
+    connection::reply::{body, number},
     data::{known_records::KnownRecord, record},
     error::{Failure, label},
     server::{Server, epoch_in},
@@ -41,7 +42,7 @@ pub(super) fn read_if_known_fresh(
     })
 }
 
-/// Returns the known record, or `None` if it has been replaced, invalidated or purged.
+/// Returns the known record or its successor, or `None` if it has been invalidated or purged.
 async fn read(
     client: &Arc<Client>,
     server: &Server,
@@ -54,12 +55,36 @@ async fn read(
 
     let (reply, epoch) = send(server, key, known.size).await?;
     server.health.check_restart()?;
-    let found = body(reply).and_then(|body| record::read(body, key, known.fence));
-    let found = found.filter(|found| found.fence > epoch).map(|found| Found { age: known.stored.elapsed(), ..found });
+    let bytes = body(reply).unwrap_or_default();
+    let size = bytes.len();
+    let found = match record::decode(bytes).and_then(|record| record.of(key)).filter(|found| found.fence > epoch) {
+        Some(found) if found.fence == known.fence => Some(Found { age: known.stored.elapsed(), ..found }),
+        // Boxed, because it would enlarge the future of every hit.
+        Some(found) if found.fence > known.fence => Box::pin(with_age(server, key, found, size)).await?,
+        _ => None,
+    };
     let found = client.unless_purged(key, found, arrived).await?;
 
     client.local.keep_near_copy(key, near_read, found.as_ref());
     Ok(found)
+}
+
+/// Asks for the age of a record that has replaced the known one, and remembers it. Returns `None` if it has changed since it was read.
+async fn with_age(server: &Server, key: &Key, found: Found, size: usize) -> Result<Option<Found>, Failure> {
+    let name = server.local.names.record(key);
+    let start = record::start(found.fence);
+    let mut reads = ["PTTL", "GETRANGE"].map(redis::cmd);
+    reads[0].arg(&name);
+    reads[1].arg(&name).arg(0).arg(start.len() - 1);
+
+    let sent = Instant::now();
+    let [left, current] = server.commands.reads(reads).await?;
+    // The lifetime of a third record would make this one look younger than it is.
+    let left = number(&left, 0).ok().filter(|_| body(current).is_some_and(|current| current == start));
+    let age = left.and_then(|left| found.lifetimes.keep.checked_sub(Duration::from_millis(left)));
+
+    let found = age.map(|age| Found { age, ..found });
+    Ok(found.inspect(|found| server.local.known.insert(key.digest(), KnownRecord::new(found, size, sent))))
 }
 
 /// Returns a record of about this size, and the fence up to which the variants of its key are invalidated.

@@ -39,8 +39,8 @@ use super::{
 };
 use crate::{
     backend::{
-        Begin, Begun, Completed, ErrorKind, Fence, Found, Handover, Lifetimes, Owner, Reason, Record, Superseded, Tags,
-        Uncacheable, Write, WriteKind, Written, written::StoreClock,
+        Begin, Begun, Completed, ErrorKind, Fence, Found, Handover, Lifetimes, Owner, PurgeNumber, Reason, Record,
+        Superseded, Tags, Uncacheable, Write, WriteKind, Written, written::StoreClock,
     },
     key::Key,
     protocol::{lease::HANDED_OVER, time},
@@ -316,18 +316,20 @@ struct SeenRecord {
     age: Duration,
 }
 
-/// What the caller of `begin.lua` has found out about the records of its earlier replies.
+/// What the caller of `begin.lua` knows about the records that the script may find.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Verdict {
     /// The record with this fence is purged, and is deleted.
     pub(super) purged: Fence,
+    /// So is any record whose work began before this purge.
+    pub(super) purged_before: PurgeNumber,
     /// The record with this fence has expired, and was fresh for this long.
     pub(super) expired: (Fence, Duration),
 }
 
-/// Returns the digits of a fence. Most begins have none, and need no allocation for it.
-fn digits(fence: Fence) -> Cow<'static, str> {
-    if fence == Fence::NONE { "0".into() } else { fence.0.to_string().into() }
+/// Returns the digits of a number. Most arguments of a begin are zero, and need no allocation.
+fn digits(number: u64) -> Cow<'static, str> {
+    if number == 0 { "0".into() } else { number.to_string().into() }
 }
 
 /// The scripts for one key. Each is one round trip to Redis.
@@ -340,11 +342,12 @@ impl Server {
         let (name, state, family) = self.names_of(key);
         let owner = hex(&begin.owner.0.to_be_bytes());
         let lease = micros(begin.lease);
-        let followed = digits(begin.followed);
+        let followed = digits(begin.followed.0);
         let retention = &self.leases.retention;
-        let refreshes = digits(begin.refreshes);
-        let purged = digits(verdict.purged);
-        let expired = digits(verdict.expired.0);
+        let refreshes = digits(begin.refreshes.0);
+        let purged = digits(verdict.purged.0);
+        let purged_before = digits(verdict.purged_before.0);
+        let expired = digits(verdict.expired.0.0);
         let fresh: Cow<'_, str> =
             if expired == "0" { "0".into() } else { verdict.expired.1.as_millis().to_string().into() };
 
@@ -361,22 +364,23 @@ impl Server {
             let inbox = hex(&self.subscription.inbox().await?.0);
             // A record that cannot be used, such as one of another key, would be found again and again.
             let ignore_record: &[u8] = if attempt < ATTEMPTS { b"0" } else { b"1" };
-            let args: [&[u8]; 12] = [
+            let args: [&[u8]; 13] = [
                 owner.as_bytes(),
                 inbox.as_bytes(),
                 lease.as_bytes(),
                 retention.as_bytes(),
                 self.local.names.channel().as_bytes(),
                 &key.digest().0,
+                purged_before.as_bytes(),
+                purged.as_bytes(),
                 followed.as_bytes(),
                 refreshes.as_bytes(),
-                purged.as_bytes(),
                 ignore_record,
                 expired.as_bytes(),
                 fresh.as_bytes(),
             ];
-            let is_usual = args[6..].iter().all(|arg| *arg == b"0");
-            let args = if is_usual { &args[..6] } else { &args[..] };
+            let zeros = args.iter().rev().take_while(|arg| **arg == b"0").count();
+            let args = &args[..args.len() - zeros];
             let keys = [&*name, &*state];
             let call = script::BEGIN.call(&keys, args).in_family(family.as_deref());
 
@@ -501,11 +505,9 @@ impl Server {
             // The record may have been invalidated since the lost reply, so it is neither known nor kept.
             STORED_BEFORE => Ok(Completed::Stored),
             STORED => {
-                self.local.keep_near_copy(key, near_read, Some(&record.clone().found(fence)));
-
-                let fresh_until = sent + Duration::from_millis(record::millis(record.lifetimes.fresh));
-                let size = record::encoded_len(record);
-                self.local.known.insert(key.digest(), KnownRecord { fence, stored: sent, fresh_until, size });
+                let found = record.clone().found(fence);
+                self.local.keep_near_copy(key, near_read, Some(&found));
+                self.local.known.insert(key.digest(), KnownRecord::new(&found, record::encoded_len(record), sent));
                 Ok(Completed::Stored)
             }
             SUPERSEDED => Ok(Completed::Superseded),
@@ -612,13 +614,9 @@ impl Server {
         self.health.check_restart().ok()?;
         let bytes = body(reply)?;
         let size = bytes.len();
-        let found = record::read(bytes, key, seen.fence)?;
-        // The script ran after `sent`, so an age that is measured from here is never too small.
-        let stored = sent.checked_sub(seen.age).unwrap_or(sent);
-        let left = found.lifetimes.fresh.saturating_sub(seen.age);
-        let fresh_until = sent.checked_add(left).unwrap_or(sent);
-        self.local.known.insert(key.digest(), KnownRecord { fence: seen.fence, stored, fresh_until, size });
-        Some(Found { age: seen.age, ..found })
+        let found = Found { age: seen.age, ..record::read(bytes, key, seen.fence)? };
+        self.local.known.insert(key.digest(), KnownRecord::new(&found, size, sent));
+        Some(found)
     }
 
     /// Like [`remember`](Self::remember), for an expired record. A plain read would not show its expiry, so it is not remembered.

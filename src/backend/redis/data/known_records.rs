@@ -1,18 +1,24 @@
 //! Records that this process knows to be fresh.
 
+use std::{sync::Arc, time::Duration};
+
 use quick_cache::sync::Cache;
 use tokio::time::Instant;
 
+use super::record;
 use crate::{
-    backend::Fence,
+    backend::{Fence, Found, Tags},
     key::{Digest, Key},
 };
 
 /// The greatest number of known records.
 const CAPACITY: usize = 16_384;
 
+/// A record with more tags is known without them, so that the memory stays bounded.
+const MAX_TAGS: usize = 32;
+
 /// A record in Redis that this process has read or written.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct KnownRecord {
     /// The fence of the flight that wrote it.
     pub(crate) fence: Fence,
@@ -22,6 +28,19 @@ pub(crate) struct KnownRecord {
     pub(crate) fresh_until: Instant,
     /// The size of the whole record in bytes. It may have been compressed to less.
     pub(crate) size: usize,
+    /// They show without a read that the record is purged. `None` if it has none, or too many.
+    pub(crate) tags: Option<Arc<Tags>>,
+}
+
+impl KnownRecord {
+    /// Describes a record that had its age after `sent`, so that an age which is measured from there is never too small.
+    pub(crate) fn new(found: &Found, size: usize, sent: Instant) -> Self {
+        let Found { fence, age, lifetimes, ref tags, .. } = *found;
+        let stored = sent.checked_sub(age).unwrap_or(sent);
+        let left = Duration::from_millis(record::millis(lifetimes.fresh)).saturating_sub(age);
+        let tags = (tags.is_tagged() && tags.tags.len() <= MAX_TAGS).then(|| Arc::new(tags.clone()));
+        Self { fence, stored, fresh_until: sent.checked_add(left).unwrap_or(sent), size, tags }
+    }
 }
 
 /// A bounded map of known records. Forgetting one is cheap: the next read uses a script instead of a plain `GET`.
@@ -69,14 +88,14 @@ mod tests {
 
     fn known(fence: u64) -> KnownRecord {
         let now = Instant::now();
-        KnownRecord { fence: Fence(fence), stored: now, fresh_until: now, size: 0 }
+        KnownRecord { fence: Fence(fence), stored: now, fresh_until: now, size: 0, tags: None }
     }
 
     #[test]
     fn insert_keeps_the_record_with_the_greater_fence() {
         let records = KnownRecords::default();
         let young = known(2);
-        records.insert(digest(1), young);
+        records.insert(digest(1), young.clone());
         records.insert(digest(1), known(1));
         assert_eq!(records.get(digest(1)), Some(young));
         records.remove(digest(1));

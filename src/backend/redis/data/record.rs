@@ -17,7 +17,8 @@
 //!
 //! The checksum finds records that lost or changed some bytes on their way. It does not protect against forged ones.
 //!
-//! Numbers are big-endian. The Lua scripts read the first 36 bytes. `put.lua` writes the fence, and `complete.lua` the total lifetime.
+//! Numbers are big-endian. The Lua scripts read the first 36 bytes, and `begin.lua` also the last purge. `put.lua` writes the
+//! fence, and `complete.lua` the total lifetime.
 //!
 //! # Fields
 //!
@@ -148,6 +149,11 @@ fn tags_len(tags: &Tags) -> usize {
 
 fn stored_tags(tags: &Tags) -> impl Iterator<Item = &Tag> {
     tags.tags.iter().filter(|tag| **tag != Tag::PROVISIONAL)
+}
+
+/// Returns the first bytes of the record with this fence, unless a write has expired it.
+pub(crate) fn start(fence: Fence) -> Vec<u8> {
+    [MAGIC, &[VERSION], &fence.0.to_be_bytes()].concat()
 }
 
 /// Encodes a record.

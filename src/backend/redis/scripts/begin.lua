@@ -7,13 +7,14 @@
 --       4 retention of the state (us)
 --       5 channel prefix
 --       6 digest
---       The others are left out if all of them are 0:
---       7 greatest fence followed so far
---       8 fence of a fresh record that the caller refreshes early
---       9 fence of a purged record
---      10 1 to ignore the record because the caller cannot use it: it has another key, or an unknown format
---      11 fence of a record that a write has expired
---      12 its shortened fresh time (ms)
+--       The others are left out from the end while they are 0:
+--       7 last purge of a tag that all records of this key have
+--       8 fence of a purged record
+--       9 greatest fence followed so far
+--      10 fence of a fresh record that the caller refreshes early
+--      11 1 to ignore the record because the caller cannot use it: it has another key, or an unknown format
+--      12 fence of a record that a write has expired
+--      13 its shortened fresh time (ms)
 -- Returns {1, fence, age}                                    hit
 --         {2, fence, failures, previous fence or 0, its age, 1 if uncacheable, 1 if it is a retry, last writes or nothing}
 --                                                            lead; only the fence if the others are 0
@@ -27,7 +28,7 @@
 
 -- Most misses find neither a record nor a state. They take the lease as the end of this script does, but with one command less, and
 -- before any function is defined.
-if not KEYS[3] and not ARGV[7] and redis.call('EXISTS', KEYS[1], KEYS[2]) == 0 then
+if not KEYS[3] and not ARGV[8] and redis.call('EXISTS', KEYS[1], KEYS[2]) == 0 then
   local call, format = redis.call, string.format
   local time = call('TIME')
   local now, lease = time[1] * 1000000 + time[2], ARGV[3] + 0
@@ -45,21 +46,32 @@ local primary = KEYS[3]
 local now = clock()
 local floor, greatest, removed, writes = family(primary)
 local record = seen(KEYS[1])
-local purged = record and record.fence == tonumber(ARGV[9])
+local purged = record and record.fence == tonumber(ARGV[8])
+local last_purge = tonumber(ARGV[7] or 0)
+if record and not purged and record.fence < last_purge then
+  -- The lease is older than the purge, but queued work may have begun after it. Field 129 of the record tells, and only short fields
+  -- precede it (see record.rs). If it is not found, the caller judges the record.
+  local fields, at = redis.call('GETRANGE', KEYS[1], '56', '135'), 1
+  while at + 12 <= #fields and not purged do
+    local field, length, known = struct.unpack('>BI4I8', fields, at)
+    purged = field == 129 and known < last_purge
+    at = field < 129 and at + 5 + math.floor(length) or #fields
+  end
+end
 if purged then
   redis.call('UNLINK', KEYS[1])
 end
 -- The fence counts even if the record is ignored: the record that replaces it must have a greater one.
-local usable = record and record.fence > removed and ARGV[10] ~= '1' and not purged
+local usable = record and record.fence > removed and ARGV[11] ~= '1' and not purged
 if usable then
-  if record.fence == tonumber(ARGV[11]) then
-    record.fresh = tonumber(ARGV[12])
+  if record.fence == tonumber(ARGV[12]) then
+    record.fresh = tonumber(ARGV[13] or 0)
   elseif record.is_expired or record.fence <= floor then
     -- The caller works out when it has expired, as it does for an expiry by tag.
     return { EXPIRED, record.fence, record.age, math.floor(now), ours('HMGET', primary or KEYS[2], 't', 'e3', 'e4') }
   end
-  local followed = tonumber(ARGV[7] or 0)
-  local is_fresh = record.age < record.fresh and record.fence ~= tonumber(ARGV[8])
+  local followed = tonumber(ARGV[9] or 0)
+  local is_fresh = record.age < record.fresh and record.fence ~= tonumber(ARGV[10])
   if (followed > 0 and record.fence >= followed) or is_fresh then
     return { HIT, record.fence, record.age }
   end
