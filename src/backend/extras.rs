@@ -3,8 +3,10 @@
 use std::{future::ready, pin::Pin, sync::Arc, time::Duration};
 
 use super::{
-    AtHand, BackendError, Fence, Found, KeptLease, LeaderSign, Owner, Record, Renewed, Tag, Watch, outage::OutageCache,
-    permits::PermitStore, transport::Transport,
+    AtHand, BackendError, Fence, Found, KeptLease, LeaderSign, Owner, Record, Renewed, Tag, Watch,
+    outage::OutageCache,
+    permits::{PermitStore, ReportCarrier},
+    transport::Transport,
 };
 use crate::{
     key::Key,
@@ -118,6 +120,11 @@ pub trait Extras: Send + Sync + 'static {
 
     /// Returns the store for execution permits. Without one, a limit applies per process.
     fn permit_store(&self) -> Option<Arc<dyn PermitStore>> {
+        None
+    }
+
+    /// Returns the way to send a report with the begin of this key, or with its record, if that would not delay the report.
+    fn report_carrier(&self, key: &Key, record: Option<&Record>) -> Option<&dyn ReportCarrier> {
         None
     }
 

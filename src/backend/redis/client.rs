@@ -21,7 +21,7 @@ use super::{
 use crate::{
     backend::{
         BackendError, Begin, Begun, ErrorKind, Fence, Found, Owner, ProcessState, PurgeNumber, Reason, Record, Renewed,
-        Tag, Validity, Write, WriteKind, WriteNumber, write_log::Receipt,
+        Tag, Validity, Write, WriteKind, WriteNumber, permits::Piggyback, write_log::Receipt,
     },
     key::Key,
 };
@@ -46,12 +46,17 @@ impl Client {
         self.servers.route(|| self.slot(key))
     }
 
-    pub(super) async fn begin(&self, key: &Key, begin: Begin) -> Result<Begun, BackendError> {
+    pub(super) async fn begin(
+        &self,
+        key: &Key,
+        begin: Begin,
+        piggyback: Option<&Piggyback>,
+    ) -> Result<Begun, BackendError> {
         let mut verdict = self.known_verdict(key);
         let mut has_led = false;
         loop {
             let arrived = self.purges.head_reads.arrive();
-            let begun = on_server!(self.route(key), |server| server.begin(key, begin, verdict));
+            let begun = on_server!(self.route(key), |server| server.begin(key, begin, verdict, piggyback));
             // The caller must give back a lease after an error.
             let mut begun = begun.map_err(|failure| if has_led { failure.after_possible_effect() } else { failure })?;
             has_led |= matches!(begun, Begun::Lead { .. });

@@ -18,7 +18,7 @@ use crate::{
         LeaderSign, Owner, ProcessState, Purge, Reason, Record, Renewed, Superseded, Tag, Watch, Write, WriteKind,
         extras::{Extras, Pending, Reply},
         outage::OutageCache,
-        permits::PermitStore,
+        permits::{PermitStore, Piggyback, ReportCarrier},
         transport::Transport,
     },
     key::Key,
@@ -119,6 +119,44 @@ impl Redis {
     pub async fn drain(&self, limit: Duration) {
         self.0.process_state.drain(limit).await;
     }
+
+    pub(super) async fn begin_with(
+        &self,
+        key: &Key,
+        begin: Begin,
+        piggyback: Option<&Piggyback>,
+    ) -> Result<Begun, BackendError> {
+        let begin = async {
+            let near_read = self.0.local.start_near_read(key);
+            let begun = self.0.begin(key, begin, piggyback).await?;
+            if let Begun::Hit(found) | Begun::Stale(found) = &begun {
+                self.0.local.keep_near_copy(key, near_read, Some(found));
+            }
+            Ok(begun)
+        };
+        time_round_trip("begin", begin, label).await
+    }
+
+    pub(super) async fn complete_with(
+        &self,
+        key: &Key,
+        owner: Owner,
+        fence: Fence,
+        mut record: Record,
+        piggyback: Option<&Piggyback>,
+    ) -> Result<Completed, BackendError> {
+        self.0.tie_to_purges(&mut record);
+        let sent = Instant::now();
+        time_round_trip(
+            "complete",
+            async {
+                Ok(on_server!(self.0.route(key), |server| server
+                    .complete(key, owner, fence, &record, sent, piggyback))?)
+            },
+            label,
+        )
+        .await
+    }
 }
 
 impl fmt::Debug for Redis {
@@ -150,37 +188,22 @@ impl Backend for Redis {
         hit::read_if_known_fresh(&self.0, key)
     }
 
-    async fn begin(&self, key: &Key, begin: Begin) -> Result<Begun, BackendError> {
-        let begin = async {
-            let near_read = self.0.local.start_near_read(key);
-            let begun = self.0.begin(key, begin).await?;
-            if let Begun::Hit(found) | Begun::Stale(found) = &begun {
-                self.0.local.keep_near_copy(key, near_read, Some(found));
-            }
-            Ok(begun)
-        };
-        time_round_trip("begin", begin, label).await
+    fn begin(&self, key: &Key, begin: Begin) -> impl Future<Output = Result<Begun, BackendError>> + Send {
+        self.begin_with(key, begin, None)
     }
 
     async fn renew(&self, key: &Key, owner: Owner, lease: Duration) -> Result<Renewed, BackendError> {
         time_round_trip("renew", self.0.renew(key, owner, lease, false), label).await
     }
 
-    async fn complete(
+    fn complete(
         &self,
         key: &Key,
         owner: Owner,
         fence: Fence,
-        mut record: Record,
-    ) -> Result<Completed, BackendError> {
-        self.0.tie_to_purges(&mut record);
-        let sent = Instant::now();
-        time_round_trip(
-            "complete",
-            async { Ok(on_server!(self.0.route(key), |server| server.complete(key, owner, fence, &record, sent))?) },
-            label,
-        )
-        .await
+        record: Record,
+    ) -> impl Future<Output = Result<Completed, BackendError>> + Send {
+        self.complete_with(key, owner, fence, record, None)
     }
 
     async fn abort(&self, key: &Key, owner: Owner, reason: Reason) -> Result<(), BackendError> {
@@ -335,6 +358,10 @@ impl Extras for Redis {
 
     fn permit_store(&self) -> Option<Arc<dyn PermitStore>> {
         Some(Arc::new(self.clone()))
+    }
+
+    fn report_carrier(&self, key: &Key, record: Option<&Record>) -> Option<&dyn ReportCarrier> {
+        self.0.servers.owner(|| self.0.slot(key))?.can_carry_report(key, record).then_some(self)
     }
 
     fn keep_purges(&self, age: Duration) {

@@ -78,6 +78,9 @@ script!(LOCK_EXTEND, "scripts/lock.lua", "scripts/lock_extend.lua");
 script!(LOCK_RELEASE, "scripts/lock.lua", "scripts/lock_release.lua");
 script!(LOCK_RAISE, "scripts/lock.lua", "scripts/lock_raise.lua");
 
+pub(super) static BEGIN_AND_REPORT: LazyLock<Script> = LazyLock::new(|| BEGIN.and_report());
+pub(super) static COMPLETE_AND_REPORT: LazyLock<Script> = LazyLock::new(|| COMPLETE.and_report());
+
 /// The source of `probe.lua`. It is sent every second, and therefore has no comments.
 pub(super) static PROBE: LazyLock<String> = LazyLock::new(|| {
     let lines = concat!(include_str!("scripts/info.lua"), include_str!("scripts/probe.lua")).lines();
@@ -104,8 +107,18 @@ impl Script {
     fn new(files: &[&str]) -> Self {
         let (own, shared) = files.split_last().expect("a script has a file");
         let (before, after) = own.split_once(SHARED_FUNCTIONS).unwrap_or(("", own));
-        let source = [before, &shared.join("\n"), "\n", after].concat();
+        Self::of_source([before, &shared.join("\n"), "\n", after].concat())
+    }
 
+    /// Returns `piggyback.lua` for this script.
+    fn and_report(&self) -> Self {
+        let function = |name, script: &Self| format!("local function {name}(KEYS, ARGV)\n{}\nend\n", script.source);
+        Self::of_source(
+            function("flight", self) + &function("permits", &PERMITS) + include_str!("scripts/piggyback.lua"),
+        )
+    }
+
+    fn of_source(source: String) -> Self {
         Self { hash: redis::Script::new(&source).get_hash().to_owned(), source }
     }
 
@@ -119,6 +132,11 @@ impl<'a> ScriptCall<'a> {
     /// For a variant, adds the state of its primary key as the last key.
     pub(super) fn in_family(self, family: Option<&'a str>) -> Self {
         Self { family, ..self }
+    }
+
+    /// Returns the keys and the arguments of this call, followed by further ones.
+    pub(super) fn extended(&self, key: &'a str, args: &[&'a [u8]]) -> (Vec<&'a str>, Vec<&'a [u8]>) {
+        (self.keys.iter().copied().chain(self.family).chain([key]).collect(), [self.args, args].concat())
     }
 
     pub(super) fn hash(&self) -> &'static str {

@@ -33,14 +33,14 @@ use super::{
     leases::Leases,
     local::Local,
     reports::Reports,
-    script::{self, Script},
+    script,
     topology::slot::{Slot, slot_of},
     watchdog::Watchdog,
 };
 use crate::{
     backend::{
         Begin, Begun, Completed, ErrorKind, Fence, Found, Handover, Lifetimes, Owner, PurgeNumber, Reason, Record,
-        Superseded, Tags, Uncacheable, Write, WriteKind, Written, written::StoreClock,
+        Superseded, Tags, Uncacheable, Write, WriteKind, Written, permits::Piggyback, written::StoreClock,
     },
     key::Key,
     protocol::{lease::HANDED_OVER, time},
@@ -203,6 +203,20 @@ impl Server {
         Self { commands: Arc::new(tested(&self.commands)), bodies: tested(&self.bodies), ..self.clone() }
     }
 
+    /// Returns whether the begin of a key, or the storing of its record, is one small script that may also have the key of a pool.
+    pub(super) fn can_carry_report(&self, key: &Key, record: Option<&Record>) -> bool {
+        let size = record.map_or_else(|| self.known_size(key), record::encoded_len);
+        size <= LARGE_BODY
+            && !record.is_some_and(|record| self.asks_before_upload(record))
+            && self.leases.can_batch()
+            && self.subscription.current_inbox().is_some()
+    }
+
+    /// Returns whether a record is large, and only waiting replicas need it. It is sent if there is one.
+    fn asks_before_upload(&self, record: &Record) -> bool {
+        record.lifetimes.total().is_zero() && record::encoded_len(record) > self.local.settings.inline_limit
+    }
+
     /// Returns the connection for a command that transfers a body of `size` bytes.
     pub(super) fn connection(&self, size: usize) -> &Connection {
         if size > LARGE_BODY { &self.bodies } else { &self.commands }
@@ -327,6 +341,12 @@ pub(super) struct Verdict {
     pub(super) expired: (Fence, Duration),
 }
 
+/// The script that stores a record.
+enum Storing<'a> {
+    Complete(Option<&'a Piggyback>),
+    Put,
+}
+
 /// Returns the digits of a number. Most arguments of a begin are zero, and need no allocation.
 fn digits(number: u64) -> Cow<'static, str> {
     if number == 0 { "0".into() } else { number.to_string().into() }
@@ -335,7 +355,13 @@ fn digits(number: u64) -> Cow<'static, str> {
 /// The scripts for one key. Each is one round trip to Redis.
 impl Server {
     /// A record that a write has expired is a hit at any age, until it is in the `verdict`.
-    pub(super) async fn begin(&self, key: &Key, begin: Begin, verdict: Verdict) -> Result<Begun, Failure> {
+    pub(super) async fn begin(
+        &self,
+        key: &Key,
+        begin: Begin,
+        verdict: Verdict,
+        piggyback: Option<&Piggyback>,
+    ) -> Result<Begun, Failure> {
         // Armed before the name of the inbox is read, as `Subscription` requires.
         let watch = self.local.watches.arm(key);
 
@@ -391,7 +417,13 @@ impl Server {
 
             let sent = Instant::now();
             let gaps = purges.gaps();
-            let (reply, body) = connection.run_between(None, &call, read.as_ref()).await?;
+            let (reply, body) = match piggyback.filter(|piggyback| piggyback.reply.get().is_none()) {
+                Some(piggyback) => {
+                    Box::pin(self.run_and_report(&script::BEGIN_AND_REPORT, None, &call, read.as_ref(), piggyback))
+                        .await?
+                }
+                None => connection.run_between(None, &call, read.as_ref()).await?,
+            };
             let body = if read.is_some() { purges.record_in(body, gaps) } else { body };
 
             if let Value::Int(_) = reply {
@@ -472,6 +504,7 @@ impl Server {
         fence: Fence,
         record: &Record,
         sent: Instant,
+        piggyback: Option<&Piggyback>,
     ) -> Result<Completed, Failure> {
         let near_read = self.local.start_near_read(key);
         let hex = hex(&owner.0.to_be_bytes());
@@ -479,9 +512,7 @@ impl Server {
         let server_time = self.clock.at(sent).to_string();
         let args: [&[u8]; 3] = [hex.as_bytes(), fence_digits.as_bytes(), server_time.as_bytes()];
 
-        let is_large = record::encoded_len(record) > self.local.settings.inline_limit;
-        if record.lifetimes.total().is_zero() && is_large {
-            // Only waiting replicas need the record. A large one is sent if there is one.
+        if self.asks_before_upload(record) {
             let (name, state, family) = self.names_of(key);
             let digest = key.digest();
             let channel = self.local.names.channel().as_bytes();
@@ -495,11 +526,12 @@ impl Server {
             }
         }
 
-        let reply = self.store(&script::COMPLETE, key, owner, &args, fence, record).await.map_err(|failure| {
-            // Another connection may lead to a server that stores it.
-            let was_refused = failure.replace && failure.kind == ErrorKind::Refused;
-            if was_refused { Failure { kind: ErrorKind::Unavailable, ..failure } } else { failure }
-        })?;
+        let reply =
+            self.store(Storing::Complete(piggyback), key, owner, &args, fence, record).await.map_err(|failure| {
+                // Another connection may lead to a server that stores it.
+                let was_refused = failure.replace && failure.kind == ErrorKind::Refused;
+                if was_refused { Failure { kind: ErrorKind::Unavailable, ..failure } } else { failure }
+            })?;
 
         match number(&reply, 0)? {
             // The record may have been invalidated since the lost reply, so it is neither known nor kept.
@@ -602,7 +634,7 @@ impl Server {
         let fence = Fence(1);
         let scope = self.scope_of_copies();
         let reply =
-            self.store(&script::PUT, key, owner, &[scope.as_bytes(), retention.as_bytes()], fence, &record).await?;
+            self.store(Storing::Put, key, owner, &[scope.as_bytes(), retention.as_bytes()], fence, &record).await?;
         match number(&reply, 0)? {
             0 => Err(upload_lost()),
             fence => Ok(Fence(fence)),
@@ -632,7 +664,7 @@ impl Server {
     /// round trip and renamed by the script, because Redis copies and hashes every argument of a script.
     async fn store(
         &self,
-        script: &'static Script,
+        storing: Storing<'_>,
         key: &Key,
         owner: Owner,
         first_args: &[&[u8]],
@@ -643,22 +675,29 @@ impl Server {
         let digest = key.digest();
         let total = record::total_millis(&record.lifetimes).to_string();
         let bytes = record::encode(key, fence, record);
-        let mut args = first_args.to_vec();
-        args.extend([total.as_bytes(), &digest.0[..], self.local.names.channel().as_bytes()]);
-        if bytes.len() <= self.local.settings.inline_limit {
-            args.push(&bytes);
-            let keys = [&*name, &*state];
-            let call = script.call(&keys, &args).in_family(family.as_deref());
-            return self.commands.run(&call).await;
-        }
+        let upload = (bytes.len() > self.local.settings.inline_limit).then(|| self.local.names.upload(key, owner));
+        let set = upload.as_ref().map(|upload| {
+            let mut set = Cmd::with_capacity(5, bytes.len() + upload.len() + 16);
+            set.arg("SET").arg(upload).arg(&bytes[..]).arg("PX").arg(record::millis(UPLOAD_TTL));
+            set
+        });
 
-        let upload = self.local.names.upload(key, owner);
-        let mut set = Cmd::with_capacity(5, bytes.len() + upload.len() + 16);
-        let ttl = u64::try_from(UPLOAD_TTL.as_millis()).unwrap_or(u64::MAX);
-        set.arg("SET").arg(&upload).arg(&bytes[..]).arg("PX").arg(ttl);
-        let keys = [&*name, &*state, &*upload];
-        let call = script.call(&keys, &args).in_family(family.as_deref());
-        Ok(self.connection(bytes.len()).run_between(Some(set), &call, None).await?.0)
+        let args = [total.as_bytes(), &digest.0[..], self.local.names.channel().as_bytes(), &bytes];
+        let (keys, args, connection): (&[&str], _, _) = match &upload {
+            Some(upload) => (&[&name, &state, upload], &args[..3], self.connection(bytes.len())),
+            None => (&[&name, &state], &args[..], &*self.commands),
+        };
+        let args = [first_args, args].concat();
+        let script = if let Storing::Put = storing { &script::PUT } else { &script::COMPLETE };
+        let call = script.call(keys, &args).in_family(family.as_deref());
+
+        let (reply, _) = match storing {
+            Storing::Complete(Some(piggyback)) => {
+                Box::pin(self.run_and_report(&script::COMPLETE_AND_REPORT, set, &call, None, piggyback)).await?
+            }
+            Storing::Complete(None) | Storing::Put => connection.run_between(set, &call, None).await?,
+        };
+        Ok(reply)
     }
 
     /// Returns the argument from which `copies.lua` learns the near caches that a change concerns.
@@ -803,14 +842,16 @@ impl Server {
                 "redis did not return a record that it had just stored; raise maxmemory if it is evicting",
             )
         };
-        let Begun::Lead { fence, .. } = self.begin(key, begin, Verdict::default()).await? else { return Err(lost()) };
+        let Begun::Lead { fence, .. } = self.begin(key, begin, Verdict::default(), None).await? else {
+            return Err(lost());
+        };
 
         let lifetimes = Lifetimes { fresh: lease, ..Lifetimes::default() };
         let record =
             Record { lifetimes, cost: Duration::ZERO, trace: None, tags: Tags::default(), payload: "check".into() };
-        self.complete(key, owner, fence, &record, Instant::now()).await?;
+        self.complete(key, owner, fence, &record, Instant::now(), None).await?;
 
-        let begun = self.begin(key, Begin { expects_record: true, ..begin }, Verdict::default()).await?;
+        let begun = self.begin(key, Begin { expects_record: true, ..begin }, Verdict::default(), None).await?;
         if matches!(begun, Begun::Hit(_)) && self.get(key).await?.is_some() { Ok(()) } else { Err(lost()) }
     }
 }

@@ -13,7 +13,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::{
     call::{Call, CallKind},
-    limiter::{ExecutionPermit, Limiter, Turn},
+    limiter::{CarriedReport, ExecutionPermit, Limiter, Turn},
 };
 use crate::{
     group::answer::Uncoordinated,
@@ -110,6 +110,11 @@ impl Queueing {
     /// Returns the same for work that waits until a permit is free which no client needs.
     pub(super) fn for_spare_permit(&self) -> Self {
         Self { priority: Priority::Refresh, deadline: None, max_queued: usize::MAX, ..self.clone() }
+    }
+
+    /// Returns a report that asks for the permit of this work together with its lease.
+    pub(super) fn report_with_begin(&self) -> Option<Box<CarriedReport>> {
+        (self.priority == Priority::Client).then(|| self.limiter.report_with_begin(self.arrival))?
     }
 
     /// Returns whether a flight of another replica that has ended after this time was probably still queued: it was parked, or its clients

@@ -21,7 +21,7 @@ use tokio::{
 use super::{
     in_caller::{InCaller, TaskResult},
     local_flight::LocalFlight,
-    permit_slot::PermitSlot,
+    permit_slot::FlightPermit,
     waiter::Waiter,
     window::Window,
 };
@@ -52,7 +52,7 @@ pub(super) struct Execution<T> {
     pub(super) marks: Option<Box<Marks>>,
     /// Notified when the work has answered its caller, which may still use it.
     pub(super) announces: Arc<Notify>,
-    pub(super) permit: Option<Arc<PermitSlot>>,
+    pub(super) permit: Option<FlightPermit>,
     /// Its caller has received another result, and waits for this one after all if it cannot use that.
     pub(super) may_be_awaited: bool,
 }
@@ -81,7 +81,7 @@ pub(super) struct Ended<T> {
 impl<T: Send + 'static> Execution<T> {
     /// Returns whether `max_executions` bounds this work. Cancelling it would then return its permit while its query runs on.
     pub(super) fn has_permit(&self) -> bool {
-        self.permit.as_ref().is_some_and(|permit| permit.is_bounded())
+        self.permit.as_ref().is_some_and(FlightPermit::is_bounded)
     }
 
     /// Lets the work end for its own caller only, because the flight has a result. Without the caller, it needs a place in

@@ -5,7 +5,7 @@ use std::{
     fmt,
     future::pending,
     pin::{Pin, pin},
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, OnceLock},
     task::{Context, Poll, ready},
     time::Duration,
 };
@@ -20,14 +20,14 @@ use super::patience::within_budget;
 use crate::{
     backend::{
         AnyBackend,
-        permits::PermitStore,
+        permits::{PermitStore, Piggyback},
         transport::{Arrival, Port},
     },
     group::answer::Uncoordinated,
     key::Key,
     monitor::{Holder, LimitMonitor, LimitUsage},
     protocol::{
-        permits::{Demand, Grant, Lane, Leases, Priority, Reply, Report, Share, Ticket},
+        permits::{Delivery, Demand, Grant, Lane, Leases, Priority, Reply, Report, Share, Ticket},
         time::{self, Local},
     },
     sync::lock,
@@ -56,12 +56,15 @@ struct State {
     share: Share,
     waiters: HashMap<Ticket, oneshot::Sender<()>>,
     task: Task,
+    /// When the task looks for a due report by itself. `None` while it waits for a reply.
+    wakes_at: Option<time::Instant<Local>>,
     /// There are two limiters only while the older one is being dropped.
     limiters: usize,
 }
 
 enum Task {
-    Running,
+    /// With the number of its port.
+    Running(u64),
     /// With the port of the last task, whose number is this replica's name in the pool.
     Stopped(Option<Port>),
 }
@@ -81,6 +84,16 @@ pub(crate) struct ExecutionPermit {
     taken_at: Instant,
     /// It is beyond the limit.
     pub(super) is_overdrawn: bool,
+    /// A flight sends the report of its return, or calls [`Limiter::flush`].
+    pub(super) is_reported_by_flight: bool,
+}
+
+/// A report that a request of a flight carries. Dropping it passes the outcome to the limiter.
+pub(super) struct CarriedReport {
+    limiter: Arc<Limiter>,
+    pub(super) piggyback: Piggyback,
+    /// The store has answered the request, with the report or without.
+    pub(super) is_answered: bool,
 }
 
 impl Limiter {
@@ -150,13 +163,46 @@ impl Limiter {
     /// Returns a permit beyond the limit, for work that runs in any case.
     pub(crate) fn overdraw(self: &Arc<Self>) -> ExecutionPermit {
         self.0.change(|state, _| state.share.overdraw());
-        ExecutionPermit { limiter: Arc::clone(self), taken_at: Instant::now(), is_overdrawn: true }
+        ExecutionPermit {
+            limiter: Arc::clone(self),
+            taken_at: Instant::now(),
+            is_overdrawn: true,
+            is_reported_by_flight: false,
+        }
     }
 
     /// Like [`overdraw`](Self::overdraw), for work that has left the queue for this reason.
     pub(crate) fn skip_queue(self: &Arc<Self>, reason: Uncoordinated) -> ExecutionPermit {
         self.0.monitor.skipped(reason.label());
         self.overdraw()
+    }
+
+    /// See [`Share::report_with_begin`].
+    pub(super) fn report_with_begin(self: &Arc<Self>, since: Instant) -> Option<Box<CarriedReport>> {
+        self.carry(|share, now| share.report_with_begin(now, self.0.local(since)))
+    }
+
+    /// See [`Share::report_with_result`].
+    pub(super) fn report_with_result(self: &Arc<Self>) -> Option<Box<CarriedReport>> {
+        self.carry(Share::report_with_result)
+    }
+
+    fn carry(
+        self: &Arc<Self>,
+        report: impl FnOnce(&mut Share, time::Instant<Local>) -> Option<Report>,
+    ) -> Option<Box<CarriedReport>> {
+        let mut state = lock(&self.0.state);
+        let Task::Running(port) = state.task else { return None };
+        let report = report(&mut state.share, self.0.local(Instant::now()))?;
+        let piggyback = Piggyback { limit: self.0.key.clone(), port, report, reply: OnceLock::new() };
+        Some(Box::new(CarriedReport { limiter: Arc::clone(self), piggyback, is_answered: false }))
+    }
+
+    /// Lets the task send a report that no flight has carried.
+    pub(super) fn flush(&self) {
+        if lock(&self.0.state).needs_task() {
+            self.0.changed.notify_one();
+        }
     }
 
     /// Starts the task, unless it runs or there is no runtime yet.
@@ -166,12 +212,12 @@ impl Limiter {
         let Task::Stopped(port) = &mut state.task else { return };
         let Some(store) = backend.extras().permit_store() else { return };
         let Ok(runtime) = Handle::try_current() else { return };
-        let port = port.take().or_else(|| Some(store.port()));
-        state.task = Task::Running;
+        let port = port.take().unwrap_or_else(|| store.port());
+        state.task = Task::Running(port.address.port);
 
         // A runtime that is shutting down drops the task immediately, which takes the lock.
         drop(state);
-        runtime.spawn(Reporter { member: Arc::clone(member), port }.run(backend.clone(), store));
+        runtime.spawn(Reporter { member: Arc::clone(member), port: Some(port) }.run(backend.clone(), store));
     }
 }
 
@@ -185,6 +231,21 @@ impl Drop for Limiter {
 impl fmt::Debug for Limiter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Limiter").field(&lock(&self.0.state).share.limit()).finish()
+    }
+}
+
+impl Drop for CarriedReport {
+    fn drop(&mut self) {
+        let missing = if self.is_answered { Delivery::Skipped } else { Delivery::Unknown };
+        let delivery = self.piggyback.reply.take().map_or(missing, Delivery::Applied);
+        self.limiter.0.change(|state, now| state.share.piggyback_ended(now, self.piggyback.report.seq, delivery));
+    }
+}
+
+impl State {
+    /// Returns whether a report is due before the task would wake.
+    fn needs_task(&self) -> bool {
+        self.share.poll_timeout().is_some_and(|due| self.wakes_at.is_some_and(|wakes_at| due < wakes_at))
     }
 }
 
@@ -202,7 +263,13 @@ impl Member {
         Arc::new(Self {
             key: Key::builder("limit").part(name).finish(),
             origin: Instant::now(),
-            state: Mutex::new(State { share, waiters: HashMap::new(), task: Task::Stopped(None), limiters: 0 }),
+            state: Mutex::new(State {
+                share,
+                waiters: HashMap::new(),
+                task: Task::Stopped(None),
+                wakes_at: None,
+                limiters: 0,
+            }),
             changed: Notify::new(),
             monitor,
         })
@@ -221,17 +288,25 @@ impl Member {
 
     /// Changes the state, and wakes the admitted waiters and the task.
     fn change<R>(&self, change: impl FnOnce(&mut State, time::Instant<Local>) -> R) -> R {
+        let (result, needs_task) = self.apply(change);
+        if needs_task {
+            self.changed.notify_one();
+        }
+        result
+    }
+
+    /// Like [`change`](Self::change), but only returns whether the task should wake.
+    fn apply<R>(&self, change: impl FnOnce(&mut State, time::Instant<Local>) -> R) -> (R, bool) {
         let mut state = lock(&self.state);
-        let before = state.share.poll_timeout();
         let now = self.local(Instant::now());
         let result = change(&mut state, now);
+        let needs_task = state.needs_task();
 
-        let State { share, waiters, task, limiters } = &mut *state;
+        let State { share, waiters, task, limiters, .. } = &mut *state;
         let admitted: Vec<_> =
             std::iter::from_fn(|| share.poll_admitted()).filter_map(|ticket| waiters.remove(&ticket)).collect();
-        let is_due_earlier = share.poll_timeout() < before;
         // Without the task, the runtime has ended, which is no failure of the store.
-        let alone = share.alone().filter(|_| matches!(task, Task::Running));
+        let alone = share.alone().filter(|_| matches!(task, Task::Running(_)));
         // Under the lock, so that two changes cannot be reported in the wrong order.
         self.monitor.set(LimitUsage {
             limit: share.limit(),
@@ -248,10 +323,7 @@ impl Member {
             // A turn that is being dropped returns the permit itself.
             let _ = waiter.send(());
         }
-        if is_due_earlier {
-            self.changed.notify_one();
-        }
-        result
+        (result, needs_task)
     }
 
     /// Sends a report. Queued work waits for its reply no longer than other callers wait for the store.
@@ -283,7 +355,8 @@ impl Reporter {
                 if state.limiters == 0 && report.is_none() && request.is_none() {
                     state.task = Task::Stopped(self.port.take());
                 }
-                (report, state.share.poll_timeout())
+                state.wakes_at = state.share.poll_timeout();
+                (report, state.wakes_at)
             });
             let Some(port) = &mut self.port else { return };
             if let Some(report) = report {
@@ -356,7 +429,12 @@ impl Future for Turn {
         self.has_permit = true;
         let taken_at = Instant::now();
         self.limiter.0.monitor.waited(taken_at - self.queued_at);
-        Poll::Ready(ExecutionPermit { limiter: Arc::clone(&self.limiter), taken_at, is_overdrawn: false })
+        Poll::Ready(ExecutionPermit {
+            limiter: Arc::clone(&self.limiter),
+            taken_at,
+            is_overdrawn: false,
+            is_reported_by_flight: false,
+        })
     }
 }
 
@@ -385,9 +463,13 @@ impl ExecutionPermit {
 impl Drop for ExecutionPermit {
     fn drop(&mut self) {
         let member = &self.limiter.0;
-        member.change(|state, now| {
+        let (can_piggyback, needs_task) = member.apply(|state, now| {
             state.share.note_work(now.since(member.local(self.taken_at)));
             state.share.release(now);
+            state.share.can_piggyback(now)
         });
+        if needs_task && !(can_piggyback && self.is_reported_by_flight) {
+            member.changed.notify_one();
+        }
     }
 }

@@ -38,7 +38,14 @@ struct SlotState {
     waits: usize,
     /// The work needs no permit any more.
     is_over: bool,
+    /// A [`FlightPermit`] exists.
+    has_flight: bool,
 }
+
+/// The permit of work whose flight waits for its result, and can report the return of the permit together with that result.
+///
+/// Dropping it sends the report separately, if it is still due.
+pub(super) struct FlightPermit(Arc<PermitSlot>);
 
 /// Returns the permit of a slot for good when it is dropped.
 pub(super) struct PermitGuard {
@@ -99,16 +106,27 @@ impl PermitGuard {
         let limiter = Arc::clone(permit.limiter());
         let is_overdrawn = permit.is_overdrawn;
         let holder = name.map(|name| limiter.holder(name));
-        let state = Mutex::new(SlotState { permit: Some(permit), holder, waits: 0, is_over: false });
+        let state = Mutex::new(SlotState { permit: Some(permit), holder, waits: 0, is_over: false, has_flight: false });
         let slot = Arc::new(PermitSlot { limiter, is_overdrawn, state, outer: innermost.take() });
         *innermost = Some(Arc::clone(&slot));
         Self { slot }
+    }
+
+    pub(super) fn for_flight(&self) -> FlightPermit {
+        lock(&self.slot.state).has_flight = true;
+        FlightPermit(Arc::clone(&self.slot))
     }
 
     /// Runs the work. After `max_work` it counts as hanging, and others may use its permit.
     pub(super) async fn run<F: Future>(self, max_work: Duration, work: F) -> F::Output {
         let mut work = pin!(work);
         if let Ok(output) = timeout(max_work, &mut work).await {
+            // Under the lock, so that the flight cannot leave in between, and the report stay unsent.
+            let mut state = lock(&self.slot.state);
+            state.is_over = true;
+            if let Some(mut permit) = state.permit.take() {
+                permit.is_reported_by_flight = state.has_flight;
+            }
             return output;
         }
 
@@ -120,6 +138,23 @@ impl PermitGuard {
 impl Drop for PermitGuard {
     fn drop(&mut self) {
         drop(self.slot.end());
+    }
+}
+
+impl FlightPermit {
+    pub(super) fn is_bounded(&self) -> bool {
+        self.0.is_bounded()
+    }
+
+    pub(super) fn limiter(&self) -> &Arc<Limiter> {
+        &self.0.limiter
+    }
+}
+
+impl Drop for FlightPermit {
+    fn drop(&mut self) {
+        lock(&self.0.state).has_flight = false;
+        self.0.limiter.flush();
     }
 }
 

@@ -5,15 +5,19 @@ use std::{mem, pin::Pin, sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{
+    admission::Queueing,
     execution::Ended,
+    limiter::CarriedReport,
     local_flight::AskedLease,
     patience::within_budget,
+    permit_slot::FlightPermit,
     retries::{flush_key, flush_purges},
 };
 use crate::{
     backend::{
         AnyBackend, Backoff, Begin, Completed, ErrorKind, Fence, Found, Handover, LeaderSign, Lifetimes, Owner,
         Provenance, Reason, Record, Renewed, Subject, Superseded, Tags, Uncacheable, Use, Validity, Watch, WriteNumber,
+        transport::Sent,
     },
     codec::Codec,
     group::answer::{MissedRead, StoredValue},
@@ -52,6 +56,10 @@ pub(super) struct StoreClient<T> {
     pub(super) leader: Option<LeaderSign>,
     /// The read that the first caller has sent before the flight. The first begin continues from there.
     pub(super) miss: Option<MissedRead>,
+    /// The work whose permit the next begin asks for.
+    pub(super) expected_work: Option<Box<Queueing>>,
+    /// The permit of the work that has just ended.
+    pub(super) returned_permit: Option<FlightPermit>,
 }
 
 /// The answer of the store.
@@ -61,20 +69,12 @@ pub(super) enum StoreReply<T> {
         begun: Result<Begun, Unanswered>,
         value: Option<StoredValue<T>>,
         watch: Option<Watch>,
+        report: Option<Box<CarriedReport>>,
     },
     /// The followed flight still runs. Without a watch, the last one stays valid.
-    Checked {
-        attempt: Attempt,
-        fence: Fence,
-        leader: LeaderSign,
-        watch: Option<Watch>,
-    },
+    Checked { attempt: Attempt, fence: Fence, leader: LeaderSign, watch: Option<Watch> },
     /// A hedge that is granted has a watch, unless the store has no say.
-    Hedged {
-        attempt: Attempt,
-        is_granted: Option<bool>,
-        watch: Option<Watch>,
-    },
+    Hedged { attempt: Attempt, is_granted: Option<bool>, watch: Option<Watch> },
     /// The end of a request that the flight does not wait for.
     Sent,
     /// A reply that only the protocol needs.
@@ -169,6 +169,8 @@ impl<T: Send + 'static> StoreClient<T> {
             refreshes: Fence::NONE,
             leader: None,
             miss: None,
+            expected_work: None,
+            returned_permit: None,
         }
     }
 
@@ -218,6 +220,7 @@ impl<T: Send + 'static> StoreClient<T> {
             attempt,
             has_job_caller: self.has_job_caller,
             begin: Begin { owner, lease, followed, refreshes: self.refreshes, expects_record },
+            expected_work: self.expected_work.take().filter(|_| self.refreshes == Fence::NONE),
         };
         let max_work = self.timing.max_work;
         let miss = self.miss.take();
@@ -264,7 +267,7 @@ impl<T: Send + 'static> StoreClient<T> {
                 Ok(None) => return begin.await,
                 Err(_) => (Err(Unanswered::default()), None, None),
             };
-            StoreReply::Begun { attempt, begun, value, watch }
+            StoreReply::Begun { attempt, begun, value, watch, report: None }
         })
     }
 
@@ -414,9 +417,12 @@ impl<T: Send + 'static> StoreClient<T> {
         let first_lease = self.timing.first_lease;
         let is_error = ended.error.is_some();
         let has_stand_in = ended.error.as_ref().is_some_and(|error| error.is::<StoredValue<T>>());
+        let report = self.returned_permit.as_ref().zip(record.as_ref()).and_then(|(permit, record)| {
+            backend.extras().report_carrier(&key, Some(record)).and_then(|_| permit.limiter().report_with_result())
+        });
         Box::pin(async move {
             let reason = match record {
-                Some(record) => match backend.complete(&key, owner, fence, record).await {
+                Some(record) => match store(&backend, &key, owner, fence, record, report).await {
                     // The store may have no memory for the value. Other replicas must not wait for it.
                     Err(error) if error.kind() == ErrorKind::Refused => Reason::Abandon,
                     completed => {
@@ -451,6 +457,23 @@ impl<T: Send + 'static> StoreClient<T> {
     }
 }
 
+/// Stores a record, together with a report if there is one.
+fn store<'a>(
+    backend: &'a AnyBackend,
+    key: &'a Key,
+    owner: Owner,
+    fence: Fence,
+    record: Record,
+    report: Option<Box<CarriedReport>>,
+) -> Sent<'a, Completed> {
+    match report.and_then(|report| Some((backend.extras().report_carrier(key, Some(&record))?, report))) {
+        Some((carrier, report)) => {
+            Box::pin(async move { carrier.complete(key, owner, fence, record, &report.piggyback).await })
+        }
+        None => backend.complete(key, owner, fence, record),
+    }
+}
+
 /// A begin on its way to the store.
 struct BeginRequest<T> {
     backend: AnyBackend,
@@ -459,11 +482,12 @@ struct BeginRequest<T> {
     attempt: Attempt,
     has_job_caller: bool,
     begin: Begin,
+    expected_work: Option<Box<Queueing>>,
 }
 
 impl<T: 'static> BeginRequest<T> {
     fn unanswered(&self, failure: Unanswered) -> StoreReply<T> {
-        StoreReply::Begun { attempt: self.attempt, begun: Err(failure), value: None, watch: None }
+        StoreReply::Begun { attempt: self.attempt, begun: Err(failure), value: None, watch: None, report: None }
     }
 
     /// Returns `false` if the caller's own read is still unanswered, or if a failed write of the key cannot be sent first.
@@ -488,7 +512,13 @@ impl<T: 'static> BeginRequest<T> {
             let value = (!self.awaits_purge(&found.tags, sent))
                 .then(|| decode_for(self.has_job_caller, &*self.codec, &found))??;
             let begun = if found.is_fresh() { Begun::Hit(found.info()) } else { Begun::Stale(found.info()) };
-            Some(StoreReply::Begun { attempt: self.attempt, begun: Ok(begun), value: Some(value), watch: None })
+            Some(StoreReply::Begun {
+                attempt: self.attempt,
+                begun: Ok(begun),
+                value: Some(value),
+                watch: None,
+                report: None,
+            })
         };
 
         if self.begin.refreshes == Fence::NONE
@@ -511,11 +541,20 @@ impl<T: 'static> BeginRequest<T> {
         let Self { backend, key, .. } = self;
         let mut has_invalidated = false;
         let mut has_led = false;
+        let carried = self
+            .expected_work
+            .as_ref()
+            .and_then(|work| Some((backend.extras().report_carrier(key, None)?, work.report_with_begin()?)));
+        let (carrier, mut report) = carried.unzip();
         loop {
             let mut value = None;
             let mut watch = None;
             let mut job_tags = None;
-            let mut begun = match backend.begin(key, self.begin).await {
+            let begun = match carrier.zip(report.as_ref()) {
+                Some((carrier, report)) => carrier.begin(key, self.begin, &report.piggyback),
+                None => backend.begin(key, self.begin),
+            };
+            let mut begun = match begun.await {
                 Ok(begun) => begun.map(
                     |found| {
                         value = decode_for(self.has_job_caller, &*self.codec, &found);
@@ -571,7 +610,8 @@ impl<T: 'static> BeginRequest<T> {
                 Begun::Lead { previous, .. } if value.is_none() => *previous = None,
                 _ => {}
             }
-            return StoreReply::Begun { attempt: self.attempt, begun: Ok(begun), value, watch };
+            report.iter_mut().for_each(|report| report.is_answered = true);
+            return StoreReply::Begun { attempt: self.attempt, begun: Ok(begun), value, watch, report };
         }
     }
 }

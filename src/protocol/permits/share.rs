@@ -1,10 +1,10 @@
 //! The permits and the queue of one limit on one replica.
 
-use core::time::Duration;
+use core::{mem, time::Duration};
 
 use super::{
     super::time,
-    Claim, DAY, FURTHER, Grant, Leases, OUT_OF_ORDER, Reply, Report,
+    Claim, DAY, Delivery, FURTHER, Grant, Leases, OUT_OF_ORDER, Reply, Report,
     overload::Others,
     queue::{Demand, Lane, Priority, Queue, Ticket},
 };
@@ -22,6 +22,9 @@ const TURN_ROUND_TRIPS: u32 = 20;
 
 /// The longest such turn, because the waiters of other replicas lose that time.
 const MAX_TURN: Duration = Duration::from_millis(250);
+
+/// The longest time for which a piggybacked report holds up the next one. Its request can take much longer, or never end.
+const PIGGYBACK_WAIT: Duration = Duration::from_millis(10);
 
 /// One replica's part of a limit.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -43,7 +46,7 @@ pub struct Share {
     turn_until: Instant,
     /// The last report.
     last: Sent,
-    is_pending: bool,
+    pending: Pending,
     /// The number of waiters that the store knows.
     reported: u64,
     /// The store does not know something that it should.
@@ -56,6 +59,17 @@ pub struct Share {
 struct Sent {
     seq: u64,
     at: Instant,
+}
+
+/// The report that is on its way.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum Pending {
+    Nothing,
+    Report,
+    /// It travels with a request of a flight.
+    Piggyback,
+    /// The same, and it names a waiter with this arrival, who is queued only if that request returns the lease.
+    Predicted(Instant),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -111,7 +125,7 @@ impl Share {
             careful_until: Instant::ZERO,
             turn_until: Instant::ZERO,
             last: Sent { seq: 0, at: Instant::ZERO },
-            is_pending: false,
+            pending: Pending::Nothing,
             reported: 0,
             has_changed: true,
             has_overdrawn: false,
@@ -166,7 +180,12 @@ impl Share {
 
     /// Adds a waiter whose caller arrived at `since`.
     pub fn enqueue(&mut self, now: Instant, priority: Priority, lane: Lane, since: Instant) -> Ticket {
+        let had_changed = self.has_changed;
         let ticket = self.change_queue(now, |queue| queue.push(now, priority, lane, since));
+        if self.pending == Pending::Predicted(since) && priority == Priority::Client {
+            self.pending = Pending::Piggyback;
+            self.has_changed = had_changed;
+        }
         self.admit_alone(now);
         ticket
     }
@@ -241,17 +260,62 @@ impl Share {
     /// Returns the report to send now, if one is due. There is one at a time, and each needs a call of [`replied`](Self::replied).
     pub fn poll_report(&mut self, now: Instant) -> Option<Report> {
         self.poll_timeout().filter(|due| *due <= now)?;
+        Some(self.report(now, Pending::Report))
+    }
+
+    /// Returns whether a report may travel with a request of a flight. If anybody waits for a permit, reports take the shortest way.
+    pub fn can_piggyback(&self, now: Instant) -> bool {
+        self.pending == Pending::Nothing
+            && self.queue.is_empty()
+            && now >= self.careful_until
+            && matches!(self.link, Link::Up { rival: None, is_overdrawn: false, .. })
+    }
+
+    /// Returns a report for a begin, which asks for the permit of a client who arrived at `since`. Queue that client before the call of
+    /// [`piggyback_ended`](Self::piggyback_ended).
+    pub fn report_with_begin(&mut self, now: Instant, since: Instant) -> Option<Report> {
+        // A report that is due must not depend on a begin that may find a record.
+        if !self.can_piggyback(now) || self.poll_timeout()? <= now || !self.queue.is_in_order(now) {
+            return None;
+        }
+        let report = self.report(now, Pending::Predicted(since));
+        self.reported = 1;
+        Some(Report { ranks: vec![rank(now.as_micros(), (Priority::Client, since))], ..report })
+    }
+
+    /// Returns a report for the result of work that has returned its permit.
+    pub fn report_with_result(&mut self, now: Instant) -> Option<Report> {
+        (self.can_piggyback(now) && self.has_changed).then(|| self.report(now, Pending::Piggyback))
+    }
+
+    /// Handles the end of the request that has carried the report with this number.
+    pub fn piggyback_ended(&mut self, now: Instant, seq: u64, delivery: Delivery) {
+        // The reply to a later report includes the grants for this one.
+        if seq != self.last.seq || self.pending == Pending::Nothing {
+            return;
+        }
+
+        let lacks_waiter = matches!(mem::replace(&mut self.pending, Pending::Nothing), Pending::Predicted(_));
+        match (delivery, self.link) {
+            (Delivery::Applied(reply), _) => {
+                self.has_changed |= lacks_waiter;
+                self.replied(now, Some(reply));
+            }
+            (Delivery::Skipped, Link::Up { answered, .. }) if lacks_waiter => self.last.at = answered.at,
+            (Delivery::Skipped | Delivery::Unknown, _) => self.has_changed = true,
+        }
+    }
+
+    fn report(&mut self, now: Instant, pending: Pending) -> Report {
         self.last = Sent { seq: self.last.seq + 1, at: now };
-        self.is_pending = true;
+        self.pending = pending;
         self.has_changed = false;
         self.has_overdrawn = false;
 
         let wanted = self.room(now).min(self.report_length());
         let present = now.as_micros() + if self.queue.is_in_order(now) { 0 } else { OUT_OF_ORDER };
-        let rank = |(priority, arrival): (Priority, Instant)| {
-            (arrival.as_micros() + (priority as u64 + 1) * DAY).saturating_sub(present)
-        };
-        let mut ranks: Vec<_> = self.queue.claims(now).take(wanted as usize).map(rank).collect();
+        let mut ranks: Vec<_> =
+            self.queue.claims(now).take(wanted as usize).map(|claim| rank(present, claim)).collect();
         self.reported = ranks.len() as u64;
 
         // The pool may grant a permit for this rank too, so there must be room for one.
@@ -259,7 +323,7 @@ impl Share {
         ranks.extend((further > 0 && self.room(now) > wanted).then_some(FURTHER + further));
 
         let Self { limit, seen, held, leases, .. } = *self;
-        Some(Report { seq: self.last.seq, limit, seen, held, ranks, leases })
+        Report { seq: self.last.seq, limit, seen, held, ranks, leases }
     }
 
     /// Returns when the next report is due.
@@ -272,7 +336,14 @@ impl Share {
             _ if is_idle => self.leases.member / 3,
             _ => self.leases.short / 4,
         };
-        (!self.is_pending).then(|| self.last.at.after(pause))
+        match (self.pending, self.link) {
+            (Pending::Report, _) => None,
+            // The store may never see it, so it does not count as a heartbeat.
+            (Pending::Piggyback | Pending::Predicted(_), Link::Up { answered, .. }) => {
+                Some(answered.at.after(pause).max(self.last.at.after(PIGGYBACK_WAIT)))
+            }
+            _ => Some(self.last.at.after(pause)),
+        }
     }
 
     /// Stops waiting for the reply to the last report, which may still arrive. Until its first reply, a replica does not know its share.
@@ -284,7 +355,7 @@ impl Share {
 
     /// Handles the reply to the last report, or its failure.
     pub fn replied(&mut self, now: Instant, reply: Option<Reply>) {
-        self.is_pending = false;
+        self.pending = Pending::Nothing;
         let Some(Reply { grant, is_new, used, queued_elsewhere, rival }) = reply else { return self.go_down(now) };
         if !self.is_valid(now, self.last) {
             // The store may have given these permits to others. A busy runtime causes this once, and a slow store each time.
@@ -312,7 +383,7 @@ impl Share {
     pub fn granted(&mut self, now: Instant, grant: Grant) {
         // A later reply includes the grants for older reports, unless the store has taken them back.
         let answered = if let Link::Up { answered, .. } = self.link { Some(answered) } else { None };
-        let mut reports = answered.into_iter().chain(self.is_pending.then_some(self.last));
+        let mut reports = answered.into_iter().chain((self.pending != Pending::Nothing).then_some(self.last));
         if reports.any(|sent| sent.seq == grant.seq && self.is_valid(now, sent)) {
             self.take(now, grant);
         } else {
@@ -393,4 +464,9 @@ impl Share {
     fn is_valid(&self, now: Instant, sent: Sent) -> bool {
         now.since(sent.at) < self.leases.short
     }
+}
+
+/// Returns the rank of a waiter, in microseconds from the `present`.
+fn rank(present: u64, (priority, arrival): (Priority, Instant)) -> u64 {
+    (arrival.as_micros() + (priority as u64 + 1) * DAY).saturating_sub(present)
 }

@@ -91,13 +91,14 @@ writes = writes or state.t
 -- The same values as in the model (us).
 local HEDGE_AFTER, RETRY_WITHIN = 750000, 1000000
 
+-- The second value tells piggyback.lua that callers wait for the work.
 local function lead()
   local is_retry = state.b and now - state.b < RETRY_WITHIN
   if failures == 0 and not usable and uncacheable <= 0 and not is_retry and not writes then
     return math.floor(fence)
   end
   local previous = usable and record or { fence = 0, age = 0 }
-  return { LEAD, fence, failures, previous.fence, previous.age, uncacheable > 0 and 1 or 0, is_retry and 1 or 0, writes or nil }
+  return { LEAD, fence, failures, previous.fence, previous.age, uncacheable > 0 and 1 or 0, is_retry and 1 or 0, writes or nil }, not stale
 end
 
 if state.f then
