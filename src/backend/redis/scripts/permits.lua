@@ -20,6 +20,32 @@ local leases = string.sub(ARGV[3], 33, 48)
 -- until the first lease could end.
 local replicas, used, queued, unordered, valid_from, valid_until
 
+local stored, lifetime = ours('HMGET', KEYS[1], 'summary', own), int(math.ceil(membership / 1000))
+-- This is also the first write, for a full server.
+redis.call('PEXPIRE', KEYS[1], lifetime)
+
+-- These describe the replica that is first in the queue.
+local _, priority, arrival, permits, name_at
+local summary, field = stored[1], stored[2]
+if field and summary and #summary >= 88 and string.sub(summary, 1, 16) == leases then
+  _, replicas, used, queued, unordered, valid_from, valid_until, priority, arrival, permits, name_at = struct.unpack(SUMMARY, summary)
+end
+local has_summary = replicas and valid_from <= now and now < valid_until
+
+-- Most reports find no queue, and enough free permits. They are applied as the rest of this script does, but before its functions are
+-- defined.
+if has_summary and queued == 0 and #field == 32 then
+  local last_seq, _, granted, last_held = struct.unpack(HEAD, field)
+  local wanted, floor = (#ARGV[3] - 48) / 8, math.floor
+  local total = used - last_held + held + wanted
+  if last_seq <= seq and granted <= seen and total <= limit then
+    valid_until = math.min(valid_until, now + (held + wanted > 0 and short or membership))
+    summary = struct.pack(SUMMARY, leases, replicas, total, 0, 0, now, valid_until, 0, 0, 0)
+    redis.call('HSET', KEYS[1], own, struct.pack(HEAD, seq, now, seen + wanted, held + wanted), 'summary', summary)
+    return { floor(seq), floor(seen + wanted), floor(replicas), 0, floor(total), 0 }
+  end
+end
+
 local function parse(name, text)
   if #text >= 32 and #text % 8 == 0 then
     local number, at, granted, permits, next = struct.unpack(HEAD, text)
@@ -60,14 +86,9 @@ end
 
 -- Applies the report to the summary. Returns the reporting replica and a list with the replicas that can be first in the queue, or
 -- nothing if the outcome depends on further replicas.
-local function from_summary(summary, field)
-  local me = field and parse(own, field)
-  if not (me and summary and #summary >= 88 and string.sub(summary, 1, 16) == leases) then
-    return
-  end
-  local _, priority, arrival, permits, name_at
-  _, replicas, used, queued, unordered, valid_from, valid_until, priority, arrival, permits, name_at = struct.unpack(SUMMARY, summary)
-  if now < valid_from or now >= valid_until then
+local function from_summary()
+  local me = has_summary and parse(own, field)
+  if not me then
     return
   end
 
@@ -157,10 +178,7 @@ local function field_of(member)
   return struct.pack(HEAD, member.seq, member.at, member.granted, member.held) .. string.sub(member.text, math.floor(member.next))
 end
 
-local stored, lifetime = ours('HMGET', KEYS[1], 'summary', own), int(math.ceil(membership / 1000))
--- This is also the first write, for a full server.
-redis.call('PEXPIRE', KEYS[1], lifetime)
-local me, members, is_new = from_summary(stored[1], stored[2])
+local me, members, is_new = from_summary()
 if not me then
   me, members, is_new = from_all_fields()
 end
@@ -191,7 +209,7 @@ for _, member in ipairs(members) do
 end
 
 local first = queued > 0 and first_of(members, unordered == 0, {}) or { name = '', priority = 0, arrival = 0, held = 0 }
-local summary =
+summary =
   struct.pack(SUMMARY, leases, replicas, used, queued, unordered, valid_from, valid_until, first.priority, first.arrival, first.held)
 redis.call('HSET', KEYS[1], own, field_of(me), 'summary', summary .. first.name)
 if is_new then
