@@ -108,7 +108,7 @@ impl LimitMonitor {
             WARN,
             "misses queue for the {limit} permits of the limit {name:?}, so clients wait and may time out; this \
              replica runs {holders}: speed up that work or give it a separate limit, cache for longer, or raise `max_executions` if the \
-             database has room"
+             database has room; if its CPU is saturated, the limit can also be too high: try twice its cores"
         );
     }
 
