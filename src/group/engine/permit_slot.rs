@@ -38,8 +38,8 @@ struct SlotState {
     waits: usize,
     /// The work needs no permit any more.
     is_over: bool,
-    /// A [`FlightPermit`] exists.
-    has_flight: bool,
+    /// A [`FlightPermit`] exists whose flight may carry the report.
+    is_reported_by_flight: bool,
 }
 
 /// The permit of work whose flight waits for its result, and can report the return of the permit together with that result.
@@ -106,14 +106,20 @@ impl PermitGuard {
         let limiter = Arc::clone(permit.limiter());
         let is_overdrawn = permit.is_overdrawn;
         let holder = name.map(|name| limiter.holder(name));
-        let state = Mutex::new(SlotState { permit: Some(permit), holder, waits: 0, is_over: false, has_flight: false });
+        let state = Mutex::new(SlotState {
+            permit: Some(permit),
+            holder,
+            waits: 0,
+            is_over: false,
+            is_reported_by_flight: false,
+        });
         let slot = Arc::new(PermitSlot { limiter, is_overdrawn, state, outer: innermost.take() });
         *innermost = Some(Arc::clone(&slot));
         Self { slot }
     }
 
-    pub(super) fn for_flight(&self) -> FlightPermit {
-        lock(&self.slot.state).has_flight = true;
+    pub(super) fn for_flight(&self, carries_report: bool) -> FlightPermit {
+        lock(&self.slot.state).is_reported_by_flight = carries_report;
         FlightPermit(Arc::clone(&self.slot))
     }
 
@@ -125,7 +131,7 @@ impl PermitGuard {
             let mut state = lock(&self.slot.state);
             state.is_over = true;
             if let Some(mut permit) = state.permit.take() {
-                permit.is_reported_by_flight = state.has_flight;
+                permit.is_reported_by_flight = state.is_reported_by_flight;
             }
             return output;
         }
@@ -153,7 +159,7 @@ impl FlightPermit {
 
 impl Drop for FlightPermit {
     fn drop(&mut self) {
-        lock(&self.0.state).has_flight = false;
+        lock(&self.0.state).is_reported_by_flight = false;
         self.0.limiter.flush();
     }
 }

@@ -297,12 +297,13 @@ impl Share {
 
         let lacks_waiter = matches!(mem::replace(&mut self.pending, Pending::Nothing), Pending::Predicted(_));
         match (delivery, self.link) {
-            (Delivery::Applied(reply), _) => {
+            (Delivery::Applied(reply), Link::Up { round_trip, .. }) => {
                 self.has_changed |= lacks_waiter;
-                self.replied(now, Some(reply));
+                // The request can take much longer than a round trip, which must not prolong this replica's turn.
+                self.apply_reply(now, reply, round_trip.min(now.since(self.last.at)));
             }
             (Delivery::Skipped, Link::Up { answered, .. }) if lacks_waiter => self.last.at = answered.at,
-            (Delivery::Skipped | Delivery::Unknown, _) => self.has_changed = true,
+            _ => self.has_changed = true,
         }
     }
 
@@ -356,7 +357,14 @@ impl Share {
     /// Handles the reply to the last report, or its failure.
     pub fn replied(&mut self, now: Instant, reply: Option<Reply>) {
         self.pending = Pending::Nothing;
-        let Some(Reply { grant, is_new, used, queued_elsewhere, rival }) = reply else { return self.go_down(now) };
+        match reply {
+            Some(reply) => self.apply_reply(now, reply, now.since(self.last.at)),
+            None => self.go_down(now),
+        }
+    }
+
+    fn apply_reply(&mut self, now: Instant, reply: Reply, round_trip: Duration) {
+        let Reply { grant, is_new, used, queued_elsewhere, rival } = reply;
         if !self.is_valid(now, self.last) {
             // The store may have given these permits to others. A busy runtime causes this once, and a slow store each time.
             self.seen = self.seen.max(grant.granted);
@@ -367,7 +375,6 @@ impl Share {
         if self.link == Link::Down || is_new && self.last.seq > 1 {
             self.careful_until = now.after(2 * self.leases.short);
         }
-        let round_trip = now.since(self.last.at);
         let is_overdrawn = used > self.limit || self.has_overdrawn;
         self.link = Link::Up { answered: self.last, round_trip, rival, is_overdrawn };
         self.queue.note_others(now, Others { replicas: grant.replicas.saturating_sub(1), queued: queued_elsewhere });

@@ -124,8 +124,8 @@ impl<T: Send + 'static> StoreLink<T> {
             self.client.has_job_caller = timings().any(|timing| timing.is_job);
             // A later begin rarely leads, or its work has a place in the queue already.
             if !mem::replace(&mut self.has_begun, true) {
-                self.client.expected_work =
-                    state.waiters.values().next().and_then(|first| first.terms.queueing.clone());
+                let first = state.waiters.values().next().filter(|first| first.terms.kind.carries_reports());
+                self.client.expected_work = first.and_then(|first| first.terms.queueing.clone());
             }
             state.flight.set_timing(now(), self.client.stretch());
         } else if let Output::Renew { .. } = output {

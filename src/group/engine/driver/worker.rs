@@ -345,7 +345,7 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
         let is_inline = is_brief && !self.has_waited && led.is_empty() && !refreshes;
         let name = Some(flight.monitor.name());
         let guard = permit.map(|(permit, max_work)| (PermitGuard::new(permit, name, &mut led.slot), max_work));
-        let permit = guard.as_ref().map(|(guard, _)| guard.for_flight());
+        let permit = guard.as_ref().map(|(guard, _)| guard.for_flight(kind.carries_reports()));
         let is_hedge = hedge_turn.is_some();
         // The database may be slow for everyone, and then the clients of abandoned work are about to retry too.
         if !refreshes && hedge_turn.is_none() {
