@@ -2,21 +2,28 @@
 
 use std::time::Duration;
 
-use axum::{Router, body::Body, extract::Request, response::Response};
+use axum::{
+    Router,
+    body::Body,
+    extract::{Path, Request},
+    http::StatusCode,
+    response::Response,
+    routing::{get, post},
+};
 use fakes::{
     forge::group_key,
-    job::{Job, answers, assert_all, at_once, callers},
+    job::{Job, answers, assert_all, at_once, call, callers},
 };
 use http_body_util::BodyExt;
-use support::{LONG, PATIENCE};
+use support::{LONG, MS, PATIENCE};
 use tokio::{
     task::{JoinHandle, JoinSet},
     time::sleep,
 };
 use tower::{ServiceExt, service_fn};
-use tower_singleflight::{Group, Key, Outcome, SingleflightLayer, backend::Redis, group::Source};
+use tower_singleflight::{Group, Invalidation, Key, Outcome, SingleflightLayer, backend::Redis, group::Source};
 
-use crate::rig::{Endpoint, Proxy, Server, group, proxied, until_followed, until_stored};
+use crate::rig::{Endpoint, MOMENT, Proxy, Server, group, proxied, takes, until_followed, until_stored};
 
 /// Runs a flight before anything is counted, so that Redis knows the scripts and the connection for large bodies exists.
 async fn warm(group: &Group<String>, size: usize) {
@@ -316,5 +323,160 @@ async fn concurrent_hits_share_commands() {
     groups[1].purge_all().await.unwrap();
     for (n, value) in run("new").await {
         assert_eq!(value.unwrap(), format!("new {n}"));
+    }
+}
+
+/// Returns the output of a call, and asserts its cost for the first replica, including what follows the answer.
+async fn costs<T>(cost: (usize, &str), proxies: &[Proxy], call: impl FnOnce() -> JoinHandle<T>) -> T {
+    sleep(MOMENT).await;
+    let before = counts(proxies);
+    let output = call().await.unwrap();
+    sleep(MOMENT).await;
+    assert_eq!(since(&before, proxies)[0], (cost.0, cost.1.to_owned()));
+    output
+}
+
+/// Fails if a replica reads a record that it knows to be purged, or deletes the record that has replaced it.
+#[tokio::test(start_paused = true)]
+async fn purged_record_costs_no_further_round_trip() {
+    let server = Server::start();
+    let (proxies, groups) = proxied(&server, 2, |group| group.ttl(LONG).tags(|_| ["tag"])).await;
+    let job = Job::quick();
+    let run = |replica: usize| call(&groups[replica], "key", &job);
+    run(0).await.unwrap();
+
+    groups[1].purge_tag("another").await.unwrap();
+    assert_eq!(costs(KNOWN, &proxies, || run(0)).await.value, "run 1");
+    groups[1].purge_tag("tag").await.unwrap();
+    assert_eq!(costs(LED, &proxies, || run(0)).await.value, "run 2");
+    groups[1].purge_tag("tag").await.unwrap();
+    run(1).await.unwrap();
+    assert_eq!(costs(FOLLOWED, &proxies, || run(0)).await.value, "run 3");
+}
+
+/// Returns a replica with one permit, on which a write to `/edit` invalidates `/list`.
+fn app_with_rule(redis: Redis, list: &Job, other: &Job) -> Router {
+    let page = |job: Job| get(move || job.run());
+    let layer = SingleflightLayer::new(redis, "test").ttl(LONG).max_executions(1);
+    let pages = Router::new().route("/list", page(list.clone())).route("/other", page(other.clone()));
+    pages.route("/edit", post(async || ())).layer(layer.invalidation(Invalidation::new().route("/edit", ["/list"])))
+}
+
+async fn edit(app: &Router) {
+    sleep(MOMENT).await;
+    app.clone().oneshot(Request::post("/edit").body(Body::empty()).unwrap()).await.unwrap();
+    sleep(MOMENT).await;
+}
+
+/// Fails if the replica must first read the record of another replica to find out that a rule has invalidated it.
+#[tokio::test(start_paused = true)]
+async fn miss_after_a_rule_begins_once() {
+    let server = Server::start();
+    let proxies = [server.proxy()];
+    let job = Job::quick();
+    let apps =
+        [proxies[0].connect().await, server.connect().await].map(|redis| app_with_rule(redis, &job, &Job::quick()));
+    // A replica joins the pool of permits with its first request.
+    send(&apps[0], "/other").await.unwrap();
+    edit(&apps[1]).await;
+    send(&apps[1], "/list").await.unwrap();
+
+    edit(&apps[1]).await;
+    assert_eq!(costs(LED, &proxies, || send(&apps[0], "/list")).await.1, "run 2");
+}
+
+/// Fails if the script judges a record by the time of its lease, and so deletes most results while there is a queue.
+#[tokio::test(start_paused = true)]
+async fn record_survives_a_write_during_its_wait_for_a_permit() {
+    let server = Server::start();
+    let list = Job::quick();
+    let other = Job::held();
+    let apps = [server.connect().await, server.connect().await].map(|redis| app_with_rule(redis, &list, &other));
+    let running = send(&apps[0], "/other");
+    other.started(1).await;
+    let queued = send(&apps[0], "/list");
+    edit(&apps[1]).await;
+    other.release();
+    answers([running, queued]).await;
+
+    sleep(MOMENT).await;
+    assert_eq!(send(&apps[1], "/list").await.unwrap().1, "run 1");
+}
+
+/// Fails if the body of a new record is read twice, or if it does not expire on time.
+#[tokio::test(start_paused = true)]
+async fn first_hit_of_a_new_record_reads_it_once() {
+    let server = Server::start();
+    let (proxies, groups) = proxied(&server, 2, |group| group.ttl(LONG).stale_if_error(LONG)).await;
+    let job = Job::quick();
+    let run = || call(&groups[0], "key", &job);
+    run().await.unwrap();
+    groups[1].clone().ttl(10_000 * MS).put("key", &"new".into()).await.unwrap();
+
+    sleep(5000 * MS).await;
+    assert_eq!(costs((2, "GETRANGE MGET PTTL"), &proxies, run).await.value, "new");
+    assert_eq!(costs(KNOWN, &proxies, run).await.value, "new");
+    sleep(5000 * MS).await;
+    assert_eq!(run().await.unwrap().value, "run 2");
+}
+
+/// Fails if an expired record is served with the age of the record that replaces it during the read.
+#[tokio::test(start_paused = true)]
+async fn new_record_does_not_take_the_age_of_its_successor() {
+    let server = Server::start();
+    let (proxies, groups) = proxied(&server, 2, |group| group.ttl(LONG).stale_if_error(LONG)).await;
+    let writer = groups[1].clone().ttl(1000 * MS);
+    let job = Job::quick();
+    call(&groups[0], "key", &job).await.unwrap();
+    writer.put("key", &"expired".into()).await.unwrap();
+    sleep(2000 * MS).await;
+
+    proxies[0].delay(20 * MS);
+    let read = call(&groups[0], "key", &job);
+    sleep(30 * MS).await;
+    writer.put("key", &"fresh".into()).await.unwrap();
+    assert_eq!(read.await.unwrap().value, "fresh");
+}
+
+/// Returns two replicas that share one permit, and have loaded their scripts. A path is a status and the size of the body.
+async fn apps_with_one_permit(server: &Server, proxy: &Proxy) -> [Router; 2] {
+    let page = async |Path((status, size))| (StatusCode::from_u16(status).unwrap(), "x".repeat(size));
+    let apps = [proxy.connect().await, server.connect().await].map(|redis| {
+        let layer = SingleflightLayer::new(redis, "test").ttl(LONG).max_executions(1);
+        Router::new().route("/{status}/{size}", get(page)).layer(layer)
+    });
+    for size in 0..4 {
+        send(&apps[size % 2], &format!("/200/{size}")).await.unwrap();
+        sleep(MOMENT).await;
+    }
+    apps
+}
+
+/// Fails if a free permit costs a round trip, or if a hit takes one.
+#[tokio::test(start_paused = true)]
+async fn free_permit_travels_with_begin_and_complete() {
+    let server = Server::start();
+    let proxies = [server.proxy()];
+    let [app, _other] = apps_with_one_permit(&server, &proxies[0]).await;
+
+    costs(FOLLOWED, &proxies, || send(&app, "/200/1")).await;
+    costs(LED, &proxies, || send(&app, "/200/10")).await;
+}
+
+/// Fails if a permit stays with its replica because no result has carried the report, or because no work has followed the lease.
+#[tokio::test(start_paused = true)]
+async fn permit_is_free_immediately_however_its_flight_ends() {
+    let server = Server::start();
+    let proxy = server.proxy();
+    let [app, other] = apps_with_one_permit(&server, &proxy).await;
+    for (path, client_leaves) in [("/200/10", false), ("/200/100000", false), ("/500/10", false), ("/200/11", true)] {
+        let request = send(&app, path);
+        if client_leaves {
+            request.abort();
+        }
+        sleep(MOMENT).await;
+
+        takes(..=MOMENT, send(&other, &format!("/200/10?after={path}"))).await.unwrap();
+        sleep(MOMENT).await;
     }
 }

@@ -29,6 +29,8 @@ struct Setup {
     work: [u8; 2],
     /// Until then, time passes whatever is on its way.
     horizon: u64,
+    /// Reports travel with the requests of flights where they can.
+    piggybacks: bool,
     faults: &'static [Fault],
     mutation: Option<Mutation>,
 }
@@ -52,6 +54,8 @@ enum Action {
     Arrive(usize),
     Finish(usize),
     Execute(usize),
+    /// A begin finds a record or a leader, so the store leaves out its report.
+    Skip(usize),
     Reply(usize),
     Deliver(usize),
     /// A second passes.
@@ -64,10 +68,20 @@ enum Action {
 enum Event {
     ByReply,
     ByMessage,
+    WithLease,
     /// A permit has passed to the next waiter of its replica without a round trip.
     Locally,
     Alone,
     AfterCrash,
+}
+
+/// How a report travels.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum Way {
+    Alone,
+    /// With the time at which its client has arrived.
+    WithBegin(u64),
+    WithResult,
 }
 
 #[derive(Clone, Hash)]
@@ -86,13 +100,33 @@ struct World {
     pool: Pool<usize>,
     /// `None` after a crash.
     replicas: [Option<Replica>; 2],
-    /// Each with its sender, and whether that waits for the reply.
-    reports: Air<(usize, Report, bool)>,
-    replies: Air<(usize, Reply)>,
+    /// Each with its sender, and its way as long as the sender waits for the reply.
+    reports: Air<(usize, Report, Option<Way>)>,
+    /// Each with the number and the way of its report.
+    replies: Air<(usize, u64, Way, Reply)>,
     messages: Air<(usize, Grant)>,
     has_fault_left: bool,
     /// The store has lost track of running work: a lease has ended, the data is gone, or a replica has done without it.
     is_blind: bool,
+}
+
+impl Replica {
+    fn enqueue(&mut self, now: u64, arrival: u64) {
+        let [now, arrival] = [now, arrival].map(Instant::from_micros);
+        self.waiting.push(self.share.enqueue(now, Priority::Client, Lane::Miss, arrival));
+    }
+
+    /// Handles the reply to a report, or its failure. After a begin, the work needs a permit in both cases.
+    fn receive(&mut self, now: u64, seq: u64, way: Way, reply: Option<Reply>) {
+        if let Way::WithBegin(arrival) = way {
+            self.enqueue(now, arrival);
+        }
+        let now = Instant::from_micros(now);
+        match way {
+            Way::Alone => self.share.replied(now, reply),
+            _ => self.share.piggyback_ended(now, seq, reply.map_or(Delivery::Unknown, Delivery::Applied)),
+        }
+    }
 }
 
 impl World {
@@ -127,16 +161,19 @@ impl World {
     }
 
     fn execute(&mut self, number: usize) {
-        let (from, report, is_awaited) = self.reports.0.remove(number);
+        let (from, report, way) = self.reports.0.remove(number);
         let has_lapsed = |replica: &Replica| replica.running > 0 && self.now - replica.reported >= 2 * S;
         let has_lapsed = self.living().any(|(_, replica)| has_lapsed(replica));
         self.is_blind |= has_lapsed;
 
         let (reply, messages) = self.pool.report(Instant::from_micros(self.now), from, &report, |_| None);
         messages.into_iter().for_each(|message| self.messages.push(message));
-        if let Some(replica) = self.replicas[from].as_mut().filter(|_| is_awaited) {
-            replica.reported = self.now;
-            self.replies.push((from, reply));
+        if let Some((replica, way)) = self.replicas[from].as_mut().zip(way) {
+            // A piggybacked report can be overtaken, and the pool then ignores it.
+            if reply.grant.seq == report.seq {
+                replica.reported = self.now;
+            }
+            self.replies.push((from, report.seq, way, reply));
         }
     }
 
@@ -172,7 +209,7 @@ impl World {
             if setup.mutation == Some(Mutation::HidesPermits) {
                 report.held = 0;
             }
-            self.reports.push((at, report, true));
+            self.reports.push((at, report, Some(Way::Alone)));
         }
         let running: u64 = self.living().map(|(_, replica)| replica.running).sum();
         Broken::unless(running <= setup.limit || self.is_blind, "P1", "the fleet exceeds its limit")
@@ -192,17 +229,23 @@ impl Model for World {
             actions.extend((replica.running > 0).then_some(Action::Finish(at)));
         }
         actions.extend((0..self.reports.0.len()).map(Action::Execute));
+        let reports = |has: fn(Way) -> bool| {
+            (0..self.reports.0.len()).filter(move |number| self.reports.0[*number].2.is_some_and(has))
+        };
+        actions.extend(reports(|way| matches!(way, Way::WithBegin(_))).map(Action::Skip));
         actions.extend((0..self.replies.0.len()).map(Action::Reply));
         actions.extend((0..self.messages.0.len()).map(Action::Deliver));
 
-        let waits = self.living().any(|(_, replica)| !replica.waiting.is_empty());
+        let waits = self.living().any(|(_, replica)| !replica.waiting.is_empty())
+            || reports(|way| way != Way::Alone).count() > 0;
         if waits && (actions.is_empty() || self.now < S + setup.horizon * S) {
             actions.push(Action::Wait);
         }
         for fault in setup.faults.iter().filter(|_| self.has_fault_left && waits) {
             let targets: Vec<_> = match fault {
                 Fault::LoseMessage => (0..self.messages.0.len()).collect(),
-                Fault::GiveUp | Fault::Late => (0..self.reports.0.len()).collect(),
+                Fault::GiveUp => reports(|_| true).collect(),
+                Fault::Late => reports(|way| way == Way::Alone).collect(),
                 Fault::Crash | Fault::Flush => vec![0],
                 Fault::Leave => {
                     self.living().filter(|(_, replica)| !replica.waiting.is_empty()).map(|(at, _)| at).collect()
@@ -217,19 +260,42 @@ impl Model for World {
         let now = Instant::from_micros(self.now);
         self.has_fault_left &= !matches!(action, Action::Fault(..));
         match action {
-            Action::Arrive(at) => self.change((setup, trail), at, Event::Alone, |replica| {
-                replica.to_arrive -= 1;
-                replica.waiting.push(replica.share.enqueue(now, Priority::Client, Lane::Miss, now));
-            })?,
-            Action::Finish(at) => self.change((setup, trail), at, Event::Locally, |replica| {
-                replica.running -= 1;
-                replica.share.release(now);
-            })?,
+            Action::Arrive(at) => {
+                let mut carried = None;
+                self.change((setup, trail), at, Event::Alone, |replica| {
+                    replica.to_arrive -= 1;
+                    carried = setup.piggybacks.then(|| replica.share.report_with_begin(now, now)).flatten();
+                    if carried.is_none() {
+                        replica.enqueue(now.as_micros(), now.as_micros());
+                    }
+                })?;
+                if let Some(report) = carried {
+                    self.reports.push((at, report, Some(Way::WithBegin(self.now))));
+                }
+            }
+            Action::Finish(at) => {
+                let mut carried = None;
+                self.change((setup, trail), at, Event::Locally, |replica| {
+                    replica.running -= 1;
+                    replica.share.release(now);
+                    carried = setup.piggybacks.then(|| replica.share.report_with_result(now)).flatten();
+                })?;
+                if let Some(report) = carried {
+                    self.reports.push((at, report, Some(Way::WithResult)));
+                }
+            }
             Action::Execute(number) => self.execute(number),
+            Action::Skip(number) => {
+                let (at, report, _) = self.reports.0.remove(number);
+                self.change((setup, trail), at, Event::Alone, |replica| {
+                    replica.share.piggyback_ended(now, report.seq, Delivery::Skipped);
+                })?;
+            }
             Action::Reply(number) => {
-                let (at, reply) = self.replies.0.remove(number);
-                self.change((setup, trail), at, Event::ByReply, |replica| {
-                    replica.share.replied(now, Some(reply));
+                let (at, seq, way, reply) = self.replies.0.remove(number);
+                let event = if let Way::WithBegin(_) = way { Event::WithLease } else { Event::ByReply };
+                self.change((setup, trail), at, event, |replica| {
+                    replica.receive(now.as_micros(), seq, way, Some(reply))
                 })?;
             }
             Action::Deliver(number) => {
@@ -246,9 +312,13 @@ impl Model for World {
             }
             Action::Fault(Fault::LoseMessage, number) => drop(self.messages.0.remove(number)),
             Action::Fault(Fault::GiveUp, number) => {
-                let (at, report, _) = self.reports.0.remove(number);
-                self.reports.push((at, report, false));
-                self.change((setup, trail), at, Event::Alone, |replica| replica.share.replied(now, None))?;
+                let (at, report, way) = self.reports.0.remove(number);
+                let seq = report.seq;
+                let way = way.expect("its sender waits");
+                self.reports.push((at, report, None));
+                self.change((setup, trail), at, Event::Alone, |replica| {
+                    replica.receive(now.as_micros(), seq, way, None)
+                })?;
             }
             Action::Fault(Fault::Late, number) => {
                 let at = self.reports.0[number].0;
@@ -268,11 +338,13 @@ impl Model for World {
     }
 }
 
-const CALM: Setup = Setup { limit: 2, work: [3, 2], horizon: 0, faults: &[], mutation: None };
+const CALM: Setup = Setup { limit: 2, work: [3, 2], horizon: 0, piggybacks: false, faults: &[], mutation: None };
 
 const SLOW: Setup = Setup { limit: 1, work: [1, 1], horizon: 4, ..CALM };
 
 const LOSING: Setup = Setup { limit: 1, work: [3, 3], faults: &[Fault::LoseMessage, Fault::Leave], ..CALM };
+
+const CARRIED: Setup = Setup { limit: 1, work: [2, 2], piggybacks: true, ..CALM };
 
 configurations! {
     permits_without_faults: CALM => [ByReply ByMessage Locally];
@@ -280,6 +352,9 @@ configurations! {
     permits_and_lost_messages: LOSING => [ByReply ByMessage];
     permits_of_a_dead_replica: Setup { faults: &[Fault::Crash], ..LOSING } => [AfterCrash];
     permits_without_the_store: Setup { limit: 2, work: [2, 2], faults: &[Fault::GiveUp, Fault::Late, Fault::Flush], ..LOSING } => [Alone];
+    permits_with_flights: Setup { limit: 2, work: [3, 2], ..CARRIED } => [WithLease ByMessage Locally];
+    permits_with_slow_flights: Setup { work: [1, 1], horizon: 3, ..CARRIED } => [WithLease ByReply ByMessage];
+    permits_with_failing_flights: Setup { faults: &[Fault::GiveUp, Fault::LoseMessage, Fault::Leave], ..CARRIED } => [WithLease Alone];
 }
 
 mutants! {
