@@ -433,7 +433,7 @@ async fn new_record_does_not_take_the_age_of_its_successor() {
 
     proxies[0].delay(20 * MS);
     let read = call(&groups[0], "key", &job);
-    sleep(30 * MS).await;
+    sleep(10 * MS).await;
     writer.put("key", &"fresh".into()).await.unwrap();
     assert_eq!(read.await.unwrap().value, "fresh");
 }

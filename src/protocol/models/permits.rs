@@ -295,7 +295,7 @@ impl Model for World {
                 let (at, seq, way, reply) = self.replies.0.remove(number);
                 let event = if let Way::WithBegin(_) = way { Event::WithLease } else { Event::ByReply };
                 self.change((setup, trail), at, event, |replica| {
-                    replica.receive(now.as_micros(), seq, way, Some(reply))
+                    replica.receive(now.as_micros(), seq, way, Some(reply));
                 })?;
             }
             Action::Deliver(number) => {
@@ -317,7 +317,7 @@ impl Model for World {
                 let way = way.expect("its sender waits");
                 self.reports.push((at, report, None));
                 self.change((setup, trail), at, Event::Alone, |replica| {
-                    replica.receive(now.as_micros(), seq, way, None)
+                    replica.receive(now.as_micros(), seq, way, None);
                 })?;
             }
             Action::Fault(Fault::Late, number) => {
