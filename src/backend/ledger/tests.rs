@@ -29,7 +29,7 @@ const DELIVERIES: [Delivery; 4] = [OnItsWay, Pending, Acknowledged, Retried];
 fn ledger() -> Ledger {
     let ledger = Ledger::default();
     ledger.purges.set_clock(Instant::ZERO.after(100 * SECOND), Duration::ZERO);
-    ledger.purges.apply(&PurgeUpdate::restart(crate::backend::PurgeNumber(1)));
+    ledger.purges.apply(&PurgeUpdate::restart(PurgeNumber(1)));
     ledger
 }
 
