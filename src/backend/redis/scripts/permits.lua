@@ -34,7 +34,7 @@ local has_summary = replicas and valid_from <= now and now < valid_until
 
 -- Most reports find no queue, and enough free permits. They are applied as the rest of this script does, but before its functions are
 -- defined.
-if has_summary and queued == 0 and #field == 32 then
+if has_summary and queued == 0 and #field == 32 and short > 0 then
   local last_seq, _, granted, last_held = struct.unpack(HEAD, field)
   local wanted, floor = (#ARGV[3] - 48) / 8, math.floor
   local total = used - last_held + held + wanted
