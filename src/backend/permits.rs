@@ -3,11 +3,11 @@
 use std::sync::OnceLock;
 
 use super::{
-    Begin, Begun, Completed, Fence, Owner, Record,
+    Begin, Completed, Fence, Found, Owner, Record, Watch,
     transport::{Port, Sent},
 };
-use crate::key::Key;
 pub use crate::protocol::permits::{Claim, Grant, Leases, Reply, Report};
+use crate::{key::Key, protocol::lease::Begun};
 
 /// Keeps a pool of permits for each limit.
 pub trait PermitStore: Send + Sync {
@@ -32,7 +32,7 @@ pub struct Piggyback {
 /// The two operations of [`Backend`](super::Backend) that can carry a report.
 pub trait ReportCarrier: Send + Sync {
     /// Applies the report only if the caller leads, and has no stale record to serve meanwhile.
-    fn begin<'a>(&'a self, key: &'a Key, begin: Begin, piggyback: &'a Piggyback) -> Sent<'a, Begun>;
+    fn begin<'a>(&'a self, key: &'a Key, begin: Begin, piggyback: &'a Piggyback) -> Sent<'a, Begun<Found, Watch>>;
 
     /// Applies the report even if the flight is superseded.
     fn complete<'a>(
