@@ -253,15 +253,19 @@ async fn assert_plain_read(server: &Server, proxy: &Proxy, redis: &Redis, key: &
     }
     assert_eq!(commands()[before..], plain.repeat(5));
     assert_eq!(proxy.exchanges() - exchanges, 5);
-    // Another replica replaces the record. The plain read detects that, and the next read uses the script.
+    // Another replica replaces the record. The plain read detects that, and asks for the age of the new record.
     let other = patient("known").connect(&server.url()).await.unwrap();
     other.put(key, record("y", LONG)).await.unwrap();
     let before = commands().len();
-    assert_eq!(redis.get_if_known_fresh(key).expect("the record is known").await.unwrap(), None);
-    assert!(redis.get_if_known_fresh(key).is_none(), "the replaced record is still known");
-    assert_eq!(&hit(redis, key).await.payload[..], b"y");
-    assert_eq!(commands()[before..], [plain, &["EVALSHA", "MGET"]].concat());
+    let read = async || redis.get_if_known_fresh(key).expect("the record is known").await.unwrap();
+    for _ in 0..2 {
+        assert_eq!(&read().await.expect("the record exists").payload[..], b"y");
+    }
+    assert_eq!(commands()[before..], [plain, &["PTTL", "GETRANGE"], plain].concat());
+
     other.invalidate(key).await.unwrap();
+    assert_eq!(read().await, None);
+    assert!(redis.get_if_known_fresh(key).is_none(), "the removed record is still known");
     lead(redis, key, 1).await;
 }
 
