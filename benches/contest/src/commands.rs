@@ -1,7 +1,7 @@
 //! The number of commands that Redis has executed. It comes from `INFO`, because `MONITOR` would distort the CPU time.
 
 /// What this crate sends in the contest. `INFO` does not tell a client's commands from those of a script, so the count is too high by
-/// the one `GET` in each purge.
+/// the one `GET` in each purge, and lacks a few rare commands. README.md compares it with `MONITOR`.
 const SENT_BESIDE_SCRIPTS: [&str; 5] = ["eval", "evalsha", "mget", "get", "ping"];
 
 #[derive(Clone, Copy)]
