@@ -107,8 +107,8 @@ impl LimitMonitor {
         log!(
             WARN,
             "misses queue for the {limit} permits of the limit {name:?}, so clients wait and may time out; this \
-             replica runs {holders}: speed up that work or give it a separate limit, cache for longer, or raise `max_executions` if the \
-             database has room; if its CPU is saturated, the limit can also be too high: try twice its cores"
+             replica runs {holders}: speed up that work, give it a separate limit, or cache for longer. Raise `max_executions` if the \
+             database has idle CPU. If it has none, the limit can also be too high: start with twice the database's cores"
         );
     }
 

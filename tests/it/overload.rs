@@ -331,7 +331,7 @@ async fn standing_queue_is_logged_once_with_the_routes_that_hold_the_permits() {
         let log = Log::install();
         let service = Service::limited((0, 0), |layer| layer);
         service.serve(Clients { per_second: 2.0 * CAPACITY, during: (0, 5), patience, replicas: 1, ..COLD }).await;
-        log.assert(&[&["WARN", "misses queue for the 10 permits", "\"/cold/{id}\" ("]]);
+        log.assert(&[&["WARN", "misses queue for the 10 permits", "\"/cold/{id}\" (", "can also be too high"]]);
     }
 }
 
