@@ -279,7 +279,7 @@ impl<M> SingleflightLayer<M> {
     }
 
     /// Limits how many cache misses reach the inner service concurrently across all replicas, so that a cold cache cannot
-    /// overload the database. Default: no limit.
+    /// overload the database. Default: no limit. [Start with twice the database's cores](crate::docs::database#choosing-the-limit).
     ///
     /// Pass a number, or an [`ExecutionLimit`] to share the limit with other layers and groups. Misses above the limit are
     /// queued, and served in order until clients give up or the queue keeps growing. Hits, followers and writes take no permit, and reads
