@@ -1,4 +1,4 @@
-//! A shop with logins, a view counter and a background job. `docs/production.md` shows this program, and explains its settings.
+//! A shop with logins, a view counter and a background job. `docs/production.md` explains its settings.
 
 use std::{collections::BTreeMap, env, error::Error, time::Duration};
 
@@ -20,10 +20,8 @@ use tower_singleflight::{CacheTags, Handle, Identity, Invalidation, Singleflight
 async fn main() -> Result<(), Box<dyn Error>> {
     tracing_subscriber::fmt().with_writer(std::io::stderr).init();
 
-    let redis = Redis::builder("shop")
-        .budget(Duration::from_millis(env::var("REDIS_BUDGET_MS").map_or(Ok(250), |ms| ms.parse())?))
-        .outage_cache(Duration::from_secs(30), 64 << 20)
-        .connect_lazy(&redis_url())?;
+    let budget = Duration::from_millis(env::var("REDIS_BUDGET_MS").map_or(Ok(250), |ms| ms.parse())?);
+    let redis = connect(&redis_url(), budget)?;
     let (app, cache) = app(SingleflightLayer::new(redis.clone(), "catalog"));
 
     let job = tokio::spawn(run_job(cache, signal(SignalKind::terminate())?));
@@ -44,8 +42,12 @@ async fn main() -> Result<(), Box<dyn Error>> {
     Ok(job?)
 }
 
-/// Takes the layer as an argument, so that a test can choose its backend and its mode.
-pub fn app(layer: SingleflightLayer) -> (Router, Handle) {
+fn connect(url: &str, budget: Duration) -> Result<Redis, Box<dyn Error>> {
+    Ok(Redis::builder("shop").budget(budget).outage_cache(Duration::from_secs(30), 64 << 20).connect_lazy(url)?)
+}
+
+/// Returns the cached routes, and the handle through which jobs purge.
+fn cached(layer: SingleflightLayer, public: Router, personal: Router) -> (Router, Handle) {
     let invalidation = Invalidation::new()
         .everything()
         .route("PUT /products/{id}", ["/products", "/products/{id}"])
@@ -63,21 +65,26 @@ pub fn app(layer: SingleflightLayer) -> (Router, Handle) {
         .cache_status(true);
 
     // These pages are the same for everyone and their handlers check no permission, so signed-in users share them.
+    let public = public.layer(singleflight.clone().identity(Identity::new().ignore_header("cookie")));
+    // Here, reads with a cookie bypass the cache. Writes still invalidate the public pages.
+    let personal = personal.layer(singleflight.clone());
+    (public.merge(personal), singleflight.handle())
+}
+
+/// Takes the layer as an argument, so that a test can choose its backend and its mode.
+pub fn app(layer: SingleflightLayer) -> (Router, Handle) {
     let public = Router::new()
         .route("/products", get(list))
         .route("/products/{id}", get(show).put(save).delete(remove))
         .route("/products/{id}/reviews", get(reviews))
         .route("/products/{id}/views", post(count_view))
-        .route("/popular", get(popular))
-        .layer(singleflight.clone().identity(Identity::new().ignore_header("cookie")));
-    // Here, reads with a cookie bypass the cache. Writes still invalidate the public pages.
+        .route("/popular", get(popular));
     let personal = Router::new()
         .route("/login", post(login))
         .route("/account", get(account))
-        .route("/account/reviews/{id}", post(add_review))
-        .layer(singleflight.clone());
-    let app = public.merge(personal).route("/healthz", get(async || "ok"));
-    (app, singleflight.handle())
+        .route("/account/reviews/{id}", post(add_review));
+    let (app, cache) = cached(layer, public, personal);
+    (app.route("/healthz", get(async || "ok")), cache)
 }
 
 fn redis_url() -> String {

@@ -1,4 +1,4 @@
-//! The program of `docs/production.md`, which is the example `production`, on two replicas.
+//! The example `production`, which `docs/production.md` explains, on two replicas.
 
 use std::{collections::BTreeMap, fs};
 
@@ -117,11 +117,14 @@ impl Expected {
     }
 }
 
+/// Fails if the guide shows other settings than these tests run. Only its imports may differ from the example.
 #[test]
-fn guide_shows_the_whole_example() {
-    let (_, program) = include_str!("../../examples/production/main.rs").split_once("\n\n").unwrap();
-    let guide = include_str!("../../docs/production.md");
-    assert!(guide.contains(&format!("```rust,no_run\n{program}```\n")), "copy the example into docs/production.md");
+fn guide_opens_with_the_settings_of_the_example() {
+    let first_block = include_str!("../../docs/production.md").split("```").nth(1).unwrap();
+    let excerpt = &first_block[first_block.find("\nfn ").unwrap()..];
+    let example = include_str!("../../examples/production/main.rs");
+    assert!(excerpt.contains("\nfn cached("), "docs/production.md must open with the function `cached`");
+    assert!(example.contains(excerpt), "copy `connect` and `cached` from the example into docs/production.md");
 }
 
 /// Fails if a rule lacks a target, if the counter empties the cache, or if either router has the `Identity` of the other.
