@@ -123,12 +123,12 @@ fn summarize(verdicts: &[Verdict]) {
     println!("scenarios: {}, requests: {requests}, known violations: {known} ({})", verdicts.len(), known::FILE);
 }
 
-/// Fails if the table in the guide has other names or bounds than the oracle.
+/// Fails if the documented table has other names or bounds than the oracle.
 fn excuses_are_documented() -> Result<(), String> {
     let rows = Excuse::ALL.iter().map(|excuse| format!("| `{excuse:?}` | {} |\n", excuse.bound()));
     let table = format!("| Excuse | Bound |\n|---|---|\n{}\n", rows.collect::<String>());
-    let is_documented = repository::read("docs/guarantees.md").contains(&table);
-    if is_documented { Ok(()) } else { Err(format!("docs/guarantees.md needs this table:\n{table}")) }
+    let is_documented = repository::read("docs/internals/world.md").contains(&table);
+    if is_documented { Ok(()) } else { Err(format!("docs/internals/world.md needs this table:\n{table}")) }
 }
 
 fn seeds_reach_all(verdicts: &[Verdict]) -> Result<(), String> {

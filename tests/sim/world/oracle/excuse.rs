@@ -1,4 +1,4 @@
-//! Everything that the oracle lets pass although it falls short of a guarantee. `docs/guarantees.md` has the same table.
+//! Everything that the oracle lets pass although it falls short of a guarantee. `docs/internals/world.md` has the same table.
 
 use std::{cell::RefCell, collections::BTreeMap};
 
