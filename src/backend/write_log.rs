@@ -55,7 +55,7 @@ pub(crate) enum Pending {
 
 /// A write that Redis has acknowledged.
 #[derive(Clone)]
-pub(super) enum Receipt {
+pub(super) enum AcknowledgedWrite {
     /// An invalidation or a `put`, which removed or expired everything below this fence.
     Key(Key, Fence, WriteKind),
     Tag(Tag, PurgeNumber, WriteKind),
@@ -82,13 +82,13 @@ struct Entries {
     windows: usize,
     has_retry_task: bool,
 
-    receipts: VecDeque<(Instant, Receipt)>,
+    receipts: VecDeque<(Instant, AcknowledgedWrite)>,
     /// The last event that may follow a loss: a new connection, or a change of a cluster.
     last_loss: WriteNumber,
     /// The slots that such events concern, since the last replay began.
     suspect: Suspect,
     /// The writes that were on their way during such an event.
-    late: Vec<Receipt>,
+    late: Vec<AcknowledgedWrite>,
     /// A replay is due, or has not succeeded yet.
     is_replaying: bool,
 }
@@ -264,7 +264,7 @@ impl WriteLog {
 /// Acknowledged writes.
 impl WriteLog {
     /// Keeps the receipts of a command that was sent at this number.
-    pub(super) fn acknowledged(&self, sent: WriteNumber, receipts: impl IntoIterator<Item = Receipt>) {
+    pub(super) fn acknowledged(&self, sent: WriteNumber, receipts: impl IntoIterator<Item = AcknowledgedWrite>) {
         let now = Instant::now();
         let mut entries = lock(&self.entries);
         // The old primary may have acknowledged this after the replay had started. It is replayed alone, and is no event: that would make
@@ -314,7 +314,11 @@ impl WriteLog {
     }
 
     /// Begins a replay. Returns its writes, the oldest first and including the `failed` ones of the last replay, and the suspect slots.
-    pub(super) fn take_due(&self, mut failed: Vec<Receipt>, slot: impl Fn(&Receipt) -> u16) -> (Vec<Receipt>, Suspect) {
+    pub(super) fn take_due(
+        &self,
+        mut failed: Vec<AcknowledgedWrite>,
+        slot: impl Fn(&AcknowledgedWrite) -> u16,
+    ) -> (Vec<AcknowledgedWrite>, Suspect) {
         let mut entries = lock(&self.entries);
         let suspect = mem::take(&mut entries.suspect);
         failed.append(&mut entries.late);
@@ -324,7 +328,7 @@ impl WriteLog {
         let mut receipts: Vec<_> = entries.receipts.iter().map(|(_, receipt)| receipt.clone()).collect();
         drop(entries);
 
-        let is_suspect = |receipt: &Receipt| suspect.contains(|| slot(receipt));
+        let is_suspect = |receipt: &AcknowledgedWrite| suspect.contains(|| slot(receipt));
         receipts.retain(is_suspect);
         receipts.extend(failed.into_iter().filter(|receipt| !is_suspect(receipt)));
         (receipts, suspect)
@@ -388,7 +392,7 @@ mod tests {
     use super::*;
 
     fn write(log: &WriteLog) {
-        log.acknowledged(log.last(), [Receipt::Tag(Tag(1), PurgeNumber(1), WriteKind::Removed)]);
+        log.acknowledged(log.last(), [AcknowledgedWrite::Tag(Tag(1), PurgeNumber(1), WriteKind::Removed)]);
     }
 
     /// Returns the number of writes that are replayed on a new connection.

@@ -26,7 +26,7 @@ use crate::{
     protocol::{
         lease::Fence,
         lock::Grant,
-        quorum::{GrantWait, QuorumResult, QuorumVotes, RequestedLease, STRAGGLER_TIMEOUT, Validity, Vote},
+        quorum::{GrantWait, LockValidity, QuorumResult, QuorumVotes, RequestedLease, STRAGGLER_TIMEOUT, Vote},
     },
 };
 
@@ -193,7 +193,7 @@ impl Acquisition {
                 *state = before[node].after_unsent_attempt();
             }
         }
-        let validity = Validity::of_attempt(context.process.now(), *sent, config.lease(config.ttl));
+        let validity = LockValidity::of_attempt(context.process.now(), *sent, config.lease(config.ttl));
         match (result, validity) {
             (QuorumResult::Reached, Some(validity)) => Ok(self.hold(validity)),
             (QuorumResult::Reached, None) => Err(LockError::Quorum(request.late_error())),
@@ -218,7 +218,8 @@ impl Acquisition {
         if held < QuorumVotes::new(self.nodes.len()).quorum() {
             return None;
         }
-        Validity::of_attempt(self.context.process.now(), self.sent, self.lease()).map(|validity| self.hold(validity))
+        LockValidity::of_attempt(self.context.process.now(), self.sent, self.lease())
+            .map(|validity| self.hold(validity))
     }
 
     fn lease(&self) -> RequestedLease {
@@ -279,7 +280,8 @@ impl Acquisition {
                 LockMessage::Granted(grant) if Some(grant.ticket) != self.ticket => {}
                 LockMessage::Granted(grant) if self.add_grant(node, grant) => {
                     if wait.add_grant(now, node) {
-                        return Validity::of_grants(now, self.sent, self.lease()).map(|validity| self.hold(validity));
+                        return LockValidity::of_grants(now, self.sent, self.lease())
+                            .map(|validity| self.hold(validity));
                     }
                     if extra_wait.is_zero() {
                         extra_wait = jitter(STRAGGLER_TIMEOUT.saturating_mul(self.wait_factor));
@@ -296,7 +298,7 @@ impl Acquisition {
     }
 
     /// Takes the state of the nodes, so that dropping `self` does not undo the attempt.
-    fn hold(&mut self, validity: Validity) -> NewHold {
+    fn hold(&mut self, validity: LockValidity) -> NewHold {
         NewHold { validity, fence: self.fence, states: mem::take(&mut self.nodes), seq: self.seq, ticket: self.ticket }
     }
 

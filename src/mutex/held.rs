@@ -23,7 +23,7 @@ use crate::{
     protocol::{
         lease::Fence,
         lock::{Extended, TAKEOVER_SEQ_JUMP},
-        quorum::{QuorumResult, Validity, Vote},
+        quorum::{LockValidity, QuorumResult, Vote},
     },
     sync::lock,
 };
@@ -33,7 +33,7 @@ const MIN_RENEWAL_DELAY: Duration = Duration::from_millis(20);
 
 /// The result of a successful attempt.
 pub(super) struct NewHold {
-    pub(super) validity: Validity,
+    pub(super) validity: LockValidity,
     pub(super) fence: Fence,
     /// The state on each node.
     pub(super) states: Vec<NodeState>,
@@ -46,7 +46,7 @@ pub(super) struct NewHold {
 /// A lock that is held, shared by its guard and the task that renews it.
 pub(super) struct HeldLock {
     pub(super) context: LockContext,
-    validity: watch::Sender<Validity>,
+    validity: watch::Sender<LockValidity>,
     /// Allows one request at a time. The order of concurrent extensions would be unknown.
     request: sync::Mutex<()>,
     state: Mutex<HeldState>,
@@ -125,7 +125,7 @@ impl HeldLock {
         // The numbers of all nodes must be known before the next request.
         request.wait_for_stragglers(vote).await;
         context.finish(request.take_pending());
-        match (result, Validity::of_attempt(context.process.now(), sent, config.lease(config.ttl))) {
+        match (result, LockValidity::of_attempt(context.process.now(), sent, config.lease(config.ttl))) {
             (QuorumResult::Reached, Some(validity)) => {
                 Ok(Self::new(context, NewHold { validity, fence, states, seq: next_seq(), ticket: None }))
             }

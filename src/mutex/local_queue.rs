@@ -17,7 +17,7 @@ use tokio::{
 use super::error::Taken;
 use crate::{
     key::Key,
-    protocol::{quorum::Validity, time},
+    protocol::{quorum::LockValidity, time},
     sync::lock,
 };
 
@@ -45,7 +45,7 @@ pub(super) struct LocalQueue {
 /// The holder of a lock, if it is in this process.
 #[derive(Clone)]
 pub(super) struct LocalHolder {
-    pub(super) validity: watch::Receiver<Validity>,
+    pub(super) validity: watch::Receiver<LockValidity>,
     pub(super) metadata: Option<Arc<str>>,
 }
 
@@ -134,7 +134,7 @@ impl LocalQueue {
     }
 
     /// Removes the holder with this validity, if it is still the current one.
-    pub(super) fn remove_holder(&self, validity: &watch::Receiver<Validity>) {
+    pub(super) fn remove_holder(&self, validity: &watch::Receiver<LockValidity>) {
         let is_current = |holder: &mut LocalHolder| holder.validity.same_channel(validity);
         self.holder.send_if_modified(|holder| holder.take_if(is_current).is_some());
     }

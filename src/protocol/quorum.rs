@@ -115,11 +115,11 @@ impl QuorumVotes {
 /// A validity that has ended never starts again, even if a late answer confirms the lock: the holder may already have reacted
 /// to the end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Validity {
+pub struct LockValidity {
     until: Instant,
 }
 
-impl Validity {
+impl LockValidity {
     /// Begins after a quorum has answered an attempt whose first request was sent at `sent`. Returns `None` if the answers
     /// took so long that the lease may be over.
     pub fn of_attempt(now: Instant, sent: Instant, lease: RequestedLease) -> Option<Self> {

@@ -21,7 +21,7 @@ use super::{
 use crate::{
     backend::{
         BackendError, Begin, Begun, ErrorKind, Fence, Found, Owner, ProcessState, PurgeNumber, Reason, Record, Renewed,
-        Tag, Validity, Write, WriteKind, WriteNumber, permits::Piggyback, write_log::Receipt,
+        Tag, Validity, Write, WriteKind, WriteNumber, permits::Piggyback, write_log::AcknowledgedWrite,
     },
     key::Key,
 };
@@ -151,7 +151,7 @@ impl Client {
         let _change = write.kind.removes().then(|| self.local.invalidate_near_copies(key));
         let sent = self.local.ledger.log.last();
         if let Some(fence) = on_server!(self.route(key), |server| server.write(key, write))? {
-            self.local.ledger.log.acknowledged(sent, [Receipt::Key(key.clone(), fence, write.kind)]);
+            self.local.ledger.log.acknowledged(sent, [AcknowledgedWrite::Key(key.clone(), fence, write.kind)]);
             drop(self.local.invalidate_near_copies(key));
         }
         Ok(())
@@ -159,7 +159,7 @@ impl Client {
 
     /// Keeps a write that has removed everything below `fence`, for a replay.
     pub(super) fn acknowledged(&self, sent: WriteNumber, key: &Key, fence: Fence) {
-        self.local.ledger.log.acknowledged(sent, [Receipt::Key(key.clone(), fence, WriteKind::Removed)]);
+        self.local.ledger.log.acknowledged(sent, [AcknowledgedWrite::Key(key.clone(), fence, WriteKind::Removed)]);
     }
 
     pub(super) async fn purge(&self, tags: &[Tag], kind: WriteKind) -> Result<(), BackendError> {

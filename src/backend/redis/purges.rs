@@ -21,7 +21,7 @@ use super::{
 use crate::{
     backend::{
         Found, Provenance, PurgeNumber, Subject, Tag, Tags, Use, Validity, WriteKind, patient_timeout,
-        write_log::{Receipt, WINDOW},
+        write_log::{AcknowledgedWrite, WINDOW},
     },
     protocol::purges::{PurgeList, PurgeUpdate},
 };
@@ -207,8 +207,11 @@ impl PurgeStore {
             if let Some(update) = self.send_purge(&entries).await? {
                 // Without their markers: a lost expiry is replayed as a removal, because an earlier removal may be lost with it.
                 let step = if kind == WriteKind::Removed { 1 } else { 2 };
-                let receipts =
-                    update.tags.into_iter().step_by(step).map(|(tag, number)| Receipt::Tag(tag, number, kind));
+                let receipts = update
+                    .tags
+                    .into_iter()
+                    .step_by(step)
+                    .map(|(tag, number)| AcknowledgedWrite::Tag(tag, number, kind));
                 self.local.ledger.log.acknowledged(sent, receipts);
             }
         }

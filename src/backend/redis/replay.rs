@@ -11,7 +11,7 @@ use super::{
     client::Client,
     topology::{Servers, on_server, slot::slot_of},
 };
-use crate::backend::{Backoff, write_log::Receipt};
+use crate::backend::{Backoff, write_log::AcknowledgedWrite};
 
 /// The number of keys that are replayed in one script, or concurrently if the server is sharded.
 const CONCURRENT: usize = 128;
@@ -30,8 +30,8 @@ pub(super) async fn replay_writes(client: Weak<Client>, mut due: watch::Receiver
             due.mark_unchanged();
             let slot_of_purges = slot_of(&client.local.names.purges()[0]);
             let (writes, suspect) = client.local.ledger.log.take_due(failed, |write| match write {
-                Receipt::Key(key, ..) => client.slot(key),
-                Receipt::Tag(..) => slot_of_purges,
+                AcknowledgedWrite::Key(key, ..) => client.slot(key),
+                AcknowledgedWrite::Tag(..) => slot_of_purges,
             });
             _unfinished = (!writes.is_empty()).then(|| client.process_state.unfinished.token());
 
@@ -50,19 +50,19 @@ pub(super) async fn replay_writes(client: Weak<Client>, mut due: watch::Receiver
 }
 
 /// Replays writes, the newest first. Returns those that have failed.
-async fn replay(client: &Arc<Client>, writes: Vec<Receipt>) -> Vec<Receipt> {
+async fn replay(client: &Arc<Client>, writes: Vec<AcknowledgedWrite>) -> Vec<AcknowledgedWrite> {
     let mut keys = Vec::new();
     let mut tags = Vec::new();
     let mut failed = Vec::new();
     for write in writes {
         match write {
-            Receipt::Key(key, fence, kind) => keys.push((key, fence, kind)),
-            Receipt::Tag(tag, number, kind) => tags.push((tag, number, kind)),
+            AcknowledgedWrite::Key(key, fence, kind) => keys.push((key, fence, kind)),
+            AcknowledgedWrite::Tag(tag, number, kind) => tags.push((tag, number, kind)),
         }
     }
 
     if client.purges.replay_purges(&tags).await.is_err() {
-        failed.extend(tags.into_iter().map(|(tag, number, kind)| Receipt::Tag(tag, number, kind)));
+        failed.extend(tags.into_iter().map(|(tag, number, kind)| AcknowledgedWrite::Tag(tag, number, kind)));
     }
 
     for batch in keys.rchunks(CONCURRENT) {
@@ -81,7 +81,7 @@ async fn replay(client: &Arc<Client>, writes: Vec<Receipt>) -> Vec<Receipt> {
             let client = Arc::clone(client);
             async move {
                 let replayed = on_server!(client.route(&key), |server| server.invalidate(&key, Some((fence, kind))));
-                replayed.is_err().then_some(Receipt::Key(key, fence, kind))
+                replayed.is_err().then_some(AcknowledgedWrite::Key(key, fence, kind))
             }
         });
         // `join_all` would panic when a runtime that shuts down cancels them.

@@ -45,7 +45,7 @@ pub(super) struct Waiting {
 
 /// What one queue has seen.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub(super) struct Overload {
+pub(super) struct OverloadSigns {
     departures: Option<Departures>,
     /// `None` unless the queue stands.
     growth: Option<Growth>,
@@ -89,7 +89,7 @@ struct Growth {
     fell_behind: bool,
 }
 
-impl Overload {
+impl OverloadSigns {
     /// Notes that the client with this position among all arrivals has left, after it has `waited`.
     ///
     /// `ahead` is the number of clients before it in the queue, if they are few.

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     super::time,
-    overload::{ONE_OF, Others, Overload, SECOND, Waiting},
+    overload::{ONE_OF, Others, OverloadSigns, SECOND, Waiting},
 };
 
 type Instant = time::Instant<time::Local>;
@@ -84,7 +84,7 @@ pub(super) struct Queue {
     /// The clients of [`Lane::Shared`], by the time at which they were queued.
     shared: BTreeSet<(Instant, Ticket)>,
     tickets: u64,
-    overload: Overload,
+    overload: OverloadSigns,
     others: Others,
     /// The time of the last permit for a client.
     last_start: Option<Instant>,

@@ -132,17 +132,17 @@ fn lease_is_shortened_by_drift() {
 /// Fails if the validity is counted from the answer, or may begin at its end.
 #[test]
 fn validity_counts_from_request() {
-    let validity = Validity::of_attempt(at(89), at(0), LEASE).expect("one millisecond is left");
+    let validity = LockValidity::of_attempt(at(89), at(0), LEASE).expect("one millisecond is left");
     assert_eq!(validity.until(), at(90));
     assert!(validity.is_valid(at(89)) && !validity.is_valid(at(90)));
-    assert_eq!(Validity::of_attempt(at(90), at(0), LEASE), None, "too late");
+    assert_eq!(LockValidity::of_attempt(at(90), at(0), LEASE), None, "too late");
 }
 
-fn held() -> Validity {
-    Validity::of_attempt(at(5), at(0), LEASE).unwrap()
+fn held() -> LockValidity {
+    LockValidity::of_attempt(at(5), at(0), LEASE).unwrap()
 }
 
-fn extended(now: u64, sent: u64, lease: RequestedLease, verdict: QuorumResult) -> Validity {
+fn extended(now: u64, sent: u64, lease: RequestedLease, verdict: QuorumResult) -> LockValidity {
     let mut validity = held();
     validity.start_extension(at(sent), lease);
     validity.finish_extension(at(now), at(sent), lease, verdict);
@@ -188,13 +188,13 @@ fn late_confirmation_does_not_revive() {
 #[test]
 fn grant_is_valid_only_if_most_of_its_time_is_left() {
     let lease = RequestedLease { ttl: 90 * MS, ..LEASE };
-    let validity = Validity::of_grants(at(110), at(100), lease).expect("seven eighths are left");
+    let validity = LockValidity::of_grants(at(110), at(100), lease).expect("seven eighths are left");
     assert_eq!(validity.until(), at(180), "counted from the request");
     let late = Instant::from_micros(110_001);
-    assert_eq!(Validity::of_grants(late, at(100), lease), None, "another attempt is better");
-    assert_eq!(Validity::of_grants(at(180), at(100), lease), None, "over");
+    assert_eq!(LockValidity::of_grants(late, at(100), lease), None, "another attempt is better");
+    assert_eq!(LockValidity::of_grants(at(180), at(100), lease), None, "over");
     let empty = RequestedLease { drift: 90 * MS, ..lease };
-    assert_eq!(Validity::of_grants(at(100), at(100), empty), None, "shorter than its own drift: never valid");
+    assert_eq!(LockValidity::of_grants(at(100), at(100), empty), None, "shorter than its own drift: never valid");
 }
 
 /// Fails if less than a quorum of grants is enough, a node counts twice, or a grant postpones the next attempt.

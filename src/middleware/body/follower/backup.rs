@@ -86,14 +86,14 @@ pub(super) struct Backup {
 enum State {
     Unsent(Rerun),
     /// If it asks for a range, with that and the place where it begins.
-    Sent(Eventually<Response<AnyBody>>, Option<(ContentRange, Position)>),
+    Sent(Eventually<Response<AnyBody>>, Option<(ContentRange, Repeated)>),
     Repeating(Repetition),
     Failed,
 }
 
 /// How far a response has repeated the body.
 #[derive(Default)]
-struct Position {
+struct Repeated {
     repeated: Fingerprint,
     /// The bytes that must come next, and that `repeated` contains already.
     overlap: Bytes,
@@ -101,7 +101,7 @@ struct Position {
 
 struct Repetition {
     body: AnyBody,
-    position: Position,
+    position: Repeated,
     /// The part of the last chunk that was not compared yet.
     unread: Bytes,
     deadline: Option<Pin<Box<Sleep>>>,
@@ -128,7 +128,7 @@ impl Backup {
         self.state = match mem::replace(&mut self.state, State::Failed) {
             State::Unsent(rerun) => match head.and_then(|head| self.missing_range(head)) {
                 Some((range, headers)) => {
-                    let position = Position { repeated: self.received.clone(), overlap: self.tail.clone().into() };
+                    let position = Repeated { repeated: self.received.clone(), overlap: self.tail.clone().into() };
                     State::Sent(rerun(cause, Some(headers)), Some((range, position)))
                 }
                 None => State::Sent(rerun(cause, None), None),
@@ -188,7 +188,7 @@ impl Backup {
 
 impl Repetition {
     /// Returns `None` unless the response describes the same body as `head`.
-    fn of(head: &StoredResponse, response: Response<AnyBody>, range: Option<(ContentRange, Position)>) -> Option<Self> {
+    fn of(head: &StoredResponse, response: Response<AnyBody>, range: Option<(ContentRange, Repeated)>) -> Option<Self> {
         let (old, new) = (head.headers(), response.headers());
         let is_same = |name: &str| old.get_all(name).iter().eq(new.get_all(name));
         let position = match range {
@@ -197,7 +197,7 @@ impl Repetition {
                 (is_asked && continues(old, new)).then_some(position)?
             }
             _ => (response.status() == head.status() && DESCRIBE_BODY.into_iter().all(is_same))
-                .then(Position::default)?,
+                .then(Repeated::default)?,
         };
 
         let deadline = (is_stream(old) || is_grpc(old)).then(|| Box::pin(sleep(MAX_CATCH_UP)));
@@ -206,7 +206,7 @@ impl Repetition {
 
     /// Reads up to the end of what the client has `received`. Returns `None` unless the bytes are the same.
     fn poll_level(&mut self, cx: &mut Context<'_>, received: &Fingerprint) -> Poll<Option<()>> {
-        let Position { repeated, overlap } = &mut self.position;
+        let Repeated { repeated, overlap } = &mut self.position;
         while repeated.length < received.length || !overlap.is_empty() {
             if self.deadline.as_mut().is_some_and(|deadline| deadline.as_mut().poll(cx).is_ready()) {
                 return Poll::Ready(None);

@@ -335,7 +335,7 @@ impl LedgerLease {
 
 /// The ledger of the checker.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(super) struct Ledger {
+pub(super) struct CheckerLedger {
     pub lease: Option<LedgerLease>,
     /// The greatest fence that was issued.
     pub fence: Fence,
@@ -379,7 +379,7 @@ pub(super) struct World {
     pub callers: Vec<Person>,
     /// The remaining number of each group of faults.
     pub faults: Vec<u8>,
-    pub ledger: Shared<Ledger>,
+    pub ledger: Shared<CheckerLedger>,
 }
 
 impl World {

@@ -12,7 +12,7 @@ use super::{
 use crate::protocol::{
     lease::Fence,
     models::explore::Broken,
-    quorum::{QuorumResult, QuorumVotes, RequestedLease, Validity, Vote},
+    quorum::{LockValidity, QuorumResult, QuorumVotes, RequestedLease, Vote},
 };
 
 /// A contender, with everything that its actions need.
@@ -207,7 +207,7 @@ impl Driver<'_> {
             request.fence = request.fence.max(request.earlier.fence);
         }
         let validity = match result {
-            QuorumResult::Reached => Validity::of_attempt(now, request.sent, request.lease),
+            QuorumResult::Reached => LockValidity::of_attempt(now, request.sent, request.lease),
             QuorumResult::Refused | QuorumResult::Failed | QuorumResult::Mixed => None,
         };
         let Some(validity) = validity.or_else(|| self.count_early_grants(&mut request)) else {
@@ -218,7 +218,7 @@ impl Driver<'_> {
     }
 
     /// The contender holds the lock from now on.
-    pub(super) fn begin(&mut self, validity: Validity, seq: u64, fence: Fence) -> Result<(), Broken> {
+    pub(super) fn begin(&mut self, validity: LockValidity, seq: u64, fence: Fence) -> Result<(), Broken> {
         Broken::unless(validity.is_valid(self.world.now()), "L4", "an expired lock became valid")?;
         // Checked before the fences, which are wrong as well in this case.
         let is_free = self.world.holders().all(|other| other == self.who);
@@ -303,7 +303,7 @@ impl Driver<'_> {
                 });
                 if result == QuorumResult::Reached && self.is(Mutation::Revives) {
                     holding.validity =
-                        Validity::of_attempt(now, request.sent, request.lease).unwrap_or(holding.validity);
+                        LockValidity::of_attempt(now, request.sent, request.lease).unwrap_or(holding.validity);
                 }
                 holding.validity.finish_extension(now, request.sent, request.lease, result);
             }

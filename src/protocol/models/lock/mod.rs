@@ -3,7 +3,7 @@
 //! # The model
 //!
 //! - Every node is a real [`Lock`](crate::protocol::lock::Lock) with its own clock. Every contender uses real
-//!   [`QuorumVotes`](crate::protocol::quorum::QuorumVotes) and a real [`Validity`](crate::protocol::quorum::Validity).
+//!   [`QuorumVotes`](crate::protocol::quorum::QuorumVotes) and a real [`LockValidity`](crate::protocol::quorum::LockValidity).
 //! - An attempt asks all nodes. A failed attempt is undone on all nodes that did not refuse it. A holder extends, shortens and
 //!   releases the lock, with one request at a time.
 //! - A contender uses the same token for all its attempts, which is the worst case for late requests.

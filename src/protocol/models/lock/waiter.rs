@@ -11,7 +11,7 @@ use super::{
 use crate::protocol::{
     lock::Grant,
     models::explore::Broken,
-    quorum::{GrantWait, Validity},
+    quorum::{GrantWait, LockValidity},
     time::Instant,
 };
 
@@ -44,11 +44,11 @@ impl Driver<'_> {
         }
         let Waiting { seq, sent, lease, fence, .. } = waiting;
         let validity = if self.is(Mutation::CountsFromMessage) {
-            Validity::of_grants(now, now, lease)
+            LockValidity::of_grants(now, now, lease)
         } else if self.is(Mutation::HoldsWhatIsOver) {
-            Validity::of_attempt(sent, sent, lease)
+            LockValidity::of_attempt(sent, sent, lease)
         } else {
-            Validity::of_grants(now, sent, lease)
+            LockValidity::of_grants(now, sent, lease)
         };
         let Some(validity) = validity else {
             self.trail.saw(Event::TooOldGrant);
@@ -59,7 +59,7 @@ impl Driver<'_> {
     }
 
     /// Counts the messages that arrived during an attempt together with its answers, before anything is undone.
-    pub(super) fn count_early_grants(&mut self, request: &mut PendingRequest) -> Option<Validity> {
+    pub(super) fn count_early_grants(&mut self, request: &mut PendingRequest) -> Option<LockValidity> {
         if !self.setup.messages_arrive {
             return None;
         }
@@ -77,7 +77,7 @@ impl Driver<'_> {
         if !self.is_quorum(request.granted) {
             return None;
         }
-        let validity = Validity::of_attempt(self.world.now(), request.sent, request.lease)?;
+        let validity = LockValidity::of_attempt(self.world.now(), request.sent, request.lease)?;
         self.trail.saw(Event::HeldByEarlyGrants);
         Some(validity)
     }

@@ -7,7 +7,7 @@ use crate::protocol::{
     lease::{Fence, Inbox},
     lock::{Grant, Lock, LockWaiter},
     models::{explore::Air, shared::Shared},
-    quorum::{QuorumVotes, RequestedLease, Validity, Vote},
+    quorum::{LockValidity, QuorumVotes, RequestedLease, Vote},
     time::{Instant, Local, Store},
 };
 
@@ -150,7 +150,7 @@ pub(super) struct EarlierAttempt {
 /// The state of a holder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Holding {
-    pub validity: Validity,
+    pub validity: LockValidity,
     /// The number of the attempt that acquired the lock.
     pub seq: u64,
     /// True if the holder has noticed the end of its validity.
