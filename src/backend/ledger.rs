@@ -54,7 +54,7 @@ impl Ledger {
             self.purges.read(|list| {
                 let known = Knowledge { list, own, is_key_pending, now: || self.purges.now() };
                 let validity = validity::judge(subject, usage, &known);
-                if let (Subject::Result(tags, _), Validity::Removed) = (subject, validity) {
+                if let (Subject::Result(tags, _), false) = (subject, validity.is_kept()) {
                     report_overflow(list, tags);
                 }
                 validity
@@ -71,9 +71,9 @@ impl Ledger {
     /// Returns the fresh time that writes have left a result with this record.
     pub(crate) fn fresh_time(&self, result: Subject<'_, Key>, record: RecordInfo) -> FreshTime {
         let is_provisional = matches!(result, Subject::Result(tags, _) if tags.is_provisional());
-        match self.judge(result, Use::Hit) {
-            Validity::Expired { at, now } => FreshTime::provisional(expire(record, at, now).lifetimes.fresh),
-            _ => FreshTime { length: record.lifetimes.fresh, is_provisional },
+        match self.judge(result, Use::Hit).expiry() {
+            Some((at, now)) => FreshTime::provisional(expire(record, at, now).lifetimes.fresh),
+            None => FreshTime { length: record.lifetimes.fresh, is_provisional },
         }
     }
 

@@ -18,7 +18,7 @@ use quick_cache::{Weighter, sync::Cache};
 use tokio::time::Instant;
 
 use super::{
-    AtHand, Fence, Found, FreshTime, Ledger, Lifetimes, Provenance, Record, Subject, Tag, Tags, Use, Validity,
+    AtHand, Fence, Found, FreshTime, Ledger, Lifetimes, Provenance, Record, Subject, Tag, Tags, Use,
     at_hand::KeptPayload,
     outage::{Mark, OutageCache},
     record::fresh_until_refresh,
@@ -196,7 +196,7 @@ impl NearCache {
         let usable_until = time::Instant::from_micros(self.usable_until.load(Ordering::Acquire));
         if copy.mark.known != self.known(copy.counter)
             || copy.until <= now
-            || ledger.judge(Subject::Result(&copy.tags, Provenance::Store), Use::NearHit) != Validity::Current
+            || !ledger.judge(Subject::Result(&copy.tags, Provenance::Store), Use::NearHit).is_current()
         {
             if self.outage.is_none() {
                 self.remove(key, &copy);

@@ -26,7 +26,7 @@ use super::{
     engine::{nesting::is_led_here, patience::within_budget, table::Table},
 };
 use crate::{
-    backend::{AnyBackend, FreshTime, Ledger, Provenance, Subject, Use, Validity},
+    backend::{AnyBackend, FreshTime, Ledger, Provenance, Subject, Use},
     codec::Codec,
     key::Key,
     sync::lock,
@@ -85,7 +85,7 @@ impl<T: Clone + Send + Sync + 'static> HitReader<T> {
     /// Also returns the time of the lookup, if the backend has read the clock for it.
     pub(super) fn local_with_time(&self, key: &Key) -> Option<(Hit<T>, Option<Instant>)> {
         // Before the lookup, or a write that is delivered in between would go unnoticed.
-        if self.ledger.judge(Subject::Unread(key), Use::NearHit) != Validity::Current {
+        if !self.ledger.judge(Subject::Unread(key), Use::NearHit).is_current() {
             return None;
         }
         let found = self.backend.extras().at_hand(key)?;
@@ -159,7 +159,7 @@ impl<T: Clone + Send + Sync + 'static> HitReader<T> {
     /// Sends one read, and waits for it within the budget of the backend.
     async fn send(self: Arc<Self>, key: Key) -> Read<Payload> {
         let provenance = Provenance::Read(self.ledger.log.last());
-        if self.ledger.judge(Subject::Unread(&key), Use::Hit) != Validity::Current {
+        if !self.ledger.judge(Subject::Unread(&key), Use::Hit).is_current() {
             return Read::Skipped;
         }
 
@@ -178,12 +178,7 @@ impl<T: Clone + Send + Sync + 'static> HitReader<T> {
         let Some(reply) = reply else { return Read::Skipped };
 
         // The backend has applied any expiry to the record.
-        let is_valid = |tags: &_| {
-            !matches!(
-                self.ledger.judge(Subject::Result(tags, provenance), Use::Hit),
-                Validity::Removed | Validity::AskStore
-            )
-        };
+        let is_valid = |tags: &_| self.ledger.judge(Subject::Result(tags, provenance), Use::Hit).is_usable();
         match reply {
             Ok(Some(found)) if found.is_fresh() && is_valid(&found.tags) => {
                 let expires_soon = found.expires_soon();

@@ -67,7 +67,7 @@ pub enum Use<'a> {
     Outage,
 }
 
-/// The verdict.
+/// The verdict. Callers ask its methods, which match exhaustively, so that a new variant is never served by default.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Validity {
     /// The lifetimes of its record apply.
@@ -87,6 +87,71 @@ pub enum Validity {
     Removed,
     /// Only the store can tell, once it has received the pending writes of this process.
     AskStore,
+}
+
+impl Validity {
+    /// Returns whether no write concerns the result.
+    pub(crate) fn is_current(self) -> bool {
+        match self {
+            Self::Current => true,
+            Self::Provisional(_) | Self::Expired { .. } | Self::StandIn | Self::Removed | Self::AskStore => false,
+        }
+    }
+
+    /// Returns whether the result may be used, once its [`expiry`](Self::expiry) or its [`limit`](Self::limit) is applied.
+    pub(crate) fn is_usable(self) -> bool {
+        match self {
+            Self::Current | Self::Provisional(_) | Self::Expired { .. } | Self::StandIn => true,
+            Self::Removed | Self::AskStore => false,
+        }
+    }
+
+    /// Returns whether the store must decide, after it has received the pending writes.
+    pub(crate) fn needs_store(self) -> bool {
+        match self {
+            Self::AskStore => true,
+            Self::Current | Self::Provisional(_) | Self::Expired { .. } | Self::StandIn | Self::Removed => false,
+        }
+    }
+
+    /// Returns whether the result is worth keeping: it is usable, or the store may yet confirm it.
+    pub(crate) fn is_kept(self) -> bool {
+        self.is_usable() || self.needs_store()
+    }
+
+    /// Returns whether the result outlasts its shortened lifetimes in order to replace an error.
+    pub(crate) fn stands_in(self) -> bool {
+        match self {
+            Self::StandIn => true,
+            Self::Current | Self::Provisional(_) | Self::Expired { .. } | Self::Removed | Self::AskStore => false,
+        }
+    }
+
+    /// Returns the early end of the fresh time, and the time of the verdict.
+    pub(crate) fn expiry(self) -> Option<(Instant, Instant)> {
+        match self {
+            Self::Expired { at, now } => Some((at, now)),
+            Self::Current | Self::Provisional(_) | Self::StandIn | Self::Removed | Self::AskStore => None,
+        }
+    }
+
+    /// Returns the shortened lifetimes with which a new result is stored.
+    pub(crate) fn limit(self) -> Option<Lifetimes> {
+        match self {
+            Self::Provisional(limited) => Some(limited),
+            Self::Current | Self::Expired { .. } | Self::StandIn | Self::Removed | Self::AskStore => None,
+        }
+    }
+
+    /// Makes a new result with the `full` lifetimes provisional, and fresh for `ttl` at most.
+    pub(crate) fn fresh_for_at_most(self, ttl: Duration, full: Lifetimes) -> Self {
+        let limited = match self {
+            Self::Current => full,
+            Self::Provisional(limited) => limited,
+            Self::Expired { .. } | Self::StandIn | Self::Removed | Self::AskStore => return self,
+        };
+        Self::Provisional(Lifetimes { fresh: limited.fresh.min(ttl), keep: limited.total(), ..limited })
+    }
 }
 
 /// The start of an execution, for the windows of the writes before it.

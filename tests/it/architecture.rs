@@ -47,6 +47,17 @@ fn modules_depend_in_one_direction() {
     assert!(modules["protocol"].uses.is_empty(), "`protocol` uses another module");
 }
 
+/// Fails if a file matches on a verdict, where a `_ =>` or a `!= Removed` would serve a new variant.
+#[test]
+fn verdicts_are_read_through_their_methods() {
+    let judges = ["src/protocol/validity.rs", "src/backend/ledger.rs", "src/backend/ledger/tests.rs"];
+    let names_variant = |used: &Use| used.path.iter().rev().skip(1).any(|part| part == "Validity");
+
+    let sources = source::all("src").into_iter().filter(|source| !judges.contains(&&*source.path));
+    let wrong: Vec<_> = sources.filter(|source| source.uses().iter().any(names_variant)).map(|it| it.path).collect();
+    assert!(wrong.is_empty(), "use a method of `Validity`, or add one with an exhaustive match: {wrong:?}");
+}
+
 #[test]
 fn public_async_functions_document_cancel_safety() {
     let mut undocumented = Vec::new();

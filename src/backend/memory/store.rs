@@ -26,7 +26,7 @@ use crate::{
         purges::PurgeList,
         store::{Notices, Slot},
         time,
-        validity::{Knowledge, Provenance, Subject, Use, Validity, judge},
+        validity::{Knowledge, Provenance, Subject, Use, judge},
         writes::Writes,
     },
 };
@@ -370,18 +370,15 @@ impl Entry {
 
     pub(super) fn apply_purges(&mut self, purges: &PurgeList, now: time::Instant<time::Store>) {
         let known = Knowledge { list: purges, own: None, is_key_pending: false, now: || now };
-        match judge::<Key>(&Subject::Result(&self.tags, Provenance::Store), Use::Hit, &known) {
-            Validity::Removed => {
-                if self.payload.is_some() {
-                    report_overflow(purges, &self.tags);
-                }
-                self.remove_record();
+        let validity = judge::<Key>(&Subject::Result(&self.tags, Provenance::Store), Use::Hit, &known);
+        if !validity.is_kept() {
+            if self.payload.is_some() {
+                report_overflow(purges, &self.tags);
             }
-            Validity::Expired { at, now } => {
-                self.tags.set_provisional();
-                self.slot.shorten(now, at);
-            }
-            _ => {}
+            self.remove_record();
+        } else if let Some((at, now)) = validity.expiry() {
+            self.tags.set_provisional();
+            self.slot.shorten(now, at);
         }
     }
 

@@ -21,7 +21,7 @@ use super::{
 use crate::{
     backend::{
         BackendError, Begin, Begun, ErrorKind, Fence, Found, Owner, ProcessState, PurgeNumber, Reason, Record, Renewed,
-        Tag, Validity, Write, WriteKind, WriteNumber, permits::Piggyback, write_log::AcknowledgedWrite,
+        Tag, Write, WriteKind, WriteNumber, permits::Piggyback, write_log::AcknowledgedWrite,
     },
     key::Key,
 };
@@ -123,10 +123,10 @@ impl Client {
     /// Applies the verdict to a record that was just read. Returns `false` if it was removed.
     async fn judge(&self, found: &mut Found, arrived: Arrived) -> Result<bool, Failure> {
         let validity = self.purges.judge(found, arrived).await?;
-        if let Validity::Expired { at, now } = validity {
+        if let Some((at, now)) = validity.expiry() {
             found.expire(at, now);
         }
-        Ok(validity != Validity::Removed)
+        Ok(validity.is_kept())
     }
 
     /// Returns the fence and the fresh time of the record in a reply, if the reply no longer fits it after an expiry.

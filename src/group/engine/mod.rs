@@ -64,7 +64,7 @@ use super::{
 use crate::{
     backend::{
         AnyBackend, BackendError, ErrorKind, Fence, Found, FreshTime, Ledger, Lifetimes, Provenance, Purge, Record,
-        Subject, Tag, Tags, Use, Validity, Write, WriteKind, transport::Transport,
+        Subject, Tag, Tags, Use, Write, WriteKind, transport::Transport,
     },
     codec::Codec,
     key::Key,
@@ -656,11 +656,11 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         while is_flushed {
             let provenance = Provenance::Read(self.ledger.log.last());
             let Some(found) = self.backend.get(key).await? else { return Ok(None) };
-            match self.ledger.judge(Subject::Result(&found.tags, provenance), Use::Hit) {
-                Validity::AskStore => is_flushed = flush_purges(&self.backend).await,
-                Validity::Removed => return Ok(None),
-                _ => return Ok(Some(found)),
+            let validity = self.ledger.judge(Subject::Result(&found.tags, provenance), Use::Hit);
+            if !validity.needs_store() {
+                return Ok(validity.is_usable().then_some(found));
             }
+            is_flushed = flush_purges(&self.backend).await;
         }
         Err(BackendError::new(ErrorKind::Unavailable, "the last change of this value has not reached the store"))
     }

@@ -17,7 +17,7 @@ use super::{
 };
 use crate::{
     backend::{
-        AnyBackend, Fence, Lifetimes, Record, Subject, Tags, Use, Validity,
+        AnyBackend, Fence, Lifetimes, Record, Subject, Tags, Use,
         outage::{Mark, OutageCache},
     },
     codec::Codec,
@@ -69,10 +69,12 @@ impl<T: Clone + Send + Sync + 'static> Copies<T> {
     pub(super) fn recall(&self, key: &Key) -> Option<Recalled<T>> {
         let (mut found, mark) = self.cache().recall(key)?;
         let provenance = mark.provenance;
-        match self.backend.ledger().judge(Subject::Result(&found.tags, provenance), Use::Outage) {
-            Validity::Removed => return None,
-            Validity::Expired { at, now } => found.expire(at, now),
-            _ => {}
+        let validity = self.backend.ledger().judge(Subject::Result(&found.tags, provenance), Use::Outage);
+        if !validity.is_usable() {
+            return None;
+        }
+        if let Some((at, now)) = validity.expiry() {
+            found.expire(at, now);
         }
 
         let stored = StoredValue { is_outage_copy: true, provenance, ..decode(&*self.codec, &found)? };
@@ -236,13 +238,13 @@ impl<T: Clone + Send + Sync + 'static> Refresh<T> {
                 let mark = if stands_in { old.mark } else { mark };
                 let mut lifetimes = Lifetimes { fresh, stale, keep: fresh.saturating_add(stale).saturating_add(keep) };
                 let mut tags = window.tags((copies.tags)(&value));
-                match window.judge(ledger, &tags, &lifetimes, started) {
-                    Validity::Removed => return,
-                    Validity::Provisional(limited) if !stands_in => {
-                        lifetimes = limited;
-                        tags.set_provisional();
-                    }
-                    _ => {}
+                let verdict = window.judge(ledger, &tags, &lifetimes, started);
+                if !verdict.is_usable() {
+                    return;
+                }
+                if let Some(limited) = verdict.limit().filter(|_| !stands_in) {
+                    lifetimes = limited;
+                    tags.set_provisional();
                 }
                 copies.keep(key, mark, &value, lifetimes, started.elapsed().max(earlier_cost), tags);
             }

@@ -5,7 +5,7 @@ use tokio::{sync::oneshot, task::JoinSet, time::sleep};
 
 use crate::{
     backend::{
-        AnyBackend, BackendError, Backoff, ErrorKind, Purge, Subject, Use, Validity, Write, WriteKind, WriteNumber,
+        AnyBackend, BackendError, Backoff, ErrorKind, Purge, Subject, Use, Write, WriteKind, WriteNumber,
         patient_timeout, write_log::Pending,
     },
     key::Key,
@@ -83,7 +83,7 @@ pub(super) fn retry_key(backend: &AnyBackend, key: &Key, write: Write, number: W
 
 /// Sends the pending writes that concern `key`. Returns whether the key may now be read.
 pub(super) async fn flush_key(backend: &AnyBackend, key: &Key) -> bool {
-    let may_be_read = || backend.ledger().judge(Subject::Unread(key), Use::Hit) == Validity::Current;
+    let may_be_read = || backend.ledger().judge(Subject::Unread(key), Use::Hit).is_current();
     if may_be_read() {
         return true;
     }

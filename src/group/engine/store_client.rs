@@ -16,7 +16,7 @@ use super::{
 use crate::{
     backend::{
         AnyBackend, Backoff, Begin, Completed, ErrorKind, Fence, Found, Handover, LeaderSign, Lifetimes, Owner,
-        Provenance, Reason, Record, Renewed, Subject, Superseded, Tags, Uncacheable, Use, Validity, Watch, WriteNumber,
+        Provenance, Reason, Record, Renewed, Subject, Superseded, Tags, Uncacheable, Use, Watch, WriteNumber,
         transport::Sent,
     },
     codec::Codec,
@@ -502,7 +502,7 @@ impl<T: 'static> BeginRequest<T> {
 
     /// Returns whether a purge of this process must reach the store before the record with these tags can be judged.
     fn awaits_purge(&self, tags: &Tags, sent: WriteNumber) -> bool {
-        self.backend.ledger().judge(Subject::Result(tags, Provenance::Read(sent)), Use::Hit) == Validity::AskStore
+        self.backend.ledger().judge(Subject::Result(tags, Provenance::Read(sent)), Use::Hit).needs_store()
     }
 
     /// Answers with a plain read if the record should be fresh, or if a stale one must not be refreshed now.

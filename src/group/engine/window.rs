@@ -76,13 +76,8 @@ impl Window {
         let validity =
             ledger.judge(Subject::Result(tags, self.provenance()), Use::Store(lifetimes, &self.windows(began)));
         // A job must not run again.
-        let Some(ttl) = self.inputs.ttl().filter(|_| !tags.is_job()) else { return validity };
-        let limited = match validity {
-            Validity::Current => *lifetimes,
-            Validity::Provisional(limited) => limited,
-            _ => return validity,
-        };
-        Validity::Provisional(Lifetimes { fresh: limited.fresh.min(ttl), keep: limited.total(), ..limited })
+        let ttl = self.inputs.ttl().filter(|_| !tags.is_job());
+        ttl.map_or(validity, |ttl| validity.fresh_for_at_most(ttl, *lifetimes))
     }
 
     /// Returns the fresh time that the result would have if it were stored now.
@@ -94,7 +89,7 @@ impl Window {
         began: Instant,
     ) -> FreshTime {
         let mut tags = self.tags(tags.to_vec());
-        if let Validity::Provisional(limited) = self.judge(ledger, &tags, &lifetimes, began) {
+        if let Some(limited) = self.judge(ledger, &tags, &lifetimes, began).limit() {
             lifetimes = limited;
             tags.set_provisional();
         }

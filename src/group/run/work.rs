@@ -6,7 +6,7 @@ use tokio::sync::{Notify, oneshot};
 
 use super::{Group, Run};
 use crate::{
-    backend::{Use, Validity},
+    backend::Use,
     group::{
         answer::{Shared, Start, StoredValue, Work, WorkResult},
         batch::NotLoaded,
@@ -131,6 +131,6 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
         !window.is_zero()
             && !stored.tags.is_job()
             && stored.stored_at.elapsed() < stored.fresh.saturating_add(window)
-            && self.engine.ledger.judge(stored.subject(), Use::InsteadOfError) != Validity::Removed
+            && self.engine.ledger.judge(stored.subject(), Use::InsteadOfError).is_usable()
     }
 }

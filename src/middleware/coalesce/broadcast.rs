@@ -117,8 +117,8 @@ impl LeaderStart {
     /// Returns whether a write has removed or expired the response, so that a request that joins now would wait in vain.
     fn is_purged(&self, context: &Context, response: &StoredResponse) -> bool {
         let tags = self.window.tags(response.tags().to_vec());
-        self.window.judge(&context.engine.ledger, &tags, &Lifetimes::default(), self.started) == Validity::Removed
-            || self.judge_join(context, &tags) == Validity::Removed
+        !self.window.judge(&context.engine.ledger, &tags, &Lifetimes::default(), self.started).is_usable()
+            || !self.judge_join(context, &tags).is_usable()
     }
 
     fn judge_join(&self, context: &Context, tags: &Tags) -> Validity {
@@ -318,7 +318,7 @@ impl Broadcast<'_> {
 
     /// Returns whether no write concerns a request that joins now.
     fn is_current(&self) -> bool {
-        self.start.judge_join(self.context, &self.tags()) == Validity::Current
+        self.start.judge_join(self.context, &self.tags()).is_current()
     }
 
     /// Waits until it is time to offer the body again: after `pause`, or after a purge, for which later requests must not wait.
@@ -507,7 +507,7 @@ impl Broadcast<'_> {
             (Some(_), None) => Duration::ZERO,
         };
         // A late request must not receive what the cache would no longer serve.
-        let window = if let Validity::Provisional(limited) = self.judge(window) { limited.fresh } else { window };
+        let window = self.judge(window).limit().map_or(window, |limited| limited.fresh);
         let window = window.min(self.time_left(Duration::ZERO));
         // The flight would take the stream for work that hangs.
         window.min(limits.options.max_work.saturating_sub(self.start.started.elapsed() + 2 * GATHER))

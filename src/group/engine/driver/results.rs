@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::action::Answered;
 use crate::{
-    backend::{Fence, Found, Ledger, Lifetimes, Provenance, PurgeNumber, Subject, Use, Validity},
+    backend::{Fence, Found, Ledger, Lifetimes, Provenance, PurgeNumber, Subject, Use},
     group::{
         answer::{Announcement, Answer, Arrival, SetFreshTime, Source, StoredValue, TagsOf, Work},
         engine::{
@@ -90,7 +90,7 @@ impl<T: Clone + Send + 'static> Results<T> {
     /// Returns the fence of the value from the store, if it should be refreshed before it expires.
     pub(super) fn expiring_fence(&self) -> Option<Fence> {
         let found = self.found.as_ref()?;
-        (found.expires_soon && self.ledger.judge(found.subject(), Use::Hit) != Validity::Removed).then_some(found.fence)
+        (found.expires_soon && self.ledger.judge(found.subject(), Use::Hit).is_kept()).then_some(found.fence)
     }
 
     /// Keeps the value in a reply. If its request has asked for the purges, the callers up to `asked_for` now know them.
@@ -199,7 +199,7 @@ impl<T: Clone + Send + 'static> Results<T> {
     }
 
     fn may_receive(&self, (value, record): Lasting<'_>, caller: Arrival) -> bool {
-        self.ledger.judge(value, Use::Join(caller.stamp, record.as_ref())) != Validity::Removed
+        self.ledger.judge(value, Use::Join(caller.stamp, record.as_ref())).is_usable()
     }
 
     /// Returns what is known about the writes before a caller arrived.

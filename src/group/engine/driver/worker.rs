@@ -17,7 +17,7 @@ use super::{
     results::Results,
 };
 use crate::{
-    backend::{Ledger, Notice, Tag, Use, Validity, Written},
+    backend::{Ledger, Notice, Tag, Use, Written},
     group::{
         answer::{Start, StoredValue, Uncoordinated},
         batch::BatchPlace,
@@ -320,8 +320,7 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
 
         // The work may return the previous value. It is judged after the stamp is taken, so that no purge falls between the two.
         let previous = self.previous.as_ref().map(|old| &old.value);
-        let previous =
-            previous.filter(|old| ledger.judge(old.subject(), Use::InsteadOfError) != Validity::Removed).cloned();
+        let previous = previous.filter(|old| ledger.judge(old.subject(), Use::InsteadOfError).is_usable()).cloned();
         let announces = Arc::default();
         let trace = span.work(flight.monitor.name(), || flight.key.digest(), refreshes);
         let started = Instant::now();
@@ -430,18 +429,16 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
         // Before the flight learns of the result, because it must not store one that was purged while the work ran.
         results.add_tags(&mut ended);
         let full = ended.value.as_ref().map(|(_, lifetimes)| *lifetimes).unwrap_or_default();
-        match (window.judge(&results.ledger, &ended.tags, &full, started), &mut ended.value) {
-            (Validity::Removed, _) => {
-                lease(LeaseEvent::Superseded);
-                flight.supersede();
-            }
+        let validity = window.judge(&results.ledger, &ended.tags, &full, started);
+        if !validity.is_usable() {
+            lease(LeaseEvent::Superseded);
+            flight.supersede();
+        } else if let (Some(limited), Some((_, lifetimes))) = (validity.limit(), &mut ended.value)
             // A stale value that replaces an error keeps its pause, or each caller would try again.
-            (Validity::Provisional(_), _) if full.fresh.is_zero() && pauses.contains(flight.key.digest()) => {}
-            (Validity::Provisional(limited), Some((_, lifetimes))) => {
-                *lifetimes = limited;
-                ended.tags.set_provisional();
-            }
-            _ => {}
+            && !(full.fresh.is_zero() && pauses.contains(flight.key.digest()))
+        {
+            *lifetimes = limited;
+            ended.tags.set_provisional();
         }
         if let Some(history) = &self.history {
             history.record(ended.cost, ended.value.is_some() && !flight.state().work_waits);
