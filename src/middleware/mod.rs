@@ -56,13 +56,13 @@
 //! [invalidation](crate::docs::invalidation), [gRPC and clients](crate::docs::grpc_and_clients),
 //! [configuration](crate::docs::configuration) and [guarantees](crate::docs::guarantees).
 
-#[expect(clippy::disallowed_methods, reason = "relates the times of reads and writes")]
-mod audit;
 mod body;
 #[expect(clippy::disallowed_methods, reason = "ages count from now, and dates need the wall clock")]
 mod coalesce;
 mod config;
 mod context;
+#[expect(clippy::disallowed_methods, reason = "relates the times of reads and writes")]
+mod diagnostics;
 #[cfg(feature = "idempotency")]
 pub mod idempotency;
 mod inner;
@@ -72,6 +72,7 @@ mod outcome;
 mod request;
 mod response;
 mod route;
+mod sampler;
 #[expect(clippy::disallowed_methods, reason = "the timeout of a gRPC call counts from its arrival")]
 mod service;
 mod stream;

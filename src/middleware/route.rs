@@ -10,7 +10,8 @@ use tokio::time::Instant;
 use super::{
     body::request_body::{BodyProgress, PartialBody, RequestBody},
     config::Config,
-    context::{Context, rule_checks::inspect_grpc_call},
+    context::Context,
+    diagnostics::rules::inspect_grpc_call,
     outcome::BypassReason,
     request::{
         body_key::{BodyKey, NoKey, ResponseCheck},

@@ -17,10 +17,8 @@ use crate::{
     group::{Call, CallKind, HeldPermit, with_permit},
     middleware::{
         body::reply_body::ReplyBody,
-        context::{
-            Context,
-            tag_checks::{inspect_ignored_purge, route_of_bypass},
-        },
+        context::Context,
+        diagnostics::tags::{inspect_ignored_purge, route_of_bypass},
         inner::{InnerRequest, InnerResponse, InnerResult, ReplyResult},
         outcome::{BypassReason, Outcome},
         request::{

@@ -26,21 +26,19 @@ use crate::{
     group::{Start, StoredValue, UNKNOWN_FLIGHT, Uncoordinated, UsedTags, Work, WorkResult},
     key::Key,
     middleware::{
-        audit::{
-            savings::Probe,
-            verifier::{Seen, Sender},
-        },
         body::{
             frames::AnyBody,
             recorder::{Recorded, Recording, least_length},
             reply_body::{Reply, ReplyBody},
         },
+        coalesce::verify::verifier::{Seen, Sender},
         config::Config,
         context::{
             Context,
             refusals::{Client, Refusal},
-            tag_checks::{inspect_ignored_purge, inspect_used_tags},
         },
+        diagnostics::savings::Probe,
+        diagnostics::tags::{inspect_ignored_purge, inspect_used_tags},
         inner::{AnyError, InnerRequest, InnerResponse, InnerResult},
         outcome::{BypassReason, Outcome, insert_outcome},
         request::{

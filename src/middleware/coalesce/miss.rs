@@ -28,8 +28,8 @@ use crate::{
     group::{Answer, Call, Read, Source, Uncoordinated, WaiterHandle, Work, with_permit},
     key::Key,
     middleware::{
-        audit::verifier::Chosen,
         body::reply_body::{Reply, ReplyBody},
+        coalesce::verify::verifier::Chosen,
         context::Context,
         inner::{InnerRequest, PendingReply, ReplyResult},
         outcome::{BypassReason, Outcome, insert_outcome},

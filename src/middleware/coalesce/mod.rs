@@ -21,4 +21,4 @@ pub(super) mod shadowed;
 pub(super) mod sharing;
 pub(super) mod storing;
 mod submission;
-mod verify;
+pub(super) mod verify;

@@ -15,13 +15,13 @@ use crate::{
     group::{Fingerprint, Forecast, Jitter, Observed, Reporter, Sharing, shadow_key},
     key::Key,
     middleware::{
-        audit::{
+        body::tap::{Content, Tap, Tapped},
+        coalesce::verify::verifier::{Seen, Sender},
+        context::Context,
+        diagnostics::{
             advice::{Execution, Span, id_of},
             savings::Probe,
-            verifier::{Seen, Sender},
         },
-        body::tap::{Content, Tap, Tapped},
-        context::Context,
         outcome::{BypassReason, Outcome},
         request::{
             conditions::RequestConditions, identity::cookies::name_for_log, nesting::OuterFlight,

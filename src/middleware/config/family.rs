@@ -27,9 +27,8 @@ use crate::{
     backend::Tag,
     key::Key,
     middleware::{
-        request::{
-            grpc_names::MethodNames, key::Keys, paths::Paths, route_name::route_name, route_pattern::RoutePattern,
-        },
+        diagnostics::grpc_names::MethodNames,
+        request::{key::Keys, paths::Paths, route_name::route_name, route_pattern::RoutePattern},
         response::semantics::ResponseSemantics,
     },
     monitor::{Hints, Severity},

@@ -1,13 +1,9 @@
 //! The state that all services of a layer share.
 
-mod causes;
 #[cfg(feature = "admin")]
 mod known_variants;
 #[expect(clippy::disallowed_methods, reason = "measures for how long a page has refused")]
 pub(super) mod refusals;
-pub(super) mod rule_checks;
-mod slips;
-pub(super) mod tag_checks;
 mod variants;
 
 use std::{
@@ -21,9 +17,8 @@ use http::{HeaderMap, request::Parts};
 
 #[cfg(feature = "admin")]
 use self::known_variants::KnownVariants;
-use self::{causes::Causes, refusals::Refusals, variants::Variants};
+use self::{refusals::Refusals, variants::Variants};
 use super::{
-    audit::{Audit, savings::Probe},
     body::{
         frames::AnyBody,
         recorder::{Recorded, Recording, least_length},
@@ -31,6 +26,7 @@ use super::{
         storage::{Space, Storage},
     },
     config::{Config, family::Families},
+    diagnostics::{Audit, causes::Causes, rules, savings::Probe, settings},
     request::{identity::ignored::ignored_credentials, places::Place, position::Position, route_name::route_name},
     response::{
         access::Access,
@@ -182,7 +178,7 @@ impl Context {
 
     /// Warns of settings that drop a partition, have no effect, or undo `max_executions`.
     pub(crate) fn check_settings(&self) {
-        slips::inspect_clone(&self.config);
+        settings::inspect_clone(&self.config);
         self.config.inspect_switches();
 
         let options = &self.config.limits.options;
@@ -196,20 +192,20 @@ impl Context {
     /// Warns if the type of a request body reveals a router that hides a part of the URI.
     #[inline]
     pub(crate) fn check_body_type<B: 'static>(&self) {
-        if slips::is_from_unknown_axum::<B>() && !self.config.keys.is_outgoing {
-            self.causes.unknown_axum.get_or_init(|| slips::name_unknown_axum(&self.config));
+        if settings::is_from_unknown_axum::<B>() && !self.config.keys.is_outgoing {
+            self.causes.unknown_axum.get_or_init(|| settings::name_unknown_axum(&self.config));
         }
     }
 
     /// Compares the partition and the rules with a request that is neither a hit nor a write.
     pub(crate) fn check_read(&self, head: &mut Parts) {
-        slips::inspect_inner_layer(&self.config, &self.position, head);
-        rule_checks::inspect_read(&self.config, &self.position, head);
+        settings::inspect_inner_layer(&self.config, &self.position, head);
+        rules::inspect_read(&self.config, &self.position, head);
     }
 
     /// Compares the rules with a successful HTTP write whose handler has returned no `PurgeTags`.
     pub(crate) fn check_rules_for_write(&self, head: &Parts, response: &HeaderMap) {
-        rule_checks::inspect_write(&self.config, &self.position, head, response.contains_key(CACHE_GROUP_INVALIDATION));
+        rules::inspect_write(&self.config, &self.position, head, response.contains_key(CACHE_GROUP_INVALIDATION));
     }
 
     /// Lists the permit of the current work under the route of its request.

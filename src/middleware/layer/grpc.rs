@@ -17,11 +17,11 @@ use crate::{
             verify::VerifiedShare,
         },
         context::Context,
+        diagnostics::grpc_names::Role,
         limits::Limits,
         request::{
             grpc_key::{CallKeys, MethodPattern},
             grpc_message::MessageKey,
-            grpc_names::Role,
             identity::Identity,
             key::RequestKey,
         },

@@ -43,8 +43,8 @@ pub(crate) struct CallKeys {
 /// The path of a method, or a prefix of paths.
 #[derive(Clone, Debug)]
 pub(crate) struct MethodPattern {
-    pub(super) path: Box<str>,
-    pub(super) is_prefix: bool,
+    pub(crate) path: Box<str>,
+    pub(crate) is_prefix: bool,
     /// Shared by its clones.
     has_matched: Arc<AtomicBool>,
 }
@@ -73,7 +73,7 @@ impl MethodPattern {
         matches
     }
 
-    pub(super) fn has_matched(&self) -> bool {
+    pub(crate) fn has_matched(&self) -> bool {
         self.has_matched.load(Ordering::Relaxed)
     }
 }

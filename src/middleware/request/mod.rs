@@ -7,9 +7,6 @@ pub(super) mod conditions;
 pub(super) mod effect;
 pub(super) mod grpc_key;
 pub(super) mod grpc_message;
-#[expect(clippy::disallowed_methods, reason = "measures the time without a matching call")]
-pub(super) mod grpc_methods;
-pub(super) mod grpc_names;
 pub(super) mod header_kind;
 pub(super) mod identity;
 pub(super) mod key;

@@ -4,7 +4,7 @@ use super::grpc_key::MethodPattern;
 
 /// How close two names are, from the closest to the most distant.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Likeness {
+pub(crate) enum Likeness {
     /// They differ at most in case and punctuation, as `set_price` and `SetPrice` do.
     Same,
     /// No API has both names, as with `SetPirce` beside `SetPrice`.
@@ -15,13 +15,13 @@ pub(super) enum Likeness {
 }
 
 /// How close a method in a setting is to that of a call.
-pub(super) struct MethodLikeness {
-    pub(super) package: Likeness,
+pub(crate) struct MethodLikeness {
+    pub(crate) package: Likeness,
     /// The service and the method together.
-    pub(super) name: Likeness,
+    pub(crate) name: Likeness,
 }
 
-pub(super) fn likeness(pattern: &MethodPattern, path: &str) -> MethodLikeness {
+pub(crate) fn likeness(pattern: &MethodPattern, path: &str) -> MethodLikeness {
     let (Some(written), Some(called)) = (Path::parse(&pattern.path), Path::parse(path)) else {
         return MethodLikeness { package: Likeness::Unrelated, name: Likeness::Unrelated };
     };

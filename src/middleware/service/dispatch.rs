@@ -11,7 +11,6 @@ use crate::{
     group::{Mode, Read},
     key::Key,
     middleware::{
-        audit::{savings::Probe, verifier::Chosen},
         body::{reply_body::Reply, request_body::RequestBody},
         coalesce::{
             bypass::{call_alone, call_with_permit},
@@ -19,9 +18,11 @@ use crate::{
             miss::Miss,
             ranges::{answer_with_parts, may_use_parts},
             respond::not_cached,
+            verify::verifier::Chosen,
         },
         config::rules::tag_route,
         context::Context,
+        diagnostics::savings::Probe,
         inner::{InnerBody, InnerRequest, InnerService, PendingReply, ReplyResult},
         outcome::{BypassReason, Outcome},
         request::target::original,

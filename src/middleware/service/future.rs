@@ -17,7 +17,6 @@ use tower::{Service, util::Oneshot};
 use crate::{
     group::Reporter,
     middleware::{
-        audit::savings::Probe,
         body::{
             reply_body::{Reply, ReplyBody},
             response_body::ResponseBody,
@@ -28,10 +27,9 @@ use crate::{
             respond::add_outcome,
             shadowed::{PredictedBypass, Shadowed},
         },
-        context::{
-            Context,
-            tag_checks::{inspect_ignored_purge, route_of_bypass},
-        },
+        context::Context,
+        diagnostics::savings::Probe,
+        diagnostics::tags::{inspect_ignored_purge, route_of_bypass},
         inner::{AnyError, InnerBody, InnerRequest, PendingReply},
         outcome::{BypassReason, Outcome},
         request::{route_name::KeptRoute, target::original},

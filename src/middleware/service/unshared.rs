@@ -19,7 +19,8 @@ use crate::{
             bypass::advise_on_bypass,
             shadowed::{PredictedBypass, Shadowed},
         },
-        context::{Context, tag_checks::route_of_bypass},
+        context::Context,
+        diagnostics::tags::route_of_bypass,
         inner::{InnerBody, InnerRequest, InnerService, PendingReply},
         outcome::BypassReason,
         request::{

@@ -10,7 +10,7 @@ use super::{
     target::{Target, is_unknown_outcome},
 };
 use crate::{
-    middleware::{body::frames::AnyBody, context::tag_checks::inspect_ignored_purge, request::route_name::KeptRoute},
+    middleware::{body::frames::AnyBody, diagnostics::tags::inspect_ignored_purge, request::route_name::KeptRoute},
     semantics::grpc::response::may_have_committed,
 };
 

@@ -19,7 +19,6 @@ use tokio::{
 };
 
 use super::{
-    audited::Audited,
     call::purge_before_status,
     ending::{End, ReadAhead},
     posted::store_posted,
@@ -35,6 +34,7 @@ use crate::{
         },
         coalesce::respond::with_outcome,
         context::Context,
+        diagnostics::writes::Audited,
         inner::{InnerRequest, PendingReply, ReplyResult},
         outcome::{BypassReason, Outcome},
         request::{body_key::ResponseCheck, effect::Effect, nesting::mark_bypass},

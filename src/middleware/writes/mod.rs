@@ -1,6 +1,5 @@
 //! Requests that change something: they invalidate cached responses, and the response to a `POST` may be stored.
 
-mod audited;
 mod call;
 pub(super) mod change;
 mod ending;

@@ -15,7 +15,6 @@ use http::{
 };
 use tokio::{runtime::Handle as Runtime, time::sleep};
 
-use super::audited::{count_write, note_write};
 use crate::{
     backend::{Purge, Tag, Write, WriteKind},
     key::Key,
@@ -26,6 +25,7 @@ use crate::{
             tags::{collection_tag, redirect_tag, tag_of_host, tag_of_layer},
         },
         context::Context,
+        diagnostics::writes::{count_write, note_write},
         request::{
             methods::possible_methods,
             target::{is_from_client, original, set_uri, to_origin_form},

@@ -9,7 +9,7 @@ use crate::{
     group::{RecentWrite, StoredValue},
     key::Key,
     middleware::{
-        audit::verifier::{Seen, Sender, Witness},
+        coalesce::verify::verifier::{Seen, Sender, Witness},
         context::Context,
         response::stored::StoredResponse,
     },

@@ -12,8 +12,8 @@ use crate::{
     group::{RecentWrite, Start, WorkResult, unordered_hash, with_spare_permit},
     key::Key,
     middleware::{
-        audit::verifier::Verifier,
         body::{frames::AnyBody, recorder::Recorded},
+        coalesce::verify::verifier::Verifier,
         coalesce::{
             leader::Candidate,
             submission::{LeaderAnswer, SubmittedRequest},

@@ -13,7 +13,7 @@ use crate::{
     group::StoredValue,
     key::Key,
     middleware::{
-        audit::verifier::{OpenDispute, Page, Seen, Sender, WITNESSES, Witness},
+        coalesce::verify::verifier::{OpenDispute, Page, Seen, Sender, WITNESSES, Witness},
         context::Context,
         response::stored::StoredResponse,
     },

@@ -5,6 +5,7 @@
 mod check;
 mod execution;
 mod inquiry;
+pub(crate) mod verifier;
 
 use std::sync::Arc;
 
@@ -19,7 +20,7 @@ use crate::{
     group::RecentWrite,
     key::Key,
     middleware::{
-        audit::verifier::{Chosen, Seen, Sender, Turn},
+        coalesce::verify::verifier::{Chosen, Seen, Sender, Turn},
         context::Context,
         inner::InnerRequest,
         outcome::Outcome,

@@ -34,11 +34,11 @@ pub(crate) use self::{
     patterns::id_of,
     timeline::{Span, Traits},
 };
-use super::{notes::Notes, verifier::Seen};
+use super::notes::Notes;
 use crate::{
     group::Recent,
     key::{Digest, Key},
-    middleware::config::family::Family,
+    middleware::{coalesce::verify::verifier::Seen, config::family::Family},
     monitor::AuditMonitor,
     sync::lock,
 };

@@ -18,7 +18,6 @@ use tokio::{
 };
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use super::sampler::Sampler;
 use crate::{
     backend::Fence,
     group::{Recent, RecentWrite},
@@ -31,6 +30,7 @@ use crate::{
             header_kind::is_identity,
             identity::{Identity, cookies::without_analytics},
         },
+        sampler::Sampler,
     },
     semantics::headers::describes_request,
     sync::lock,

@@ -13,7 +13,7 @@ const KEEP_PARTITION: &str = "users or tenants may receive each other's response
                               `Identity::unpartitioned()` if its responses are meant for all of them and its handlers check no permission";
 
 /// Warns if the `Identity` of a layer has replaced one with a partition.
-pub(super) fn inspect_clone(config: &Config) {
+pub(crate) fn inspect_clone(config: &Config) {
     if let Partitioning::Dropped(place) = config.identity.partitioning() {
         let layer = &config.keys.layer;
         config.family.warn(
@@ -26,7 +26,7 @@ pub(super) fn inspect_clone(config: &Config) {
 /// Warns if a layer without a partition has taken a request over from a layer that has one.
 ///
 /// Hits skip this check, because a response can leak only after a miss has produced it.
-pub(super) fn inspect_inner_layer(config: &Config, position: &Position, head: &Parts) {
+pub(crate) fn inspect_inner_layer(config: &Config, position: &Position, head: &Parts) {
     if position.partitioning == Partitioning::Unset && is_inside_partition(head, position) {
         let layer = &config.keys.layer;
         let (route, _) = route_name(head, config.semantics);
@@ -42,7 +42,7 @@ pub(super) fn inspect_inner_layer(config: &Config, position: &Position, head: &P
 
 /// Returns whether `B` is the body of an axum whose extensions this crate cannot read. An optimized build reduces this to a constant.
 #[inline]
-pub(super) fn is_from_unknown_axum<B: 'static>() -> bool {
+pub(crate) fn is_from_unknown_axum<B: 'static>() -> bool {
     #[cfg(feature = "axum")]
     if std::any::TypeId::of::<B>() == std::any::TypeId::of::<axum::body::Body>() {
         return false;
@@ -51,7 +51,7 @@ pub(super) fn is_from_unknown_axum<B: 'static>() -> bool {
 }
 
 #[cold]
-pub(super) fn name_unknown_axum(config: &Config) {
+pub(crate) fn name_unknown_axum(config: &Config) {
     let layer = &config.keys.layer;
     let (source, remedy) = if cfg!(feature = "axum") {
         ("another major version of axum", "use axum 0.8")

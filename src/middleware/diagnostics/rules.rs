@@ -20,7 +20,7 @@ use crate::{
 };
 
 /// Inspects a request that is neither a hit nor a write.
-pub(super) fn inspect_read(config: &Config, position: &Position, head: &mut Parts) {
+pub(crate) fn inspect_read(config: &Config, position: &Position, head: &mut Parts) {
     if !matches!(config.semantics, ResponseSemantics::Http) {
         return;
     }
@@ -104,7 +104,7 @@ fn never_applies(config: &Config, rule: &Rule, head: &Parts, cause: &str) -> Opt
 }
 
 /// Inspects a successful HTTP write whose handler has returned no `PurgeTags`. `has_header` says that it names tags in a header.
-pub(super) fn inspect_write(config: &Config, position: &Position, head: &Parts, has_header: bool) {
+pub(crate) fn inspect_write(config: &Config, position: &Position, head: &Parts, has_header: bool) {
     let Some(rules) = config.family.rules() else { return };
     let is_stray = position.note_route(head);
     // The advice below is about the method on the request line, which may have its rule.

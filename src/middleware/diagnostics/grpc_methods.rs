@@ -10,7 +10,7 @@ use std::{
 
 use tokio::time::Instant;
 
-use super::{
+use crate::middleware::request::{
     grpc_key::MethodPattern,
     spelling::{Likeness, likeness},
 };

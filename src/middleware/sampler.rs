@@ -14,7 +14,7 @@ pub(crate) struct Sampler(AtomicU64);
 
 impl Sampler {
     #[inline]
-    pub(super) fn draw(&self) -> u64 {
+    pub(crate) fn draw(&self) -> u64 {
         self.0.fetch_add(STEP, Ordering::Relaxed).wrapping_add(STEP)
     }
 }

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::timeline::{MAX_ROUTES, Span, Traits};
-use crate::middleware::audit::notes::{Notes, Unanswered};
+use crate::middleware::diagnostics::notes::{Notes, Unanswered};
 
 /// The time between two notes of a replica.
 pub(super) const TICK: Duration = Duration::from_secs(2);

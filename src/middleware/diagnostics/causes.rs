@@ -16,12 +16,12 @@ use crate::{
     key::Digest,
     middleware::{
         config::Config,
+        diagnostics::grpc_methods::UnlistedCalls,
         outcome::BypassReason,
         request::{
             advice::NO_PERMISSION_CHECK,
             classify::lines_with_reason,
             grpc_key::CallKeys,
-            grpc_methods::UnlistedCalls,
             header_kind::{is_forwarding, selects_fragment},
             key::KeyInputs,
             route_name::route_name,
@@ -56,7 +56,7 @@ const PERSONAL: &str = "that is right for personal routes, and `Identity` declar
 pub(crate) struct Causes {
     hints: Hints,
     /// Set after the warning, so that later requests take no lock.
-    pub(super) unknown_axum: OnceLock<()>,
+    pub(crate) unknown_axum: OnceLock<()>,
     unlisted: UnlistedCalls,
     bypasses: Inspections,
     misses: Inspections,

@@ -13,7 +13,7 @@ use std::{
 
 use http::request::Parts;
 
-use super::{
+use crate::middleware::request::{
     grpc_key::MethodPattern,
     spelling::{Likeness, likeness},
     target::original,

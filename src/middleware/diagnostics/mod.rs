@@ -1,18 +1,23 @@
 //! What a layer finds out about itself: whether its hits are right, why it has so few, and which rules its writes need.
 
 pub(super) mod advice;
+pub(super) mod causes;
+pub(super) mod grpc_methods;
+pub(super) mod grpc_names;
 mod notes;
-mod sampler;
+pub(super) mod rules;
 pub(super) mod savings;
-pub(super) mod verifier;
+pub(super) mod settings;
+pub(super) mod tags;
+pub(super) mod writes;
 
 use std::{
     collections::HashMap,
     sync::{Arc, Mutex, Weak},
 };
 
-use self::{advice::Advisor, notes::Notes, savings::Savings, verifier::Verifier};
-use crate::{backend::AnyBackend, monitor::AuditMonitor, sync::lock};
+use self::{advice::Advisor, notes::Notes, savings::Savings};
+use crate::{backend::AnyBackend, middleware::coalesce::verify::verifier::Verifier, monitor::AuditMonitor, sync::lock};
 
 /// Shared by the layers with one name over one backend handle.
 pub(crate) struct Audit {

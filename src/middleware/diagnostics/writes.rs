@@ -8,12 +8,12 @@ use tokio::time::Instant;
 use crate::{
     backend::{DEFAULT_WINDOW, Tag},
     middleware::{
-        audit::{
+        config::tag_extensions::PurgeTags,
+        context::Context,
+        diagnostics::{
             advice::{Span, Traits, id_of},
             savings::Reach,
         },
-        config::tag_extensions::PurgeTags,
-        context::Context,
         request::{route_name::route_name, target::original},
     },
     monitor::has_reader,
@@ -25,7 +25,7 @@ const MAX_METHOD: usize = 24;
 
 /// Travels with a write, so that it counts once although it passes several clones of a layer, or invalidates again after its body.
 #[derive(Clone)]
-pub(super) struct Audited {
+pub(crate) struct Audited {
     started: Instant,
     counted: Arc<Mutex<Vec<Count>>>,
 }
@@ -34,7 +34,7 @@ pub(super) struct Audited {
 type Count = (Arc<str>, Option<Reach>);
 
 impl Audited {
-    pub(super) fn attach(write: &mut request::Parts) {
+    pub(crate) fn attach(write: &mut request::Parts) {
         write.extensions.get_or_insert_with(|| Self { started: Instant::now(), counted: Arc::default() });
     }
 
@@ -55,7 +55,7 @@ fn name_of(context: &Context, write: &request::Parts) -> String {
 }
 
 /// Counts a write that purges these tags, which are `None` if it purges all.
-pub(super) fn count_write(context: &Context, write: &request::Parts, tags: Option<&[Tag]>) {
+pub(crate) fn count_write(context: &Context, write: &request::Parts, tags: Option<&[Tag]>) {
     let config = &context.config;
     let everything = config.invalidation.rules.of_everything(&config.keys.layer);
     let reach = match tags {
@@ -70,7 +70,7 @@ pub(super) fn count_write(context: &Context, write: &request::Parts, tags: Optio
 }
 
 /// Notes an HTTP write, if the layer or one of its clones is in shadow mode.
-pub(super) fn note_write(context: &Context, write: &request::Parts, response: &response::Parts) {
+pub(crate) fn note_write(context: &Context, write: &request::Parts, response: &response::Parts) {
     let config = &context.config;
     let Some(shadow) = config.rollout.shadow_for_write(&context.engine) else { return };
     let name = name_of(context, write);

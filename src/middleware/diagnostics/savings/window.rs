@@ -18,10 +18,7 @@ use super::{
     writes::{Reach, WriteCounter},
 };
 use crate::{
-    middleware::{
-        audit::{notes::Notes, sampler::Sampler},
-        outcome::BypassReason,
-    },
+    middleware::{diagnostics::notes::Notes, outcome::BypassReason, sampler::Sampler},
     monitor::AuditMonitor,
     sync::lock,
 };
@@ -66,7 +63,7 @@ struct Window {
 }
 
 impl Savings {
-    pub(in crate::middleware::audit) fn new(notes: Notes, monitor: Arc<AuditMonitor>) -> Self {
+    pub(in crate::middleware::diagnostics) fn new(notes: Notes, monitor: Arc<AuditMonitor>) -> Self {
         Self {
             sampler: Sampler::default(),
             threshold: u64::MAX.into(),
