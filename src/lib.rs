@@ -125,6 +125,7 @@
 #[cfg(feature = "admin")]
 pub mod admin;
 pub mod backend;
+mod bounded;
 pub mod codec;
 pub mod docs;
 pub mod group;

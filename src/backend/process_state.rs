@@ -3,7 +3,7 @@ use std::{
     collections::HashMap,
     fmt,
     panic::{RefUnwindSafe, UnwindSafe},
-    sync::{Arc, Mutex, OnceLock},
+    sync::{Arc, Mutex, OnceLock, Weak},
     time::Duration,
 };
 
@@ -79,6 +79,18 @@ impl ProcessState {
         let mut modules = lock(&self.modules);
         let any = modules.entry(TypeId::of::<S>()).or_insert_with(|| Arc::<S>::default());
         Arc::clone(any).downcast().expect("the value of a type id has that type")
+    }
+
+    /// Returns the state that the layers with one name share, for as long as one of them holds it.
+    pub(crate) fn named<S: Any + Send + Sync>(&self, name: &str, new: impl FnOnce() -> Arc<S>) -> Arc<S> {
+        let all = self.get::<Mutex<HashMap<String, Weak<S>>>>();
+        let mut all = lock(&all);
+        all.retain(|_, state| state.strong_count() > 0);
+
+        let entry = all.entry(name.into()).or_default();
+        let state = entry.upgrade().unwrap_or_else(new);
+        *entry = Arc::downgrade(&state);
+        state
     }
 
     /// Waits until no task is unfinished, for `limit` at most.

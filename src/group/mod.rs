@@ -44,6 +44,8 @@ mod jitter;
 mod key;
 mod limit;
 mod mode;
+#[expect(clippy::disallowed_methods, reason = "relates the age of a note to this clock")]
+mod notes;
 mod options;
 mod recent;
 mod recent_write;
@@ -77,6 +79,7 @@ pub(crate) use self::{
     },
     jitter::Jitter,
     mode::ModeSwitch,
+    notes::{Notes, Unanswered},
     options::{MIN_LEASE_TTL, Options},
     recent::Recent,
     rollout::Rollout,

@@ -161,7 +161,7 @@ fn by_read_content(context: &Context, body_key: &BodyKey, head: &mut Parts, cont
                 NoKey::Write | NoKey::Unknown => is_unsafe(&head.method),
                 NoKey::Subscription => false,
                 NoKey::NoMatch => {
-                    context.monitor.no_pointer_matches(body_key);
+                    context.causes.name_no_pointer(config, body_key);
                     false
                 }
             };

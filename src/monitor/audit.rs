@@ -5,11 +5,11 @@ use std::sync::{Arc, Mutex};
 #[cfg(feature = "admin")]
 use super::activity::{Advice, Report};
 use super::{
-    hints::{Hints, Severity},
+    log::log_once,
     suggestion::{Suggestion, Suggestions},
     verified::{VerifiedRoute, VerifiedRoutes},
 };
-use crate::sync::lock;
+use crate::{bounded::Throttle, sync::lock};
 
 /// The findings of the layers with one name.
 #[derive(Debug)]
@@ -18,7 +18,7 @@ pub(crate) struct AuditMonitor {
     verified: VerifiedRoutes,
     /// Why the layer has saved little in its last sample of reads.
     waste: Mutex<Option<String>>,
-    hints: Hints,
+    warnings: Throttle,
     suggestions: Mutex<Suggestions>,
 }
 
@@ -28,7 +28,7 @@ impl AuditMonitor {
             layer: layer.into(),
             verified: VerifiedRoutes::new(layer),
             waste: Mutex::default(),
-            hints: Hints::default(),
+            warnings: Throttle::default(),
             suggestions: Mutex::default(),
         }
     }
@@ -41,7 +41,7 @@ impl AuditMonitor {
     /// Says why the layer spares only `percent` of its reads. The log has each `id` once.
     pub(crate) fn report_waste(&self, id: &str, percent: usize, cause: &str) {
         let message = format!("the layer {:?} saves only {percent} % of its reads, mainly because {cause}", self.layer);
-        self.hints.write(id, Severity::Warning, format_args!("{message}"));
+        log_once!(WARN, self.warnings, "waste", id; "{message}");
         *lock(&self.waste) = Some(message);
     }
 

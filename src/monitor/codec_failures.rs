@@ -1,14 +1,9 @@
 //! Counts and logs the values that the codec of a group cannot encode or decode.
 
-use std::{collections::HashMap, fmt::Display, sync::Mutex, time::Duration};
-
-use tokio::time::Instant;
+use std::fmt::Display;
 
 use super::{log::log, metrics::Series};
-use crate::sync::lock;
-
-/// The time between two warnings about one operation of one group.
-const INTERVAL: Duration = Duration::from_secs(60);
+use crate::bounded::{Pace, Throttle};
 
 /// The number of characters of an error in the log. An error of serde can quote a string of any length.
 const MAX_ERROR: usize = 300;
@@ -22,8 +17,7 @@ tokio::task_local! {
 /// group for each call.
 #[derive(Default)]
 pub(crate) struct CodecMonitor {
-    /// The time of the last warning, by group and advice.
-    warnings: Mutex<HashMap<(String, &'static str), Instant>>,
+    warnings: Throttle,
 }
 
 impl CodecMonitor {
@@ -57,24 +51,10 @@ impl CodecMonitor {
         Series::new("singleflight_codec_failures_total", &labels).counter().increment(1);
 
         if let Some(advice) = advice
-            && self.is_warning_due(group, advice)
+            && self.warnings.is_due(Pace::EACH_MINUTE, advice, group)
         {
             let error = error.to_string();
             log!(WARN, "the group {group:?} cannot {operation} a value ({error:.MAX_ERROR$}): {advice}");
         }
-    }
-
-    fn is_warning_due(&self, group: &str, advice: &'static str) -> bool {
-        let now = Instant::now();
-        let cause = (group.to_owned(), advice);
-        let mut warnings = lock(&self.warnings);
-        let is_recent = |last: &Instant| now.duration_since(*last) < INTERVAL;
-        if warnings.get(&cause).is_some_and(is_recent) {
-            return false;
-        }
-
-        warnings.retain(|_, last| is_recent(last));
-        warnings.insert(cause, now);
-        true
     }
 }

@@ -4,11 +4,11 @@ use super::{
     log::log,
     metrics::Series,
     outcome::{LeaseEvent, StreamEvent},
-    repeats::Repeats,
 };
+use crate::bounded::Throttle;
 
 /// The last messages about leases. An outage can affect thousands of them.
-static MESSAGES: Repeats = Repeats::new();
+static MESSAGES: Throttle = Throttle::new();
 
 /// Counts an event of a lease.
 pub(crate) fn lease(event: LeaseEvent) {

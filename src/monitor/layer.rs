@@ -17,10 +17,12 @@ use super::{
     log::log,
     metrics::{Gauge, Series, describe},
     outcome::{ExecutionResult, IS_COUNTING, RequestOutcome},
-    repeats::Repeats,
     span,
 };
-use crate::key::Key;
+use crate::{
+    bounded::{Pace, Throttle},
+    key::Key,
+};
 
 /// Counts the requests and the executions of one layer or group. Clones count together.
 #[derive(Clone)]
@@ -34,7 +36,7 @@ struct Named {
     execution_seconds: Series,
     in_flight: Series,
     described: Once,
-    warnings: Repeats,
+    warnings: Throttle,
     is_muted: bool,
 }
 
@@ -93,7 +95,7 @@ impl Monitor {
             execution_seconds: Series::new("singleflight_execution_seconds", &[("layer", name)]),
             in_flight: Series::new("singleflight_in_flight", &[]),
             described: Once::new(),
-            warnings: Repeats::new(),
+            warnings: Throttle::new(),
             is_muted,
         }))
     }
@@ -166,19 +168,6 @@ impl Monitor {
         self.0.activity.not_cached(reason, header, target);
     }
 
-    /// Warns that a request bypasses because its content has none of the JSON pointers of `body_key`.
-    pub(crate) fn no_pointer_matches(&self, body_key: &impl fmt::Debug) {
-        static MESSAGES: Repeats = Repeats::new();
-        let layer = self.name();
-        if MESSAGES.is_new(layer) {
-            log!(
-                WARN,
-                "requests bypass the layer {layer:?}, because no JSON pointer matches their content: compare {body_key:?} with the \
-                 names that clients send"
-            );
-        }
-    }
-
     /// Warns that callers run their own work, because that of others has failed.
     pub(crate) fn released(&self) {
         if !self.0.is_muted && self.0.warnings.is_new("released") {
@@ -193,7 +182,7 @@ impl Monitor {
 
     /// Warns of a failure that a stored result hides from the callers.
     pub(crate) fn refresh_failed(&self) {
-        if !self.0.is_muted && self.0.warnings.is_due("refresh") {
+        if !self.0.is_muted && self.0.warnings.is_due(Pace::EACH_MINUTE, "refresh", ()) {
             log!(
                 WARN,
                 "a refresh of {:?} has failed, so callers receive the stored result while its TTL and stale windows last: log the \
@@ -205,7 +194,7 @@ impl Monitor {
 
     /// Warns that borrowed work never ends, because its callers leave first.
     pub(crate) fn leaders_leave(&self) {
-        if self.0.warnings.is_due("leave") {
+        if self.0.warnings.is_due(Pace::EACH_MINUTE, "leave", ()) {
             log!(
                 WARN,
                 "callers of {:?} keep leaving before their work in `run_borrowed` ends, so its result is never cached: use `run`, \
@@ -230,7 +219,7 @@ impl Monitor {
     /// Writes a warning, once a minute while its cause lasts.
     #[cfg(feature = "idempotency")]
     pub(crate) fn warn(&self, message: &str) {
-        if self.0.warnings.is_new(message) {
+        if self.0.warnings.is_due(Pace::EACH_INCIDENT, "idempotency", message) {
             log!(WARN, "layer {:?}: {message}", self.name());
         }
     }

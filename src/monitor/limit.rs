@@ -3,14 +3,18 @@
 use std::{
     cmp::Reverse,
     collections::BTreeMap,
-    sync::{Arc, Mutex, Once},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
 use tokio::time::Instant;
 
-use super::{log::log, metrics::Series, outcome::LimitUsage, repeats::Repeats};
-use crate::sync::lock;
+use super::{
+    log::{log, log_once},
+    metrics::Series,
+    outcome::LimitUsage,
+};
+use crate::{bounded::Throttle, sync::lock};
 
 /// The number of routes that a warning names.
 const NAMED_HOLDERS: usize = 3;
@@ -26,8 +30,7 @@ pub(crate) struct LimitMonitor {
     abandoned: Series,
     /// The number of executions with a permit, by their route or group.
     holders: Mutex<BTreeMap<Arc<str>, usize>>,
-    warnings: Repeats,
-    has_warned_of_bypass: Once,
+    warnings: Throttle,
 }
 
 /// Counts an execution among the holders of permits, until it is dropped.
@@ -60,8 +63,7 @@ impl LimitMonitor {
             wait_seconds: series("singleflight_permit_wait_seconds"),
             abandoned: series("singleflight_permit_abandoned_total"),
             holders: Mutex::default(),
-            warnings: Repeats::new(),
-            has_warned_of_bypass: Once::new(),
+            warnings: Throttle::new(),
         }
     }
 
@@ -114,13 +116,11 @@ impl LimitMonitor {
 
     pub(crate) fn bypasses_after_timeout(&self) {
         let name = &*self.name;
-        self.has_warned_of_bypass.call_once(|| {
-            log!(
-                WARN,
-                "the limit {name:?} will not hold under overload, because work starts beyond it after `wait_timeout`: remove \
-                 `wait_timeout`, or set `Overload::Refuse` on a layer; for a group, put a timeout around the call instead"
-            );
-        });
+        log_once!(
+            WARN, self.warnings, "bypass", ();
+            "the limit {name:?} will not hold under overload, because work starts beyond it after `wait_timeout`: remove \
+             `wait_timeout`, or set `Overload::Refuse` on a layer; for a group, put a timeout around the call instead"
+        );
     }
 
     /// Counts work that has left the queue without a permit.

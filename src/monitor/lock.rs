@@ -4,10 +4,11 @@ use std::{sync::Arc, time::Duration};
 
 use tokio::time::Instant;
 
-use super::{log::log, metrics::Series, repeats::Repeats};
+use super::{log::log, metrics::Series};
+use crate::bounded::{Pace, Throttle};
 
 /// The last messages, by label. An outage can end many locks.
-static MESSAGES: Repeats = Repeats::new();
+static MESSAGES: Throttle = Throttle::new();
 
 /// The label of a mutex in metrics.
 #[derive(Clone, Debug, Default)]
@@ -63,7 +64,7 @@ impl LockHold {
             .counter()
             .increment(u64::from(!was_valid));
         let label = &*self.monitor.0;
-        if !was_valid && MESSAGES.is_new(label) {
+        if !was_valid && MESSAGES.is_due(Pace::EACH_INCIDENT, "lost", label) {
             log!(
                 WARN,
                 "a lock was lost before its holder released it: another process may have had it (label: {label:?})"

@@ -13,7 +13,26 @@ macro_rules! log {
         let _ = format_args!($($message)*);
     }};
 }
-pub(super) use log;
+pub(crate) use log;
+
+/// Writes an event unless the [`Throttle`](crate::bounded::Throttle) has seen its kind with this subject.
+macro_rules! log_once {
+    ($level:ident, $throttle:expr, $kind:literal, $subject:expr; $($message:tt)*) => {
+        if $throttle.is_due($crate::bounded::Pace::ONCE, $kind, $subject) {
+            $crate::monitor::log!($level, $($message)*);
+        }
+    };
+}
+pub(crate) use log_once;
+
+/// Returns whether warnings reach a log.
+#[inline]
+pub(crate) fn is_logged() -> bool {
+    #[cfg(feature = "tracing")]
+    return tracing::level_filters::LevelFilter::current() >= tracing::Level::WARN;
+    #[cfg(not(feature = "tracing"))]
+    false
+}
 
 /// Warns of a value in a settings file that is valid, but probably a mistake.
 pub(crate) fn warn_of_setting(doubt: &str) {

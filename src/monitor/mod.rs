@@ -10,7 +10,6 @@ mod audit;
 #[cfg(feature = "redis")]
 #[expect(clippy::disallowed_methods, reason = "measures how long failures and exchanges last")]
 mod backend;
-#[expect(clippy::disallowed_methods, reason = "measures the time since a warning")]
 mod codec_failures;
 mod counts;
 #[cfg(feature = "admin")]
@@ -19,8 +18,6 @@ mod counts;
 mod fleet;
 #[cfg(feature = "__metrics")]
 mod handles;
-#[expect(clippy::disallowed_methods, reason = "limits the messages of a minute")]
-mod hints;
 #[cfg(feature = "__monitor")]
 #[expect(clippy::disallowed_methods, reason = "measures how long requests take")]
 mod layer;
@@ -42,9 +39,7 @@ mod outcome;
 #[cfg(feature = "admin")]
 #[expect(clippy::disallowed_methods, reason = "reports the time")]
 mod process;
-#[expect(clippy::disallowed_methods, reason = "measures the time since a message")]
-mod repeats;
-#[expect(clippy::disallowed_methods, reason = "measures the time since a message")]
+#[expect(clippy::disallowed_methods, reason = "the live page shows the routes with recent requests")]
 mod shadow;
 #[cfg(not(feature = "__monitor"))]
 #[expect(clippy::disallowed_methods, reason = "returns the time at which a request arrived")]
@@ -85,10 +80,9 @@ pub(crate) use self::{
     audit::AuditMonitor,
     codec_failures::CodecMonitor,
     counts::{cannot_settle, change, count_purge, invalidation, lease, purge_overflow, retry_overflow, stream},
-    hints::{Hints, Inspections, Severity, has_reader},
     limit::{Holder, LimitMonitor},
     lock::{LockHold, LockMonitor},
-    log::warn_of_setting,
+    log::{is_logged, log, log_once, warn_of_setting},
     outcome::{ExecutionResult, IS_COUNTING, LeaseEvent, LimitUsage, Mismatch, RequestOutcome, StreamEvent},
     shadow::{ShadowMonitor, ShadowRoute},
     span::{CallerSpan, WorkTrace, in_current_span},

@@ -1,7 +1,7 @@
 //! Reports what shadow mode finds, for each route.
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::BTreeMap,
     sync::{Arc, Mutex, MutexGuard, RwLock},
     time::Duration,
 };
@@ -14,19 +14,16 @@ use tokio::{
 #[cfg(feature = "admin")]
 use super::activity::Prediction;
 use super::{log::log, metrics::Series, outcome::Mismatch};
-use crate::sync::{lock, read_lock, write_lock};
+use crate::{
+    bounded::{Pace, RouteTable, Table, Throttle},
+    sync::{lock, read_lock, write_lock},
+};
 
-/// The maximum number of routes that are derived from paths, which clients can invent.
-pub(super) const MAX_DERIVED_ROUTES: usize = 100;
-
-/// The route of the requests beyond that.
-pub(super) const OTHER: &str = "other";
-
-/// The time between two messages with the same cause.
+/// The time between two summaries of a route.
 const INTERVAL: Duration = Duration::from_secs(60);
 
-/// The maximum number of names that are counted for a route.
-const MAX_NAMES: usize = 64;
+/// The names that are counted for a route.
+type Names = Table<String, u64, 64>;
 
 /// The maximum number of names in a message.
 const LOGGED_NAMES: usize = 32;
@@ -38,17 +35,11 @@ const SHOWN: Duration = Duration::from_secs(300);
 /// The findings of one layer or group.
 pub(crate) struct ShadowMonitor {
     layer: Arc<str>,
-    routes: RwLock<Routes>,
-    skipped: Mutex<Option<Instant>>,
+    routes: RwLock<RouteTable<ShadowRoute>>,
+    warnings: Throttle,
 }
 
-#[derive(Default)]
-struct Routes {
-    all: HashMap<Box<str>, ShadowRoute>,
-    derived: usize,
-}
-
-/// The findings for one route. Clones count together. For [`OTHER`], it also has the route of its request, which the log names.
+/// The findings for one route. Clones count together. In the row "other", it also has the route of its request, which the log names.
 #[derive(Clone)]
 pub(crate) struct ShadowRoute(Arc<Route>, Option<Arc<str>>);
 
@@ -58,6 +49,7 @@ struct Route {
     requests: Series,
     comparisons: Series,
     findings: Mutex<Findings>,
+    warnings: Throttle,
 }
 
 #[derive(Default)]
@@ -65,68 +57,40 @@ struct Findings {
     requests: u64,
     comparisons: u64,
     executions: BTreeMap<&'static str, (u64, Series)>,
-    concurrent: Mismatches,
-    over_time: Mismatches,
+    concurrent: u64,
+    over_time: u64,
     /// The number of mismatches in which each part of the result differed.
-    result: BTreeMap<String, u64>,
+    result: Names,
     /// The same for the headers and cookies of the requests.
-    request: BTreeMap<String, u64>,
+    request: Names,
     /// The number of changes over time that each write route has preceded.
-    writes: BTreeMap<String, u64>,
-    lag_logged: Option<Instant>,
+    writes: Names,
     last_request: Option<Instant>,
     is_summary_due: bool,
 }
 
-#[derive(Default)]
-struct Mismatches {
-    count: u64,
-    logged: Option<Instant>,
-}
-
-/// Returns whether a message should be written now, and notes the time if so.
-pub(super) fn is_due(logged: &mut Option<Instant>) -> bool {
-    let now = Instant::now();
-    let is_due = logged.is_none_or(|logged| now.duration_since(logged) >= INTERVAL);
-    if is_due {
-        *logged = Some(now);
-    }
-    is_due
-}
-
 impl ShadowMonitor {
     pub(crate) fn new(layer: &str) -> Self {
-        Self { layer: layer.into(), routes: RwLock::default(), skipped: Mutex::default() }
+        Self { layer: layer.into(), routes: RwLock::default(), warnings: Throttle::new() }
     }
 
     /// Returns the route with this name, which is empty for a group. The application has chosen a name that `is_declared`.
     pub(crate) fn route(&self, name: &str, is_declared: bool) -> ShadowRoute {
-        let ShadowRoute(route, _) = self.counted_route(name, is_declared);
+        let routes = read_lock(&self.routes);
+        let known = routes.get(routes.label(name, is_declared)).cloned();
+        drop(routes);
+
+        let new = |label: &str| ShadowRoute::new(&self.layer, label);
+        let ShadowRoute(route, _) =
+            known.unwrap_or_else(|| write_lock(&self.routes).route(name, is_declared, new).clone());
         let own_name = (*route.name != *name).then(|| name.into());
         ShadowRoute(route, own_name)
-    }
-
-    fn counted_route(&self, name: &str, is_declared: bool) -> ShadowRoute {
-        let name = {
-            let routes = read_lock(&self.routes);
-            let has_room = is_declared || routes.derived < MAX_DERIVED_ROUTES;
-            let name = if has_room || routes.all.contains_key(name) { name } else { OTHER };
-            if let Some(route) = routes.all.get(name) {
-                return route.clone();
-            }
-            name
-        };
-
-        let new = ShadowRoute::new(&self.layer, name);
-        let mut routes = write_lock(&self.routes);
-        routes.derived += usize::from(!is_declared && !routes.all.contains_key(name));
-        routes.all.entry(name.into()).or_insert(new).clone()
     }
 
     /// Counts a request that is not observed, because `limit` others are.
     pub(crate) fn skipped(&self, limit: usize) {
         Series::new("singleflight_shadow_skipped_total", &[("layer", &self.layer)]).counter().increment(1);
-        if is_due(&mut lock(&self.skipped)) {
+        if self.warnings.is_due(Pace::EACH_MINUTE, "skipped", ()) {
             log!(
                 WARN,
                 "shadow mode of {:?} observes {limit} requests at a time and skips further ones, so it predicts too low an offload \
@@ -140,7 +104,7 @@ impl ShadowMonitor {
     #[cfg(feature = "admin")]
     pub(super) fn predictions(&self) -> Vec<Prediction> {
         let routes = read_lock(&self.routes);
-        routes.all.values().filter_map(ShadowRoute::prediction).collect()
+        routes.values().filter_map(ShadowRoute::prediction).collect()
     }
 }
 
@@ -154,6 +118,7 @@ impl ShadowRoute {
                 requests: series("singleflight_shadow_requests_total"),
                 comparisons: series("singleflight_shadow_comparisons_total"),
                 findings: Mutex::default(),
+                warnings: Throttle::new(),
             }),
             None,
         );
@@ -238,11 +203,10 @@ impl ShadowRoute {
         count_names(&mut findings.result, &mismatch.result);
         count_names(&mut findings.request, &mismatch.request);
         let kind = if mismatch.is_concurrent { &mut findings.concurrent } else { &mut findings.over_time };
-        kind.count += 1;
-        let is_logged = is_due(&mut kind.logged);
+        *kind += 1;
         drop(findings);
 
-        if is_logged {
+        if self.0.warnings.is_due(Pace::EACH_MINUTE, "mismatch", mismatch.is_concurrent) {
             log!(WARN, "shadow mode of {}: {}", self.subject(), explanation(mismatch, self.0.name.is_empty()));
         }
     }
@@ -261,7 +225,7 @@ impl ShadowRoute {
 
     /// Logs that a result has changed without a write, soon after it was computed for an invalidation.
     pub(crate) fn changed_after_refill(&self) {
-        if is_due(&mut self.findings().lag_logged) {
+        if self.0.warnings.is_due(Pace::EACH_MINUTE, "lag", ()) {
             log!(
                 WARN,
                 "shadow mode of {}: an old result would be cached again right after its invalidation, because the write became visible \
@@ -281,8 +245,8 @@ impl ShadowRoute {
             requests: findings.requests,
             executions: findings.executions.iter().map(|(reason, (count, _))| (label(reason), *count)).collect(),
             comparisons: findings.comparisons,
-            concurrent: findings.concurrent.count,
-            over_time: findings.over_time.count,
+            concurrent: findings.concurrent,
+            over_time: findings.over_time,
             result: findings.result.clone(),
             request: findings.request.clone(),
             writes: findings.writes.clone(),
@@ -301,8 +265,8 @@ impl Findings {
             self.requests,
             if executions == 0 { "none".to_owned() } else { reasons.collect::<Vec<_>>().join(", ") },
             self.comparisons,
-            self.concurrent.count,
-            self.over_time.count,
+            self.concurrent,
+            self.over_time,
         )
     }
 }
@@ -312,12 +276,10 @@ fn label(reason: &str) -> String {
     reason.replace([' ', '-'], "_")
 }
 
-fn count_names(counts: &mut BTreeMap<String, u64>, names: &[&str]) {
+fn count_names(counts: &mut Names, names: &[&str]) {
     for name in names {
-        if let Some(count) = counts.get_mut(*name) {
+        if let Some(count) = counts.row(*name) {
             *count += 1;
-        } else if counts.len() < MAX_NAMES {
-            counts.insert((*name).to_owned(), 1);
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The monitors of each request and round trip, for a crate without `metrics`, `tracing` and `admin`. They are empty and do nothing,
 //! so that hits and misses pay nothing for them.
 
-use std::{fmt, time::Duration};
+use std::time::Duration;
 
 use tokio::time::Instant;
 
@@ -61,12 +61,11 @@ impl Monitor {
     #[cfg(feature = "idempotency")]
     pub(crate) fn warn(&self, _: &str) {}
     #[cfg(feature = "idempotency")]
-    pub(crate) fn warn_of(&self, _: &'static str, _: &dyn fmt::Display) {}
+    pub(crate) fn warn_of(&self, _: &'static str, _: &dyn std::fmt::Display) {}
     pub(crate) fn overdue(&self, _: Duration) {}
     pub(crate) fn job_abandoned(&self, _: Duration) {}
     pub(crate) fn job_cancelled(&self, _: Duration) {}
     pub(crate) fn job_refused(&self, _: usize) {}
-    pub(crate) fn no_pointer_matches(&self, _: &impl fmt::Debug) {}
     pub(crate) fn response_bytes(&self, _: usize) {}
     pub(crate) fn not_cached(&self, _: &Target, _: impl FnOnce() -> (&'static str, Option<String>)) {}
 }

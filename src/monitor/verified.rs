@@ -1,7 +1,6 @@
 //! Reports what `verify` finds, for each route.
 
 use std::{
-    collections::BTreeMap,
     sync::{Arc, Mutex},
     time::Duration,
 };
@@ -10,12 +9,11 @@ use tokio::time::Instant;
 
 #[cfg(feature = "admin")]
 use super::activity::{Report, Verified};
-use super::{
-    log::log,
-    metrics::Series,
-    shadow::{MAX_DERIVED_ROUTES, OTHER, is_due},
+use super::{log::log, metrics::Series};
+use crate::{
+    bounded::{Pace, RouteTable, Throttle},
+    sync::lock,
 };
-use crate::sync::lock;
 
 /// The number of leaks after which racing writes no longer explain them.
 const RECURRING: u8 = 3;
@@ -47,16 +45,15 @@ pub(crate) struct Difference {
 #[derive(Debug)]
 pub(super) struct VerifiedRoutes {
     layer: Arc<str>,
-    routes: Mutex<BTreeMap<Arc<str>, Arc<Mutex<Findings>>>>,
+    routes: Mutex<RouteTable<Arc<Mutex<Findings>>>>,
 }
 
 #[derive(Debug, Default)]
 struct Findings {
     checks: u64,
     differences: u64,
-    logged: Option<Instant>,
-    /// Refusals have their own interval, so that their warning never waits behind another one.
-    refusal_logged: Option<Instant>,
+    warnings: Throttle,
+    has_refused: bool,
     refusals: Leaks,
     personal_results: Leaks,
     is_personal: bool,
@@ -77,7 +74,7 @@ struct Leaks {
 pub(crate) struct VerifiedRoute {
     layer: Arc<str>,
     name: Arc<str>,
-    /// The name, or [`OTHER`].
+    /// The name, or "other".
     label: Arc<str>,
     findings: Arc<Mutex<Findings>>,
 }
@@ -90,22 +87,21 @@ impl VerifiedRoutes {
     /// Returns the route with this name. Clients can invent the names that the application has not declared.
     pub(crate) fn route(&self, name: &str, is_declared: bool) -> VerifiedRoute {
         let mut routes = lock(&self.routes);
-        let has_room = is_declared || routes.len() < MAX_DERIVED_ROUTES || routes.contains_key(name);
-        let label: Arc<str> = if has_room { name } else { OTHER }.into();
-        let findings = Arc::clone(routes.entry(Arc::clone(&label)).or_default());
+        let label = routes.label(name, is_declared).into();
+        let findings = Arc::clone(routes.route(name, is_declared, |_| Arc::default()));
         VerifiedRoute { layer: Arc::clone(&self.layer), name: name.into(), label, findings }
     }
 
     #[cfg(feature = "admin")]
     pub(super) fn add_to(&self, report: &mut Report) {
-        for (route, findings) in &*lock(&self.routes) {
-            let Findings { checks, differences, is_personal, has_clock, refusal_logged, .. } = *lock(findings);
+        for (route, findings) in lock(&self.routes).iter() {
+            let Findings { checks, differences, is_personal, has_clock, has_refused, .. } = *lock(findings);
             report.verified.push(Verified {
                 layer: self.layer.to_string(),
                 route: route.to_string(),
                 checks,
                 differences,
-                personal: is_personal || refusal_logged.is_some(),
+                personal: is_personal || has_refused,
                 clock: has_clock,
             });
         }
@@ -128,11 +124,7 @@ impl VerifiedRoute {
     }
 
     pub(crate) fn note_personal(&self) {
-        let mut findings = lock(&self.findings);
-        // The first such warning must not wait behind one that has blamed a job.
-        if !std::mem::replace(&mut findings.is_personal, true) {
-            findings.logged = None;
-        }
+        lock(&self.findings).is_personal = true;
     }
 
     /// Counts a refusal or a personal response, and returns whether it must be reported even if an invalidation follows.
@@ -199,8 +191,8 @@ impl VerifiedRoute {
         self.count_differences(kind, 1);
         let mut findings = lock(&self.findings);
         findings.differences += 1;
-        let logged = if finding == Finding::Refused { &mut findings.refusal_logged } else { &mut findings.logged };
-        let is_logged = is_due(logged);
+        findings.has_refused |= finding == Finding::Refused;
+        let is_logged = findings.warnings.is_due(Pace::EACH_MINUTE, kind, finding == Finding::Refused);
         drop(findings);
 
         if is_logged {

@@ -105,6 +105,21 @@ async fn invented_names_are_bounded() {
     log.assert(&[&["l5d-client-id"]]);
 }
 
+/// Fails if the messages about invented cookies use up the limit of another kind.
+#[tokio::test(start_paused = true)]
+async fn invented_names_suppress_no_other_kind() {
+    let log = Log::install();
+    let app = cached(layer());
+    for number in 0..50 {
+        send(&app, get_with(URI, "cookie", &format!("invented{number}=1"))).await;
+    }
+    assert_eq!(log.take().len(), 20);
+
+    send(&app, get_with(URI, "l5d-client-id", "web")).await;
+    send(&app, request("PUT", URI, &[], "")).await;
+    log.assert(&[&["INFO", "l5d-client-id"], &["WARN", "invalidates only its own URI"]]);
+}
+
 #[tokio::test(start_paused = true)]
 async fn header_that_splits_the_key_is_named_once() {
     let log = Log::install();

@@ -19,8 +19,9 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 use super::{Engine, retries::retry_key};
 use crate::{
     backend::{ProcessState, Write, WriteKind},
+    bounded::Throttle,
     key::Key,
-    monitor::{Hints, Severity},
+    monitor::log_once,
     protocol::writes::GRACE,
     sync::lock,
 };
@@ -39,7 +40,7 @@ const MAX_KEYS: usize = 10_000;
 #[derive(Default)]
 struct Schedules {
     keys: HashMap<Key, Schedule>,
-    hints: Hints,
+    warnings: Throttle,
 }
 
 struct Schedule {
@@ -97,14 +98,11 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
             drop(schedules);
             runtime.spawn(Task { schedules: shared, key, is_done: false }.run(self.clone(), write, changed));
         } else {
-            schedules.hints.write(
-                "full",
-                Severity::Warning,
-                format_args!(
-                    "`Group::write` has failed or was cancelled for {MAX_KEYS} keys within about a minute, so further keys are invalidated \
-                     only once, and a late commit can leave their values outdated for the TTL: reject invalid requests before `write`, \
-                     or call `purge_all` when the database has recovered"
-                ),
+            log_once!(
+                WARN, schedules.warnings, "full", ();
+                "`Group::write` has failed or was cancelled for {MAX_KEYS} keys within about a minute, so further keys are invalidated \
+                 only once, and a late commit can leave their values outdated for the TTL: reject invalid requests before `write`, \
+                 or call `purge_all` when the database has recovered"
             );
             drop(schedules);
             drop(self.write(&key, write));
@@ -176,13 +174,10 @@ impl Drop for Task {
     fn drop(&mut self) {
         let mut schedules = lock(&self.schedules);
         if !self.is_done && schedules.keys.remove(&self.key).is_some_and(|schedule| schedule.urgent.is_some()) {
-            schedules.hints.write(
-                "shutdown",
-                Severity::Warning,
-                format_args!(
-                    "the runtime has shut down during a `Group::write`, so its value can stay outdated for the TTL: stop all writers, \
-                     and then call the backend's `drain`"
-                ),
+            log_once!(
+                WARN, schedules.warnings, "shutdown", ();
+                "the runtime has shut down during a `Group::write`, so its value can stay outdated for the TTL: stop all writers, \
+                 and then call the backend's `drain`"
             );
         }
     }

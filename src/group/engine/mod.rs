@@ -59,12 +59,13 @@ use super::{
     batch::BatchTicket,
     hit::HitReader,
     limit::ExecutionLimit,
+    notes::store_note,
     shutdown::work_is_gone,
 };
 use crate::{
     backend::{
-        AnyBackend, BackendError, ErrorKind, Fence, Found, FreshTime, Ledger, Lifetimes, Provenance, Purge, Record,
-        Subject, Tag, Tags, Use, Write, WriteKind, transport::Transport,
+        AnyBackend, BackendError, ErrorKind, Fence, Found, FreshTime, Ledger, Provenance, Purge, Record, Subject, Tag,
+        Tags, Use, Write, WriteKind, transport::Transport,
     },
     codec::Codec,
     key::Key,
@@ -495,23 +496,12 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         result
     }
 
-    /// Stores a hint for other replicas. Losing it is harmless, so it is neither retried nor replayed.
-    pub(crate) async fn leave_note(&self, key: &Key, text: Bytes, ttl: Duration) {
-        self.leave(key, text, ttl, Tags::default()).await;
+    /// Stores a note within the budget. As a *marker*, it shows whether a write has touched its primary key or its `tags`.
+    pub(crate) async fn leave_note(&self, key: &Key, text: Bytes, ttl: Duration, tags: Tags) {
+        let _ = self.within_budget(key, store_note(&self.backend, key, text, ttl, tags)).await;
     }
 
-    /// Stores an empty record that a write to its primary key or to these tags ends.
-    pub(crate) async fn leave_marker(&self, key: &Key, ttl: Duration, tags: Tags) {
-        self.leave(key, Bytes::new(), ttl, tags).await;
-    }
-
-    async fn leave(&self, key: &Key, payload: Bytes, ttl: Duration, tags: Tags) {
-        let lifetimes = Lifetimes { fresh: ttl, ..Lifetimes::default() };
-        let record = Record { lifetimes, cost: Duration::ZERO, trace: None, tags, payload };
-        let _ = self.within_budget(key, self.backend.put(key, record)).await;
-    }
-
-    /// Returns whether the store says that no write has touched a [marker](Self::leave_marker).
+    /// Returns whether the store says that no write has touched a [marker](Self::leave_note).
     pub(crate) async fn has_marker(&self, key: &Key) -> bool {
         self.read_fresh(key).await.is_some_and(|found| !found.tags.is_provisional())
     }

@@ -6,18 +6,13 @@ use std::{
 };
 
 use super::limiter::{Limiter, Member};
-use crate::{
-    backend::AnyBackend,
-    group::limit::ExecutionLimit,
-    monitor::{Hints, Severity},
-    sync::lock,
-};
+use crate::{backend::AnyBackend, bounded::Throttle, group::limit::ExecutionLimit, monitor::log_once, sync::lock};
 
 /// The entry of this module in the [`ProcessState`](crate::backend::ProcessState).
 #[derive(Default)]
 pub(in crate::group) struct EngineState {
     limits: Mutex<HashMap<Arc<str>, NamedLimit>>,
-    hints: Hints,
+    warnings: Throttle,
 }
 
 struct NamedLimit {
@@ -55,13 +50,10 @@ impl EngineState {
         };
 
         // One pool cannot have two sizes. Replicas agree on this name only while they have the same numbers in the same order.
-        self.hints.write(
-            (owner, executions),
-            Severity::Warning,
-            format_args!(
-                "clones of {owner:?} have a `max_executions` of {first} and of {executions}, so the second has separate permits, which \
-                 replicas with another version or number do not share: give it a name with `ExecutionLimit::named`"
-            ),
+        log_once!(
+            WARN, self.warnings, "two numbers", (owner, executions);
+            "clones of {owner:?} have a `max_executions` of {first} and of {executions}, so the second has separate permits, which \
+             replicas with another version or number do not share: give it a name with `ExecutionLimit::named`"
         );
         self.named(backend, format!("{owner}/{executions}").into(), executions)
     }
@@ -80,13 +72,10 @@ impl EngineState {
         drop(limits);
 
         if former != executions {
-            self.hints.write(
-                &name,
-                Severity::Warning,
-                format_args!(
-                    "the limit {name:?} changes from {former} to {executions} for all layers and groups that use it: for separate \
-                     limits, pass different names to `ExecutionLimit::named`"
-                ),
+            log_once!(
+                WARN, self.warnings, "changed", &name;
+                "the limit {name:?} changes from {former} to {executions} for all layers and groups that use it: for separate \
+                 limits, pass different names to `ExecutionLimit::named`"
             );
         }
         limiter.set_limit(executions);

@@ -3,19 +3,15 @@
 //! Each route has an empty record, which every write replaces. Its age is the time since the last write, on the clock of the store.
 //! One more record, the index, lists the routes. Only the index is read and then written, and only for a route that it lacks.
 
-use std::{collections::HashSet, sync::Mutex, time::Duration};
+use std::{sync::Mutex, time::Duration};
 
 use bytes::Bytes;
 use tokio::{
     task::JoinSet,
-    time::{Instant, sleep, sleep_until, timeout},
+    time::{Instant, sleep, sleep_until},
 };
 
-use crate::{
-    backend::{AnyBackend, Found, Lifetimes, Record, Tags},
-    key::Key,
-    sync::lock,
-};
+use crate::{backend::AnyBackend, bounded::Table, group::notes::Notes, sync::lock};
 
 /// The maximum number of routes that a replica tells apart. Without a router, clients can invent them.
 const MAX_ROUTES: usize = 200;
@@ -35,14 +31,13 @@ const KEPT: Duration = Duration::from_secs(24 * 60 * 60);
 /// The minimum time between two readings of all records, and the time after which a new entry of the index is checked.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// The time after which a command counts as failed. No request waits for it.
-const TIMEOUT: Duration = Duration::from_secs(1);
+/// The name of the index, which no route has.
+const INDEX: &str = "";
 
 /// The writes of a layer, on all replicas.
 pub(super) struct Journal {
-    backend: AnyBackend,
-    layer: Box<str>,
-    routes: Mutex<HashSet<String>>,
+    notes: Notes,
+    routes: Mutex<Table<String, (), MAX_ROUTES>>,
     /// Held while the index is changed, so that only other replicas can overwrite the change.
     indexing: tokio::sync::Mutex<()>,
     reading: tokio::sync::Mutex<Option<Reading>>,
@@ -56,19 +51,14 @@ struct Reading {
 
 impl Journal {
     pub(super) fn new(backend: AnyBackend, layer: &str) -> Self {
-        Self {
-            backend,
-            layer: layer.into(),
-            routes: Mutex::default(),
-            indexing: <_>::default(),
-            reading: <_>::default(),
-        }
+        let notes = Notes { backend, topic: "shadow writes 1", layer: layer.into() };
+        Self { notes, routes: Mutex::default(), indexing: <_>::default(), reading: <_>::default() }
     }
 
     /// Notes that a write has just succeeded.
     pub(super) async fn add(&self, route: &str) -> Option<()> {
         let route = self.bounded(route);
-        self.put(route, Bytes::new()).await?;
+        self.notes.put_bytes(route, Bytes::new(), KEPT).await.ok()?;
 
         // Another replica may replace the index at the same time, so look again.
         for _ in 0..3 {
@@ -101,18 +91,14 @@ impl Journal {
     }
 
     fn bounded<'a>(&self, route: &'a str) -> &'a str {
-        let mut routes = lock(&self.routes);
-        if routes.len() < MAX_ROUTES && route.len() <= MAX_ROUTE {
-            routes.insert(route.to_owned());
-        }
-        if routes.contains(route) { route } else { ANY_ROUTE }
+        if route.len() <= MAX_ROUTE && lock(&self.routes).row(route).is_some() { route } else { ANY_ROUTE }
     }
 
     async fn ages(&self) -> Vec<(String, Duration)> {
         let mut reads = JoinSet::new();
         for route in self.index().await.unwrap_or_default() {
-            let found = self.get(&route);
-            reads.spawn(async move { Some((route, found.await??.age)) });
+            let notes = self.notes.clone();
+            reads.spawn(async move { notes.get_record(&route).await.ok()?.map(|found| (route, found.age)) });
         }
 
         let mut ages = Vec::new();
@@ -125,7 +111,7 @@ impl Journal {
 
     /// Returns `None` if the store does not answer.
     async fn index(&self) -> Option<Vec<String>> {
-        let payload = self.get("").await?.map(|found| found.payload).unwrap_or_default();
+        let payload = self.notes.get_record(INDEX).await.ok()?.map(|found| found.payload).unwrap_or_default();
         Some(String::from_utf8_lossy(&payload).lines().take(MAX_INDEXED).map(str::to_owned).collect())
     }
 
@@ -137,24 +123,7 @@ impl Journal {
         }
         routes.insert(0, route.to_owned());
         routes.truncate(MAX_INDEXED);
-        self.put("", routes.join("\n").into()).await
-    }
-
-    /// Returns the key of a route, or of the index for an empty one.
-    fn key(&self, route: &str) -> Key {
-        Key::builder("shadow writes 1").part(&*self.layer).part(route).finish()
-    }
-
-    fn get(&self, route: &str) -> impl Future<Output = Option<Option<Found>>> + use<> {
-        let backend = self.backend.clone();
-        let key = self.key(route);
-        async move { timeout(TIMEOUT, backend.get(&key)).await.ok()?.ok() }
-    }
-
-    async fn put(&self, route: &str, payload: Bytes) -> Option<()> {
-        let lifetimes = Lifetimes { fresh: KEPT, stale: Duration::ZERO, keep: Duration::ZERO };
-        let record = Record { lifetimes, cost: Duration::ZERO, trace: None, tags: Tags::default(), payload };
-        timeout(TIMEOUT, self.backend.put(&self.key(route), record)).await.ok()?.ok()
+        self.notes.put_bytes(INDEX, routes.join("\n").into(), KEPT).await.ok()
     }
 }
 

@@ -5,14 +5,13 @@
 use std::{sync::Arc, time::Duration};
 
 use http::HeaderMap;
-use tokio::time::Instant;
 
 use crate::{
-    backend::BackendError,
+    backend::{BackendError, Tags},
     key::Key,
     middleware::{
         context::Context,
-        request::places::{NOTE_INTERVAL, Place, id},
+        request::places::{NOTE_INTERVAL, Place},
     },
 };
 
@@ -60,11 +59,11 @@ async fn best_place(context: &Context, base: &Key, headers: &HeaderMap, current:
 /// A single one does no harm, and most keys have no second. But a refusal is likely to be repeated on another replica immediately.
 pub(super) fn note_unshared(context: &Context, key: &Key, is_refusal: bool) {
     let position = context.position();
-    if position.places.is_note_due(key, || is_refusal && position.refusal_notes.is_due(id(key), Instant::now())) {
+    if position.places.is_note_due(key, || is_refusal && position.is_refusal_note_due(key)) {
         let name = context.access(key).name();
         let key = note_key(key);
         let engine = Arc::clone(&context.engine);
-        tokio::spawn(async move { engine.leave_note(&key, name.into(), NOTE_TTL).await });
+        tokio::spawn(async move { engine.leave_note(&key, name.into(), NOTE_TTL, Tags::default()).await });
     }
 }
 

@@ -7,9 +7,12 @@
 use std::{future::pending, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use tokio::{sync::OwnedSemaphorePermit, time::Instant};
+use tokio::sync::OwnedSemaphorePermit;
 
-use crate::middleware::{context::Context, request::position::Destination};
+use crate::{
+    backend::Tags,
+    middleware::{context::Context, request::position::Destination},
+};
 
 /// A note outlives an inner layer that a deploy has removed by at most this time.
 const NOTE_TTL: Duration = Duration::from_secs(600);
@@ -59,9 +62,9 @@ pub(super) fn end_scouting(context: &Context, destination: &Destination) {
 
 fn tell_fleet(context: &Context, destination: &Destination) {
     let position = context.position();
-    if context.config.limits_bypassed() && position.is_note_due(destination, Instant::now()) {
+    if context.config.limits_bypassed() && position.is_note_due(destination) {
         let key = position.note_key(destination);
         let engine = Arc::clone(&context.engine);
-        tokio::spawn(async move { engine.leave_note(&key, Bytes::new(), NOTE_TTL).await });
+        tokio::spawn(async move { engine.leave_note(&key, Bytes::new(), NOTE_TTL, Tags::default()).await });
     }
 }

@@ -4,9 +4,6 @@
 //! and a read has the tags of all its rules. A layer joins when it is configured, because axum may wrap a handler only for its first request.
 
 use std::{
-    collections::HashMap,
-    fmt,
-    hash::Hash,
     panic::{AssertUnwindSafe, catch_unwind},
     sync::{
         Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, Weak,
@@ -24,23 +21,20 @@ use super::{
     survey::{Correction, Survey},
 };
 use crate::{
-    backend::Tag,
+    backend::{ProcessState, Tag},
+    bounded::Throttle,
     key::Key,
     middleware::{
         diagnostics::grpc_names::MethodNames,
         request::{key::Keys, paths::Paths, route_name::route_name, route_pattern::RoutePattern},
         response::semantics::ResponseSemantics,
     },
-    monitor::{Hints, Severity},
+    monitor::log_once,
     sync::lock,
 };
 
 /// The distinct keys that a write invalidates, each with the longest `settle` of the layers that read it.
 pub(crate) type WrittenKeys = Vec<(Key, Duration)>;
-
-/// The families over one backend handle, by their name and by whether they are for gRPC.
-#[derive(Default)]
-pub(crate) struct Families(Mutex<HashMap<(String, bool), Weak<Shared>>>);
 
 /// A family, as one of its layers holds it.
 #[derive(Clone, Debug, Default)]
@@ -60,7 +54,7 @@ struct Shared {
     /// Locked after `rules`, and never by a hit.
     survey: Mutex<Survey>,
     method_names: MethodNames,
-    hints: Hints,
+    warnings: Throttle,
 }
 
 /// The settings of a layer that concern the others. Clones that leave them unchanged are one member.
@@ -74,19 +68,12 @@ struct Member {
     is_partitioned: AtomicBool,
 }
 
-impl Families {
-    pub(crate) fn get(&self, name: &str, semantics: ResponseSemantics) -> Family {
-        let mut families = lock(&self.0);
-        families.retain(|_, family| family.strong_count() > 0);
-
-        let entry = families.entry((name.into(), matches!(semantics, ResponseSemantics::Grpc(_)))).or_default();
-        let shared = entry.upgrade().unwrap_or_default();
-        *entry = Arc::downgrade(&shared);
-        Family { shared, own: None }
-    }
-}
-
 impl Family {
+    pub(crate) fn of(process: &ProcessState, name: &str, semantics: ResponseSemantics) -> Self {
+        let protocol = if matches!(semantics, ResponseSemantics::Grpc(_)) { "grpc" } else { "http" };
+        Self { shared: process.named(&format!("{protocol} {name}"), Arc::default), own: None }
+    }
+
     /// Tells the other layers the current settings of this one.
     pub(super) fn update(&mut self, keys: &Keys, settle: Duration, invalidation: &Invalidation, is_partitioned: bool) {
         let own = self.own.as_deref();
@@ -117,20 +104,17 @@ impl Family {
         for pattern in rules.all().iter().flat_map(Rule::patterns).filter(|pattern| pattern.is_foreign) {
             let written = pattern.written.text();
             let guesses: Vec<_> = pattern.guesses.iter().map(RoutePattern::text).collect();
-            self.warn(
-                ("foreign", written),
-                format_args!(
-                    "the pattern \"{written}\" in a rule of the layer {layer:?} does not have axum's syntax, so the layer guesses that it \
-                     means {guesses:?}, where `*` is any text: list each route separately, with `{{id}}` for a segment and `{{*rest}}` \
-                     for the rest of the path, or percent-encode the characters that are literal"
-                ),
+            log_once!(
+                WARN, self.warnings(), "foreign", written;
+                "the pattern \"{written}\" in a rule of the layer {layer:?} does not have axum's syntax, so the layer guesses that it \
+                 means {guesses:?}, where `*` is any text: list each route separately, with `{{id}}` for a segment and `{{*rest}}` \
+                 for the rest of the path, or percent-encode the characters that are literal"
             );
         }
     }
 
-    /// Logs a warning, unless a layer of the family has logged one for this cause.
-    pub(crate) fn warn(&self, cause: impl Hash, message: fmt::Arguments<'_>) {
-        self.shared.hints.write(cause, Severity::Warning, message);
+    pub(crate) fn warnings(&self) -> &Throttle {
+        &self.shared.warnings
     }
 
     pub(crate) fn method_names(&self) -> &MethodNames {
@@ -159,12 +143,10 @@ impl Family {
         let corrections = lock(&self.shared.survey).corrections(layer, method, paths);
         for Correction { target, meant, tag } in corrections {
             tags.push(tag);
-            self.warn(
-                ("target", &target),
-                format_args!(
-                    "the target {target:?} in a rule of the layer {layer:?} has matched no request so far, while the similar {meant:?} \
-                     is read and may stay outdated: correct the target, or list both"
-                ),
+            log_once!(
+                WARN, self.warnings(), "target", &target;
+                "the target {target:?} in a rule of the layer {layer:?} has matched no request so far, while the similar {meant:?} \
+                 is read and may stay outdated: correct the target, or list both"
             );
         }
         Some(tags)
@@ -226,11 +208,10 @@ impl Family {
             let (route, _) = route_name(head, ResponseSemantics::Http);
             let cause =
                 if cfg!(panic = "unwind") { "has panicked for it" } else { "is not called with `panic = \"abort\"`" };
-            self.warn("key closure",
-                format_args!(
-                    "a write to {route:?} may miss responses of the layer {layer:?}, because the `key` closure of another clone {cause}: \
-                     put each clone on the writes of its route too, and let closures return `key.bypass()` instead of panicking"
-                ),
+            log_once!(
+                WARN, self.warnings(), "key closure", ();
+                "a write to {route:?} may miss responses of the layer {layer:?}, because the `key` closure of another clone {cause}: \
+                 put each clone on the writes of its route too, and let closures return `key.bypass()` instead of panicking"
             );
         }
         key?

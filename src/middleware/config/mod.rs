@@ -37,6 +37,7 @@ use crate::{
     backend::Tag,
     group::{Call, CallKind, Limiter, Rollout},
     key::Key,
+    monitor::log_once,
     semantics::cache_control::ResponseDirectives,
 };
 
@@ -124,9 +125,9 @@ impl Config {
     pub(super) fn inspect_switches(&self) {
         let layer = &self.keys.layer;
         let warn = |switch: &str, needed: &str| {
-            self.family.warn(
-                ("no effect", switch),
-                format_args!("`{switch}` has no effect in the layer {layer:?}: set {needed}, or turn `{switch}` off"),
+            log_once!(
+                WARN, self.family.warnings(), "no effect", switch;
+                "`{switch}` has no effect in the layer {layer:?}: set {needed}, or turn `{switch}` off"
             );
         };
 

@@ -2,7 +2,7 @@
 //!
 //! A route can be rare, so the absence of requests proves nothing. A pattern is suspect only beside a request that nearly matches it.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::BTreeSet;
 
 use http::{Method, request::Parts};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -14,6 +14,7 @@ use super::{
 };
 use crate::{
     backend::Tag,
+    bounded::Table,
     middleware::request::{
         paths::Paths,
         position::is_id,
@@ -34,7 +35,7 @@ const MAX_ROUTES: usize = 1024;
 pub(crate) struct Survey {
     rules: Vec<Surveyed>,
     /// The hashes of the routes whose spelling has been compared.
-    compared: HashSet<u64>,
+    compared: Table<u64, (), MAX_ROUTES>,
     /// The prefixes of the nested routers that contain a layer, as the application has declared them.
     mounts: BTreeSet<Box<str>>,
 }
@@ -64,7 +65,7 @@ impl Survey {
             Surveyed { rule: rule.clone(), has_matched: false, unmatched }
         };
         self.rules = rules.all().iter().map(surveyed).collect();
-        self.compared.clear();
+        self.compared = Table::default();
     }
 
     /// Notes the patterns that a request matches. Any method shows that their route exists.
@@ -108,11 +109,9 @@ impl Survey {
     }
 
     fn is_new(&mut self, route: &str) -> bool {
-        if self.compared.len() == MAX_ROUTES {
-            self.compared.clear();
-        }
         let segments = route.split('/').map(|segment| if is_id(segment) { "/" } else { segment });
-        self.compared.insert(segments.fold(0, |hash, segment| xxh3_64_with_seed(segment.as_bytes(), hash)))
+        let hash = segments.fold(0, |hash, segment| xxh3_64_with_seed(segment.as_bytes(), hash));
+        self.compared.replace(hash, ()).is_none()
     }
 
     /// Returns the suspect targets of the rules that match a write.

@@ -25,7 +25,7 @@ use super::{
         reply_body::ReplyBody,
         storage::{Space, Storage},
     },
-    config::{Config, family::Families},
+    config::{Config, family::Family},
     diagnostics::{Audit, causes::Causes, rules, savings::Probe, settings},
     request::{identity::ignored::ignored_credentials, places::Place, position::Position, route_name::route_name},
     response::{
@@ -100,7 +100,7 @@ pub(crate) struct LayersState {
 
 impl Context {
     pub(crate) fn new(backend: AnyBackend, mut config: Config) -> Self {
-        config.family = backend.process_state().get::<Families>().get(&config.keys.layer, config.semantics);
+        config.family = Family::of(backend.process_state(), &config.keys.layer, config.semantics);
         config.update_family();
         let shared = Arc::unwrap_or_clone(backend.process_state().get::<LayersState>());
 

@@ -1,9 +1,6 @@
 //! Names the headers, cookies and methods that keep a layer from saving work, each with the setting that mends it.
 
-use std::{
-    collections::HashMap,
-    sync::{Mutex, OnceLock},
-};
+use std::sync::{Mutex, OnceLock};
 
 use http::{
     HeaderMap, HeaderName, HeaderValue, StatusCode,
@@ -12,11 +9,12 @@ use http::{
 };
 
 use crate::{
+    bounded::{Table, Throttle},
     group::Mode,
     key::Digest,
     middleware::{
         config::Config,
-        diagnostics::grpc_methods::UnlistedCalls,
+        diagnostics::{grpc_methods::UnlistedCalls, inspections::Inspections},
         outcome::BypassReason,
         request::{
             advice::NO_PERMISSION_CHECK,
@@ -28,7 +26,7 @@ use crate::{
         },
         response::semantics::ResponseSemantics,
     },
-    monitor::{Hints, Inspections, Severity},
+    monitor::log_once,
     semantics::{
         accept::excludes,
         grpc::message::{is_grpc, is_grpc_web},
@@ -54,7 +52,7 @@ const PERSONAL: &str = "that is right for personal routes, and `Identity` declar
 /// The causes that a layer and its clones have found.
 #[derive(Debug, Default)]
 pub(crate) struct Causes {
-    hints: Hints,
+    warnings: Throttle,
     /// Set after the warning, so that later requests take no lock.
     pub(crate) unknown_axum: OnceLock<()>,
     unlisted: UnlistedCalls,
@@ -62,7 +60,7 @@ pub(crate) struct Causes {
     misses: Inspections,
     excluded_types: Inspections,
     /// The hash of the last value of each forwarded header, by the key of its URI.
-    values: Mutex<HashMap<(Digest, HeaderName), u64>>,
+    values: Mutex<Table<(Digest, String), u64, MAX_VALUES>>,
 }
 
 impl Causes {
@@ -74,13 +72,12 @@ impl Causes {
     /// Names the causes of the bypass of a gRPC call. One of an unlisted method may show that a listed one is misspelt.
     pub(crate) fn inspect_call(&self, config: &Config, calls: &CallKeys, head: &Parts, reason: BypassReason) {
         if reason == BypassReason::Method && is_grpc(&head.headers) {
-            self.unlisted.inspect(&config.keys.layer, &self.hints, &calls.methods, head.uri.path());
+            self.unlisted.inspect(&config.keys.layer, &self.warnings, &calls.methods, head.uri.path());
         } else if reason == BypassReason::Content && is_grpc_web(&head.headers) && self.bypasses.is_due() {
             let layer = &config.keys.layer;
-            self.hints.write(
-                "grpc-web",
-                Severity::Warning,
-                format_args!("gRPC-Web calls bypass the layer {layer:?}: put `GrpcWebLayer` outside it, so that it receives them as gRPC"),
+            log_once!(
+                WARN, self.warnings, "grpc-web", ();
+                "gRPC-Web calls bypass the layer {layer:?}: put `GrpcWebLayer` outside it, so that it receives them as gRPC"
             );
         } else if self.is_due(reason) {
             self.name_all(config, head, &calls.metadata);
@@ -94,13 +91,10 @@ impl Causes {
             return;
         }
         let layer = &config.keys.layer;
-        self.hints.write(
-            "no rules",
-            Severity::Warning,
-            format_args!(
-                "a write invalidates only its own URI in the layer {layer:?}, so lists, other queries and related pages stay old until \
-                 they expire: set `Invalidation::new().everything()`, and add rules with `Invalidation::route` to keep more hits"
-            ),
+        log_once!(
+            WARN, self.warnings, "no rules", ();
+            "a write invalidates only its own URI in the layer {layer:?}, so lists, other queries and related pages stay old until \
+             they expire: set `Invalidation::new().everything()`, and add rules with `Invalidation::route` to keep more hits"
         );
     }
 
@@ -111,27 +105,32 @@ impl Causes {
             return;
         }
         let layer = &config.keys.layer;
-        self.hints.write(
-            "opaque body",
-            Severity::Warning,
-            format_args!(
-                "requests bypass the layer {layer:?}, because their request body of type `{body_type}` does not report that it is \
-                 empty: put the middleware that wraps the body inside the layer; or, with the feature `axum`, add the layer in a \
-                 `Router::layer` call of its own, or put `MapRequestBodyLayer::new(axum::body::Body::new)` directly outside it"
-            ),
+        log_once!(
+            WARN, self.warnings, "opaque body", ();
+            "requests bypass the layer {layer:?}, because their request body of type `{body_type}` does not report that it is \
+             empty: put the middleware that wraps the body inside the layer; or, with the feature `axum`, add the layer in a \
+             `Router::layer` call of its own, or put `MapRequestBodyLayer::new(axum::body::Body::new)` directly outside it"
         );
+    }
+
+    pub(crate) fn name_no_pointer(&self, config: &Config, body_key: &impl std::fmt::Debug) {
+        let layer = &config.keys.layer;
+        if self.warnings.is_new("no pointer") {
+            crate::monitor::log!(
+                WARN,
+                "requests bypass the layer {layer:?}, because no JSON pointer matches their content: compare {body_key:?} with the \
+                 names that clients send"
+            );
+        }
     }
 
     /// Says that the rules and tags of a layer do not reach its backend.
     pub(crate) fn cannot_purge(&self, config: &Config) {
         let layer = &config.keys.layer;
-        self.hints.write(
-            "cannot purge",
-            Severity::Warning,
-            format_args!(
-                "the backend of the layer {layer:?} cannot purge, so the responses that its rules and tags name stay old until they \
-                 expire: implement `Backend::purge`, or use `Redis` or `Memory`"
-            ),
+        log_once!(
+            WARN, self.warnings, "cannot purge", ();
+            "the backend of the layer {layer:?} cannot purge, so the responses that its rules and tags name stay old until they \
+             expire: implement `Backend::purge`, or use `Redis` or `Memory`"
         );
     }
 
@@ -148,13 +147,10 @@ impl Causes {
         for (name, line, reason) in lines_with_reason(&head.headers, identity) {
             match reason {
                 BypassReason::Identity if has_partition || in_key.contains(name) || metadata.contains(name) => {}
-                BypassReason::Identity if identity.is_ignored_for_partition(name) => self.hints.write(
-                    ("partition", name),
-                    Severity::Warning,
-                    format_args!(
-                        "requests bypass the layer {layer:?}, because they have the header {name:?} and no partition: return one from \
-                         `Identity::partition_by`, and put the middleware that finds the user outside the layer"
-                    ),
+                BypassReason::Identity if identity.is_ignored_for_partition(name) => log_once!(
+                    WARN, self.warnings, "partition", name;
+                    "requests bypass the layer {layer:?}, because they have the header {name:?} and no partition: return one from \
+                     `Identity::partition_by`, and put the middleware that finds the user outside the layer"
                 ),
                 BypassReason::Identity if *name == COOKIE => {
                     identity.unignored_cookies(line).for_each(|cookie| self.name_cookie(layer, cookie));
@@ -171,12 +167,9 @@ impl Causes {
             Some(name) => format!("cookie {name:?} may identify a user"),
             None => "header \"cookie\" is malformed".into(),
         };
-        self.hints.write(
-            ("cookie", name),
-            Severity::Info,
-            format_args!(
-                "requests bypass the layer {layer:?}, because their {cause}: {PERSONAL}; {NO_PERMISSION_CHECK}"
-            ),
+        log_once!(
+            INFO, self.warnings, "cookie", name;
+            "requests bypass the layer {layer:?}, because their {cause}: {PERSONAL}; {NO_PERMISSION_CHECK}"
         );
     }
 
@@ -190,10 +183,9 @@ impl Causes {
             }
             _ => ("identify a user", PERSONAL),
         };
-        self.hints.write(
-            ("header", name),
-            Severity::Info,
-            format_args!("requests bypass the layer {layer:?}, because their header {name:?} may {effect}: {remedy}; {NO_PERMISSION_CHECK}"),
+        log_once!(
+            INFO, self.warnings, "header", name;
+            "requests bypass the layer {layer:?}, because their header {name:?} may {effect}: {remedy}; {NO_PERMISSION_CHECK}"
         );
     }
 
@@ -211,12 +203,10 @@ impl Causes {
         let layer = &config.keys.layer;
         for (name, hash) in forwarded {
             if !selects_fragment(name) && name.as_str().len() <= MAX_NAME && self.has_changed(uri, name, hash) {
-                self.hints.write(
-                    ("key", name), Severity::Info,
-                    format_args!(
-                        "requests for one URI do not share a response in the layer {layer:?}, because their header {name:?} differs and \
-                         is part of the `RequestKey` by default"
-                    ),
+                log_once!(
+                    INFO, self.warnings, "key", name;
+                    "requests for one URI do not share a response in the layer {layer:?}, because their header {name:?} differs and \
+                     is part of the `RequestKey` by default"
                 );
             }
         }
@@ -238,14 +228,11 @@ impl Causes {
 
         let layer = &config.keys.layer;
         let (route, _) = route_name(head, config.semantics);
-        self.hints.write(
-            "accept",
-            Severity::Warning,
-            format_args!(
-                "a request for {route:?} in the layer {layer:?} has received a shared response of type {content_type:?}, which its \
-                 header \"accept\" excludes, so `Vary: Accept` may be missing: if the handler reads that header, send `Vary: Accept` \
-                 or set `RequestKey::header(\"accept\")`"
-            ),
+        log_once!(
+            WARN, self.warnings, "accept", ();
+            "a request for {route:?} in the layer {layer:?} has received a shared response of type {content_type:?}, which its \
+             header \"accept\" excludes, so `Vary: Accept` may be missing: if the handler reads that header, send `Vary: Accept` \
+             or set `RequestKey::header(\"accept\")`"
         );
     }
 
@@ -262,13 +249,10 @@ impl Causes {
 
     fn name_foreign_list(&self, config: &Config, name: &str, form: &str, extension: &str) {
         let layer = &config.keys.layer;
-        self.hints.write(
-            ("foreign list", name),
-            Severity::Warning,
-            format_args!(
-                "a response of the layer {layer:?} has brackets around the list in its header {name:?}, so a purge can miss its tags: \
-                 write the list as `{form}`, or return the extension `{extension}`"
-            ),
+        log_once!(
+            WARN, self.warnings, "foreign list", name;
+            "a response of the layer {layer:?} has brackets around the list in its header {name:?}, so a purge can miss its tags: \
+             write the list as `{form}`, or return the extension `{extension}`"
         );
     }
 
@@ -282,13 +266,10 @@ impl Causes {
         let length: usize = lines.iter().map(HeaderValue::len).sum();
         if length > LONG_TAGS {
             let layer = &config.keys.layer;
-            self.hints.write(
-                ("long", name),
-                Severity::Warning,
-                format_args!(
-                    "a response of the layer {layer:?} has {length} bytes in its header {name:?}, which reaches clients, and nginx by \
-                     default answers 502 if all headers exceed 4 KiB: return the extension `{extension}` instead, or use fewer tags"
-                ),
+            log_once!(
+                WARN, self.warnings, "long", name;
+                "a response of the layer {layer:?} has {length} bytes in its header {name:?}, which reaches clients, and nginx by \
+                 default answers 502 if all headers exceed 4 KiB: return the extension `{extension}` instead, or use fewer tags"
             );
         }
     }
@@ -297,21 +278,14 @@ impl Causes {
     pub(crate) fn name_unreadable_purge(&self, config: &Config, write: &Parts) {
         let layer = &config.keys.layer;
         let (route, _) = route_name(write, config.semantics);
-        self.hints.write(
-            ("unreadable purge", &route),
-            Severity::Warning,
-            format_args!(
-                "a write to {route:?} in the layer {layer:?} has purged the whole cache, because its header \"cache-group-invalidation\" \
-                 cannot be read: return the extension `PurgeTags` instead, or quote each tag and escape the quotes and backslashes in it"
-            ),
+        log_once!(
+            WARN, self.warnings, "unreadable purge", &route;
+            "a write to {route:?} in the layer {layer:?} has purged the whole cache, because its header \"cache-group-invalidation\" \
+             cannot be read: return the extension `PurgeTags` instead, or quote each tag and escape the quotes and backslashes in it"
         );
     }
 
     fn has_changed(&self, uri: Digest, name: &HeaderName, hash: u64) -> bool {
-        let mut values = lock(&self.values);
-        if values.len() >= MAX_VALUES {
-            values.clear();
-        }
-        values.insert((uri, name.clone()), hash).is_some_and(|last| last != hash)
+        lock(&self.values).replace((uri, name.to_string()), hash).is_some_and(|last| last != hash)
     }
 }

@@ -10,11 +10,17 @@ use std::{
 
 use tokio::time::Instant;
 
-use crate::middleware::request::{
-    grpc_key::MethodPattern,
-    spelling::{Likeness, likeness},
+use crate::{
+    bounded::Throttle,
+    middleware::{
+        diagnostics::inspections::Inspections,
+        request::{
+            grpc_key::MethodPattern,
+            spelling::{Likeness, likeness},
+        },
+    },
+    monitor::log_once,
 };
-use crate::monitor::{Hints, Inspections, Severity};
 
 /// A method is reported after this many calls of unlisted ones, or after [`PATIENCE`], unless a call shows the mistake earlier.
 const CALLS: u32 = 100;
@@ -34,7 +40,7 @@ pub(crate) struct UnlistedCalls {
 
 impl UnlistedCalls {
     /// Counts a call of `path`, and warns of the `methods` that have had none.
-    pub(crate) fn inspect(&self, layer: &str, hints: &Hints, methods: &[MethodPattern], path: &str) {
+    pub(crate) fn inspect(&self, layer: &str, warnings: &Throttle, methods: &[MethodPattern], path: &str) {
         if methods.iter().all(MethodPattern::has_matched) || !self.inspections.is_due() || path.len() > MAX_PATH {
             return;
         }
@@ -43,13 +49,10 @@ impl UnlistedCalls {
 
         for method in methods.iter().filter(|method| !method.has_matched()) {
             if is_overdue || likeness(method, path).name == Likeness::Same {
-                hints.write(
-                    ("method", method.to_string()),
-                    Severity::Warning,
-                    format_args!(
-                        "the method \"{method}\" of the layer {layer:?} has matched no call so far, while calls such as {path:?} pass \
-                         through: write it in `methods` as \"/package.Service/Method\", spelt as in the .proto file"
-                    ),
+                log_once!(
+                    WARN, warnings, "method", method.to_string();
+                    "the method \"{method}\" of the layer {layer:?} has matched no call so far, while calls such as {path:?} pass \
+                     through: write it in `methods` as \"/package.Service/Method\", spelt as in the .proto file"
                 );
             }
         }

@@ -3,7 +3,6 @@
 //! A write can be rare, so the absence of calls proves nothing. Each warning needs a similar call, or settings that contradict each other.
 
 use std::{
-    collections::HashSet,
     fmt,
     sync::{
         Mutex,
@@ -13,13 +12,14 @@ use std::{
 
 use http::request::Parts;
 
-use crate::middleware::request::{
-    grpc_key::MethodPattern,
-    spelling::{Likeness, likeness},
-    target::original,
-};
 use crate::{
-    monitor::{Hints, Severity},
+    bounded::{Table, Throttle},
+    middleware::request::{
+        grpc_key::MethodPattern,
+        spelling::{Likeness, likeness},
+        target::original,
+    },
+    monitor::log_once,
     sync::lock,
 };
 
@@ -48,14 +48,14 @@ pub(crate) struct MethodNames {
     /// Spares the lock if all methods are merely listed.
     needs_check: AtomicBool,
     state: Mutex<State>,
-    hints: Hints,
+    warnings: Throttle,
 }
 
 #[derive(Default)]
 struct State {
     names: Vec<Name>,
     /// Each path is inspected once. Sampling calls instead would miss a rare write among health checks.
-    inspected: HashSet<Box<str>>,
+    inspected: Table<String, (), MAX_PATHS>,
 }
 
 struct Name {
@@ -69,7 +69,7 @@ impl MethodNames {
         let mut state = lock(&self.state);
         if !state.contains(role, method) {
             state.names.push(Name { role, method: method.clone(), has_matched: false });
-            state.inspected.clear();
+            state.inspected = Table::default();
             self.needs_check.fetch_or(role != Role::Listed, Ordering::Relaxed);
         }
     }
@@ -81,13 +81,10 @@ impl MethodNames {
             return;
         }
         let mut state = lock(&self.state);
-        if state.inspected.contains(path) {
+        if state.inspected.contains_key(path) {
             return;
         }
-        if state.inspected.len() == MAX_PATHS {
-            state.inspected.clear();
-        }
-        state.inspected.insert(path.into());
+        state.inspected.replace(path.into(), ());
 
         for name in &mut state.names {
             name.has_matched |= name.method.matches(path) || name.method.matches(original(head).path());
@@ -99,7 +96,7 @@ impl MethodNames {
         for (role, method, mistake) in mistakes {
             let setting = if role == Role::Keyed { "`message_key`" } else { "a rule" };
             let message = format!("the method {method:?} in {setting} of the layer {layer:?} {mistake}");
-            self.hints.write((role, method), Severity::Warning, format_args!("{message}"));
+            log_once!(WARN, self.warnings, "misspelt", (role, method); "{message}");
         }
     }
 }

@@ -16,6 +16,7 @@ use crate::{
         },
         response::semantics::ResponseSemantics,
     },
+    monitor::log_once,
     semantics::grpc::message::is_grpc,
 };
 
@@ -48,12 +49,10 @@ fn inspect_outer_layers(config: &Config, rules: Option<&Rules>, head: &Parts) {
     let layer = &config.keys.layer;
     let has_more = |outer: &Position| rules.map_or(outer.has_rules, |rules| outer.has_everything && !rules.everything);
     if passed_layers(head, layer).any(has_more) {
-        config.family.warn(
-            "other handle",
-            format_args!(
-                "the rules and `everything()` of the layer {layer:?} miss the responses of an inner layer with the same name, because \
-                 that layer has another backend handle and another `Invalidation`: make it a clone of the outer layer"
-            ),
+        log_once!(
+            WARN, config.family.warnings(), "other handle", ();
+            "the rules and `everything()` of the layer {layer:?} miss the responses of an inner layer with the same name, because \
+             that layer has another backend handle and another `Invalidation`: make it a clone of the outer layer"
         );
     }
 }
@@ -71,7 +70,10 @@ fn inspect_ignored_write(config: &Config, rules: &Rules, head: &mut Parts) {
 
     // An inner layer may still treat the request as a write.
     let family = config.family.clone();
-    Advice::defer(&mut head.extensions, move || family.warn(&message, format_args!("{message}")));
+    Advice::defer(
+        &mut head.extensions,
+        move || log_once!(WARN, family.warnings(), "never applies", &message; "{message}"),
+    );
 }
 
 /// Warns of a rule for a gRPC call in a layer for HTTP, which does not read the status of calls.
@@ -83,7 +85,7 @@ pub(crate) fn inspect_grpc_call(config: &Config, head: &Parts) {
         && let Some(rules) = config.family.rules()
         && let Some(message) = rules.matching(head).find_map(|rule| never_applies(config, rule, head, CAUSE))
     {
-        config.family.warn(&message, format_args!("{message}"));
+        log_once!(WARN, config.family.warnings(), "never applies", &message; "{message}");
     }
 }
 
@@ -118,14 +120,12 @@ pub(crate) fn inspect_write(config: &Config, position: &Position, head: &Parts, 
     match (whole_route(head), matching) {
         (Some(route), Some(rule)) if has_everything => name_partial_rule(config, &head.method, route, rule),
         (Some(route), None) => inspect_prefix(config, &rules, &head.method, route),
-        (None, None) if has_everything && is_stray => config.family.warn(
-            "no route",
-            format_args!(
-                "a write to {:?}, which matches no route that the layer {layer:?} can see, has invalidated all its responses through \
-                 `everything()`: let the fallback answer only `GET`, as in `fallback_service(get(..))`, or add the layer with \
-                 `route_layer`; if the write is real, as below `nest_service`, give it a rule",
-                route_name(head, config.semantics).0
-            ),
+        (None, None) if has_everything && is_stray => log_once!(
+            WARN, config.family.warnings(), "no route", ();
+            "a write to {:?}, which matches no route that the layer {layer:?} can see, has invalidated all its responses through \
+             `everything()`: let the fallback answer only `GET`, as in `fallback_service(get(..))`, or add the layer with \
+             `route_layer`; if the write is real, as below `nest_service`, give it a rule",
+            route_name(head, config.semantics).0
         ),
         _ => {}
     }
@@ -143,12 +143,10 @@ fn name_partial_rule(config: &Config, method: &Method, route: &str, rule: &str) 
     } else {
         ""
     };
-    config.family.warn(
-        ("partial", route, rule),
-        format_args!(
-            "the rule for {rule:?} in the layer {layer:?} matches a write without naming its whole route, so `everything()` applies \
-             too: to keep hits, write a rule for \"{method} {route}\" with all the routes that this write changes{otherwise}"
-        ),
+    log_once!(
+        WARN, config.family.warnings(), "partial", (route, rule);
+        "the rule for {rule:?} in the layer {layer:?} matches a write without naming its whole route, so `everything()` applies \
+         too: to keep hits, write a rule for \"{method} {route}\" with all the routes that this write changes{otherwise}"
     );
 }
 
@@ -157,23 +155,19 @@ fn inspect_prefix(config: &Config, rules: &Rules, method: &Method, route: &str) 
         return;
     };
     let layer = &config.keys.layer;
-    config.family.warn(
-        ("prefix", &rule),
-        format_args!(
-            "the rule for {rule:?} in the layer {layer:?} has matched no request so far, while \"{method} {route}\" has no rule: if \
-             it is meant for that write, add the prefix of `nest` to its pattern and its targets"
-        ),
+    log_once!(
+        WARN, config.family.warnings(), "prefix", &rule;
+        "the rule for {rule:?} in the layer {layer:?} has matched no request so far, while \"{method} {route}\" has no rule: if \
+         it is meant for that write, add the prefix of `nest` to its pattern and its targets"
     );
 }
 
 fn name_lack_of_everything(config: &Config, write: &Parts) {
     let layer = &config.keys.layer;
     let (route, _) = route_name(write, config.semantics);
-    config.family.warn(
-        "lacks everything",
-        format_args!(
-            "a write to {route:?} has no rule for its route and may leave other URIs outdated, because only other clones of the layer {layer:?} have \
-             `everything()`: add it to the `Invalidation` of this clone too, or give the write a rule"
-        ),
+    log_once!(
+        WARN, config.family.warnings(), "lacks everything", ();
+        "a write to {route:?} has no rule for its route and may leave other URIs outdated, because only other clones of the layer {layer:?} have \
+         `everything()`: add it to the `Invalidation` of this clone too, or give the write a rule"
     );
 }

@@ -4,9 +4,12 @@ use std::{any::type_name, ptr};
 
 use http::request::Parts;
 
-use crate::middleware::{
-    config::Config,
-    request::{identity::Partitioning, nesting::is_inside_partition, position::Position, route_name::route_name},
+use crate::{
+    middleware::{
+        config::Config,
+        request::{identity::Partitioning, nesting::is_inside_partition, position::Position, route_name::route_name},
+    },
+    monitor::log_once,
 };
 
 const KEEP_PARTITION: &str = "users or tenants may receive each other's responses: repeat `partition_by` in its `Identity`, or start from \
@@ -16,9 +19,9 @@ const KEEP_PARTITION: &str = "users or tenants may receive each other's response
 pub(crate) fn inspect_clone(config: &Config) {
     if let Partitioning::Dropped(place) = config.identity.partitioning() {
         let layer = &config.keys.layer;
-        config.family.warn(
-            ("dropped partition", place),
-            format_args!("the clone of the layer {layer:?} at {place} lacks the `partition_by` of its original, so {KEEP_PARTITION}"),
+        log_once!(
+            WARN, config.family.warnings(), "dropped partition", place;
+            "the clone of the layer {layer:?} at {place} lacks the `partition_by` of its original, so {KEEP_PARTITION}"
         );
     }
 }
@@ -30,12 +33,10 @@ pub(crate) fn inspect_inner_layer(config: &Config, position: &Position, head: &P
     if position.partitioning == Partitioning::Unset && is_inside_partition(head, position) {
         let layer = &config.keys.layer;
         let (route, _) = route_name(head, config.semantics);
-        config.family.warn(
-            ("inner partition", ptr::from_ref(position)),
-            format_args!(
-                "the inner layer {layer:?} decides about routes such as {route:?}, but lacks the `partition_by` of its outer layer, so \
-                 {KEEP_PARTITION}"
-            ),
+        log_once!(
+            WARN, config.family.warnings(), "inner partition", ptr::from_ref(position);
+            "the inner layer {layer:?} decides about routes such as {route:?}, but lacks the `partition_by` of its outer layer, so \
+             {KEEP_PARTITION}"
         );
     }
 }
@@ -58,12 +59,10 @@ pub(crate) fn name_unknown_axum(config: &Config) {
     } else {
         ("axum without the feature `axum`", "enable that feature and use axum 0.8")
     };
-    config.family.warn(
-        "unknown axum",
-        format_args!(
-            "the layer {layer:?} receives requests from {source}, so it sees neither their route nor the prefix that `nest` strips, and \
-             inside `nest`, \"/acme/orders\" would share its response with \"/globex/orders\": {remedy}, or keep the layer outside of \
-             every `nest`"
-        ),
+    log_once!(
+        WARN, config.family.warnings(), "unknown axum", ();
+        "the layer {layer:?} receives requests from {source}, so it sees neither their route nor the prefix that `nest` strips, and \
+         inside `nest`, \"/acme/orders\" would share its response with \"/globex/orders\": {remedy}, or keep the layer outside of \
+         every `nest`"
     );
 }

@@ -10,6 +10,7 @@ use crate::{
         request::{classify::is_unsafe, route_name::KeptRoute},
         response::semantics::ResponseSemantics,
     },
+    monitor::log_once,
     semantics::grpc::message::is_grpc,
 };
 
@@ -37,12 +38,10 @@ pub(crate) fn inspect_ignored_purge(config: &Config, route: &KeptRoute, response
         }
         ResponseSemantics::Grpc(_) => ("is a gRPC call", ""),
     };
-    config.family.warn(
-        ("ignored purge", &route),
-        format_args!(
-            "the layer {layer:?} ignores the `PurgeTags` of {route:?}, because that request {cause}, so the tagged responses stay \
-             outdated: call `Handle::purge_tags` in the handler{otherwise}"
-        ),
+    log_once!(
+        WARN, config.family.warnings(), "ignored purge", &route;
+        "the layer {layer:?} ignores the `PurgeTags` of {route:?}, because that request {cause}, so the tagged responses stay \
+         outdated: call `Handle::purge_tags` in the handler{otherwise}"
     );
 }
 
@@ -52,13 +51,11 @@ pub(crate) fn inspect_used_tags(config: &Config, route: &KeptRoute, used: &UsedT
         let layer = &config.keys.layer;
         let route = route.name();
         let group = String::from_utf8_lossy(group);
-        config.family.warn(
-            ("group", &route, &group),
-            format_args!(
-                "the layer {layer:?} caches {route:?} without a tag of a value that its handler takes from the `Group` {group:?}, so a \
-                 purge of that tag leaves the response outdated: return the value's tags as `CacheTags` too, and purge them with \
-                 `Handle::purge_tags`, which covers responses and values"
-            ),
+        log_once!(
+            WARN, config.family.warnings(), "group", (&route, &group);
+            "the layer {layer:?} caches {route:?} without a tag of a value that its handler takes from the `Group` {group:?}, so a \
+             purge of that tag leaves the response outdated: return the value's tags as `CacheTags` too, and purge them with \
+             `Handle::purge_tags`, which covers responses and values"
         );
     }
 }

@@ -12,11 +12,11 @@ use crate::{
         context::Context,
         diagnostics::{
             advice::{Span, Traits, id_of},
+            inspections::has_reader,
             savings::Reach,
         },
         request::{route_name::route_name, target::original},
     },
-    monitor::has_reader,
     sync::lock,
 };
 
@@ -86,5 +86,5 @@ pub(crate) fn note_write(context: &Context, write: &request::Parts, response: &r
         lag: if response.status == StatusCode::ACCEPTED { settle.max(DEFAULT_WINDOW) } else { settle },
     };
     let span = Span { start: started, end: Instant::now(), id: id_of(&route, original(write).path()) };
-    context.audit.advisor.add_write(&config.family, name, traits, span);
+    context.audit.advisor.add_write(&config.family, &name, traits, span);
 }

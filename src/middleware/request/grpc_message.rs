@@ -6,7 +6,7 @@ use http::request::Parts;
 use sha2::{Digest as _, Sha256};
 
 use crate::{
-    monitor::{Hints, Inspections, Severity},
+    bounded::Throttle, middleware::diagnostics::inspections::Inspections, monitor::log_once,
     semantics::grpc::message::uncompressed,
 };
 
@@ -20,7 +20,7 @@ pub(crate) struct MessageKey {
     method: Arc<str>,
     derive: Arc<Derive>,
     compressed: Arc<Inspections>,
-    hints: Arc<Hints>,
+    warnings: Arc<Throttle>,
 }
 
 /// The public marker `Grpc` contains this type, and was released as unwind safe. The marker gives no access to the closure.
@@ -32,7 +32,7 @@ impl MessageKey {
         key: impl Fn(&Parts, &[u8]) -> Option<T> + Send + Sync + 'static,
     ) -> Self {
         let derive: Arc<Derive> = Arc::new(move |head, message| Some(Sha256::digest(key(head, message)?).into()));
-        Self { method: method.into(), derive, compressed: Arc::default(), hints: Arc::default() }
+        Self { method: method.into(), derive, compressed: Arc::default(), warnings: Arc::default() }
     }
 
     /// Returns the digest that stands for a length-prefixed message, or `None` if the message is keyed by its bytes.
@@ -43,13 +43,10 @@ impl MessageKey {
 
         if self.compressed.is_due() {
             let method = &self.method;
-            self.hints.write(
-                "compressed",
-                Severity::Warning,
-                format_args!(
-                    "`message_key` of the layer {layer:?} cannot read compressed calls of \"{method}\", so they share a reply only if \
-                     their bytes are equal: turn off request compression in the client"
-                ),
+            log_once!(
+                WARN, self.warnings, "compressed", ();
+                "`message_key` of the layer {layer:?} cannot read compressed calls of \"{method}\", so they share a reply only if \
+                 their bytes are equal: turn off request compression in the client"
             );
         }
         None

@@ -3,19 +3,13 @@
 //! This knowledge only saves waiting and round trips. A layer that lacks it, or has forgotten it, is kept from serving the response of
 //! another layer by the depth that is stored in that response.
 
-use std::{
-    collections::BTreeSet,
-    sync::{
-        Arc, Mutex,
-        atomic::{AtomicBool, Ordering},
-    },
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering},
 };
 
 use http::{Method, header::HOST, request::Parts};
-use tokio::{
-    sync::{Notify, Semaphore},
-    time::Instant,
-};
+use tokio::sync::{Notify, Semaphore};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::{
@@ -23,18 +17,23 @@ use super::{
     identity::Partitioning,
     key::Keys,
     pattern::captures,
-    places::{NOTE_INTERVAL, Places},
+    places::{self, NOTE_INTERVAL, Places},
     route_name::declared_route,
     target::original,
 };
-use crate::{group::Recent, key::Key, middleware::response::access::IgnoredCredentials, sync::lock};
+use crate::{
+    bounded::{Pace, Throttle},
+    group::Recent,
+    key::Key,
+    middleware::response::access::IgnoredCredentials,
+};
 
 /// The number of paths after which a pattern of an inner router stands for all that match it. It may also match a route without an inner
 /// layer, whose first burst would then not be coalesced, so it is used only where learning path by path does not end.
 const MANY_PATHS: usize = 8;
 
-/// The number of notes of one kind per interval. Clients can make up any number of paths.
-const MAX_NOTES: usize = 128;
+/// The notes in the backend have a limit, because clients can make up any number of paths.
+const NOTES: Pace = Pace { interval: NOTE_INTERVAL, quiet: NOTE_INTERVAL, burst: (128, NOTE_INTERVAL) };
 
 /// A layer at one depth.
 #[derive(Debug)]
@@ -62,22 +61,7 @@ pub(crate) struct Position {
     pub(crate) places: Places,
     /// Each route has one turn for a scout, and is closed once a request has succeeded without an inner layer.
     scouts: Recent<Id, Arc<Semaphore>>,
-    route_notes: NoteLimit,
-    pub(crate) refusal_notes: NoteLimit,
-}
-
-/// The start of the current interval, and what was noted in the backend since.
-#[derive(Debug, Default)]
-pub(crate) struct NoteLimit(Mutex<Option<(Instant, BTreeSet<u64>)>>);
-
-impl NoteLimit {
-    /// Returns `true` at most once per subject and interval.
-    pub(crate) fn is_due(&self, subject: u64, now: Instant) -> bool {
-        let mut noted = lock(&self.0);
-        noted.take_if(|(since, _)| now.duration_since(*since) >= NOTE_INTERVAL);
-        let (_, subjects) = noted.get_or_insert_with(|| (now, BTreeSet::new()));
-        subjects.len() < MAX_NOTES && subjects.insert(subject)
-    }
+    notes: Throttle,
 }
 
 /// The hash of a method, with a route or the key of a URI. A collision only costs hits.
@@ -150,8 +134,7 @@ impl Position {
             uris: Recent::default(),
             places: Places::default(),
             scouts: Recent::default(),
-            route_notes: NoteLimit::default(),
-            refusal_notes: NoteLimit::default(),
+            notes: Throttle::new(),
         }
     }
 
@@ -261,8 +244,13 @@ impl Position {
     }
 
     /// Returns `true` at most once per route and interval.
-    pub(crate) fn is_note_due(&self, destination: &Destination, now: Instant) -> bool {
-        self.route_notes.is_due(destination.route.0, now)
+    pub(crate) fn is_note_due(&self, destination: &Destination) -> bool {
+        self.notes.is_due(NOTES, "inner layer", destination.route)
+    }
+
+    /// Returns `true` at most once per key and interval.
+    pub(crate) fn is_refusal_note_due(&self, key: &Key) -> bool {
+        self.notes.is_due(NOTES, "refusal", places::id(key))
     }
 
     /// Notes that an inner layer has stored the response to a request.

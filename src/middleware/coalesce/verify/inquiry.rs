@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use tokio::time::{Instant, sleep_until};
 
 use super::{
@@ -238,7 +239,7 @@ async fn leave_marker(context: &Context, key: &Key, stored: &StoredValue<StoredR
 
     // The record shows the writes before the marker, and the marker shows all later ones.
     let marker = key.variant(b"\0verify").variant(rand::random::<u64>().to_be_bytes());
-    context.engine.leave_marker(&marker, MARKER_TTL, stored.tags.clone()).await;
+    context.engine.leave_note(&marker, Bytes::new(), MARKER_TTL, stored.tags.clone()).await;
     let now = context.engine.get_fresh(key).await?;
     (now.fence == stored.fence && now.is_untouched()).then_some(marker)
 }

@@ -9,11 +9,16 @@ use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::timeline::{Relation, RouteSet, Span, Timeline};
-use crate::middleware::coalesce::verify::verifier::Seen;
+use crate::{bounded::Table, middleware::coalesce::verify::verifier::Seen};
 
 /// A long time between two executions contains more writes and more changes, whatever causes them. So only comparisons with similar
 /// times are weighed against each other: the classes double from 8 ms.
 pub(super) const CLASSES: usize = 16;
+
+pub(super) const MAX_CACHED_ROUTES: usize = 256;
+
+/// It has room for one route beyond the limit, which shows the overflow.
+pub(super) type Routes = Table<String, Evidence, { MAX_CACHED_ROUTES + 1 }>;
 
 const MAX_CHANGES: usize = 256;
 
@@ -94,7 +99,7 @@ pub(super) struct Evidence {
     /// A comparison has a history if the page has changed.
     pending: VecDeque<(Span, Option<History>)>,
     /// The comparisons for each set of query parameters. A seldom used `?sort=` may show data that the plain page does not.
-    shapes: BTreeMap<u64, u8>,
+    shapes: Table<u64, u8, MAX_SHAPES>,
     /// By class.
     pub(super) comparisons: [u32; CLASSES],
     /// The comparisons without any write in between, and the changes among them.
@@ -154,8 +159,7 @@ impl Evidence {
         self.reads += 1;
         let names = query.split('&').map(|pair| pair.split_once('=').map_or(pair, |(name, _)| name));
         let shape = names.map(|name| xxh3_64(name.as_bytes())).fold(0, u64::wrapping_add);
-        if self.shapes.len() < MAX_SHAPES || self.shapes.contains_key(&shape) {
-            let comparisons = self.shapes.entry(shape).or_default();
+        if let Some(comparisons) = self.shapes.row(&shape) {
             *comparisons = comparisons.saturating_add(is_compared.into());
         }
     }

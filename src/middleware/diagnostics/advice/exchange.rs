@@ -4,7 +4,7 @@
 //! large fleet, one replica collects all notes into a digest, which the others read instead. Released replicas ignore the digest.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
+    collections::{BTreeSet, VecDeque},
     time::Duration,
 };
 
@@ -12,7 +12,10 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::timeline::{MAX_ROUTES, Span, Traits};
-use crate::middleware::diagnostics::notes::{Notes, Unanswered};
+use crate::{
+    bounded::Table,
+    group::{Notes, Unanswered},
+};
 
 /// The time between two notes of a replica.
 pub(super) const TICK: Duration = Duration::from_secs(2);
@@ -46,7 +49,7 @@ const INDEX_TTL: Duration = Duration::from_secs(3600);
 #[derive(Default)]
 pub(super) struct Outbox {
     last: u64,
-    routes: BTreeMap<String, (Traits, VecDeque<(u64, Span)>)>,
+    routes: Table<String, (Traits, VecDeque<(u64, Span)>), { 2 * MAX_ROUTES }>,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -66,11 +69,8 @@ struct NotedWrite {
 }
 
 impl Outbox {
-    pub(super) fn add(&mut self, route: String, traits: Traits, span: Span) {
-        if self.routes.len() >= 2 * MAX_ROUTES && !self.routes.contains_key(&route) {
-            return;
-        }
-        let (known, writes) = self.routes.entry(route).or_default();
+    pub(super) fn add(&mut self, route: &str, traits: Traits, span: Span) {
+        let Some((known, writes)) = self.routes.row(route) else { return };
         *known = traits;
         self.last += 1;
         writes.push_back((self.last, span));
@@ -236,7 +236,7 @@ mod tests {
         const REPLICAS: u64 = 20;
         const LASTING: u64 = 12;
 
-        let notes = Notes { backend: Memory::new().into_any_backend(), layer: "test".into() };
+        let notes = Notes { backend: Memory::new().into_any_backend(), topic: "test", layer: "test".into() };
         let mut fleet: Vec<(Exchange, Outbox, BTreeSet<Instant>)> = (0..REPLICAS).map(|_| Default::default()).collect();
         let mut writes = BTreeSet::new();
         for tick in 0..70 {
@@ -248,12 +248,12 @@ mod tests {
 
                 let now = Instant::now();
                 if replica == LASTING + tick % (REPLICAS - LASTING) {
-                    outbox.add("PUT /".into(), Traits::default(), Span { start: now, end: now, id: None });
+                    outbox.add("PUT /", Traits::default(), Span { start: now, end: now, id: None });
                     writes.insert(now);
                     known.insert(now);
                 }
                 let own = (replica, outbox.note(vec!["/".into(), format!("/{replica}")]), now);
-                let others = exchange.run(&notes, &own).await.ok().unwrap();
+                let others = exchange.run(&notes, &own).await.unwrap();
 
                 let spans = others.iter().flat_map(|(_, note, sent)| note.writes_after(0, *sent)).flat_map(|it| it.2);
                 known.extend(spans.map(|span| span.end));
@@ -264,6 +264,6 @@ mod tests {
                 assert!(tick < 2 || (LASTING..REPLICAS).all(|other| routes.contains(&&format!("/{other}"))));
             }
         }
-        assert_eq!(read_index(&notes).await.ok().unwrap().len() as u64, REPLICAS - LASTING);
+        assert_eq!(read_index(&notes).await.unwrap().len() as u64, REPLICAS - LASTING);
     }
 }

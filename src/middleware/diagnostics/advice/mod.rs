@@ -25,7 +25,7 @@ use tokio::{
 };
 
 use self::{
-    evidence::{Evidence, Page},
+    evidence::{MAX_CACHED_ROUTES, Page, Routes},
     exchange::{Exchange, Outbox, Sent, TICK},
     plan::Situation,
     timeline::Timeline,
@@ -34,16 +34,15 @@ pub(crate) use self::{
     patterns::id_of,
     timeline::{Span, Traits},
 };
-use super::notes::Notes;
 use crate::{
-    group::Recent,
+    bounded::Table,
+    group::{Notes, Recent},
     key::{Digest, Key},
     middleware::{coalesce::verify::verifier::Seen, config::family::Family},
     monitor::AuditMonitor,
     sync::lock,
 };
 
-const MAX_CACHED_ROUTES: usize = 256;
 const MAX_PAGES: usize = 16_384;
 
 /// The time in which a write on another replica has responded, and its note has arrived.
@@ -69,7 +68,7 @@ struct Inbox {
     last_request: Option<Instant>,
     writes: Outbox,
     /// The routes that this replica caches, or would cache.
-    cached_routes: Vec<String>,
+    cached_routes: Table<String, (), { MAX_CACHED_ROUTES + 1 }>,
 }
 
 #[derive(Default)]
@@ -77,7 +76,7 @@ struct State {
     timeline: Timeline,
     /// The serial number of the last write of each replica that the timeline has.
     known: BTreeMap<u64, u64>,
-    routes: BTreeMap<String, Evidence>,
+    routes: Routes,
     has_mismatch: bool,
 }
 
@@ -120,18 +119,13 @@ impl Advisor {
         inbox
     }
 
-    pub(crate) fn add_write(self: &Arc<Self>, family: &Family, route: String, traits: Traits, span: Span) {
+    pub(crate) fn add_write(self: &Arc<Self>, family: &Family, route: &str, traits: Traits, span: Span) {
         self.wake(family, span.start).writes.add(route, traits, span);
     }
 
     /// Notes a route that each rule must account for, whether or not its responses are compared.
     pub(crate) fn add_cached_route(&self, route: &str) {
-        let routes = &mut lock(&self.inbox).cached_routes;
-        if let (Err(index), true) =
-            (routes.binary_search_by(|known| known.as_str().cmp(route)), routes.len() <= MAX_CACHED_ROUTES)
-        {
-            routes.insert(index, route.into());
-        }
+        lock(&self.inbox).cached_routes.row(route);
     }
 
     /// Notes a mismatch after a write, which shows that the current rules are not enough.
@@ -148,7 +142,9 @@ impl Advisor {
         let mut pages = self.pages.lock();
         // A page that has turned into a 404 has changed too.
         let last = pages.remove(&key).map(|(_, page)| page);
-        let Some(evidence) = (is_cacheable || last.is_some()).then(|| state.route(route)).flatten() else { return };
+        let Some(evidence) = (is_cacheable || last.is_some()).then(|| state.routes.row(route)).flatten() else {
+            return;
+        };
 
         evidence.is_partitioned |= family.is_partitioned();
         evidence.count_read(execution.query, last.is_some());
@@ -163,14 +159,6 @@ impl Advisor {
 }
 
 impl State {
-    /// Returns `None` beyond one route more than the limit, which shows the overflow.
-    fn route(&mut self, name: &str) -> Option<&mut Evidence> {
-        if self.routes.len() <= MAX_CACHED_ROUTES && !self.routes.contains_key(name) {
-            self.routes.insert(name.into(), Evidence::default());
-        }
-        self.routes.get_mut(name)
-    }
-
     fn receive(&mut self, notes: &[Sent]) {
         let mut replaced = 0;
         for (replica, note, sent) in notes {
@@ -178,7 +166,7 @@ impl State {
                 replaced |= self.timeline.add(route, traits, &spans);
             }
             for route in &note.cached_routes {
-                self.route(route);
+                self.routes.row(route.as_str());
             }
         }
 
@@ -204,7 +192,7 @@ async fn run(advisor: Weak<Advisor>, family: Family, started: Instant) {
             if last_request.is_none_or(|last| last.elapsed() > IDLE) {
                 return advisor.is_running.store(false, Ordering::Relaxed);
             }
-            (replica, writes.note(cached_routes.clone()), Instant::now())
+            (replica, writes.note(cached_routes.keys().cloned().collect()), Instant::now())
         };
 
         // A change beside a write that this replica has missed would clear that write.

@@ -5,11 +5,11 @@
 //! Each rule lists all partitioned routes. A user who has signed out requests no further page, so no comparison shows that the logout has
 //! turned that user's pages into refusals.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
 use super::{
     blame::{Analysis, Effect, Restless},
-    evidence::Evidence,
+    evidence::{Evidence, Routes},
     patterns::{Target, has_same_id, rule},
     timeline::{Timeline, WriteRoute},
 };
@@ -35,7 +35,7 @@ const MAX_LISTED: usize = 10;
 /// All that the advice depends on.
 pub(super) struct Situation<'a> {
     pub(super) timeline: &'a Timeline,
-    pub(super) routes: &'a BTreeMap<String, Evidence>,
+    pub(super) routes: &'a Routes,
     pub(super) rules: &'a Rules,
     pub(super) observed_for: Duration,
     /// There are more cached routes than are told apart.

@@ -23,6 +23,7 @@ use crate::{
             tap::{Tap, Tapped},
         },
         config::Config,
+        diagnostics::inspections::has_reader,
         outcome::{BypassReason, Outcome},
         request::nesting::Receipt,
         response::{
@@ -30,7 +31,6 @@ use crate::{
             semantics::ResponseSemantics,
         },
     },
-    monitor::has_reader,
     semantics::{headers::list_contains, shareable::is_stream},
     sync::lock,
 };

@@ -18,7 +18,9 @@ use super::{
     writes::{Reach, WriteCounter},
 };
 use crate::{
-    middleware::{diagnostics::notes::Notes, outcome::BypassReason, sampler::Sampler},
+    bounded::Table,
+    group::Notes,
+    middleware::{outcome::BypassReason, sampler::Sampler},
     monitor::AuditMonitor,
     sync::lock,
 };
@@ -59,7 +61,7 @@ struct Window {
     samples: Vec<Sample>,
     saved: usize,
     /// The routes that were cached, in this window or an earlier one.
-    public: BTreeSet<String>,
+    public: Table<String, (), MAX_PUBLIC_ROUTES>,
 }
 
 impl Savings {
@@ -154,10 +156,9 @@ impl Window {
         let is_cached = |sample: &Sample| sample.is_saved() || sample.is_miss();
         let cached: Vec<_> = samples.iter().filter(|sample| is_cached(sample)).collect();
         if cached.len() * 100 >= samples.len() * SOME {
-            if self.public.len() > MAX_PUBLIC_ROUTES {
-                self.public.clear();
+            for sample in cached {
+                self.public.replace(sample.route.clone(), ());
             }
-            self.public.extend(cached.iter().map(|sample| sample.route.clone()));
         }
 
         if !self.public.is_empty() {
@@ -165,7 +166,7 @@ impl Window {
             let by_credentials = compare(&samples, |input| !input.is_in_key());
             let is_public =
                 |route: &&String| by_credentials.get(route.as_str()).is_none_or(|compared| compared.different == 0);
-            let public: BTreeSet<_> = self.public.iter().filter(is_public).collect();
+            let public: BTreeSet<_> = self.public.keys().filter(is_public).collect();
             samples.retain(|sample| is_cached(sample) || public.contains(&sample.route));
         }
         samples

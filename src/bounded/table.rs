@@ -1,0 +1,78 @@
+//! A sorted map with a limit.
+
+use std::{borrow::Borrow, collections::BTreeMap, ops::Deref};
+
+/// A map of at most `LIMIT` rows. The method that adds a row decides what happens when it is full.
+#[derive(Debug)]
+pub(crate) struct Table<K, V, const LIMIT: usize> {
+    rows: BTreeMap<K, V>,
+    /// The rows of declared routes, which the limit does not count.
+    declared: usize,
+}
+
+/// The routes that have their own label in metrics, and their own row on the live page.
+pub(crate) type RouteTable<V> = Table<String, V, 100>;
+
+impl<K: Ord, V, const LIMIT: usize> Table<K, V, LIMIT> {
+    fn has_room_for<Q: Ord + ?Sized>(&self, key: &Q) -> bool
+    where
+        K: Borrow<Q>,
+    {
+        self.rows.len() - self.declared < LIMIT || self.rows.contains_key(key)
+    }
+
+    /// Returns the row of a key, or `None` if it is new and the table is full.
+    pub(crate) fn row<Q: Ord + ToOwned<Owned = K> + ?Sized>(&mut self, key: &Q) -> Option<&mut V>
+    where
+        K: Borrow<Q>,
+        V: Default,
+    {
+        self.has_room_for(key).then(|| self.rows.entry(key.to_owned()).or_default())
+    }
+
+    /// Sets a row, and returns its former value. A full table first forgets all its rows.
+    pub(crate) fn replace(&mut self, key: K, value: V) -> Option<V> {
+        if !self.has_room_for(&key) {
+            *self = Self::default();
+        }
+        self.rows.insert(key, value)
+    }
+
+    pub(crate) fn retain(&mut self, keep: impl FnMut(&K, &mut V) -> bool) {
+        self.rows.retain(keep);
+    }
+
+    pub(crate) fn values_mut(&mut self) -> impl Iterator<Item = &mut V> {
+        self.rows.values_mut()
+    }
+}
+
+impl<V> RouteTable<V> {
+    /// Returns the name of the row for a route. The routes that the application has not declared share one row beyond the limit.
+    pub(crate) fn label<'a>(&self, route: &'a str, is_declared: bool) -> &'a str {
+        if is_declared || self.has_room_for(route) { route } else { "other" }
+    }
+
+    /// Returns the row for a route. `new` makes it from its [label](Self::label).
+    pub(crate) fn route(&mut self, route: &str, is_declared: bool, new: impl FnOnce(&str) -> V) -> &V {
+        let label = self.label(route, is_declared);
+        self.rows.entry(label.into()).or_insert_with(|| {
+            self.declared += usize::from(is_declared);
+            new(label)
+        })
+    }
+}
+
+impl<K, V, const LIMIT: usize> Default for Table<K, V, LIMIT> {
+    fn default() -> Self {
+        Self { rows: BTreeMap::new(), declared: 0 }
+    }
+}
+
+impl<K, V, const LIMIT: usize> Deref for Table<K, V, LIMIT> {
+    type Target = BTreeMap<K, V>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.rows
+    }
+}

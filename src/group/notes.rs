@@ -1,0 +1,67 @@
+//! Small records in which replicas tell each other what they have seen. Losing one is harmless, so it is neither retried nor replayed.
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use serde::{Serialize, de::DeserializeOwned};
+use tokio::time::{Instant, timeout};
+
+use crate::{
+    backend::{AnyBackend, BackendError, Found, Lifetimes, Record, Tags},
+    key::Key,
+};
+
+/// The time after which a command counts as failed. No request waits for it.
+const TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Stores a note. A purge of one of its `tags` ends it early.
+pub(super) async fn store_note(
+    backend: &AnyBackend,
+    key: &Key,
+    payload: Bytes,
+    ttl: Duration,
+    tags: Tags,
+) -> Result<(), BackendError> {
+    let lifetimes = Lifetimes { fresh: ttl, ..Lifetimes::default() };
+    backend.put(key, Record { lifetimes, cost: Duration::ZERO, trace: None, tags, payload }).await
+}
+
+/// The store has not answered.
+#[derive(Debug)]
+pub(crate) struct Unanswered;
+
+/// The notes of a layer on one topic, by name.
+#[derive(Clone)]
+pub(crate) struct Notes {
+    pub(crate) backend: AnyBackend,
+    /// The domain of the keys, which released replicas use too.
+    pub(crate) topic: &'static str,
+    pub(crate) layer: Arc<str>,
+}
+
+impl Notes {
+    fn key(&self, name: &str) -> Key {
+        Key::builder(self.topic).part(&*self.layer).part(name).finish()
+    }
+
+    pub(super) async fn put_bytes(&self, name: &str, payload: Bytes, ttl: Duration) -> Result<(), Unanswered> {
+        let stored = timeout(TIMEOUT, store_note(&self.backend, &self.key(name), payload, ttl, Tags::default())).await;
+        stored.ok().and_then(Result::ok).ok_or(Unanswered)
+    }
+
+    pub(super) async fn get_record(&self, name: &str) -> Result<Option<Found>, Unanswered> {
+        timeout(TIMEOUT, self.backend.get(&self.key(name))).await.ok().and_then(Result::ok).ok_or(Unanswered)
+    }
+
+    pub(crate) async fn put(&self, name: &str, note: &impl Serialize, ttl: Duration) -> Result<(), Unanswered> {
+        self.put_bytes(name, postcard::to_stdvec(note).expect("texts and numbers can be encoded").into(), ttl).await
+    }
+
+    /// Returns a note, and the time at which it was sent.
+    pub(crate) async fn get<T: DeserializeOwned>(&self, name: &str) -> Result<Option<(T, Instant)>, Unanswered> {
+        // The note and this read have taken about equally long to reach the store.
+        let asked = Instant::now();
+        let found = self.get_record(name).await?;
+        Ok(found.and_then(|found| Some((postcard::from_bytes(&found.payload).ok()?, asked.checked_sub(found.age)?))))
+    }
+}
