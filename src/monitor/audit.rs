@@ -7,7 +7,6 @@ use super::activity::{Advice, Report};
 use super::{
     log::log_once,
     suggestion::{Suggestion, Suggestions},
-    verified::{VerifiedRoute, VerifiedRoutes},
 };
 use crate::{bounded::Throttle, sync::lock};
 
@@ -15,7 +14,6 @@ use crate::{bounded::Throttle, sync::lock};
 #[derive(Debug)]
 pub(crate) struct AuditMonitor {
     layer: Arc<str>,
-    verified: VerifiedRoutes,
     /// Why the layer has saved little in its last sample of reads.
     waste: Mutex<Option<String>>,
     warnings: Throttle,
@@ -26,16 +24,10 @@ impl AuditMonitor {
     pub(crate) fn new(layer: &str) -> Self {
         Self {
             layer: layer.into(),
-            verified: VerifiedRoutes::new(layer),
             waste: Mutex::default(),
             warnings: Throttle::default(),
             suggestions: Mutex::default(),
         }
-    }
-
-    /// Returns the findings of `verify` for a route.
-    pub(crate) fn route(&self, name: &str, is_declared: bool) -> VerifiedRoute {
-        self.verified.route(name, is_declared)
     }
 
     /// Says why the layer spares only `percent` of its reads. The log has each `id` once.
@@ -52,11 +44,12 @@ impl AuditMonitor {
     pub(crate) fn suggest(&self, suggestion: Suggestion) {
         lock(&self.suggestions).update(&self.layer, suggestion);
     }
+}
 
-    #[cfg(feature = "admin")]
-    pub(super) fn add_to(&self, report: &mut Report) {
+#[cfg(feature = "admin")]
+impl super::Findings for AuditMonitor {
+    fn add_to(&self, report: &mut Report) {
         let layer = self.layer.to_string();
-        self.verified.add_to(report);
         report.waste.extend(lock(&self.waste).clone().map(|cause| (layer.clone(), cause)));
 
         let Suggestions { latest, given, .. } = &*lock(&self.suggestions);

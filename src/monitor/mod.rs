@@ -74,7 +74,7 @@ pub(crate) use self::{
         Verified,
     },
     fleet::Fleet,
-    process::{Process, WaitingRequests},
+    process::{Findings, Process, WaitingRequests},
 };
 pub(crate) use self::{
     audit::AuditMonitor,
@@ -87,5 +87,5 @@ pub(crate) use self::{
     shadow::{ShadowMonitor, ShadowRoute},
     span::{CallerSpan, WorkTrace, in_current_span},
     suggestion::Suggestion,
-    verified::{Difference, Finding, VerifiedRoute},
+    verified::{Difference, Finding, VerifyMonitor},
 };

@@ -15,7 +15,6 @@ use tokio::time::Instant;
 use super::backend::BackendMonitor;
 use super::{
     activity::{Clock, LayerActivity, Limit, Report},
-    audit::AuditMonitor,
     layer::Monitor,
     limit::LimitMonitor,
     shadow::ShadowMonitor,
@@ -27,6 +26,11 @@ pub(crate) trait WaitingRequests: Send + Sync {
     fn waiting(&self) -> Vec<(Digest, usize)>;
 }
 
+/// What a layer has found out about itself.
+pub(crate) trait Findings: Send + Sync {
+    fn add_to(&self, report: &mut Report);
+}
+
 /// The layers, groups and flights over the clones of one backend handle. It does not keep them alive.
 #[derive(Debug)]
 pub(crate) struct Process {
@@ -36,7 +40,7 @@ pub(crate) struct Process {
     layers: Mutex<Vec<Weak<LayerActivity>>>,
     flights: Mutex<Vec<Weak<dyn WaitingRequests>>>,
     limits: Mutex<Vec<Weak<LimitMonitor>>>,
-    audits: Mutex<Vec<Weak<AuditMonitor>>>,
+    findings: Mutex<Vec<Weak<dyn Findings>>>,
     shadows: Mutex<Vec<Weak<ShadowMonitor>>>,
     #[cfg(feature = "redis")]
     backend: OnceLock<(String, i64, Arc<BackendMonitor>)>,
@@ -52,7 +56,7 @@ impl Default for Process {
             layers: Mutex::default(),
             flights: Mutex::default(),
             limits: Mutex::default(),
-            audits: Mutex::default(),
+            findings: Mutex::default(),
             shadows: Mutex::default(),
             #[cfg(feature = "redis")]
             backend: OnceLock::new(),
@@ -83,8 +87,9 @@ impl Process {
         register(&self.shadows, Arc::downgrade(monitor));
     }
 
-    pub(crate) fn add_audit(&self, monitor: &Arc<AuditMonitor>) {
-        register(&self.audits, Arc::downgrade(monitor));
+    pub(crate) fn add_findings<T: Findings + 'static>(&self, findings: &Arc<T>) {
+        let findings: Weak<T> = Arc::downgrade(findings);
+        register(&self.findings, findings);
     }
 
     /// Sets the name of the application, its database, and the backend whose connections are reported.
@@ -134,9 +139,10 @@ impl Process {
             report.limits.push(Limit { name, permits: usage.limit, in_use: usage.held, queued: usage.queued, alone });
         }
         report.shadow = living(&self.shadows).iter().flat_map(|shadow| shadow.predictions()).collect();
-        for audit in living(&self.audits) {
-            audit.add_to(&mut report);
+        for findings in living(&self.findings) {
+            findings.add_to(&mut report);
         }
+        report.verified.sort_by(|one, other| one.route.cmp(&other.route));
         report.shorten();
         report
     }

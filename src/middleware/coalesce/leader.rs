@@ -20,6 +20,7 @@ use super::{
     sharing::{Decision, Occasion, SharedHead, Sharing, Unshared},
     storing::{Draft, Storing},
     submission::{LeaderAnswer, LeaderResponse, SubmittedRequest},
+    verify::verifier::note_producer,
 };
 use crate::{
     backend::Fence,
@@ -31,14 +32,15 @@ use crate::{
             recorder::{Recorded, Recording, least_length},
             reply_body::{Reply, ReplyBody},
         },
-        coalesce::verify::verifier::{Seen, Sender},
         config::Config,
         context::{
             Context,
             refusals::{Client, Refusal},
         },
-        diagnostics::savings::Probe,
-        diagnostics::tags::{inspect_ignored_purge, inspect_used_tags},
+        diagnostics::{
+            savings::Probe,
+            tags::{inspect_ignored_purge, inspect_used_tags},
+        },
         inner::{AnyError, InnerRequest, InnerResponse, InnerResult},
         outcome::{BypassReason, Outcome, insert_outcome},
         request::{
@@ -141,13 +143,8 @@ impl Candidate {
                 let leader = Leader { context, key, sharing, storing, submitted };
                 let result = leader.lead(start, request, OwnClient(client), &mut execution).await;
                 result.report(&mut execution);
-                if config.verify.is_on()
-                    && !is_check
-                    && let WorkResult::Value { value, .. } = &result
-                {
-                    let sender = Sender::of(&headers, &config.identity);
-                    let digest = config.comparable_copy(value).digest();
-                    context.audit.verifier.page(key, |page| page.right_for = Some(Seen { sender, digest }));
+                if !is_check && let WorkResult::Value { value, .. } = &result {
+                    note_producer(context, key, &headers, value);
                 }
                 #[cfg(feature = "admin")]
                 if let WorkResult::Value { value, .. } = &result {

@@ -22,14 +22,13 @@ use super::{
     revalidate::{add_validators, confirmed, send_conditional},
     scout::Pass,
     submission::{LeaderAnswer, LeaderResponse, Submission, SubmittedRequest},
-    verify::verify,
+    verify::{verifier::Chosen, verify},
 };
 use crate::{
     group::{Answer, Call, Read, Source, Uncoordinated, WaiterHandle, Work, with_permit},
     key::Key,
     middleware::{
         body::reply_body::{Reply, ReplyBody},
-        coalesce::verify::verifier::Chosen,
         context::Context,
         inner::{InnerRequest, PendingReply, ReplyResult},
         outcome::{BypassReason, Outcome, insert_outcome},

@@ -16,7 +16,6 @@ use crate::{
     key::Key,
     middleware::{
         body::tap::{Content, Tap, Tapped},
-        coalesce::verify::verifier::{Seen, Sender},
         context::Context,
         diagnostics::{
             advice::{Execution, Span, id_of},
@@ -24,8 +23,12 @@ use crate::{
         },
         outcome::{BypassReason, Outcome},
         request::{
-            conditions::RequestConditions, identity::cookies::name_for_log, nesting::OuterFlight,
-            route_name::route_name, target::original,
+            conditions::RequestConditions,
+            identity::cookies::name_for_log,
+            nesting::OuterFlight,
+            route_name::route_name,
+            sender::{Seen, Sender},
+            target::original,
         },
         response::{
             body_check::Verdict,

@@ -7,6 +7,7 @@ pub(super) mod refusals;
 mod variants;
 
 use std::{
+    any::Any,
     collections::HashSet,
     fmt,
     sync::{Arc, Mutex, OnceLock, atomic::AtomicBool},
@@ -55,6 +56,8 @@ pub(crate) struct Context {
     pub(crate) monitor: Monitor,
     pub(crate) causes: Arc<Causes>,
     pub(crate) audit: Arc<Audit>,
+    /// The state of `verify` for the layers with this name. Its type belongs to `coalesce`, which this module cannot name.
+    pub(crate) verify_state: Arc<OnceLock<Box<dyn Any + Send + Sync>>>,
     pub(crate) engine: Arc<Engine<StoredResponse>>,
     variants: Arc<Variants>,
     pub(crate) refusals: Arc<Refusals>,
@@ -105,6 +108,7 @@ impl Context {
         let shared = Arc::unwrap_or_clone(backend.process_state().get::<LayersState>());
 
         let audit = Audit::of(&backend, &config.keys.layer);
+        let verify_state = backend.process_state().named(&config.keys.layer, Arc::default);
         let codec: Arc<dyn Codec<StoredResponse>> =
             if config.semantics.has_age() { Arc::new(CodecWithAge) } else { Arc::new(ResponseCodec) };
         let engine = Engine::new(backend, codec, &config.keys.layer);
@@ -117,6 +121,7 @@ impl Context {
             monitor: engine.monitor.clone(),
             causes: Arc::default(),
             audit,
+            verify_state,
             engine,
             variants: shared.variants,
             refusals: shared.refusals,

@@ -14,14 +14,10 @@ pub(super) mod writes;
 use std::sync::Arc;
 
 use self::{advice::Advisor, savings::Savings};
-use crate::{
-    backend::AnyBackend, group::Notes, middleware::coalesce::verify::verifier::Verifier, monitor::AuditMonitor,
-};
+use crate::{backend::AnyBackend, group::Notes, monitor::AuditMonitor};
 
 /// Shared by the layers with one name over one backend handle.
 pub(crate) struct Audit {
-    pub(crate) monitor: Arc<AuditMonitor>,
-    pub(crate) verifier: Arc<Verifier>,
     pub(crate) savings: Arc<Savings>,
     pub(crate) advisor: Arc<Advisor>,
 }
@@ -34,11 +30,11 @@ impl Audit {
     fn new(backend: &AnyBackend, layer: &str) -> Arc<Self> {
         let monitor = Arc::new(AuditMonitor::new(layer));
         #[cfg(feature = "admin")]
-        backend.process_state().process.add_audit(&monitor);
+        backend.process_state().process.add_findings(&monitor);
         let notes = Notes { backend: backend.clone(), topic: "audit 1", layer: layer.into() };
         let savings = Arc::new(Savings::new(notes.clone(), Arc::clone(&monitor)));
-        let advisor = Arc::new(Advisor::new(notes, Arc::clone(&monitor)));
+        let advisor = Arc::new(Advisor::new(notes, monitor));
 
-        Arc::new(Self { verifier: Arc::default(), savings, advisor, monitor })
+        Arc::new(Self { savings, advisor })
     }
 }

@@ -21,6 +21,7 @@ pub(super) mod query;
 mod route_id;
 pub(super) mod route_name;
 pub(super) mod route_pattern;
+pub(super) mod sender;
 pub(super) mod sent_headers;
 pub(super) mod spelling;
 pub(super) mod target;

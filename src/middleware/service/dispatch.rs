@@ -18,7 +18,7 @@ use crate::{
             miss::Miss,
             ranges::{answer_with_parts, may_use_parts},
             respond::not_cached,
-            verify::verifier::Chosen,
+            verify::verifier::{Chosen, choose},
         },
         config::rules::tag_route,
         context::Context,
@@ -125,13 +125,6 @@ where
         }
     }
     answer_late(context, route, InnerRequest::copied_by(inner, head, body, RequestBody::copy), chosen, monitored).await
-}
-
-/// Decides whether `verify` checks a request if it hits.
-#[inline]
-fn choose(context: &Context, key: &Key) -> Option<Chosen> {
-    let share = context.config.verify;
-    if share.is_on() { context.audit.verifier.choose(share, key) } else { None }
 }
 
 // The next three functions box their futures. A future is compiled in the crate that polls it, unless it is behind such a pointer.

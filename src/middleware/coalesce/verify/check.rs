@@ -4,16 +4,19 @@ use std::{sync::Arc, time::Duration};
 
 use tokio::{sync::oneshot, time::Instant};
 
-use super::execution::{Repeatable, comparable, execute};
+use super::{
+    execution::{Repeatable, comparable, execute},
+    route::CheckedRoute,
+    verifier::{Verifier, Witness},
+};
 use crate::{
     group::{RecentWrite, StoredValue},
     key::Key,
     middleware::{
-        coalesce::verify::verifier::{Seen, Sender, Witness},
         context::Context,
+        request::sender::{Seen, Sender},
         response::stored::StoredResponse,
     },
-    monitor::VerifiedRoute,
 };
 
 /// The time before a request is repeated, in which a clock that shows seconds has moved on.
@@ -26,16 +29,16 @@ const REMOVAL_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) struct Check {
     pub(super) context: Arc<Context>,
     pub(super) key: Key,
-    pub(super) route: VerifiedRoute,
+    pub(super) route: CheckedRoute,
     pub(super) sender: Sender,
     pub(super) request: Repeatable,
 }
 
 impl Check {
     pub(super) fn remove_outage_copy(&self) {
-        let Context { engine, audit, .. } = &*self.context;
+        let verifier = Verifier::of(&self.context);
         // The copies of all variants end together.
-        let is_due = audit.verifier.page(self.key.primary(), |page| {
+        let is_due = verifier.page(self.key.primary(), |page| {
             let is_due = page.copy_removed.is_none_or(|at| at.elapsed() >= REMOVAL_INTERVAL);
             if is_due {
                 page.copy_removed = Some(Instant::now());
@@ -43,24 +46,25 @@ impl Check {
             is_due
         });
         if is_due {
-            audit.verifier.charge();
-            engine.end_outage_copies(&self.key);
+            verifier.charge();
+            self.context.engine.end_outage_copies(&self.key);
         }
     }
 
     pub(super) fn note_match(&self, stored: &StoredValue<StoredResponse>, age: Duration) {
-        let Context { config, audit, .. } = &*self.context;
+        let config = &self.context.config;
+        let verifier = Verifier::of(&self.context);
         if age > PAUSE {
             self.route.note_steady();
         }
 
         let own = Seen { sender: self.sender, digest: config.comparable_copy(&stored.value).digest() };
-        let disputed = audit.verifier.page(&self.key, |page| {
+        let disputed = verifier.page(&self.key, |page| {
             page.right_for = Some(own);
             page.disputed.take()
         });
         // The record was wrong for an earlier request and is right for this one, so changed data was not the cause.
-        audit.verifier.contest(&self.key, stored.fence);
+        verifier.contest(&self.key, stored.fence);
         if disputed == Some(stored.fence) {
             self.route.note_personal();
         }
@@ -82,7 +86,7 @@ impl Check {
 
     /// Runs the request again, and returns the digest of its response.
     pub(super) async fn repeat(&mut self, written: Option<RecentWrite>) -> Option<u64> {
-        let verifier = &self.context.audit.verifier;
+        let verifier = Verifier::of(&self.context);
         let request = self.request.next(verifier, &self.key).await?;
         verifier.charge();
         let response = execute(&self.context, &self.key, request, written).await?;

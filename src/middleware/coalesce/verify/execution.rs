@@ -8,12 +8,12 @@ use tokio::{
     time::{Instant, timeout},
 };
 
+use super::verifier::Verifier;
 use crate::{
     group::{RecentWrite, Start, WorkResult, unordered_hash, with_spare_permit},
     key::Key,
     middleware::{
         body::{frames::AnyBody, recorder::Recorded},
-        coalesce::verify::verifier::Verifier,
         coalesce::{
             leader::Candidate,
             submission::{LeaderAnswer, SubmittedRequest},

@@ -8,14 +8,15 @@ use tokio::time::{Instant, sleep_until};
 use super::{
     check::{Check, PAUSE},
     execution::{comparable, execute, is_refusal},
+    verifier::{OpenDispute, Page, Verifier, WITNESSES, Witness},
 };
 use crate::{
     backend::Fence,
     group::StoredValue,
     key::Key,
     middleware::{
-        coalesce::verify::verifier::{OpenDispute, Page, Seen, Sender, WITNESSES, Witness},
         context::Context,
+        request::sender::{Seen, Sender},
         response::stored::StoredResponse,
     },
     monitor::{Difference, Finding},
@@ -47,6 +48,7 @@ pub(super) struct Inquiry {
 /// The record from which the check has differed.
 struct Disputed {
     fence: Fence,
+    stored_at: Instant,
     /// The digest of its exact bytes.
     digest: u64,
     is_refusal: bool,
@@ -74,19 +76,25 @@ impl Inquiry {
         response: &StoredResponse,
         found: Seen,
     ) -> Option<Self> {
-        let Context { config, audit, .. } = &*check.context;
-        let dispute = audit.verifier.dispute(&check.key, stored.fence, found.sender)?;
+        let config = &check.context.config;
+        let verifier = Verifier::of(&check.context);
+        let dispute = verifier.dispute(&check.key, stored.fence, found.sender)?;
         // The first repetition, in advance, so that a job that changes many pages does not start more inquiries than the share can pay for.
-        audit.verifier.charge();
+        verifier.charge();
 
         let digest = config.comparable_copy(&stored.value).digest();
-        let record = Disputed { fence: stored.fence, digest, is_refusal: is_refusal(&stored.value) };
+        let record = Disputed {
+            fence: stored.fence,
+            stored_at: stored.stored_at,
+            digest,
+            is_refusal: is_refusal(&stored.value),
+        };
         let [new, old] = [response, &stored.value].map(|response| comparable(config, response).parts());
         Some(Self {
             marker: leave_marker(&check.context, &check.key, stored).await,
             opened: Instant::now(),
             is_refused: is_refusal(response) && !record.is_refusal,
-            difference: Difference { stored_at: stored.stored_at, age, parts: new.differences(&old).join(", ") },
+            difference: Difference { age, parts: new.differences(&old).join(", ") },
             check,
             record,
             found,
@@ -103,7 +111,7 @@ impl Inquiry {
 
         let finding = if testimony == Testimony::Personal {
             let leak = if self.is_refused { Finding::Refused } else { Finding::Personal };
-            if self.check.route.is_recurring(leak, &self.difference) {
+            if self.check.route.is_recurring(leak, self.record.stored_at) {
                 self.check.route.report(leak, &self.difference);
                 // The open dispute keeps further checks of this record from counting it again immediately.
                 return sleep_until(self.opened + RACE).await;
@@ -155,7 +163,7 @@ impl Inquiry {
     /// Repeats the request until two results in a row are equal. Returns `None` if the handler fails, or is needed for clients.
     async fn look_for_clock(&mut self) -> Option<Finding> {
         let Check { context, key, request, .. } = &mut self.check;
-        let verifier = &context.audit.verifier;
+        let verifier = Verifier::of(context);
 
         let mut last = self.found.digest;
         let mut last_ended = self.opened;
@@ -180,14 +188,15 @@ impl Inquiry {
     /// Reports the finding unless a write explains it, and invalidates the key if its data has changed.
     async fn conclude(self, finding: Finding, testimony: Testimony) {
         let Check { context, key, route, .. } = &self.check;
-        let Context { config, engine, audit, .. } = &**context;
+        let Context { config, engine, .. } = &**context;
+        let verifier = Verifier::of(context);
         let Some(marker) = &self.marker else { return };
         if !engine.has_marker(marker).await {
             return;
         }
 
         let is_contested = self.dispute.is_contested();
-        let (finding, has_changed) = audit.verifier.page(key, |page| {
+        let (finding, has_changed) = verifier.page(key, |page| {
             let finding = match finding {
                 Finding::Outdated if is_contested => Finding::Personal,
                 Finding::Clock if page.was_outdated => Finding::Outdated,
@@ -208,7 +217,7 @@ impl Inquiry {
             && config.comparable_copy(&stored.value).digest() == self.record.digest
         {
             // For the refill.
-            audit.verifier.charge();
+            verifier.charge();
             engine.invalidate_within_budget(key).await;
         }
     }

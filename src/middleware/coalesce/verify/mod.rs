@@ -5,6 +5,7 @@
 mod check;
 mod execution;
 mod inquiry;
+mod route;
 pub(crate) mod verifier;
 
 use std::sync::Arc;
@@ -15,23 +16,23 @@ use self::{
     check::Check,
     execution::{Repeatable, comparable, execute, is_refusal},
     inquiry::Inquiry,
+    verifier::{Chosen, Turn, Verifier},
 };
 use crate::{
     group::RecentWrite,
     key::Key,
     middleware::{
-        coalesce::verify::verifier::{Chosen, Seen, Sender, Turn},
         context::Context,
         inner::InnerRequest,
         outcome::Outcome,
-        request::route_name::route_name,
+        request::sender::{Seen, Sender},
     },
 };
 
 /// Checks the response under `key` in the background, if a chosen request has received it as a fresh hit.
 pub(super) fn verify(context: &Arc<Context>, key: Key, request: Box<InnerRequest>, chosen: Chosen, outcome: Outcome) {
     let config = &context.config;
-    let verifier = &context.audit.verifier;
+    let verifier = Verifier::of(context);
     let is_outage = matches!(outcome, Outcome::OutageHit { stale: false, .. });
     let Ok(runtime) = Runtime::try_current() else { return };
     if !(is_outage || matches!(outcome, Outcome::Hit { .. })) || !context.has_spare_capacity() {
@@ -41,8 +42,7 @@ pub(super) fn verify(context: &Arc<Context>, key: Key, request: Box<InnerRequest
         return drop(borrower.send(request));
     }
 
-    let (name, is_declared) = route_name(&request.head, config.semantics);
-    let route = context.audit.monitor.route(&name, is_declared);
+    let route = verifier.routes.of_request(context, &request.head);
     if route.is_left_alone() || is_outage && route.is_personal() || verifier.page(&key, |page| page.has_clock) {
         return;
     }
@@ -64,7 +64,7 @@ pub(super) fn verify(context: &Arc<Context>, key: Key, request: Box<InnerRequest
 /// Compares the handler's response with the stored one, and returns the inquiry into a difference.
 async fn compare(mut check: Check, request: Box<InnerRequest>, mut turn: Turn, is_outage: bool) -> Option<Inquiry> {
     let context = Arc::clone(&check.context);
-    let Context { config, engine, audit, .. } = &*context;
+    let Context { config, engine, .. } = &*context;
     let stored = if is_outage { engine.outage_copy(&check.key) } else { engine.get_fresh(&check.key).await };
     let stored = stored.filter(|stored| stored.value.serves(context.access(&check.key), &request.head.headers))?;
     let age = stored.stored_at.elapsed();
@@ -72,7 +72,7 @@ async fn compare(mut check: Check, request: Box<InnerRequest>, mut turn: Turn, i
     // A miss could read from the primary now, and the check must not compare that with a lagging standby.
     let may_lag = is_outage || stored.tags.is_provisional();
     let written = RecentWrite::assumed(config.limits.options.settle).filter(|_| may_lag);
-    audit.verifier.charge();
+    Verifier::of(&context).charge();
     let response = execute(&context, &check.key, request, written).await?;
 
     let found = Seen { sender: check.sender, digest: comparable(config, &response).digest() };

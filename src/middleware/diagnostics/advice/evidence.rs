@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::timeline::{Relation, RouteSet, Span, Timeline};
-use crate::{bounded::Table, middleware::coalesce::verify::verifier::Seen};
+use crate::{bounded::Table, middleware::request::sender::Seen};
 
 /// A long time between two executions contains more writes and more changes, whatever causes them. So only comparisons with similar
 /// times are weighed against each other: the classes double from 8 ms.

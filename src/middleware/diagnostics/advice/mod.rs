@@ -38,7 +38,7 @@ use crate::{
     bounded::Table,
     group::{Notes, Recent},
     key::{Digest, Key},
-    middleware::{coalesce::verify::verifier::Seen, config::family::Family},
+    middleware::{config::family::Family, request::sender::Seen},
     monitor::AuditMonitor,
     sync::lock,
 };

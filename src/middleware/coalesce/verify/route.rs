@@ -1,0 +1,127 @@
+//! What earlier checks have shown about a route. It decides whether further hits are checked, and whether an entry may be removed.
+
+use std::{
+    sync::{Arc, Mutex, MutexGuard},
+    time::Duration,
+};
+
+use http::request::Parts;
+use tokio::time::Instant;
+
+use crate::{
+    bounded::RouteTable,
+    middleware::{context::Context, request::route_name::route_name},
+    monitor::{Difference, Finding, VerifyMonitor},
+    sync::lock,
+};
+
+/// The number of leaks after which racing writes no longer explain them.
+const RECURRING: u8 = 3;
+
+/// The time without a leak after which the count starts again, so that rare races do not add up in a long-lived process.
+const FORGOTTEN_AFTER: Duration = Duration::from_secs(3600);
+
+#[derive(Default)]
+pub(super) struct Routes(Mutex<RouteTable<Arc<Row>>>);
+
+struct Row {
+    history: Mutex<History>,
+    monitor: Arc<VerifyMonitor>,
+}
+
+#[derive(Default)]
+struct History {
+    refusals: Leaks,
+    personal_results: Leaks,
+    is_personal: bool,
+    has_clock: bool,
+    /// A response has stayed the same for longer than one with a clock would.
+    is_steady: bool,
+}
+
+/// The recent leaks of one kind, including those that a write may explain.
+#[derive(Debug, Default)]
+struct Leaks {
+    count: u8,
+    last: Option<Instant>,
+}
+
+/// The route of a checked request.
+pub(super) struct CheckedRoute {
+    name: String,
+    /// Other routes use the same row, because clients have invented too many.
+    shares_row: bool,
+    row: Arc<Row>,
+}
+
+impl Routes {
+    pub(super) fn of_request(&self, context: &Context, head: &Parts) -> CheckedRoute {
+        let new = |label: &str| {
+            let monitor = Arc::new(VerifyMonitor::new(&context.config.keys.layer, label));
+            #[cfg(feature = "admin")]
+            context.engine.process_state().process.add_findings(&monitor);
+            Arc::new(Row { history: Mutex::default(), monitor })
+        };
+
+        let (name, is_declared) = route_name(head, context.config.semantics);
+        let mut routes = lock(&self.0);
+        let shares_row = routes.label(&name, is_declared) != name;
+        let row = Arc::clone(routes.route(&name, is_declared, new));
+        CheckedRoute { name: name.into(), shares_row, row }
+    }
+}
+
+impl CheckedRoute {
+    fn history(&self) -> MutexGuard<'_, History> {
+        lock(&self.row.history)
+    }
+
+    pub(super) fn is_personal(&self) -> bool {
+        self.history().is_personal
+    }
+
+    /// Returns whether all of its responses seem to have a clock.
+    pub(super) fn is_left_alone(&self) -> bool {
+        let history = self.history();
+        history.has_clock && !history.is_steady && !self.shares_row
+    }
+
+    pub(super) fn note_steady(&self) {
+        self.history().is_steady = true;
+    }
+
+    pub(super) fn note_personal(&self) {
+        self.history().is_personal = true;
+        self.row.monitor.show_as_personal();
+    }
+
+    /// Counts a refusal or a personal response, and returns whether it must be reported even if an invalidation follows.
+    pub(super) fn is_recurring(&self, leak: Finding, stored_at: Instant) -> bool {
+        let mut history = self.history();
+        let leaks = if leak == Finding::Refused { &mut history.refusals } else { &mut history.personal_results };
+        if leaks.last.is_some_and(|last| last.elapsed() > FORGOTTEN_AFTER) {
+            *leaks = Leaks::default();
+        }
+
+        // One revocation can race with the checks of many responses, but only of those that were cached before it.
+        if leaks.last.is_none_or(|last| last <= stored_at) {
+            *leaks = Leaks { count: leaks.count.saturating_add(1), last: Some(Instant::now()) };
+        }
+        leaks.count >= RECURRING
+    }
+
+    pub(super) fn count_check(&self) {
+        self.row.monitor.count_check();
+    }
+
+    /// Remembers a finding, and reports it. On a personal route, a difference is not blamed on changed data.
+    pub(super) fn report(&self, finding: Finding, difference: &Difference) {
+        let finding = if finding == Finding::Outdated && self.is_personal() { Finding::Personal } else { finding };
+        match finding {
+            Finding::Personal => self.note_personal(),
+            Finding::Clock => self.history().has_clock = true,
+            Finding::Outdated | Finding::Refused => {}
+        }
+        self.row.monitor.report(&self.name, finding, difference);
+    }
+}
