@@ -11,7 +11,7 @@ use super::{
     body::request_body::{BodyProgress, PartialBody, RequestBody},
     config::Config,
     context::Context,
-    diagnostics::rules::inspect_grpc_call,
+    diagnostics::Obstacle,
     outcome::BypassReason,
     request::{
         body_key::{BodyKey, NoKey, ResponseCheck},
@@ -28,7 +28,7 @@ use crate::{
     key::Key,
     semantics::{
         grpc::{
-            message::{is_grpc, is_single_message},
+            message::{is_grpc, is_single_message, uncompressed},
             response::ShareableCodes,
         },
         normalize::normalize,
@@ -58,7 +58,6 @@ impl Route {
 /// Decides where an HTTP request goes whose content is not part of its key. If it is coalesced, its head is then as a leader sends it.
 pub(crate) fn by_head(config: &Config, head: &mut Parts, is_body_empty: bool) -> Route {
     if config.invalidation.is_enabled && is_unsafe(&head.method) {
-        inspect_grpc_call(config, head);
         return Route::Write(None);
     }
     let cookies = config.identity.remove_ambiguous_cookies(head);
@@ -161,7 +160,7 @@ fn by_read_content(context: &Context, body_key: &BodyKey, head: &mut Parts, cont
                 NoKey::Write | NoKey::Unknown => is_unsafe(&head.method),
                 NoKey::Subscription => false,
                 NoKey::NoMatch => {
-                    context.causes.name_no_pointer(config, body_key);
+                    context.diagnostics().on_obstacle(head, Obstacle::NoPointer(body_key));
                     false
                 }
             };
@@ -217,14 +216,13 @@ pub(crate) fn is_named_call(config: &Config, calls: &CallKeys, head: &Parts) -> 
 
 /// Returns the reason why a call bypasses, if its message is not needed to decide that. Otherwise the head is ready for [`grpc_call`].
 pub(crate) fn grpc_bypass_reason(context: &Context, calls: &CallKeys, head: &mut Parts) -> Option<BypassReason> {
-    let Context { config, causes, .. } = context;
+    let config = &context.config;
     let cookies = config.identity.remove_ambiguous_cookies(head);
     let has_partition = config.identity.partition(head).is_some();
     let reason = calls.bypass_reason(&config.keys, head, &config.identity, has_partition)?;
 
     cookies.restore(head);
-    config.inspect_method(head);
-    causes.inspect_call(config, calls, head, reason);
+    context.diagnostics().on_obstacle(head, Obstacle::Call(calls, reason));
     Some(reason)
 }
 
@@ -235,13 +233,14 @@ pub(crate) fn is_limited_call(config: &Config, reason: BypassReason) -> bool {
 
 /// Reads the message of a call, and decides where it goes. `bypass` is the reason from its head, if there is one.
 pub(crate) async fn grpc_call<B: Body<Data = Bytes>>(
-    config: &Config,
+    context: &Context,
     calls: &CallKeys,
     bypass: Option<BypassReason>,
     deadline: Option<Instant>,
     head: &mut Parts,
     body: B,
 ) -> (Route, RequestBody<B>) {
+    let config = &context.config;
     let frame_timeout = |progress: &BodyProgress| match progress.message_length() {
         Some(message) if message > calls.max_message as u64 || progress.length() > message => None,
         Some(message) if progress.length() == message => Some(MAX_END_DELAY),
@@ -251,7 +250,7 @@ pub(crate) async fn grpc_call<B: Body<Data = Bytes>>(
     let mut body = PartialBody::read(body, frame_timeout).await;
     let message = body.content().filter(|message| is_single_message(message) && message.len() <= calls.max_message);
     let route = match (bypass, message) {
-        (None, _) => by_message(config, calls, deadline, head, message),
+        (None, _) => by_message(context, calls, deadline, head, message),
         (Some(reason), Some(_)) => bypass_read(config, head, reason, Content::Read),
         (Some(reason), None) => Route::Bypass(reason),
     };
@@ -260,12 +259,13 @@ pub(crate) async fn grpc_call<B: Body<Data = Bytes>>(
 
 /// `message` is `None` unless the body is a single message within the limit.
 fn by_message(
-    config: &Config,
+    context: &Context,
     calls: &CallKeys,
     deadline: Option<Instant>,
     head: &mut Parts,
     message: Option<&Bytes>,
 ) -> Route {
+    let config = &context.config;
     let partition = config.identity.partition(head);
     let codes = match config.semantics {
         ResponseSemantics::Grpc(codes) => codes,
@@ -277,6 +277,11 @@ fn by_message(
     };
     match key {
         Ok(key) => {
+            if message.is_some_and(|message| uncompressed(message).is_none())
+                && let Some((method, _)) = calls.message_key(head)
+            {
+                context.diagnostics().on_obstacle(head, Obstacle::Compressed(method));
+            }
             let key = config.tag_key(head, key);
             // The deadline of one client must not end the call of others.
             let mut conditions = RequestConditions::take_timeout(head, deadline);

@@ -17,7 +17,7 @@ pub(crate) use log;
 
 /// Writes an event unless the [`Throttle`](crate::bounded::Throttle) has seen its kind with this subject.
 macro_rules! log_once {
-    ($level:ident, $throttle:expr, $kind:literal, $subject:expr; $($message:tt)*) => {
+    ($level:ident, $throttle:expr, $kind:expr, $subject:expr; $($message:tt)*) => {
         if $throttle.is_due($crate::bounded::Pace::ONCE, $kind, $subject) {
             $crate::monitor::log!($level, $($message)*);
         }

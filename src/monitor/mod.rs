@@ -6,7 +6,6 @@
 #[cfg(feature = "admin")]
 #[expect(clippy::disallowed_methods, reason = "the page shows recent times on the wall clock")]
 mod activity;
-mod audit;
 #[cfg(feature = "redis")]
 #[expect(clippy::disallowed_methods, reason = "measures how long failures and exchanges last")]
 mod backend;
@@ -46,8 +45,6 @@ mod shadow;
 mod silent;
 #[cfg_attr(feature = "tracing", expect(clippy::disallowed_methods, reason = "measures how long a caller waits"))]
 mod span;
-#[expect(clippy::disallowed_methods, reason = "measures the time since a message")]
-mod suggestion;
 mod trace_id;
 mod verified;
 
@@ -74,10 +71,9 @@ pub(crate) use self::{
         Verified,
     },
     fleet::Fleet,
-    process::{Findings, Process, WaitingRequests},
+    process::{HasFindings, Process, WaitingRequests},
 };
 pub(crate) use self::{
-    audit::AuditMonitor,
     codec_failures::CodecMonitor,
     counts::{cannot_settle, change, count_purge, invalidation, lease, purge_overflow, retry_overflow, stream},
     limit::{Holder, LimitMonitor},
@@ -86,6 +82,5 @@ pub(crate) use self::{
     outcome::{ExecutionResult, IS_COUNTING, LeaseEvent, LimitUsage, Mismatch, RequestOutcome, StreamEvent},
     shadow::{ShadowMonitor, ShadowRoute},
     span::{CallerSpan, WorkTrace, in_current_span},
-    suggestion::Suggestion,
     verified::{Difference, Finding, VerifyMonitor},
 };

@@ -27,7 +27,7 @@ pub(crate) trait WaitingRequests: Send + Sync {
 }
 
 /// What a layer has found out about itself.
-pub(crate) trait Findings: Send + Sync {
+pub(crate) trait HasFindings: Send + Sync {
     fn add_to(&self, report: &mut Report);
 }
 
@@ -40,7 +40,7 @@ pub(crate) struct Process {
     layers: Mutex<Vec<Weak<LayerActivity>>>,
     flights: Mutex<Vec<Weak<dyn WaitingRequests>>>,
     limits: Mutex<Vec<Weak<LimitMonitor>>>,
-    findings: Mutex<Vec<Weak<dyn Findings>>>,
+    findings: Mutex<Vec<Weak<dyn HasFindings>>>,
     shadows: Mutex<Vec<Weak<ShadowMonitor>>>,
     #[cfg(feature = "redis")]
     backend: OnceLock<(String, i64, Arc<BackendMonitor>)>,
@@ -87,7 +87,7 @@ impl Process {
         register(&self.shadows, Arc::downgrade(monitor));
     }
 
-    pub(crate) fn add_findings<T: Findings + 'static>(&self, findings: &Arc<T>) {
+    pub(crate) fn add_findings<T: HasFindings + 'static>(&self, findings: &Arc<T>) {
         let findings: Weak<T> = Arc::downgrade(findings);
         register(&self.findings, findings);
     }

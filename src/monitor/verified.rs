@@ -5,7 +5,7 @@ use std::{sync::Mutex, time::Duration};
 #[cfg(feature = "admin")]
 use super::{
     activity::{Report, Verified},
-    process::Findings,
+    process::HasFindings,
 };
 use super::{
     log::{log, log_once},
@@ -53,7 +53,7 @@ struct Shown {
 }
 
 #[cfg(feature = "admin")]
-impl Findings for VerifyMonitor {
+impl HasFindings for VerifyMonitor {
     fn add_to(&self, report: &mut Report) {
         let Shown { checks, differences, personal, clock } = *lock(&self.shown);
         let layer = self.layer.clone();

@@ -2,6 +2,7 @@
 
 mod circles;
 mod configuration;
+mod diagnostics;
 mod links;
 mod source;
 

@@ -18,11 +18,10 @@ use crate::{
     middleware::{
         body::reply_body::ReplyBody,
         context::Context,
-        diagnostics::tags::{inspect_ignored_purge, route_of_bypass},
+        diagnostics::{CallResult, Observation, Purpose},
         inner::{InnerRequest, InnerResponse, InnerResult, ReplyResult},
         outcome::{BypassReason, Outcome},
         request::{
-            advice::Advice,
             classify::header_with_reason,
             nesting::{Receipt, mark_bypass},
         },
@@ -33,19 +32,23 @@ use crate::{
 
 /// Sends a request, and passes its response on as it is.
 pub(crate) async fn call_alone(
-    context: &Arc<Context>,
-    mut request: Box<InnerRequest>,
+    context: &Context,
+    request: Box<InnerRequest>,
     reason: BypassReason,
     monitored: &mut MonitoredRequest,
 ) -> ReplyResult {
-    let mut execution = count_alone(context, &mut request.head, reason, monitored);
-    let route = route_of_bypass(&context.config, &request.head);
-    let response = request.send().await;
-    execution.set(ExecutionResult::of_bypass(&response));
-    if let (Some(route), Ok(response)) = (route, &response) {
-        inspect_ignored_purge(&context.config, &route, response.extensions());
-    }
-    as_bypass(context, response, reason)
+    as_bypass(context, send_alone(context, request, reason, monitored).await, reason)
+}
+
+async fn send_alone(
+    context: &Context,
+    mut request: Box<InnerRequest>,
+    reason: BypassReason,
+    monitored: &mut MonitoredRequest,
+) -> InnerResult {
+    let mut seen = Observation::default();
+    let execution = count_alone(context, &mut request.head, reason, monitored, &mut seen);
+    end_alone(context, execution, &seen, request.send().await)
 }
 
 /// Sends a read that bypasses once it has a permit, unless an inner layer decides about it. It has waited since `started`.
@@ -58,7 +61,6 @@ pub(crate) async fn call_with_permit(
 ) -> ReplyResult {
     let position = context.position();
     let (destination, is_passed_on) = position.destination_of_bypass(&request.head);
-    let route = route_of_bypass(&context.config, &request.head);
     let receipt = Receipt::attach(&mut request.head.extensions);
     let request = Mutex::new(Some(request));
 
@@ -94,12 +96,9 @@ pub(crate) async fn call_with_permit(
             monitored.set(|| RequestOutcome::Refused(reason.text()));
             return Ok(overloaded(&context.config, reason).expect("only `Overload::Refuse` refuses a request"));
         }
-        Err((mut request, pass)) => {
+        Err((request, pass)) => {
             _pass = pass;
-            let mut execution = count_alone(context, &mut request.head, reason, monitored);
-            let response = request.send().await;
-            execution.set(ExecutionResult::of_bypass(&response));
-            response?
+            send_alone(context, request, reason, monitored).await?
         }
     };
 
@@ -111,7 +110,6 @@ pub(crate) async fn call_with_permit(
             position.refute(&destination);
         }
     }
-    route.inspect(|route| inspect_ignored_purge(&context.config, route, response.extensions()));
     as_bypass(context, Ok(response), reason)
 }
 
@@ -129,21 +127,21 @@ pub(super) fn send_counted<S: FnOnce(Box<InnerRequest>) -> InnerResponse + Send 
     monitored: &mut MonitoredRequest,
     send: S,
 ) -> InnerResponse {
-    let mut execution = count_alone(context, &mut request.head, reason, monitored);
+    let mut seen = Observation::default();
+    let execution = count_alone(context, &mut request.head, reason, monitored, &mut seen);
     let has_permit = context.config.limiter.is_some() && reason != BypassReason::Nested;
-    let holder = has_permit.then(|| Arc::clone(context));
+    let scope = context.config.scope.as_ref().filter(|_| has_permit);
+    let context = Arc::clone(context);
     let call = async move {
-        if let Some(context) = holder {
+        if has_permit {
             context.name_permit(&request.head);
             if let Some(permit) = context.config.limiter.as_ref().and_then(HeldPermit::current) {
                 request.head.extensions.insert(permit);
             }
         }
-        let response = send(request).await;
-        execution.set(ExecutionResult::of_bypass(&response));
-        response
+        end_alone(&context, execution, &seen, send(request).await)
     };
-    match context.config.scope.as_ref().filter(|_| has_permit) {
+    match scope {
         Some(scope) => Box::pin(scope.run(call)),
         None => Box::pin(call),
     }
@@ -151,23 +149,26 @@ pub(super) fn send_counted<S: FnOnce(Box<InnerRequest>) -> InnerResponse + Send 
 
 /// Counts a call that is about to start, and names the header that causes it.
 pub(crate) fn count_alone(
-    context: &Arc<Context>,
+    context: &Context,
     head: &mut Parts,
     reason: BypassReason,
     monitored: &mut MonitoredRequest,
+    seen: &mut Observation,
 ) -> MonitoredExecution {
     monitored.set_header(|| header_with_reason(&head.headers, &context.config.identity, reason));
-    advise_on_bypass(context, head, reason);
+    context.diagnostics().on_call(seen, head, Purpose::Bypass(reason));
     let execution = monitored.call_alone(reason.text());
     mark_bypass(&mut head.extensions, context.position(), &execution);
     execution
 }
 
-/// Names the headers and cookies because of which an HTTP request bypasses, unless an inner layer takes the request over.
-pub(crate) fn advise_on_bypass(context: &Arc<Context>, head: &mut Parts, reason: BypassReason) {
-    if context.causes.is_bypass_due(&context.config, reason) && !context.position().is_route_passed_on(head) {
-        let context = Arc::clone(context);
-        let copy = head.clone();
-        Advice::defer(&mut head.extensions, move || context.causes.name_all(&context.config, &copy, &[]));
-    }
+/// Counts the result of such a call.
+fn end_alone(
+    context: &Context,
+    mut execution: MonitoredExecution,
+    seen: &Observation,
+    result: InnerResult,
+) -> InnerResult {
+    execution.set(ExecutionResult::of_bypass(&result));
+    result.inspect(|response| context.diagnostics().on_execution(seen, CallResult::Answered(response.extensions())))
 }

@@ -32,27 +32,17 @@ pub(crate) fn hit_key(context: &Context, base: &Key, conditions: &RequestConditi
 }
 
 /// Returns the response under `key`, if it is fresh and in the memory of this process. Such a hit needs no future.
-pub(crate) fn local_hit(
-    context: &Context,
-    key: &Key,
-    conditions: &RequestConditions,
-    headers: &HeaderMap,
-) -> Option<Reply> {
+pub(crate) fn local_hit(context: &Context, key: &Key, conditions: &RequestConditions, head: &Parts) -> Option<Reply> {
+    let headers = &head.headers;
     let Hit { value, age, fence, .. } = context.engine.reader.local(key)?;
     // A request that a gateway sends to refresh this very response must not receive it.
     if !value.serves(context.access(key), headers) || is_refreshed_by(&ancestor_flights(headers, key), fence) {
         return None;
     }
 
-    Some(not_modified_if_matches(conditions, stored_to_response(&context.config, value, Source::Hit { age })))
-}
-
-/// Warns if the request's `Accept` excludes the type of a hit.
-#[inline]
-pub(crate) fn inspect_hit(context: &Context, conditions: &RequestConditions, head: &Parts, hit: &Reply) {
-    if conditions.names_media_types {
-        context.causes.inspect_accept(&context.config, head, hit.status(), hit.headers());
-    }
+    let hit = not_modified_if_matches(conditions, stored_to_response(&context.config, value, Source::Hit { age }));
+    context.diagnostics().on_hit(head, conditions, hit.status(), hit.headers());
+    Some(hit)
 }
 
 /// Returns whether [`remote_hit`] is worth a round trip: this replica has seen the response, and it should still be fresh.

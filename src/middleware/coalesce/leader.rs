@@ -37,15 +37,11 @@ use crate::{
             Context,
             refusals::{Client, Refusal},
         },
-        diagnostics::{
-            savings::Probe,
-            tags::{inspect_ignored_purge, inspect_used_tags},
-        },
+        diagnostics::{CallResult, Observation, Purpose},
         inner::{AnyError, InnerRequest, InnerResponse, InnerResult},
         outcome::{BypassReason, Outcome, insert_outcome},
         request::{
             nesting::{OuterFlight, add_flight},
-            route_name::KeptRoute,
             target::original,
         },
         response::{
@@ -123,8 +119,6 @@ impl Candidate {
                 let config = &context.config;
                 #[cfg(feature = "admin")]
                 let host = crate::middleware::request::target::host_of(&request.head.uri, &headers);
-                config.inspect_method(&request.head);
-                context.causes.inspect_key(config, &request.head);
                 context.name_permit(&request.head);
                 let head = config.copy_head(&request.head);
                 let mut execution = context.monitor.execution(|| original(&request.head).path(), Some(key));
@@ -167,8 +161,10 @@ impl Leader<'_> {
         execution: &mut MonitoredExecution,
     ) -> WorkResult<StoredResponse> {
         let config = &self.context.config;
-        let route = KeptRoute::of(&request.head, config.semantics);
-        let probe = request.head.extensions.remove::<Probe>();
+        let diagnostics = self.context.diagnostics();
+        let mut seen = Observation::default();
+        diagnostics.on_call(&mut seen, &mut request.head, Purpose::Lead);
+
         let position = self.context.position();
         let destination = position.destination(&request.head, self.key);
         let flight = OuterFlight::start(&mut request.head, position);
@@ -191,7 +187,7 @@ impl Leader<'_> {
         drop(flight);
 
         let answered = result.as_ref().ok();
-        answered.inspect(|response| inspect_ignored_purge(config, &route, response.extensions()));
+        answered.inspect(|response| diagnostics.on_execution(&seen, CallResult::Answered(response.extensions())));
         // After any other status, the result may be a response of an earlier execution.
         let is_new = answered.is_some_and(|response| response.status().is_success());
         let is_client_error = answered.is_some_and(|response| response.status().is_client_error());
@@ -210,14 +206,11 @@ impl Leader<'_> {
         if let WorkResult::Value { value, fresh, stale, .. } = &result
             && !fresh.saturating_add(*stale).is_zero()
         {
-            if is_new {
-                inspect_used_tags(config, &route, &used, value.tags());
-            }
-            probe.inspect(|probe| probe.stored(self.key, fresh.saturating_add(*stale)));
-            let advisor = &self.context.audit.advisor;
-            if advisor.is_running() && config.takes_advice() {
-                advisor.add_cached_route(&route.name());
-            }
+            let tags = is_new.then(|| (value.tags(), &used));
+            diagnostics.on_execution(
+                &seen,
+                CallResult::Stored { key: self.key, lifetime: fresh.saturating_add(*stale), tags },
+            );
         }
         result
     }

@@ -13,7 +13,7 @@ use super::{
     bypass::{as_bypass, send_counted},
     delegate::{Awaited, pass_on},
     follow::{Reruns, Stream, open_stream},
-    hit::{expects_remote_hit, inspect_hit, local_hit, remote_hit},
+    hit::{expects_remote_hit, local_hit, remote_hit},
     leader::Candidate,
     lookup::{Lookup, MAX_MOVES, MAX_VARIANT_LOOKUPS, Standby, accepts_any_fresh_response, find_response, lookup},
     queued::{Exit, copy_instead_of_queue, inner_layer_instead_of_queue, or_exit},
@@ -118,10 +118,8 @@ impl<'a> Miss<'a> {
     /// Starts a request that `verify` has chosen, which has not looked for a local hit yet.
     pub(crate) fn local_hit_for_verify(&mut self) -> Option<Reply> {
         self.is_chosen = true;
-        let context = self.context;
-        let headers = &self.head().headers;
-        local_hit(context, &context.variant_of(&self.key, headers), &self.conditions, headers)
-            .inspect(|hit| inspect_hit(context, &self.conditions, self.head(), hit))
+        let head = self.head();
+        local_hit(self.context, &self.context.variant_of(&self.key, &head.headers), &self.conditions, head)
     }
 
     /// Passes the request to `verify`, unless it was needed for this response.
@@ -140,7 +138,7 @@ impl<'a> Miss<'a> {
         let (conditions, headers) = self.conditions_and_headers();
         let result = match lookup(context, key, conditions, headers, &mut standby).await {
             Lookup::Reply(response) => {
-                inspect_hit(context, &self.conditions, self.head(), &response);
+                context.diagnostics().on_hit(self.head(), &self.conditions, response.status(), response.headers());
                 return Ok(response);
             }
             Lookup::Bypass(reason) if self.warm_up.is_some() => return Ok(self.refuse_warm_up(reason)),
@@ -175,7 +173,7 @@ impl<'a> Miss<'a> {
                 Some(read) => *read,
                 None => match self.read().await {
                     Ok(hit) => {
-                        inspect_hit(self.context, &self.conditions, self.head(), &hit);
+                        self.context.diagnostics().on_hit(self.head(), &self.conditions, hit.status(), hit.headers());
                         return Ok(hit);
                     }
                     Err(missed) => missed,
@@ -352,7 +350,7 @@ impl<'a> Miss<'a> {
         // `Vary` may have selected the response by other headers than those of this request.
         let is_own_variant = submission.request.selects(self.context.access(&self.key), &stored) == Some(true);
         if is_own_variant && !stored.freshness().is_always_validated {
-            self.inspect_shared(submission, &stored);
+            self.report_shared(submission, &stored);
             // A refresh that has the work of this request still needs it.
             if self.is_chosen && Arc::strong_count(&submission.request) == 1 {
                 self.request = submission.request.reclaim();
@@ -385,16 +383,15 @@ impl<'a> Miss<'a> {
         if submission.request.selects(self.context.access(&self.key), &stream.head) != Some(true) {
             return self.take_back(&submission, Detour::Retry);
         }
-        self.inspect_shared(&submission, &stream.head);
+        self.report_shared(&submission, &stream.head);
         self.reply(stream.follow(Arc::clone(self.context), submission, Reruns::default()))
     }
 
-    /// Warns if the request's `Accept` excludes the type of the response that a flight shares.
-    fn inspect_shared(&self, submission: &Submission, shared: &StoredResponse) {
-        if self.conditions.names_media_types {
-            let Context { config, causes, .. } = &**self.context;
-            submission.request.inspect(|head| causes.inspect_accept(config, head, shared.status(), shared.headers()));
-        }
+    fn report_shared(&self, submission: &Submission, shared: &StoredResponse) {
+        let diagnostics = self.context.diagnostics();
+        submission
+            .request
+            .inspect(|head| diagnostics.on_hit(head, &self.conditions, shared.status(), shared.headers()));
     }
 
     /// Answers with the result of the request's own work. `outcome` applies unless the leader has chosen another one. `waiter` keeps

@@ -17,19 +17,9 @@ use crate::{
     middleware::{
         body::tap::{Content, Tap, Tapped},
         context::Context,
-        diagnostics::{
-            advice::{Execution, Span, id_of},
-            savings::Probe,
-        },
-        outcome::{BypassReason, Outcome},
-        request::{
-            conditions::RequestConditions,
-            identity::cookies::name_for_log,
-            nesting::OuterFlight,
-            route_name::route_name,
-            sender::{Seen, Sender},
-            target::original,
-        },
+        diagnostics::{CallResult, Observation, Obstacle, ShadowResult},
+        outcome::BypassReason,
+        request::{conditions::RequestConditions, identity::cookies::name_for_log, nesting::OuterFlight},
         response::{
             body_check::Verdict,
             caching::{Cacheability, declared_length},
@@ -71,7 +61,7 @@ pub(crate) struct Shadowed {
     /// As a leader would send it.
     head: request::Parts,
     conditions: RequestConditions,
-    probe: Option<Probe>,
+    seen: Observation,
     flight: OuterFlight,
 }
 
@@ -90,13 +80,12 @@ impl Shadowed {
     pub(crate) fn new(
         context: Arc<Context>,
         key: &Key,
-        mut head: request::Parts,
+        head: request::Parts,
         conditions: RequestConditions,
+        seen: Observation,
         flight: OuterFlight,
     ) -> Self {
-        context.config.inspect_method(&head);
-        let probe = context.probe(&mut head);
-        Self { context, base: shadow_key(key), head, conditions, probe, flight }
+        Self { context, base: shadow_key(key), head, conditions, seen, flight }
     }
 
     /// Observes a response with this head. Returns the tap that reports it when its client has read the body, or `None` if it is
@@ -106,8 +95,6 @@ impl Shadowed {
         let config = &request.context.config;
         let received = Instant::now();
         let time = ResponseTime { received_at: SystemTime::now(), delay: received - reporter.started() };
-
-        request.context.causes.inspect_page_tags(config, &head.headers);
 
         let is_grpc = matches!(config.semantics, ResponseSemantics::Grpc(_));
         let is_empty = request.head.method == Method::HEAD || is_body_empty;
@@ -312,54 +299,28 @@ impl Observed for Shadowed {
         self.sharing_by_body(own, freshness, tags)
     }
 
-    fn conclude(&self, output: &Output, forecast: Forecast, [start, end]: [Instant; 2]) {
-        let Context { config, audit, .. } = &*self.context;
-        let Some(own) = output.as_ref().filter(|_| self.probe.is_some() || config.takes_advice()) else { return };
-        let key = self.key();
+    fn conclude(&self, output: &Output, forecast: Forecast, times: [Instant; 2]) {
+        let is_wanted = self.seen.is_sampled() || self.context.config.takes_advice();
+        let Some(own) = output.as_ref().filter(|_| is_wanted) else { return };
         let lifetime = match self.sharing(output) {
             Sharing::Stored { fresh, stale, .. } => Some(fresh.saturating_add(stale)),
             _ => None,
         };
-
-        if let Some(probe) = self.probe.as_ref().filter(|_| !matches!(own.body, Tapped::Unfinished)) {
-            let outcome = match forecast {
-                Forecast::Shared => Outcome::Hit { age: Duration::ZERO },
-                Forecast::Executed => Outcome::Led,
-                Forecast::Alone(reason) if reason == BypassReason::Directive.text() => {
-                    Outcome::Bypassed(BypassReason::Directive)
-                }
-                Forecast::Alone(_) => Outcome::Bypassed(BypassReason::Shadow),
-            };
-            probe.answered(config, outcome, &own.head);
-            lifetime.inspect(|lifetime| probe.stored(&key, *lifetime));
-            if let Some(compare) = probe.compare(config, &own.head) {
-                compare(&own.body);
-            }
-        }
-
-        let status = own.head.status;
-        if !config.takes_advice() || status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS {
-            return;
-        }
-        let (route, _) = route_name(&self.head, config.semantics);
-        if lifetime.is_some() {
-            audit.advisor.add_cached_route(&route);
-        }
-        if let Some(digest) = self.digest(output) {
-            let execution = Execution {
-                route: &route,
-                query: self.head.uri.query().unwrap_or_default(),
-                key,
-                result: Seen { sender: Sender::of(&self.head.headers, &config.identity), digest },
-                span: Span { start, end, id: id_of(&route, original(&self.head).path()) },
-                is_cacheable: lifetime.is_some(),
-            };
-            audit.advisor.add_execution(&config.family, &execution);
-        }
+        let prediction = ShadowResult {
+            request: &self.head,
+            response: &own.head,
+            body: &own.body,
+            key: self.key(),
+            forecast,
+            lifetime,
+            digest: self.digest(output),
+            times,
+        };
+        self.context.diagnostics().on_execution(&self.seen, CallResult::Predicted(prediction));
     }
 
     fn missed_write(&self) {
-        self.context.audit.advisor.note_missed_write();
+        self.context.diagnostics().on_obstacle(&self.head, Obstacle::MissedWrite);
     }
 
     fn is_delegated(&self) -> bool {

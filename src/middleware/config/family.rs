@@ -16,20 +16,16 @@ use http::{Method, request::Parts};
 
 use super::{
     invalidation::Invalidation,
-    rule::Rule,
     rules::Rules,
     survey::{Correction, Survey},
 };
 use crate::{
     backend::{ProcessState, Tag},
-    bounded::Throttle,
     key::Key,
     middleware::{
-        diagnostics::grpc_names::MethodNames,
-        request::{key::Keys, paths::Paths, route_name::route_name, route_pattern::RoutePattern},
+        request::{key::Keys, paths::Paths},
         response::semantics::ResponseSemantics,
     },
-    monitor::log_once,
     sync::lock,
 };
 
@@ -53,8 +49,6 @@ struct Shared {
     has_collections: AtomicBool,
     /// Locked after `rules`, and never by a hit.
     survey: Mutex<Survey>,
-    method_names: MethodNames,
-    warnings: Throttle,
 }
 
 /// The settings of a layer that concern the others. Clones that leave them unchanged are one member.
@@ -95,30 +89,7 @@ impl Family {
         // Under the lock, so that concurrent updates cannot lose each other's rules.
         if !has_same_rules {
             self.shared.merge_rules(members.iter().filter_map(Weak::upgrade).collect());
-            drop(members);
-            self.name_foreign_patterns(&keys.layer, &invalidation.rules);
         }
-    }
-
-    fn name_foreign_patterns(&self, layer: &str, rules: &Rules) {
-        for pattern in rules.all().iter().flat_map(Rule::patterns).filter(|pattern| pattern.is_foreign) {
-            let written = pattern.written.text();
-            let guesses: Vec<_> = pattern.guesses.iter().map(RoutePattern::text).collect();
-            log_once!(
-                WARN, self.warnings(), "foreign", written;
-                "the pattern \"{written}\" in a rule of the layer {layer:?} does not have axum's syntax, so the layer guesses that it \
-                 means {guesses:?}, where `*` is any text: list each route separately, with `{{id}}` for a segment and `{{*rest}}` \
-                 for the rest of the path, or percent-encode the characters that are literal"
-            );
-        }
-    }
-
-    pub(crate) fn warnings(&self) -> &Throttle {
-        &self.shared.warnings
-    }
-
-    pub(crate) fn method_names(&self) -> &MethodNames {
-        &self.shared.method_names
     }
 
     /// Returns what requests have shown about the [rules](Self::rules), unless those consist of `everything` alone.
@@ -138,17 +109,11 @@ impl Family {
         rules: &Rules,
         method: &Method,
         paths: Paths<'_>,
+        report: &dyn Fn(&Correction),
     ) -> Option<Vec<Tag>> {
         let mut tags = rules.of_write(layer, method, paths)?;
         let corrections = lock(&self.shared.survey).corrections(layer, method, paths);
-        for Correction { target, meant, tag } in corrections {
-            tags.push(tag);
-            log_once!(
-                WARN, self.warnings(), "target", &target;
-                "the target {target:?} in a rule of the layer {layer:?} has matched no request so far, while the similar {meant:?} \
-                 is read and may stay outdated: correct the target, or list both"
-            );
-        }
+        tags.extend(corrections.iter().inspect(|correction| report(correction)).map(|correction| correction.tag));
         Some(tags)
     }
 
@@ -179,42 +144,29 @@ impl Family {
             .any(|member| member.is_partitioned.load(Ordering::Relaxed))
     }
 
-    /// Adds the key that each layer derives for the URI of a `GET`, beginning with this layer's.
-    pub(crate) fn add_keys(&self, head: &Parts, written: &mut WrittenKeys) {
-        let Some(own) = &self.own else { return };
+    /// Adds the key that each layer derives for the URI of a `GET`, beginning with this layer's. Returns `false` if the closure of
+    /// another layer has given no answer.
+    pub(crate) fn add_keys(&self, head: &Parts, written: &mut WrittenKeys) -> bool {
+        let Some(own) = &self.own else { return true };
         // The closures of the application run without the lock.
         let members: Vec<_> = lock(&self.shared.members).iter().filter_map(Weak::upgrade).collect();
         let others = members.iter().filter(|member| !Arc::ptr_eq(member, own));
 
+        let mut is_complete = true;
         for member in [own].into_iter().chain(others) {
-            let Some(key) = self.key_of(member, head) else { continue };
+            // The closure of another route may unwrap what only that route's middleware provides. That must not end the process.
+            let is_foreign = member.keys.refine.is_some() && !own.keys.is_same(&member.keys);
+            let derive = || catch_unwind(AssertUnwindSafe(|| member.keys.primary_of(head))).ok();
+            let answer = if cfg!(panic = "unwind") || !is_foreign { derive() } else { None };
+            is_complete &= answer.is_some() || !is_foreign;
+
+            let Some(key) = answer.flatten() else { continue };
             match written.iter_mut().find(|(known, _)| *known == key) {
                 Some((_, settle)) => *settle = member.settle.max(*settle),
                 None => written.push((key, member.settle.max(own.settle))),
             }
         }
-    }
-
-    fn key_of(&self, member: &Member, head: &Parts) -> Option<Key> {
-        let derive = || catch_unwind(AssertUnwindSafe(|| member.keys.primary_of(head))).ok();
-        if member.keys.refine.is_none() || self.own.as_ref().is_some_and(|own| own.keys.is_same(&member.keys)) {
-            return derive()?;
-        }
-
-        // The closure of another route may unwrap what only that route's middleware provides. That must not end the process.
-        let key = if cfg!(panic = "unwind") { derive() } else { None };
-        if key.is_none() {
-            let layer = &member.keys.layer;
-            let (route, _) = route_name(head, ResponseSemantics::Http);
-            let cause =
-                if cfg!(panic = "unwind") { "has panicked for it" } else { "is not called with `panic = \"abort\"`" };
-            log_once!(
-                WARN, self.warnings(), "key closure", ();
-                "a write to {route:?} may miss responses of the layer {layer:?}, because the `key` closure of another clone {cause}: \
-                 put each clone on the writes of its route too, and let closures return `key.bypass()` instead of panicking"
-            );
-        }
-        key?
+        is_complete
     }
 }
 

@@ -6,7 +6,7 @@ pub(super) mod rule;
 mod rule_pattern;
 pub(super) mod rules;
 pub(super) mod scope;
-mod survey;
+pub(super) mod survey;
 pub(super) mod tag_extensions;
 pub(super) mod tags;
 pub(super) mod verify;
@@ -17,7 +17,10 @@ use http::{HeaderMap, StatusCode, request};
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
-use self::{family::Family, invalidation::Invalidation, scope::Scope, tags::TagConfig, verify::VerifiedShare};
+use self::{
+    family::Family, invalidation::Invalidation, scope::Scope, survey::Correction, tags::TagConfig,
+    verify::VerifiedShare,
+};
 use super::{
     limits::Limits,
     request::{
@@ -25,7 +28,6 @@ use super::{
         identity::{Identity, Partitioning},
         key::Keys,
         methods::possible_methods,
-        nesting::passed_layers,
         paths::Paths,
     },
     response::{
@@ -37,7 +39,6 @@ use crate::{
     backend::Tag,
     group::{Call, CallKind, Limiter, Rollout},
     key::Key,
-    monitor::log_once,
     semantics::cache_control::ResponseDirectives,
 };
 
@@ -121,28 +122,6 @@ impl Config {
         self.limit_bypassed && self.limiter.is_some()
     }
 
-    /// Warns of the switches that are on, but need another setting.
-    pub(super) fn inspect_switches(&self) {
-        let layer = &self.keys.layer;
-        let warn = |switch: &str, needed: &str| {
-            log_once!(
-                WARN, self.family.warnings(), "no effect", switch;
-                "`{switch}` has no effect in the layer {layer:?}: set {needed}, or turn `{switch}` off"
-            );
-        };
-
-        if self.limit_bypassed && self.limiter.is_none() {
-            warn("limit_bypassed", "`max_executions` to a number such as 20");
-        }
-        let Some(http) = &self.cache.http else { return };
-        if http.stores_no_cache && !self.cache.stores_no_cache() {
-            warn("store_no_cache", "`revalidation_window` above zero");
-        }
-        if http.caches_post && !self.invalidation.is_enabled {
-            warn("cache_post", "`Invalidation::new()` instead of `Invalidation::none()`");
-        }
-    }
-
     /// Gives the key of a read the tags with which the rules of its family purge its response.
     pub(super) fn tag_key(&self, head: &request::Parts, key: Key) -> Key {
         match self.family.rules() {
@@ -154,13 +133,18 @@ impl Config {
     /// Returns the tags that rules purge after a write, or `None` if none applies.
     ///
     /// `everything` covers only writes that pass this layer, and a rule on another clone does not lift it. Tags that the handler names do.
-    pub(super) fn tags_of_write(&self, head: &request::Parts, has_named_tags: bool) -> Option<Vec<Tag>> {
+    pub(super) fn tags_of_write(
+        &self,
+        head: &request::Parts,
+        has_named_tags: bool,
+        report: &dyn Fn(&Correction),
+    ) -> Option<Vec<Tag>> {
         let layer = &self.keys.layer;
         let rules = self.family.rules()?;
         if let Some(mut survey) = self.family.survey(&rules) {
             survey.note_request(&rules, head);
         }
-        let of_method = |method| self.family.target_tags(layer, &rules, &method, Paths::of(head));
+        let of_method = |method| self.family.target_tags(layer, &rules, &method, Paths::of(head), report);
         let mut tags =
             possible_methods(head).into_iter().filter_map(of_method).reduce(|all, more| [all, more].concat());
 
@@ -174,19 +158,15 @@ impl Config {
         tags
     }
 
-    /// Returns whether a write has passed a layer with this name that has `everything`.
-    pub(super) fn has_passed_everything(&self, head: &request::Parts) -> bool {
-        passed_layers(head, &self.keys.layer).any(|layer| layer.has_everything)
-    }
-
     /// Like [`tags_of_write`](Self::tags_of_write), for a write that has passed neither a router nor a particular clone.
-    pub(super) fn tags_of_job(&self, head: &request::Parts) -> Option<Vec<Tag>> {
+    pub(super) fn tags_of_job(&self, head: &request::Parts, report: &dyn Fn(&Correction)) -> Option<Vec<Tag>> {
         let layer = &self.keys.layer;
-        let mut tags = self.tags_of_write(head, false);
+        let mut tags = self.tags_of_write(head, false, report);
 
         let rules = self.family.rules()?;
         let nested = self.family.paths_of(head.uri.path()).into_iter().filter(|paths| paths.seen != paths.sent);
-        for of_nested in nested.filter_map(|paths| self.family.target_tags(layer, &rules, &head.method, paths)) {
+        for of_nested in nested.filter_map(|paths| self.family.target_tags(layer, &rules, &head.method, paths, report))
+        {
             tags.get_or_insert_default().extend(of_nested);
         }
 
@@ -211,11 +191,6 @@ impl Config {
     /// Copies the head of a request, if the tags of its response depend on it.
     pub(super) fn copy_head(&self, head: &request::Parts) -> Option<Box<request::Parts>> {
         (self.tags.needs_request() || self.family.has_collections()).then(|| Box::new(head.clone()))
-    }
-
-    /// Warns of the misspelt gRPC methods that a call reveals. Hits skip this check.
-    pub(super) fn inspect_method(&self, head: &request::Parts) {
-        self.family.method_names().inspect(&self.keys.layer, head);
     }
 
     /// Returns whether a request calls a gRPC method whose stream is shared.

@@ -69,7 +69,7 @@ impl Rule {
     }
 
     /// Returns the write and the targets.
-    pub(super) fn patterns(&self) -> impl Iterator<Item = &RulePattern> {
+    pub(crate) fn patterns(&self) -> impl Iterator<Item = &RulePattern> {
         [&self.write].into_iter().chain(&self.reads)
     }
 

@@ -15,8 +15,8 @@ const WILDCARDS: [&str; 12] = ["*", ".*", ".+", "...", "[", "(.", "([", "(\\", "
 pub(crate) struct RulePattern {
     pub(crate) written: RoutePattern,
     /// It seems to have the syntax of another tool.
-    pub(super) is_foreign: bool,
-    pub(super) guesses: Vec<RoutePattern>,
+    pub(crate) is_foreign: bool,
+    pub(crate) guesses: Vec<RoutePattern>,
 }
 
 impl RulePattern {

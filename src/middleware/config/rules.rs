@@ -73,7 +73,7 @@ impl Rules {
         !self.everything && self.rules.is_empty()
     }
 
-    pub(super) fn all(&self) -> &[Rule] {
+    pub(crate) fn all(&self) -> &[Rule] {
         &self.rules
     }
 

@@ -149,9 +149,9 @@ impl Survey {
 }
 
 /// A target that is probably a mistake.
-pub(super) struct Correction {
-    pub(super) target: String,
-    pub(super) meant: String,
+pub(crate) struct Correction {
+    pub(crate) target: String,
+    pub(crate) meant: String,
     /// Purges the responses that were meant, provided that they have any tags of rules.
     pub(super) tag: Tag,
 }

@@ -26,8 +26,12 @@ use super::{
         reply_body::ReplyBody,
         storage::{Space, Storage},
     },
-    config::{Config, family::Family},
-    diagnostics::{Audit, causes::Causes, rules, savings::Probe, settings},
+    config::{
+        Config,
+        family::{Family, WrittenKeys},
+        survey::Correction,
+    },
+    diagnostics::{Diagnostics, DiagnosticsState, Obstacle, Setup},
     request::{identity::ignored::ignored_credentials, places::Place, position::Position, route_name::route_name},
     response::{
         access::Access,
@@ -43,7 +47,7 @@ use crate::{
     group::{Budget, Engine, ExecutionLimit, name_permit, release_permit},
     key::Key,
     monitor::Monitor,
-    semantics::{freshness::Freshness, tags::CACHE_GROUP_INVALIDATION},
+    semantics::freshness::Freshness,
 };
 
 /// A page that is fresh for a second is often requested again a few seconds later.
@@ -54,8 +58,7 @@ const MIN_REVALIDATION: Duration = Duration::from_secs(10);
 pub(crate) struct Context {
     pub(crate) config: Config,
     pub(crate) monitor: Monitor,
-    pub(crate) causes: Arc<Causes>,
-    pub(crate) audit: Arc<Audit>,
+    diagnostics: Arc<DiagnosticsState>,
     /// The state of `verify` for the layers with this name. Its type belongs to `coalesce`, which this module cannot name.
     pub(crate) verify_state: Arc<OnceLock<Box<dyn Any + Send + Sync>>>,
     pub(crate) engine: Arc<Engine<StoredResponse>>,
@@ -107,7 +110,7 @@ impl Context {
         config.update_family();
         let shared = Arc::unwrap_or_clone(backend.process_state().get::<LayersState>());
 
-        let audit = Audit::of(&backend, &config.keys.layer);
+        let diagnostics = DiagnosticsState::of(&backend, &config.keys.layer);
         let verify_state = backend.process_state().named(&config.keys.layer, Arc::default);
         let codec: Arc<dyn Codec<StoredResponse>> =
             if config.semantics.has_age() { Arc::new(CodecWithAge) } else { Arc::new(ResponseCodec) };
@@ -119,8 +122,7 @@ impl Context {
             position: new_position(&config, 0),
             config,
             monitor: engine.monitor.clone(),
-            causes: Arc::default(),
-            audit,
+            diagnostics,
             verify_state,
             engine,
             variants: shared.variants,
@@ -149,6 +151,7 @@ impl Context {
         }
         context.position = new_position(&context.config, 0);
         context.deeper = OnceLock::new();
+        context.diagnostics().on_setup(Setup::Changed);
     }
 
     /// Returns the context for a request that has passed `depth` layers with the same keys.
@@ -181,36 +184,36 @@ impl Context {
         self.configure(|config| engine.set_limit(&mut config.limiter, limit, &config.keys.layer));
     }
 
-    /// Warns of settings that drop a partition, have no effect, or undo `max_executions`.
-    pub(crate) fn check_settings(&self) {
-        settings::inspect_clone(&self.config);
-        self.config.inspect_switches();
-
-        let options = &self.config.limits.options;
-        if let Some(limiter) =
-            self.config.limiter.as_ref().filter(|_| options.wait_timeout.is_some() && !options.refuses_late)
-        {
-            limiter.warn_of_bypass();
-        }
-    }
-
-    /// Warns if the type of a request body reveals a router that hides a part of the URI.
     #[inline]
-    pub(crate) fn check_body_type<B: 'static>(&self) {
-        if settings::is_from_unknown_axum::<B>() && !self.config.keys.is_outgoing {
-            self.causes.unknown_axum.get_or_init(|| settings::name_unknown_axum(&self.config));
+    pub(crate) fn diagnostics(&self) -> Diagnostics<'_> {
+        Diagnostics::new(&self.diagnostics, &self.config, &self.position)
+    }
+
+    /// Shows the rules a request that is neither a hit nor a write, so that a misspelt target still purges the route that was meant.
+    pub(crate) fn survey_read(&self, head: &Parts) {
+        let Config { family, semantics: ResponseSemantics::Http, .. } = &self.config else { return };
+        let Some(rules) = family.rules() else { return };
+
+        self.position.note_route(head);
+        if let Some(mut survey) = family.survey(&rules) {
+            survey.note_request(&rules, head);
+            // Beside matched routes, the other paths are mostly the mistakes of clients.
+            if !self.position.is_stray(head) {
+                survey.compare_read(&rules, head);
+            }
         }
     }
 
-    /// Compares the partition and the rules with a request that is neither a hit nor a write.
-    pub(crate) fn check_read(&self, head: &mut Parts) {
-        settings::inspect_inner_layer(&self.config, &self.position, head);
-        rules::inspect_read(&self.config, &self.position, head);
+    /// Returns the function that reports the misspelt targets of a write.
+    pub(crate) fn reporting_corrections(&self, write: &Parts) -> impl Fn(&Correction) {
+        move |correction| self.diagnostics().on_obstacle(write, Obstacle::Target(correction))
     }
 
-    /// Compares the rules with a successful HTTP write whose handler has returned no `PurgeTags`.
-    pub(crate) fn check_rules_for_write(&self, head: &Parts, response: &HeaderMap) {
-        rules::inspect_write(&self.config, &self.position, head, response.contains_key(CACHE_GROUP_INVALIDATION));
+    /// Adds the key that each layer of the family derives for the URI of a `GET`.
+    pub(crate) fn add_keys(&self, head: &Parts, written: &mut WrittenKeys) {
+        if !self.config.family.add_keys(head, written) {
+            self.diagnostics().on_obstacle(head, Obstacle::KeyClosure);
+        }
     }
 
     /// Lists the permit of the current work under the route of its request.
@@ -285,12 +288,6 @@ impl Context {
     /// Returns the room for a body that is shared while it is produced.
     pub(crate) fn space(&self) -> Space {
         Space::new(&self.storage, &self.config.limits)
-    }
-
-    /// Returns the probe of a read, if the audit of savings samples it.
-    #[inline]
-    pub(crate) fn probe(&self, head: &mut Parts) -> Option<Probe> {
-        Probe::draw(&self.audit.savings, &self.config, head)
     }
 
     /// Returns whether work that no client needs may start.

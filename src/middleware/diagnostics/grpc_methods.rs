@@ -10,14 +10,11 @@ use std::{
 
 use tokio::time::Instant;
 
+use super::{inspections::Inspections, layer::InspectedLayer};
 use crate::{
-    bounded::Throttle,
-    middleware::{
-        diagnostics::inspections::Inspections,
-        request::{
-            grpc_key::MethodPattern,
-            spelling::{Likeness, likeness},
-        },
+    middleware::request::{
+        grpc_key::MethodPattern,
+        spelling::{Likeness, likeness},
     },
     monitor::log_once,
 };
@@ -31,8 +28,8 @@ const PATIENCE: Duration = Duration::from_secs(60);
 const MAX_PATH: usize = 200;
 
 /// The calls of methods that a layer does not list.
-#[derive(Debug, Default)]
-pub(crate) struct UnlistedCalls {
+#[derive(Default)]
+pub(super) struct UnlistedCalls {
     inspections: Inspections,
     count: AtomicU32,
     first: OnceLock<Instant>,
@@ -40,7 +37,7 @@ pub(crate) struct UnlistedCalls {
 
 impl UnlistedCalls {
     /// Counts a call of `path`, and warns of the `methods` that have had none.
-    pub(crate) fn inspect(&self, layer: &str, warnings: &Throttle, methods: &[MethodPattern], path: &str) {
+    pub(super) fn inspect(&self, layer: InspectedLayer<'_>, methods: &[MethodPattern], path: &str) {
         if methods.iter().all(MethodPattern::has_matched) || !self.inspections.is_due() || path.len() > MAX_PATH {
             return;
         }
@@ -50,7 +47,7 @@ impl UnlistedCalls {
         for method in methods.iter().filter(|method| !method.has_matched()) {
             if is_overdue || likeness(method, path).name == Likeness::Same {
                 log_once!(
-                    WARN, warnings, "method", method.to_string();
+                    WARN, layer.warnings, "method", method.to_string();
                     "the method \"{method}\" of the layer {layer:?} has matched no call so far, while calls such as {path:?} pass \
                      through: write it in `methods` as \"/package.Service/Method\", spelt as in the .proto file"
                 );

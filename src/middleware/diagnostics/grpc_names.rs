@@ -2,18 +2,16 @@
 //!
 //! A write can be rare, so the absence of calls proves nothing. Each warning needs a similar call, or settings that contradict each other.
 
-use std::{
-    fmt,
-    sync::{
-        Mutex,
-        atomic::{AtomicBool, Ordering},
-    },
+use std::sync::{
+    Mutex,
+    atomic::{AtomicBool, Ordering},
 };
 
 use http::request::Parts;
 
+use super::{events::Role, layer::InspectedLayer};
 use crate::{
-    bounded::{Table, Throttle},
+    bounded::Table,
     middleware::request::{
         grpc_key::MethodPattern,
         spelling::{Likeness, likeness},
@@ -29,26 +27,12 @@ const MAX_PATH: usize = 200;
 /// The number of inspected paths at which all are forgotten. Clients can invent paths.
 const MAX_PATHS: usize = 1024;
 
-/// The setting in which a method is named.
-#[derive(Clone, Copy, PartialEq, Eq, Hash)]
-pub(crate) enum Role {
-    /// In `methods` or `share_streams`.
-    Listed,
-    /// The write of a rule.
-    Write,
-    /// A method that a rule invalidates.
-    Target,
-    /// In `message_key`.
-    Keyed,
-}
-
 /// The methods in the settings of all layers with one name. One layer may list a method that the rule of another targets.
 #[derive(Default)]
-pub(crate) struct MethodNames {
+pub(super) struct MethodNames {
     /// Spares the lock if all methods are merely listed.
     needs_check: AtomicBool,
     state: Mutex<State>,
-    warnings: Throttle,
 }
 
 #[derive(Default)]
@@ -65,7 +49,7 @@ struct Name {
 }
 
 impl MethodNames {
-    pub(crate) fn add(&self, role: Role, method: &MethodPattern) {
+    pub(super) fn add(&self, role: Role, method: &MethodPattern) {
         let mut state = lock(&self.state);
         if !state.contains(role, method) {
             state.names.push(Name { role, method: method.clone(), has_matched: false });
@@ -75,7 +59,7 @@ impl MethodNames {
     }
 
     /// Warns of the mistakes that a call reveals.
-    pub(crate) fn inspect(&self, layer: &str, head: &Parts) {
+    pub(super) fn inspect(&self, layer: InspectedLayer<'_>, head: &Parts) {
         let path = head.uri.path();
         if !self.needs_check.load(Ordering::Relaxed) || path.len() > MAX_PATH {
             return;
@@ -95,15 +79,11 @@ impl MethodNames {
 
         for (role, method, mistake) in mistakes {
             let setting = if role == Role::Keyed { "`message_key`" } else { "a rule" };
-            let message = format!("the method {method:?} in {setting} of the layer {layer:?} {mistake}");
-            log_once!(WARN, self.warnings, "misspelt", (role, method); "{message}");
+            log_once!(
+                WARN, layer.warnings, "misspelt", (role, &method);
+                "the method {method:?} in {setting} of the layer {layer:?} {mistake}"
+            );
         }
-    }
-}
-
-impl fmt::Debug for MethodNames {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("MethodNames").finish_non_exhaustive()
     }
 }
 

@@ -10,13 +10,16 @@ const FIRST: u64 = 256;
 /// After those, one in so many is inspected. A prime, so that it meets each request of a recurring pattern.
 const STRIDE: u64 = 61;
 
+/// The maximum length of the name of a header or a cookie in the log.
+pub(super) const MAX_NAME: usize = 100;
+
 /// Chooses the requests that are inspected for a cause.
-#[derive(Debug, Default)]
-pub(crate) struct Inspections(AtomicU64);
+#[derive(Default)]
+pub(super) struct Inspections(AtomicU64);
 
 impl Inspections {
     /// Counts a request, and returns whether to inspect it.
-    pub(crate) fn is_due(&self) -> bool {
+    pub(super) fn is_due(&self) -> bool {
         if !is_logged() {
             return false;
         }
@@ -27,6 +30,6 @@ impl Inspections {
 
 /// Returns whether a warning can reach anybody, in the log or on the live page.
 #[inline]
-pub(crate) fn has_reader() -> bool {
+pub(super) fn has_reader() -> bool {
     cfg!(feature = "admin") || is_logged()
 }

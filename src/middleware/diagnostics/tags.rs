@@ -1,61 +1,102 @@
-//! Names the tags that cannot work as their author meant, each with the remedy. Hits skip these checks.
+//! Names the tags that cannot work as their author meant, each with the remedy.
 
-use http::{Extensions, request::Parts};
+use http::{Extensions, HeaderMap, HeaderValue, request::Parts};
 
+use super::layer::InspectedLayer;
 use crate::{
     backend::Tag,
     group::UsedTags,
     middleware::{
-        config::{Config, tag_extensions::PurgeTags},
+        config::tag_extensions::PurgeTags,
         request::{classify::is_unsafe, route_name::KeptRoute},
         response::semantics::ResponseSemantics,
     },
     monitor::log_once,
-    semantics::grpc::message::is_grpc,
+    semantics::{
+        grpc::message::is_grpc,
+        tags::{CACHE_GROUPS, Separator, is_foreign_list, without_brackets},
+    },
 };
 
+/// The length above which a header with tags is logged: half of what nginx allows for all headers, so that the warning comes first.
+const LONG_TAGS: usize = 2048;
+
 /// Returns the route of a request that bypasses, unless another layer may apply its `PurgeTags`.
-pub(crate) fn route_of_bypass(config: &Config, head: &Parts) -> Option<KeptRoute> {
-    let is_ours = match config.semantics {
+pub(super) fn route_of_bypass(layer: InspectedLayer<'_>, head: &Parts) -> Option<KeptRoute> {
+    let is_ours = match layer.config.semantics {
         // With invalidation, a write would not bypass.
-        ResponseSemantics::Http => config.invalidation.is_enabled || !is_unsafe(&head.method),
+        ResponseSemantics::Http => layer.config.invalidation.is_enabled || !is_unsafe(&head.method),
         ResponseSemantics::Grpc(_) => is_grpc(&head.headers),
     };
-    is_ours.then(|| KeptRoute::of(head, config.semantics))
+    is_ours.then(|| KeptRoute::of(head, layer.config.semantics))
 }
 
 /// Warns if a response has tags to purge, although the layer applies them only after an HTTP write.
-pub(crate) fn inspect_ignored_purge(config: &Config, route: &KeptRoute, response: &Extensions) {
+pub(super) fn inspect_ignored_purge(layer: InspectedLayer<'_>, route: &KeptRoute, response: &Extensions) {
     if response.get::<PurgeTags>().is_none_or(|tags| tags.iter().next().is_none()) {
         return;
     }
 
-    let layer = &config.keys.layer;
     let route = route.name();
-    let (cause, otherwise) = match config.semantics {
+    let (cause, otherwise) = match layer.config.semantics {
         ResponseSemantics::Http => {
             ("is a read", " and answer with `Cache-Control: no-store`, or make the change in a write such as a `PUT`")
         }
         ResponseSemantics::Grpc(_) => ("is a gRPC call", ""),
     };
     log_once!(
-        WARN, config.family.warnings(), "ignored purge", &route;
+        WARN, layer.warnings, "ignored purge", &route;
         "the layer {layer:?} ignores the `PurgeTags` of {route:?}, because that request {cause}, so the tagged responses stay \
          outdated: call `Handle::purge_tags` in the handler{otherwise}"
     );
 }
 
 /// Warns if a cached response with these `tags` lacks a tag of a value that its handler has taken from a group.
-pub(crate) fn inspect_used_tags(config: &Config, route: &KeptRoute, used: &UsedTags, tags: &[Tag]) {
+pub(super) fn inspect_used_tags(layer: InspectedLayer<'_>, route: &KeptRoute, used: &UsedTags, tags: &[Tag]) {
     for group in used.groups_beyond(tags) {
-        let layer = &config.keys.layer;
         let route = route.name();
         let group = String::from_utf8_lossy(group);
         log_once!(
-            WARN, config.family.warnings(), "group", (&route, &group);
+            WARN, layer.warnings, "group", (&route, &group);
             "the layer {layer:?} caches {route:?} without a tag of a value that its handler takes from the `Group` {group:?}, so a \
              purge of that tag leaves the response outdated: return the value's tags as `CacheTags` too, and purge them with \
              `Handle::purge_tags`, which covers responses and values"
+        );
+    }
+}
+
+/// Warns of the mistakes in all headers that carry the tags of a page.
+pub(super) fn inspect_page_tags(layer: InspectedLayer<'_>, response: &HeaderMap) {
+    inspect_tags(layer, response, CACHE_GROUPS, "CacheTags");
+    for (name, separator) in layer.config.tags.headers() {
+        if response.get_all(name).iter().any(|line| without_brackets(line.as_bytes()).is_some()) {
+            let form = if separator == Separator::Comma { "items, product:7" } else { "items product:7" };
+            name_foreign_list(layer, name.as_str(), form, "CacheTags");
+        }
+    }
+}
+
+fn name_foreign_list(layer: InspectedLayer<'_>, name: &str, form: &str, extension: &str) {
+    log_once!(
+        WARN, layer.warnings, "foreign list", name;
+        "a response of the layer {layer:?} has brackets around the list in its header {name:?}, so a purge can miss its tags: \
+         write the list as `{form}`, or return the extension `{extension}`"
+    );
+}
+
+/// Warns of groups in a foreign syntax, or of so many that a proxy may refuse the response. `extension` carries the same tags.
+pub(super) fn inspect_tags(layer: InspectedLayer<'_>, response: &HeaderMap, name: &'static str, extension: &str) {
+    let lines = response.get_all(name);
+    if lines.iter().any(|line| is_foreign_list(line.as_bytes())) {
+        name_foreign_list(layer, name, r#""items", "product:7""#, extension);
+    }
+
+    let length: usize = lines.iter().map(HeaderValue::len).sum();
+    if length > LONG_TAGS {
+        log_once!(
+            WARN, layer.warnings, "long", name;
+            "a response of the layer {layer:?} has {length} bytes in its header {name:?}, which reaches clients, and nginx by \
+             default answers 502 if all headers exceed 4 KiB: return the extension `{extension}` instead, or use fewer tags"
         );
     }
 }

@@ -5,16 +5,16 @@ use std::sync::{Arc, Mutex};
 use http::{StatusCode, request, response};
 use tokio::time::Instant;
 
+use super::{
+    advice::{Advisor, Span, Traits, id_of},
+    inspections::has_reader,
+    savings::{Reach, Savings},
+};
 use crate::{
     backend::{DEFAULT_WINDOW, Tag},
+    group::Shadow,
     middleware::{
-        config::tag_extensions::PurgeTags,
-        context::Context,
-        diagnostics::{
-            advice::{Span, Traits, id_of},
-            inspections::has_reader,
-            savings::Reach,
-        },
+        config::{Config, tag_extensions::PurgeTags},
         request::{route_name::route_name, target::original},
     },
     sync::lock,
@@ -25,7 +25,7 @@ const MAX_METHOD: usize = 24;
 
 /// Travels with a write, so that it counts once although it passes several clones of a layer, or invalidates again after its body.
 #[derive(Clone)]
-pub(crate) struct Audited {
+pub(super) struct Audited {
     started: Instant,
     counted: Arc<Mutex<Vec<Count>>>,
 }
@@ -34,14 +34,14 @@ pub(crate) struct Audited {
 type Count = (Arc<str>, Option<Reach>);
 
 impl Audited {
-    pub(crate) fn attach(write: &mut request::Parts) {
+    pub(super) fn attach(write: &mut request::Parts) {
         write.extensions.get_or_insert_with(|| Self { started: Instant::now(), counted: Arc::default() });
     }
 
     /// Returns the start of the write, unless it was counted in this way before.
-    fn count(context: &Context, write: &request::Parts, reach: Option<Reach>) -> Option<Instant> {
+    fn count(config: &Config, write: &request::Parts, reach: Option<Reach>) -> Option<Instant> {
         let audited = write.extensions.get::<Self>()?;
-        let count = (Arc::clone(&context.config.keys.layer), reach);
+        let count = (Arc::clone(&config.keys.layer), reach);
         let mut counted = lock(&audited.counted);
         (!counted.contains(&count)).then(|| {
             counted.push(count);
@@ -50,13 +50,12 @@ impl Audited {
     }
 }
 
-fn name_of(context: &Context, write: &request::Parts) -> String {
-    format!("{:.MAX_METHOD$} {}", write.method.as_str(), route_name(write, context.config.semantics).0)
+fn name_of(config: &Config, write: &request::Parts) -> String {
+    format!("{:.MAX_METHOD$} {}", write.method.as_str(), route_name(write, config.semantics).0)
 }
 
 /// Counts a write that purges these tags, which are `None` if it purges all.
-pub(crate) fn count_write(context: &Context, write: &request::Parts, tags: Option<&[Tag]>) {
-    let config = &context.config;
+pub(super) fn count_write(savings: &Savings, config: &Config, write: &request::Parts, tags: Option<&[Tag]>) {
     let everything = config.invalidation.rules.of_everything(&config.keys.layer);
     let reach = match tags {
         Some([]) => Reach::OwnUri,
@@ -64,18 +63,22 @@ pub(crate) fn count_write(context: &Context, write: &request::Parts, tags: Optio
         _ => Reach::Targets,
     };
     let is_relevant = config.cache.is_caching() || reach != Reach::OwnUri;
-    if has_reader() && is_relevant && Audited::count(context, write, Some(reach)).is_some() {
-        context.audit.savings.count_write(&name_of(context, write), reach);
+    if has_reader() && is_relevant && Audited::count(config, write, Some(reach)).is_some() {
+        savings.count_write(&name_of(config, write), reach);
     }
 }
 
-/// Notes an HTTP write, if the layer or one of its clones is in shadow mode.
-pub(crate) fn note_write(context: &Context, write: &request::Parts, response: &response::Parts) {
-    let config = &context.config;
-    let Some(shadow) = config.rollout.shadow_for_write(&context.engine) else { return };
-    let name = name_of(context, write);
+/// Notes an HTTP write for the mismatches and the suggested rules of shadow mode.
+pub(super) fn note_write(
+    advisor: &Arc<Advisor>,
+    shadow: &Arc<Shadow>,
+    config: &Config,
+    write: &request::Parts,
+    response: &response::Parts,
+) {
+    let name = name_of(config, write);
     shadow.note_write(name.clone());
-    let Some(started) = Audited::count(context, write, None) else { return };
+    let Some(started) = Audited::count(config, write, None) else { return };
 
     let (route, is_declared) = route_name(write, config.semantics);
     let settle = config.limits.options.settle;
@@ -86,5 +89,5 @@ pub(crate) fn note_write(context: &Context, write: &request::Parts, response: &r
         lag: if response.status == StatusCode::ACCEPTED { settle.max(DEFAULT_WINDOW) } else { settle },
     };
     let span = Span { start: started, end: Instant::now(), id: id_of(&route, original(write).path()) };
-    context.audit.advisor.add_write(&config.family, &name, traits, span);
+    advisor.add_write(&config.family, &name, traits, span);
 }

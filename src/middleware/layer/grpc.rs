@@ -17,7 +17,7 @@ use crate::{
             verify::VerifiedShare,
         },
         context::Context,
-        diagnostics::grpc_names::Role,
+        diagnostics::{Role, Setup},
         limits::Limits,
         request::{
             grpc_key::{CallKeys, MethodPattern},
@@ -211,7 +211,7 @@ impl GrpcSingleflightLayer {
         key: impl Fn(&request::Parts, &[u8]) -> Option<T> + Send + Sync + 'static,
     ) -> Self {
         let pattern = self.pattern("message_key", Role::Keyed, method);
-        self.set_calls(|calls| calls.message_keys.push((pattern, MessageKey::new(method, key))))
+        self.set_calls(|calls| calls.message_keys.push((pattern, MessageKey::new(key))))
     }
 
     /// Declares that the layer wraps a [client](crate::docs::grpc_and_clients#grpc-clients), like
@@ -415,7 +415,7 @@ impl GrpcSingleflightLayer {
 
     /// Includes a method in the check for misspelt names.
     fn declare(&self, role: Role, method: &MethodPattern) {
-        self.context.config.family.method_names().add(role, method);
+        self.context.diagnostics().on_setup(Setup::Method(role, method));
     }
 
     /// Services that exist already keep their settings.
@@ -445,7 +445,7 @@ impl<S> Layer<S> for GrpcSingleflightLayer {
     fn layer(&self, inner: S) -> Singleflight<S, Grpc> {
         #[cfg(feature = "admin")]
         super::inspect::add_layer(&self.context);
-        self.context.check_settings();
+        self.context.diagnostics().on_setup(Setup::Done);
         Singleflight { inner, context: Arc::clone(&self.context), traffic: Grpc(Arc::clone(&self.calls)) }
     }
 }

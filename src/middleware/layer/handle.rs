@@ -96,7 +96,7 @@ impl Handle {
             if keys.primary_of(&head).is_none() {
                 return refuse("needs a URI without user information");
             }
-            self.0.config.family.add_keys(&head, &mut written);
+            self.0.add_keys(&head, &mut written);
         }
 
         invalidation("application");
@@ -137,7 +137,7 @@ impl Handle {
         head.method = method;
         head.uri = uri_of(path)?;
 
-        let Some(tags) = self.0.config.tags_of_job(&head) else {
+        let Some(tags) = self.0.config.tags_of_job(&head, &self.0.reporting_corrections(&head)) else {
             let message = format!("no rule of this layer matches {} {path}: add one, or set `everything`", head.method);
             return Err(BackendError::new(ErrorKind::Config, message));
         };

@@ -20,6 +20,7 @@ use crate::{
             verify::VerifiedShare,
         },
         context::Context,
+        diagnostics::Setup,
         limits::Limits,
         request::{body_key::BodyKey, identity::Identity, key::RequestKey},
         response::{
@@ -473,7 +474,7 @@ impl<S, M: Clone> Layer<S> for SingleflightLayer<M> {
     fn layer(&self, inner: S) -> Singleflight<S, M> {
         #[cfg(feature = "admin")]
         add_layer(&self.context);
-        self.context.check_settings();
+        self.context.diagnostics().on_setup(Setup::Done);
         Singleflight { inner, context: Arc::clone(&self.context), traffic: self.traffic.clone() }
     }
 }

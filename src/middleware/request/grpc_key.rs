@@ -113,6 +113,11 @@ impl CallKeys {
         if is_known { None } else { Some(reason) }
     }
 
+    /// Returns the `message_key` for a call, with the pattern that selects it.
+    pub(crate) fn message_key(&self, head: &Parts) -> Option<&(MethodPattern, MessageKey)> {
+        self.message_keys.iter().rfind(|(method, _)| method.matches(head.uri.path()))
+    }
+
     /// Returns the key of a call with this message, or `None` if its host is ambiguous or the application excludes it.
     pub(crate) fn of(&self, keys: &Keys, codes: ShareableCodes, head: &Parts, message: &[u8]) -> Option<Key> {
         let uri = original(head);
@@ -123,8 +128,7 @@ impl CallKeys {
             let path = uri.path_and_query().map_or("", |path| path.as_str());
             key.part(bounded(path.as_bytes()))
         });
-        let message_key = self.message_keys.iter().rfind(|(method, _)| method.matches(head.uri.path()));
-        let key = match message_key.and_then(|(_, key)| key.derive(&keys.layer, head, message)) {
+        let key = match self.message_key(head).and_then(|(_, key)| key.derive(head, message)) {
             // This mark is shorter than a digest, so a replica without the closure never has the same key.
             Some(digest) => key.part("derived").part(digest),
             // The message starts with the flag for compression.

@@ -1,6 +1,5 @@
 //! Requests: which ones are coalesced, and which of them are equal.
 
-pub(super) mod advice;
 pub(super) mod body_key;
 pub(super) mod classify;
 pub(super) mod conditions;

@@ -12,7 +12,7 @@ use std::{
     mem,
     pin::Pin,
     sync::{
-        Arc,
+        Arc, Mutex,
         atomic::{AtomicBool, Ordering},
     },
 };
@@ -21,7 +21,6 @@ use http::{Extensions, HeaderMap, HeaderName, HeaderValue, Method, request::Part
 use tokio::sync::SetOnce;
 
 use super::{
-    advice::Advice,
     effect::Effect,
     identity::Partitioning,
     position::{Destination, Position},
@@ -32,6 +31,7 @@ use crate::{
     group::{Ancestors, HeldPermit},
     key::Key,
     monitor::{Claim, IS_COUNTING, IS_ENABLED, MonitoredExecution},
+    sync::lock,
 };
 
 /// The layers that a request has passed. They are in its extensions.
@@ -175,6 +175,30 @@ impl Receipt {
     }
 }
 
+/// Runs when the request that carries it is dropped, unless an inner layer with settings for that request has received it.
+pub(crate) struct UnlessTakenOver(Mutex<Option<Box<dyn FnOnce() + Send>>>);
+
+impl UnlessTakenOver {
+    pub(crate) fn defer(extensions: &mut Extensions, run: impl FnOnce() + Send + 'static) {
+        extensions.insert(Arc::new(Self(Mutex::new(Some(Box::new(run))))));
+    }
+
+    fn cancel(extensions: &mut Extensions) {
+        if let Some(deferred) = extensions.remove::<Arc<Self>>() {
+            lock(&deferred.0).take();
+        }
+    }
+}
+
+impl Drop for UnlessTakenOver {
+    fn drop(&mut self) {
+        // It calls closures of the application, and a second panic would abort the process.
+        if let Some(run) = lock(&self.0).take().filter(|_| !std::thread::panicking()) {
+            run();
+        }
+    }
+}
+
 /// What a layer does with a request that it has just received.
 pub(crate) enum Arrival {
     /// Handle it, below this many layers with the same keys.
@@ -228,7 +252,7 @@ pub(crate) fn arrive(head: &mut Parts, layer: &Arc<Position>, applies: &dyn Fn(&
         head.extensions.remove::<Receipt>().inspect(|receipt| receipt.0.store(true, Ordering::Relaxed));
     }
     if applies {
-        Advice::cancel(&mut head.extensions);
+        UnlessTakenOver::cancel(&mut head.extensions);
     }
     if is_listed {
         Effect::note_read(&mut head.extensions);

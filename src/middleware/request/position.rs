@@ -138,14 +138,16 @@ impl Position {
         }
     }
 
-    /// Notes whether a request has a matched route. Returns `true` if it has none, although earlier requests had one.
-    pub(crate) fn note_route(&self, head: &Parts) -> bool {
-        let has_route = declared_route(head).is_some();
-        let sees_routes = self.sees_routes.load(Ordering::Relaxed);
-        if has_route && !sees_routes {
+    /// Notes whether a request has a matched route.
+    pub(crate) fn note_route(&self, head: &Parts) {
+        if !self.sees_routes.load(Ordering::Relaxed) && declared_route(head).is_some() {
             self.sees_routes.store(true, Ordering::Relaxed);
         }
-        sees_routes && !has_route
+    }
+
+    /// Returns whether a request has no matched route, although earlier ones had one.
+    pub(crate) fn is_stray(&self, head: &Parts) -> bool {
+        self.sees_routes.load(Ordering::Relaxed) && declared_route(head).is_none()
     }
 
     /// Returns whether the layer lists the gRPC method of a request.

@@ -11,10 +11,15 @@ use crate::{
     group::{Mode, Read},
     key::Key,
     middleware::{
-        body::{reply_body::Reply, request_body::RequestBody},
+        body::{
+            frames::AnyBody,
+            reply_body::{Reply, ReplyBody},
+            request_body::RequestBody,
+            response_body::ResponseBody,
+        },
         coalesce::{
             bypass::{call_alone, call_with_permit},
-            hit::{expects_remote_hit, hit_key, inspect_hit, local_hit, remote_hit},
+            hit::{expects_remote_hit, hit_key, local_hit, remote_hit},
             miss::Miss,
             ranges::{answer_with_parts, may_use_parts},
             respond::not_cached,
@@ -22,7 +27,7 @@ use crate::{
         },
         config::rules::tag_route,
         context::Context,
-        diagnostics::savings::Probe,
+        diagnostics::Observation,
         inner::{InnerBody, InnerRequest, InnerService, PendingReply, ReplyResult},
         outcome::{BypassReason, Outcome},
         request::target::original,
@@ -41,21 +46,17 @@ pub(super) fn dispatch<S: InnerService<B, R>, B: Send + 'static, R: InnerBody>(
     body: B,
     route: Route,
 ) -> ResponseFuture<S, B, R> {
-    let probe = if route.is_read() { context.probe(&mut head) } else { None };
+    let seen = context.diagnostics().on_request(&mut head, route.is_read());
     let mut remote_key = None;
     if let Route::Coalesce(base, conditions) = &route
         && let Some(key) = hit_key(context, base, conditions, &head)
     {
         if let Some(chosen) = choose(context, &key) {
             let request = InnerRequest::new(inner.clone(), head, body);
-            return ResponseFuture::erased(answer(Arc::clone(context), route, request, Some(chosen), probe));
+            return ResponseFuture::erased(answer(Arc::clone(context), route, request, Some(chosen), seen));
         }
-        if let Some(mut response) = local_hit(context, &key, conditions, &head.headers) {
-            inspect_hit(context, conditions, &head, &response);
-            if let Some(probe) = probe {
-                probe.watch(&context.config, &mut response);
-            }
-            let monitored = finish_hit(context, &head, &mut response);
+        if let Some(response) = local_hit(context, &key, conditions, &head) {
+            let (response, monitored) = finish_hit(context, &head, seen, response);
             return ResponseFuture::answered(response, monitored);
         }
         // With full buffers, the miss decides whether it may still start a flight.
@@ -66,8 +67,8 @@ pub(super) fn dispatch<S: InnerService<B, R>, B: Send + 'static, R: InnerBody>(
     let inner = inner.clone();
     match (route, remote_key) {
         (Route::Bypass(reason), _) => {
-            context.check_read(&mut head);
-            let bypass = Bypass::new(context, &mut head, reason, probe);
+            context.survey_read(&head);
+            let bypass = Bypass::new(context, &mut head, reason, seen);
             ResponseFuture::bypassed(inner, head, body, bypass)
         }
         (Route::Coalesce(base, conditions), Some(key)) => {
@@ -77,26 +78,22 @@ pub(super) fn dispatch<S: InnerService<B, R>, B: Send + 'static, R: InnerBody>(
                 let started = monitored.started();
                 let read = match remote_hit(&context, &base, &key, &conditions, &head.headers).await {
                     Ok(response) => {
-                        inspect_hit(&context, &conditions, &head, &response);
-                        return finish_request(&context, monitored, probe, Ok(response));
+                        context.diagnostics().on_hit(&head, &conditions, response.status(), response.headers());
+                        return finish_request(&context, monitored, seen, Ok(response));
                     }
                     Err(read) => Box::new((tag_route(&context.config.keys.layer, &head, key), read)),
                 };
 
-                let base = prepare_miss(&context, &mut head, base);
+                let base = prepare_miss(&context, &head, base);
                 let request = InnerRequest::new(inner, head, body);
                 let result =
                     after_read(Miss::new(&context, base, conditions, request, started, &mut monitored), read).await;
-                finish_request(&context, monitored, probe, result)
+                finish_request(&context, monitored, seen, result)
             }))
         }
-        (route, _) => ResponseFuture::erased(answer(
-            Arc::clone(context),
-            route,
-            InnerRequest::new(inner, head, body),
-            None,
-            probe,
-        )),
+        (route, _) => {
+            ResponseFuture::erased(answer(Arc::clone(context), route, InnerRequest::new(inner, head, body), None, seen))
+        }
     }
 }
 
@@ -118,9 +115,8 @@ where
     {
         chosen = choose(context, &key);
         if chosen.is_none()
-            && let Some(response) = local_hit(context, &key, conditions, &head.headers)
+            && let Some(response) = local_hit(context, &key, conditions, &head)
         {
-            inspect_hit(context, conditions, &head, &response);
             return Ok(response);
         }
     }
@@ -134,13 +130,13 @@ fn answer(
     route: Route,
     request: Box<InnerRequest>,
     chosen: Option<Chosen>,
-    probe: Option<Probe>,
+    seen: Observation,
 ) -> PendingReply<'static> {
     Box::pin(async move {
         let path = || if let Route::NotCached = route { "" } else { original(&request.head).path() };
         let mut monitored = context.monitor.request(path);
         let result = follow_route(&context, route, request, chosen, monitored.started(), &mut monitored).await;
-        finish_request(&context, monitored, probe, result)
+        finish_request(&context, monitored, seen, result)
     })
 }
 
@@ -161,22 +157,22 @@ fn after_read(mut miss: Miss<'_>, read: Box<(Key, Read<StoredResponse>)>) -> Pen
 }
 
 /// Does the work for rules that hits are spared, and returns the key with all its tags.
-fn prepare_miss(context: &Context, head: &mut Parts, key: Key) -> Key {
-    context.check_read(head);
+fn prepare_miss(context: &Context, head: &Parts, key: Key) -> Key {
+    context.survey_read(head);
     tag_route(&context.config.keys.layer, head, key)
 }
 
 async fn follow_route(
     context: &Arc<Context>,
     route: Route,
-    mut request: Box<InnerRequest>,
+    request: Box<InnerRequest>,
     chosen: Option<Chosen>,
     started: Instant,
     monitored: &mut MonitoredRequest,
 ) -> ReplyResult {
     match route {
         Route::Coalesce(key, conditions) => {
-            let key = prepare_miss(context, &mut request.head, key);
+            let key = prepare_miss(context, &request.head, key);
             let uses_parts = may_use_parts(context, &key, &conditions, &request.head);
             let mut miss = Miss::new(context, key, conditions, request, started, monitored);
             match chosen {
@@ -190,11 +186,11 @@ async fn follow_route(
             change(Arc::clone(context), Mode::On, request, is_rejection, execution).await
         }
         Route::Bypass(reason) => {
-            context.check_read(&mut request.head);
+            context.survey_read(&request.head);
             call_alone(context, request, reason, monitored).await
         }
         Route::LimitedBypass(reason) => {
-            context.check_read(&mut request.head);
+            context.survey_read(&request.head);
             Box::pin(call_with_permit(context, request, reason, started, monitored)).await
         }
         Route::NotCached => Ok(not_cached()),
@@ -216,30 +212,37 @@ async fn answer_chosen(miss: &mut Miss<'_>, chosen: Chosen, uses_parts: bool) ->
 pub(super) fn finish_request(
     context: &Context,
     mut monitored: MonitoredRequest,
-    probe: Option<Probe>,
-    mut result: ReplyResult,
+    seen: Observation,
+    result: ReplyResult,
 ) -> ReplyResult {
-    match &mut result {
-        Ok(response) => {
-            if let Some(probe) = probe {
-                probe.watch(&context.config, response);
-            }
-            context.causes.inspect_page_tags(&context.config, response.headers());
-            finish_response(context, &mut monitored, response);
-        }
-        Err(_) => monitored.set(|| Outcome::Led.into()),
+    let result = result.map(|response| finish_response(context, &mut monitored, seen, response, false));
+    if result.is_err() {
+        monitored.set(|| Outcome::Led.into());
     }
     monitored.record();
     result
 }
 
-fn finish_hit(context: &Context, head: &Parts, response: &mut Reply) -> MonitoredRequest {
+fn finish_hit(context: &Context, head: &Parts, seen: Observation, response: Reply) -> (Reply, MonitoredRequest) {
     let mut monitored = context.monitor.request(|| original(head).path());
-    finish_response(context, &mut monitored, response);
-    monitored
+    (finish_response(context, &mut monitored, seen, response, true), monitored)
 }
 
-fn finish_response(context: &Context, monitored: &mut MonitoredRequest, response: &mut Reply) {
-    context.config.tags.remove_headers(response.headers_mut());
-    monitored.set(|| response.extensions().get().copied().unwrap_or(Outcome::Led).into());
+#[inline]
+fn finish_response(
+    context: &Context,
+    monitored: &mut MonitoredRequest,
+    mut seen: Observation,
+    response: Reply,
+    is_local_hit: bool,
+) -> Reply {
+    let (mut head, mut body) = response.into_parts();
+    if let Some(tap) =
+        context.diagnostics().on_response(&mut seen, &head, is_local_hit).filter(|_| !body.is_end_stream())
+    {
+        body = ReplyBody::untouched(AnyBody::new(ResponseBody::tapped(body, tap)));
+    }
+    context.config.tags.remove_headers(&mut head.headers);
+    monitored.set(|| head.extensions.get().copied().unwrap_or(Outcome::Led).into());
+    Reply::from_parts(head, body)
 }

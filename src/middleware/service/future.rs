@@ -28,11 +28,10 @@ use crate::{
             shadowed::{PredictedBypass, Shadowed},
         },
         context::Context,
-        diagnostics::savings::Probe,
-        diagnostics::tags::{inspect_ignored_purge, route_of_bypass},
+        diagnostics::{CallResult, Observation},
         inner::{AnyError, InnerBody, InnerRequest, PendingReply},
         outcome::{BypassReason, Outcome},
-        request::{route_name::KeptRoute, target::original},
+        request::target::original,
     },
     monitor::{ExecutionResult, MonitoredExecution, MonitoredRequest},
 };
@@ -65,15 +64,12 @@ pub(super) struct Bypass {
     pub(super) reason: BypassReason,
     pub(super) context: Arc<Context>,
     pub(super) changes_headers: bool,
-    /// `None` if the layer has nothing to say about the `PurgeTags` of the response.
-    pub(super) route: Option<KeptRoute>,
     /// `None` after the response has arrived.
     pub(super) monitored: Option<(MonitoredRequest, MonitoredExecution)>,
     /// Receives the response in shadow mode.
     pub(super) reporter: Option<Reporter<Shadowed>>,
     pub(super) predicted: Option<Box<PredictedBypass>>,
-    /// With the reason for which the request bypasses in the mode "on".
-    pub(super) probe: Option<(Probe, BypassReason)>,
+    pub(super) seen: Observation,
 }
 
 impl Bypass {
@@ -82,19 +78,18 @@ impl Bypass {
         context: &Arc<Context>,
         head: &mut request::Parts,
         reason: BypassReason,
-        probe: Option<Probe>,
+        mut seen: Observation,
     ) -> Self {
         let mut monitored = context.monitor.request(|| original(head).path());
-        let execution = count_alone(context, head, reason, &mut monitored);
+        let execution = count_alone(context, head, reason, &mut monitored, &mut seen);
         Self {
             reason,
             context: Arc::clone(context),
             changes_headers: context.config.changes_headers(),
-            route: route_of_bypass(&context.config, head),
             monitored: Some((monitored, execution)),
             reporter: None,
             predicted: None,
-            probe: probe.map(|probe| (probe, reason)),
+            seen,
         }
     }
 
@@ -108,13 +103,10 @@ impl Bypass {
 
     /// Adds the reason to the head of the response. Returns the tap for its body, if that is compared.
     fn finish(&mut self, head: &mut response::Parts, is_body_empty: bool) -> Option<Box<Tap>> {
-        let tap = match self.probe.take() {
-            Some((probe, reason)) => probe.tap(&self.context.config, Outcome::Bypassed(reason), head),
-            None => self.reporter.take().and_then(|reporter| Shadowed::tap(reporter, head, is_body_empty)),
-        };
-        if let Some(route) = &self.route {
-            inspect_ignored_purge(&self.context.config, route, &head.extensions);
-        }
+        let diagnostics = self.context.diagnostics();
+        diagnostics.on_execution(&self.seen, CallResult::Answered(&head.extensions));
+        let tap = diagnostics.on_response(&mut self.seen, head, self.reporter.is_none());
+        let tap = tap.or_else(|| Shadowed::tap(self.reporter.take()?, head, is_body_empty));
 
         let config = self.changes_headers.then_some(&self.context.config);
         if let Some(config) = config {

@@ -12,7 +12,9 @@ use tokio::runtime::Handle;
 
 use crate::{
     group::Mode,
-    middleware::{body::request_body::RequestBody, context::Context, request::classify::announces_content},
+    middleware::{
+        body::request_body::RequestBody, context::Context, diagnostics::Obstacle, request::classify::announces_content,
+    },
 };
 
 /// Returns whether the body of a read has ended, although it does not say so. Logs the remedy if its type hides the answer.
@@ -21,7 +23,7 @@ pub(super) fn has_hidden_end<B: Body + 'static>(context: &Context, head: &Parts,
         return false;
     }
     peek_in_place(body).unwrap_or_else(|| {
-        context.causes.name_opaque_body(&context.config, type_name::<B>());
+        context.diagnostics().on_obstacle(head, Obstacle::OpaqueBody(type_name::<B>()));
         false
     })
 }

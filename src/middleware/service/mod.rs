@@ -12,7 +12,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use http::{Request, Response};
+use http::{Request, Response, request::Parts};
 use http_body::Body;
 use tokio::time::{Instant, timeout_at};
 use tower::{BoxError, Service};
@@ -27,6 +27,7 @@ use super::{
     body::{request_body::RequestBody, response_body::ResponseBody},
     coalesce::respond::deadline_exceeded,
     context::Context,
+    diagnostics::Obstacle,
     request::{
         body_key::BodyKey,
         grpc_key::CallKeys,
@@ -86,6 +87,15 @@ impl<S: fmt::Debug, M> fmt::Debug for Singleflight<S, M> {
     }
 }
 
+/// Receives a request with a body of type `B`, perhaps from an outer layer.
+#[inline]
+fn enter<B: 'static>(context: &Context, head: &mut Parts, applies: &dyn Fn(&Parts) -> bool) -> Arrival {
+    if let Some(obstacle) = Obstacle::of_body::<B>() {
+        context.diagnostics().on_obstacle(head, obstacle);
+    }
+    arrive(head, context.position(), applies)
+}
+
 impl<S, B, R> Service<Request<B>> for Singleflight<S>
 where
     S: Service<Request<B>, Response = Response<R>> + Clone + Send + 'static,
@@ -104,9 +114,8 @@ where
 
     fn call(&mut self, request: Request<B>) -> ResponseFuture<S, B, R> {
         let Self { inner, context, .. } = &*self;
-        context.check_body_type::<B>();
         let (mut head, mut body) = request.into_parts();
-        let context = match arrive(&mut head, context.position(), &|_| true) {
+        let context = match enter::<B>(context, &mut head, &|_| true) {
             Arrival::Handle { depth } => context.at_depth(depth),
             Arrival::Pass => return ResponseFuture::passed(inner.clone(), head, body),
             Arrival::Wait(ended) => return ResponseFuture::after(ended, self.clone(), Request::from_parts(head, body)),
@@ -140,9 +149,8 @@ where
 
     fn call(&mut self, request: Request<B>) -> Self::Future {
         let Self { inner, context, traffic: HttpWithBody(body_key) } = &*self;
-        context.check_body_type::<B>();
         let (mut head, body) = request.into_parts();
-        let context = match arrive(&mut head, context.position(), &|_| true) {
+        let context = match enter::<B>(context, &mut head, &|_| true) {
             Arrival::Handle { depth } => context.at_depth(depth),
             Arrival::Pass => return ResponseFuture::passed(inner.clone(), head, RequestBody::untouched(body)),
             Arrival::Wait(ended) => return ResponseFuture::after(ended, self.clone(), Request::from_parts(head, body)),
@@ -162,9 +170,9 @@ where
         ResponseFuture::erased(Box::pin(async move {
             let mut monitored = context.monitor.request(|| original(&head).path());
             let (route, body) = route::by_content(&context, &body_key, &mut head, body).await;
-            let probe = if route.is_read() { context.probe(&mut head) } else { None };
+            let seen = context.diagnostics().on_request(&mut head, route.is_read());
             let result = dispatch_after_body(&context, inner, head, body, route, &mut monitored).await;
-            finish_request(&context, monitored, probe, result)
+            finish_request(&context, monitored, seen, result)
         }))
     }
 }
@@ -187,10 +195,9 @@ where
 
     fn call(&mut self, request: Request<B>) -> Self::Future {
         let Self { inner, context, traffic: Grpc(calls) } = &*self;
-        context.check_body_type::<B>();
         let (mut head, body) = request.into_parts();
         let is_named = |head: &_| route::is_named_call(&context.config, calls, head);
-        let context = match arrive(&mut head, context.position(), &is_named) {
+        let context = match enter::<B>(context, &mut head, &is_named) {
             Arrival::Handle { depth } => context.at_depth(depth),
             Arrival::Pass => return ResponseFuture::passed(inner.clone(), head, RequestBody::untouched(body)),
             Arrival::Wait(ended) => return ResponseFuture::after(ended, self.clone(), Request::from_parts(head, body)),
@@ -213,9 +220,9 @@ where
         let calls = Arc::clone(calls);
         ResponseFuture::erased(Box::pin(async move {
             let mut monitored = context.monitor.request(|| original(&head).path());
-            let probe = context.probe(&mut head);
+            let seen = context.diagnostics().on_request(&mut head, true);
             let result = async {
-                let (route, body) = route::grpc_call(&context.config, &calls, bypass, deadline, &mut head, body).await;
+                let (route, body) = route::grpc_call(&context, &calls, bypass, deadline, &mut head, body).await;
                 dispatch_after_body(&context, inner, head, body, route, &mut monitored).await
             };
             let result = match deadline {
@@ -225,7 +232,7 @@ where
                     result.map(|response| response.map(|body| body.with_deadline(deadline)))
                 }
             };
-            finish_request(&context, monitored, probe, result)
+            finish_request(&context, monitored, seen, result)
         }))
     }
 }

@@ -15,17 +15,14 @@ use crate::{
     key::Key,
     middleware::{
         body::request_body::RequestBody,
-        coalesce::{
-            bypass::advise_on_bypass,
-            shadowed::{PredictedBypass, Shadowed},
-        },
+        coalesce::shadowed::{PredictedBypass, Shadowed},
         context::Context,
-        diagnostics::tags::route_of_bypass,
+        diagnostics::{Observation, Purpose},
         inner::{InnerBody, InnerRequest, InnerService, PendingReply},
         outcome::BypassReason,
         request::{
             body_key::{BodyKey, ResponseCheck},
-            classify::{is_unsafe, lines_with_reason},
+            classify::is_unsafe,
             conditions::RequestConditions,
             effect::Effect,
             grpc_key::CallKeys,
@@ -134,7 +131,7 @@ impl<'a> OffOrShadow<'a> {
         let mode = self.mode;
         let calls = Arc::clone(calls);
         ResponseFuture::boxed(async move {
-            let (route, body) = route::grpc_call(&context.config, &calls, None, None, &mut copy, body).await;
+            let (route, body) = route::grpc_call(&context, &calls, None, None, &mut copy, body).await;
             OffOrShadow { context: &context, mode }.serve(inner, head, body, Some((route, copy))).await
         })
     }
@@ -171,75 +168,58 @@ impl<'a> OffOrShadow<'a> {
 
     /// Counts a request that is no write, and lets shadow mode observe it if it would be coalesced.
     fn observe(self, head: &mut Parts, routed: Option<(Route, Parts)>) -> Bypass {
-        let route = routed.as_ref().and_then(|_| route_of_bypass(&self.context.config, head));
-        if routed.is_some() {
-            self.context.check_read(head);
-        }
-
         let reason = BypassReason::of_mode(self.mode);
         let mut monitored = self.context.monitor.request(|| original(head).path());
         let execution = monitored.call_alone(reason.text());
+
+        let mut seen = Observation::default();
+        let mut predicted = None;
+        if let Some((route, _)) = &routed {
+            let reason_when_on = match route {
+                Route::Bypass(reason) | Route::LimitedBypass(reason) => self.shadow().map(|_| *reason),
+                Route::NotCached => Some(BypassReason::OnlyIfCached),
+                Route::Coalesce(..) | Route::Write(_) => None,
+            };
+            predicted = reason_when_on.and_then(|reason| self.predict_bypass(head, reason, &execution));
+            self.context.survey_read(head);
+
+            // The sample of keys must not shift the mix of requests towards bypasses.
+            let is_counted = predicted.is_some() && route.is_read() && !matches!(route, Route::NotCached);
+            seen = self.context.diagnostics().on_request(head, is_counted);
+            self.context.diagnostics().on_call(&mut seen, head, Purpose::Bypass(reason_when_on.unwrap_or(reason)));
+        }
         mark_bypass(&mut head.extensions, self.context.position(), &execution);
 
-        let mut probe = None;
-        let mut predicted = None;
-        let reporter = routed.filter(|_| self.shadow().is_some()).and_then(|(route, copy)| {
-            match route {
-                Route::Coalesce(key, conditions) => {
-                    let flight = OuterFlight::predicted(head, self.context.position());
-                    return self.shadow_flight(&key, copy, conditions, flight);
-                }
-                Route::Bypass(reason) | Route::LimitedBypass(reason) => {
-                    predicted = self.predict_bypass(head, reason, &execution);
-                    // The sample of keys must not shift the mix of requests towards bypasses.
-                    if predicted.is_some() && route.is_read() {
-                        probe = self.context.probe(head).map(|probe| (probe, reason));
-                    }
-                }
-                Route::NotCached => predicted = self.predict_bypass(head, BypassReason::OnlyIfCached, &execution),
-                Route::Write(_) => {}
+        let reporter = match (routed, self.shadow()) {
+            (Some((Route::Coalesce(key, conditions), copy)), Some(shadow)) => {
+                let flight = OuterFlight::predicted(head, self.context.position());
+                self.shadow_flight(shadow, &key, copy, conditions, flight)
             }
-            None
-        });
-
+            _ => None,
+        };
         let context = Arc::clone(self.context);
-        Bypass {
-            reason,
-            context,
-            changes_headers: false,
-            route,
-            monitored: Some((monitored, execution)),
-            reporter,
-            predicted,
-            probe,
-        }
+        let monitored = Some((monitored, execution));
+        Bypass { reason, context, changes_headers: false, monitored, reporter, predicted, seen }
     }
 
     fn shadow_flight(
         self,
+        shadow: &Arc<Shadow>,
         key: &Key,
-        head: Parts,
+        mut head: Parts,
         conditions: RequestConditions,
         flight: OuterFlight,
     ) -> Option<Reporter<Shadowed>> {
         let config = &self.context.config;
-        let shadow = self.shadow()?;
-        if !config.rollout.sample.contains(|| key.primary().canonical()) {
-            if config.takes_advice() {
-                self.context.audit.advisor.add_cached_route(&route_name(&head, config.semantics).0);
-            }
+        let is_sampled = config.rollout.sample.contains(|| key.primary().canonical());
+        let mut seen = Observation::default();
+        self.context.diagnostics().on_call(&mut seen, &mut head, Purpose::Shadow { is_sampled });
+        if !is_sampled {
             return None;
-        }
-        self.context.causes.inspect_key(config, &head);
-        // A request with a credential has a key only if the credential is a part of that key.
-        if config.takes_advice()
-            && lines_with_reason(&head.headers, &config.identity).any(|(.., reason)| reason == BypassReason::Identity)
-        {
-            config.family.note_partition();
         }
 
         let route = self.route(shadow, &head);
-        let request = Shadowed::new(Arc::clone(self.context), key, head, conditions, flight);
+        let request = Shadowed::new(Arc::clone(self.context), key, head, conditions, seen, flight);
         shadow.observe(request, route, &config.limits.options)
     }
 
@@ -252,7 +232,6 @@ impl<'a> OffOrShadow<'a> {
     ) -> Option<Box<PredictedBypass>> {
         let shadow = self.shadow()?;
         let config = &self.context.config;
-        advise_on_bypass(self.context, head, reason);
 
         // By the key of its URI, so that the sample has the same mix of requests as the whole.
         let key = || match config.keys.primary_of(head) {

@@ -9,17 +9,10 @@ use super::{
     ending::{End, ReadAhead},
     target::{Target, is_unknown_outcome},
 };
-use crate::{
-    middleware::{body::frames::AnyBody, diagnostics::tags::inspect_ignored_purge, request::route_name::KeptRoute},
-    semantics::grpc::response::may_have_committed,
-};
+use crate::{middleware::body::frames::AnyBody, semantics::grpc::response::may_have_committed};
 
 /// Returns a reply that purges the targets of its call before it ends.
 pub(super) async fn purge_before_status(target: Arc<Target>, response: Response<AnyBody>) -> Response<AnyBody> {
-    let config = &target.context.config;
-    config.inspect_method(&target.head);
-    inspect_ignored_purge(config, &KeptRoute::of(&target.head, config.semantics), response.extensions());
-
     if is_unknown_outcome(response.status()) || may_have_committed(response.headers()) {
         target.doubt(&HeaderMap::new(), None).await;
         return response;

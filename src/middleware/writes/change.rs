@@ -34,7 +34,7 @@ use crate::{
         },
         coalesce::respond::with_outcome,
         context::Context,
-        diagnostics::writes::Audited,
+        diagnostics::{CallResult, Observation, Purpose},
         inner::{InnerRequest, PendingReply, ReplyResult},
         outcome::{BypassReason, Outcome},
         request::{body_key::ResponseCheck, effect::Effect, nesting::mark_bypass},
@@ -138,7 +138,8 @@ pub(crate) fn change(
         accept_decodable(&mut head.headers);
     }
     let is_call = head.method == Method::POST && is_grpc(&head.headers);
-    Audited::attach(head);
+    let mut seen = Observation::default();
+    context.diagnostics().on_call(&mut seen, head, Purpose::Write);
     let effect = Effect::note_write(&mut head.extensions);
     let target = Arc::new(Target { context, head: head.clone() });
     let is_sent = Arc::new(AtomicBool::new(false));
@@ -168,6 +169,7 @@ pub(crate) fn change(
                 return Err(error);
             }
         };
+        changed.context.diagnostics().on_execution(&seen, CallResult::Answered(response.extensions()));
         let time = ResponseTime { received_at: SystemTime::now(), delay: started.elapsed() };
         let status = response.status();
         let may_have_changed = has_succeeded(status, response.headers()) && !(is_call && is_grpc(response.headers()));

@@ -25,7 +25,7 @@ use crate::{
             tags::{collection_tag, redirect_tag, tag_of_host, tag_of_layer},
         },
         context::Context,
-        diagnostics::writes::{count_write, note_write},
+        diagnostics::{Obstacle, Succeeded},
         request::{
             methods::possible_methods,
             target::{is_from_client, original, set_uri, to_origin_form},
@@ -51,24 +51,16 @@ pub(super) struct Target {
 impl Target {
     /// Invalidates the cached responses after this response, also if the future is dropped after its first poll.
     pub(super) async fn invalidate(&self, response: &response::Parts) {
-        note_write(&self.context, &self.head, response);
-        let status = response.status;
-        let named = response.extensions.get();
-        let response = &response.headers;
-
         invalidation("request");
-        if named.is_none() && !response.contains_key(CACHE_GROUP_INVALIDATION) {
-            self.context.causes.inspect_write(&self.context.config);
-        }
-        if named.is_none() {
-            self.context.check_rules_for_write(&self.head, response);
-        }
-        self.context.causes.inspect_tags(&self.context.config, response, CACHE_GROUP_INVALIDATION, "PurgeTags");
-
+        let status = response.status;
         let kind = if status == StatusCode::ACCEPTED { WriteKind::Accepted } else { self.kind_of_success() };
-        let tags = self.tags(status, response, named);
-        count_write(&self.context, &self.head, tags.as_deref());
-        self.apply(kind, self.keys(status, response), tags).await;
+        let tags = self.tags(status, &response.headers, response.extensions.get());
+
+        let shadow = self.context.config.rollout.shadow_for_write(&self.context.engine);
+        self.context
+            .diagnostics()
+            .on_write(&self.head, Succeeded { response: Some(response), tags: tags.as_deref(), shadow });
+        self.apply(kind, self.keys(status, &response.headers), tags).await;
     }
 
     /// Lets the cached responses expire after a write of unknown outcome. `response` has the headers of its response, if any.
@@ -122,7 +114,7 @@ impl Target {
     /// Purges what the rules name for this request, whatever its response is.
     pub(super) async fn purge_by_rules(&self) {
         let tags = self.tags_of_rules(None);
-        count_write(&self.context, &self.head, Some(&tags));
+        self.context.diagnostics().on_write(&self.head, Succeeded { response: None, tags: Some(&tags), shadow: None });
         self.purge(tags, self.kind_of_success()).await;
     }
 
@@ -131,22 +123,22 @@ impl Target {
         tags.sort_unstable();
         tags.dedup();
         if !tags.is_empty() && !self.context.engine.purge_within_budget(Purge::Tags(tags), kind).await {
-            self.context.causes.cannot_purge(&self.context.config);
+            self.context.diagnostics().on_obstacle(&self.head, Obstacle::CannotPurge);
         }
     }
 
     /// Purges all that a write with unreadable tags may have meant. Responses have no tag in common that a narrower purge could name.
     async fn purge_all(&self) {
-        let Context { config, causes, engine, .. } = &*self.context;
-        match engine.purge_within_budget(Purge::All, WriteKind::Removed).await {
-            true => causes.name_unreadable_purge(config, &self.head),
-            false => causes.cannot_purge(config),
-        }
+        let is_purged = self.context.engine.purge_within_budget(Purge::All, WriteKind::Removed).await;
+        let obstacle = if is_purged { Obstacle::UnreadablePurge } else { Obstacle::CannotPurge };
+        self.context.diagnostics().on_obstacle(&self.head, obstacle);
     }
 
     /// Returns the tags of the targets of this request's rules. The handler's own list counts as a rule.
     fn tags_of_rules(&self, named: Option<&PurgeTags>) -> Vec<Tag> {
-        self.context.config.tags_of_write(&self.head, named.is_some()).unwrap_or_default()
+        let Self { context, head } = self;
+        context.position().note_route(head);
+        context.config.tags_of_write(head, named.is_some(), &context.reporting_corrections(head)).unwrap_or_default()
     }
 
     /// Returns the tags to purge: those of rules, of the handler, of `Cache-Group-Invalidation`, of collections, and of redirects.
@@ -271,13 +263,13 @@ impl Target {
         let config = &self.context.config;
         let mut keys = WrittenKeys::new();
         let mut add = |mut get: Parts| {
-            config.family.add_keys(&get, &mut keys);
+            self.context.add_keys(&get, &mut keys);
             // A server can receive the absolute form too, and then ignores `Host` (RFC 9112 §3.2.2). Over HTTP/2, that URI has the key
             // of the usual form.
             if !config.keys.is_outgoing && is_from_client(get.version, original(&get)) {
                 get.version = Version::HTTP_2;
                 get.headers.remove(HOST);
-                config.family.add_keys(&get, &mut keys);
+                self.context.add_keys(&get, &mut keys);
             }
         };
 

@@ -22,15 +22,15 @@ const RECURRING: u8 = 3;
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(3600);
 
 #[derive(Default)]
-pub(super) struct Routes(Mutex<RouteTable<Arc<Row>>>);
+pub(super) struct CheckedRoutes(Mutex<RouteTable<Arc<Row>>>);
 
 struct Row {
-    history: Mutex<History>,
+    history: Mutex<RouteHistory>,
     monitor: Arc<VerifyMonitor>,
 }
 
 #[derive(Default)]
-struct History {
+struct RouteHistory {
     refusals: Leaks,
     personal_results: Leaks,
     is_personal: bool,
@@ -54,7 +54,7 @@ pub(super) struct CheckedRoute {
     row: Arc<Row>,
 }
 
-impl Routes {
+impl CheckedRoutes {
     pub(super) fn of_request(&self, context: &Context, head: &Parts) -> CheckedRoute {
         let new = |label: &str| {
             let monitor = Arc::new(VerifyMonitor::new(&context.config.keys.layer, label));
@@ -72,7 +72,7 @@ impl Routes {
 }
 
 impl CheckedRoute {
-    fn history(&self) -> MutexGuard<'_, History> {
+    fn history(&self) -> MutexGuard<'_, RouteHistory> {
         lock(&self.row.history)
     }
 

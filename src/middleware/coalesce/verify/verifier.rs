@@ -18,7 +18,7 @@ use tokio::{
 };
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::route::Routes;
+use super::route::CheckedRoutes;
 use crate::{
     backend::Fence,
     group::{Recent, RecentWrite},
@@ -96,7 +96,7 @@ pub(super) struct Verifier {
     wanted: AtomicU64,
     state: Mutex<State>,
     pages: Recent<Digest, Page>,
-    pub(super) routes: Routes,
+    pub(super) routes: CheckedRoutes,
 }
 
 #[derive(Default)]

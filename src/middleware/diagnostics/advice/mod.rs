@@ -7,6 +7,7 @@ mod evidence;
 mod exchange;
 mod patterns;
 mod plan;
+mod suggestion;
 mod timeline;
 
 use std::{
@@ -28,6 +29,7 @@ use self::{
     evidence::{MAX_CACHED_ROUTES, Page, Routes},
     exchange::{Exchange, Outbox, Sent, TICK},
     plan::Situation,
+    suggestion::Suggestions,
     timeline::Timeline,
 };
 pub(crate) use self::{
@@ -39,7 +41,6 @@ use crate::{
     group::{Notes, Recent},
     key::{Digest, Key},
     middleware::{config::family::Family, request::sender::Seen},
-    monitor::AuditMonitor,
     sync::lock,
 };
 
@@ -54,7 +55,7 @@ const IDLE: Duration = Duration::from_secs(300);
 /// Collects the evidence of a layer and its clones, and reviews it in a task.
 pub(crate) struct Advisor {
     notes: Notes,
-    monitor: Arc<AuditMonitor>,
+    suggestions: Mutex<Suggestions>,
     is_running: AtomicBool,
     /// Separate from the evidence, so that no write waits for a review.
     inbox: Mutex<Inbox>,
@@ -91,14 +92,32 @@ pub(crate) struct Execution<'a> {
 }
 
 impl Advisor {
-    pub(super) fn new(notes: Notes, monitor: Arc<AuditMonitor>) -> Self {
+    pub(super) fn new(notes: Notes) -> Self {
         Self {
             notes,
-            monitor,
+            suggestions: Mutex::default(),
             is_running: false.into(),
             inbox: Mutex::default(),
             state: Mutex::default(),
             pages: Recent::default(),
+        }
+    }
+
+    #[cfg(feature = "admin")]
+    pub(crate) fn add_to(&self, report: &mut crate::monitor::Report) {
+        let layer = self.notes.layer.to_string();
+        let Suggestions { latest, given, .. } = &*lock(&self.suggestions);
+        for route in report.shadow.iter_mut().filter(|route| route.layer == layer) {
+            route.writes.retain(|write, _| !latest.cleared.contains(&(route.route.clone(), write.clone())));
+        }
+        let notes = [given.conditions.clone(), given.explanation(), given.open.clone()].concat();
+        if !notes.is_empty() {
+            report.advice.push(crate::monitor::Advice {
+                layer,
+                rules: given.code(),
+                notes,
+                comparisons: given.comparisons,
+            });
         }
     }
 
@@ -224,6 +243,6 @@ async fn run(advisor: Weak<Advisor>, family: Family, started: Instant) {
         }
         .suggestion();
         drop(state);
-        advisor.monitor.suggest(suggestion);
+        lock(&advisor.suggestions).update(&advisor.notes.layer, suggestion);
     }
 }

@@ -11,9 +11,10 @@ use super::{
     blame::{Analysis, Effect, Restless},
     evidence::{Evidence, Routes},
     patterns::{Target, has_same_id, rule},
+    suggestion::Suggestion,
     timeline::{Timeline, WriteRoute},
 };
-use crate::{middleware::config::rules::Rules, monitor::Suggestion};
+use crate::middleware::config::rules::Rules;
 
 /// A busy write has enough comparisons within seconds, but only with the hottest pages.
 const MIN_OBSERVED: Duration = Duration::from_secs(20);

@@ -12,8 +12,9 @@ use super::{
     writes::{MIN_WRITES, Reach, WriteCount, WriteCounts},
 };
 use crate::middleware::{
+    diagnostics::layer::NO_PERMISSION_CHECK,
     outcome::BypassReason,
-    request::{advice::NO_PERMISSION_CHECK, header_kind::is_identity, identity::cookies::is_analytics},
+    request::{header_kind::is_identity, identity::cookies::is_analytics},
 };
 
 /// The number of equal responses after which an input may be ignored.
@@ -28,8 +29,9 @@ const MAX_LISTED: usize = 5;
 pub(super) struct Cause {
     /// The number of samples that it explains.
     samples: usize,
-    /// A cause is logged once for each of these.
-    pub(super) id: String,
+    /// A cause is logged once for each kind and subject.
+    pub(super) kind: &'static str,
+    pub(super) subject: String,
     pub(super) text: String,
 }
 
@@ -73,7 +75,8 @@ fn by_writes(samples: &[Sample], writes: &WriteCounts) -> Option<Cause> {
     };
     let text = format!("writes {effect}: {} in {} s on one replica; {remedy}", counts.join(", "), writes.seconds);
     // A narrow write does not explain the misses of other pages, such as a crawler's.
-    Some(Cause { samples: if reach == Reach::Everything { misses.len() } else { refills }, id: effect.into(), text })
+    let samples = if reach == Reach::Everything { misses.len() } else { refills };
+    Some(Cause { samples, kind: "wasteful writes", subject: effect.into(), text })
 }
 
 fn by_response(samples: &[Sample]) -> Option<Cause> {
@@ -86,7 +89,7 @@ fn by_response(samples: &[Sample]) -> Option<Cause> {
 
     let (reason, unstored) = by_reason.into_iter().max_by_key(|(_, unstored)| unstored.len())?;
     let text = format!("the responses of {} {reason}", listed_routes(&unstored));
-    Some(Cause { samples: unstored.len(), id: reason.clone(), text })
+    Some(Cause { samples: unstored.len(), kind: "unstored", subject: reason.clone(), text })
 }
 
 fn by_bypass(samples: &[Sample]) -> Option<Cause> {
@@ -101,7 +104,7 @@ fn by_bypass(samples: &[Sample]) -> Option<Cause> {
     if directives.len() > bypasses.len() {
         let text =
             "requests bypass it with their header \"cache-control\": remove that header outside the layer".to_owned();
-        return Some(Cause { samples: directives.len(), id: text.clone(), text });
+        return Some(Cause { samples: directives.len(), kind: "directive", subject: String::new(), text });
     }
 
     let inputs = common_inputs(&bypasses, |input, _| !input.is_in_key());
@@ -113,7 +116,7 @@ fn by_bypass(samples: &[Sample]) -> Option<Cause> {
         )
     });
     let text = format!("requests for {} bypass it with {}: {remedy}", listed_routes(&bypasses), described(&inputs));
-    inputs.first().map(|_| Cause { samples: bypasses.len(), id: "bypass".into(), text })
+    inputs.first().map(|_| Cause { samples: bypasses.len(), kind: "bypass", subject: String::new(), text })
 }
 
 fn by_key(samples: &[Sample]) -> Option<Cause> {
@@ -124,7 +127,7 @@ fn by_key(samples: &[Sample]) -> Option<Cause> {
         let distinct: BTreeSet<_> = values.iter().map(|(_, value)| value).collect();
         input.is_in_key() && distinct.len() * 10 >= values.len() * 9 && distinct.len() > paths.len()
     });
-    let id = inputs.first()?.name().to_owned();
+    let subject = inputs.first()?.name().to_owned();
 
     let unique: Vec<_> = misses.into_iter().filter(|miss| has_any(miss, &inputs)).collect();
     let remedy = offer(samples, &inputs).unwrap_or_else(|| {
@@ -137,7 +140,7 @@ fn by_key(samples: &[Sample]) -> Option<Cause> {
         listed_routes(&unique),
         described(&inputs)
     );
-    Some(Cause { samples: unique.len(), id, text })
+    Some(Cause { samples: unique.len(), kind: "unique keys", subject, text })
 }
 
 /// Returns the inputs that a quarter of the samples have, and that are `wanted` for their paths and values.

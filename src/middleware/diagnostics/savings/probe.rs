@@ -5,8 +5,7 @@ use std::{
     time::Duration,
 };
 
-use http::{Response, StatusCode, header::CACHE_CONTROL, request, response};
-use http_body::Body;
+use http::{StatusCode, header::CACHE_CONTROL, request, response};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
@@ -16,12 +15,7 @@ use super::{
 use crate::{
     key::Key,
     middleware::{
-        body::{
-            frames::AnyBody,
-            reply_body::{Reply, ReplyBody},
-            response_body::ResponseBody,
-            tap::{Tap, Tapped},
-        },
+        body::tap::{Tap, Tapped},
         config::Config,
         diagnostics::inspections::has_reader,
         outcome::{BypassReason, Outcome},
@@ -124,17 +118,6 @@ impl Probe {
         self.answered(config, outcome, response);
         let compare = self.compare(config, response)?;
         Some(Box::new(Tap::new(declared_length(response).ok().flatten(), None, None, |body| compare(&body))))
-    }
-
-    /// The same for a response that has its outcome.
-    #[cold]
-    pub(crate) fn watch(self, config: &Config, reply: &mut Reply) {
-        let Some(&outcome) = reply.extensions().get() else { return };
-        let (head, mut body) = std::mem::take(reply).into_parts();
-        if let Some(tap) = self.tap(config, outcome, &head).filter(|_| !body.is_end_stream()) {
-            body = ReplyBody::untouched(AnyBody::new(ResponseBody::tapped(body, tap)));
-        }
-        *reply = Response::from_parts(head, body);
     }
 }
 

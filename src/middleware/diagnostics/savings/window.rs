@@ -13,15 +13,15 @@ use std::{
 use tokio::{runtime::Handle as Runtime, time::Instant};
 
 use super::{
-    diagnosis::{compare, main_cause},
+    diagnosis::{Cause, compare, main_cause},
     sample::{Fate, Sample},
     writes::{Reach, WriteCounter},
 };
 use crate::{
-    bounded::Table,
+    bounded::{Table, Throttle},
     group::Notes,
     middleware::{outcome::BypassReason, sampler::Sampler},
-    monitor::AuditMonitor,
+    monitor::log_once,
     sync::lock,
 };
 
@@ -52,7 +52,9 @@ pub(crate) struct Savings {
     window: Mutex<Window>,
     writes: Mutex<WriteCounter>,
     notes: Notes,
-    monitor: Arc<AuditMonitor>,
+    warnings: Arc<Throttle>,
+    /// Why the layer has saved little in its last window.
+    waste: Mutex<Option<String>>,
 }
 
 #[derive(Default)]
@@ -65,7 +67,7 @@ struct Window {
 }
 
 impl Savings {
-    pub(in crate::middleware::diagnostics) fn new(notes: Notes, monitor: Arc<AuditMonitor>) -> Self {
+    pub(crate) fn new(notes: Notes, warnings: Arc<Throttle>) -> Self {
         Self {
             sampler: Sampler::default(),
             threshold: u64::MAX.into(),
@@ -73,7 +75,8 @@ impl Savings {
             window: Mutex::default(),
             writes: Mutex::default(),
             notes,
-            monitor,
+            warnings,
+            waste: Mutex::default(),
         }
     }
 
@@ -82,6 +85,11 @@ impl Savings {
     pub(super) fn draw(&self) -> Option<u64> {
         // Some reads are sampled in any case, because only a sample ends the window when traffic has dropped.
         Some(self.sampler.draw()).filter(|lot| *lot <= self.threshold.load(Ordering::Relaxed).max(u64::MAX / 512))
+    }
+
+    #[cfg(feature = "admin")]
+    pub(crate) fn add_to(&self, report: &mut crate::monitor::Report) {
+        report.waste.extend(lock(&self.waste).clone().map(|cause| (self.notes.layer.to_string(), cause)));
     }
 
     pub(super) fn is_low(&self) -> bool {
@@ -96,7 +104,7 @@ impl Savings {
         }
     }
 
-    pub(super) fn add(&self, sample: Sample) {
+    pub(super) fn add(self: &Arc<Self>, sample: Sample) {
         let mut window = lock(&self.window);
         let elapsed = sample.at.duration_since(*window.since.get_or_insert(sample.at));
         let mut threshold = self.threshold.load(Ordering::Relaxed);
@@ -124,20 +132,24 @@ impl Savings {
         }
     }
 
-    fn judge(&self, samples: Vec<Sample>) {
+    fn judge(self: &Arc<Self>, samples: Vec<Sample>) {
         let percent = 100 * samples.iter().filter(|sample| sample.is_saved()).count() / samples.len().max(1);
         let (true, Ok(runtime)) = (percent < LOW && samples.len() >= MIN_SAMPLES / 2, Runtime::try_current()) else {
-            return self.monitor.clear_waste();
+            *lock(&self.waste) = None;
+            return;
         };
 
-        let notes = self.notes.clone();
-        let monitor = Arc::clone(&self.monitor);
+        let savings = Arc::clone(self);
         runtime.spawn(async move {
+            let Self { notes, warnings, waste, .. } = &*savings;
             let writes = notes.get(WRITES).await.ok().flatten().map(|(writes, _)| writes).unwrap_or_default();
-            match main_cause(&samples, &writes) {
-                Some(cause) => monitor.report_waste(&cause.id, percent, &cause.text),
-                None => monitor.clear_waste(),
-            }
+            let message = main_cause(&samples, &writes).map(|Cause { kind, subject, text, .. }| {
+                let message =
+                    format!("the layer {:?} saves only {percent} % of its reads, mainly because {text}", notes.layer);
+                log_once!(WARN, warnings, kind, subject; "{message}");
+                message
+            });
+            *lock(waste) = message;
         });
     }
 }

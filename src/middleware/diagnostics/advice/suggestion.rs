@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, mem, time::Duration};
 
 use tokio::time::Instant;
 
-use super::log::log;
+use crate::monitor::log;
 
 /// The time for which advice must stay the same before it is given. Early evidence wavers.
 const STEADY: Duration = Duration::from_secs(4);
@@ -13,23 +13,23 @@ const STEADY: Duration = Duration::from_secs(4);
 const INTERVAL: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Suggestion {
-    pub(crate) needs_everything: bool,
+pub(super) struct Suggestion {
+    pub(super) needs_everything: bool,
     /// Calls of `Invalidation::route`.
-    pub(crate) rules: Vec<String>,
+    pub(super) rules: Vec<String>,
     /// What must be done before the rules are safe.
-    pub(crate) conditions: Vec<String>,
+    pub(super) conditions: Vec<String>,
     /// The evidence for the rules.
-    pub(crate) notes: Vec<String>,
+    pub(super) notes: Vec<String>,
     /// Why frequent writes have no rule.
-    pub(crate) open: Vec<String>,
-    pub(crate) comparisons: u64,
+    pub(super) open: Vec<String>,
+    pub(super) comparisons: u64,
     /// Without it, responses would be outdated or hits would be lost.
-    pub(crate) is_urgent: bool,
+    pub(super) is_urgent: bool,
     /// Evidence that may overturn its rules is about to arrive.
-    pub(crate) is_premature: bool,
+    pub(super) is_premature: bool,
     /// Routes, each with a write that has preceded its changes only by chance.
-    pub(crate) cleared: BTreeSet<(String, String)>,
+    pub(super) cleared: BTreeSet<(String, String)>,
 }
 
 impl Suggestion {

@@ -1,0 +1,129 @@
+//! Names the headers, cookies and bodies because of which requests bypass, each with the setting that mends it.
+
+use std::sync::Arc;
+
+use http::{HeaderName, header::COOKIE, request::Parts};
+
+use super::{
+    grpc_methods::UnlistedCalls,
+    inspections::{Inspections, MAX_NAME},
+    layer::{InspectedLayer, NO_PERMISSION_CHECK},
+};
+use crate::{
+    bounded::Throttle,
+    middleware::{
+        outcome::BypassReason,
+        request::{
+            classify::lines_with_reason, grpc_key::CallKeys, identity::Identity, key::Keys, nesting::UnlessTakenOver,
+        },
+    },
+    monitor::log_once,
+    semantics::grpc::message::{is_grpc, is_grpc_web},
+};
+
+/// One request cannot show whether a bypass is a mistake. The audit of savings warns if it is.
+const PERSONAL: &str = "that is right for personal routes, and `Identity` declares the public ones, or shares per verified user with \
+                        `partition_by`";
+
+#[derive(Default)]
+pub(super) struct Bypasses {
+    inspections: Inspections,
+    unlisted: UnlistedCalls,
+}
+
+impl Bypasses {
+    fn is_due(&self, reason: BypassReason) -> bool {
+        matches!(reason, BypassReason::Identity | BypassReason::Override) && self.inspections.is_due()
+    }
+
+    /// Names the causes of the bypass of an HTTP request, unless an inner layer takes the request over.
+    ///
+    /// That layer may well share the request. Ignoring its credential here would then gain nothing, and expose other routes.
+    pub(super) fn inspect_request(&self, layer: InspectedLayer<'_>, head: &mut Parts, reason: BypassReason) {
+        if self.is_due(reason) && !layer.position.is_route_passed_on(head) {
+            let warnings = Arc::clone(layer.warnings);
+            let keys = layer.config.keys.clone();
+            let identity = layer.config.identity.clone();
+            let copy = head.clone();
+            UnlessTakenOver::defer(&mut head.extensions, move || name_all(&warnings, &keys, &identity, &copy, &[]));
+        }
+    }
+
+    /// Names the causes of the bypass of a gRPC call. One of an unlisted method may show that a listed one is misspelt.
+    pub(super) fn inspect_call(&self, layer: InspectedLayer<'_>, calls: &CallKeys, head: &Parts, reason: BypassReason) {
+        if reason == BypassReason::Method && is_grpc(&head.headers) {
+            self.unlisted.inspect(layer, &calls.methods, head.uri.path());
+        } else if reason == BypassReason::Content && is_grpc_web(&head.headers) && self.inspections.is_due() {
+            log_once!(
+                WARN, layer.warnings, "grpc-web", ();
+                "gRPC-Web calls bypass the layer {layer:?}: put `GrpcWebLayer` outside it, so that it receives them as gRPC"
+            );
+        } else if self.is_due(reason) {
+            name_all(layer.warnings, &layer.config.keys, &layer.config.identity, head, &calls.metadata);
+        }
+    }
+
+    /// Says that reads bypass because the layer cannot tell whether a request body of this type is empty.
+    pub(super) fn name_opaque_body(&self, layer: InspectedLayer<'_>, body_type: &str) {
+        // hyper's own body always reports its end, so this client has really left its stream open.
+        if !body_type.starts_with("hyper::") && self.inspections.is_due() {
+            log_once!(
+                WARN, layer.warnings, "opaque body", ();
+                "requests bypass the layer {layer:?}, because their request body of type `{body_type}` does not report that it is \
+                 empty: put the middleware that wraps the body inside the layer; or, with the feature `axum`, add the layer in a \
+                 `Router::layer` call of its own, or put `MapRequestBodyLayer::new(axum::body::Body::new)` directly outside it"
+            );
+        }
+    }
+}
+
+/// Names each header and cookie because of which a request bypasses.
+fn name_all(warnings: &Throttle, keys: &Keys, identity: &Identity, head: &Parts, metadata: &[HeaderName]) {
+    let layer = &keys.layer;
+    let in_key = keys.added_headers(head);
+    let has_partition = identity.partition(head).is_some();
+
+    for (name, line, reason) in lines_with_reason(&head.headers, identity) {
+        match reason {
+            BypassReason::Identity if has_partition || in_key.contains(name) || metadata.contains(name) => {}
+            BypassReason::Identity if identity.is_ignored_for_partition(name) => log_once!(
+                WARN, warnings, "partition", name;
+                "requests bypass the layer {layer:?}, because they have the header {name:?} and no partition: return one from \
+                 `Identity::partition_by`, and put the middleware that finds the user outside the layer"
+            ),
+            BypassReason::Identity if *name == COOKIE => {
+                identity.unignored_cookies(line).for_each(|cookie| name_cookie(warnings, layer, cookie));
+            }
+            BypassReason::Identity | BypassReason::Override => name_header(warnings, layer, name, reason),
+            _ => {}
+        }
+    }
+}
+
+fn name_cookie(warnings: &Throttle, layer: &str, name: Option<&str>) {
+    let name = name.filter(|name| name.len() <= MAX_NAME);
+    let cause = match name {
+        Some(name) => format!("cookie {name:?} may identify a user"),
+        None => "header \"cookie\" is malformed".into(),
+    };
+    log_once!(
+        INFO, warnings, "cookie", name;
+        "requests bypass the layer {layer:?}, because their {cause}: {PERSONAL}; {NO_PERMISSION_CHECK}"
+    );
+}
+
+fn name_header(warnings: &Throttle, layer: &str, name: &HeaderName, reason: BypassReason) {
+    if name.as_str().len() > MAX_NAME {
+        return;
+    }
+    let (effect, remedy) = match reason {
+        BypassReason::Override => {
+            ("replace the method or the URI", "`Identity` declares headers that no handler reads")
+        }
+        _ => ("identify a user", PERSONAL),
+    };
+    log_once!(
+        INFO, warnings, "header", name;
+        "requests bypass the layer {layer:?}, because their header {name:?} may {effect}: {remedy}; {NO_PERMISSION_CHECK}"
+    );
+}

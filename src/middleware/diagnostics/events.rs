@@ -1,0 +1,129 @@
+//! What the request path tells [`Diagnostics`](super::Diagnostics).
+
+use std::{any::type_name, sync::Arc, time::Duration};
+
+use http::{Extensions, request, response};
+use tokio::time::Instant;
+
+use crate::{
+    backend::Tag,
+    group::{Forecast, Shadow, UsedTags},
+    key::Key,
+    middleware::{
+        body::tap::Tapped,
+        config::survey::Correction,
+        outcome::BypassReason,
+        request::{
+            body_key::BodyKey,
+            grpc_key::{CallKeys, MethodPattern},
+        },
+    },
+};
+
+/// A step in the construction of a layer.
+pub(crate) enum Setup<'a> {
+    Changed,
+    /// A setting names a gRPC method.
+    Method(Role, &'a MethodPattern),
+    /// The layer wraps a service, so its settings are final.
+    Done,
+}
+
+/// The setting in which a method is named.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) enum Role {
+    /// In `methods` or `share_streams`.
+    Listed,
+    /// The write of a rule.
+    Write,
+    /// A method that a rule invalidates.
+    Target,
+    /// In `message_key`.
+    Keyed,
+}
+
+/// Why the inner service receives a request.
+#[derive(Clone, Copy)]
+pub(crate) enum Purpose {
+    Lead,
+    /// In shadow mode, with the reason that it would have in the mode "on".
+    Bypass(BypassReason),
+    Write,
+    /// It would be coalesced in the mode "on". This follows its `Bypass`, with the head that a leader would send.
+    Shadow {
+        is_sampled: bool,
+    },
+}
+
+/// What has become of a call of the inner service.
+pub(crate) enum CallResult<'a> {
+    /// The head of its response has arrived, with these extensions.
+    Answered(&'a Extensions),
+    /// Its result is stored. A new response has its own `tags`, and those of the values that its handler has used.
+    Stored {
+        key: &'a Key,
+        lifetime: Duration,
+        tags: Option<(&'a [Tag], &'a UsedTags)>,
+    },
+    Predicted(ShadowResult<'a>),
+}
+
+/// What the mode "on" would have done with an execution in shadow mode.
+pub(crate) struct ShadowResult<'a> {
+    pub(crate) request: &'a request::Parts,
+    pub(crate) response: &'a response::Parts,
+    pub(crate) body: &'a Tapped,
+    pub(crate) key: Key,
+    pub(crate) forecast: Forecast,
+    /// `None` if the response would not be stored.
+    pub(crate) lifetime: Option<Duration>,
+    /// `None` unless the response is complete.
+    pub(crate) digest: Option<u64>,
+    /// The start and the end of the execution.
+    pub(crate) times: [Instant; 2],
+}
+
+/// A write that has succeeded.
+pub(crate) struct Succeeded<'a> {
+    /// `None` for a gRPC call.
+    pub(crate) response: Option<&'a response::Parts>,
+    /// The tags that it purges, or `None` if it purges everything.
+    pub(crate) tags: Option<&'a [Tag]>,
+    /// The shadow mode of the layer or of one of its clones.
+    pub(crate) shadow: Option<&'a Arc<Shadow>>,
+}
+
+/// Something that has kept the layer from its work, and that the request path notices anyway.
+pub(crate) enum Obstacle<'a> {
+    /// The request comes from an axum whose extensions this crate cannot read.
+    UnknownAxum,
+    /// A request body of this type does not say whether it is empty.
+    OpaqueBody(&'static str),
+    /// The content has none of the JSON pointers of the key.
+    NoPointer(&'a BodyKey),
+    /// The head of a gRPC call makes it bypass.
+    Call(&'a CallKeys, BypassReason),
+    /// The `message_key` for this method cannot read a compressed message.
+    Compressed(&'a MethodPattern),
+    /// The `key` closure of another clone has given no key for a write.
+    KeyClosure,
+    /// The target of a rule resembles another route, which is purged too.
+    Target(&'a Correction),
+    /// The tags of a write cannot be read, so it has purged everything.
+    UnreadablePurge,
+    CannotPurge,
+    /// In shadow mode, a response would have been outdated after a write.
+    MissedWrite,
+}
+
+impl Obstacle<'_> {
+    /// Returns what the type of a request body reveals. An optimized build reduces this to a constant.
+    #[inline]
+    pub(crate) fn of_body<B: 'static>() -> Option<Self> {
+        #[cfg(feature = "axum")]
+        if std::any::TypeId::of::<B>() == std::any::TypeId::of::<axum::body::Body>() {
+            return None;
+        }
+        type_name::<B>().starts_with("axum_core::").then_some(Self::UnknownAxum)
+    }
+}
