@@ -55,28 +55,13 @@
 //!
 //! # Guarantees
 //!
-//! When two of these conflict, the earlier one wins.
+//! The [guarantees guide](docs::guarantees) states what a request can rely on, and lists each exception with its bound. Two points matter
+//! before you cache anything:
 //!
-//! - **Right.** A request never receives a result that had expired, or whose invalidation had been acknowledged, before the
-//!   request arrived, unless you opt in with a stale window, a near cache or an outage cache. Results are shared only between
-//!   equal keys. Requests with recognized credentials bypass the layer; any other identity must be part of the key.
-//! - **Bounded.** Memory, disk and the load on Redis have stated bounds. So does the load on your database, if you [set a
-//!   limit](docs::database).
-//! - **Never much worse than no layer.** Before its response head, a request waits for at most three execution times, including
-//!   its own, plus one second. If Redis is down, layers and groups fail open: work still runs, and is coalesced within each
-//!   process.
-//! - **Once.** Requests that may share a successful result cause one execution across all replicas, as long as Redis and the
-//!   leader are healthy and the budgets for streamed bodies hold.
-//! - **Never silent.** When the layer stops saving work, a metric counts it and a log line names the remedy.
-//!
-//! There are exceptions. For example, work can run more than once when a leader dies, hangs or is paused, when Redis is
-//! unreachable or loses data, when the key is invalidated while its work runs, or when a caller reaches a wait limit. A failover
-//! that loses writes can bring back an invalidated result. [Strict callers](Group::run_strict) fail closed, and the bound on
-//! waiting applies neither to them nor to the queue of an execution limit. The [guarantees guide](docs::guarantees) lists each
-//! exception with its bound.
-//!
-//! A caller that is dropped does not cancel work that others are waiting for. If the work fails or panics, a waiting caller
-//! retries it.
+//! - Results are shared between equal keys. Requests with recognized credentials bypass the layer, and any other identity must be part of
+//!   the key.
+//! - If Redis is down, layers and groups fail open: work still runs, and is coalesced within each process. Work can therefore run more
+//!   than once. [Strict callers](Group::run_strict) and locks fail closed.
 //!
 //! The other [guides](docs) cover one task each.
 //!

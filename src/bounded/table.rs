@@ -1,6 +1,6 @@
 //! A sorted map with a limit.
 
-use std::{borrow::Borrow, collections::BTreeMap, ops::Deref};
+use std::{collections::BTreeMap, ops::Deref};
 
 /// A map of at most `LIMIT` rows. The method that adds a row decides what happens when it is full.
 #[derive(Debug)]
@@ -14,25 +14,22 @@ pub(crate) struct Table<K, V, const LIMIT: usize> {
 pub(crate) type RouteTable<V> = Table<String, V, 100>;
 
 impl<K: Ord, V, const LIMIT: usize> Table<K, V, LIMIT> {
-    fn has_room_for<Q: Ord + ?Sized>(&self, key: &Q) -> bool
-    where
-        K: Borrow<Q>,
-    {
-        self.rows.len() - self.declared < LIMIT || self.rows.contains_key(key)
+    fn is_full(&self) -> bool {
+        self.rows.len() - self.declared >= LIMIT
     }
 
     /// Returns the row of a key, or `None` if it is new and the table is full.
-    pub(crate) fn row<Q: Ord + ToOwned<Owned = K> + ?Sized>(&mut self, key: &Q) -> Option<&mut V>
+    pub(crate) fn row(&mut self, key: impl Into<K>) -> Option<&mut V>
     where
-        K: Borrow<Q>,
         V: Default,
     {
-        self.has_room_for(key).then(|| self.rows.entry(key.to_owned()).or_default())
+        let key = key.into();
+        (!self.is_full() || self.rows.contains_key(&key)).then(|| self.rows.entry(key).or_default())
     }
 
     /// Sets a row, and returns its former value. A full table first forgets all its rows.
     pub(crate) fn replace(&mut self, key: K, value: V) -> Option<V> {
-        if !self.has_room_for(&key) {
+        if self.is_full() && !self.rows.contains_key(&key) {
             *self = Self::default();
         }
         self.rows.insert(key, value)
@@ -50,7 +47,7 @@ impl<K: Ord, V, const LIMIT: usize> Table<K, V, LIMIT> {
 impl<V> RouteTable<V> {
     /// Returns the name of the row for a route. The routes that the application has not declared share one row beyond the limit.
     pub(crate) fn label<'a>(&self, route: &'a str, is_declared: bool) -> &'a str {
-        if is_declared || self.has_room_for(route) { route } else { "other" }
+        if is_declared || !self.is_full() || self.rows.contains_key(route) { route } else { "other" }
     }
 
     /// Returns the row for a route. `new` makes it from its [label](Self::label).

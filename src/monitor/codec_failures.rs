@@ -2,8 +2,8 @@
 
 use std::fmt::Display;
 
-use super::{log::log, metrics::Series};
-use crate::bounded::{Pace, Throttle};
+use super::{log::log_due, metrics::Series};
+use crate::bounded::Throttle;
 
 /// The number of characters of an error in the log. An error of serde can quote a string of any length.
 const MAX_ERROR: usize = 300;
@@ -50,11 +50,10 @@ impl CodecMonitor {
         let labels = [("layer", group), ("operation", operation)];
         Series::new("singleflight_codec_failures_total", &labels).counter().increment(1);
 
-        if let Some(advice) = advice
-            && self.warnings.is_due(Pace::EACH_MINUTE, advice, group)
-        {
-            let error = error.to_string();
-            log!(WARN, "the group {group:?} cannot {operation} a value ({error:.MAX_ERROR$}): {advice}");
-        }
+        let Some(advice) = advice else { return };
+        log_due!(
+            WARN EACH_MINUTE, self.warnings, advice, group;
+            "the group {group:?} cannot {operation} a value ({:.MAX_ERROR$}): {advice}", error.to_string()
+        );
     }
 }

@@ -1,7 +1,7 @@
 //! Counters and gauges that have no layer.
 
 use super::{
-    log::log,
+    log::{log, log_due},
     metrics::Series,
     outcome::{LeaseEvent, StreamEvent},
 };
@@ -103,36 +103,30 @@ pub(crate) fn count_purge(kind: &'static str) {
 /// Counts a failed write for which the retry queue has no room.
 pub(crate) fn retry_overflow(capacity: usize) {
     Series::new("singleflight_retry_overflows_total", &[]).counter().increment(1);
-    if MESSAGES.is_new("retry_overflow") {
-        log!(
-            WARN,
-            "more than {capacity} invalidations wait for the backend: the whole cache will be purged when it is back, if it supports \
-             purges; restore the backend, or pause bulk writes"
-        );
-    }
+    log_due!(
+        WARN EACH_INCIDENT, MESSAGES, "retry_overflow";
+        "more than {capacity} invalidations wait for the backend: the whole cache will be purged when it is back, if it supports \
+         purges; restore the backend, or pause bulk writes"
+    );
 }
 
 /// Reports a result that was dropped because the list of purges has overflowed.
 pub(crate) fn purge_overflow(capacity: usize) {
-    if MESSAGES.is_new("purge_overflow") {
-        log!(
-            WARN,
-            "the list of purges has overflowed: more than {capacity} distinct tags were purged within the lifetime of a cached \
-             result, so results with tags or rules expire early; purge fewer distinct tags, for example with rules whose targets \
-             share no parameter with the write, or shorten the TTL"
-        );
-    }
+    log_due!(
+        WARN EACH_INCIDENT, MESSAGES, "purge_overflow";
+        "the list of purges has overflowed: more than {capacity} distinct tags were purged within the lifetime of a cached \
+         result, so results with tags or rules expire early; purge fewer distinct tags, for example with rules whose targets \
+         share no parameter with the write, or shorten the TTL"
+    );
 }
 
 /// Reports that `settle` has no effect.
 pub(crate) fn cannot_settle() {
-    if MESSAGES.is_new("cannot_settle") {
-        log!(
-            WARN,
-            "`settle` has no effect on a custom backend, so a result that is read right after a write can stay old until it expires: \
-             use `Redis` or `Memory`"
-        );
-    }
+    log_due!(
+        WARN EACH_INCIDENT, MESSAGES, "cannot_settle";
+        "`settle` has no effect on a custom backend, so a result that is read right after a write can stay old until it expires: \
+         use `Redis` or `Memory`"
+    );
 }
 
 /// Changes a gauge.

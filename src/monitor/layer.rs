@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use super::{
     activity::{LayerActivity, RunningExecution, Target},
-    log::log,
+    log::{log, log_due},
     metrics::{Gauge, Series, describe},
     outcome::{ExecutionResult, IS_COUNTING, RequestOutcome},
     span,
@@ -194,42 +194,34 @@ impl Monitor {
 
     /// Warns that borrowed work never ends, because its callers leave first.
     pub(crate) fn leaders_leave(&self) {
-        if self.0.warnings.is_due(Pace::EACH_MINUTE, "leave", ()) {
-            log!(
-                WARN,
-                "callers of {:?} keep leaving before their work in `run_borrowed` ends, so its result is never cached: use `run`, \
-                 whose work outlives its caller, or raise their timeout",
-                self.name()
-            );
-        }
+        log_due!(
+            WARN EACH_MINUTE, self.0.warnings, "leave";
+            "callers of {:?} keep leaving before their work in `run_borrowed` ends, so its result is never cached: use `run`, \
+             whose work outlives its caller, or raise their timeout",
+            self.name()
+        );
     }
 
     /// Warns that a call was not coalesced, because it would have waited for itself.
     pub(crate) fn cycle(&self) {
-        if self.0.warnings.is_new("cycle") {
-            log!(
-                WARN,
-                "work requests a key of {:?} whose own work waits for it, so it runs that work again: load one of the two without \
-                 the other",
-                self.name()
-            );
-        }
+        log_due!(
+            WARN EACH_INCIDENT, self.0.warnings, "cycle";
+            "work requests a key of {:?} whose own work waits for it, so it runs that work again: load one of the two without \
+             the other",
+            self.name()
+        );
     }
 
     /// Writes a warning, once a minute while its cause lasts.
     #[cfg(feature = "idempotency")]
     pub(crate) fn warn(&self, message: &str) {
-        if self.0.warnings.is_due(Pace::EACH_INCIDENT, "idempotency", message) {
-            log!(WARN, "layer {:?}: {message}", self.name());
-        }
+        log_due!(WARN EACH_INCIDENT, self.0.warnings, "idempotency", message; "layer {:?}: {message}", self.name());
     }
 
     /// The same with the error that has caused it.
     #[cfg(feature = "idempotency")]
     pub(crate) fn warn_of(&self, message: &'static str, error: &dyn fmt::Display) {
-        if self.0.warnings.is_new(message) {
-            log!(WARN, "layer {:?}: {message}: {error}", self.name());
-        }
+        log_due!(WARN EACH_INCIDENT, self.0.warnings, message; "layer {:?}: {message}: {error}", self.name());
     }
 
     /// Warns that work has exceeded its time limit.
@@ -246,38 +238,32 @@ impl Monitor {
 
     /// Warns that a job still runs a minute after its callers have left.
     pub(crate) fn job_abandoned(&self, limit: Duration) {
-        if self.0.warnings.is_new("job abandoned") {
-            log!(
-                WARN,
-                "a job of {:?} still runs a minute after its callers have left, and holds its key for up to {limit:?}: if it hangs, \
-                 put a timeout inside its work, and otherwise let its callers wait for longer",
-                self.name()
-            );
-        }
+        log_due!(
+            WARN EACH_INCIDENT, self.0.warnings, "job abandoned";
+            "a job of {:?} still runs a minute after its callers have left, and holds its key for up to {limit:?}: if it hangs, \
+             put a timeout inside its work, and otherwise let its callers wait for longer",
+            self.name()
+        );
     }
 
     /// Warns that a job without a caller has been cancelled.
     pub(crate) fn job_cancelled(&self, limit: Duration) {
-        if self.0.warnings.is_new("job cancelled") {
-            log!(
-                WARN,
-                "a job of {:?} was cancelled, so it may be half done and can run again; it has outlived its callers by {limit:?}, or \
-                 exceeded an explicit `max_detached`: put a timeout inside its work, or raise `max_work` or `max_detached`",
-                self.name()
-            );
-        }
+        log_due!(
+            WARN EACH_INCIDENT, self.0.warnings, "job cancelled";
+            "a job of {:?} was cancelled, so it may be half done and can run again; it has outlived its callers by {limit:?}, or \
+             exceeded an explicit `max_detached`: put a timeout inside its work, or raise `max_work` or `max_detached`",
+            self.name()
+        );
     }
 
     /// Warns that a job has not started, because too many are `running` without a caller.
     pub(crate) fn job_refused(&self, running: usize) {
-        if self.0.warnings.is_new("job refused") {
-            log!(
-                WARN,
-                "new jobs of {:?} are refused, because {running} jobs still run without a caller: put a timeout inside their work, or \
-                 let their callers wait for longer",
-                self.name()
-            );
-        }
+        log_due!(
+            WARN EACH_INCIDENT, self.0.warnings, "job refused";
+            "new jobs of {:?} are refused, because {running} jobs still run without a caller: put a timeout inside their work, or \
+             let their callers wait for longer",
+            self.name()
+        );
     }
 
     /// Returns the reason why a response for `path` was not cached, and its header, as far as this process remembers it.

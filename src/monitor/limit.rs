@@ -9,8 +9,10 @@ use std::{
 
 use tokio::time::Instant;
 
+#[cfg(feature = "admin")]
+use super::activity::{Limit, Report, ReportPart};
 use super::{
-    log::{log, log_once},
+    log::{log, log_due},
     metrics::Series,
     outcome::LimitUsage,
 };
@@ -21,8 +23,8 @@ const NAMED_HOLDERS: usize = 3;
 
 /// The metrics and the log of one limit in this process.
 pub(crate) struct LimitMonitor {
-    pub(super) name: Box<str>,
-    pub(super) usage: Mutex<LimitUsage>,
+    name: Box<str>,
+    usage: Mutex<LimitUsage>,
     permits: Series,
     in_use: Series,
     queue: Series,
@@ -116,8 +118,8 @@ impl LimitMonitor {
 
     pub(crate) fn bypasses_after_timeout(&self) {
         let name = &*self.name;
-        log_once!(
-            WARN, self.warnings, "bypass", ();
+        log_due!(
+            WARN ONCE, self.warnings, "bypass";
             "the limit {name:?} will not hold under overload, because work starts beyond it after `wait_timeout`: remove \
              `wait_timeout`, or set `Overload::Refuse` on a layer; for a group, put a timeout around the call instead"
         );
@@ -138,12 +140,19 @@ impl LimitMonitor {
         let name = &*self.name;
         let labels = [("limit", name), ("reason", &reason.replace(' ', "_"))];
         Series::new("singleflight_permit_overruns_total", &labels).counter().increment(1);
-        if self.warnings.is_new(reason) {
-            log!(
-                WARN,
-                "work runs beyond the limit {name:?} ({reason}): set `Overload::Refuse` to keep the limit, or raise `max_executions`, \
-                 `wait_timeout` or `max_waiters`"
-            );
-        }
+        log_due!(
+            WARN EACH_INCIDENT, self.warnings, reason;
+            "work runs beyond the limit {name:?} ({reason}): set `Overload::Refuse` to keep the limit, or raise `max_executions`, \
+             `wait_timeout` or `max_waiters`"
+        );
+    }
+}
+
+#[cfg(feature = "admin")]
+impl ReportPart for LimitMonitor {
+    fn add_to(&self, report: &mut Report) {
+        let LimitUsage { is_set, limit: permits, held: in_use, queued, alone } = *lock(&self.usage);
+        let limit = Limit { name: self.name.to_string(), permits, in_use, queued, alone: alone.is_some() };
+        report.limits.extend(is_set.then_some(limit));
     }
 }

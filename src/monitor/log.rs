@@ -15,15 +15,15 @@ macro_rules! log {
 }
 pub(crate) use log;
 
-/// Writes an event unless the [`Throttle`](crate::bounded::Throttle) has seen its kind with this subject.
-macro_rules! log_once {
-    ($level:ident, $throttle:expr, $kind:expr, $subject:expr; $($message:tt)*) => {
-        if $throttle.is_due($crate::bounded::Pace::ONCE, $kind, $subject) {
+/// Writes an event if the [`Throttle`](crate::bounded::Throttle) finds its kind due at a [`Pace`](crate::bounded::Pace), for this subject.
+macro_rules! log_due {
+    ($level:ident $pace:ident, $throttle:expr, $kind:expr $(, $subject:expr)?; $($message:tt)*) => {
+        if $throttle.is_due($crate::bounded::Pace::$pace, $kind, ($($subject,)?)) {
             $crate::monitor::log!($level, $($message)*);
         }
     };
 }
-pub(crate) use log_once;
+pub(crate) use log_due;
 
 /// Returns whether warnings reach a log.
 #[inline]

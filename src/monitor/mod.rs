@@ -67,18 +67,18 @@ pub use self::trace_id::TraceId;
 #[cfg(feature = "admin")]
 pub(crate) use self::{
     activity::{
-        Advice, Cause, Counts, Demand, Flight, Limit, Prediction, Report, STEP, SlowExecution, Subject, Target,
-        Verified,
+        Advice, Cause, Counts, Demand, Flight, Limit, Prediction, Report, ReportPart, STEP, SlowExecution, Subject,
+        Target, Verified,
     },
     fleet::Fleet,
-    process::{HasFindings, Process, WaitingRequests},
+    process::{Process, WaitingRequests},
 };
 pub(crate) use self::{
     codec_failures::CodecMonitor,
     counts::{cannot_settle, change, count_purge, invalidation, lease, purge_overflow, retry_overflow, stream},
     limit::{Holder, LimitMonitor},
     lock::{LockHold, LockMonitor},
-    log::{is_logged, log, log_once, warn_of_setting},
+    log::{is_logged, log, log_due, warn_of_setting},
     outcome::{ExecutionResult, IS_COUNTING, LeaseEvent, LimitUsage, Mismatch, RequestOutcome, StreamEvent},
     shadow::{ShadowMonitor, ShadowRoute},
     span::{CallerSpan, WorkTrace, in_current_span},

@@ -14,9 +14,8 @@ use tokio::time::Instant;
 #[cfg(feature = "redis")]
 use super::backend::BackendMonitor;
 use super::{
-    activity::{Clock, LayerActivity, Limit, Report},
+    activity::{Clock, Report, ReportPart},
     layer::Monitor,
-    limit::LimitMonitor,
     shadow::ShadowMonitor,
 };
 use crate::{key::Digest, sync::lock};
@@ -26,21 +25,14 @@ pub(crate) trait WaitingRequests: Send + Sync {
     fn waiting(&self) -> Vec<(Digest, usize)>;
 }
 
-/// What a layer has found out about itself.
-pub(crate) trait HasFindings: Send + Sync {
-    fn add_to(&self, report: &mut Report);
-}
-
 /// The layers, groups and flights over the clones of one backend handle. It does not keep them alive.
 #[derive(Debug)]
 pub(crate) struct Process {
     id: String,
     name: String,
     clock: Clock,
-    layers: Mutex<Vec<Weak<LayerActivity>>>,
     flights: Mutex<Vec<Weak<dyn WaitingRequests>>>,
-    limits: Mutex<Vec<Weak<LimitMonitor>>>,
-    findings: Mutex<Vec<Weak<dyn HasFindings>>>,
+    parts: Mutex<Vec<Weak<dyn ReportPart>>>,
     shadows: Mutex<Vec<Weak<ShadowMonitor>>>,
     #[cfg(feature = "redis")]
     backend: OnceLock<(String, i64, Arc<BackendMonitor>)>,
@@ -53,10 +45,8 @@ impl Default for Process {
             id: format!("{:016x}", RandomState::new().hash_one(process::id())),
             name: host_name(),
             clock: Clock::new(),
-            layers: Mutex::default(),
             flights: Mutex::default(),
-            limits: Mutex::default(),
-            findings: Mutex::default(),
+            parts: Mutex::default(),
             shadows: Mutex::default(),
             #[cfg(feature = "redis")]
             backend: OnceLock::new(),
@@ -74,12 +64,7 @@ impl Process {
 
     /// Adds a layer that has no flights.
     pub(crate) fn add_layer(&self, monitor: &Monitor) {
-        register(&self.layers, Arc::downgrade(monitor.activity()));
-    }
-
-    /// Adds a limit of executions.
-    pub(crate) fn add_limit(&self, monitor: &Arc<LimitMonitor>) {
-        register(&self.limits, Arc::downgrade(monitor));
+        self.add_part(monitor.activity());
     }
 
     /// Adds the shadow mode of a layer or a group.
@@ -87,9 +72,9 @@ impl Process {
         register(&self.shadows, Arc::downgrade(monitor));
     }
 
-    pub(crate) fn add_findings<T: HasFindings + 'static>(&self, findings: &Arc<T>) {
-        let findings: Weak<T> = Arc::downgrade(findings);
-        register(&self.findings, findings);
+    pub(crate) fn add_part<T: ReportPart + 'static>(&self, part: &Arc<T>) {
+        let part: Weak<T> = Arc::downgrade(part);
+        register(&self.parts, part);
     }
 
     /// Sets the name of the application, its database, and the backend whose connections are reported.
@@ -126,21 +111,13 @@ impl Process {
             report.database = Some(*database);
             (report.connections, report.breakers) = backend.status();
         }
-        for layer in living(&self.layers) {
-            layer.add_to(&mut report);
-        }
         for flights in living(&self.flights) {
             let waiting = flights.waiting().into_iter().filter(|(_, waiting)| *waiting > 0);
             report.waiting.extend(waiting.map(|(key, waiting)| (key.to_string(), waiting as u64)));
         }
-        for limit in living(&self.limits).iter().filter(|limit| lock(&limit.usage).is_set) {
-            let usage = *lock(&limit.usage);
-            let (name, alone) = (limit.name.to_string(), usage.alone.is_some());
-            report.limits.push(Limit { name, permits: usage.limit, in_use: usage.held, queued: usage.queued, alone });
-        }
         report.shadow = living(&self.shadows).iter().flat_map(|shadow| shadow.predictions()).collect();
-        for findings in living(&self.findings) {
-            findings.add_to(&mut report);
+        for part in living(&self.parts) {
+            part.add_to(&mut report);
         }
         report.verified.sort_by(|one, other| one.route.cmp(&other.route));
         report.shorten();

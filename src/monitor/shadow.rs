@@ -13,9 +13,13 @@ use tokio::{
 
 #[cfg(feature = "admin")]
 use super::activity::Prediction;
-use super::{log::log, metrics::Series, outcome::Mismatch};
+use super::{
+    log::{log, log_due},
+    metrics::Series,
+    outcome::Mismatch,
+};
 use crate::{
-    bounded::{Pace, RouteTable, Table, Throttle},
+    bounded::{RouteTable, Table, Throttle},
     sync::{lock, read_lock, write_lock},
 };
 
@@ -90,14 +94,12 @@ impl ShadowMonitor {
     /// Counts a request that is not observed, because `limit` others are.
     pub(crate) fn skipped(&self, limit: usize) {
         Series::new("singleflight_shadow_skipped_total", &[("layer", &self.layer)]).counter().increment(1);
-        if self.warnings.is_due(Pace::EACH_MINUTE, "skipped", ()) {
-            log!(
-                WARN,
-                "shadow mode of {:?} observes {limit} requests at a time and skips further ones, so it predicts too low an offload \
-                 ratio: lower `shadow_sample`",
-                self.layer
-            );
-        }
+        log_due!(
+            WARN EACH_MINUTE, self.warnings, "skipped";
+            "shadow mode of {:?} observes {limit} requests at a time and skips further ones, so it predicts too low an offload \
+             ratio: lower `shadow_sample`",
+            self.layer
+        );
     }
 
     /// Returns the findings for the routes with recent requests.
@@ -206,9 +208,10 @@ impl ShadowRoute {
         *kind += 1;
         drop(findings);
 
-        if self.0.warnings.is_due(Pace::EACH_MINUTE, "mismatch", mismatch.is_concurrent) {
-            log!(WARN, "shadow mode of {}: {}", self.subject(), explanation(mismatch, self.0.name.is_empty()));
-        }
+        log_due!(
+            WARN EACH_MINUTE, self.0.warnings, "mismatch", mismatch.is_concurrent;
+            "shadow mode of {}: {}", self.subject(), explanation(mismatch, self.0.name.is_empty())
+        );
     }
 
     /// Returns whether rules can name the route, which a group does not have.
@@ -225,15 +228,13 @@ impl ShadowRoute {
 
     /// Logs that a result has changed without a write, soon after it was computed for an invalidation.
     pub(crate) fn changed_after_refill(&self) {
-        if self.0.warnings.is_due(Pace::EACH_MINUTE, "lag", ()) {
-            log!(
-                WARN,
-                "shadow mode of {}: an old result would be cached again right after its invalidation, because the write became visible \
-                 only later, as with a lagging database, a commit after the response or a second cache: set `settle` to more than that \
-                 delay",
-                self.subject()
-            );
-        }
+        log_due!(
+            WARN EACH_MINUTE, self.0.warnings, "lag";
+            "shadow mode of {}: an old result would be cached again right after its invalidation, because the write became visible \
+             only later, as with a lagging database, a commit after the response or a second cache: set `settle` to more than that \
+             delay",
+            self.subject()
+        );
     }
 
     #[cfg(feature = "admin")]

@@ -3,18 +3,9 @@
 use std::{sync::Mutex, time::Duration};
 
 #[cfg(feature = "admin")]
-use super::{
-    activity::{Report, Verified},
-    process::HasFindings,
-};
-use super::{
-    log::{log, log_once},
-    metrics::Series,
-};
-use crate::{
-    bounded::{Pace, Throttle},
-    sync::lock,
-};
+use super::activity::{Report, ReportPart, Verified};
+use super::{log::log_due, metrics::Series};
+use crate::{bounded::Throttle, sync::lock};
 
 /// Why the handler's response differs from a cached one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,7 +44,7 @@ struct Shown {
 }
 
 #[cfg(feature = "admin")]
-impl HasFindings for VerifyMonitor {
+impl ReportPart for VerifyMonitor {
     fn add_to(&self, report: &mut Report) {
         let Shown { checks, differences, personal, clock } = *lock(&self.shown);
         let layer = self.layer.clone();
@@ -119,21 +110,19 @@ impl VerifyMonitor {
         shown.personal |= finding == Finding::Refused;
         drop(shown);
 
-        if self.warnings.is_due(Pace::EACH_MINUTE, kind, finding == Finding::Refused) {
-            log!(
-                WARN,
-                "verify in the layer {layer:?}, route {name:?}: a cached response with an age of {:.1} s differs from the handler's in: \
-                 {parts}, and no invalidation explains that; {causes}",
-                age.as_secs_f64()
-            );
-        }
+        log_due!(
+            WARN EACH_MINUTE, self.warnings, kind, finding == Finding::Refused;
+            "verify in the layer {layer:?}, route {name:?}: a cached response with an age of {:.1} s differs from the handler's in: \
+             {parts}, and no invalidation explains that; {causes}",
+            age.as_secs_f64()
+        );
     }
 
     fn report_clock(&self, name: &str, parts: &str) {
         let layer = &self.layer;
         lock(&self.shown).clock = true;
-        log_once!(
-            WARN, self.warnings, "clock", ();
+        log_due!(
+            WARN ONCE, self.warnings, "clock";
             "verify in the layer {layer:?}, route {name:?}: the same request gives a new result every second (in: {parts}), as with a \
              clock, a nonce or a counter, so such responses are no longer checked; if a frequent write changes them, add this \
              route to its rule; if each client needs its own, send \

@@ -21,7 +21,7 @@ use crate::{
     backend::{ProcessState, Write, WriteKind},
     bounded::Throttle,
     key::Key,
-    monitor::log_once,
+    monitor::log_due,
     protocol::writes::GRACE,
     sync::lock,
 };
@@ -98,8 +98,8 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
             drop(schedules);
             runtime.spawn(Task { schedules: shared, key, is_done: false }.run(self.clone(), write, changed));
         } else {
-            log_once!(
-                WARN, schedules.warnings, "full", ();
+            log_due!(
+                WARN ONCE, schedules.warnings, "full";
                 "`Group::write` has failed or was cancelled for {MAX_KEYS} keys within about a minute, so further keys are invalidated \
                  only once, and a late commit can leave their values outdated for the TTL: reject invalid requests before `write`, \
                  or call `purge_all` when the database has recovered"
@@ -174,8 +174,8 @@ impl Drop for Task {
     fn drop(&mut self) {
         let mut schedules = lock(&self.schedules);
         if !self.is_done && schedules.keys.remove(&self.key).is_some_and(|schedule| schedule.urgent.is_some()) {
-            log_once!(
-                WARN, schedules.warnings, "shutdown", ();
+            log_due!(
+                WARN ONCE, schedules.warnings, "shutdown";
                 "the runtime has shut down during a `Group::write`, so its value can stay outdated for the TTL: stop all writers, \
                  and then call the backend's `drain`"
             );

@@ -259,7 +259,7 @@ impl Member {
 
         let monitor = Arc::new(LimitMonitor::new(name));
         #[cfg(feature = "admin")]
-        backend.process_state().process.add_limit(&monitor);
+        backend.process_state().process.add_part(&monitor);
         Arc::new(Self {
             key: Key::builder("limit").part(name).finish(),
             origin: Instant::now(),

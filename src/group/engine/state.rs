@@ -6,7 +6,7 @@ use std::{
 };
 
 use super::limiter::{Limiter, Member};
-use crate::{backend::AnyBackend, bounded::Throttle, group::limit::ExecutionLimit, monitor::log_once, sync::lock};
+use crate::{backend::AnyBackend, bounded::Throttle, group::limit::ExecutionLimit, monitor::log_due, sync::lock};
 
 /// The entry of this module in the [`ProcessState`](crate::backend::ProcessState).
 #[derive(Default)]
@@ -50,8 +50,8 @@ impl EngineState {
         };
 
         // One pool cannot have two sizes. Replicas agree on this name only while they have the same numbers in the same order.
-        log_once!(
-            WARN, self.warnings, "two numbers", (owner, executions);
+        log_due!(
+            WARN ONCE, self.warnings, "two numbers", (owner, executions);
             "clones of {owner:?} have a `max_executions` of {first} and of {executions}, so the second has separate permits, which \
              replicas with another version or number do not share: give it a name with `ExecutionLimit::named`"
         );
@@ -72,8 +72,8 @@ impl EngineState {
         drop(limits);
 
         if former != executions {
-            log_once!(
-                WARN, self.warnings, "changed", &name;
+            log_due!(
+                WARN ONCE, self.warnings, "changed", &name;
                 "the limit {name:?} changes from {former} to {executions} for all layers and groups that use it: for separate \
                  limits, pass different names to `ExecutionLimit::named`"
             );

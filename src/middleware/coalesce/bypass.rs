@@ -30,25 +30,17 @@ use crate::{
     sync::lock,
 };
 
+type CountedCall = (MonitoredExecution, Observation);
+
 /// Sends a request, and passes its response on as it is.
 pub(crate) async fn call_alone(
-    context: &Context,
-    request: Box<InnerRequest>,
-    reason: BypassReason,
-    monitored: &mut MonitoredRequest,
-) -> ReplyResult {
-    as_bypass(context, send_alone(context, request, reason, monitored).await, reason)
-}
-
-async fn send_alone(
     context: &Context,
     mut request: Box<InnerRequest>,
     reason: BypassReason,
     monitored: &mut MonitoredRequest,
-) -> InnerResult {
-    let mut seen = Observation::default();
-    let execution = count_alone(context, &mut request.head, reason, monitored, &mut seen);
-    end_alone(context, execution, &seen, request.send().await)
+) -> ReplyResult {
+    let call = count_alone(context, &mut request.head, reason, monitored, Observation::default());
+    as_bypass(context, end_alone(context, call, request.send().await), reason)
 }
 
 /// Sends a read that bypasses once it has a permit, unless an inner layer decides about it. It has waited since `started`.
@@ -90,7 +82,7 @@ pub(crate) async fn call_with_permit(
     // Kept until the response has been judged, so that a note that is out of date costs only one scout.
     let _pass;
     let response = match response {
-        Ok(Ok(response)) => response?,
+        Ok(Ok(response)) => as_bypass(context, response, reason)?,
         Ok(Err(refusal)) => {
             let reason = BypassReason::from(refusal);
             monitored.set(|| RequestOutcome::Refused(reason.text()));
@@ -98,7 +90,7 @@ pub(crate) async fn call_with_permit(
         }
         Err((request, pass)) => {
             _pass = pass;
-            send_alone(context, request, reason, monitored).await?
+            call_alone(context, request, reason, monitored).await?
         }
     };
 
@@ -110,7 +102,7 @@ pub(crate) async fn call_with_permit(
             position.refute(&destination);
         }
     }
-    as_bypass(context, Ok(response), reason)
+    Ok(response)
 }
 
 /// Returns the response of a call for one client, with its outcome.
@@ -127,8 +119,7 @@ pub(super) fn send_counted<S: FnOnce(Box<InnerRequest>) -> InnerResponse + Send 
     monitored: &mut MonitoredRequest,
     send: S,
 ) -> InnerResponse {
-    let mut seen = Observation::default();
-    let execution = count_alone(context, &mut request.head, reason, monitored, &mut seen);
+    let counted = count_alone(context, &mut request.head, reason, monitored, Observation::default());
     let has_permit = context.config.limiter.is_some() && reason != BypassReason::Nested;
     let scope = context.config.scope.as_ref().filter(|_| has_permit);
     let context = Arc::clone(context);
@@ -139,7 +130,7 @@ pub(super) fn send_counted<S: FnOnce(Box<InnerRequest>) -> InnerResponse + Send 
                 request.head.extensions.insert(permit);
             }
         }
-        end_alone(&context, execution, &seen, send(request).await)
+        end_alone(&context, counted, send(request).await)
     };
     match scope {
         Some(scope) => Box::pin(scope.run(call)),
@@ -153,22 +144,17 @@ pub(crate) fn count_alone(
     head: &mut Parts,
     reason: BypassReason,
     monitored: &mut MonitoredRequest,
-    seen: &mut Observation,
-) -> MonitoredExecution {
+    mut seen: Observation,
+) -> CountedCall {
     monitored.set_header(|| header_with_reason(&head.headers, &context.config.identity, reason));
-    context.diagnostics().on_call(seen, head, Purpose::Bypass(reason));
+    context.diagnostics().on_call(&mut seen, head, Purpose::Bypass(reason));
     let execution = monitored.call_alone(reason.text());
     mark_bypass(&mut head.extensions, context.position(), &execution);
-    execution
+    (execution, seen)
 }
 
 /// Counts the result of such a call.
-fn end_alone(
-    context: &Context,
-    mut execution: MonitoredExecution,
-    seen: &Observation,
-    result: InnerResult,
-) -> InnerResult {
+fn end_alone(context: &Context, (mut execution, seen): CountedCall, result: InnerResult) -> InnerResult {
     execution.set(ExecutionResult::of_bypass(&result));
-    result.inspect(|response| context.diagnostics().on_execution(seen, CallResult::Answered(response.extensions())))
+    result.inspect(|response| context.diagnostics().on_execution(&seen, CallResult::Answered(response.extensions())))
 }

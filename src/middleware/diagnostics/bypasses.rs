@@ -5,9 +5,8 @@ use std::sync::Arc;
 use http::{HeaderName, header::COOKIE, request::Parts};
 
 use super::{
-    grpc_methods::UnlistedCalls,
-    inspections::{Inspections, MAX_NAME},
-    layer::{InspectedLayer, NO_PERMISSION_CHECK},
+    grpc::UnlistedCalls,
+    inspection::{InspectedLayer, Inspections, MAX_NAME, NO_PERMISSION_CHECK},
 };
 use crate::{
     bounded::Throttle,
@@ -17,7 +16,7 @@ use crate::{
             classify::lines_with_reason, grpc_key::CallKeys, identity::Identity, key::Keys, nesting::UnlessTakenOver,
         },
     },
-    monitor::log_once,
+    monitor::log_due,
     semantics::grpc::message::{is_grpc, is_grpc_web},
 };
 
@@ -54,8 +53,8 @@ impl Bypasses {
         if reason == BypassReason::Method && is_grpc(&head.headers) {
             self.unlisted.inspect(layer, &calls.methods, head.uri.path());
         } else if reason == BypassReason::Content && is_grpc_web(&head.headers) && self.inspections.is_due() {
-            log_once!(
-                WARN, layer.warnings, "grpc-web", ();
+            log_due!(
+                WARN ONCE, layer.warnings, "grpc-web";
                 "gRPC-Web calls bypass the layer {layer:?}: put `GrpcWebLayer` outside it, so that it receives them as gRPC"
             );
         } else if self.is_due(reason) {
@@ -67,8 +66,8 @@ impl Bypasses {
     pub(super) fn name_opaque_body(&self, layer: InspectedLayer<'_>, body_type: &str) {
         // hyper's own body always reports its end, so this client has really left its stream open.
         if !body_type.starts_with("hyper::") && self.inspections.is_due() {
-            log_once!(
-                WARN, layer.warnings, "opaque body", ();
+            log_due!(
+                WARN ONCE, layer.warnings, "opaque body";
                 "requests bypass the layer {layer:?}, because their request body of type `{body_type}` does not report that it is \
                  empty: put the middleware that wraps the body inside the layer; or, with the feature `axum`, add the layer in a \
                  `Router::layer` call of its own, or put `MapRequestBodyLayer::new(axum::body::Body::new)` directly outside it"
@@ -86,8 +85,8 @@ fn name_all(warnings: &Throttle, keys: &Keys, identity: &Identity, head: &Parts,
     for (name, line, reason) in lines_with_reason(&head.headers, identity) {
         match reason {
             BypassReason::Identity if has_partition || in_key.contains(name) || metadata.contains(name) => {}
-            BypassReason::Identity if identity.is_ignored_for_partition(name) => log_once!(
-                WARN, warnings, "partition", name;
+            BypassReason::Identity if identity.is_ignored_for_partition(name) => log_due!(
+                WARN ONCE, warnings, "partition", name;
                 "requests bypass the layer {layer:?}, because they have the header {name:?} and no partition: return one from \
                  `Identity::partition_by`, and put the middleware that finds the user outside the layer"
             ),
@@ -106,8 +105,8 @@ fn name_cookie(warnings: &Throttle, layer: &str, name: Option<&str>) {
         Some(name) => format!("cookie {name:?} may identify a user"),
         None => "header \"cookie\" is malformed".into(),
     };
-    log_once!(
-        INFO, warnings, "cookie", name;
+    log_due!(
+        INFO ONCE, warnings, "cookie", name;
         "requests bypass the layer {layer:?}, because their {cause}: {PERSONAL}; {NO_PERMISSION_CHECK}"
     );
 }
@@ -122,8 +121,8 @@ fn name_header(warnings: &Throttle, layer: &str, name: &HeaderName, reason: Bypa
         }
         _ => ("identify a user", PERSONAL),
     };
-    log_once!(
-        INFO, warnings, "header", name;
+    log_due!(
+        INFO ONCE, warnings, "header", name;
         "requests bypass the layer {layer:?}, because their header {name:?} may {effect}: {remedy}; {NO_PERMISSION_CHECK}"
     );
 }

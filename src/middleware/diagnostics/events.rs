@@ -1,13 +1,13 @@
 //! What the request path tells [`Diagnostics`](super::Diagnostics).
 
-use std::{any::type_name, sync::Arc, time::Duration};
+use std::{any::type_name, time::Duration};
 
 use http::{Extensions, request, response};
 use tokio::time::Instant;
 
 use crate::{
     backend::Tag,
-    group::{Forecast, Shadow, UsedTags},
+    group::{Forecast, UsedTags},
     key::Key,
     middleware::{
         body::tap::Tapped,
@@ -81,16 +81,6 @@ pub(crate) struct ShadowResult<'a> {
     pub(crate) digest: Option<u64>,
     /// The start and the end of the execution.
     pub(crate) times: [Instant; 2],
-}
-
-/// A write that has succeeded.
-pub(crate) struct Succeeded<'a> {
-    /// `None` for a gRPC call.
-    pub(crate) response: Option<&'a response::Parts>,
-    /// The tags that it purges, or `None` if it purges everything.
-    pub(crate) tags: Option<&'a [Tag]>,
-    /// The shadow mode of the layer or of one of its clones.
-    pub(crate) shadow: Option<&'a Arc<Shadow>>,
 }
 
 /// Something that has kept the layer from its work, and that the request path notices anyway.

@@ -8,10 +8,7 @@ use http::{
     request::Parts,
 };
 
-use super::{
-    inspections::{Inspections, MAX_NAME},
-    layer::InspectedLayer,
-};
+use super::inspection::{InspectedLayer, Inspections, MAX_NAME};
 use crate::{
     bounded::Table,
     key::Digest,
@@ -20,7 +17,7 @@ use crate::{
         key::KeyInputs,
         route_name::route_name,
     },
-    monitor::log_once,
+    monitor::log_due,
     semantics::{accept::excludes, headers::list_contains},
     sync::lock,
 };
@@ -44,8 +41,8 @@ impl KeyChecks {
 
         for (name, hash) in forwarded {
             if !selects_fragment(name) && name.as_str().len() <= MAX_NAME && self.has_changed(uri, name, hash) {
-                log_once!(
-                    INFO, layer.warnings, "key", name;
+                log_due!(
+                    INFO ONCE, layer.warnings, "key", name;
                     "requests for one URI do not share a response in the layer {layer:?}, because their header {name:?} differs and \
                      is part of the `RequestKey` by default"
                 );
@@ -74,8 +71,8 @@ impl KeyChecks {
         }
 
         let (route, _) = route_name(head, layer.config.semantics);
-        log_once!(
-            WARN, layer.warnings, "accept", ();
+        log_due!(
+            WARN ONCE, layer.warnings, "accept";
             "a request for {route:?} in the layer {layer:?} has received a shared response of type {content_type:?}, which its \
              header \"accept\" excludes, so `Vary: Accept` may be missing: if the handler reads that header, send `Vary: Accept` \
              or set `RequestKey::header(\"accept\")`"

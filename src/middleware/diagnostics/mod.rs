@@ -6,34 +6,26 @@
 mod advice;
 mod bypasses;
 mod events;
-mod grpc_methods;
-mod grpc_names;
-mod inspections;
+mod grpc;
+mod inspection;
 mod keys;
-mod layer;
 mod obstacles;
-mod predictions;
 mod rules;
 mod savings;
 mod settings;
+mod state;
 mod tags;
 mod writes;
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use http::{HeaderMap, StatusCode, request::Parts, response};
 
-pub(crate) use self::events::{CallResult, Obstacle, Purpose, Role, Setup, ShadowResult, Succeeded};
-use self::{
-    advice::Advisor,
-    bypasses::Bypasses,
-    grpc_names::MethodNames,
-    inspections::Inspections,
-    keys::KeyChecks,
-    layer::InspectedLayer,
-    savings::{Probe, Savings},
-    writes::Audited,
+pub(crate) use self::{
+    events::{CallResult, Obstacle, Purpose, Role, Setup, ShadowResult},
+    state::DiagnosticsState,
 };
+use self::{inspection::InspectedLayer, savings::Probe, writes::Audited};
 use super::{
     body::tap::Tap,
     config::{Config, tag_extensions::PurgeTags},
@@ -41,50 +33,9 @@ use super::{
     request::{conditions::RequestConditions, position::Position, route_name::KeptRoute},
     response::semantics::ResponseSemantics,
 };
-use crate::{backend::AnyBackend, bounded::Throttle, group::Notes, semantics::tags::CACHE_GROUP_INVALIDATION};
+use crate::{backend::Tag, group::Shadow, semantics::tags::CACHE_GROUP_INVALIDATION};
 
-/// What the layers with one name over one backend handle have seen.
-pub(crate) struct DiagnosticsState {
-    warnings: Arc<Throttle>,
-    bypasses: Bypasses,
-    keys: KeyChecks,
-    method_names: MethodNames,
-    compressed_calls: Inspections,
-    /// Set after the warning, so that later requests take no lock.
-    unknown_axum: OnceLock<()>,
-    savings: Arc<Savings>,
-    advisor: Arc<Advisor>,
-}
-
-impl DiagnosticsState {
-    pub(crate) fn of(backend: &AnyBackend, layer: &str) -> Arc<Self> {
-        backend.process_state().named(layer, || {
-            let notes = Notes { backend: backend.clone(), topic: "audit 1", layer: layer.into() };
-            let warnings = Arc::default();
-            let state = Arc::new(Self {
-                savings: Arc::new(Savings::new(notes.clone(), Arc::clone(&warnings))),
-                advisor: Arc::new(Advisor::new(notes)),
-                warnings,
-                bypasses: Bypasses::default(),
-                keys: KeyChecks::default(),
-                method_names: MethodNames::default(),
-                compressed_calls: Inspections::default(),
-                unknown_axum: OnceLock::new(),
-            });
-            #[cfg(feature = "admin")]
-            backend.process_state().process.add_findings(&state);
-            state
-        })
-    }
-}
-
-#[cfg(feature = "admin")]
-impl crate::monitor::HasFindings for DiagnosticsState {
-    fn add_to(&self, report: &mut crate::monitor::Report) {
-        self.savings.add_to(report);
-        self.advisor.add_to(report);
-    }
-}
+type HttpWrite<'a> = (&'a response::Parts, Option<&'a Arc<Shadow>>);
 
 /// What is kept of one request between its events. Unless the request is sampled, it allocates nothing.
 #[derive(Default)]
@@ -174,7 +125,7 @@ impl<'a> Diagnostics<'a> {
             }
             Purpose::Shadow { is_sampled } => {
                 if config.takes_advice() {
-                    predictions::note_request(&state.advisor, config, head, is_sampled);
+                    state.advisor.add_request(config, head, is_sampled);
                 }
                 if is_sampled {
                     self.inspect_coalesced(head);
@@ -204,20 +155,21 @@ impl<'a> Diagnostics<'a> {
                 }
             }
             (CallResult::Answered(_) | CallResult::Stored { .. }, None) => {}
-            (CallResult::Predicted(prediction), _) => {
-                seen.probe.as_ref().inspect(|probe| predictions::complete_probe(probe, config, &prediction));
+            (CallResult::Predicted(result), _) => {
+                seen.probe.as_ref().inspect(|probe| probe.predicted(config, &result));
                 if config.takes_advice() {
-                    predictions::add_evidence(advisor, config, prediction);
+                    advisor.add_execution(config, &result);
                 }
             }
         }
     }
 
-    /// A write has succeeded, and is about to invalidate.
-    pub(crate) fn on_write(self, head: &Parts, Succeeded { response, tags, shadow }: Succeeded<'_>) {
+    /// A write has succeeded, and is about to purge `tags`, or everything. An HTTP write has its response, and perhaps a shadow mode
+    /// that needs to know of it.
+    pub(crate) fn on_write(self, head: &Parts, tags: Option<&[Tag]>, http: Option<HttpWrite<'_>>) {
         let layer = self.layer();
         writes::count_write(&self.state.savings, self.config, head, tags);
-        let Some(response) = response else { return };
+        let Some((response, shadow)) = http else { return };
 
         shadow.inspect(|shadow| writes::note_write(&self.state.advisor, shadow, self.config, head, response));
         if response.extensions.get::<PurgeTags>().is_none() {
@@ -234,41 +186,18 @@ impl<'a> Diagnostics<'a> {
     ///
     /// Returns a tap if it needs a fingerprint of the body.
     #[inline]
-    pub(crate) fn on_response(
-        self,
-        seen: &mut Observation,
-        head: &response::Parts,
-        is_cheap: bool,
-    ) -> Option<Box<Tap>> {
+    pub(crate) fn on_response(self, seen: Observation, head: &response::Parts, is_cheap: bool) -> Option<Box<Tap>> {
         if !is_cheap {
             tags::inspect_page_tags(self.layer(), &head.headers);
         }
-        let probe = seen.probe.take()?;
+        let probe = seen.probe?;
         let outcome = seen.bypass.map(Outcome::Bypassed).or_else(|| head.extensions.get().copied())?;
         probe.tap(self.config, outcome, head)
     }
 
     /// At any time: the layer could not do all its work for a request.
     pub(crate) fn on_obstacle(self, head: &Parts, obstacle: Obstacle<'_>) {
-        let state = self.state;
-        let layer = self.layer();
-        match obstacle {
-            Obstacle::UnknownAxum if self.config.keys.is_outgoing => {}
-            Obstacle::UnknownAxum => *state.unknown_axum.get_or_init(|| obstacles::unknown_axum(layer)),
-            Obstacle::OpaqueBody(body_type) => state.bypasses.name_opaque_body(layer, body_type),
-            Obstacle::NoPointer(body_key) => obstacles::no_pointer(layer, body_key),
-            Obstacle::Call(calls, reason) => {
-                state.method_names.inspect(layer, head);
-                state.bypasses.inspect_call(layer, calls, head, reason);
-            }
-            Obstacle::Compressed(method) if state.compressed_calls.is_due() => obstacles::compressed(layer, method),
-            Obstacle::Compressed(_) => {}
-            Obstacle::KeyClosure => obstacles::key_closure(layer, head),
-            Obstacle::Target(correction) => obstacles::target(layer, correction),
-            Obstacle::UnreadablePurge => obstacles::unreadable_purge(layer, head),
-            Obstacle::CannotPurge => obstacles::cannot_purge(layer),
-            Obstacle::MissedWrite => state.advisor.note_missed_write(),
-        }
+        obstacles::name(self.state, self.layer(), head, obstacle);
     }
 
     /// Before any request: the application builds the layer.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use http::{Method, request::Parts};
 
-use super::layer::InspectedLayer;
+use super::inspection::InspectedLayer;
 use crate::{
     group::Mode,
     middleware::{
@@ -19,19 +19,18 @@ use crate::{
             route_pattern::RoutePattern,
         },
     },
-    monitor::log_once,
+    monitor::log_due,
     semantics::grpc::message::is_grpc,
 };
 
 /// Warns of the patterns in the syntax of another router.
 pub(super) fn inspect_patterns(layer: InspectedLayer<'_>) {
-    for pattern in
-        layer.config.invalidation.rules.all().iter().flat_map(Rule::patterns).filter(|pattern| pattern.is_foreign)
-    {
+    let rules = layer.config.invalidation.rules.all();
+    for pattern in rules.iter().flat_map(Rule::patterns).filter(|pattern| pattern.is_foreign) {
         let written = pattern.written.text();
         let guesses: Vec<_> = pattern.guesses.iter().map(RoutePattern::text).collect();
-        log_once!(
-            WARN, layer.warnings, "foreign", written;
+        log_due!(
+            WARN ONCE, layer.warnings, "foreign", written;
             "the pattern \"{written}\" in a rule of the layer {layer:?} does not have axum's syntax, so the layer guesses that it \
              means {guesses:?}, where `*` is any text: list each route separately, with `{{id}}` for a segment and `{{*rest}}` \
              for the rest of the path, or percent-encode the characters that are literal"
@@ -55,8 +54,8 @@ fn inspect_outer_layers(layer: InspectedLayer<'_>, head: &Parts) {
     let has_more =
         |outer: &Position| rules.as_ref().map_or(outer.has_rules, |rules| outer.has_everything && !rules.everything);
     if passed_layers(head, &layer.config.keys.layer).any(has_more) {
-        log_once!(
-            WARN, layer.warnings, "other handle", ();
+        log_due!(
+            WARN ONCE, layer.warnings, "other handle";
             "the rules and `everything()` of the layer {layer:?} miss the responses of an inner layer with the same name, because \
              that layer has another backend handle and another `Invalidation`: make it a clone of the outer layer"
         );
@@ -77,10 +76,8 @@ fn inspect_ignored_write(layer: InspectedLayer<'_>, head: &mut Parts) {
 
     // An inner layer may still treat the request as a write.
     let warnings = Arc::clone(layer.warnings);
-    UnlessTakenOver::defer(
-        &mut head.extensions,
-        move || log_once!(WARN, warnings, "never applies", &message; "{message}"),
-    );
+    let warn = move || log_due!(WARN ONCE, warnings, "never applies", &message; "{message}");
+    UnlessTakenOver::defer(&mut head.extensions, warn);
 }
 
 /// Warns of a rule for a gRPC call in a layer for HTTP, which does not read the status of calls.
@@ -92,7 +89,7 @@ pub(super) fn inspect_grpc_call(layer: InspectedLayer<'_>, head: &Parts) {
         && let Some(rules) = layer.config.family.rules()
         && let Some(message) = rules.matching(head).find_map(|rule| never_applies(layer, rule, head, CAUSE))
     {
-        log_once!(WARN, layer.warnings, "never applies", &message; "{message}");
+        log_due!(WARN ONCE, layer.warnings, "never applies", &message; "{message}");
     }
 }
 
@@ -124,8 +121,8 @@ pub(super) fn inspect_write(layer: InspectedLayer<'_>, head: &Parts, has_header:
     match (whole_route(head), matching) {
         (Some(route), Some(rule)) if has_everything => name_partial_rule(layer, &head.method, route, rule),
         (Some(route), None) => inspect_prefix(layer, &rules, &head.method, route),
-        (None, None) if has_everything && layer.position.is_stray(head) => log_once!(
-            WARN, layer.warnings, "no route", ();
+        (None, None) if has_everything && layer.position.is_stray(head) => log_due!(
+            WARN ONCE, layer.warnings, "no route";
             "a write to {:?}, which matches no route that the layer {layer:?} can see, has invalidated all its responses through \
              `everything()`: let the fallback answer only `GET`, as in `fallback_service(get(..))`, or add the layer with \
              `route_layer`; if the write is real, as below `nest_service`, give it a rule",
@@ -148,20 +145,18 @@ fn name_partial_rule(layer: InspectedLayer<'_>, method: &Method, route: &str, ru
     } else {
         ""
     };
-    log_once!(
-        WARN, layer.warnings, "partial", (route, rule);
+    log_due!(
+        WARN ONCE, layer.warnings, "partial", (route, rule);
         "the rule for {rule:?} in the layer {layer:?} matches a write without naming its whole route, so `everything()` applies \
          too: to keep hits, write a rule for \"{method} {route}\" with all the routes that this write changes{otherwise}"
     );
 }
 
 fn inspect_prefix(layer: InspectedLayer<'_>, rules: &Rules, method: &Method, route: &str) {
-    let Some(rule) = layer.config.family.survey(rules).and_then(|survey| survey.rule_without_prefix(method, route))
-    else {
-        return;
-    };
-    log_once!(
-        WARN, layer.warnings, "prefix", &rule;
+    let rule = layer.config.family.survey(rules).and_then(|survey| survey.rule_without_prefix(method, route));
+    let Some(rule) = rule else { return };
+    log_due!(
+        WARN ONCE, layer.warnings, "prefix", &rule;
         "the rule for {rule:?} in the layer {layer:?} has matched no request so far, while \"{method} {route}\" has no rule: if \
          it is meant for that write, add the prefix of `nest` to its pattern and its targets"
     );
@@ -169,8 +164,8 @@ fn inspect_prefix(layer: InspectedLayer<'_>, rules: &Rules, method: &Method, rou
 
 fn name_lack_of_everything(layer: InspectedLayer<'_>, write: &Parts) {
     let (route, _) = route_name(write, layer.config.semantics);
-    log_once!(
-        WARN, layer.warnings, "lacks everything", ();
+    log_due!(
+        WARN ONCE, layer.warnings, "lacks everything";
         "a write to {route:?} has no rule for its route and may leave other URIs outdated, because only other clones of the layer {layer:?} have \
          `everything()`: add it to the `Invalidation` of this clone too, or give the write a rule"
     );
@@ -183,8 +178,8 @@ pub(super) fn inspect_lack_of_rules(layer: InspectedLayer<'_>) {
     if !config.cache.is_caching() || has_rules || config.tags.is_used() || config.rollout.mode() == Mode::Off {
         return;
     }
-    log_once!(
-        WARN, layer.warnings, "no rules", ();
+    log_due!(
+        WARN ONCE, layer.warnings, "no rules";
         "a write invalidates only its own URI in the layer {layer:?}, so lists, other queries and related pages stay old until \
          they expire: set `Invalidation::new().everything()`, and add rules with `Invalidation::route` to keep more hits"
     );

@@ -4,10 +4,10 @@ use std::ptr;
 
 use http::request::Parts;
 
-use super::layer::InspectedLayer;
+use super::inspection::InspectedLayer;
 use crate::{
     middleware::request::{identity::Partitioning, nesting::is_inside_partition, route_name::route_name},
-    monitor::log_once,
+    monitor::log_due,
 };
 
 const KEEP_PARTITION: &str = "users or tenants may receive each other's responses: repeat `partition_by` in its `Identity`, or start from \
@@ -31,8 +31,8 @@ pub(super) fn inspect(layer: InspectedLayer<'_>) {
 fn inspect_switches(layer: InspectedLayer<'_>) {
     let config = layer.config;
     let warn = |switch: &str, needed: &str| {
-        log_once!(
-            WARN, layer.warnings, "no effect", switch;
+        log_due!(
+            WARN ONCE, layer.warnings, "no effect", switch;
             "`{switch}` has no effect in the layer {layer:?}: set {needed}, or turn `{switch}` off"
         );
     };
@@ -52,8 +52,8 @@ fn inspect_switches(layer: InspectedLayer<'_>) {
 /// Warns if the `Identity` of a layer has replaced one with a partition.
 fn inspect_clone(layer: InspectedLayer<'_>) {
     if let Partitioning::Dropped(place) = layer.config.identity.partitioning() {
-        log_once!(
-            WARN, layer.warnings, "dropped partition", place;
+        log_due!(
+            WARN ONCE, layer.warnings, "dropped partition", place;
             "the clone of the layer {layer:?} at {place} lacks the `partition_by` of its original, so {KEEP_PARTITION}"
         );
     }
@@ -65,8 +65,8 @@ fn inspect_clone(layer: InspectedLayer<'_>) {
 pub(super) fn inspect_inner_layer(layer: InspectedLayer<'_>, head: &Parts) {
     if layer.position.partitioning == Partitioning::Unset && is_inside_partition(head, layer.position) {
         let (route, _) = route_name(head, layer.config.semantics);
-        log_once!(
-            WARN, layer.warnings, "inner partition", ptr::from_ref(layer.position);
+        log_due!(
+            WARN ONCE, layer.warnings, "inner partition", ptr::from_ref(layer.position);
             "the inner layer {layer:?} decides about routes such as {route:?}, but lacks the `partition_by` of its outer layer, so \
              {KEEP_PARTITION}"
         );

@@ -2,7 +2,7 @@
 
 use http::{Extensions, HeaderMap, HeaderValue, request::Parts};
 
-use super::layer::InspectedLayer;
+use super::inspection::InspectedLayer;
 use crate::{
     backend::Tag,
     group::UsedTags,
@@ -11,7 +11,7 @@ use crate::{
         request::{classify::is_unsafe, route_name::KeptRoute},
         response::semantics::ResponseSemantics,
     },
-    monitor::log_once,
+    monitor::log_due,
     semantics::{
         grpc::message::is_grpc,
         tags::{CACHE_GROUPS, Separator, is_foreign_list, without_brackets},
@@ -44,8 +44,8 @@ pub(super) fn inspect_ignored_purge(layer: InspectedLayer<'_>, route: &KeptRoute
         }
         ResponseSemantics::Grpc(_) => ("is a gRPC call", ""),
     };
-    log_once!(
-        WARN, layer.warnings, "ignored purge", &route;
+    log_due!(
+        WARN ONCE, layer.warnings, "ignored purge", &route;
         "the layer {layer:?} ignores the `PurgeTags` of {route:?}, because that request {cause}, so the tagged responses stay \
          outdated: call `Handle::purge_tags` in the handler{otherwise}"
     );
@@ -56,8 +56,8 @@ pub(super) fn inspect_used_tags(layer: InspectedLayer<'_>, route: &KeptRoute, us
     for group in used.groups_beyond(tags) {
         let route = route.name();
         let group = String::from_utf8_lossy(group);
-        log_once!(
-            WARN, layer.warnings, "group", (&route, &group);
+        log_due!(
+            WARN ONCE, layer.warnings, "group", (&route, &group);
             "the layer {layer:?} caches {route:?} without a tag of a value that its handler takes from the `Group` {group:?}, so a \
              purge of that tag leaves the response outdated: return the value's tags as `CacheTags` too, and purge them with \
              `Handle::purge_tags`, which covers responses and values"
@@ -77,8 +77,8 @@ pub(super) fn inspect_page_tags(layer: InspectedLayer<'_>, response: &HeaderMap)
 }
 
 fn name_foreign_list(layer: InspectedLayer<'_>, name: &str, form: &str, extension: &str) {
-    log_once!(
-        WARN, layer.warnings, "foreign list", name;
+    log_due!(
+        WARN ONCE, layer.warnings, "foreign list", name;
         "a response of the layer {layer:?} has brackets around the list in its header {name:?}, so a purge can miss its tags: \
          write the list as `{form}`, or return the extension `{extension}`"
     );
@@ -93,8 +93,8 @@ pub(super) fn inspect_tags(layer: InspectedLayer<'_>, response: &HeaderMap, name
 
     let length: usize = lines.iter().map(HeaderValue::len).sum();
     if length > LONG_TAGS {
-        log_once!(
-            WARN, layer.warnings, "long", name;
+        log_due!(
+            WARN ONCE, layer.warnings, "long", name;
             "a response of the layer {layer:?} has {length} bytes in its header {name:?}, which reaches clients, and nginx by \
              default answers 502 if all headers exceed 4 KiB: return the extension `{extension}` instead, or use fewer tags"
         );

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use super::{
     advice::{Advisor, Span, Traits, id_of},
-    inspections::has_reader,
+    inspection::has_reader,
     savings::{Reach, Savings},
 };
 use crate::{

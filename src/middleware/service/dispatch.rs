@@ -215,34 +215,29 @@ pub(super) fn finish_request(
     seen: Observation,
     result: ReplyResult,
 ) -> ReplyResult {
-    let result = result.map(|response| finish_response(context, &mut monitored, seen, response, false));
-    if result.is_err() {
-        monitored.set(|| Outcome::Led.into());
-    }
+    let result = result.map(|response| finish_response(context, seen, response, false));
+    monitored.set(|| result.as_ref().map_or(Outcome::Led, outcome_of).into());
     monitored.record();
     result
 }
 
 fn finish_hit(context: &Context, head: &Parts, seen: Observation, response: Reply) -> (Reply, MonitoredRequest) {
     let mut monitored = context.monitor.request(|| original(head).path());
-    (finish_response(context, &mut monitored, seen, response, true), monitored)
+    monitored.set(|| outcome_of(&response).into());
+    (finish_response(context, seen, response, true), monitored)
 }
 
 #[inline]
-fn finish_response(
-    context: &Context,
-    monitored: &mut MonitoredRequest,
-    mut seen: Observation,
-    response: Reply,
-    is_local_hit: bool,
-) -> Reply {
+fn finish_response(context: &Context, seen: Observation, response: Reply, is_local_hit: bool) -> Reply {
     let (mut head, mut body) = response.into_parts();
-    if let Some(tap) =
-        context.diagnostics().on_response(&mut seen, &head, is_local_hit).filter(|_| !body.is_end_stream())
-    {
+    let tap = context.diagnostics().on_response(seen, &head, is_local_hit);
+    if let Some(tap) = tap.filter(|_| !body.is_end_stream()) {
         body = ReplyBody::untouched(AnyBody::new(ResponseBody::tapped(body, tap)));
     }
     context.config.tags.remove_headers(&mut head.headers);
-    monitored.set(|| head.extensions.get().copied().unwrap_or(Outcome::Led).into());
     Reply::from_parts(head, body)
+}
+
+fn outcome_of(response: &Reply) -> Outcome {
+    response.extensions().get().copied().unwrap_or(Outcome::Led)
 }

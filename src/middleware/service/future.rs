@@ -1,7 +1,7 @@
 //! The future of a layer's response.
 
 use std::{
-    fmt,
+    fmt, mem,
     pin::Pin,
     sync::Arc,
     task::{Context as TaskContext, Poll, ready},
@@ -78,10 +78,10 @@ impl Bypass {
         context: &Arc<Context>,
         head: &mut request::Parts,
         reason: BypassReason,
-        mut seen: Observation,
+        seen: Observation,
     ) -> Self {
         let mut monitored = context.monitor.request(|| original(head).path());
-        let execution = count_alone(context, head, reason, &mut monitored, &mut seen);
+        let (execution, seen) = count_alone(context, head, reason, &mut monitored, seen);
         Self {
             reason,
             context: Arc::clone(context),
@@ -105,7 +105,7 @@ impl Bypass {
     fn finish(&mut self, head: &mut response::Parts, is_body_empty: bool) -> Option<Box<Tap>> {
         let diagnostics = self.context.diagnostics();
         diagnostics.on_execution(&self.seen, CallResult::Answered(&head.extensions));
-        let tap = diagnostics.on_response(&mut self.seen, head, self.reporter.is_none());
+        let tap = diagnostics.on_response(mem::take(&mut self.seen), head, self.reporter.is_none());
         let tap = tap.or_else(|| Shadowed::tap(self.reporter.take()?, head, is_body_empty));
 
         let config = self.changes_headers.then_some(&self.context.config);

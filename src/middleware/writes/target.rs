@@ -25,7 +25,7 @@ use crate::{
             tags::{collection_tag, redirect_tag, tag_of_host, tag_of_layer},
         },
         context::Context,
-        diagnostics::{Obstacle, Succeeded},
+        diagnostics::Obstacle,
         request::{
             methods::possible_methods,
             target::{is_from_client, original, set_uri, to_origin_form},
@@ -57,9 +57,7 @@ impl Target {
         let tags = self.tags(status, &response.headers, response.extensions.get());
 
         let shadow = self.context.config.rollout.shadow_for_write(&self.context.engine);
-        self.context
-            .diagnostics()
-            .on_write(&self.head, Succeeded { response: Some(response), tags: tags.as_deref(), shadow });
+        self.context.diagnostics().on_write(&self.head, tags.as_deref(), Some((response, shadow)));
         self.apply(kind, self.keys(status, &response.headers), tags).await;
     }
 
@@ -114,7 +112,7 @@ impl Target {
     /// Purges what the rules name for this request, whatever its response is.
     pub(super) async fn purge_by_rules(&self) {
         let tags = self.tags_of_rules(None);
-        self.context.diagnostics().on_write(&self.head, Succeeded { response: None, tags: Some(&tags), shadow: None });
+        self.context.diagnostics().on_write(&self.head, Some(&tags), None);
         self.purge(tags, self.kind_of_success()).await;
     }
 

@@ -13,7 +13,7 @@ use super::{
     causes::Causes,
     clock::{Clock, millis},
     paths::{Paths, Target, demand},
-    report::{Counts, Flight, LayerCounts, MAX_STEPS, Report, SlowExecution, Subject},
+    report::{Counts, Flight, LayerCounts, MAX_STEPS, Report, ReportPart, SlowExecution, Subject},
 };
 use crate::{key::Key, monitor::outcome::RequestOutcome, sync::lock};
 
@@ -170,9 +170,10 @@ impl LayerActivity {
             key: execution.key.as_ref().map(|key| key.digest().to_string()),
         }
     }
+}
 
-    /// Adds the activity of this layer to the report of its replica.
-    pub(in crate::monitor) fn add_to(&self, report: &mut Report) {
+impl ReportPart for LayerActivity {
+    fn add_to(&self, report: &mut Report) {
         let now = Instant::now();
         let mut state = lock(&self.state);
         state.add_hits(self.hits.take(self.clock.step_at(now)));

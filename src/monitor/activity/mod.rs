@@ -14,7 +14,9 @@ pub(super) use self::{
 };
 pub(crate) use self::{
     paths::Target,
-    report::{Advice, Cause, Counts, Demand, Flight, Limit, Prediction, Report, SlowExecution, Subject, Verified},
+    report::{
+        Advice, Cause, Counts, Demand, Flight, Limit, Prediction, Report, ReportPart, SlowExecution, Subject, Verified,
+    },
 };
 
 /// The duration of one step in the history.

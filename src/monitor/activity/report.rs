@@ -309,6 +309,11 @@ impl Prediction {
     }
 }
 
+/// A part of the report: the activity of a layer, a limit of executions, or what a layer has found out about itself.
+pub(crate) trait ReportPart: Send + Sync {
+    fn add_to(&self, report: &mut Report);
+}
+
 impl Report {
     pub(crate) fn encode(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("texts and numbers can be encoded")

@@ -59,7 +59,7 @@ impl CheckedRoutes {
         let new = |label: &str| {
             let monitor = Arc::new(VerifyMonitor::new(&context.config.keys.layer, label));
             #[cfg(feature = "admin")]
-            context.engine.process_state().process.add_findings(&monitor);
+            context.engine.process_state().process.add_part(&monitor);
             Arc::new(Row { history: Mutex::default(), monitor })
         };
 

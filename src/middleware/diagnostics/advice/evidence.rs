@@ -159,7 +159,7 @@ impl Evidence {
         self.reads += 1;
         let names = query.split('&').map(|pair| pair.split_once('=').map_or(pair, |(name, _)| name));
         let shape = names.map(|name| xxh3_64(name.as_bytes())).fold(0, u64::wrapping_add);
-        if let Some(comparisons) = self.shapes.row(&shape) {
+        if let Some(comparisons) = self.shapes.row(shape) {
             *comparisons = comparisons.saturating_add(is_compared.into());
         }
     }

@@ -19,6 +19,7 @@ use std::{
     time::Duration,
 };
 
+use http::{StatusCode, request::Parts};
 use tokio::{
     runtime::Handle as Runtime,
     task::JoinHandle,
@@ -39,8 +40,18 @@ pub(crate) use self::{
 use crate::{
     bounded::Table,
     group::{Notes, Recent},
-    key::{Digest, Key},
-    middleware::{config::family::Family, request::sender::Seen},
+    key::Digest,
+    middleware::{
+        config::{Config, family::Family},
+        diagnostics::events::ShadowResult,
+        outcome::BypassReason,
+        request::{
+            classify::lines_with_reason,
+            route_name::route_name,
+            sender::{Seen, Sender},
+            target::original,
+        },
+    },
     sync::lock,
 };
 
@@ -81,16 +92,6 @@ struct State {
     has_mismatch: bool,
 }
 
-/// An execution in shadow mode whose response is complete.
-pub(crate) struct Execution<'a> {
-    pub(crate) route: &'a str,
-    pub(crate) query: &'a str,
-    pub(crate) key: Key,
-    pub(crate) result: Seen,
-    pub(crate) span: Span,
-    pub(crate) is_cacheable: bool,
-}
-
 impl Advisor {
     pub(super) fn new(notes: Notes) -> Self {
         Self {
@@ -110,15 +111,10 @@ impl Advisor {
         for route in report.shadow.iter_mut().filter(|route| route.layer == layer) {
             route.writes.retain(|write, _| !latest.cleared.contains(&(route.route.clone(), write.clone())));
         }
+
         let notes = [given.conditions.clone(), given.explanation(), given.open.clone()].concat();
-        if !notes.is_empty() {
-            report.advice.push(crate::monitor::Advice {
-                layer,
-                rules: given.code(),
-                notes,
-                comparisons: given.comparisons,
-            });
-        }
+        let advice = crate::monitor::Advice { layer, rules: given.code(), notes, comparisons: given.comparisons };
+        report.advice.extend(Some(advice).filter(|advice| !advice.notes.is_empty()));
     }
 
     pub(crate) fn is_running(&self) -> bool {
@@ -152,10 +148,33 @@ impl Advisor {
         lock(&self.state).has_mismatch = true;
     }
 
-    pub(crate) fn add_execution(self: &Arc<Self>, family: &Family, execution: &Execution<'_>) {
-        let Execution { route, result, span, is_cacheable, .. } = *execution;
+    /// Notes what each rule must account for, from a request that would be coalesced.
+    pub(crate) fn add_request(&self, config: &Config, head: &Parts, is_sampled: bool) {
+        if !is_sampled {
+            self.add_cached_route(&route_name(head, config.semantics).0);
+        } else if lines_with_reason(&head.headers, &config.identity).any(|(.., why)| why == BypassReason::Identity) {
+            // A request with a credential has a key only if the credential is a part of that key.
+            config.family.note_partition();
+        }
+    }
+
+    /// Compares an execution with the previous one of its page.
+    pub(crate) fn add_execution(self: &Arc<Self>, config: &Config, execution: &ShadowResult<'_>) {
+        let ShadowResult { request, response, times: [start, end], .. } = *execution;
+        if response.status.is_server_error() || response.status == StatusCode::TOO_MANY_REQUESTS {
+            return;
+        }
+        let route = &*route_name(request, config.semantics).0;
+        let is_cacheable = execution.lifetime.is_some();
+        if is_cacheable {
+            self.add_cached_route(route);
+        }
+
+        let Some(digest) = execution.digest else { return };
+        let result = Seen { sender: Sender::of(&request.headers, &config.identity), digest };
+        let span = Span { start, end, id: id_of(route, original(request).path()) };
         let key = execution.key.digest();
-        drop(self.wake(family, span.start));
+        drop(self.wake(&config.family, start));
 
         let mut state = lock(&self.state);
         let mut pages = self.pages.lock();
@@ -165,8 +184,8 @@ impl Advisor {
             return;
         };
 
-        evidence.is_partitioned |= family.is_partitioned();
-        evidence.count_read(execution.query, last.is_some());
+        evidence.is_partitioned |= config.family.is_partitioned();
+        evidence.count_read(request.uri.query().unwrap_or_default(), last.is_some());
         let page = last.map(|mut page| {
             evidence.compare(&mut page, result, span);
             page

@@ -12,7 +12,7 @@ use super::{
     writes::{MIN_WRITES, Reach, WriteCount, WriteCounts},
 };
 use crate::middleware::{
-    diagnostics::layer::NO_PERMISSION_CHECK,
+    diagnostics::inspection::NO_PERMISSION_CHECK,
     outcome::BypassReason,
     request::{header_kind::is_identity, identity::cookies::is_analytics},
 };

@@ -13,11 +13,12 @@ use super::{
     window::Savings,
 };
 use crate::{
+    group::Forecast,
     key::Key,
     middleware::{
         body::tap::{Tap, Tapped},
         config::Config,
-        diagnostics::inspections::has_reader,
+        diagnostics::{events::ShadowResult, inspection::has_reader},
         outcome::{BypassReason, Outcome},
         request::nesting::Receipt,
         response::{
@@ -84,7 +85,7 @@ impl Probe {
     }
 
     /// Notes how the request was answered, or would be in the mode "on".
-    pub(crate) fn answered(&self, config: &Config, outcome: Outcome, response: &response::Parts) {
+    fn answered(&self, config: &Config, outcome: Outcome, response: &response::Parts) {
         use BypassReason::{BackendUnavailable, Directive, Identity, NoCache, NoStore, Override, Uncacheable};
 
         let has_failed = response.headers.get("grpc-status").is_some_and(|code| code != "0");
@@ -102,7 +103,7 @@ impl Probe {
     }
 
     /// Notes the hash of the body, once it has ended.
-    pub(crate) fn compare(&self, config: &Config, response: &response::Parts) -> Option<impl FnOnce(&Tapped) + use<>> {
+    fn compare(&self, config: &Config, response: &response::Parts) -> Option<impl FnOnce(&Tapped) + use<>> {
         if !self.0.compares || response.status != StatusCode::OK || is_stream(&response.headers) {
             return None;
         }
@@ -111,6 +112,24 @@ impl Probe {
         Some(move |body: &Tapped| {
             probe.change(|sample| sample.digest = body.hash_and_trailers().map(|(body, _)| head ^ body));
         })
+    }
+
+    /// Notes the answer that a request in shadow mode would have had.
+    pub(crate) fn predicted(&self, config: &Config, result: &ShadowResult<'_>) {
+        use BypassReason::{Directive, Shadow};
+
+        let outcome = match result.forecast {
+            _ if matches!(result.body, Tapped::Unfinished) => return,
+            Forecast::Shared => Outcome::Hit { age: Duration::ZERO },
+            Forecast::Executed => Outcome::Led,
+            Forecast::Alone(text) => Outcome::Bypassed(if text == Directive.text() { Directive } else { Shadow }),
+        };
+
+        self.answered(config, outcome, result.response);
+        result.lifetime.inspect(|lifetime| self.stored(&result.key, *lifetime));
+        if let Some(compare) = self.compare(config, result.response) {
+            compare(result.body);
+        }
     }
 
     /// Notes a response, and returns the tap for its body if that is compared.

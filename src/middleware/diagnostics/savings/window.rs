@@ -21,7 +21,7 @@ use crate::{
     bounded::{Table, Throttle},
     group::Notes,
     middleware::{outcome::BypassReason, sampler::Sampler},
-    monitor::log_once,
+    monitor::log_due,
     sync::lock,
 };
 
@@ -52,8 +52,7 @@ pub(crate) struct Savings {
     window: Mutex<Window>,
     writes: Mutex<WriteCounter>,
     notes: Notes,
-    warnings: Arc<Throttle>,
-    /// Why the layer has saved little in its last window.
+    warnings: Throttle,
     waste: Mutex<Option<String>>,
 }
 
@@ -67,7 +66,7 @@ struct Window {
 }
 
 impl Savings {
-    pub(crate) fn new(notes: Notes, warnings: Arc<Throttle>) -> Self {
+    pub(crate) fn new(notes: Notes) -> Self {
         Self {
             sampler: Sampler::default(),
             threshold: u64::MAX.into(),
@@ -75,7 +74,7 @@ impl Savings {
             window: Mutex::default(),
             writes: Mutex::default(),
             notes,
-            warnings,
+            warnings: Throttle::new(),
             waste: Mutex::default(),
         }
     }
@@ -87,9 +86,10 @@ impl Savings {
         Some(self.sampler.draw()).filter(|lot| *lot <= self.threshold.load(Ordering::Relaxed).max(u64::MAX / 512))
     }
 
+    /// Returns the name of the layer, and why it has saved little in its last window.
     #[cfg(feature = "admin")]
-    pub(crate) fn add_to(&self, report: &mut crate::monitor::Report) {
-        report.waste.extend(lock(&self.waste).clone().map(|cause| (self.notes.layer.to_string(), cause)));
+    pub(crate) fn waste(&self) -> Option<(String, String)> {
+        Some((self.notes.layer.to_string(), lock(&self.waste).clone()?))
     }
 
     pub(super) fn is_low(&self) -> bool {
@@ -146,7 +146,7 @@ impl Savings {
             let message = main_cause(&samples, &writes).map(|Cause { kind, subject, text, .. }| {
                 let message =
                     format!("the layer {:?} saves only {percent} % of its reads, mainly because {text}", notes.layer);
-                log_once!(WARN, warnings, kind, subject; "{message}");
+                log_due!(WARN ONCE, warnings, kind, subject; "{message}");
                 message
             });
             *lock(waste) = message;

@@ -1,15 +1,22 @@
-//! Warns of gRPC methods in rules and in `message_key` that have no effect, usually because they are misspelt.
+//! Warns of gRPC methods in the settings that have no effect, usually because they are misspelt.
 //!
-//! A write can be rare, so the absence of calls proves nothing. Each warning needs a similar call, or settings that contradict each other.
+//! A write can be rare, so the absence of calls proves nothing about a rule. Such a warning needs a similar call, or settings that contradict each other.
 
-use std::sync::{
-    Mutex,
-    atomic::{AtomicBool, Ordering},
+use std::{
+    sync::{
+        Mutex, OnceLock,
+        atomic::{AtomicBool, AtomicU32, Ordering},
+    },
+    time::Duration,
 };
 
 use http::request::Parts;
+use tokio::time::Instant;
 
-use super::{events::Role, layer::InspectedLayer};
+use super::{
+    events::Role,
+    inspection::{InspectedLayer, Inspections},
+};
 use crate::{
     bounded::Table,
     middleware::request::{
@@ -17,7 +24,7 @@ use crate::{
         spelling::{Likeness, likeness},
         target::original,
     },
-    monitor::log_once,
+    monitor::log_due,
     sync::lock,
 };
 
@@ -26,6 +33,40 @@ const MAX_PATH: usize = 200;
 
 /// The number of inspected paths at which all are forgotten. Clients can invent paths.
 const MAX_PATHS: usize = 1024;
+
+/// A method is reported after this many calls of unlisted ones, or after [`PATIENCE`], unless a call shows the mistake earlier.
+const CALLS: u32 = 100;
+
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// The calls of methods that a layer does not list.
+#[derive(Default)]
+pub(super) struct UnlistedCalls {
+    inspections: Inspections,
+    count: AtomicU32,
+    first: OnceLock<Instant>,
+}
+
+impl UnlistedCalls {
+    /// Counts a call of `path`, and warns of the `methods` that have had none.
+    pub(super) fn inspect(&self, layer: InspectedLayer<'_>, methods: &[MethodPattern], path: &str) {
+        if methods.iter().all(MethodPattern::has_matched) || !self.inspections.is_due() || path.len() > MAX_PATH {
+            return;
+        }
+        let count = self.count.fetch_add(1, Ordering::Relaxed).saturating_add(1);
+        let is_overdue = count >= CALLS || self.first.get_or_init(Instant::now).elapsed() >= PATIENCE;
+
+        for method in methods.iter().filter(|method| !method.has_matched()) {
+            if is_overdue || likeness(method, path).name == Likeness::Same {
+                log_due!(
+                    WARN ONCE, layer.warnings, "method", method.to_string();
+                    "the method \"{method}\" of the layer {layer:?} has matched no call so far, while calls such as {path:?} pass \
+                     through: write it in `methods` as \"/package.Service/Method\", spelt as in the .proto file"
+                );
+            }
+        }
+    }
+}
 
 /// The methods in the settings of all layers with one name. One layer may list a method that the rule of another targets.
 #[derive(Default)]
@@ -79,8 +120,8 @@ impl MethodNames {
 
         for (role, method, mistake) in mistakes {
             let setting = if role == Role::Keyed { "`message_key`" } else { "a rule" };
-            log_once!(
-                WARN, layer.warnings, "misspelt", (role, &method);
+            log_due!(
+                WARN ONCE, layer.warnings, "misspelt", (role, &method);
                 "the method {method:?} in {setting} of the layer {layer:?} {mistake}"
             );
         }

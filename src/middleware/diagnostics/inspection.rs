@@ -1,0 +1,63 @@
+//! What all checks share: the layer that they inspect, and the choice of the requests that are worth a look.
+
+use std::{
+    fmt,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+};
+
+use crate::{
+    bounded::Throttle,
+    middleware::{config::Config, request::position::Position},
+    monitor::is_logged,
+};
+
+/// The number of requests that are all inspected.
+const FIRST: u64 = 256;
+
+/// After those, one in so many is inspected. A prime, so that it meets each request of a recurring pattern.
+const STRIDE: u64 = 61;
+
+/// The maximum length of the name of a header or a cookie in the log.
+pub(super) const MAX_NAME: usize = 100;
+
+/// Ends each message that suggests ignoring a part of a request. Equal responses prove nothing, because each client may have passed a check.
+pub(super) const NO_PERMISSION_CHECK: &str = "a hit skips the handler, so the handler must check no permission; otherwise, keep its check and \
+                                              share the work behind it with a `Group`";
+
+/// A layer at one depth. In a message, `{layer:?}` is its name in quotes.
+#[derive(Clone, Copy)]
+pub(super) struct InspectedLayer<'a> {
+    pub(super) config: &'a Config,
+    pub(super) position: &'a Position,
+    pub(super) warnings: &'a Arc<Throttle>,
+}
+
+impl fmt::Debug for InspectedLayer<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.config.keys.layer.fmt(f)
+    }
+}
+
+/// Chooses the requests that are inspected for a cause.
+#[derive(Default)]
+pub(super) struct Inspections(AtomicU64);
+
+impl Inspections {
+    /// Counts a request, and returns whether to inspect it.
+    pub(super) fn is_due(&self) -> bool {
+        if !is_logged() {
+            return false;
+        }
+        let count = self.0.fetch_add(1, Ordering::Relaxed);
+        count < FIRST || count.is_multiple_of(STRIDE)
+    }
+}
+
+/// Returns whether a warning can reach anybody, in the log or on the live page.
+#[inline]
+pub(super) fn has_reader() -> bool {
+    cfg!(feature = "admin") || is_logged()
+}
