@@ -18,11 +18,11 @@ use tokio::{
 #[cfg(feature = "admin")]
 use super::activity::{Breaker, Connection};
 use super::{
-    log::log,
+    log::{log, log_due},
     metrics::{Series, describe},
     outages::Outages,
 };
-use crate::sync::lock;
+use crate::{bounded::Throttle, sync::lock};
 
 /// The time between two checks if replicas share results again.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -36,6 +36,7 @@ pub(crate) struct BackendMonitor {
     /// The servers whose breaker is open.
     broken: Mutex<BTreeSet<String>>,
     eviction: Mutex<Eviction>,
+    warnings: Throttle,
 }
 
 /// What decides the warning about an eviction policy. The connection and the layer may come in either order.
@@ -44,8 +45,6 @@ struct Eviction {
     /// The address of a server that evicts, and its policy.
     server: Option<(String, String)>,
     has_idempotency_keys: bool,
-    /// The policy that the log has recommended.
-    advice: Option<&'static str>,
 }
 
 /// The connections by server and purpose, each with the reason if it is lost.
@@ -122,11 +121,10 @@ impl BackendMonitor {
             ("held locks, running flights or the list of purges", "volatile-lru")
         };
 
-        let is_new = policy != advice && eviction.advice.replace(advice) != Some(advice);
         drop(eviction);
-        if is_new {
-            log!(
-                WARN,
+        if policy != advice {
+            log_due!(
+                WARN ONCE, self.warnings, "eviction", advice;
                 "redis at {address} has maxmemory-policy {policy}, so when it is full it may evict {risk}; set {advice}"
             );
         }

@@ -33,57 +33,48 @@ pub(crate) fn lease(event: LeaseEvent) {
 
 /// Counts an event of a shared body.
 pub(crate) fn stream(event: StreamEvent<'_>) {
-    let label = match event {
-        StreamEvent::NoRoom => "no_room",
-        StreamEvent::DiskFailed(_) => "disk_failed",
-        StreamEvent::Detached => "detached",
-        StreamEvent::SlowLeader => "slow_leader",
-        StreamEvent::SlowPath => "slow_path",
-        StreamEvent::Stalled => "stalled",
-        StreamEvent::Resumed => "resumed",
-        StreamEvent::Cut => "cut",
+    let counted = |label| {
+        Series::new("singleflight_streams_total", &[("event", label)]).counter().increment(1);
+        label
     };
-    Series::new("singleflight_streams_total", &[("event", label)]).counter().increment(1);
-    if !MESSAGES.is_new(label) {
-        return;
-    }
 
     match event {
-        StreamEvent::NoRoom => log!(
-            WARN,
+        StreamEvent::NoRoom => log_due!(
+            WARN EACH_INCIDENT, MESSAGES, counted("no_room");
             "large responses have used up their memory and disk space, so fast clients wait for slow ones and later requests run again: \
              raise `Limits::max_spooled`, and check `Limits::spool_dir`"
         ),
-        StreamEvent::DiskFailed(error) => log!(
-            WARN,
+        StreamEvent::DiskFailed(error) => log_due!(
+            WARN EACH_INCIDENT, MESSAGES, counted("disk_failed");
             "the temporary file for large responses cannot be used ({error}), so they are kept in memory only: set `TMPDIR` or \
              `Limits::spool_dir` to a writable directory with free space"
         ),
-        StreamEvent::Detached => log!(
-            WARN,
+        StreamEvent::Detached => log_due!(
+            WARN EACH_INCIDENT, MESSAGES, counted("detached");
             "a client was too slow for the others that share its response, and there was no room to keep the rest for it: raise \
              `Limits::max_spooled`, and check `Limits::spool_dir`"
         ),
-        StreamEvent::SlowLeader => log!(
-            WARN,
+        StreamEvent::SlowLeader => log_due!(
+            WARN EACH_INCIDENT, MESSAGES, counted("slow_leader");
             "the client whose request produced a shared response was too slow for the others, and there was no room to keep the rest for \
              it, so the others run again: raise `Limits::max_spooled`, and check `Limits::spool_dir`"
         ),
-        StreamEvent::SlowPath => log!(
-            WARN,
+        StreamEvent::SlowPath => log_due!(
+            WARN EACH_INCIDENT, MESSAGES, counted("slow_path");
             "a shared response reaches another replica at less than 1 MB/s, so the clients there run again: check the bandwidth to redis, \
              or give the route a layer on `Memory`"
         ),
-        StreamEvent::Stalled => log!(
-            WARN,
+        StreamEvent::Stalled => log_due!(
+            WARN EACH_INCIDENT, MESSAGES, counted("stalled");
             "the body of a shared response has stalled, so its followers and later requests run again: look for a handler or an upstream \
              that hangs, or set `share_streams` if it is an event stream"
         ),
-        StreamEvent::Resumed => {
-            log!(DEBUG, "a shared response broke off or fell behind, and continues with another execution");
-        }
-        StreamEvent::Cut => log!(
-            WARN,
+        StreamEvent::Resumed => log_due!(
+            DEBUG EACH_INCIDENT, MESSAGES, counted("resumed");
+            "a shared response broke off or fell behind, and continues with another execution"
+        ),
+        StreamEvent::Cut => log_due!(
+            WARN EACH_INCIDENT, MESSAGES, counted("cut");
             "a shared response broke off, and no other execution has continued it with the same bytes: its client has received an error; \
              unless another warning names the cause, look for a replica that has died, or a handler whose body fails"
         ),

@@ -173,9 +173,8 @@ impl Monitor {
         if !self.0.is_muted && self.0.warnings.is_new("released") {
             log!(
                 WARN,
-                "work of {:?} keeps failing with an error that cannot be shared, so each waiting caller runs its own: use \
-                 `Group::run_sharing_errors`, or turn the error into a 5xx response inside the layer",
-                self.name()
+                "work of {self:?} keeps failing with an error that cannot be shared, so each waiting caller runs its own: use \
+                 `Group::run_sharing_errors`, or turn the error into a 5xx response inside the layer"
             );
         }
     }
@@ -185,9 +184,8 @@ impl Monitor {
         if !self.0.is_muted && self.0.warnings.is_due(Pace::EACH_MINUTE, "refresh", ()) {
             log!(
                 WARN,
-                "a refresh of {:?} has failed, so callers receive the stored result while its TTL and stale windows last: log the \
-                 error inside the work or the handler, and check what it depends on",
-                self.name()
+                "a refresh of {self:?} has failed, so callers receive the stored result while its TTL and stale windows last: log the \
+                 error inside the work or the handler, and check what it depends on"
             );
         }
     }
@@ -196,9 +194,8 @@ impl Monitor {
     pub(crate) fn leaders_leave(&self) {
         log_due!(
             WARN EACH_MINUTE, self.0.warnings, "leave";
-            "callers of {:?} keep leaving before their work in `run_borrowed` ends, so its result is never cached: use `run`, \
-             whose work outlives its caller, or raise their timeout",
-            self.name()
+            "callers of {self:?} keep leaving before their work in `run_borrowed` ends, so its result is never cached: use `run`, \
+             whose work outlives its caller, or raise their timeout"
         );
     }
 
@@ -206,22 +203,21 @@ impl Monitor {
     pub(crate) fn cycle(&self) {
         log_due!(
             WARN EACH_INCIDENT, self.0.warnings, "cycle";
-            "work requests a key of {:?} whose own work waits for it, so it runs that work again: load one of the two without \
-             the other",
-            self.name()
+            "work requests a key of {self:?} whose own work waits for it, so it runs that work again: load one of the two without \
+             the other"
         );
     }
 
     /// Writes a warning, once a minute while its cause lasts.
     #[cfg(feature = "idempotency")]
     pub(crate) fn warn(&self, message: &str) {
-        log_due!(WARN EACH_INCIDENT, self.0.warnings, "idempotency", message; "layer {:?}: {message}", self.name());
+        log_due!(WARN EACH_INCIDENT, self.0.warnings, "idempotency", message; "layer {self:?}: {message}");
     }
 
     /// The same with the error that has caused it.
     #[cfg(feature = "idempotency")]
     pub(crate) fn warn_of(&self, message: &'static str, error: &dyn fmt::Display) {
-        log_due!(WARN EACH_INCIDENT, self.0.warnings, message; "layer {:?}: {message}: {error}", self.name());
+        log_due!(WARN EACH_INCIDENT, self.0.warnings, message; "layer {self:?}: {message}: {error}");
     }
 
     /// Warns that work has exceeded its time limit.
@@ -229,9 +225,8 @@ impl Monitor {
         if !self.0.is_muted && self.0.warnings.is_new("overdue") {
             log!(
                 WARN,
-                "work of {:?} takes longer than {max_work:?}, so another caller runs it too: if it hangs, look for keys whose work \
-                 needs each other, and otherwise raise `max_work`",
-                self.name()
+                "work of {self:?} takes longer than {max_work:?}, so another caller runs it too: if it hangs, look for keys whose work \
+                 needs each other, and otherwise raise `max_work`"
             );
         }
     }
@@ -240,9 +235,8 @@ impl Monitor {
     pub(crate) fn job_abandoned(&self, limit: Duration) {
         log_due!(
             WARN EACH_INCIDENT, self.0.warnings, "job abandoned";
-            "a job of {:?} still runs a minute after its callers have left, and holds its key for up to {limit:?}: if it hangs, \
-             put a timeout inside its work, and otherwise let its callers wait for longer",
-            self.name()
+            "a job of {self:?} still runs a minute after its callers have left, and holds its key for up to {limit:?}: if it hangs, \
+             put a timeout inside its work, and otherwise let its callers wait for longer"
         );
     }
 
@@ -250,9 +244,8 @@ impl Monitor {
     pub(crate) fn job_cancelled(&self, limit: Duration) {
         log_due!(
             WARN EACH_INCIDENT, self.0.warnings, "job cancelled";
-            "a job of {:?} was cancelled, so it may be half done and can run again; it has outlived its callers by {limit:?}, or \
-             exceeded an explicit `max_detached`: put a timeout inside its work, or raise `max_work` or `max_detached`",
-            self.name()
+            "a job of {self:?} was cancelled, so it may be half done and can run again; it has outlived its callers by {limit:?}, or \
+             exceeded an explicit `max_detached`: put a timeout inside its work, or raise `max_work` or `max_detached`"
         );
     }
 
@@ -260,9 +253,8 @@ impl Monitor {
     pub(crate) fn job_refused(&self, running: usize) {
         log_due!(
             WARN EACH_INCIDENT, self.0.warnings, "job refused";
-            "new jobs of {:?} are refused, because {running} jobs still run without a caller: put a timeout inside their work, or \
-             let their callers wait for longer",
-            self.name()
+            "new jobs of {self:?} are refused, because {running} jobs still run without a caller: put a timeout inside their work, or \
+             let their callers wait for longer"
         );
     }
 
@@ -273,9 +265,10 @@ impl Monitor {
     }
 }
 
+/// In a message, `{self:?}` is the name in quotes.
 impl fmt::Debug for Monitor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Monitor").field(&self.0.name).finish()
+        self.0.name.fmt(f)
     }
 }
 

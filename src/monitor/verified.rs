@@ -80,30 +80,28 @@ impl VerifyMonitor {
     pub(crate) fn report(&self, name: &str, finding: Finding, difference: &Difference) {
         let layer = &self.layer;
         let Difference { age, parts } = difference;
-        let (kind, causes) = match finding {
+        let causes = match finding {
             Finding::Clock => return self.report_clock(name, parts),
-            Finding::Refused => (
-                "personal",
+            Finding::Refused => {
                 "the handler refuses this request as unauthenticated or forbidden (401 or 403), so the cache leaks the response to \
                  clients without permission: move authentication and permission checks outside the layer, or stop caching the route \
                  and cache its data with a `Group` after the check, and then purge; the other causes are a revocation that has not \
-                 invalidated the route, or a task-local user that the handler lacks in the background (set `scope`)",
-            ),
-            Finding::Outdated => (
-                "outdated",
+                 invalidated the route, or a task-local user that the handler lacks in the background (set `scope`)"
+            }
+            Finding::Outdated => {
                 "the likely causes are a job or another service that writes without purging (call `Handle::apply_rules` or \
                  `purge_tags` there), a rule that lacks this route as a target, a response that depends on something outside the key, \
                  a task-local value that the handler lacks in the background (set `scope`), a write that responds over 5 s after its \
-                 commit, or a deploy; if the route is meant to lag by its TTL, set `verify(0.0)` on its clone",
-            ),
-            Finding::Personal => (
-                "personal",
+                 commit, or a deploy; if the route is meant to lag by its TTL, set `verify(0.0)` on its clone"
+            }
+            Finding::Personal => {
                 "its results differ between requests, so it may be personal and depend on something outside the key, and clients \
                  receive each other's responses: stop ignoring the cookie or header that its handler reads, add it to the key, or \
-                 set `Identity::partition_by`; `verify` does not invalidate its entries",
-            ),
+                 set `Identity::partition_by`; `verify` does not invalidate its entries"
+            }
         };
 
+        let kind = if finding == Finding::Outdated { "outdated" } else { "personal" };
         self.count_differences(kind, 1);
         let mut shown = lock(&self.shown);
         shown.differences += 1;

@@ -366,12 +366,12 @@ impl Broadcast<'_> {
             let Some(transport) = engine.transport() else { return Gathered::ReplicaWaits };
             let trace = self.start.trace.as_ref().and_then(WorkTrace::id);
             let flight = (transport, self.key, fence);
-            let limits = (Arc::clone(&self.context.in_store), self.context.config.limits.body_timeout);
+            let limits = (Arc::clone(&self.context.shared.in_store), self.context.config.limits.body_timeout);
             let mut tags = self.tags();
             if self.start.provisional_time(self.context, self.head).is_some() {
                 tags.set_provisional();
             }
-            let outlets = &self.context.outlets;
+            let outlets = &self.context.shared.outlets;
             self.outlet =
                 Outlet::open(engine, outlets, flight, self.head, (tags, trace), self.hold.clone(), limits).await;
         }

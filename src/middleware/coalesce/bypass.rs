@@ -39,7 +39,7 @@ pub(crate) async fn call_alone(
     reason: BypassReason,
     monitored: &mut MonitoredRequest,
 ) -> ReplyResult {
-    let call = count_alone(context, &mut request.head, reason, monitored, Observation::default());
+    let call = count_alone(context, &mut request.head, reason, monitored);
     as_bypass(context, end_alone(context, call, request.send().await), reason)
 }
 
@@ -119,7 +119,7 @@ pub(super) fn send_counted<S: FnOnce(Box<InnerRequest>) -> InnerResponse + Send 
     monitored: &mut MonitoredRequest,
     send: S,
 ) -> InnerResponse {
-    let counted = count_alone(context, &mut request.head, reason, monitored, Observation::default());
+    let counted = count_alone(context, &mut request.head, reason, monitored);
     let has_permit = context.config.limiter.is_some() && reason != BypassReason::Nested;
     let scope = context.config.scope.as_ref().filter(|_| has_permit);
     let context = Arc::clone(context);
@@ -144,10 +144,9 @@ pub(crate) fn count_alone(
     head: &mut Parts,
     reason: BypassReason,
     monitored: &mut MonitoredRequest,
-    mut seen: Observation,
 ) -> CountedCall {
     monitored.set_header(|| header_with_reason(&head.headers, &context.config.identity, reason));
-    context.diagnostics().on_call(&mut seen, head, Purpose::Bypass(reason));
+    let seen = context.diagnostics().on_call(head, Purpose::Bypass(reason));
     let execution = monitored.call_alone(reason.text());
     mark_bypass(&mut head.extensions, context.position(), &execution);
     (execution, seen)

@@ -113,11 +113,11 @@ async fn open(
             let mut head =
                 StreamHead::decode(&offer.payload, context.config.keys.shares_streams).ok_or(Unreadable::Refused)?;
             let transport = context.engine.transport().ok_or(Unreadable::Refused)?;
-            let (reader, source) = match context.outlets.reader(&head) {
+            let (reader, source) = match context.shared.outlets.reader(&head) {
                 Some(reader) => (reader, Source::JoinedHere),
                 None => {
                     let window = context.config.limits.join_window;
-                    let reader = context.mirrors.follow((transport, key), &head, context.space(), window).await;
+                    let reader = context.shared.mirrors.follow((transport, key), &head, context.space(), window).await;
                     (reader.ok_or(Unreadable::Gone)?, Source::JoinedElsewhere)
                 }
             };

@@ -37,7 +37,7 @@ use crate::{
             Context,
             refusals::{Client, Refusal},
         },
-        diagnostics::{CallResult, Observation, Purpose},
+        diagnostics::{CallResult, Purpose},
         inner::{AnyError, InnerRequest, InnerResponse, InnerResult},
         outcome::{BypassReason, Outcome, insert_outcome},
         request::{
@@ -142,7 +142,7 @@ impl Candidate {
                 }
                 #[cfg(feature = "admin")]
                 if let WorkResult::Value { value, .. } = &result {
-                    context.known_variants.remember(host, key, value.selection(), &headers);
+                    context.shared.known_variants.remember(host, key, value.selection(), &headers);
                 }
                 result
             })
@@ -162,8 +162,7 @@ impl Leader<'_> {
     ) -> WorkResult<StoredResponse> {
         let config = &self.context.config;
         let diagnostics = self.context.diagnostics();
-        let mut seen = Observation::default();
-        diagnostics.on_call(&mut seen, &mut request.head, Purpose::Lead);
+        let seen = diagnostics.on_call(&mut request.head, Purpose::Lead);
 
         let position = self.context.position();
         let destination = position.destination(&request.head, self.key);
@@ -361,7 +360,7 @@ impl Leader<'_> {
             engine.pause_refreshes(self.key, asked.unwrap_or_default());
         }
         // While the service fails it cannot confirm a 404, and its last answer stands.
-        if has_failed && self.context.refusals.was_gone(self.key, cached.fence()) {
+        if has_failed && self.context.shared.refusals.was_gone(self.key, cached.fence()) {
             Box::pin(engine.invalidate_within_budget(self.key)).await;
             return None;
         }
@@ -483,7 +482,7 @@ impl Leader<'_> {
             self.context.has_copies_for_errors.store(true, Ordering::Relaxed);
         }
         if !freshness.stale_while_revalidate.is_zero() || !freshness.stale_if_error.is_zero() {
-            self.context.refusals.admit(self.key, Client::of(self.sharing.headers));
+            self.context.shared.refusals.admit(self.key, Client::of(self.sharing.headers));
         }
     }
 
@@ -502,7 +501,7 @@ impl Leader<'_> {
                     is_background: self.storing.refreshes,
                     has_credentials,
                 };
-                self.context.refusals.is_for_everybody(self.key, refusal)
+                self.context.shared.refusals.is_for_everybody(self.key, refusal)
             }
         };
         if is_withdrawn {
@@ -643,7 +642,7 @@ impl Leader<'_> {
         }
 
         // The usual body is complete immediately.
-        let mut recording = Recording::new(config, &self.context.storage, body, length);
+        let mut recording = Recording::new(config, &self.context.shared.storage, body, length);
         if let Some(room) = room {
             recording.hold().spool().set_room(room);
         }

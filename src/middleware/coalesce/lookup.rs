@@ -196,7 +196,8 @@ pub(crate) async fn find(
             // A flight would answer with this response.
             Reuse::Fresh | Reuse::Stale => CacheLookup::Refused,
             Reuse::IfError
-                if !request.no_cache && !context.refusals.was_gone(&context.variant_of(base, headers), fence) =>
+                if !request.no_cache
+                    && !context.shared.refusals.was_gone(&context.variant_of(base, headers), fence) =>
             {
                 CacheLookup::OnError(value, source(true))
             }

@@ -102,7 +102,7 @@ impl Shadowed {
         let content = (is_grpc || !config.cache.body_checks.is_empty()).then(|| Content {
             data: BytesMut::new(),
             max_length: config.limits.max_body,
-            reservation: request.context.storage.recorded.reserve_nothing(),
+            reservation: request.context.shared.storage.recorded.reserve_nothing(),
             max_buffered: config.limits.max_buffered,
         });
         // After that, no request would wait for this body or join it.

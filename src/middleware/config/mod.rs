@@ -165,8 +165,8 @@ impl Config {
 
         let rules = self.family.rules()?;
         let nested = self.family.paths_of(head.uri.path()).into_iter().filter(|paths| paths.seen != paths.sent);
-        for of_nested in nested.filter_map(|paths| self.family.target_tags(layer, &rules, &head.method, paths, report))
-        {
+        let of_paths = |paths| self.family.target_tags(layer, &rules, &head.method, paths, report);
+        for of_nested in nested.filter_map(of_paths) {
             tags.get_or_insert_default().extend(of_nested);
         }
 

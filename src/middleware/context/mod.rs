@@ -62,16 +62,25 @@ pub(crate) struct Context {
     /// The state of `verify` for the layers with this name. Its type belongs to `coalesce`, which this module cannot name.
     pub(crate) verify_state: Arc<OnceLock<Box<dyn Any + Send + Sync>>>,
     pub(crate) engine: Arc<Engine<StoredResponse>>,
-    variants: Arc<Variants>,
-    pub(crate) refusals: Arc<Refusals>,
-    #[cfg(feature = "admin")]
-    pub(crate) known_variants: Arc<KnownVariants>,
+    pub(crate) shared: Arc<LayersState>,
     position: Arc<Position>,
     /// The same layer at the next depth. One layer can stand on a path several times.
     deeper: OnceLock<Arc<Context>>,
     /// A response has allowed `stale-if-error`.
     pub(crate) has_copies_for_errors: Arc<AtomicBool>,
-    /// The memory and the disk space of bodies, for all layers over one backend.
+}
+
+/// What all layers over one backend handle share.
+#[derive(Default)]
+pub(crate) struct LayersState {
+    /// The layers that have a service, for the live page.
+    #[cfg(feature = "admin")]
+    pub(crate) layers: Mutex<Vec<std::sync::Weak<Context>>>,
+    variants: Variants,
+    pub(crate) refusals: Refusals,
+    #[cfg(feature = "admin")]
+    pub(crate) known_variants: KnownVariants,
+    /// The memory and the disk space of bodies.
     pub(crate) storage: Arc<Storage>,
     pub(crate) mirrors: Arc<Mirrors>,
     pub(crate) outlets: Arc<Outlets>,
@@ -82,33 +91,14 @@ pub(crate) struct Context {
     /// Calls that may change something, and whose clients have left.
     pub(crate) abandoned_changes: Arc<Budget>,
     /// Keys that will be invalidated, because such a call was cancelled.
-    pub(crate) cancelled_changes: Arc<Mutex<HashSet<Key>>>,
-}
-
-/// What all layers over one backend handle share.
-#[derive(Clone, Default)]
-pub(crate) struct LayersState {
-    /// The layers that have a service, for the live page.
-    #[cfg(feature = "admin")]
-    pub(crate) layers: Arc<Mutex<Vec<std::sync::Weak<Context>>>>,
-    variants: Arc<Variants>,
-    refusals: Arc<Refusals>,
-    #[cfg(feature = "admin")]
-    known_variants: Arc<KnownVariants>,
-    storage: Arc<Storage>,
-    mirrors: Arc<Mirrors>,
-    outlets: Arc<Outlets>,
-    in_store: Arc<Budget>,
-    combined: Arc<Budget>,
-    abandoned_changes: Arc<Budget>,
-    cancelled_changes: Arc<Mutex<HashSet<Key>>>,
+    pub(crate) cancelled_changes: Mutex<HashSet<Key>>,
 }
 
 impl Context {
     pub(crate) fn new(backend: AnyBackend, mut config: Config) -> Self {
         config.family = Family::of(backend.process_state(), &config.keys.layer, config.semantics);
         config.update_family();
-        let shared = Arc::unwrap_or_clone(backend.process_state().get::<LayersState>());
+        let shared = backend.process_state().get();
 
         let diagnostics = DiagnosticsState::of(&backend, &config.keys.layer);
         let verify_state = backend.process_state().named(&config.keys.layer, Arc::default);
@@ -125,19 +115,9 @@ impl Context {
             diagnostics,
             verify_state,
             engine,
-            variants: shared.variants,
-            refusals: shared.refusals,
-            #[cfg(feature = "admin")]
-            known_variants: shared.known_variants,
+            shared,
             deeper: OnceLock::new(),
             has_copies_for_errors: Arc::default(),
-            storage: shared.storage,
-            mirrors: shared.mirrors,
-            outlets: shared.outlets,
-            in_store: shared.in_store,
-            combined: shared.combined,
-            abandoned_changes: shared.abandoned_changes,
-            cancelled_changes: shared.cancelled_changes,
         }
     }
 
@@ -233,13 +213,13 @@ impl Context {
     /// Returns the key that has the response for a request with these headers.
     pub(crate) fn variant_of(&self, base: &Key, headers: &HeaderMap) -> Key {
         match self.position.places.get(base) {
-            None => self.variants.key_of(base, headers),
+            None => self.shared.variants.key_of(base, headers),
             Some(place) => self.variant_at(place, base, headers),
         }
     }
 
     pub(crate) fn variant_at(&self, place: Place, base: &Key, headers: &HeaderMap) -> Key {
-        self.variants.key_of(&place.key(base, self.access(base)), headers)
+        self.shared.variants.key_of(&place.key(base, self.access(base)), headers)
     }
 
     /// Remembers which headers selected the response that was found under `key`.
@@ -251,7 +231,7 @@ impl Context {
 
     pub(crate) fn remember_selection(&self, base: &Key, key: &Key, selection: &Selection) {
         let moved = self.position.places.get(base).map(|place| place.key(base, self.access(base)));
-        self.variants.remember(moved.as_ref().unwrap_or(base), key, selection);
+        self.shared.variants.remember(moved.as_ref().unwrap_or(base), key, selection);
     }
 
     /// Remembers that `key` has the response of another audience, for which a request has `waited`.
@@ -280,14 +260,14 @@ impl Context {
         if least_length(&body, length) > self.config.limits.max_body {
             return (ReplyBody::untouched(body), Recorded::OverLimit);
         }
-        let mut recording = Recording::new(&self.config, &self.storage, body, length);
+        let mut recording = Recording::new(&self.config, &self.shared.storage, body, length);
         let recorded = recording.finish().await;
         (recording.client(Some(&recorded)), recorded)
     }
 
     /// Returns the room for a body that is shared while it is produced.
     pub(crate) fn space(&self) -> Space {
-        Space::new(&self.storage, &self.config.limits)
+        Space::new(&self.shared.storage, &self.config.limits)
     }
 
     /// Returns whether work that no client needs may start.
@@ -297,7 +277,7 @@ impl Context {
 
     /// Returns whether another body of the maximum size might not fit into the buffers. A single body always fits.
     pub(crate) fn buffers_are_full(&self) -> bool {
-        let used = self.storage.recorded.used();
+        let used = self.shared.storage.recorded.used();
         let limits = &self.config.limits;
         used > 0 && (used as u64).saturating_add(limits.max_body) > limits.max_buffered as u64
     }
@@ -357,7 +337,7 @@ mod tests {
             [(4, 10, 0, false), (4, 10, 6, false), (4, 10, 7, true), (9, 4, 0, false), (9, 4, 1, true)]
         {
             let context = context(Memory::new(), Limits::new().max_body(max_body).max_buffered(max_buffered));
-            let mut held = context.storage.recorded.reserve_nothing();
+            let mut held = context.shared.storage.recorded.reserve_nothing();
             assert!(used == 0 || held.grow(used, max_buffered));
             assert_eq!(context.buffers_are_full(), buffers_are_full, "{max_body}, {max_buffered}, {used}");
         }
@@ -368,8 +348,8 @@ mod tests {
         let memory = Memory::new();
         let [one, other] = [&memory, &memory].map(|memory| context(memory.clone(), Limits::new()));
         let elsewhere = context(memory.replica(), Limits::new());
-        let mut held = one.storage.recorded.reserve_nothing();
+        let mut held = one.shared.storage.recorded.reserve_nothing();
         assert!(held.grow(7, 7));
-        assert_eq!((other.storage.recorded.used(), elsewhere.storage.recorded.used()), (7, 0));
+        assert_eq!((other.shared.storage.recorded.used(), elsewhere.shared.storage.recorded.used()), (7, 0));
     }
 }

@@ -20,9 +20,6 @@ const FIRST: u64 = 256;
 /// After those, one in so many is inspected. A prime, so that it meets each request of a recurring pattern.
 const STRIDE: u64 = 61;
 
-/// The maximum length of the name of a header or a cookie in the log.
-pub(super) const MAX_NAME: usize = 100;
-
 /// Ends each message that suggests ignoring a part of a request. Equal responses prove nothing, because each client may have passed a check.
 pub(super) const NO_PERMISSION_CHECK: &str = "a hit skips the handler, so the handler must check no permission; otherwise, keep its check and \
                                               share the work behind it with a `Group`";

@@ -4,11 +4,10 @@
 //! response or the cache, so the request path can be read without it.
 
 mod advice;
-mod bypasses;
+mod causes;
 mod events;
 mod grpc;
 mod inspection;
-mod keys;
 mod obstacles;
 mod rules;
 mod savings;
@@ -57,28 +56,23 @@ impl Observation {
 #[derive(Clone, Copy)]
 pub(crate) struct Diagnostics<'a> {
     state: &'a DiagnosticsState,
-    config: &'a Config,
-    position: &'a Position,
+    layer: InspectedLayer<'a>,
 }
 
 impl<'a> Diagnostics<'a> {
     #[inline]
     pub(crate) fn new(state: &'a DiagnosticsState, config: &'a Config, position: &'a Position) -> Self {
-        Self { state, config, position }
-    }
-
-    fn layer(self) -> InspectedLayer<'a> {
-        InspectedLayer { config: self.config, position: self.position, warnings: &self.state.warnings }
+        Self { state, layer: InspectedLayer { config, position, warnings: &state.warnings } }
     }
 
     fn is_http(self) -> bool {
-        matches!(self.config.semantics, ResponseSemantics::Http)
+        matches!(self.layer.config.semantics, ResponseSemantics::Http)
     }
 
-    /// A request has arrived. If it is a read, it may be sampled.
+    /// A request has arrived. If it is a read, it may be sampled, and then carries its probe to [`on_call`](Self::on_call).
     #[inline]
     pub(crate) fn on_request(self, head: &mut Parts, is_read: bool) -> Observation {
-        let probe = if is_read { Probe::draw(&self.state.savings, self.config, head) } else { None };
+        let probe = if is_read { Probe::draw(&self.state.savings, self.layer.config, head) } else { None };
         Observation { probe, ..Observation::default() }
     }
 
@@ -86,14 +80,13 @@ impl<'a> Diagnostics<'a> {
     #[inline]
     pub(crate) fn on_hit(self, head: &Parts, conditions: &RequestConditions, status: StatusCode, response: &HeaderMap) {
         if conditions.names_media_types {
-            self.state.keys.inspect_accept(self.layer(), head, status, response);
+            self.state.causes.inspect_accept(self.layer, head, status, response);
         }
     }
 
     /// The inner service is about to receive a request. Most checks happen here, so that hits are spared them.
-    pub(crate) fn on_call(self, seen: &mut Observation, head: &mut Parts, purpose: Purpose) {
-        let Self { state, config, .. } = self;
-        let layer = self.layer();
+    pub(crate) fn on_call(self, head: &mut Parts, purpose: Purpose) -> Observation {
+        let Self { state, layer } = self;
         if let Purpose::Lead | Purpose::Bypass(_) = purpose {
             settings::inspect_inner_layer(layer, head);
             if self.is_http() {
@@ -101,54 +94,51 @@ impl<'a> Diagnostics<'a> {
             }
         }
 
+        let route = |head: &_| Some(KeptRoute::of(head, layer.config.semantics));
         match purpose {
             Purpose::Lead => {
-                seen.probe = head.extensions.remove();
-                seen.route = Some(KeptRoute::of(head, config.semantics));
                 self.inspect_coalesced(head);
+                Observation { probe: head.extensions.remove(), route: route(head), bypass: None }
             }
             Purpose::Bypass(reason) => {
-                seen.bypass = Some(reason);
-                seen.route = tags::route_of_bypass(layer, head);
+                let probe = head.extensions.remove();
                 if self.is_http() {
-                    state.bypasses.inspect_request(layer, head, reason);
+                    state.causes.inspect_bypass(layer, head, reason);
                 }
-            }
-            Purpose::Write if self.is_http() => {
-                Audited::attach(head);
-                rules::inspect_grpc_call(layer, head);
+                Observation { probe, route: tags::route_of_bypass(layer, head), bypass: Some(reason) }
             }
             Purpose::Write => {
                 Audited::attach(head);
-                seen.route = Some(KeptRoute::of(head, config.semantics));
-                state.method_names.inspect(layer, head);
+                match self.is_http() {
+                    true => rules::inspect_grpc_call(layer, head),
+                    false => state.method_names.inspect(layer, head),
+                }
+                Observation { route: route(head).filter(|_| !self.is_http()), ..Observation::default() }
             }
             Purpose::Shadow { is_sampled } => {
-                if config.takes_advice() {
-                    state.advisor.add_request(config, head, is_sampled);
-                }
+                state.advisor.add_request(layer.config, head, is_sampled);
                 if is_sampled {
                     self.inspect_coalesced(head);
-                    *seen = self.on_request(head, true);
                 }
+                self.on_request(head, is_sampled)
             }
         }
     }
 
     fn inspect_coalesced(self, head: &Parts) {
         match self.is_http() {
-            true => self.state.keys.inspect_key(self.layer(), head),
-            false => self.state.method_names.inspect(self.layer(), head),
+            true => self.state.causes.inspect_key(self.layer, head),
+            false => self.state.method_names.inspect(self.layer, head),
         }
     }
 
     /// The call of the inner service has come to a result.
     pub(crate) fn on_execution(self, seen: &Observation, execution: CallResult<'_>) {
-        let Self { state: DiagnosticsState { advisor, .. }, config, .. } = self;
+        let Self { state: DiagnosticsState { advisor, .. }, layer: InspectedLayer { config, .. } } = self;
         match (execution, &seen.route) {
-            (CallResult::Answered(response), Some(route)) => tags::inspect_ignored_purge(self.layer(), route, response),
+            (CallResult::Answered(response), Some(route)) => tags::inspect_ignored_purge(self.layer, route, response),
             (CallResult::Stored { key, lifetime, tags }, Some(route)) => {
-                tags.inspect(|(own, used)| tags::inspect_used_tags(self.layer(), route, used, own));
+                tags.inspect(|(own, used)| tags::inspect_used_tags(self.layer, route, used, own));
                 seen.probe.as_ref().inspect(|probe| probe.stored(key, lifetime));
                 if advisor.is_running() && config.takes_advice() {
                     advisor.add_cached_route(&route.name());
@@ -157,9 +147,7 @@ impl<'a> Diagnostics<'a> {
             (CallResult::Answered(_) | CallResult::Stored { .. }, None) => {}
             (CallResult::Predicted(result), _) => {
                 seen.probe.as_ref().inspect(|probe| probe.predicted(config, &result));
-                if config.takes_advice() {
-                    advisor.add_execution(config, &result);
-                }
+                advisor.add_execution(config, &result);
             }
         }
     }
@@ -167,11 +155,11 @@ impl<'a> Diagnostics<'a> {
     /// A write has succeeded, and is about to purge `tags`, or everything. An HTTP write has its response, and perhaps a shadow mode
     /// that needs to know of it.
     pub(crate) fn on_write(self, head: &Parts, tags: Option<&[Tag]>, http: Option<HttpWrite<'_>>) {
-        let layer = self.layer();
-        writes::count_write(&self.state.savings, self.config, head, tags);
+        let layer = self.layer;
+        writes::count_write(&self.state.savings, self.layer.config, head, tags);
         let Some((response, shadow)) = http else { return };
 
-        shadow.inspect(|shadow| writes::note_write(&self.state.advisor, shadow, self.config, head, response));
+        shadow.inspect(|shadow| writes::note_write(&self.state.advisor, shadow, self.layer.config, head, response));
         if response.extensions.get::<PurgeTags>().is_none() {
             let has_header = response.headers.contains_key(CACHE_GROUP_INVALIDATION);
             if !has_header {
@@ -188,24 +176,24 @@ impl<'a> Diagnostics<'a> {
     #[inline]
     pub(crate) fn on_response(self, seen: Observation, head: &response::Parts, is_cheap: bool) -> Option<Box<Tap>> {
         if !is_cheap {
-            tags::inspect_page_tags(self.layer(), &head.headers);
+            tags::inspect_page_tags(self.layer, &head.headers);
         }
         let probe = seen.probe?;
         let outcome = seen.bypass.map(Outcome::Bypassed).or_else(|| head.extensions.get().copied())?;
-        probe.tap(self.config, outcome, head)
+        probe.tap(self.layer.config, outcome, head)
     }
 
     /// At any time: the layer could not do all its work for a request.
     pub(crate) fn on_obstacle(self, head: &Parts, obstacle: Obstacle<'_>) {
-        obstacles::name(self.state, self.layer(), head, obstacle);
+        obstacles::name(self.state, self.layer, head, obstacle);
     }
 
     /// Before any request: the application builds the layer.
     pub(crate) fn on_setup(self, setup: Setup<'_>) {
         match setup {
-            Setup::Changed => rules::inspect_patterns(self.layer()),
+            Setup::Changed => rules::inspect_patterns(self.layer),
             Setup::Method(role, method) => self.state.method_names.add(role, method),
-            Setup::Done => settings::inspect(self.layer()),
+            Setup::Done => settings::inspect(self.layer),
         }
     }
 }

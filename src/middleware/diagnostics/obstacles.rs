@@ -13,7 +13,7 @@ pub(super) fn name(state: &DiagnosticsState, layer: InspectedLayer<'_>, head: &P
     match obstacle {
         Obstacle::UnknownAxum if layer.config.keys.is_outgoing => {}
         Obstacle::UnknownAxum => *state.unknown_axum.get_or_init(|| unknown_axum(layer)),
-        Obstacle::OpaqueBody(body_type) => state.bypasses.name_opaque_body(layer, body_type),
+        Obstacle::OpaqueBody(body_type) => state.causes.name_opaque_body(layer, body_type),
         Obstacle::NoPointer(body_key) => log_due!(
             WARN EACH_INCIDENT, layer.warnings, "no pointer";
             "requests bypass the layer {layer:?}, because no JSON pointer matches their content: compare {body_key:?} with the \
@@ -21,7 +21,7 @@ pub(super) fn name(state: &DiagnosticsState, layer: InspectedLayer<'_>, head: &P
         ),
         Obstacle::Call(calls, reason) => {
             state.method_names.inspect(layer, head);
-            state.bypasses.inspect_call(layer, calls, head, reason);
+            state.causes.inspect_call(layer, calls, head, reason);
         }
         Obstacle::Compressed(_) if !state.compressed_calls.is_due() => {}
         Obstacle::Compressed(method) => log_due!(

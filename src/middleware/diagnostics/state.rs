@@ -2,9 +2,7 @@
 
 use std::sync::{Arc, OnceLock};
 
-use super::{
-    advice::Advisor, bypasses::Bypasses, grpc::MethodNames, inspection::Inspections, keys::KeyChecks, savings::Savings,
-};
+use super::{advice::Advisor, causes::Causes, grpc::MethodNames, inspection::Inspections, savings::Savings};
 #[cfg(feature = "admin")]
 use crate::monitor::{Report, ReportPart};
 use crate::{backend::AnyBackend, bounded::Throttle, group::Notes};
@@ -12,8 +10,7 @@ use crate::{backend::AnyBackend, bounded::Throttle, group::Notes};
 /// Shared by the layers with one name over one backend handle.
 pub(crate) struct DiagnosticsState {
     pub(super) warnings: Arc<Throttle>,
-    pub(super) bypasses: Bypasses,
-    pub(super) keys: KeyChecks,
+    pub(super) causes: Causes,
     pub(super) method_names: MethodNames,
     pub(super) compressed_calls: Inspections,
     /// Set after the warning, so that later requests take no lock.
@@ -28,8 +25,7 @@ impl DiagnosticsState {
             let notes = Notes { backend: backend.clone(), topic: "audit 1", layer: layer.into() };
             let state = Arc::new(Self {
                 warnings: Arc::default(),
-                bypasses: Bypasses::default(),
-                keys: KeyChecks::default(),
+                causes: Causes::default(),
                 method_names: MethodNames::default(),
                 compressed_calls: Inspections::default(),
                 unknown_axum: OnceLock::new(),

@@ -138,7 +138,7 @@ impl PageAddress {
         match &self.host {
             Some(host) => vec![host.clone()],
             None => {
-                let mut hosts = context.known_variants.hosts();
+                let mut hosts = context.shared.known_variants.hosts();
                 hosts.retain(|host| *host != self.own_host);
                 hosts.push_front(self.own_host.clone());
                 hosts.into()
@@ -212,7 +212,7 @@ async fn inspect(context: &Context, page: &PageAddress, host: &Authority) -> Ins
 
 /// Reads the response under `key`, and all variants of its URI that this process knows. The best one comes first.
 async fn cached(context: &Context, key: Key) -> Result<Option<Inspection>, BackendError> {
-    let known = context.known_variants.of(key.primary());
+    let known = context.shared.known_variants.of(key.primary());
     let (mut best, mut variants) = (None::<(u8, &str, CachedResponse)>, Vec::new());
     let unknown = if known.iter().any(|(known, _)| *known == key) { None } else { Some((key, Vec::new())) };
     for (key, headers) in unknown.into_iter().chain(known) {

@@ -182,12 +182,6 @@ impl UnlessTakenOver {
     pub(crate) fn defer(extensions: &mut Extensions, run: impl FnOnce() + Send + 'static) {
         extensions.insert(Arc::new(Self(Mutex::new(Some(Box::new(run))))));
     }
-
-    fn cancel(extensions: &mut Extensions) {
-        if let Some(deferred) = extensions.remove::<Arc<Self>>() {
-            lock(&deferred.0).take();
-        }
-    }
 }
 
 impl Drop for UnlessTakenOver {
@@ -251,8 +245,8 @@ pub(crate) fn arrive(head: &mut Parts, layer: &Arc<Position>, applies: &dyn Fn(&
         head.extensions.remove::<HeldPermit>().inspect(HeldPermit::release);
         head.extensions.remove::<Receipt>().inspect(|receipt| receipt.0.store(true, Ordering::Relaxed));
     }
-    if applies {
-        UnlessTakenOver::cancel(&mut head.extensions);
+    if applies && let Some(deferred) = head.extensions.remove::<Arc<UnlessTakenOver>>() {
+        lock(&deferred.0).take();
     }
     if is_listed {
         Effect::note_read(&mut head.extensions);

@@ -36,7 +36,7 @@ const MANY_PATHS: usize = 8;
 const NOTES: Pace = Pace { interval: NOTE_INTERVAL, quiet: NOTE_INTERVAL, burst: (128, NOTE_INTERVAL) };
 
 /// A layer at one depth.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Position {
     pub(super) name: Arc<str>,
     pub(super) is_grpc: bool,
@@ -117,25 +117,8 @@ pub(crate) fn is_id(segment: &str) -> bool {
 
 impl Position {
     pub(crate) fn new(keys: &Keys, is_grpc: bool, methods: Vec<MethodPattern>, depth: usize) -> Self {
-        Self {
-            name: Arc::clone(&keys.layer),
-            is_grpc,
-            is_outgoing: keys.is_outgoing,
-            methods,
-            depth,
-            ignored: IgnoredCredentials::default(),
-            has_rules: false,
-            has_everything: false,
-            partitioning: Partitioning::Unset,
-            sees_routes: AtomicBool::new(false),
-            routes: Recent::default(),
-            patterns: Recent::default(),
-            watched: Recent::default(),
-            uris: Recent::default(),
-            places: Places::default(),
-            scouts: Recent::default(),
-            notes: Throttle::new(),
-        }
+        let name = Arc::clone(&keys.layer);
+        Self { name, is_grpc, is_outgoing: keys.is_outgoing, methods, depth, ..Self::default() }
     }
 
     /// Notes whether a request has a matched route.

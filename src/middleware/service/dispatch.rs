@@ -68,7 +68,7 @@ pub(super) fn dispatch<S: InnerService<B, R>, B: Send + 'static, R: InnerBody>(
     match (route, remote_key) {
         (Route::Bypass(reason), _) => {
             context.survey_read(&head);
-            let bypass = Bypass::new(context, &mut head, reason, seen);
+            let bypass = Bypass::new(context, &mut head, reason);
             ResponseFuture::bypassed(inner, head, body, bypass)
         }
         (Route::Coalesce(base, conditions), Some(key)) => {

@@ -74,14 +74,9 @@ pub(super) struct Bypass {
 
 impl Bypass {
     /// Counts a request that bypasses in the mode "on".
-    pub(super) fn new(
-        context: &Arc<Context>,
-        head: &mut request::Parts,
-        reason: BypassReason,
-        seen: Observation,
-    ) -> Self {
+    pub(super) fn new(context: &Arc<Context>, head: &mut request::Parts, reason: BypassReason) -> Self {
         let mut monitored = context.monitor.request(|| original(head).path());
-        let (execution, seen) = count_alone(context, head, reason, &mut monitored, seen);
+        let (execution, seen) = count_alone(context, head, reason, &mut monitored);
         Self {
             reason,
             context: Arc::clone(context),

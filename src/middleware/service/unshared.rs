@@ -185,8 +185,8 @@ impl<'a> OffOrShadow<'a> {
 
             // The sample of keys must not shift the mix of requests towards bypasses.
             let is_counted = predicted.is_some() && route.is_read() && !matches!(route, Route::NotCached);
-            seen = self.context.diagnostics().on_request(head, is_counted);
-            self.context.diagnostics().on_call(&mut seen, head, Purpose::Bypass(reason_when_on.unwrap_or(reason)));
+            self.context.diagnostics().on_request(head, is_counted);
+            seen = self.context.diagnostics().on_call(head, Purpose::Bypass(reason_when_on.unwrap_or(reason)));
         }
         mark_bypass(&mut head.extensions, self.context.position(), &execution);
 
@@ -212,8 +212,7 @@ impl<'a> OffOrShadow<'a> {
     ) -> Option<Reporter<Shadowed>> {
         let config = &self.context.config;
         let is_sampled = config.rollout.sample.contains(|| key.primary().canonical());
-        let mut seen = Observation::default();
-        self.context.diagnostics().on_call(&mut seen, &mut head, Purpose::Shadow { is_sampled });
+        let seen = self.context.diagnostics().on_call(&mut head, Purpose::Shadow { is_sampled });
         if !is_sampled {
             return None;
         }

@@ -34,7 +34,7 @@ use crate::{
         },
         coalesce::respond::with_outcome,
         context::Context,
-        diagnostics::{CallResult, Observation, Purpose},
+        diagnostics::{CallResult, Purpose},
         inner::{InnerRequest, PendingReply, ReplyResult},
         outcome::{BypassReason, Outcome},
         request::{body_key::ResponseCheck, effect::Effect, nesting::mark_bypass},
@@ -80,7 +80,8 @@ impl Drop for Change {
         {
             let context = &self.target.context;
             // Without a reservation, the call is dropped here.
-            let Some(reservation) = context.abandoned_changes.take(context.config.limits.options.max_detached) else {
+            let Some(reservation) = context.shared.abandoned_changes.take(context.config.limits.options.max_detached)
+            else {
                 return;
             };
             runtime.spawn(context.engine.unfinished.track_future(async move {
@@ -138,8 +139,7 @@ pub(crate) fn change(
         accept_decodable(&mut head.headers);
     }
     let is_call = head.method == Method::POST && is_grpc(&head.headers);
-    let mut seen = Observation::default();
-    context.diagnostics().on_call(&mut seen, head, Purpose::Write);
+    let seen = context.diagnostics().on_call(head, Purpose::Write);
     let effect = Effect::note_write(&mut head.extensions);
     let target = Arc::new(Target { context, head: head.clone() });
     let is_sent = Arc::new(AtomicBool::new(false));

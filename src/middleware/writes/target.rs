@@ -209,7 +209,7 @@ impl Target {
     async fn remove_after_a_second(&self) {
         let keys = self.keys_with([]);
         let Some((key, _)) = keys.first() else { return };
-        let cancelled = || lock(&self.context.cancelled_changes);
+        let cancelled = || lock(&self.context.shared.cancelled_changes);
         // Each method can have its own rules.
         let write = possible_methods(&self.head).iter().fold(key.clone(), |key, method| key.variant(method.as_str()));
         if cancelled().insert(write.clone()) {

@@ -82,7 +82,7 @@ impl Combination {
             return None;
         }
         let is_combined = chosen.len() > 1 || !missing.bytes.is_empty();
-        let mut reservation = context.combined.reserve_nothing();
+        let mut reservation = context.shared.combined.reserve_nothing();
         if is_combined && !reservation.grow(usize::try_from(wanted.length()).ok()?, limits.max_buffered) {
             return None;
         }

@@ -150,6 +150,9 @@ impl Advisor {
 
     /// Notes what each rule must account for, from a request that would be coalesced.
     pub(crate) fn add_request(&self, config: &Config, head: &Parts, is_sampled: bool) {
+        if !config.takes_advice() {
+            return;
+        }
         if !is_sampled {
             self.add_cached_route(&route_name(head, config.semantics).0);
         } else if lines_with_reason(&head.headers, &config.identity).any(|(.., why)| why == BypassReason::Identity) {
@@ -161,7 +164,10 @@ impl Advisor {
     /// Compares an execution with the previous one of its page.
     pub(crate) fn add_execution(self: &Arc<Self>, config: &Config, execution: &ShadowResult<'_>) {
         let ShadowResult { request, response, times: [start, end], .. } = *execution;
-        if response.status.is_server_error() || response.status == StatusCode::TOO_MANY_REQUESTS {
+        if !config.takes_advice()
+            || response.status.is_server_error()
+            || response.status == StatusCode::TOO_MANY_REQUESTS
+        {
             return;
         }
         let route = &*route_name(request, config.semantics).0;

@@ -120,7 +120,7 @@ async fn change_continues_for_a_minute_after_its_client_has_left() {
         let app = app(&layer, time * SECOND);
         is_cached(&app, URI).await;
         assert_eq!(put(&app, patience * SECOND).await, patience > time);
-        let continues = || layer.handle().0.abandoned_changes.used() == 1;
+        let continues = || layer.handle().0.shared.abandoned_changes.used() == 1;
         assert_eq!(continues(), patience < time);
         sleep(60 * SECOND + SECOND / 2).await;
         assert!(!continues(), "{time} s, {patience} s");

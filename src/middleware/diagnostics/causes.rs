@@ -1,44 +1,67 @@
-//! Names the headers, cookies and bodies because of which requests bypass, each with the setting that mends it.
+//! Names the headers, cookies and bodies that keep requests from sharing the right response, each with the setting that mends it.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
-use http::{HeaderName, header::COOKIE, request::Parts};
+use http::{
+    HeaderMap, HeaderName, StatusCode,
+    header::{ACCEPT, CONTENT_TYPE, COOKIE, VARY},
+    request::Parts,
+};
 
 use super::{
     grpc::UnlistedCalls,
-    inspection::{InspectedLayer, Inspections, MAX_NAME, NO_PERMISSION_CHECK},
+    inspection::{InspectedLayer, Inspections, NO_PERMISSION_CHECK},
 };
 use crate::{
-    bounded::Throttle,
+    bounded::{Table, Throttle},
+    key::Digest,
     middleware::{
         outcome::BypassReason,
         request::{
-            classify::lines_with_reason, grpc_key::CallKeys, identity::Identity, key::Keys, nesting::UnlessTakenOver,
+            classify::lines_with_reason,
+            grpc_key::CallKeys,
+            header_kind::{is_forwarding, selects_fragment},
+            identity::Identity,
+            key::{KeyInputs, Keys},
+            nesting::UnlessTakenOver,
+            route_name::route_name,
         },
     },
     monitor::log_due,
-    semantics::grpc::message::{is_grpc, is_grpc_web},
+    semantics::{
+        accept::excludes,
+        grpc::message::{is_grpc, is_grpc_web},
+        headers::list_contains,
+    },
+    sync::lock,
 };
+
+/// The maximum length of a name in the log.
+const MAX_NAME: usize = 100;
 
 /// One request cannot show whether a bypass is a mistake. The audit of savings warns if it is.
 const PERSONAL: &str = "that is right for personal routes, and `Identity` declares the public ones, or shares per verified user with \
                         `partition_by`";
 
 #[derive(Default)]
-pub(super) struct Bypasses {
-    inspections: Inspections,
+pub(super) struct Causes {
+    bypasses: Inspections,
     unlisted: UnlistedCalls,
+    misses: Inspections,
+    excluded_types: Inspections,
+    /// The hash of the last value of each forwarded header, by the key of its URI.
+    values: Mutex<Table<(Digest, String), u64, 4096>>,
 }
 
-impl Bypasses {
+impl Causes {
     fn is_due(&self, reason: BypassReason) -> bool {
-        matches!(reason, BypassReason::Identity | BypassReason::Override) && self.inspections.is_due()
+        matches!(reason, BypassReason::Identity | BypassReason::Override) && self.bypasses.is_due()
     }
 
     /// Names the causes of the bypass of an HTTP request, unless an inner layer takes the request over.
     ///
     /// That layer may well share the request. Ignoring its credential here would then gain nothing, and expose other routes.
-    pub(super) fn inspect_request(&self, layer: InspectedLayer<'_>, head: &mut Parts, reason: BypassReason) {
+    pub(super) fn inspect_bypass(&self, layer: InspectedLayer<'_>, head: &mut Parts, reason: BypassReason) {
         if self.is_due(reason) && !layer.position.is_route_passed_on(head) {
             let warnings = Arc::clone(layer.warnings);
             let keys = layer.config.keys.clone();
@@ -52,7 +75,7 @@ impl Bypasses {
     pub(super) fn inspect_call(&self, layer: InspectedLayer<'_>, calls: &CallKeys, head: &Parts, reason: BypassReason) {
         if reason == BypassReason::Method && is_grpc(&head.headers) {
             self.unlisted.inspect(layer, &calls.methods, head.uri.path());
-        } else if reason == BypassReason::Content && is_grpc_web(&head.headers) && self.inspections.is_due() {
+        } else if reason == BypassReason::Content && is_grpc_web(&head.headers) && self.bypasses.is_due() {
             log_due!(
                 WARN ONCE, layer.warnings, "grpc-web";
                 "gRPC-Web calls bypass the layer {layer:?}: put `GrpcWebLayer` outside it, so that it receives them as gRPC"
@@ -65,7 +88,7 @@ impl Bypasses {
     /// Says that reads bypass because the layer cannot tell whether a request body of this type is empty.
     pub(super) fn name_opaque_body(&self, layer: InspectedLayer<'_>, body_type: &str) {
         // hyper's own body always reports its end, so this client has really left its stream open.
-        if !body_type.starts_with("hyper::") && self.inspections.is_due() {
+        if !body_type.starts_with("hyper::") && self.bypasses.is_due() {
             log_due!(
                 WARN ONCE, layer.warnings, "opaque body";
                 "requests bypass the layer {layer:?}, because their request body of type `{body_type}` does not report that it is \
@@ -73,6 +96,58 @@ impl Bypasses {
                  `Router::layer` call of its own, or put `MapRequestBodyLayer::new(axum::body::Body::new)` directly outside it"
             );
         }
+    }
+
+    /// Names the headers that are in the key by default, and have given requests for one URI different keys.
+    pub(super) fn inspect_key(&self, layer: InspectedLayer<'_>, head: &Parts) {
+        if !self.misses.is_due() || !head.headers.keys().any(is_forwarding) {
+            return;
+        }
+        let Some(KeyInputs { uri, forwarded, .. }) = layer.config.keys.inputs(head) else { return };
+        let uri = uri.digest();
+
+        for (name, hash) in forwarded {
+            if !selects_fragment(name) && name.as_str().len() <= MAX_NAME && self.has_changed(uri, name, hash) {
+                log_due!(
+                    INFO ONCE, layer.warnings, "key", name;
+                    "requests for one URI do not share a response in the layer {layer:?}, because their header {name:?} differs and \
+                     is part of the `RequestKey` by default"
+                );
+            }
+        }
+    }
+
+    /// Warns if a request receives another request's response, whose type it does not accept.
+    pub(super) fn inspect_accept(
+        &self,
+        layer: InspectedLayer<'_>,
+        head: &Parts,
+        status: StatusCode,
+        response: &HeaderMap,
+    ) {
+        // Error pages and redirects commonly have one type for all clients.
+        let Some(content_type) = response.get(CONTENT_TYPE).filter(|_| status.is_success()) else { return };
+        if !excludes(&head.headers, content_type.as_bytes())
+            || list_contains(response, VARY, "accept")
+            // Inertia accepts only HTML, and expects JSON.
+            || head.headers.contains_key("x-inertia")
+            || !self.excluded_types.is_due()
+            || layer.config.keys.added_headers(head).contains(&ACCEPT)
+        {
+            return;
+        }
+
+        let (route, _) = route_name(head, layer.config.semantics);
+        log_due!(
+            WARN ONCE, layer.warnings, "accept";
+            "a request for {route:?} in the layer {layer:?} has received a shared response of type {content_type:?}, which its \
+             header \"accept\" excludes, so `Vary: Accept` may be missing: if the handler reads that header, send `Vary: Accept` \
+             or set `RequestKey::header(\"accept\")`"
+        );
+    }
+
+    fn has_changed(&self, uri: Digest, name: &HeaderName, hash: u64) -> bool {
+        lock(&self.values).replace((uri, name.to_string()), hash).is_some_and(|last| last != hash)
     }
 }
 
