@@ -206,10 +206,8 @@ impl Leader<'_> {
             && !fresh.saturating_add(*stale).is_zero()
         {
             let tags = is_new.then(|| (value.tags(), &used));
-            diagnostics.on_execution(
-                &seen,
-                CallResult::Stored { key: self.key, lifetime: fresh.saturating_add(*stale), tags },
-            );
+            let lifetime = fresh.saturating_add(*stale);
+            diagnostics.on_execution(&seen, CallResult::Stored { key: self.key, lifetime, tags });
         }
         result
     }

@@ -306,7 +306,7 @@ impl Observed for Shadowed {
             Sharing::Stored { fresh, stale, .. } => Some(fresh.saturating_add(stale)),
             _ => None,
         };
-        let prediction = ShadowResult {
+        let result = ShadowResult {
             request: &self.head,
             response: &own.head,
             body: &own.body,
@@ -316,7 +316,7 @@ impl Observed for Shadowed {
             digest: self.digest(output),
             times,
         };
-        self.context.diagnostics().on_execution(&self.seen, CallResult::Predicted(prediction));
+        self.context.diagnostics().on_execution(&self.seen, CallResult::Predicted(result));
     }
 
     fn missed_write(&self) {

@@ -98,10 +98,10 @@ impl<'a> Diagnostics<'a> {
         match purpose {
             Purpose::Lead => {
                 self.inspect_coalesced(head);
-                Observation { probe: head.extensions.remove(), route: route(head), bypass: None }
+                Observation { probe: Probe::take(layer.config, head), route: route(head), bypass: None }
             }
             Purpose::Bypass(reason) => {
-                let probe = head.extensions.remove();
+                let probe = Probe::take(layer.config, head);
                 if self.is_http() {
                     state.causes.inspect_bypass(layer, head, reason);
                 }

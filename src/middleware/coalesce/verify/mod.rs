@@ -16,6 +16,7 @@ use self::{
     check::Check,
     execution::{Repeatable, comparable, execute, is_refusal},
     inquiry::Inquiry,
+    route::CheckedRoute,
     verifier::{Chosen, Turn, Verifier},
 };
 use crate::{
@@ -42,7 +43,7 @@ pub(super) fn verify(context: &Arc<Context>, key: Key, request: Box<InnerRequest
         return drop(borrower.send(request));
     }
 
-    let route = verifier.routes.of_request(context, &request.head);
+    let route = CheckedRoute::of(&verifier.routes, context, &request.head);
     if route.is_left_alone() || is_outage && route.is_personal() || verifier.page(&key, |page| page.has_clock) {
         return;
     }

@@ -21,10 +21,9 @@ const RECURRING: u8 = 3;
 /// The time without a leak after which the count starts again, so that rare races do not add up in a long-lived process.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(3600);
 
-#[derive(Default)]
-pub(super) struct CheckedRoutes(Mutex<RouteTable<Arc<Row>>>);
+pub(super) type CheckedRoutes = Mutex<RouteTable<Arc<Row>>>;
 
-struct Row {
+pub(super) struct Row {
     history: Mutex<RouteHistory>,
     monitor: Arc<VerifyMonitor>,
 }
@@ -54,8 +53,8 @@ pub(super) struct CheckedRoute {
     row: Arc<Row>,
 }
 
-impl CheckedRoutes {
-    pub(super) fn of_request(&self, context: &Context, head: &Parts) -> CheckedRoute {
+impl CheckedRoute {
+    pub(super) fn of(routes: &CheckedRoutes, context: &Context, head: &Parts) -> Self {
         let new = |label: &str| {
             let monitor = Arc::new(VerifyMonitor::new(&context.config.keys.layer, label));
             #[cfg(feature = "admin")]
@@ -64,14 +63,12 @@ impl CheckedRoutes {
         };
 
         let (name, is_declared) = route_name(head, context.config.semantics);
-        let mut routes = lock(&self.0);
+        let mut routes = lock(routes);
         let shares_row = routes.label(&name, is_declared) != name;
         let row = Arc::clone(routes.route(&name, is_declared, new));
-        CheckedRoute { name: name.into(), shares_row, row }
+        Self { name: name.into(), shares_row, row }
     }
-}
 
-impl CheckedRoute {
     fn history(&self) -> MutexGuard<'_, RouteHistory> {
         lock(&self.row.history)
     }

@@ -1,6 +1,7 @@
 //! Follows a sampled read to its response.
 
 use std::{
+    ptr,
     sync::{Arc, Mutex},
     time::Duration,
 };
@@ -40,6 +41,8 @@ struct Shared {
     /// A request that an inner layer decides counts there.
     receipt: Receipt,
     compares: bool,
+    /// The address of the settings of the layer that has drawn it.
+    owner: usize,
 }
 
 impl Probe {
@@ -69,9 +72,15 @@ impl Probe {
             sample: Mutex::new(Some(sample)),
             receipt,
             compares,
+            owner: ptr::from_ref(config).addr(),
         }));
         head.extensions.insert(probe.clone());
         probe
+    }
+
+    /// Takes the probe out of a request. That of an outer layer would keep an inner one in shadow mode from seeing the response.
+    pub(crate) fn take(config: &Config, head: &mut request::Parts) -> Option<Self> {
+        head.extensions.remove::<Self>().filter(|probe| probe.0.owner == ptr::from_ref(config).addr())
     }
 
     fn change(&self, change: impl FnOnce(&mut Sample)) {
