@@ -55,8 +55,11 @@ pub(super) fn dispatch<S: InnerService<B, R>, B: Send + 'static, R: InnerBody>(
             let request = InnerRequest::new(inner.clone(), head, body);
             return ResponseFuture::erased(answer(Arc::clone(context), route, request, Some(chosen), seen));
         }
-        if let Some(response) = local_hit(context, &key, conditions, &head) {
-            let (response, monitored) = finish_hit(context, &head, seen, response);
+        if let Some(mut response) = local_hit(context, &key, conditions, &head) {
+            if seen.is_sampled() {
+                response = observed(context, seen, response, true);
+            }
+            let monitored = finish_hit(context, &head, &mut response);
             return ResponseFuture::answered(response, monitored);
         }
         // With full buffers, the miss decides whether it may still start a flight.
@@ -215,29 +218,32 @@ pub(super) fn finish_request(
     seen: Observation,
     result: ReplyResult,
 ) -> ReplyResult {
-    let result = result.map(|response| finish_response(context, seen, response, false));
-    monitored.set(|| result.as_ref().map_or(Outcome::Led, outcome_of).into());
+    let mut result = result.map(|response| observed(context, seen, response, false));
+    match &mut result {
+        Ok(response) => finish_response(context, &mut monitored, response),
+        Err(_) => monitored.set(|| Outcome::Led.into()),
+    }
     monitored.record();
     result
 }
 
-fn finish_hit(context: &Context, head: &Parts, seen: Observation, response: Reply) -> (Reply, MonitoredRequest) {
+fn finish_hit(context: &Context, head: &Parts, response: &mut Reply) -> MonitoredRequest {
     let mut monitored = context.monitor.request(|| original(head).path());
-    monitored.set(|| outcome_of(&response).into());
-    (finish_response(context, seen, response, true), monitored)
+    finish_response(context, &mut monitored, response);
+    monitored
 }
 
-#[inline]
-fn finish_response(context: &Context, seen: Observation, response: Reply, is_local_hit: bool) -> Reply {
-    let (mut head, mut body) = response.into_parts();
-    let tap = context.diagnostics().on_response(seen, &head, is_local_hit);
-    if let Some(tap) = tap.filter(|_| !body.is_end_stream()) {
-        body = ReplyBody::untouched(AnyBody::new(ResponseBody::tapped(body, tap)));
-    }
-    context.config.tags.remove_headers(&mut head.headers);
+fn finish_response(context: &Context, monitored: &mut MonitoredRequest, response: &mut Reply) {
+    context.config.tags.remove_headers(response.headers_mut());
+    monitored.set(|| response.extensions().get().copied().unwrap_or(Outcome::Led).into());
+}
+
+/// Reports a response, and taps its body if the diagnostics ask for a fingerprint.
+fn observed(context: &Context, seen: Observation, response: Reply, is_local_hit: bool) -> Reply {
+    let (head, body) = response.into_parts();
+    let body = match context.diagnostics().on_response(seen, &head, is_local_hit) {
+        Some(tap) if !body.is_end_stream() => ReplyBody::untouched(AnyBody::new(ResponseBody::tapped(body, tap))),
+        _ => body,
+    };
     Reply::from_parts(head, body)
-}
-
-fn outcome_of(response: &Reply) -> Outcome {
-    response.extensions().get().copied().unwrap_or(Outcome::Led)
 }
