@@ -1,6 +1,6 @@
 //! Names the headers, cookies and bodies that keep requests from sharing the right response, each with the setting that mends it.
 
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use http::{
     HeaderMap, HeaderName, StatusCode,
@@ -47,6 +47,9 @@ const PERSONAL: &str = "that is right for personal routes, and `Identity` declar
 pub(super) struct Causes {
     bypasses: Inspections,
     unlisted: UnlistedCalls,
+    pub(super) compressed_calls: Inspections,
+    /// Set after the warning, so that later requests take no lock.
+    pub(super) unknown_axum: OnceLock<()>,
     misses: Inspections,
     excluded_types: Inspections,
     /// The hash of the last value of each forwarded header, by the key of its URI.

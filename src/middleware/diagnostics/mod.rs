@@ -62,7 +62,7 @@ pub(crate) struct Diagnostics<'a> {
 impl<'a> Diagnostics<'a> {
     #[inline]
     pub(crate) fn new(state: &'a DiagnosticsState, config: &'a Config, position: &'a Position) -> Self {
-        Self { state, layer: InspectedLayer { config, position, warnings: &state.warnings } }
+        Self { state, layer: InspectedLayer { config, position, warnings: &state.named.warnings } }
     }
 
     fn is_http(self) -> bool {
@@ -72,7 +72,7 @@ impl<'a> Diagnostics<'a> {
     /// A request has arrived. If it is a read, it may be sampled, and then carries its probe to [`on_call`](Self::on_call).
     #[inline]
     pub(crate) fn on_request(self, head: &mut Parts, is_read: bool) -> Observation {
-        let probe = if is_read { Probe::draw(&self.state.savings, self.layer.config, head) } else { None };
+        let probe = if is_read { Probe::draw(&self.state.named.savings, self.layer.config, head) } else { None };
         Observation { probe, ..Observation::default() }
     }
 
@@ -111,12 +111,12 @@ impl<'a> Diagnostics<'a> {
                 Audited::attach(head);
                 match self.is_http() {
                     true => rules::inspect_grpc_call(layer, head),
-                    false => state.method_names.inspect(layer, head),
+                    false => state.named.method_names.inspect(layer, head),
                 }
                 Observation { route: route(head).filter(|_| !self.is_http()), ..Observation::default() }
             }
             Purpose::Shadow { is_sampled } => {
-                state.advisor.add_request(layer.config, head, is_sampled);
+                state.named.advisor.add_request(layer.config, head, is_sampled);
                 if is_sampled {
                     self.inspect_coalesced(head);
                 }
@@ -128,13 +128,14 @@ impl<'a> Diagnostics<'a> {
     fn inspect_coalesced(self, head: &Parts) {
         match self.is_http() {
             true => self.state.causes.inspect_key(self.layer, head),
-            false => self.state.method_names.inspect(self.layer, head),
+            false => self.state.named.method_names.inspect(self.layer, head),
         }
     }
 
     /// The call of the inner service has come to a result.
     pub(crate) fn on_execution(self, seen: &Observation, execution: CallResult<'_>) {
-        let Self { state: DiagnosticsState { advisor, .. }, layer: InspectedLayer { config, .. } } = self;
+        let advisor = &self.state.named.advisor;
+        let config = self.layer.config;
         match (execution, &seen.route) {
             (CallResult::Answered(response), Some(route)) => tags::inspect_ignored_purge(self.layer, route, response),
             (CallResult::Stored { key, lifetime, tags }, Some(route)) => {
@@ -155,11 +156,11 @@ impl<'a> Diagnostics<'a> {
     /// A write has succeeded, and is about to purge `tags`, or everything. An HTTP write has its response, and perhaps a shadow mode
     /// that needs to know of it.
     pub(crate) fn on_write(self, head: &Parts, tags: Option<&[Tag]>, http: Option<HttpWrite<'_>>) {
-        let layer = self.layer;
-        writes::count_write(&self.state.savings, self.layer.config, head, tags);
+        let Self { state: DiagnosticsState { named, .. }, layer } = self;
+        writes::count_write(&named.savings, layer.config, head, tags);
         let Some((response, shadow)) = http else { return };
 
-        shadow.inspect(|shadow| writes::note_write(&self.state.advisor, shadow, self.layer.config, head, response));
+        shadow.inspect(|shadow| writes::note_write(&named.advisor, shadow, layer.config, head, response));
         if response.extensions.get::<PurgeTags>().is_none() {
             let has_header = response.headers.contains_key(CACHE_GROUP_INVALIDATION);
             if !has_header {
@@ -192,7 +193,7 @@ impl<'a> Diagnostics<'a> {
     pub(crate) fn on_setup(self, setup: Setup<'_>) {
         match setup {
             Setup::Changed => rules::inspect_patterns(self.layer),
-            Setup::Method(role, method) => self.state.method_names.add(role, method),
+            Setup::Method(role, method) => self.state.named.method_names.add(role, method),
             Setup::Done => settings::inspect(self.layer),
         }
     }

@@ -12,7 +12,7 @@ pub(super) fn name(state: &DiagnosticsState, layer: InspectedLayer<'_>, head: &P
     let route = || route_name(head, layer.config.semantics).0;
     match obstacle {
         Obstacle::UnknownAxum if layer.config.keys.is_outgoing => {}
-        Obstacle::UnknownAxum => *state.unknown_axum.get_or_init(|| unknown_axum(layer)),
+        Obstacle::UnknownAxum => *state.causes.unknown_axum.get_or_init(|| unknown_axum(layer)),
         Obstacle::OpaqueBody(body_type) => state.causes.name_opaque_body(layer, body_type),
         Obstacle::NoPointer(body_key) => log_due!(
             WARN EACH_INCIDENT, layer.warnings, "no pointer";
@@ -20,10 +20,10 @@ pub(super) fn name(state: &DiagnosticsState, layer: InspectedLayer<'_>, head: &P
              names that clients send"
         ),
         Obstacle::Call(calls, reason) => {
-            state.method_names.inspect(layer, head);
+            state.named.method_names.inspect(layer, head);
             state.causes.inspect_call(layer, calls, head, reason);
         }
-        Obstacle::Compressed(_) if !state.compressed_calls.is_due() => {}
+        Obstacle::Compressed(_) if !state.causes.compressed_calls.is_due() => {}
         Obstacle::Compressed(method) => log_due!(
             WARN ONCE, layer.warnings, "compressed", method.to_string();
             "`message_key` of the layer {layer:?} cannot read compressed calls of \"{method}\", so they share a reply only if \
@@ -52,7 +52,7 @@ pub(super) fn name(state: &DiagnosticsState, layer: InspectedLayer<'_>, head: &P
             "the backend of the layer {layer:?} cannot purge, so the responses that its rules and tags name stay old until they \
              expire: implement `Backend::purge`, or use `Redis` or `Memory`"
         ),
-        Obstacle::MissedWrite => state.advisor.note_missed_write(),
+        Obstacle::MissedWrite => state.named.advisor.note_missed_write(),
     }
 }
 

@@ -62,7 +62,7 @@ struct Window {
     samples: Vec<Sample>,
     saved: usize,
     /// The routes that were cached, in this window or an earlier one.
-    public: Table<String, (), MAX_PUBLIC_ROUTES>,
+    public: Table<String, (), { MAX_PUBLIC_ROUTES + MAX_SAMPLES }>,
 }
 
 impl Savings {
@@ -168,9 +168,11 @@ impl Window {
         let is_cached = |sample: &Sample| sample.is_saved() || sample.is_miss();
         let cached: Vec<_> = samples.iter().filter(|sample| is_cached(sample)).collect();
         if cached.len() * 100 >= samples.len() * SOME {
-            for sample in cached {
-                self.public.replace(sample.route.clone(), ());
+            // Before the routes of this window are added, because its verdict needs them all.
+            if self.public.len() > MAX_PUBLIC_ROUTES {
+                self.public = Table::default();
             }
+            cached.iter().for_each(|sample| _ = self.public.row(&sample.route));
         }
 
         if !self.public.is_empty() {
