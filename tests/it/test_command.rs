@@ -11,6 +11,8 @@ use std::{
 const UTILITIES: &str =
     "awk basename bash dirname env grep ln mkdir mktemp nice rm sed sort tail touch tr uname xargs echo";
 
+const STUB: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/test_command.stub");
+
 struct Run {
     passed: bool,
     /// The output from the summary on.
@@ -20,19 +22,31 @@ struct Run {
 }
 
 fn run(arguments: &[&str], variables: &[(&str, &str)]) -> Run {
+    run_with_installed(&[], arguments, variables)
+}
+
+/// `installed` has the paths of programs below the machine's `/usr`.
+fn run_with_installed(installed: &[&str], arguments: &[&str], variables: &[(&str, &str)]) -> Run {
     let home = tempfile::tempdir().unwrap();
     let home = home.path();
+    let system = home.join("usr");
+    for program in installed.iter().map(|program| system.join(program)) {
+        fs::create_dir_all(program.parent().unwrap()).unwrap();
+        symlink(STUB, program).unwrap();
+    }
+
     let path = env::var_os("PATH").unwrap();
     for utility in UTILITIES.split(' ') {
         let found = env::split_paths(&path).map(|directory| directory.join(utility)).find(|file| file.is_file());
         symlink(found.expect(utility), home.join(utility)).unwrap();
     }
     for stub in ["apt-get", "cargo", "id", "micromamba", "sudo", "systemctl"] {
-        symlink(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/test_command.stub"), home.join(stub)).unwrap();
+        symlink(STUB, home.join(stub)).unwrap();
     }
 
     let mut test = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/test"));
-    test.env_clear().env("HOME", home).env("PATH", home).envs(variables.iter().copied());
+    test.env_clear().env("HOME", home).env("PATH", home).env("TEST_SYSTEM_PREFIX", system);
+    test.envs(variables.iter().copied());
     let output = test.args(arguments).stdin(Stdio::null()).output().unwrap();
     let text = String::from_utf8_lossy(&output.stdout);
     eprintln!("{}", String::from_utf8_lossy(&output.stderr));
@@ -86,7 +100,7 @@ fn list_names_the_tiers_of_a_full_run() {
 fn sudo_runs_only_with_consent() {
     for variables in [&[][..], &[("CI", "true")]] {
         let Run { summary, calls, .. } = run(&["live"], variables);
-        assert!(summary.contains("skipped: needs chromedriver promtool"), "{summary}");
+        assert!(summary.contains("skipped: needs chromedriver nginx promtool varnishd\n"), "{summary}");
         assert!(!calls.contains("sudo") && !calls.contains("apt-get"), "{calls}");
     }
 
@@ -94,6 +108,21 @@ fn sudo_runs_only_with_consent() {
     assert!(!passed, "the stub installs nothing");
     assert!(calls.lines().any(|call| call.starts_with("sudo") && call.contains("prometheus")), "{calls}");
     assert!(!calls.contains("systemctl"), "{calls}");
+}
+
+/// Fails if the scripts miss a server that Debian keeps off `PATH`, or if they see the servers of the machine that runs this test.
+#[test]
+fn servers_off_the_path_count_only_if_installed() {
+    let debian = ["sbin/nginx", "sbin/varnishd", "lib/postgresql/15/bin/initdb"];
+    for (installed, of_live, of_postgres) in [
+        (&debian[..], "chromedriver promtool redis-cli redis-server", "redis-server"),
+        (&[], "chromedriver nginx promtool redis-cli redis-server varnishd", "initdb redis-server"),
+    ] {
+        let Run { summary, .. } = run_with_installed(installed, &["--no-install", "live", "postgres"], &[]);
+
+        assert!(summary.contains(&format!("tier live      skipped: needs {of_live}\n")), "{summary}");
+        assert!(summary.contains(&format!("tier postgres  skipped: needs {of_postgres}\n")), "{summary}");
+    }
 }
 
 #[test]
