@@ -1,9 +1,9 @@
 //! Redis users with the ACL permissions that the releases documented.
 
-use support::{Server, cluster::Cluster};
+use support::Server;
 
 use crate::{
-    fleet::MixedFleet,
+    fleet::{MixedFleet, patient_cluster},
     process::Version::{self, Checkout},
     release::{Release, Releases},
 };
@@ -94,10 +94,8 @@ async fn released_permissions_suffice() {
 async fn released_permissions_suffice_on_a_cluster() {
     for release in Release::all().oldest_and_newest() {
         let permissions = Permissions::of(release);
-        let cluster = Cluster::start(2, 0).await;
+        let cluster = patient_cluster().await;
         for server in &cluster.servers {
-            // A node that a busy machine holds up must not count as failed.
-            let () = server.run(&["CONFIG", "SET", "cluster-node-timeout", "3600000"]).await;
             create_user(server, &[&permissions.on_a_server, &permissions.also_on_a_cluster]).await;
         }
         assert_everything_works(release, &cluster.servers, &cluster.url()).await;

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use serde::{Deserialize, de::DeserializeOwned};
+use support::Server;
 use tower_singleflight::{
     Key,
     backend::{Backend, Redis},
@@ -16,7 +17,8 @@ use crate::{
     commands::Layer,
     fleet::MixedFleet,
     observe::until,
-    process::checkout_handle,
+    process::{Replica, Version, checkout_handle},
+    release::{Release, Releases},
     samples::{page, request},
 };
 
@@ -58,6 +60,14 @@ enum Reach {
     OwnUri,
 }
 
+/// Since 14b3a443, one replica of a large fleet collects the notes of all.
+#[derive(Debug, Deserialize)]
+struct Digest {
+    collector: u64,
+    /// Each replica, its note, and the age of that note.
+    notes: Vec<(u64, ReplicaNote, Duration)>,
+}
+
 async fn read<T: DeserializeOwned>(redis: &Redis, name: &str) -> Option<T> {
     let found = redis.get(&Key::builder("audit 1").part("audited").part(name).finish()).await.unwrap()?;
     Some(postcard::from_bytes(&found.payload).unwrap_or_else(|error| panic!("a release cannot read `{name}`: {error}")))
@@ -91,6 +101,31 @@ impl MixedFleet<'_> {
 
         assert!(counts.seconds >= 10, "{counts:?}");
         assert!(matches!(&counts.routes[..], [(route, Reach::Targets, 3..)] if route == WRITE_ROUTE), "{counts:?}");
+    }
+}
+
+/// Fails if the digest changes its key or its layout.
+#[tokio::test]
+async fn digest_of_notes_has_the_released_layout() {
+    const REPLICAS: usize = 5;
+
+    let releases = Release::since("14b3a443").oldest_and_newest().map(Version::Release);
+    for version in releases.chain([Version::Checkout]) {
+        let server = Server::start_with(&[]);
+        let mut fleet = Vec::new();
+        for _ in 0..REPLICAS {
+            let replica = Replica::start(version, &server.url(), &[]).await;
+            replica.request(&request(Layer::Audited, "GET", "/items/7", &[], ""), &page(&[], "item")).await;
+            fleet.push(replica);
+        }
+
+        let redis = checkout_handle(&server).await;
+        until(Some((REPLICAS, true, vec!["/items/{id}".to_owned()])), async || {
+            let Digest { collector, notes } = read(&redis, "digest").await?;
+            let has_collector = notes.iter().any(|(replica, ..)| *replica == collector);
+            Some((notes.len(), has_collector, notes.into_iter().flat_map(|(_, note, _)| note.cached_routes).collect()))
+        })
+        .await;
     }
 }
 

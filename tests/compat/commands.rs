@@ -78,6 +78,10 @@ pub enum Command {
     GiveUp,
     /// -> `()`
     PurgeTags(Vec<String>),
+
+    // Since 14b3a443.
+    /// Calls the group, as a caller that leaves at `GiveUp`. -> `Ended`
+    Call(Call),
 }
 
 /// The layers of a replica. Each derives its keys, or stores its responses, in another way.
@@ -145,6 +149,68 @@ pub enum Layer {
     Outgoing,
     /// Wraps a client, and has a `message_key`.
     GrpcOutgoing,
+
+    // Since 14b3a443.
+    /// Ignores the first segment of `/{_version}/avatars/{id}`, and remembers for a day that a key is uncacheable.
+    Audience(Audience),
+    /// Caches for between half a day and a day.
+    Jittered,
+    /// The same for all methods of `shop.Catalog`.
+    GrpcJittered,
+}
+
+/// One of several programs whose layers have the same name.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Audience {
+    pub route: Route,
+    pub credentials: Credentials,
+}
+
+/// How a router reaches its layer.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum Route {
+    Path(String),
+    /// `nest_service` with this prefix.
+    Service(String),
+    Fallback,
+}
+
+/// The `Identity` of a layer.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum Credentials {
+    Default,
+    /// Ignores `Authorization`.
+    IgnoredHeader,
+    /// The same, with `partition_by`.
+    Partitioned,
+    /// Takes `X-Badge` for a credential.
+    NamedHeader,
+    Rfc9111,
+    IgnoredCookies(Vec<String>),
+}
+
+/// A call of the group. Its work or its write waits for `Hold`, and then returns `result`, or fails without one.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Call {
+    pub method: Method,
+    pub key: Key,
+    pub result: Option<Value>,
+}
+
+/// A method of the group.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub enum Method {
+    Run,
+    RunBorrowed,
+    Write,
+}
+
+/// The end of a [`Call`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Ended {
+    Returned(Value),
+    Failed,
+    Left,
 }
 
 /// The types in the module `settings`.
@@ -217,6 +283,18 @@ pub enum Key {
     Sampled(u64),
     /// A number, with two permits of the limit with this name or of the group's own.
     Limited(Option<String>, u64),
+
+    // Since 14b3a443.
+    /// A key with an `Option` and a `bool`.
+    Optional(Option<(u64, bool)>),
+    /// A number, in the group with `hedge`.
+    Hedged(u64),
+    /// A number, in a group that caches for between half a day and a day.
+    Jittered(u64),
+    /// A number, in a group whose values expire after a millisecond, and then replace errors for a day.
+    ForErrors(u64),
+    /// A number, in the group of `RunSettling`.
+    Settling(u64),
 }
 
 /// A value of the group.

@@ -24,7 +24,8 @@ use crate::{
 const RUN_ID: &str = "<run_id>";
 
 /// Fails if a key, a record, a response, the list of purges, a lock, an idempotency key, a fingerprint, a pool of permits, the tag of
-/// a rule, a window, an expiry, the journal, a depth, a provisional mark or the note of an inner layer changes its name or its format.
+/// a rule, a window, an expiry, the journal, a depth, a provisional mark, the note of an inner layer or an audience changes its name or
+/// its format.
 #[tokio::test]
 async fn fixtures_of_each_release_open_whole() {
     for release in Release::all() {

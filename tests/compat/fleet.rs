@@ -1,9 +1,12 @@
 //! A rolling deploy: a replica of a release and one of the checkout on one Redis. Each scenario runs with both in each role.
 
-use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use std::{
+    collections::BTreeSet,
+    sync::atomic::{AtomicU64, Ordering::SeqCst},
+};
 
 use serde::de::DeserializeOwned;
-use support::Server;
+use support::{Server, cluster::Cluster};
 
 use crate::{
     commands::{Command, Held, Key, Layer, Page, Served, Value},
@@ -63,7 +66,7 @@ in_both_roles! {
     stream_reaches_the_other [] for Release::since("0440891").oldest_and_newest();
     broken_stream_resumes_on_the_other [] for Release::since("0440891").oldest_and_newest();
     permits_are_shared [] for Release::since("0440891").oldest_and_newest();
-    // Each release has another script, which must delete the summary of the pool.
+    // Each release has another script, which must update or delete the summary of the pool.
     limit_holds_after_each_has_used_it [] for Release::since("0440891");
     duplicate_waits_for_the_first_attempt [] for Release::since("0440891").oldest_and_newest();
     attempt_of_a_dead_replica_is_not_repeated [] for Release::since("0440891").oldest_and_newest();
@@ -82,6 +85,36 @@ in_both_roles! {
     long_queue_is_reported_to_the_other [] for Release::since("017574d6").oldest_and_newest();
     inner_layer_is_noted_for_the_other [] for Release::since("017574d6").oldest_and_newest();
     audit_notes_reach_the_other [] for Release::since("017574d6").oldest_and_newest();
+
+    audiences_stay_apart [] for Release::since("14b3a443").oldest_and_newest();
+    refusals_are_noted_for_the_other [] for Release::since("14b3a443").oldest_and_newest();
+    summary_of_the_pool_is_shared [] for Release::since("14b3a443").oldest_and_newest();
+    jittered_results_are_hits [] for Release::since("14b3a443").oldest_and_newest();
+    failure_leaves_the_expired_value_to_the_other [] for Release::since("14b3a443").oldest_and_newest();
+    group_hedge_outruns_the_other [] for Release::since("14b3a443").oldest_and_newest();
+    group_leader_outruns_the_hedge_of_the_other [] for Release::since("14b3a443").oldest_and_newest();
+}
+
+/// Defines a test for each scenario in which only `a` needs the release with this commit.
+macro_rules! with_newer_a {
+    ($($scenario:ident since $commit:literal;)*) => {
+        $(#[tokio::test]
+        async fn $scenario() {
+            let earlier = Release::before($commit).oldest_and_newest().map(|release| Version::pairs(release)[1]);
+            for versions in earlier.chain(Release::since($commit).oldest_and_newest().flat_map(Version::pairs)) {
+                let servers = [Server::start_with(&[])];
+                MixedFleet::start(versions, &servers, &servers[0].url(), &[]).await.$scenario().await;
+            }
+        })*
+    };
+}
+
+with_newer_a! {
+    borrowed_work_shares_its_flight since "14b3a443";
+    value_for_errors_is_a_miss_for_the_other since "14b3a443";
+    group_write_reaches_the_other since "14b3a443";
+    late_commit_reaches_the_other since "14b3a443";
+    group_hedge_outruns_a_plain_run since "14b3a443";
 }
 
 /// Fails if a release without expiries ignores one, or if an expiry brings back a page that such a release has removed.
@@ -141,6 +174,41 @@ async fn purges_stay_in_their_database() {
         until("new".to_owned(), async || last.read(&fleet.b, "new").await).await;
         assert_eq!(kept.read(&fleet.b, "purged").await, "old", "{production:?}");
     }
+}
+
+/// Fails if the versions listen on other channels or nodes of a cluster. Only the cluster bus, which can lose messages, would then
+/// carry their changes to each other's near caches.
+#[tokio::test]
+async fn versions_share_the_channels_of_each_node() {
+    for release in Release::since("14b3a443").oldest_and_newest() {
+        let cluster = patient_cluster().await;
+        let versions = Version::pairs(release)[0];
+        let _fleet = MixedFleet::start(versions, &cluster.servers, &cluster.url(), &["--near-cache"]).await;
+
+        for node in &cluster.servers {
+            for channels in ["sf2:shop:inbox:near*", "sf2:shop:inbox:all*"] {
+                until(BTreeSet::from([2]), async || subscribers(node, channels).await).await;
+            }
+        }
+    }
+}
+
+/// Returns the numbers of subscribers that the channels with this pattern have.
+async fn subscribers(node: &Server, pattern: &str) -> BTreeSet<u32> {
+    let mut counts = BTreeSet::new();
+    for channel in node.run::<Vec<String>>(&["PUBSUB", "CHANNELS", pattern]).await {
+        counts.insert(node.run::<(String, u32)>(&["PUBSUB", "NUMSUB", &channel]).await.1);
+    }
+    counts
+}
+
+/// Starts a cluster of two nodes, neither of which counts as failed if a busy machine holds it up.
+pub async fn patient_cluster() -> Cluster {
+    let cluster = Cluster::start(2, 0).await;
+    for server in &cluster.servers {
+        let () = server.run(&["CONFIG", "SET", "cluster-node-timeout", "3600000"]).await;
+    }
+    cluster
 }
 
 impl<'a> MixedFleet<'a> {
@@ -248,10 +316,14 @@ impl<'a> MixedFleet<'a> {
         }
     }
 
-    /// Waits until `a` has started this many executions, and has renewed the lease of the last one. The first lease is shorter than a
-    /// second, so a follower could rightly take over from a leader that a busy machine holds up.
     pub async fn until_leading(&self, executions: u64) {
-        until(executions, async || self.a.executions().await).await;
+        self.until_led_by(&self.a, executions).await;
+    }
+
+    /// Waits until `leader` has started this many executions, and has renewed the lease of the last one. The first lease is shorter than
+    /// a second, so a follower could rightly take over from a leader that a busy machine holds up.
+    pub async fn until_led_by(&self, leader: &Replica, executions: u64) {
+        until(executions, async || leader.executions().await).await;
 
         let (now, _): (u64, u64) = self.servers[0].run(&["TIME"]).await;
         let is_far =

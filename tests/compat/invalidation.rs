@@ -6,8 +6,9 @@ use serde_json::json;
 
 use self::Effect::{Expired, Fallback, Kept, Removed, Settling};
 use crate::{
-    commands::{Command, Key, Layer, Page, Request, Served, Value},
+    commands::{Command, Key, Layer, Method, Page, Request, Served, Value},
     fleet::MixedFleet,
+    groups::call,
     observe::until,
     process::Replica,
     samples::{GRPC, lines, page, request, value},
@@ -208,6 +209,18 @@ fn failed_writes() -> Vec<Sample> {
     }]
 }
 
+/// Returns the samples for `Group::write`.
+fn group_writes() -> Vec<Sample> {
+    vec![Sample {
+        writes: [Key::Number(720), Key::Settling(721)].map(|key| call(Method::Write, key, Some("committed"))).into(),
+        results: vec![
+            (Read::Value(720, &[]), Removed),
+            (Read::SettlingValue(721), Settling),
+            (Read::Value(722, &[]), Kept),
+        ],
+    }]
+}
+
 /// Returns samples for the section `invalidation` of settings files, whose meaning `Debug` does not show.
 fn from_files() -> Vec<Sample> {
     let file = |section| json!({ "ttl": "1day", "stale_while_revalidate": "1day", "invalidation": section });
@@ -267,6 +280,15 @@ pub async fn write(replica: &Replica) {
 /// Fails if the hash of a rule's tag, a marker in the list of purges, the mark of an expired record or the times of writes change.
 pub async fn assert_open(replica: &Replica) {
     assert_effects(&all(), replica).await;
+}
+
+pub async fn write_since_14b3a443(replica: &Replica) {
+    apply(&group_writes(), replica, replica).await;
+}
+
+/// Fails if a value returns that `Group::write` has removed, or if the window of that write is lost.
+pub async fn assert_open_since_14b3a443(replica: &Replica) {
+    assert_effects(&group_writes(), replica).await;
 }
 
 /// Stores one response in the window of a write, and one outside any window.

@@ -5,6 +5,7 @@
 #![allow(deprecated, reason = "what has been deprecated since a release must still work")]
 
 mod acl;
+mod audiences;
 mod audit;
 mod commands;
 mod data;
@@ -14,6 +15,7 @@ mod groups;
 mod hedges;
 mod idempotency;
 mod invalidation;
+mod jitter;
 mod journal;
 mod metrics;
 mod nesting;

@@ -1,11 +1,13 @@
 //! Nested layers: a layer on the router, and a clone of it with other settings on a route.
 
+use std::time::Duration;
+
 use support::Server;
 
 use crate::{
     commands::{Command, Key, Layer, Page, Request, Served, Value},
     fleet::MixedFleet,
-    observe::until,
+    observe::{fresh_times, until},
     process::Replica,
     samples::{assert_whole, page, request, value},
 };
@@ -45,13 +47,9 @@ pub async fn assert_depths_open(replica: &Replica) {
 
 /// Caches a page, and leaves the note that its route has an inner layer.
 pub async fn write_note(replica: &Replica, server: &Server) {
-    // The note is empty, and `Command::Drain` does not wait for it. No other record is fresh for ten minutes.
-    const HAS_NOTE: &str = "for _, name in ipairs(redis.call('KEYS', 'sf2:shop:*:r')) do
-        if redis.call('GETRANGE', name, 20, 27) == struct.pack('>I8', 600000) then return 1 end
-    end";
-
     replica.request(&of_staff(Layer::GuardedAndLimited, "/staff/report"), &page(&[], "for staff")).await;
-    until(true, async || server.run(&["EVAL", HAS_NOTE, "0"]).await).await;
+    // The note is empty, and `Command::Drain` does not wait for it. No other record is fresh for ten minutes.
+    until(true, async || fresh_times(server).await.contains(&Duration::from_secs(600))).await;
 }
 
 /// Fails if `replica` does not find the note, so that a hit of the inner layer waits for a permit of the outer one.

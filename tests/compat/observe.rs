@@ -24,6 +24,16 @@ pub fn numbers(bytes: &[u8]) -> Vec<u64> {
     bytes.as_chunks().0.iter().copied().map(u64::from_be_bytes).collect()
 }
 
+/// Returns the time for which each record on a server is fresh after it was stored.
+pub async fn fresh_times(server: &Server) -> Vec<Duration> {
+    const READ: &str = "local times = {}
+    for _, name in ipairs(redis.call('KEYS', 'sf2:shop:*:r')) do
+        times[#times + 1] = redis.call('GETRANGE', name, 20, 27)
+    end
+    return table.concat(times)";
+    numbers(&server.run::<Vec<u8>>(&["EVAL", READ, "0"]).await).into_iter().map(Duration::from_millis).collect()
+}
+
 /// The messages that replicas have published. Replicas recover from a message that they cannot read as from a lost one, only later. So
 /// a test that must not measure time looks at the message itself.
 pub struct Messages(Arc<Mutex<Vec<Message>>>);

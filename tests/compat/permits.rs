@@ -23,15 +23,28 @@ const NEW_CLIENT_OUT_OF_ORDER: u64 = 42 * HOUR;
 /// The last rank of a report that omits waiters is this plus their number.
 const FURTHER: u64 = 96 * HOUR;
 
+/// The microseconds after its last report for which a replica keeps its permits, and its place in the pool.
+const LEASES: [u64; 2] = [600_000, 15_000_000];
+
 /// A replica in a pool. Released replicas read and write the fields of all members, so their layout is fixed.
 #[derive(Debug)]
 struct Member {
     /// The name of its channel, and its port.
     name: String,
     report: u64,
+    reported_at: u64,
     granted: u64,
     held: u64,
     ranks: Vec<u64>,
+}
+
+impl Member {
+    fn parse((name, field): (String, Vec<u8>)) -> Self {
+        let [report, reported_at, granted, held, ref ranks @ ..] = numbers(&field)[..] else {
+            panic!("released replicas cannot read {field:?}")
+        };
+        Self { name, report, reported_at, granted, held, ranks: ranks.into() }
+    }
 }
 
 /// Runs work under a named limit, and under those that are named after a layer and a group. `number` must be new.
@@ -110,6 +123,35 @@ impl MixedFleet<'_> {
         }
     }
 
+    /// Fails unless the reports of both versions leave the summary that the other one would have written, and relies on.
+    pub async fn summary_of_the_pool_is_shared(&self) {
+        let Self { a, b, .. } = self;
+        let run = |number| Command::Run { key: Key::Limited(Some("shared".into()), number), value: value("", &[]) };
+        a.execute(Command::Hold(true)).await;
+        let mut calls = Vec::from([0, 1].map(|number| a.ask::<Served<Value>>(run(number))));
+        until(2, async || a.executions().await).await;
+        calls.push(b.ask(run(2)));
+
+        for is_by_holder in [true, false] {
+            until(Ok(()), async || {
+                let (mut members, summary) = self.pools_with_summaries().await.pop().ok_or("no pool".to_owned())?;
+                members.sort_by_key(|member| member.ranks.len());
+                let is_expected = matches!(&members[..], [holder, waiter]
+                    if waiter.ranks.len() == 1
+                        && (holder.reported_at > waiter.reported_at) == is_by_holder
+                        && summary == Some(summary_of(holder, waiter)));
+                if is_expected { Ok(()) } else { Err(format!("{:?} of {members:?}", summary.as_deref().map(numbers))) }
+            })
+            .await;
+        }
+
+        assert_eq!(b.executions().await, 0, "`b` runs work beyond the limit");
+        a.execute(Command::Hold(false)).await;
+        for call in calls {
+            assert_eq!(call.await.outcome, "led");
+        }
+    }
+
     /// Fails if the ranks change by which `b` reports an overload and the length of its queue, or if `a` grants no permits for them.
     pub async fn long_queue_is_reported_to_the_other(&self) {
         let Self { a, b, .. } = self;
@@ -165,20 +207,30 @@ impl MixedFleet<'_> {
     }
 
     async fn pools(&self) -> Vec<Vec<Member>> {
-        let member = |(name, field): (String, Vec<u8>)| match numbers(&field)[..] {
-            [report, _time, granted, held, ref ranks @ ..] => {
-                Member { name, report, granted, held, ranks: ranks.into() }
-            }
-            _ => panic!("released replicas cannot read {field:?}"),
-        };
+        self.pools_with_summaries().await.into_iter().map(|(members, _)| members).collect()
+    }
 
+    async fn pools_with_summaries(&self) -> Vec<(Vec<Member>, Option<Vec<u8>>)> {
         let mut pools = Vec::new();
         for server in self.servers {
             for pool in server.run::<Vec<String>>(&["KEYS", "sf2:shop:*}:e"]).await {
-                let fields: BTreeMap<String, Vec<u8>> = server.run(&["HGETALL", &pool]).await;
-                pools.push(fields.into_iter().filter(|(name, _)| name != "summary").map(member).collect());
+                let mut fields: BTreeMap<String, Vec<u8>> = server.run(&["HGETALL", &pool]).await;
+                let summary = fields.remove("summary");
+                pools.push((fields.into_iter().map(Member::parse).collect(), summary));
             }
         }
         pools
     }
+}
+
+/// Returns the summary that 14b3a443 writes for a pool in which one replica holds both permits, and another has one waiter.
+fn summary_of(holder: &Member, waiter: &Member) -> Vec<u8> {
+    let [replicas, permits, waiters, out_of_order] = [2, 2, 1, 0];
+    let valid_from = holder.reported_at.max(waiter.reported_at);
+    let valid_until = holder.reported_at.min(waiter.reported_at) + LEASES[0];
+    let first = [1, waiter.reported_at + waiter.ranks[0], waiter.held];
+
+    let totals = [replicas, permits, waiters, out_of_order, valid_from, valid_until];
+    let numbers = LEASES.into_iter().chain(totals).chain(first);
+    numbers.flat_map(u64::to_be_bytes).chain(waiter.name.bytes()).collect()
 }

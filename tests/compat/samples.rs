@@ -7,8 +7,9 @@ use std::{fmt::Write, sync::LazyLock};
 use sha2::{Digest, Sha256};
 
 use crate::{
+    audiences,
     commands::{Command, Key, Layer, Lines, Page, Request, Served, Value},
-    idempotency, invalidation, nesting,
+    groups, idempotency, invalidation, nesting,
     observe::until,
     permits,
     process::Replica,
@@ -145,19 +146,35 @@ fn pages_of(release: Release) -> Vec<(Request, Page)> {
             (get("/fragment", &[("hx-request", "true"), ("hx-target", "cart")]), page(&[], "for htmx")),
         ]);
     }
+    if release.includes("14b3a443") {
+        pages.extend([
+            (get("/fragment", &[("accept", "text/vnd.turbo-stream.html, text/html")]), page(&[], "for Turbo")),
+            (get("/fragment", &[("accept", "text/x-component")]), page(&[], "for React")),
+            (request(Layer::Jittered, "GET", "/jittered", &[], ""), page(&[], "with a shortened TTL")),
+        ]);
+    }
     pages
 }
 
-/// Keys with the values that their work returns.
-fn values() -> [(Key, Value); 6] {
-    [
+/// Returns the keys that a release has, with the values that their work returns.
+fn values_of(release: Release) -> Vec<(Key, Value)> {
+    let mut values = vec![
         (Key::Number(7), value("by number", &[])),
         (Key::Negative(-7), value("by a signed number", &[])),
         (Key::Version2(7), value("of version 2", &[])),
         (Key::Text("Århus".into()), value("by text", &["kept"])),
         (Key::Pair("tenant".into(), 7), value("by tuple", &[])),
         (Key::Number(8), value(&rows(1000), &[])),
-    ]
+    ];
+    if release.includes("14b3a443") {
+        values.extend([
+            (Key::Optional(None), value("by none", &[])),
+            (Key::Optional(Some((7, true))), value("by true", &[])),
+            (Key::Optional(Some((7, false))), value("by false", &[])),
+            (Key::Jittered(9), value("with a shortened TTL", &[])),
+        ]);
+    }
+    values
 }
 
 /// Requests for responses that were 1000 s old when they were stored, with their `Cache-Control` and the outcome of a later request
@@ -189,7 +206,7 @@ pub async fn write(replica: &Replica, release: Release) {
     for (request, cache_control, _) in aged() {
         replica.request(&request, &page(&[("cache-control", cache_control), ("age", "1000")], "aged")).await;
     }
-    for (key, value) in values() {
+    for (key, value) in values_of(release) {
         assert_eq!(replica.run(&key, &value).await.outcome, "led", "{key:?}");
     }
     replica.execute(Command::Put { key: PUT, value: value("put", &[]) }).await;
@@ -219,6 +236,12 @@ pub async fn write(replica: &Replica, release: Release) {
         nesting::write_depths(replica).await;
         invalidation::write_provisional(replica).await;
     }
+    if release.includes("14b3a443") {
+        audiences::write(replica).await;
+        groups::write(replica).await;
+        invalidation::write_since_14b3a443(replica).await;
+        shadow::write_json(replica).await;
+    }
 }
 
 /// Fails unless all that [`write`] has stored is a complete hit, and all that it has removed is a miss.
@@ -240,7 +263,7 @@ pub async fn assert_open(replica: &Replica, release: Release) {
     }
 
     let others = [(PUT, value("put", &[])), (AFTER_PURGE_TAG, value("after the purge", &["purged"]))];
-    for (key, content) in values().into_iter().chain(others) {
+    for (key, content) in values_of(release).into_iter().chain(others) {
         assert_eq!(replica.run(&key, &new_value).await, Served { outcome: "hit".into(), content }, "{key:?}");
     }
     let job: Value = replica.ask(Command::RunStrict { key: JOB, value: new_value.clone() }).await;
@@ -266,6 +289,12 @@ pub async fn assert_open(replica: &Replica, release: Release) {
     if release.includes("017574d6") {
         nesting::assert_depths_open(replica).await;
         invalidation::assert_provisional_opens(replica).await;
+    }
+    if release.includes("14b3a443") {
+        audiences::assert_open(replica).await;
+        groups::assert_open(replica).await;
+        invalidation::assert_open_since_14b3a443(replica).await;
+        shadow::assert_json_opens(replica).await;
     }
 }
 

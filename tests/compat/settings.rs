@@ -77,8 +77,12 @@ async fn error(replica: &Replica, kind: Settings, file: &Value) -> Option<String
 async fn released_files_keep_their_meaning() {
     let server = Server::start_with(&[]);
     let samples: Vec<_> = [layers(), grpc_layers(), groups(), backends(&server.url())].into_iter().flatten().collect();
-    let samples =
-        [("0440891", samples), ("a989087", additions_of_a989087()), ("017574d6", additions_of_017574d6(&server.url()))];
+    let samples = [
+        ("0440891", samples),
+        ("a989087", additions_of_a989087()),
+        ("017574d6", additions_of_017574d6(&server.url())),
+        ("14b3a443", additions_of_14b3a443()),
+    ];
 
     for release in Release::since("0440891") {
         let replica = Replica::start(Version::Release(release), &server.url(), &[]).await;
@@ -341,6 +345,25 @@ fn additions_of_017574d6(url: &str) -> Vec<Sample> {
             json!({ "address": url, "application": "shop", "transfer_timeout": "14s" }),
             |settings: &BackendSettings| settings.connect_lazy().unwrap(),
             Redis::builder("shop").transfer_timeout(secs(14)).connect_lazy(url).unwrap().into(),
+        ),
+    ]
+}
+
+/// Returns the fields that 14b3a443 has added.
+fn additions_of_14b3a443() -> Vec<Sample> {
+    let jitter = || json!({ "ttl_jitter": 0.25 });
+    let layer = || SingleflightLayer::new(Memory::new(), "pages");
+    let grpc = || GrpcSingleflightLayer::new(Memory::new(), "grpc");
+    let group = || Group::<u8>::new(Memory::new(), "values");
+
+    vec![
+        sample(Settings::Layer, jitter(), |settings| layer().settings(settings), layer().ttl_jitter(0.25)),
+        sample(Settings::Grpc, jitter(), |settings| grpc().settings(settings), grpc().ttl_jitter(0.25)),
+        sample(
+            Settings::Group,
+            json!({ "ttl_jitter": 0.25, "stale_if_error": "9s", "hedge": true }),
+            |settings| group().settings(settings),
+            group().ttl_jitter(0.25).stale_if_error(secs(9)).hedge(true),
         ),
     ]
 }

@@ -99,6 +99,21 @@ pub async fn assert_open(replica: &Replica) {
     assert_eq!(replica.run(&Key::Number(500), &value("on", &[])).await.outcome, "led");
 }
 
+fn json_call(body: &str) -> Command {
+    let request = request(Layer::Shadow, "GET", "/shadow/json", &[], "");
+    Command::Request { request, page: page(&[("content-type", "application/json")], body) }
+}
+
+pub async fn write_json(replica: &Replica) {
+    assert_eq!(observe(replica, &json_call(r#"{"a":1,"b":[2,{"c":3,"d":"4"}]}"#)).await, Finding::NoFingerprint);
+}
+
+/// Fails if the digest that ignores the order of an object's members changes.
+pub async fn assert_json_opens(replica: &Replica) {
+    assert_eq!(observe(replica, &json_call(r#"{"b":[2,{"d":"4","c":3}],"a":1}"#)).await, Finding::Equal);
+    assert_eq!(observe(replica, &json_call(r#"{"b":[{"d":"4","c":3},2],"a":1}"#)).await, Finding::Different);
+}
+
 /// Fails if the hashes of the single headers and cookies change. Only the log shows them, where it names the cause of a mismatch.
 #[tokio::test]
 async fn fingerprints_have_the_released_bytes() {

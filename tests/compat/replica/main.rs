@@ -11,6 +11,8 @@ mod commands;
 mod since_017574d6;
 #[cfg(not(feature = "before-0440891"))]
 mod since_0440891;
+#[cfg(not(feature = "before-14b3a443"))]
+mod since_14b3a443;
 #[cfg(not(feature = "before-a989087"))]
 mod since_a989087;
 
@@ -264,9 +266,15 @@ impl GroupKey for Key {
         match self {
             Self::Number(number) | Self::Version2(number) | Self::Stale(number) => number.add_to(key),
             Self::Shadow(number) | Self::Sampled(number) | Self::Limited(_, number) => number.add_to(key),
+            Self::Hedged(number) | Self::Jittered(number) => number.add_to(key),
+            Self::ForErrors(number) | Self::Settling(number) => number.add_to(key),
             Self::Negative(number) => number.add_to(key),
             Self::Text(text) => text.add_to(key),
             Self::Pair(text, number) => (text, number).add_to(key),
+            #[cfg(not(feature = "before-14b3a443"))]
+            Self::Optional(optional) => since_14b3a443::add_optional(key, *optional),
+            #[cfg(feature = "before-14b3a443")]
+            Self::Optional(_) => panic!("this release has no {self:?}"),
         }
     }
 }

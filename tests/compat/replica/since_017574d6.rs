@@ -25,6 +25,9 @@ impl Replica {
                 reply(())
             }
             Command::PurgeTags(tags) => reply(self.group().purge_tags(tags).await?),
+            #[cfg(not(feature = "before-14b3a443"))]
+            other => self.execute_since_14b3a443(other).await?,
+            #[cfg(feature = "before-14b3a443")]
             other => return Err(format!("this release has no {other:?}").into()),
         })
     }
@@ -54,6 +57,9 @@ impl Replica {
                     .ttl(DAY)
                     .limits(limits()),
             ),
+            #[cfg(not(feature = "before-14b3a443"))]
+            other => self.service_since_14b3a443(other, app)?,
+            #[cfg(feature = "before-14b3a443")]
             other => return Err(format!("this release has no {other:?}").into()),
         })
     }

@@ -84,6 +84,9 @@ impl Replica {
             Key::Shadow(_) => self.group().mode(Mode::Shadow),
             Key::Sampled(_) => self.group().mode(Mode::Shadow).shadow_sample(0.5),
             Key::Limited(name, _) => self.retain(self.group().max_executions(limit(name.clone()))),
+            #[cfg(not(feature = "before-14b3a443"))]
+            _ => self.group_since_14b3a443(key),
+            #[cfg(feature = "before-14b3a443")]
             _ => self.group(),
         }
     }

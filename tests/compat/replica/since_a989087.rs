@@ -97,7 +97,7 @@ impl Replica {
         self.layer("plain").invalidation(invalidation)
     }
 
-    fn settling_group(&self) -> Group<Value> {
+    pub fn settling_group(&self) -> Group<Value> {
         self.group().settle(SETTLE)
     }
 }

@@ -1,0 +1,144 @@
+//! Audiences: programs whose layers have the same name, but other routes or ignored credentials.
+//!
+//! The fixtures contain these samples, so a sample cannot change once it is recorded.
+
+use std::time::Duration;
+
+use crate::{
+    commands::{Audience, Command, Credentials, Layer, Page, Request, Route, Served},
+    fleet::MixedFleet,
+    observe::{fresh_times, until},
+    process::Replica,
+    samples::{page, request},
+};
+
+const REPORT: &str = "/reports/7";
+
+/// The time for which the note about a refusal is kept.
+const NOTE_TTL: Duration = Duration::from_secs(20);
+
+fn get(route: Route, credentials: Credentials, path: &str) -> Request {
+    request(Layer::Audience(Audience { route, credentials }), "GET", path, &[], "")
+}
+
+fn on(route: &str) -> Route {
+    Route::Path(route.to_owned())
+}
+
+fn cookies(names: &[&str]) -> Credentials {
+    Credentials::IgnoredCookies(names.iter().map(|&name| name.to_owned()).collect())
+}
+
+/// Returns a request of each audience, with the text of its response. The first for a path has the key itself, and the others a variant.
+fn samples() -> Vec<(Request, &'static str)> {
+    let report = |credentials| get(on("/reports/{id}"), credentials, REPORT);
+    vec![
+        (report(Credentials::IgnoredHeader), "for staff"),
+        (report(Credentials::Default), "for everyone"),
+        (report(Credentials::NamedHeader), "without a badge"),
+        (report(Credentials::Rfc9111), "by the RFC"),
+        (get(on("/reports/7"), Credentials::Default, REPORT), "of a literal route"),
+        (get(on("/reports/{*rest}"), Credentials::Default, REPORT), "of a catch-all route"),
+        (get(Route::Service("/reports".into()), Credentials::Default, REPORT), "of a nested service"),
+        (get(Route::Fallback, Credentials::Default, REPORT), "of the fallback"),
+        (get(on("/orders"), Credentials::Partitioned, "/orders"), "without a tenant"),
+        (get(on("/themes"), cookies(&["_ga_*", "Site.Theme"]), "/themes"), "with any theme"),
+        (get(on("/v1/avatars/{id}"), Credentials::Default, "/v1/avatars/7"), "of any version"),
+    ]
+}
+
+async fn assert_serves(replica: &Replica, request: &Request, expected: (&str, &str)) {
+    let served = replica.request(request, &page(&[], "new")).await;
+    assert_eq!((&*served.outcome, &*served.content.body), expected, "{request:?}");
+}
+
+pub async fn write(replica: &Replica) {
+    for (request, text) in samples() {
+        let served = replica.request(&request, &page(&[], text)).await;
+        assert_eq!((&*served.outcome, &*served.content.body), ("led", text), "{request:?}");
+    }
+}
+
+/// Fails if the mark of an access or the name of its variant changes, or if a response reaches other audiences than in its release.
+pub async fn assert_open(replica: &Replica) {
+    let admitted = [
+        (get(on("/reports/{number}"), Credentials::IgnoredHeader, REPORT), "for staff"),
+        (get(on("/themes"), cookies(&["Site.Theme", "_fbp", "_g*"]), "/themes"), "with any theme"),
+        (get(on("/v2/avatars/{id}"), Credentials::Default, "/v2/avatars/7"), "of any version"),
+    ];
+    for (request, text) in samples().into_iter().chain(admitted) {
+        assert_serves(replica, &request, ("hit", text)).await;
+    }
+
+    let strangers = [
+        get(on("/{*rest}"), Credentials::IgnoredHeader, REPORT),
+        get(on("/orders"), Credentials::IgnoredHeader, "/orders"),
+        get(on("/themes"), cookies(&["_ga_*"]), "/themes"),
+    ];
+    for request in strangers {
+        assert_serves(replica, &request, ("led", "new")).await;
+    }
+}
+
+impl MixedFleet<'_> {
+    /// Fails if a flight of `a` answers another audience on `b`, or if a write through `b` misses an audience of `a`.
+    pub async fn audiences_stay_apart(&self) {
+        let Self { a, b, .. } = self;
+        let send = |credentials, text| Command::Request {
+            request: get(on("/flight"), credentials, "/flight"),
+            page: page(&[], text),
+        };
+
+        a.execute(Command::Hold(true)).await;
+        let staff = a.ask::<Served<Page>>(send(Credentials::IgnoredHeader, "for staff"));
+        self.until_leading(1).await;
+        let visitor = b.ask::<Served<Page>>(send(Credentials::Default, "please sign in"));
+        until(true, async || self.has_follower().await).await;
+        a.execute(Command::Hold(false)).await;
+        assert_eq!([staff.await.content.body, visitor.await.content.body], ["for staff", "please sign in"]);
+
+        write(a).await;
+        let put = Request { method: "PUT".into(), ..get(Route::Fallback, Credentials::Default, REPORT) };
+        b.request(&put, &page(&[], "")).await;
+        for (request, _) in samples().iter().filter(|(request, _)| request.uri.ends_with(REPORT)) {
+            assert_serves(a, request, ("led", "new")).await;
+        }
+    }
+
+    /// Fails if `b` does not find the note that names the audience whose refusals on `a` have made a key uncacheable, or takes its own
+    /// audience for another one.
+    pub async fn refusals_are_noted_for_the_other(&self) {
+        let Self { a, b, .. } = self;
+        let visitor = get(on("/reports/{id}"), Credentials::Default, REPORT);
+        let refused = || {
+            let page = Page { status: 403, ..page(&[], "please sign in") };
+            a.ask::<Served<Page>>(Command::Request { request: visitor.clone(), page })
+        };
+
+        // Two refusals in a row make the key uncacheable, if a request has waited for the first. That request leaves, so that only `a`
+        // is refused and writes the note.
+        a.execute(Command::Hold(true)).await;
+        let leader = refused();
+        self.until_leading(1).await;
+        let follower = Command::ImpatientRequest { request: visitor.clone(), page: page(&[], "") };
+        let follower = b.ask::<Option<Served<Page>>>(follower);
+        until(true, async || self.has_follower().await).await;
+        b.execute(Command::GiveUp).await;
+        assert_eq!(follower.await, None);
+        a.execute(Command::Hold(false)).await;
+        leader.await;
+        a.execute(Command::Drain).await;
+        refused().await;
+        a.execute(Command::Drain).await;
+        until(true, async || fresh_times(&self.servers[0]).await.contains(&NOTE_TTL)).await;
+
+        // One request at a time tries an uncacheable key again, and only the others ask for the note.
+        a.execute(Command::Hold(true)).await;
+        let _trial = refused();
+        self.until_leading(3).await;
+
+        assert_serves(b, &visitor, ("bypassed: uncacheable", "new")).await;
+        let staff = get(on("/reports/{id}"), Credentials::IgnoredHeader, REPORT);
+        assert_serves(b, &staff, ("led", "new")).await;
+    }
+}
