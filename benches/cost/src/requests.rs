@@ -7,6 +7,7 @@ use std::{
     convert::Infallible,
     fmt::Debug,
     future::{Ready, pending, ready},
+    io,
     time::Duration,
 };
 
@@ -16,6 +17,7 @@ use http_body_util::{BodyExt, Empty, Full};
 use stats_alloc::{INSTRUMENTED_SYSTEM, Region, StatsAlloc};
 use tokio::{runtime::Builder, task::JoinSet, time::sleep};
 use tower::{Layer, Service, ServiceExt, service_fn};
+use tracing_subscriber::filter::LevelFilter;
 
 use crate::singleflight::{
     Group, HttpCaching, Outcome, SingleflightLayer,
@@ -57,8 +59,9 @@ impl RunBorrowed for Group<u64> {
 }
 
 pub fn main() {
+    tracing_subscriber::fmt().with_max_level(LevelFilter::INFO).with_writer(io::sink).init();
     #[cfg(feature = "monitored")]
-    monitor();
+    metrics_exporter_prometheus::PrometheusBuilder::new().install_recorder().expect("it is the first recorder");
 
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let [scenario, requests, url @ ..] = &arguments[..] else { panic!("run `benches/cost/run`") };
@@ -72,13 +75,6 @@ pub fn main() {
         let stats = ALLOCATOR.stats();
         println!("{}", stats.allocations + stats.reallocations);
     }
-}
-
-/// Counts requests for Prometheus, and drops the log after it was formatted.
-#[cfg(feature = "monitored")]
-fn monitor() {
-    metrics_exporter_prometheus::PrometheusBuilder::new().install_recorder().expect("it is the first recorder");
-    tracing_subscriber::fmt().with_writer(std::io::sink).init();
 }
 
 /// Each request checks its outcome, so that one that skips Redis cannot pass for a cheap hit.
