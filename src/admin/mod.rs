@@ -2,24 +2,42 @@
 //!
 //! ```
 //! # #[cfg(all(feature = "redis", feature = "axum"))]
-//! # mod example {
-//! # use std::time::Duration;
-//! use axum::{Router, extract::Request, middleware::{Next, from_fn}, response::Response, routing::get};
+//! # #[tokio::main(flavor = "current_thread")]
+//! # async fn main() -> Result<(), axum::BoxError> {
+//! use std::time::Duration;
+//!
+//! use axum::{Router, extract::Request, http::StatusCode, middleware::{Next, from_fn}, response::Response, routing::get};
 //! use tower_singleflight::{SingleflightLayer, admin::LivePage, backend::Redis};
 //!
-//! # async fn product() {}
-//! async fn require_login(request: Request, next: Next) -> Response {
-//!     // Return 401 unless the session belongs to a colleague.
-//!     next.run(request).await
+//! /// Refuses everyone until you add your own check of the request's session.
+//! fn is_operator(_request: &Request) -> bool {
+//!     false
 //! }
 //!
-//! # async fn app() -> Result<Router, Box<dyn std::error::Error>> {
-//! let redis = Redis::connect("redis://127.0.0.1/", "shop").await?;
-//! let catalog = SingleflightLayer::new(redis.clone(), "catalog").ttl(Duration::from_secs(5));
-//! let page = Router::new().nest_service("/singleflight", LivePage::new(redis)).layer(from_fn(require_login));
-//! let app = Router::new().route("/products/{id}", get(product)).layer(catalog).merge(page);
-//! # Ok(app) }
+//! async fn require_login(request: Request, next: Next) -> Result<Response, StatusCode> {
+//!     if is_operator(&request) { Ok(next.run(request).await) } else { Err(StatusCode::UNAUTHORIZED) }
+//! }
+//!
+//! # async fn product() {}
+//! fn app(redis: Redis) -> Router {
+//!     let catalog = SingleflightLayer::new(redis.clone(), "catalog").ttl(Duration::from_secs(5));
+//!     let page = Router::new().nest_service("/singleflight", LivePage::new(redis)).route_layer(from_fn(require_login));
+//!     Router::new().route("/products/{id}", get(product)).layer(catalog).merge(page)
+//! }
+//! # let app = app(Redis::connect_lazy("redis://127.0.0.1:1/", "shop")?);
+//! # for (method, path, status) in [
+//! #     ("GET", "/singleflight", 401),
+//! #     ("GET", "/singleflight/?data", 401),
+//! #     ("POST", "/singleflight", 401),
+//! #     ("GET", "/products/7", 200),
+//! #     ("GET", "/missing", 404),
+//! # ] {
+//! #     let request = Request::builder().method(method).uri(path).body(axum::body::Body::empty())?;
+//! #     assert_eq!(tower::ServiceExt::oneshot(app.clone(), request).await?.status(), status, "{method} {path}");
 //! # }
+//! # Ok(()) }
+//! # #[cfg(not(all(feature = "redis", feature = "axum")))]
+//! # fn main() {}
 //! ```
 //!
 //! The page covers all replicas that share the backend. It shows the executions in flight, the requests waiting for them, and the

@@ -77,8 +77,8 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     /// }
     /// ```
     ///
-    /// Write the closure directly in the call, so that Rust infers `FnOnce`. The result is shared with other callers, so do not lend a
-    /// [transaction](crate::docs::group#connections-and-transactions) that has written or has an older snapshot.
+    /// Write the closure directly in the call, so that Rust infers `FnOnce`. The result is shared with other callers, so do not call this
+    /// inside a [transaction](crate::docs::group#connections-and-transactions), and never compute a write from the result.
     ///
     /// Where `run` would refresh a value in the background, one caller waits for its own work and receives the new value, and the
     /// others receive the stored one. If that work fails, or has no [permit](Self::max_executions) within a second, its caller receives the

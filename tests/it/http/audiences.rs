@@ -6,8 +6,9 @@ use axum::{
     Router,
     body::Body,
     extract::Request,
+    middleware::map_request,
     response::IntoResponse,
-    routing::{MethodRouter, get as on_get},
+    routing::{MethodRouter, get as on_get, post as on_post},
 };
 use http::{HeaderMap, StatusCode};
 use tokio::time::{Instant, sleep};
@@ -197,6 +198,40 @@ async fn response_is_shared_on_the_same_route() {
 
     let memory = Memory::new();
     assert!(shares([ROUTE, "/{*rest}"].map(|route| (layer(&memory).outgoing(), route, URI))).await);
+}
+
+/// The recipe of `docs/deployment.md`. Fails if a build with only `POST` on a path serves the protected `GET` of another build despite the
+/// key part, if a copy from before that part outlasts the purge, or if the part hides a page from the other build's writes.
+#[tokio::test(start_paused = true)]
+async fn key_part_keeps_a_protected_page_from_a_build_with_only_post() {
+    async fn login(mut request: Request) -> Result<Request, StatusCode> {
+        request.headers_mut().remove("authorization").map(|_| request).ok_or(StatusCode::UNAUTHORIZED)
+    }
+    let memory = Memory::new();
+    let calls = Calls::default();
+    let public = site(layer(&memory), ROUTE, on_post(async || ()));
+    let protected = |layer| site(layer, ROUTE, page(&calls, "for staff")).layer(map_request(login));
+    let without_part = protected(layer(&memory));
+    let staff = || layer(&memory).key(|key| key.part("staff"));
+    let with_part = protected(staff());
+    // With `layer(staff())`, the cache would also wrap the 405, which this login does not.
+    let staff_posts = on_post(async || ()).route_layer(staff()).route_layer(map_request(login));
+    let staff_posts = Router::new().route(ROUTE, staff_posts);
+    let of_staff = async |app| text(send(app, get_with(URI, "authorization", "Bearer staff")).await).await;
+
+    of_staff(&without_part).await;
+    assert_eq!(text(send(&public, get(URI)).await).await, "for staff", "the guide no longer needs its warning");
+    layer(&memory).handle().purge_all().await.unwrap();
+
+    for executions in [2, 3] {
+        assert_eq!([of_staff(&with_part).await, of_staff(&with_part).await], ["for staff"; 2]);
+        assert_eq!(calls.count(), executions);
+        for only_post in [&public, &staff_posts] {
+            assert_eq!(send(only_post, get(URI)).await.status(), StatusCode::METHOD_NOT_ALLOWED);
+        }
+        assert_eq!(send(&with_part, get(URI)).await.status(), StatusCode::UNAUTHORIZED);
+        send(&public, request("POST", URI, &[], "")).await;
+    }
 }
 
 /// Fails if a service under `nest_service`, for which axum reports no route, counts as the fallback.
