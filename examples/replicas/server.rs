@@ -27,6 +27,8 @@ impl Server {
         // Sentinels write to their configuration, so they need a file.
         fs::write(directory.0.join("redis.conf"), "")?;
         let mut process = Command::new("redis-server")
+            // Redis refuses to start if the machine lacks the user's locale.
+            .env("LC_ALL", "C")
             .args(["redis.conf", "--bind", "127.0.0.1", "--port", &port, "--save", ""])
             .args(args)
             .current_dir(&directory.0)

@@ -15,6 +15,7 @@ const STUB: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/test_command.s
 
 struct Run {
     passed: bool,
+    printed: String,
     /// The output from the summary on.
     summary: String,
     /// One line for each call of a stub.
@@ -48,17 +49,17 @@ fn run_with_installed(installed: &[&str], arguments: &[&str], variables: &[(&str
     test.env_clear().env("HOME", home).env("PATH", home).env("TEST_SYSTEM_PREFIX", system);
     test.envs(variables.iter().copied());
     let output = test.args(arguments).stdin(Stdio::null()).output().unwrap();
-    let text = String::from_utf8_lossy(&output.stdout);
+    let printed = String::from_utf8_lossy(&output.stdout).into_owned();
     eprintln!("{}", String::from_utf8_lossy(&output.stderr));
-    let (_, summary) = text.split_once("==> summary").unwrap_or_default();
+    let summary = printed.split_once("==> summary").unwrap_or_default().1.to_owned();
     let calls = fs::read_to_string(home.join("calls")).unwrap_or_default();
-    Run { passed: output.status.success(), summary: summary.to_owned(), calls }
+    Run { passed: output.status.success(), printed, summary, calls }
 }
 
 /// With `CDPATH`, `cd` prints a directory, which must not pass for a missing program.
 #[test]
 fn short_run_installs_redis_without_root_and_names_what_it_leaves_out() {
-    let Run { passed, summary, calls } = run(&[], &[("CDPATH", ".")]);
+    let Run { passed, summary, calls, .. } = run(&[], &[("CDPATH", ".")]);
 
     assert!(passed && summary.contains("tier smoke     passed"), "{summary}");
     assert!(calls.lines().all(|call| call.starts_with("cargo test --all-features") || call.starts_with("micromamba")));
@@ -86,8 +87,8 @@ fn rest_runs_the_long_loads_that_a_short_run_skips() {
 /// The GitHub workflow starts a job for each line.
 #[test]
 fn list_names_the_tiers_of_a_full_run() {
-    let list = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/test")).arg("--list").output().unwrap().stdout;
-    let listed = BTreeSet::from_iter(str::from_utf8(&list).unwrap().lines());
+    let Run { printed, .. } = run(&["--list"], &[]);
+    let listed = BTreeSet::from_iter(printed.lines());
     let Run { summary, .. } = run(&["--no-install", "full"], &[]);
 
     assert_eq!(listed, summary.lines().filter_map(|line| line.strip_prefix("tier ")?.split(' ').next()).collect());
@@ -128,7 +129,7 @@ fn servers_off_the_path_count_only_if_installed() {
 #[test]
 fn tier_without_its_program_is_skipped_and_fails_only_in_ci() {
     for (ci, passes) in [("", true), ("true", false)] {
-        let Run { passed, summary, calls } = run(&["--no-install", "smoke", "lib"], &[("CI", ci)]);
+        let Run { passed, summary, calls, .. } = run(&["--no-install", "smoke", "lib"], &[("CI", ci)]);
 
         assert!(summary.contains("tier smoke     skipped: needs redis-server"), "{summary}");
         assert_eq!((passed, &*calls), (passes, "cargo test --all-features --lib\n"));

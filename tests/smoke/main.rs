@@ -1,5 +1,7 @@
 //! The main job on a real Redis, in a few seconds. Three replicas in one process serve HTTP on sockets.
 
+use std::{env, process::Command, thread};
+
 use axum::{Router, middleware::map_response, response::Response, routing::get};
 use fakes::job::{Job, answers, assert_all, callers};
 use reqwest::{Client, Method};
@@ -138,4 +140,20 @@ async fn mutex_has_one_holder_across_replicas() {
     let second = answers([waiting]).await.remove(0);
     assert!(second.fence().await.unwrap() > fence);
     assert!(matches!(c.try_lock().await, Err(LockError::Taken(_))));
+}
+
+/// Fails if the tests need the user's locale to be installed.
+#[test]
+fn server_starts_if_the_machine_lacks_the_locale() {
+    const MISSING: &str = "xx_XX.UTF-8";
+
+    if env::var("LC_ALL").is_ok_and(|locale| locale == MISSING) {
+        return assert_eq!(Server::start_with(&[]).ask::<String>(&["PING"]), "PONG");
+    }
+
+    // Only a new process can safely have another environment.
+    let mut test = Command::new(env::current_exe().unwrap());
+    let output = test.args(["--exact", thread::current().name().unwrap()]).env("LC_ALL", MISSING).output().unwrap();
+    let report = String::from_utf8_lossy(&output.stdout);
+    assert!(report.contains("ok. 1 passed"), "{report}");
 }

@@ -26,6 +26,8 @@ impl Counted {
             .arg(format!("--cachegrind-out-file={}", counts.display()))
             .arg(program)
             .args(arguments)
+            // Redis refuses to start if the machine lacks the user's locale.
+            .env("LC_ALL", "C")
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .spawn()

@@ -327,6 +327,8 @@ fn launch(port: u16, dir: &PathBuf, args: &[String]) -> Child {
         .args(["--repl-diskless-sync-delay", "0"])
         .args(args)
         .current_dir(dir)
+        // Redis refuses to start if the machine lacks the user's locale, as it often does over SSH.
+        .env("LC_ALL", "C")
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .stderr(Stdio::null())
