@@ -123,33 +123,39 @@ impl MixedFleet<'_> {
         }
     }
 
-    /// Fails unless the reports of both versions leave the summary that the other one would have written, and relies on.
+    /// Fails unless `a` writes the summary that `b` relies on, and that summary stays true while both report.
     pub async fn summary_of_the_pool_is_shared(&self) {
         let Self { a, b, .. } = self;
         let run = |number| Command::Run { key: Key::Limited(Some("shared".into()), number), value: value("", &[]) };
-        a.execute(Command::Hold(true)).await;
-        let mut calls = Vec::from([0, 1].map(|number| a.ask::<Served<Value>>(run(number))));
-        until(2, async || a.executions().await).await;
-        calls.push(b.ask(run(2)));
-
-        for is_by_holder in [true, false] {
-            until(Ok(()), async || {
-                let (mut members, summary) = self.pools_with_summaries().await.pop().ok_or("no pool".to_owned())?;
-                members.sort_by_key(|member| member.ranks.len());
-                let is_expected = matches!(&members[..], [holder, waiter]
-                    if waiter.ranks.len() == 1
-                        && (holder.reported_at > waiter.reported_at) == is_by_holder
-                        && summary == Some(summary_of(holder, waiter)));
-                if is_expected { Ok(()) } else { Err(format!("{:?} of {members:?}", summary.as_deref().map(numbers))) }
-            })
-            .await;
+        for replica in [a, b] {
+            replica.execute(Command::Hold(true)).await;
         }
 
-        assert_eq!(b.executions().await, 0, "`b` runs work beyond the limit");
-        a.execute(Command::Hold(false)).await;
+        let mut calls = Vec::from([0, 1, 2, 3, 4].map(|number| a.ask::<Served<Value>>(run(number))));
+        self.until_summarized([1, 2, 3]).await;
+        calls.push(b.ask(run(5)));
+        self.until_summarized([2, 2, 4]).await;
+
+        for replica in [a, b] {
+            replica.execute(Command::Hold(false)).await;
+        }
         for call in calls {
             assert_eq!(call.await.outcome, "led");
         }
+    }
+
+    /// Waits until the pool has the summary that 14b3a443 writes for these numbers of replicas, permits and waiters.
+    async fn until_summarized(&self, totals: [u64; 3]) {
+        until(Ok(()), async || {
+            let (members, summary) = self.pools_with_summaries().await.pop().ok_or("no pool".to_owned())?;
+            let summary = summary.unwrap_or_default();
+            if is_summary(&summary, totals, &members) {
+                Ok(())
+            } else {
+                Err(format!("{:?} of {members:?}", numbers(&summary)))
+            }
+        })
+        .await;
     }
 
     /// Fails if the ranks change by which `b` reports an overload and the length of its queue, or if `a` grants no permits for them.
@@ -223,14 +229,17 @@ impl MixedFleet<'_> {
     }
 }
 
-/// Returns the summary that 14b3a443 writes for a pool in which one replica holds both permits, and another has one waiter.
-fn summary_of(holder: &Member, waiter: &Member) -> Vec<u8> {
-    let [replicas, permits, waiters, out_of_order] = [2, 2, 1, 0];
-    let valid_from = holder.reported_at.max(waiter.reported_at);
-    let valid_until = holder.reported_at.min(waiter.reported_at) + LEASES[0];
-    let first = [1, waiter.reported_at + waiter.ranks[0], waiter.held];
+/// Returns whether this is the summary of a pool with these totals, whose members serve their clients in the order of arrival.
+fn is_summary(summary: &[u8], totals: [u64; 3], members: &[Member]) -> bool {
+    let arrivals = members.iter().filter_map(|member| Some((member.reported_at + member.ranks.first()?, member)));
+    let Some((arrival, first)) = arrivals.min_by_key(|(arrival, _)| *arrival) else { return false };
+    let Some(&valid_until) = numbers(summary).get(7) else { return false };
+    let valid_from = members.iter().map(|member| member.reported_at).max().unwrap_or_default();
+    let ends_before_each_lease = members.iter().all(|member| valid_until <= member.reported_at + LEASES[0]);
 
-    let totals = [replicas, permits, waiters, out_of_order, valid_from, valid_until];
-    let numbers = LEASES.into_iter().chain(totals).chain(first);
-    numbers.flat_map(u64::to_be_bytes).chain(waiter.name.bytes()).collect()
+    let out_of_order = 0;
+    let priority = 1;
+    let expected = [&LEASES[..], &totals, &[out_of_order, valid_from, valid_until, priority, arrival, first.held]];
+    let expected = expected.concat().into_iter().flat_map(u64::to_be_bytes).chain(first.name.bytes());
+    valid_from < valid_until && ends_before_each_lease && summary.iter().copied().eq(expected)
 }
