@@ -221,6 +221,7 @@ where
         Ok(response) => response,
         Err(error) => return Err(format!("the service returned an error: {}", error.into())),
     };
+    let status = response.status();
     match (response.extensions().get(), mark.result()) {
         (Some(Outcome::Hit { .. } | Outcome::Stale { .. }), _) => Ok(()),
         (Some(Outcome::Bypassed(BypassReason::LeaseLost)), _) => {
@@ -229,7 +230,13 @@ where
         (Some(Outcome::Bypassed(reason)), _) => Err(format!("its request bypassed the layer: {reason}")),
         (Some(_), Some(result)) => result,
         (Some(_), None) => Err("the warm-up did not learn whether it was stored".to_owned()),
-        (None, _) => Err("its request did not pass a `SingleflightLayer`".to_owned()),
+        (None, _) if status.is_success() => {
+            Err(format!("its request did not pass a `SingleflightLayer`, and its status is {status}"))
+        }
+        (None, _) => Err(format!(
+            "its request did not pass a `SingleflightLayer`, and its status is {status}: if outer middleware needs a login or \
+             `ConnectInfo`, add them with `run_requests`, or warm up the router without that middleware"
+        )),
     }
 }
 

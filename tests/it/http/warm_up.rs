@@ -2,13 +2,21 @@
 
 use std::{
     convert::Infallible,
+    net::SocketAddr,
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering},
     },
 };
 
-use axum::{Router, body::Body, response::IntoResponse, routing};
+use axum::{
+    Router,
+    body::Body,
+    extract::ConnectInfo,
+    middleware::{Next, from_fn},
+    response::IntoResponse,
+    routing,
+};
 use bytes::Bytes;
 use fakes::faulty_backend::FaultyBackend;
 use http::{Request, StatusCode, header::SET_COOKIE};
@@ -98,7 +106,7 @@ async fn pages_that_are_not_cached_are_reported_with_the_reason() {
         ("/slow", "the time limit of the warm-up was reached"),
         ("/missing", "its status is 404 Not Found"),
         ("/short", "its lifetime is zero: set a TTL, or look at its `Cache-Control`"),
-        ("/outside", "its request did not pass a `SingleflightLayer`"),
+        ("/outside", "its request did not pass a `SingleflightLayer`, and its status is 200 OK"),
         ("/stra\u{df}e", "write its URI with a host, and percent-encoded: https://shop.example/stra%C3%9Fe"),
     ];
     let uri = |path| format!("https://shop.example{path}");
@@ -106,6 +114,20 @@ async fn pages_that_are_not_cached_are_reported_with_the_reason() {
     let failures = WarmUp::new(&app).run(pages).await;
     let expected = reasons.map(|(path, reason)| format!("{} is not cached: {reason}", uri(path)));
     assert_eq!(failures.iter().map(ToString::to_string).collect::<Vec<_>>(), expected);
+}
+
+/// A rate limit per client needs an address, which a warm-up lacks. Fails if the reason hides the refusal, or if its remedy does not work.
+#[tokio::test(start_paused = true)]
+async fn reason_has_the_status_with_which_outer_middleware_refuses() {
+    let limit = from_fn(|_: ConnectInfo<SocketAddr>, request: Request<Body>, next: Next| next.run(request));
+    let app = app(&layer().ttl(secs(60)), &Calls::default(), call_number).layer(limit);
+    let failures = WarmUp::new(&app).run(pages(1)).await;
+    let reason = &failures[0].reason;
+    assert!(reason.contains("500 Internal Server Error") && reason.contains("`run_requests`"), "{reason}");
+
+    let address = ConnectInfo(SocketAddr::from(([127, 0, 0, 1], 0)));
+    let request = Request::get("/").header("host", "shop.example").extension(address).body(Body::empty());
+    assert!(WarmUp::new(&app).run_requests([request.unwrap()]).await.is_empty());
 }
 
 /// Fails if a page runs again on each replica although its response cannot be stored.
