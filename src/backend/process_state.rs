@@ -17,6 +17,9 @@ use crate::monitor::BackendMonitor;
 use crate::monitor::{Fleet, Process};
 use crate::{monitor::CodecMonitor, sync::lock};
 
+/// How long a drain waits for the writes that still have a caller. It has a limit because the drain may run within such a write.
+const CALLER_GRACE: Duration = Duration::from_millis(250);
+
 /// The state that all callers of one process share through a backend handle, such as the table of running flights.
 ///
 /// Every clone of a handle returns the same `ProcessState`. Handles that were created separately have separate states, and
@@ -25,6 +28,8 @@ use crate::{monitor::CodecMonitor, sync::lock};
 pub struct ProcessState {
     /// The tasks whose end other replicas wait for, so that the process should not exit before them.
     pub(crate) unfinished: TaskTracker,
+    /// The writes that become unfinished tasks if their caller drops them.
+    pub(crate) attached_writes: TaskTracker,
     /// The number of reasons to expect the end of the process: a shutdown that has begun, and each drain that runs.
     stops: Arc<watch::Sender<usize>>,
     /// Adds to the unfinished tasks what would otherwise be sent only later.
@@ -51,9 +56,12 @@ impl Default for ProcessState {
         // Only a closed tracker reports that it is empty. It still accepts tasks.
         let unfinished = TaskTracker::new();
         unfinished.close();
+        let attached_writes = TaskTracker::new();
+        attached_writes.close();
 
         Self {
             unfinished,
+            attached_writes,
             stops: Arc::new(watch::Sender::new(0)),
             before_drain: Arc::default(),
             ledger: Arc::default(),
@@ -109,7 +117,14 @@ impl ProcessState {
         if let Some(prepare) = self.before_drain.get() {
             prepare(self);
         }
-        let _ = timeout(limit, self.unfinished.wait()).await;
+
+        let drain = async {
+            // When its last client leaves, axum's `serve` returns before another thread drops that client's request. Without this
+            // wait, the drain would find no task yet, and the process would exit during the write.
+            let _ = timeout(CALLER_GRACE, self.attached_writes.wait()).await;
+            self.unfinished.wait().await;
+        };
+        let _ = timeout(limit, drain).await;
     }
 
     pub(super) fn begin_shutdown(&self) {

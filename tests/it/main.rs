@@ -1,6 +1,7 @@
 //! Behaviour on `Memory`, mostly on a paused clock.
 
 mod architecture;
+mod drain;
 mod early_refresh;
 mod fleet;
 mod group;

@@ -34,7 +34,7 @@ use tokio::{
     sync::oneshot,
     time::{Instant, timeout},
 };
-use tokio_util::task::TaskTracker;
+use tokio_util::task::{TaskTracker, task_tracker::TaskTrackerToken};
 
 use self::{
     call::Call,
@@ -437,6 +437,11 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
 
     pub(crate) fn process_state(&self) -> &crate::backend::ProcessState {
         self.backend.process_state()
+    }
+
+    /// Lets a drain wait for a write whose caller is about to drop it. Drop the token after spawning what remains to be done.
+    pub(crate) fn attach_write(&self) -> TaskTrackerToken {
+        self.process_state().attached_writes.token()
     }
 
     /// Returns the output of a request about `key`, or `None` if the store takes longer than a caller waits for it.

@@ -3,6 +3,7 @@
 use std::{cell::RefCell, future::poll_fn, iter, mem, time::Duration};
 
 use tokio::runtime::Handle;
+use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::Group;
 use crate::{
@@ -23,6 +24,7 @@ struct OpenWrite<'a, T: Clone + Send + Sync + 'static> {
     keys: Vec<Key>,
     /// For a drop on a thread without a runtime.
     runtime: Option<Handle>,
+    _attached: TaskTrackerToken,
 }
 
 impl<T: Clone + Send + Sync + 'static> OpenWrite<'_, T> {
@@ -103,7 +105,8 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
         Fut: Future<Output = Result<R, E>>,
     {
         let keys = iter::once(self.key(&key)).chain(self.keys_in_other_versions(&key)).collect();
-        let mut open = OpenWrite { group: self, keys, runtime: Handle::try_current().ok() };
+        let mut open =
+            OpenWrite { group: self, keys, runtime: Handle::try_current().ok(), _attached: self.engine.attach_write() };
         // Otherwise each level of nesting would double the size of the future.
         let mut future = Box::pin(future);
 

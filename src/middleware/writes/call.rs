@@ -26,8 +26,8 @@ pub(super) async fn purge_before_status(target: Arc<Target>, response: Response<
         return response;
     }
 
-    let tasks = target.context.engine.unfinished.clone();
-    response.map(|body| ReadAhead::new(body, None).ending_with(tasks, async move |end| conclude(&target, end).await))
+    let context = Arc::clone(&target.context);
+    response.map(|body| ReadAhead::new(body, None).ending_with(&context, async move |end| conclude(&target, end).await))
 }
 
 async fn conclude(target: &Arc<Target>, end: End) {

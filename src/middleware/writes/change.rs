@@ -17,6 +17,7 @@ use tokio::{
     runtime::Handle as Runtime,
     time::{Instant, timeout},
 };
+use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::{
     call::purge_before_status,
@@ -56,6 +57,7 @@ pub(crate) struct Change {
     /// The inner service has received the request.
     is_sent: Arc<AtomicBool>,
     effect: Effect,
+    _attached: TaskTrackerToken,
 }
 
 impl Future for Change {
@@ -198,7 +200,7 @@ pub(crate) fn change(
         let cache_status = changed.context.config.cache_status.as_ref().filter(|_| is_on);
         Ok(with_outcome(response, outcome, Duration::ZERO, cache_status))
     }));
-    Change { target, call: Some(call), is_sent, effect }
+    Change { _attached: target.context.engine.attach_write(), target, call: Some(call), is_sent, effect }
 }
 
 /// Reads the body of a response, and invalidates the cached responses unless it is a rejection.
@@ -237,7 +239,7 @@ async fn invalidate(
     } else {
         let changed = Arc::clone(target);
         let head = head.clone();
-        body.ending_with(target.context.engine.unfinished.clone(), |end| invalidate_again(changed, head, end))
+        body.ending_with(&target.context, |end| invalidate_again(changed, head, end))
     };
     target.invalidate(&head).await;
     (Response::from_parts(head, body), is_complete)

@@ -14,10 +14,10 @@ use http::HeaderMap;
 use http_body::{Body, Frame, SizeHint};
 use http_body_util::BodyExt;
 use tokio::{runtime::Handle as Runtime, time::timeout};
-use tokio_util::task::TaskTracker;
+use tokio_util::task::{TaskTracker, task_tracker::TaskTrackerToken};
 use tower::BoxError;
 
-use crate::middleware::body::frames::AnyBody;
+use crate::middleware::{body::frames::AnyBody, context::Context as LayerContext};
 
 /// The most bytes and frames that are buffered in the hope that the body ends.
 const MAX_BYTES: u64 = 256 * 1024;
@@ -68,14 +68,15 @@ impl ReadAhead {
         matches!(self.end, Some(End::Complete { .. }))
     }
 
-    /// Returns a body that holds back its last frame until `conclude` is done. If the body is dropped first, that runs among `tasks`.
+    /// Returns a body that holds back its last frame until `conclude` is done. If the body is dropped first, that runs in a task.
     pub(super) fn ending_with<F: Future<Output = ()> + Send + 'static>(
         self,
-        tasks: TaskTracker,
+        layer: &LayerContext,
         conclude: impl FnOnce(End) -> F + Send + 'static,
     ) -> AnyBody {
         let state = State::Open(Box::new(|end| Box::pin(conclude(end))));
-        HeldEnd { body: self, state, tasks }.boxed_unsync()
+        let tasks = layer.engine.unfinished.clone();
+        HeldEnd { body: self, state, tasks, _attached: layer.engine.attach_write() }.boxed_unsync()
     }
 
     /// Buffers one more frame, and notes whether it is the last.
@@ -137,6 +138,7 @@ struct HeldEnd {
     body: ReadAhead,
     state: State,
     tasks: TaskTracker,
+    _attached: TaskTrackerToken,
 }
 
 enum State {

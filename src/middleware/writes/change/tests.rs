@@ -97,7 +97,8 @@ async fn change_is_not_polled_again_after_a_panic() {
     });
     let target = target(Request::put(URI));
     let mut change = Change {
-        effect: Effect::note_write(&mut http::Extensions::new()),
+        _attached: target.context.engine.attach_write(),
+        effect: Effect::note_write(&mut http::Extensions::new(), None),
         target,
         call: Some(Box::pin(call)),
         is_sent: Arc::new(true.into()),
