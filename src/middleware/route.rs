@@ -145,7 +145,7 @@ fn by_read_content(context: &Context, body_key: &BodyKey, head: &mut Parts, cont
     };
     if matches!(key, Err(NoKey::Write | NoKey::Unknown)) {
         // A read in the same batch must not hide this request, even if this layer invalidates nothing itself.
-        Effect::note_write(&mut head.extensions);
+        Effect::note_write(&mut head.extensions, config.scope.clone());
     } else {
         Effect::note_read(&mut head.extensions);
     }

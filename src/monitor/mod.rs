@@ -78,7 +78,7 @@ pub(crate) use self::{
     counts::{cannot_settle, change, count_purge, invalidation, lease, purge_overflow, retry_overflow, stream},
     limit::{Holder, LimitMonitor},
     lock::{LockHold, LockMonitor},
-    log::{is_logged, log, log_due, warn_of_setting},
+    log::{SLOW_DETACHED_WRITE, is_logged, log, log_due, warn_of_setting},
     outcome::{ExecutionResult, IS_COUNTING, LeaseEvent, LimitUsage, Mismatch, RequestOutcome, StreamEvent},
     shadow::{ShadowMonitor, ShadowRoute},
     span::{CallerSpan, WorkTrace, in_current_span},

@@ -2,16 +2,18 @@
 
 use std::{
     fmt,
+    future::poll_fn,
+    panic::{AssertUnwindSafe, catch_unwind},
     pin::Pin,
-    sync::Arc,
+    sync::{Arc, Mutex},
     task::{Context, Poll},
 };
 
 use tokio::sync::oneshot;
 
-use crate::group::Work;
+use crate::{group::Work, sync::lock};
 
-type Call = Pin<Box<dyn Future<Output = ()> + Send>>;
+pub(crate) type Call = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// A call of the inner service that may outlive its request. See [`SingleflightLayer::scope`](crate::middleware::SingleflightLayer::scope).
 #[must_use = "the inner service is called when this is polled"]
@@ -62,6 +64,46 @@ impl Scope {
             scoped.await;
             result.try_recv().expect("the future of `scope` must await the call that it receives")
         }
+    }
+
+    /// The same for a write that is already running. It continues without the hook if that panics, or does not await it.
+    ///
+    /// A hook may rely on a value that only the routes for reads have, and cancelling a write for that could lose its commit.
+    pub(crate) fn try_run(&self, call: Call) -> Call {
+        if cfg!(panic = "abort") {
+            return call;
+        }
+
+        // The hook owns only a reference to the call, so its panic does not drop the call.
+        let shared = Arc::new(Mutex::new(Some(call)));
+        let resumed = InnerCall(Box::pin(resume(Arc::clone(&shared))));
+        let scoped = catch_unwind(AssertUnwindSafe(|| self.0(resumed))).ok();
+
+        Box::pin(async move {
+            if let Some(mut scoped) = scoped {
+                poll_fn(|cx| catch_unwind(AssertUnwindSafe(|| scoped.as_mut().poll(cx))).unwrap_or(Poll::Ready(())))
+                    .await;
+            }
+            resume(shared).await;
+        })
+    }
+}
+
+/// Polls a call to its end, unless it has ended or panicked before.
+fn resume(shared: Arc<Mutex<Option<Call>>>) -> impl Future<Output = ()> {
+    poll_fn(move |cx| {
+        let Some(mut call) = lock(&shared).take() else { return Poll::Ready(()) };
+        let poll = call.as_mut().poll(cx);
+        if poll.is_pending() {
+            *lock(&shared) = Some(call);
+        }
+        poll
+    })
+}
+
+impl PartialEq for Scope {
+    fn eq(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
     }
 }
 

@@ -104,6 +104,8 @@ pub(crate) enum Obstacle<'a> {
     CannotPurge,
     /// In shadow mode, a response would have been outdated after a write.
     MissedWrite,
+    /// A write still runs long after its client has left.
+    SlowDetachedWrite,
 }
 
 impl Obstacle<'_> {

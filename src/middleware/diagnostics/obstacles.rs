@@ -2,10 +2,10 @@
 
 use http::request::Parts;
 
-use super::{events::Obstacle, inspection::InspectedLayer, state::DiagnosticsState};
+use super::{events::Obstacle, inspection::InspectedLayer, state::DiagnosticsState, writes::name_of};
 use crate::{
     middleware::{config::survey::Correction, request::route_name::route_name},
-    monitor::log_due,
+    monitor::{SLOW_DETACHED_WRITE, log_due},
 };
 
 pub(super) fn name(state: &DiagnosticsState, layer: InspectedLayer<'_>, head: &Parts, obstacle: Obstacle<'_>) {
@@ -53,6 +53,13 @@ pub(super) fn name(state: &DiagnosticsState, layer: InspectedLayer<'_>, head: &P
              expire: implement `Backend::purge`, or use `Redis` or `Memory`"
         ),
         Obstacle::MissedWrite => state.named.advisor.note_missed_write(),
+        Obstacle::SlowDetachedWrite => log_due!(
+            WARN EACH_INCIDENT, layer.warnings, "slow detached write", route();
+            "the write {:?} in the layer {layer:?} still runs {SLOW_DETACHED_WRITE:?} after its client left or timed out, and keeps \
+             what it holds, such as a database connection; in every mode, up to `max_detached` writes continue for a minute, and \
+             a timeout outside the layer does not end them: put a timeout inside the layer, around the work before the commit",
+            name_of(layer.config, head)
+        ),
     }
 }
 

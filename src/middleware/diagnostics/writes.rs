@@ -50,7 +50,7 @@ impl Audited {
     }
 }
 
-fn name_of(config: &Config, write: &request::Parts) -> String {
+pub(super) fn name_of(config: &Config, write: &request::Parts) -> String {
     format!("{:.MAX_METHOD$} {}", write.method.as_str(), route_name(write, config.semantics).0)
 }
 

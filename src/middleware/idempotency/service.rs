@@ -12,7 +12,11 @@ use std::{
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, request, response};
 use http_body::Body;
-use tokio::time::{Instant, timeout};
+use tokio::{
+    runtime::Handle as Runtime,
+    task::{JoinError, JoinHandle},
+    time::{Instant, timeout},
+};
 use tower::{Service, ServiceExt};
 
 use super::{
@@ -34,9 +38,10 @@ use crate::{
             request_body::{PartialBody, RequestBody},
             response_body::ResponseBody,
         },
-        request::target::original_path,
+        request::{route_name::KeptRoute, target::original_path},
+        response::semantics::ResponseSemantics,
     },
-    monitor::{ExecutionResult, RequestOutcome, in_current_span},
+    monitor::{ExecutionResult, RequestOutcome, SLOW_DETACHED_WRITE, in_current_span},
 };
 
 static REPLAYED: HeaderName = HeaderName::from_static("idempotent-replayed");
@@ -119,6 +124,40 @@ struct Admitted<B: Body> {
     names: IdempotencyKey,
     key: Key,
     fingerprint: Fingerprint,
+    route: KeptRoute,
+}
+
+/// The task of a handler, which is reported if it outlives its client for long.
+struct HandlerTask<T: Send + 'static> {
+    config: Arc<Config>,
+    /// `None` once it has ended.
+    running: Option<(JoinHandle<T>, KeptRoute)>,
+}
+
+impl<T: Send + 'static> HandlerTask<T> {
+    async fn join(mut self) -> Result<T, JoinError> {
+        let (task, _) = self.running.as_mut().expect("a task is joined once");
+        let result = task.await;
+        self.running = None;
+        result
+    }
+}
+
+impl<T: Send + 'static> Drop for HandlerTask<T> {
+    fn drop(&mut self) {
+        let (Some((task, route)), Ok(runtime)) = (self.running.take(), Runtime::try_current()) else { return };
+        let config = Arc::clone(&self.config);
+        runtime.spawn(async move {
+            if timeout(SLOW_DETACHED_WRITE, task).await.is_err() {
+                config.keys.monitor.warn(&format!(
+                    "a write to {:?} still runs {SLOW_DETACHED_WRITE:?} after its client left or timed out, and keeps what it holds, \
+                     such as a database connection; a timeout outside the layer does not end it: put a timeout inside the layer, \
+                     around the work before the commit",
+                    route.name()
+                ));
+            }
+        });
+    }
 }
 
 /// What the store has decided about a request.
@@ -144,7 +183,7 @@ where
         monitored.set(|| outcome);
         monitored.record();
     };
-    let Admitted { mut request, names, key, fingerprint } = match admit(&config, request).await {
+    let Admitted { mut request, names, key, fingerprint, route } = match admit(&config, request).await {
         Ok(admitted) => admitted,
         Err(problem) => {
             conclude(RequestOutcome::Refused(problem.name));
@@ -157,7 +196,7 @@ where
             conclude(RequestOutcome::Led);
             request.extensions_mut().insert(IdempotencyKey { fence, is_rerun, ..names });
             let task = config.keys.unfinished.spawn(in_current_span(run(Arc::clone(&config), *lease, inner, request)));
-            let error = match task.await {
+            let error = match (HandlerTask { config, running: Some((task, route)) }).join().await {
                 Ok(result) => return result,
                 Err(error) => error,
             };
@@ -221,7 +260,8 @@ where
 
     let key = config.keys.key(&names.scope, &names.key);
     let fingerprint = Fingerprint::new(&key, &head, &content);
-    Ok(Admitted { request: Request::from_parts(head, body.into()), names, key, fingerprint })
+    let route = KeptRoute::of(&head, ResponseSemantics::Http);
+    Ok(Admitted { request: Request::from_parts(head, body.into()), names, key, fingerprint, route })
 }
 
 fn names(config: &Config, head: &request::Parts) -> Result<IdempotencyKey, Problem> {

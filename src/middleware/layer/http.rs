@@ -352,8 +352,8 @@ impl<M> SingleflightLayer<M> {
     /// Propagates context, such as a `task_local!` set by outer middleware, into inner service calls that outlive their request.
     ///
     /// The inner service normally runs within the leading request and sees its task-local values. It runs in a separate task
-    /// during a background refresh, and after the leading request has been dropped. `scope` is called within each request that
-    /// may lead, but the future it returns runs only if the inner service does. That future must await the call.
+    /// during a background refresh, and after the leading request or a write has been dropped. `scope` is called within each
+    /// request that may lead, but the future it returns runs only if the inner service does. That future must await the call.
     ///
     /// ```
     /// # use tower_singleflight::{SingleflightLayer, backend::Memory};
@@ -361,8 +361,21 @@ impl<M> SingleflightLayer<M> {
     ///     static REQUEST_ID: String;
     /// }
     ///
-    /// let layer = SingleflightLayer::new(Memory::new(), "shop").scope(|call| REQUEST_ID.scope(REQUEST_ID.get(), call));
+    /// let layer = SingleflightLayer::new(Memory::new(), "shop").scope(|call| {
+    ///     // Some routes may lack the value, and `REQUEST_ID.get()` would panic there.
+    ///     let id = REQUEST_ID.try_with(String::clone);
+    ///     async move {
+    ///         match id {
+    ///             Ok(id) => REQUEST_ID.scope(id, call).await,
+    ///             Err(_) => call.await,
+    ///         }
+    ///     }
+    /// });
     /// ```
+    ///
+    /// For a write, `scope` is called only when its client leaves. If it panics then, the write continues without the context.
+    /// With `panic = "abort"`, it is not called for writes. It does not reach a handler that runs in a task of its own, as behind
+    /// `IdempotencyLayer` for a request with a key, so pass such a handler its values in the request's extensions.
     ///
     /// Any value that the response depends on, such as a tenant, must also be part of the [key](Self::key).
     pub fn scope<F>(self, scope: impl Fn(InnerCall) -> F + Send + Sync + 'static) -> Self

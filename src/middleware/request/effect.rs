@@ -4,24 +4,26 @@ use std::sync::{Arc, Mutex};
 
 use http::Extensions;
 
-use crate::sync::lock;
+use crate::{middleware::config::scope::Scope, sync::lock};
 
 /// How a layer and the layers below it have classified a request. It travels in the request, because an error or a cancellation has no response.
 #[derive(Clone)]
 pub(crate) struct Effect {
     is_read_here: bool,
+    /// Only the outermost layer continues a write whose client has left, so it calls the hooks of the layers below it too.
+    scope: Option<Scope>,
     /// There are several if middleware retries the request or splits a batch.
     below: Arc<Mutex<Vec<Self>>>,
 }
 
 impl Effect {
-    pub(crate) fn note_write(extensions: &mut Extensions) -> Self {
-        Self::note(extensions, false)
+    pub(crate) fn note_write(extensions: &mut Extensions, scope: Option<Scope>) -> Self {
+        Self::note(extensions, false, scope)
     }
 
     pub(crate) fn note_read(extensions: &mut Extensions) {
         if Self::is_awaited(extensions) {
-            Self::note(extensions, true);
+            Self::note(extensions, true, None);
         }
     }
 
@@ -41,8 +43,19 @@ impl Effect {
         if below.is_empty() { self.is_read_here } else { below.iter().all(Self::is_read) }
     }
 
-    fn note(extensions: &mut Extensions, is_read_here: bool) -> Self {
-        let effect = Self { is_read_here, below: Arc::default() };
+    /// Returns the distinct hooks of the layers that the write has reached, from the outside in.
+    pub(crate) fn scopes(&self) -> Vec<Scope> {
+        let mut scopes = Vec::from_iter(self.scope.clone());
+        for scope in lock(&self.below).iter().flat_map(Self::scopes) {
+            if !scopes.contains(&scope) {
+                scopes.push(scope);
+            }
+        }
+        scopes
+    }
+
+    fn note(extensions: &mut Extensions, is_read_here: bool, scope: Option<Scope>) -> Self {
+        let effect = Self { is_read_here, scope, below: Arc::default() };
         if let Some(outer) = extensions.insert(effect.clone()) {
             lock(&outer.below).push(effect.clone());
         }

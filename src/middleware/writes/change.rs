@@ -34,8 +34,9 @@ use crate::{
             reply_body::{Reply, ReplyBody},
         },
         coalesce::respond::with_outcome,
+        config::scope::Call,
         context::Context,
-        diagnostics::{CallResult, Purpose},
+        diagnostics::{CallResult, Obstacle, Purpose},
         inner::{InnerRequest, PendingReply, ReplyResult},
         outcome::{BypassReason, Outcome},
         request::{body_key::ResponseCheck, effect::Effect, nesting::mark_bypass},
@@ -45,7 +46,7 @@ use crate::{
             semantics::ResponseSemantics,
         },
     },
-    monitor::{ExecutionResult, MonitoredExecution, in_current_span},
+    monitor::{ExecutionResult, MonitoredExecution, SLOW_DETACHED_WRITE, in_current_span},
     semantics::{freshness::ResponseTime, grpc::message::is_grpc, shareable::is_stream},
 };
 
@@ -86,9 +87,20 @@ impl Drop for Change {
             else {
                 return;
             };
+
+            // Outer middleware drops this future within its task-local scope, so the hooks can still read the values.
+            let mut call: Call = Box::pin(async move { drop(call.await) });
+            for scope in self.effect.scopes().iter().rev() {
+                call = scope.try_run(call);
+            }
+
+            let target = Arc::clone(&self.target);
             runtime.spawn(context.engine.unfinished.track_future(async move {
                 let _reservation = reservation;
-                let _ = timeout(MAX_ABANDONED, call).await;
+                if timeout(SLOW_DETACHED_WRITE, &mut call).await.is_err() {
+                    target.context.diagnostics().on_obstacle(&target.head, Obstacle::SlowDetachedWrite);
+                    let _ = timeout(MAX_ABANDONED - SLOW_DETACHED_WRITE, call).await;
+                }
             }));
         }
     }
@@ -142,7 +154,7 @@ pub(crate) fn change(
     }
     let is_call = head.method == Method::POST && is_grpc(&head.headers);
     let seen = context.diagnostics().on_call(head, Purpose::Write);
-    let effect = Effect::note_write(&mut head.extensions);
+    let effect = Effect::note_write(&mut head.extensions, context.config.scope.clone());
     let target = Arc::new(Target { context, head: head.clone() });
     let is_sent = Arc::new(AtomicBool::new(false));
     let changed = Arc::clone(&target);

@@ -11,6 +11,7 @@ mod body_key_http1;
 mod body_readers;
 mod builds;
 mod conditions;
+mod detached_writes;
 mod executions;
 mod flight;
 mod framing;

@@ -1,8 +1,11 @@
 //! What an operator learns from the log and from the live page.
 
+use std::time::Duration;
+
 use axum::{body::Body, extract::Request};
 use http_body_util::BodyExt;
 use support::log::Log;
+use tokio::time::sleep;
 use tower::ServiceExt;
 use tower_singleflight::{admin::LivePage, backend::Memory};
 
@@ -30,6 +33,26 @@ async fn first_replay_of_a_429_logs_the_remedy() {
     for (path, is_logged) in [("/500", false), ("/500", false), ("/429", false), ("/429", true)] {
         handler.send(&layer, request("POST", path, path, "")).await;
         assert_eq!(log.take().concat().contains("`exempt`"), is_logged, "{path}");
+    }
+}
+
+/// Fails if a hung handler is silent, or if one is reported that has a client or ends soon after it has left.
+#[tokio::test(start_paused = true)]
+async fn log_names_a_handler_that_outlives_its_client_by_five_seconds() {
+    for (leaves, seconds, is_logged) in [(true, 6, true), (true, 4, false), (false, 30, false)] {
+        let log = Log::install();
+        let handler = Handler::held();
+        let client = handler.try_send(&layer(Memory::new()), payment("a"));
+        handler.started(1).await;
+        if leaves {
+            client.abort();
+        }
+
+        sleep(Duration::from_secs(seconds)).await;
+        handler.release();
+        sleep(Duration::from_secs(10)).await;
+        let warning: &[&[&str]] = &[&["WARN", "a write to \"/{id}\"", "timeout inside the layer"]];
+        log.assert(if is_logged { warning } else { &[] });
     }
 }
 
