@@ -86,7 +86,8 @@ impl Limits {
     /// response serves everyone waiting. Default: 60 s. That happens much sooner if [clients give up and
     /// retry](crate::docs::guarantees#when-clients-give-up-on-an-execution).
     ///
-    /// The client whose request hangs keeps waiting for its own response. To limit that, add a timeout outside the layer.
+    /// The client whose request hangs keeps waiting for its own response, and the request keeps its permit of `max_executions`.
+    /// A timeout outside the layer ends only the wait, so add [one inside it](crate::docs::getting_started#timeouts) too.
     ///
     /// A background refresh is cancelled after this time or 60 s, whichever is longer.
     ///

@@ -107,8 +107,19 @@ impl Redis {
     /// ```no_run
     /// # use std::time::Duration;
     /// # use tower_singleflight::backend::Redis;
+    /// # #[cfg(unix)]
     /// # async fn example(listener: tokio::net::TcpListener, app: axum::Router, redis: Redis) -> std::io::Result<()> {
-    /// axum::serve(listener, app).with_graceful_shutdown(async { drop(tokio::signal::ctrl_c().await) }).await?;
+    /// use tokio::signal::{ctrl_c, unix::{SignalKind, signal}};
+    ///
+    /// // Kubernetes, Docker and systemd send SIGTERM, which would otherwise end the process immediately.
+    /// let mut terminate = signal(SignalKind::terminate())?;
+    /// let stop = async move {
+    ///     tokio::select! {
+    ///         _ = terminate.recv() => {}
+    ///         _ = ctrl_c() => {}
+    ///     }
+    /// };
+    /// axum::serve(listener, app).with_graceful_shutdown(stop).await?;
     /// redis.drain(Duration::from_secs(10)).await;
     /// # Ok(()) }
     /// ```
