@@ -1,5 +1,8 @@
 //! One replica of a blog whose cached pages are right after each write. See README.md in this directory.
 
+#[path = "../shutdown.rs"]
+mod shutdown;
+
 use std::{net::SocketAddr, num::NonZeroUsize, time::Duration};
 
 use axum::{BoxError, extract::State, routing::get};
@@ -9,7 +12,7 @@ use blog::{
 };
 use clap::Parser;
 use sqlx::PgPool;
-use tokio::{net::TcpListener, signal::ctrl_c};
+use tokio::net::TcpListener;
 use tower_singleflight::backend::Redis;
 
 #[derive(Parser)]
@@ -62,9 +65,10 @@ async fn main() -> Result<(), BoxError> {
         .route("/queries", get(async |State(database): State<Database>| database.queries().to_string()))
         .with_state(database);
 
+    let stop = shutdown::signal();
     let listener = TcpListener::bind(flags.listen).await?;
     println!("listening on http://{}", listener.local_addr()?);
-    axum::serve(listener, app).with_graceful_shutdown(async { drop(ctrl_c().await) }).await?;
+    axum::serve(listener, app).with_graceful_shutdown(stop).await?;
     // Writes whose clients have left may still have to invalidate their pages.
     redis.drain(Duration::from_secs(10)).await;
     Ok(())

@@ -24,7 +24,7 @@ pub struct Request {
 
 pub struct Fleet {
     /// Each process with its URL.
-    replicas: [(Child, String); 2],
+    pub replicas: [(Child, String); 2],
     client: Client,
     _redis: Server,
 }

@@ -6,7 +6,10 @@ mod traffic;
 use std::env;
 
 use reqwest::{Method, StatusCode};
-use support::postgres::Postgres;
+use rustix::process::{Pid, Signal, kill_process};
+use sqlx::{query_scalar, raw_sql};
+use support::{postgres::Postgres, wait::until};
+use tokio::net::TcpStream;
 
 use self::{
     fleet::{Fleet, Request},
@@ -115,4 +118,39 @@ async fn search_is_current_after_each_write() {
 
     let requests = writes.into_iter().flat_map(|write| [write, request(1, Method::GET, "/search?q=tower", "")]);
     compare("a search after each write", &requests.collect::<Vec<_>>()).await;
+}
+
+/// Fails if SIGTERM ends a replica before a write has invalidated its pages.
+#[tokio::test]
+async fn sigterm_during_a_write_leaves_no_page_outdated() {
+    const BLOCKED: &str = "SELECT count(*) FROM pg_locks WHERE NOT granted";
+    let postgres = Postgres::start(100);
+    let mut fleet = Fleet::start(&["--step", "rules"], &postgres).await;
+    let save = |form: &str| Request {
+        replica: 0,
+        method: Method::PUT,
+        uri: "/user".into(),
+        user: Some("ada"),
+        form: form.into(),
+    };
+    let read =
+        Request { replica: 1, method: Method::GET, uri: "/profiles/ada".into(), user: None, form: String::new() };
+    fleet.send(&save("bio=old")).await;
+    assert!(fleet.send(&read).await.1.contains("old"));
+
+    let mut lock = postgres.connect().await;
+    raw_sql("BEGIN; LOCK users IN EXCLUSIVE MODE").execute(&mut lock).await.unwrap();
+    let (process, url) = &fleet.replicas[0];
+    let stop = async {
+        until(1_i64, async || query_scalar(BLOCKED).fetch_one(&mut lock).await.unwrap()).await;
+        kill_process(Pid::from_raw(process.id().unwrap().cast_signed()).unwrap(), Signal::TERM).unwrap();
+        until(true, async || TcpStream::connect(url.trim_start_matches("http://")).await.is_err()).await;
+        drop(lock);
+    };
+    let write = save("bio=new");
+    let ((status, _), ()) = tokio::join!(fleet.send(&write), stop);
+
+    assert_eq!(status, StatusCode::NO_CONTENT);
+    assert!(fleet.replicas[0].0.wait().await.unwrap().success());
+    assert!(fleet.send(&read).await.1.contains("new"));
 }

@@ -1,8 +1,10 @@
 //! 10 000 payments, each sent three times to two replicas, while clients disconnect, replicas are killed and Redis pauses.
 
+mod ledger_faults;
+mod replica;
+
 use std::{
     collections::{BTreeMap, HashMap},
-    process::Stdio,
     sync::{Arc, Mutex},
     time::Duration,
 };
@@ -11,13 +13,13 @@ use rand::{RngExt, SeedableRng, rngs::StdRng};
 use sqlx::{Connection, PgConnection};
 use support::{Server, postgres::Postgres};
 use tokio::{
-    io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
-    net::TcpStream,
-    process::{Child, Command},
+    process::Child,
     sync::watch,
     task::JoinSet,
     time::{sleep, timeout},
 };
+
+use self::replica::{post, start_replica};
 
 const PAYMENTS: usize = 10_000;
 const CLIENTS: usize = 50;
@@ -31,6 +33,8 @@ enum Answer {
     Unknown,
     InProgress,
     Unavailable,
+    /// The ledger was too slow.
+    RolledBack,
     /// The client has left, or the replica has died.
     Disconnected,
 }
@@ -41,31 +45,11 @@ struct PaymentsApi {
     unavailable: watch::Sender<usize>,
 }
 
-async fn start_replica(redis: &Server, postgres: &Postgres) -> (Child, String) {
-    let mut process = Command::new(env!("CARGO_BIN_EXE_payments"))
-        .args(["--listen", "127.0.0.1:0", "--redis", &redis.url(), "--postgres", &postgres.url])
-        .stdout(Stdio::piped())
-        .kill_on_drop(true)
-        .spawn()
-        .unwrap();
-    let line = BufReader::new(process.stdout.take().unwrap()).lines().next_line().await.unwrap();
-    (process, line.expect("the replica starts").replace("listening on http://", ""))
-}
-
 impl PaymentsApi {
     /// Sends a request, and returns the response. With `leaves_after`, the client disconnects after that time.
     async fn post(&self, replica: usize, path: &str, payment: usize, leaves_after: Option<Duration>) -> Option<String> {
         let address = self.addresses.lock().unwrap()[replica].clone();
-        let request = format!(
-            "POST {path} HTTP/1.1\r\nhost: {address}\r\nx-account: ada\r\nidempotency-key: {payment}\r\n\
-             content-length: 3\r\nconnection: close\r\n\r\n250"
-        );
-        let mut stream = TcpStream::connect(address).await.ok()?;
-        stream.write_all(request.as_bytes()).await.ok()?;
-
-        let mut response = String::new();
-        timeout(leaves_after.unwrap_or(Duration::MAX), stream.read_to_string(&mut response)).await.ok()?.ok()?;
-        Some(response).filter(|response| !response.is_empty())
+        timeout(leaves_after.unwrap_or(Duration::MAX), post(&address, path, payment)).await.ok()?
     }
 
     async fn pay(&self, replica: usize, payment: usize, leaves_after: Option<Duration>) -> Answer {
@@ -82,6 +66,7 @@ impl PaymentsApi {
             }
             "409" => Answer::InProgress,
             "500" if body.contains("outcome-unknown") => Answer::Unknown,
+            "503" if body.starts_with("nothing was booked") => Answer::RolledBack,
             "503" => {
                 self.unavailable.send_modify(|count| *count += 1);
                 // As `Retry-After` asks. Otherwise all payments would be used up within one outage.
@@ -118,7 +103,7 @@ async fn disturb(api: &PaymentsApi, replicas: &mut [Child; 2], redis: &Server, p
         if fault % 2 == 0 {
             let replica = fault / 2 % 2;
             replicas[replica].kill().await.unwrap();
-            let (process, address) = start_replica(redis, postgres).await;
+            let (process, address) = start_replica(redis, &postgres.url).await;
             replicas[replica] = process;
             api.addresses.lock().unwrap()[replica] = address;
         } else {
@@ -151,8 +136,8 @@ async fn settle(api: Arc<PaymentsApi>, payment: usize, mut answers: Vec<Answer>)
 async fn no_payment_is_booked_twice() {
     let redis = Server::start();
     let postgres = Postgres::start(100);
-    let (first, first_address) = start_replica(&redis, &postgres).await;
-    let (second, second_address) = start_replica(&redis, &postgres).await;
+    let (first, first_address) = start_replica(&redis, &postgres.url).await;
+    let (second, second_address) = start_replica(&redis, &postgres.url).await;
     let mut replicas = [first, second];
     let addresses = Mutex::new([first_address, second_address]);
     let api = Arc::new(PaymentsApi { addresses, sent: watch::Sender::new(0), unavailable: watch::Sender::new(0) });
