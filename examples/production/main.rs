@@ -4,8 +4,9 @@ use std::{collections::BTreeMap, env, error::Error, time::Duration};
 
 use axum::{
     Router,
-    extract::Path,
+    extract::{Path, Request},
     http::{HeaderMap, StatusCode},
+    middleware::{Next, from_fn},
     response::IntoResponse,
     routing::{get, post},
 };
@@ -20,7 +21,7 @@ use tower_singleflight::{CacheTags, Handle, Identity, Invalidation, Singleflight
 async fn main() -> Result<(), Box<dyn Error>> {
     tracing_subscriber::fmt().with_writer(std::io::stderr).init();
 
-    let budget = Duration::from_millis(env::var("REDIS_BUDGET_MS").map_or(Ok(250), |ms| ms.parse())?);
+    let budget = env::var("REDIS_BUDGET_MS").map_or(Ok(REDIS_BUDGET), |ms| ms.parse().map(Duration::from_millis))?;
     let redis = connect(&redis_url(), budget)?;
     let (app, cache) = app(SingleflightLayer::new(redis.clone(), "catalog"));
 
@@ -42,16 +43,27 @@ async fn main() -> Result<(), Box<dyn Error>> {
     Ok(job?)
 }
 
+const REDIS_BUDGET: Duration = Duration::from_millis(250);
+/// Give your database a shorter statement timeout, such as 2 s.
+const HANDLER_TIMEOUT: Duration = Duration::from_secs(3);
+const CLIENT_TIMEOUT: Duration = Duration::from_secs(15);
+
 fn connect(url: &str, budget: Duration) -> Result<Redis, Box<dyn Error>> {
     Ok(Redis::builder("shop").budget(budget).outage_cache(Duration::from_secs(30), 64 << 20).connect_lazy(url)?)
 }
 
 /// Returns the cached routes, and the handle through which jobs purge.
-fn cached(layer: SingleflightLayer, public: Router, personal: Router) -> (Router, Handle) {
+pub fn cached(
+    layer: SingleflightLayer,
+    public: Router,
+    personal: Router,
+    staff: Router,
+    is_staff: fn(&HeaderMap) -> bool,
+) -> (Router, Handle) {
     let invalidation = Invalidation::new()
         .everything()
         .route("PUT /products/{id}", ["/products", "/products/{id}"])
-        .route("POST /account/reviews/{id}", ["/products/{id}/reviews"])
+        .route("POST /account/reviews/{id}", ["/products/{id}/reviews", "/staff/reviews"])
         .route("POST /products/{id}/views", [])
         .route("POST /login", []);
     let singleflight = layer
@@ -64,11 +76,35 @@ fn cached(layer: SingleflightLayer, public: Router, personal: Router) -> (Router
         .verify(0.01)
         .cache_status(true);
 
+    // No timeout may interrupt a commit, so a write limits only its work before that, with `within`.
+    let handler_timeout = from_fn(async |request: Request, next: Next| {
+        if request.method().is_safe() {
+            within(HANDLER_TIMEOUT, next.run(request)).await
+        } else {
+            Ok(next.run(request).await)
+        }
+    });
+    let client_timeout = from_fn(|request: Request, next: Next| within(CLIENT_TIMEOUT, next.run(request)));
+    let require_staff = from_fn(move |request: Request, next: Next| async move {
+        if !is_staff(request.headers()) {
+            return Err(StatusCode::FORBIDDEN);
+        }
+        Ok(next.run(request).await)
+    });
+
     // These pages are the same for everyone and their handlers check no permission, so signed-in users share them.
-    let public = public.layer(singleflight.clone().identity(Identity::new().ignore_header("cookie")));
+    let shared = singleflight.clone().identity(Identity::new().ignore_header("cookie"));
+    // A tuple lists its layers from the outside in.
+    let public = public.layer((shared.clone(), handler_timeout.clone()));
     // Here, reads with a cookie bypass the cache. Writes still invalidate the public pages.
-    let personal = personal.layer(singleflight.clone());
-    (public.merge(personal), singleflight.handle())
+    let personal = personal.layer((singleflight.clone(), handler_timeout.clone()));
+    // All staff share these pages, after their login.
+    let staff = staff.route_layer((require_staff, shared.key(|key| key.part("staff")), handler_timeout));
+    (public.merge(personal).merge(staff).layer(client_timeout), singleflight.handle())
+}
+
+async fn within<T>(limit: Duration, work: impl Future<Output = T>) -> Result<T, StatusCode> {
+    timeout(limit, work).await.map_err(|_| StatusCode::GATEWAY_TIMEOUT)
 }
 
 /// Takes the layer as an argument, so that a test can choose its backend and its mode.
@@ -83,7 +119,9 @@ pub fn app(layer: SingleflightLayer) -> (Router, Handle) {
         .route("/login", post(login))
         .route("/account", get(account))
         .route("/account/reviews/{id}", post(add_review));
-    let (app, cache) = cached(layer, public, personal);
+    let staff = Router::new().route("/staff/reviews", get(all_reviews));
+    let (app, cache) =
+        cached(layer, public, personal, staff, |headers| user(headers).is_ok_and(|name| name == "admin"));
     (app.route("/healthz", get(async || "ok")), cache)
 }
 
@@ -144,9 +182,20 @@ async fn reviews(Path(id): Path<u64>) -> String {
     reviews.filter_map(|(product, review)| (product == id).then_some(review)).collect()
 }
 
+async fn all_reviews() -> String {
+    db::select::<(u64, String)>("reviews").into_iter().map(|(product, review)| format!("{product}: {review}")).collect()
+}
+
 async fn add_review(Path(id): Path<u64>, headers: HeaderMap, text: String) -> Result<(), StatusCode> {
-    db::insert("reviews", (id, format!("{}: {text}\n", user(&headers)?)));
+    let name = user(&headers)?;
+    let text = within(HANDLER_TIMEOUT, moderate(text)).await?;
+    db::insert("reviews", (id, format!("{name}: {text}\n")));
     Ok(())
+}
+
+/// Stands in for a call to another service, which could hang.
+async fn moderate(text: String) -> String {
+    text.replace("://", " ")
 }
 
 async fn login(name: String) -> impl IntoResponse {

@@ -30,6 +30,8 @@ mod monitoring;
 mod never_silent;
 mod outgoing;
 mod overload;
+#[cfg(unix)]
+mod production;
 mod savings;
 mod settings;
 mod shadow;

@@ -121,10 +121,10 @@ impl Expected {
 #[test]
 fn guide_opens_with_the_settings_of_the_example() {
     let first_block = include_str!("../../docs/production.md").split("```").nth(1).unwrap();
-    let excerpt = &first_block[first_block.find("\nfn ").unwrap()..];
+    let excerpt = &first_block[first_block.find("\nconst ").unwrap()..];
     let example = include_str!("../../examples/production/main.rs");
-    assert!(excerpt.contains("\nfn cached("), "docs/production.md must open with the function `cached`");
-    assert!(example.contains(excerpt), "copy `connect` and `cached` from the example into docs/production.md");
+    assert!(excerpt.contains("\npub fn cached("), "docs/production.md must open with the function `cached`");
+    assert!(example.contains(excerpt), "copy the settings from the example into docs/production.md");
 }
 
 /// Fails if a rule lacks a target, if the counter empties the cache, or if either router has the `Identity` of the other.
@@ -205,6 +205,21 @@ async fn job_and_rules_invalidate_only_their_pages() {
         assert_eq!(shop.anonymous(replica).get("/popular").await.body, "2: 1 views\n");
         assert!(shop.anonymous(replica).get("/products/2").await.is_hit());
     }
+}
+
+/// Fails if a customer can read the staff's page, or if the rule for reviews misses it.
+#[tokio::test]
+async fn staff_see_a_new_review_and_customers_are_refused() {
+    example::build();
+    let redis = Server::start();
+    let shop = Shop::start(&redis.url()).await;
+    let cookies = [shop.login("admin").await, shop.login("ada").await];
+    let [admin, ada] = REPLICAS.map(|replica| Visitor { shop: &shop, replica, cookie: Some(&cookies[replica]) });
+    until(true, async || admin.get("/staff/reviews").await.is_hit()).await;
+    assert_eq!(ada.send(Method::GET, "/staff/reviews", "").await.status(), 403);
+
+    ada.write(Method::POST, "/account/reviews/1", "good").await;
+    assert_eq!(admin.get("/staff/reviews").await.body, "1: ada: good\n");
 }
 
 /// Fails if `SIGTERM` kills the process, or if the job keeps it alive.

@@ -1,9 +1,5 @@
 //! The test that `docs/testing.md` offers to copy, on routers that leak and on their corrections.
 
-#[cfg(unix)]
-#[expect(dead_code, reason = "only the router of the example runs here")]
-#[path = "../../../examples/production/main.rs"]
-mod production;
 mod recipe;
 
 use std::net::SocketAddr;
@@ -48,7 +44,10 @@ fn guide_opens_with_the_recipe() {
 async fn production_example_passes() {
     use std::{env, process::Command, thread};
 
-    use crate::http::support::{get_with, header, layer, request, send, text};
+    use crate::{
+        http::support::{get_with, header, layer, request, send, text},
+        production::example,
+    };
 
     // The example keeps its tables in `TMPDIR`, which only a new process can safely change.
     if env::var_os("HAS_OWN_TMPDIR").is_none() {
@@ -61,7 +60,7 @@ async fn production_example_passes() {
     }
 
     let log = support::log::Log::install();
-    let app = |layer| production::app(layer).0;
+    let app = |layer| example::app(layer).0;
     let shop = app(layer());
     let sign_in = async |name: &'static str| {
         let response = send(&shop, request("POST", "/login", &[], name)).await;
@@ -69,11 +68,23 @@ async fn production_example_passes() {
     };
     let ann = sign_in("ann").await;
     let bob = sign_in("bob").await;
+    let admin = sign_in("admin").await;
     assert_eq!(text(send(&shop, get_with("/account", "cookie", &ann)).await).await, "signed in as ann\n");
 
-    let visitors: [Visitor<'_>; 3] =
-        [&|guest| guest, &|user| user.header("cookie", &ann), &|user| user.header("cookie", &bob)];
-    let uris = ["/products", "/products/1", "/products/9", "/products/1/reviews", "/popular", "/account", "/healthz"];
+    let visitors: [Visitor<'_>; 4] =
+        [&|guest| guest, &|user| user.header("cookie", &ann), &|user| user.header("cookie", &bob), &|staff| {
+            staff.header("cookie", &admin)
+        }];
+    let uris = [
+        "/products",
+        "/products/1",
+        "/products/9",
+        "/products/1/reviews",
+        "/popular",
+        "/account",
+        "/staff/reviews",
+        "/healthz",
+    ];
     assert_no_leaks(app, secs(60), &visitors, &uris).await;
     assert!(!log.take().concat().contains("WARN"));
 }
