@@ -11,11 +11,15 @@ use axum::{
     middleware::{Next, from_fn, map_request},
     routing::get,
 };
-use tokio::task::{LocalSet, spawn_local};
+use tokio::{
+    task::{LocalSet, spawn_local},
+    time::sleep,
+};
+use tower_http::compression::CompressionLayer;
 use tower_singleflight::{Identity, SingleflightLayer};
 
 use self::recipe::{Visitor, assert_no_leaks};
-use crate::http::support::secs;
+use crate::http::support::{BodyEnd, secs, slow_body};
 
 type App = fn(SingleflightLayer) -> Router;
 
@@ -187,4 +191,49 @@ async fn task_local_tenant_without_scope_is_found() {
 
     let corrected: App = |layer| app(layer.scope(|call| TENANT.scope(TENANT.get(), call)));
     assert_finds("a refreshed cache", TENANTS, app, corrected).await;
+}
+
+/// No response here is cached, and most handlers never wait. Fails if the recipe's handlers do not overlap.
+#[tokio::test(start_paused = true)]
+async fn leak_through_coalescing_alone_is_found() {
+    fn page(layer: SingleflightLayer, cache_control: &'static str) -> Router {
+        Router::new()
+            .route("/", get(async move |Extension(Tenant(name))| ([("cache-control", cache_control)], name)))
+            .layer(layer)
+    }
+    macro_rules! assert_found {
+        ($app:expr) => {
+            let corrected: App = |layer| ($app as App)(layer.identity(per_tenant()));
+            assert_finds("for visitor 1, with 0 first and concurrent requests", TENANTS, $app, corrected).await;
+        };
+    }
+
+    assert_found!(|layer| page(layer.ttl(secs(0)).stale_while_revalidate(secs(0)), "public"));
+    assert_found!(|layer| page(layer, "max-age=0"));
+    assert_found!(|layer| {
+        let events = async |Extension(Tenant(name))| {
+            ([("content-type", "text/event-stream")], slow_body(&[name; 9], BodyEnd::Complete))
+        };
+        Router::new().route("/", get(events)).layer(layer.share_streams(true))
+    });
+    assert_found!(|layer| {
+        let export = async |Extension(Tenant(name))| {
+            sleep(secs(1)).await;
+            name.repeat(300_000)
+        };
+        Router::new().route("/", get(export)).layer(layer)
+    });
+    assert_found!(|layer| page(layer.scope(|call| call), "max-age=0"));
+}
+
+/// A cached body has a length, and reaches the compression in one piece.
+#[tokio::test(start_paused = true)]
+async fn streamed_body_is_no_false_alarm() {
+    let csv = async || slow_body(&["id,name,price,stock,supplier\n", "1,tea,3,12,nobody\n"], BodyEnd::Complete);
+    let app = |layer| {
+        let short = async || slow_body(&["a", "b"], BodyEnd::Complete);
+        Router::new().route("/csv", get(csv)).route("/short", get(short)).layer(layer).layer(CompressionLayer::new())
+    };
+    let visitors: [Visitor<'_>; 2] = [&|guest| guest, &|browser| browser.header("accept-encoding", "gzip")];
+    assert_no_leaks(app, secs(60), &visitors, &["/csv", "/short"]).await;
 }
