@@ -216,7 +216,8 @@ impl Limits {
     ///
     /// A single key can use at most 65 536 of these slots. The same number again may wait for a
     /// [`max_executions`](super::SingleflightLayer::max_executions) permit. Requests that only wait for the read of a cached
-    /// response do not count.
+    /// response do not count. Those that share one execution do, so [shed load](crate::docs::database#load-shedding) with
+    /// [`wait_timeout`](Self::wait_timeout) instead.
     ///
     /// # Panics
     ///

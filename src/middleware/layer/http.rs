@@ -137,6 +137,8 @@ impl<M> SingleflightLayer<M> {
     /// Sets how long a response is still served after its TTL, while one replica refreshes it in the background. Default: 0.
     ///
     /// Without a TTL, every response is stale from the start, and is served this way until the window ends.
+    ///
+    /// A response's own `stale-while-revalidate` overrides this window, and its `s-maxage` or `must-revalidate` disables it.
     #[doc(alias = "warmup_window")]
     pub fn stale_while_revalidate(self, window: Duration) -> Self {
         self.set(|config| config.cache.stale_while_revalidate = window)
@@ -145,6 +147,8 @@ impl<M> SingleflightLayer<M> {
     /// Sets how long after its TTL a stale response is served in place of a 500, 502, 503, 504 or an error of the inner service.
     /// A resource that has been [removed or locked](crate::docs::caching#removed-and-locked-pages) loses its stale copy.
     /// Default: 0.
+    ///
+    /// A response's own `stale-if-error` overrides this window, and its `s-maxage` or `must-revalidate` disables it.
     pub fn stale_if_error(self, window: Duration) -> Self {
         self.set(|config| config.cache.stale_if_error = window)
     }
@@ -298,9 +302,9 @@ impl<M> SingleflightLayer<M> {
     /// Makes reads that bypass the layer, such as those of signed-in users, wait for a permit of
     /// [`max_executions`](Self::max_executions) too. They still share nothing. Without that limit, the layer logs a warning. Default: off.
     ///
-    /// Such a read returns its permit with the head of its response, so turn this off on a clone for long polls. Writes, uploads and
-    /// upgrades take no permit. Of several layers on a path, the innermost one decides. See [Protecting the
-    /// database](crate::docs::database#reads-that-bypass).
+    /// Such a read returns its permit with the head of its response, so give long polls a clone that turns this off and
+    /// bypasses for guests too. Writes, uploads and upgrades take no permit. Of several layers on a path, the innermost one
+    /// decides. See [Protecting the database](crate::docs::database#reads-that-bypass).
     ///
     /// A read keeps its permit if its client leaves, and for up to `max_work` if it hangs. In a lasting overload,
     /// misses and bypassing reads can each use at least a quarter of the permits. If you had reserved database capacity
@@ -310,7 +314,7 @@ impl<M> SingleflightLayer<M> {
     /// use tower_singleflight::{SingleflightLayer, backend::Memory};
     ///
     /// let pages = SingleflightLayer::new(Memory::new(), "pages").max_executions(20).limit_bypassed(true);
-    /// let long_polls = pages.clone().limit_bypassed(false);
+    /// let long_polls = pages.clone().limit_bypassed(false).key(|key| key.bypass());
     /// ```
     pub fn limit_bypassed(self, limit_bypassed: bool) -> Self {
         self.set(|config| config.limit_bypassed = limit_bypassed)

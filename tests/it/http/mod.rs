@@ -31,6 +31,7 @@ mod not_modified;
 pub(crate) mod origin;
 mod outdated;
 mod ranges;
+mod recipes;
 mod refinements;
 mod request_ids;
 mod revalidate;

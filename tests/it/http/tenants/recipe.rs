@@ -1,18 +1,20 @@
-use axum::{Extension, Router, extract::Request, middleware, response::IntoResponse};
-use tower_singleflight::{CacheTags, Invalidation, PurgeTags, SingleflightLayer};
+use axum::{Router, extract::Request, http::Extensions, middleware};
+use tower_singleflight::{Invalidation, PurgeTags, SingleflightLayer};
 
 /// Your outer middleware derives it from the host, or from whatever else separates tenants in the key.
 #[derive(Clone)]
 pub struct Tenant(pub String);
 
-pub fn cached(routes: Router, layer: SingleflightLayer) -> Router {
-    let tag_tenant = async |Extension(Tenant(id)), request: Request, next: middleware::Next| {
-        let tags = [format!("tenant:{id}")];
-        if request.method().is_safe() {
-            (CacheTags::new(tags), next.run(request).await).into_response()
-        } else {
-            (PurgeTags::new(tags), next.run(request).await).into_response()
-        }
+pub fn tenant_tag(extensions: &Extensions) -> Option<String> {
+    extensions.get().map(|Tenant(id)| format!("tenant:{id}"))
+}
+
+/// `routes` receives the layer to clone for routes with their own settings, so that their pages have the tag too.
+pub fn cached(layer: SingleflightLayer, routes: impl FnOnce(&SingleflightLayer) -> Router) -> Router {
+    let layer = layer.invalidation(Invalidation::new().everything()).tags(|request, _| tenant_tag(&request.extensions));
+    let purge_tenant = async |request: Request, next: middleware::Next| {
+        let tag = if request.method().is_safe() { None } else { tenant_tag(request.extensions()) };
+        (tag.map(|tag| PurgeTags::new([tag])), next.run(request).await)
     };
-    routes.layer(middleware::from_fn(tag_tenant)).layer(layer.invalidation(Invalidation::new().everything()))
+    routes(&layer).layer(middleware::from_fn(purge_tenant)).layer(layer)
 }
