@@ -38,8 +38,8 @@ use crate::{backend::Backend, group::MIN_LEASE_TTL};
 /// `"abc"` and `abc` are the same key. A retry may differ from the first request in its headers, and in the outer
 /// boundary of a multipart body. Responses are buffered with their trailers, so the layer does not suit event streams.
 ///
-/// The handler runs in its own task, with the request's `tracing` span but without task-local values. A timeout outside
-/// the layer does not cancel it.
+/// The handler runs in its own task, with the request's `tracing` span. It has task-local values only through the
+/// [`scope`](crate::SingleflightLayer::scope) of a `SingleflightLayer` outside. A timeout outside the layer does not cancel it.
 ///
 /// The layer's own 409 and 503 have `Retry-After`. All its errors have a JSON member `error` with `type`, `code` and
 /// `message`, without which stripe-node takes them for successes. After rejecting an HTTP/1 request, the layer discards

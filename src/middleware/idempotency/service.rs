@@ -38,7 +38,8 @@ use crate::{
             request_body::{PartialBody, RequestBody},
             response_body::ResponseBody,
         },
-        request::{route_name::KeptRoute, target::original_path},
+        config::scope::Call,
+        request::{effect::Effect, route_name::KeptRoute, target::original_path},
         response::semantics::ResponseSemantics,
     },
     monitor::{ExecutionResult, RequestOutcome, SLOW_DETACHED_WRITE, in_current_span},
@@ -195,7 +196,13 @@ where
         Turn::Run { lease, fence, is_rerun } => {
             conclude(RequestOutcome::Led);
             request.extensions_mut().insert(IdempotencyKey { fence, is_rerun, ..names });
-            let task = config.keys.unfinished.spawn(in_current_span(run(Arc::clone(&config), *lease, inner, request)));
+            let effect = request.extensions().get::<Effect>().cloned();
+            let mut handler: Call<_> = Box::pin(run(Arc::clone(&config), *lease, inner, request));
+            if let Some(effect) = effect {
+                handler = effect.in_scopes(handler);
+            }
+
+            let task = config.keys.unfinished.spawn(in_current_span(handler));
             let error = match (HandlerTask { config, running: Some((task, route)) }).join().await {
                 Ok(result) => return result,
                 Err(error) => error,

@@ -377,9 +377,8 @@ impl<M> SingleflightLayer<M> {
     /// });
     /// ```
     ///
-    /// For a write, `scope` is called only when its client leaves. If it panics then, the write continues without the context.
-    /// With `panic = "abort"`, it is not called for writes. It does not reach a handler that runs in a task of its own, as behind
-    /// `IdempotencyLayer` for a request with a key, so pass such a handler its values in the request's extensions.
+    /// For a write, `scope` is called only when its client leaves, or when an `IdempotencyLayer` inside this layer starts its task.
+    /// If it panics then, the write continues without the context. With `panic = "abort"`, it is not called for writes.
     ///
     /// Any value that the response depends on, such as a tenant, must also be part of the [key](Self::key).
     pub fn scope<F>(self, scope: impl Fn(InnerCall) -> F + Send + Sync + 'static) -> Self

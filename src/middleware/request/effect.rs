@@ -4,14 +4,17 @@ use std::sync::{Arc, Mutex};
 
 use http::Extensions;
 
-use crate::{middleware::config::scope::Scope, sync::lock};
+use crate::{
+    middleware::config::scope::{Call, Scope},
+    sync::lock,
+};
 
 /// How a layer and the layers below it have classified a request. It travels in the request, because an error or a cancellation has no response.
 #[derive(Clone)]
 pub(crate) struct Effect {
     is_read_here: bool,
-    /// Only the outermost layer continues a write whose client has left, so it calls the hooks of the layers below it too.
-    scope: Option<Scope>,
+    /// The `scope` hooks of this layer and of those around it.
+    scopes: Vec<Scope>,
     /// There are several if middleware retries the request or splits a batch.
     below: Arc<Mutex<Vec<Self>>>,
 }
@@ -43,19 +46,29 @@ impl Effect {
         if below.is_empty() { self.is_read_here } else { below.iter().all(Self::is_read) }
     }
 
-    /// Returns the distinct hooks of the layers that the write has reached, from the outside in.
-    pub(crate) fn scopes(&self) -> Vec<Scope> {
-        let mut scopes = Vec::from_iter(self.scope.clone());
-        for scope in lock(&self.below).iter().flat_map(Self::scopes) {
-            if !scopes.contains(&scope) {
-                scopes.push(scope);
+    /// Prepares the write for another task, with the `scope` hook of each layer that it has reached so far.
+    ///
+    /// Only the outermost layer continues a write whose client has left, so the hooks of the layers below it count too.
+    pub(crate) fn in_scopes<T: Send + 'static>(&self, write: Call<T>) -> Call<T> {
+        let mut scopes = Vec::new();
+        self.collect_scopes(&mut scopes);
+        scopes.iter().rev().fold(write, |write, scope| scope.try_run(write))
+    }
+
+    fn collect_scopes(&self, distinct: &mut Vec<Scope>) {
+        for scope in &self.scopes {
+            if !distinct.contains(scope) {
+                distinct.push(scope.clone());
             }
         }
-        scopes
+        lock(&self.below).iter().for_each(|below| below.collect_scopes(distinct));
     }
 
     fn note(extensions: &mut Extensions, is_read_here: bool, scope: Option<Scope>) -> Self {
-        let effect = Self { is_read_here, scope, below: Arc::default() };
+        let mut scopes = extensions.get::<Self>().map(|outer| outer.scopes.clone()).unwrap_or_default();
+        scopes.extend(scope);
+
+        let effect = Self { is_read_here, scopes, below: Arc::default() };
         if let Some(outer) = extensions.insert(effect.clone()) {
             lock(&outer.below).push(effect.clone());
         }

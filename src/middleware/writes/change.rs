@@ -34,7 +34,6 @@ use crate::{
             reply_body::{Reply, ReplyBody},
         },
         coalesce::respond::with_outcome,
-        config::scope::Call,
         context::Context,
         diagnostics::{CallResult, Obstacle, Purpose},
         inner::{InnerRequest, PendingReply, ReplyResult},
@@ -89,11 +88,7 @@ impl Drop for Change {
             };
 
             // Outer middleware drops this future within its task-local scope, so the hooks can still read the values.
-            let mut call: Call = Box::pin(async move { drop(call.await) });
-            for scope in self.effect.scopes().iter().rev() {
-                call = scope.try_run(call);
-            }
-
+            let mut call = self.effect.in_scopes(call);
             let target = Arc::clone(&self.target);
             runtime.spawn(context.engine.unfinished.track_future(async move {
                 let _reservation = reservation;

@@ -14,9 +14,9 @@ use tokio::{
     sync::mpsc::{UnboundedReceiver, unbounded_channel},
     time::{sleep, timeout},
 };
-use tower_singleflight::{Mode, SingleflightLayer};
+use tower_singleflight::{IdempotencyLayer, Mode, SingleflightLayer, backend::Memory};
 
-use crate::http::support::{get, is_hit, layer, millis, request, secs, send};
+use crate::http::support::{get, is_hit, layer, millis, request, secs, send, spawn};
 
 tokio::task_local! {
     static ID: u32;
@@ -91,6 +91,28 @@ async fn detached_write_keeps_task_locals_through_the_scope_of_an_inner_clone() 
     let app = with_id(Router::new().route("/orders/{time}", page).layer(outer));
     assert!(!put(&app, 2, secs(1)).await);
     assert_eq!(ids.recv().await, Some(Some(7)));
+}
+
+/// `IdempotencyLayer` runs the handler in a task from the start. Fails if no hook reaches that task, or if one hides its panic.
+#[tokio::test(start_paused = true)]
+async fn write_with_an_idempotency_key_keeps_task_locals() {
+    let (page, mut ids) = page();
+    let outer = layer().scope(|call| ID.scope(ID.get(), call));
+    let idempotency = IdempotencyLayer::new(Memory::new(), "test", |_| Some("ada"));
+    let routes = Router::new().route("/orders/{time}", page).fallback(async || -> () { panic!("of the handler") });
+    let without_id = routes.layer(idempotency).layer(layer()).layer(outer);
+    let app = with_id(without_id.clone());
+    let keyed = |path, key| request("PUT", path, &[("idempotency-key", key)], Body::empty());
+
+    for (app, key, patience, id) in
+        [(&app, "stays", 3, Some(7)), (&app, "leaves", 1, Some(7)), (&without_id, "no-id", 3, None)]
+    {
+        let response = timeout(secs(patience), send(app, keyed("/orders/2", key))).await;
+        assert_eq!((response.is_ok(), ids.recv().await), (patience > 2, Some(id)), "{key}");
+    }
+
+    let panic = spawn(&app, keyed("/panic", "panics")).await.unwrap_err().into_panic();
+    assert_eq!(panic.downcast_ref(), Some(&"of the handler"));
 }
 
 /// Fails if a hook that relies on a value of other routes fails a write, cancels it, or loses its invalidation.
