@@ -100,9 +100,9 @@ impl Redis {
     /// The key of each recently failed [`Group::write`](crate::Group::write) is invalidated once more.
     ///
     /// Call it during graceful shutdown, after the server and all background jobs have stopped and before the process exits.
-    /// Otherwise other replicas run the work again. Choose a `limit` that is longer than your longest work and shorter than the
-    /// grace period before the process is killed. Also call it before a serverless instance freezes. See
-    /// [deployment](crate::docs::deployment).
+    /// Otherwise other replicas run the work again, and a write whose client has left can commit without invalidating. Choose a
+    /// `limit` that is longer than your longest work and shorter than the grace period before the process is killed. Also call it
+    /// before a serverless instance freezes. See [deployment](crate::docs::deployment).
     ///
     /// ```no_run
     /// # use std::time::Duration;

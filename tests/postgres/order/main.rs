@@ -87,19 +87,21 @@ async fn order_of_14b3a443_loses_payments_and_leaves_pages_outdated() {
     assert_eq!(read_during_commits(&Shop::start("released").await).await.len(), 2);
 }
 
-/// Fails if a rolled back commit is replayed, or if a commit runs again after an error that does not prove a rollback.
+/// Fails if a rolled back commit is replayed, or if any other failed commit runs again or cannot be resolved.
 #[tokio::test]
 async fn failed_commit_runs_again_only_if_it_was_rolled_back() {
     let shop = Shop::start("guide").await;
-    for (key, code, statuses, rows) in [(1, "08007", [500, 500], 0), (2, "40001", [503, 200], 1)] {
-        let pay =
-            async |replica: usize| shop.replicas[replica].clone().insist(Method::POST, "/payments", Some(key)).await;
+    for (key, code, statuses, rows) in
+        [(1, "08007", [500, 500], 0), (2, "40001", [503, 200], 1), (3, "23505", [422, 200], 2)]
+    {
+        let pay = |replica: usize| shop.replicas[replica].clone().insist(Method::POST, "/payments", Some(key));
         shop.execute(&format!("INSERT INTO refusals VALUES ('{code}')")).await;
         let first = pay(0).await;
         shop.execute("DELETE FROM refusals").await;
+        let retry = pay(1).await;
 
-        assert_eq!([first.status, pay(1).await.status], statuses, "{code}");
-        assert_eq!(shop.rows().await.len(), rows, "{code}");
+        assert_eq!(([first.status, retry.status], shop.rows().await.len()), (statuses, rows), "{code}");
+        assert_eq!(retry.body.contains("outcome-unknown"), rows == 0, "{code}");
     }
 }
 

@@ -1,9 +1,10 @@
 //! The order of layers in `docs/getting-started.md`.
 
-use std::time::Duration;
+use std::{convert::Infallible, time::Duration};
 
 use axum::{
-    Extension, Router,
+    BoxError, Extension, Router,
+    error_handling::HandleErrorLayer,
     extract::{Request, State},
     http::{StatusCode, request::Parts},
     middleware::{map_request_with_state, map_response},
@@ -13,6 +14,7 @@ use sqlx::{
     PgPool, Postgres,
     postgres::{PgConnectOptions, PgPoolOptions},
 };
+use tower::util::MapResultLayer;
 use tower_http::timeout::TimeoutLayer;
 use tower_singleflight::{IdempotencyLayer, Identity, Invalidation, SingleflightLayer, backend::Redis};
 
@@ -31,22 +33,30 @@ pub fn connect(options: PgConnectOptions, connections: u32) -> PgPool {
     PgPoolOptions::new().max_connections(connections).acquire_timeout(POOL_TIMEOUT).connect_lazy_with(options)
 }
 
-/// `cache` has your TTL, and `keys` is the Redis for idempotency keys.
-pub fn stack(routes: Router<TxState>, pool: PgPool, cache: SingleflightLayer, keys: Redis) -> Router {
-    // Without a rule, even the replay of a payment would empty the cache.
+/// Keep both layers for their handles. `keys` is the Redis for idempotency keys.
+pub fn layers(redis: Redis, keys: Redis) -> (SingleflightLayer, IdempotencyLayer) {
+    // Without a rule, even the replay of a payment would empty the cache. List every page that a payment changes.
     let invalidation = Invalidation::new().everything().route("POST /payments", ["/payments"]);
-    let cache =
-        cache.invalidation(invalidation).identity(Identity::new().partition_by(user)).key(|key| key.part("login"));
+    let cache = SingleflightLayer::new(redis, "shop")
+        .ttl(Duration::from_secs(60))
+        .invalidation(invalidation)
+        .identity(Identity::new().partition_by(user));
     let idempotency =
         IdempotencyLayer::new(keys, "payments", user).exempt(|head| head.extensions.get::<RolledBack>().is_some());
+    (cache, idempotency)
+}
+
+pub fn stack(routes: Router<TxState>, pool: PgPool, cache: SingleflightLayer, idempotency: IdempotencyLayer) -> Router {
     let (state, transaction) = Tx::config(pool.clone()).layer_error::<CommitError>().setup();
 
     // A tuple lists its layers from the outside in.
     let layers = (
         TimeoutLayer::with_status_code(StatusCode::GATEWAY_TIMEOUT, CLIENT_TIMEOUT),
         map_request_with_state(pool, login),
-        cache,
+        cache.key(|key| key.part("login")),
+        HandleErrorLayer::new(async |_: BoxError| StatusCode::INTERNAL_SERVER_ERROR),
         idempotency,
+        MapResultLayer::new(fail_if_unconfirmed),
         transaction,
         map_response(mark_rolled_back),
         TimeoutLayer::with_status_code(StatusCode::GATEWAY_TIMEOUT, HANDLER_TIMEOUT),
@@ -57,6 +67,7 @@ pub fn stack(routes: Router<TxState>, pool: PgPool, cache: SingleflightLayer, ke
 #[derive(Clone)]
 pub struct User(pub String);
 
+/// If names are unique only within a tenant, add the tenant.
 pub fn user(head: &Parts) -> Option<String> {
     head.extensions.get().map(|User(name)| name.clone())
 }
@@ -89,11 +100,22 @@ impl From<sqlx::Error> for CommitError {
 }
 
 impl IntoResponse for CommitError {
-    /// A serialization failure or a deadlock is rolled back. After other errors, only the reply may have been lost.
     fn into_response(self) -> Response {
-        match self.0.as_database_error().and_then(|error| error.code()).as_deref() {
-            Some("40001" | "40P01") => (StatusCode::SERVICE_UNAVAILABLE, Extension(RolledBack)).into_response(),
+        let code = self.0.as_database_error().and_then(|error| error.code()).unwrap_or_default();
+        match &*code {
+            // A serialization failure or a deadlock, and a deferred constraint.
+            "40001" | "40P01" => (StatusCode::SERVICE_UNAVAILABLE, Extension(RolledBack)).into_response(),
+            _ if code.starts_with("23") => (StatusCode::UNPROCESSABLE_ENTITY, Extension(RolledBack)).into_response(),
             _ => StatusCode::INTERNAL_SERVER_ERROR.into_response(),
         }
     }
+}
+
+/// Any other commit may have succeeded. A 500 would be replayed, whereas an `Err` leaves the outcome for you to resolve.
+fn fail_if_unconfirmed(result: Result<Response, Infallible>) -> Result<Response, BoxError> {
+    let response = result?;
+    if response.status().is_server_error() && response.extensions().get::<RolledBack>().is_none() {
+        return Err("the commit was not confirmed".into());
+    }
+    Ok(response)
 }

@@ -29,11 +29,9 @@ use tokio::{
     },
 };
 use tower_http::timeout::TimeoutLayer;
-use tower_singleflight::{
-    CacheTags, IdempotencyLayer, Identity, Invalidation, PurgeTags, SingleflightLayer, backend::Redis,
-};
+use tower_singleflight::{CacheTags, PurgeTags, backend::Redis};
 
-use self::recipe::{Tx, TxState, User, login, user};
+use self::recipe::{Tx, TxState, User, login};
 
 const CONNECTIONS: u32 = 5;
 
@@ -64,7 +62,9 @@ async fn main() -> Result<(), BoxError> {
     tracing_subscriber::fmt().with_writer(std::io::stderr).init();
     let flags = Flags::parse();
     let redis = Redis::builder("shop").budget(PATIENCE).command_timeout(PATIENCE).connect(&flags.redis).await?;
-    let cache = SingleflightLayer::new(redis.clone(), "shop").ttl(Duration::from_secs(3600)).cache_status(true);
+    let (cache, idempotency) = recipe::layers(redis.clone(), redis.clone());
+    // No outdated page may expire while a test waits.
+    let cache = cache.ttl(Duration::from_secs(3600)).cache_status(true);
 
     let pool = match flags.order {
         Order::Guide => recipe::connect(flags.postgres.parse()?, CONNECTIONS),
@@ -73,15 +73,8 @@ async fn main() -> Result<(), BoxError> {
         }
     };
     let app = match flags.order {
-        Order::Guide => recipe::stack(routes(), pool.clone(), cache, redis.clone()),
-        Order::Released => {
-            let cache =
-                cache.invalidation(Invalidation::new().everything()).identity(Identity::new().partition_by(user));
-            in_transaction(
-                routes().route_layer((cache, IdempotencyLayer::new(redis.clone(), "payments", user))),
-                pool.clone(),
-            )
-        }
+        Order::Guide => recipe::stack(routes(), pool.clone(), cache, idempotency),
+        Order::Released => in_transaction(routes().route_layer((cache, idempotency)), pool.clone()),
         Order::NoLayer => in_transaction(routes(), pool.clone()),
     };
     let app = with_gauges(app, pool);
