@@ -195,7 +195,7 @@ async fn add_review(Path(id): Path<u64>, headers: HeaderMap, text: String) -> Re
 
 /// Stands in for a call to another service, which could hang.
 async fn moderate(text: String) -> String {
-    text.replace("://", " ")
+    text.trim().to_owned()
 }
 
 async fn login(name: String) -> impl IntoResponse {

@@ -12,6 +12,7 @@ use axum::{
 };
 use sqlx::{
     PgPool, Postgres,
+    error::DatabaseError,
     postgres::{PgConnectOptions, PgPoolOptions},
 };
 use tower::util::MapResultLayer;
@@ -101,7 +102,7 @@ impl From<sqlx::Error> for CommitError {
 
 impl IntoResponse for CommitError {
     fn into_response(self) -> Response {
-        let code = self.0.as_database_error().and_then(|error| error.code()).unwrap_or_default();
+        let code = self.0.as_database_error().and_then(DatabaseError::code).unwrap_or_default();
         match &*code {
             // A serialization failure or a deadlock, and a deferred constraint.
             "40001" | "40P01" => (StatusCode::SERVICE_UNAVAILABLE, Extension(RolledBack)).into_response(),
