@@ -1,5 +1,6 @@
 //! Short recipes of the guides, under the stress for which each is meant.
 
+#[expect(clippy::redundant_closure_for_method_calls, reason = "the method alone is not general over its lifetime")]
 mod long_polls;
 mod mutations;
 mod shed_status;
