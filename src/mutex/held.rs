@@ -31,6 +31,12 @@ use crate::{
 /// The shortest delay between two renewals, unless the validity ends before.
 const MIN_RENEWAL_DELAY: Duration = Duration::from_millis(20);
 
+/// The most by which the request number of a hold grows with one extension.
+///
+/// The numbers of the process jump when it takes over another lock. If an extension followed that jump and arrived after the
+/// handover of this lock, it would count as newer than the takeover, and shorten the lease of the new holder.
+const MAX_SEQ_STEP: u64 = 1 << 16;
+
 /// The result of a successful attempt.
 pub(super) struct NewHold {
     pub(super) validity: LockValidity,
@@ -104,6 +110,7 @@ impl HeldLock {
         let config = Arc::clone(&context.config);
         let sent = context.process.now();
         let (mut states, mut fence) = (vec![NodeState::Unknown; config.nodes.len()], Fence::NONE);
+        let mut first_seq = 0;
         let mut request = {
             let (token, ttl) = (context.token.text(), config.ttl);
             config.ask(move |node, key| node.extend(key, Arc::clone(&token), None, ttl))
@@ -111,7 +118,8 @@ impl HeldLock {
         let mut vote = |node: usize, answer| match answer {
             Extended::Held(held, seq) => {
                 // Nodes that answer too late may have a greater number, but not by half a jump.
-                skip_seq(seq + TAKEOVER_SEQ_JUMP / 2);
+                first_seq = first_seq.max(seq + TAKEOVER_SEQ_JUMP / 2);
+                skip_seq(first_seq);
                 fence = fence.max(held);
                 states[node] = NodeState::Held;
                 Vote::Yes
@@ -127,7 +135,7 @@ impl HeldLock {
         context.finish(request.take_pending());
         match (result, LockValidity::of_attempt(context.process.now(), sent, config.lease(config.ttl))) {
             (QuorumResult::Reached, Some(validity)) => {
-                Ok(Self::new(context, NewHold { validity, fence, states, seq: next_seq(), ticket: None }))
+                Ok(Self::new(context, NewHold { validity, fence, states, seq: first_seq, ticket: None }))
             }
             (QuorumResult::Reached, None) => Err(LockError::Expired),
             (QuorumResult::Refused, _) => Err(LockError::NotHeld),
@@ -175,7 +183,7 @@ impl HeldLock {
             return None;
         }
         state.max_ttl = state.max_ttl.max(ttl);
-        state.seq = next_seq();
+        state.seq = next_seq().min(state.seq + MAX_SEQ_STEP);
         Some(state.seq)
     }
 

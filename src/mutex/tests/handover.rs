@@ -57,6 +57,38 @@ async fn late_extension_does_not_affect_new_holder() {
     assert!(third.is_err(), "two processes hold the lock");
 }
 
+/// A takeover makes the request numbers of the whole process jump. Fails if the extensions of other locks jump too, past the
+/// number with which their next holder starts.
+#[tokio::test(start_paused = true)]
+async fn late_extension_does_not_affect_new_holder_after_takeovers_of_other_locks() {
+    let memory = Memory::new();
+    let take_over_another = async || {
+        let other = Mutex::new(memory.replica(), "other");
+        let token = other.lock().await.unwrap().into_token();
+        other.from_token(token).await.unwrap().unlock().await.unwrap();
+    };
+
+    for (name, was_taken_over) in [("acquired", false), ("taken over", true)] {
+        let slow = Faulty::on(memory.replica());
+        let here = Mutex::new(slow.clone(), name);
+        let mut guard = here.lock().await.unwrap();
+        take_over_another().await;
+        take_over_another().await;
+        if was_taken_over {
+            guard = here.from_token(guard.into_token()).await.unwrap();
+        }
+
+        slow.set(Mode::Late(100 * MS));
+        assert!(tokio::time::timeout(10 * MS, guard.extend()).await.is_err());
+        let there = Mutex::new(memory.replica(), name).ttl(Duration::from_secs(60));
+        let guard = there.from_token(guard.into_token()).await.unwrap();
+        tokio::time::sleep(TTL + 200 * MS).await;
+
+        assert!(guard.valid_until() > Instant::now());
+        assert!(Mutex::new(memory.replica(), name).try_lock().await.is_err(), "{name}: two processes hold the lock");
+    }
+}
+
 /// Fails if a node that answers the takeover late ignores the release.
 #[tokio::test(start_paused = true)]
 async fn taken_over_lock_is_released_on_late_nodes() {
