@@ -24,6 +24,9 @@ const STANDING: Ms = 1000;
 /// The default of `max_work`.
 const MAX_WORK: Ms = 60_000;
 
+/// A write is reported once it has outlived its client by this time.
+const DETACHED: Ms = 5000;
+
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Cause {
     NoRedis,
@@ -33,6 +36,7 @@ enum Cause {
     BeyondLimit,
     FailingWork,
     SlowWork,
+    DetachedWrite,
     Stall,
     Cut,
     SlowLink,
@@ -47,7 +51,7 @@ enum Cause {
 }
 
 /// The words by which a warning names its cause. Any other warning is false.
-const PHRASES: [(&str, Cause); 23] = [
+const PHRASES: [(&str, Cause); 24] = [
     ("has restarted from a snapshot", Cause::Restart),
     ("replicas do not share responses", Cause::NoRedis),
     ("redis does not hand out the permits", Cause::NoRedis),
@@ -58,6 +62,7 @@ const PHRASES: [(&str, Cause); 23] = [
     ("has failed, so callers receive the stored result", Cause::FailingWork),
     ("keeps failing", Cause::FailingWork),
     ("takes longer than 60s", Cause::SlowWork),
+    ("still runs 5s after its client left", Cause::DetachedWrite),
     ("has stalled", Cause::Stall),
     ("broke off", Cause::Cut),
     ("less than 1 MB/s", Cause::SlowLink),
@@ -101,7 +106,9 @@ pub fn check(evidence: &Evidence<'_>, log: &[Line]) -> Vec<Violation> {
         };
         warnings.push((cause, line));
 
-        if let Some(before) = last.insert((process, phrase), at).filter(|before| at - before < QUIET) {
+        // Each route has its own warning about detached writes.
+        let subject = if cause == Cause::DetachedWrite { text } else { phrase };
+        if let Some(before) = last.insert((process, subject), at).filter(|before| at - before < QUIET) {
             let is_another =
                 cause == Cause::NoRedis && evidence.outages(process, at..at).any(|it| it.span.start >= before);
             if !evidence.excuses.grant(Excuse::Outage, is_another) {
@@ -191,6 +198,11 @@ fn exists(evidence: &Evidence<'_>, cause: Cause, process: usize, at: Ms) -> bool
         Cause::SlowWork => {
             executions.any(|it| it.process == process && it.start + MAX_WORK <= at && at <= it.ended_at())
         }
+        // After its handler, a write still waits for its invalidation.
+        Cause::DetachedWrite => executions.filter(|it| it.is_write && it.process == process).any(|it| {
+            let request = &with.requests[it.request];
+            request.has_left() && request.ended_at() + DETACHED <= at && overlap(&it.working(), &lately)
+        }),
         Cause::Stall => {
             executions.any(|it| it.stalled_at.is_some_and(|stalled| overlap(&(stalled..it.ended_at()), &lately)))
         }
