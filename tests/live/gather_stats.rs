@@ -65,10 +65,16 @@ async fn get_json<T: DeserializeOwned>(service: &Example, target: &str) -> T {
     serde_json::from_slice(&answer.2).unwrap()
 }
 
-/// Sends a request, and waits until the service holds the lock.
-async fn gathering(service: &Example, name: &str) -> JoinHandle<hyper::Result<(StatusCode, HeaderMap, Bytes)>> {
+/// Sends a request, and waits until the service has stored its fence, which is the first step of its work.
+///
+/// `/who` would name the service too early, as soon as Redis has granted the lock. A service that is paused before it has read that
+/// reply finds the lease expired, locks again, and only then begins its work.
+async fn gathering(redis: &Server, service: &Example) -> JoinHandle<hyper::Result<(StatusCode, HeaderMap, Bytes)>> {
+    let stored_fence = async || redis.run::<Option<u64>>(&["HGET", "gather-stats", "fence"]).await;
+    let before = stored_fence().await;
+
     let gather = tokio::spawn(get(service.place.clone(), "/gather_stats"));
-    until(Some(name.to_owned()), async || get_json::<Option<Who>>(service, "/who").await?.holder).await;
+    until(true, async || stored_fence().await > before).await;
     gather
 }
 
@@ -102,13 +108,14 @@ async fn gather_stats_continues_after_lease_of_killed_service() {
     let dying = service(&redis, "dying", &["--work-ms", "3600000", "--lock-ttl-ms", "3000"]).await;
     let next = service(&redis, "next", &["--work-ms=0", LONG_LEASE, "--wait-ms", "60000"]).await;
     let before: Gathered = get_json(&next, "/gather_stats").await;
-    let gather = gathering(&dying, "dying").await;
+    let gather = gathering(&redis, &dying).await;
     dying.signal(Signal::KILL);
     assert!(gather.await.unwrap().is_err(), "the client of the killed service gets no answer");
 
     let asked = Instant::now();
     // On a busy machine, the lease may be over already.
     let who: Option<Who> = get_json(&next, "/who").await;
+    assert!(who.as_ref().is_none_or(|who| who.holder.as_deref() == Some("dying")), "{who:?}");
     let left = Duration::from_millis(who.as_ref().map_or(0, |who| who.left_ms));
     let after: Gathered = get_json(&next, "/gather_stats").await;
     let waited = asked.elapsed();
@@ -125,7 +132,7 @@ async fn gather_stats_writes_nothing_after_losing_its_lock() {
     let redis = Server::start();
     let paused = service(&redis, "paused", &["--work-ms", "3600000", "--lock-ttl-ms", "3000"]).await;
     let next = service(&redis, "next", &["--work-ms=0", LONG_LEASE, "--wait-ms", "60000"]).await;
-    let gather = gathering(&paused, "paused").await;
+    let gather = gathering(&redis, &paused).await;
     paused.signal(Signal::STOP);
     let between: Gathered = get_json(&next, "/gather_stats").await;
     assert_eq!(between.run, 1);
@@ -147,8 +154,8 @@ async fn gather_stats_writes_nothing_after_losing_its_lock() {
 async fn gather_stats_reports_holder_to_refused_client() {
     let redis = Server::start();
     let busy = service(&redis, "busy", &["--work-ms", "3600000"]).await;
-    let other = service(&redis, "other", &["--wait-ms", "100"]).await;
-    let _gather = gathering(&busy, "busy").await;
+    let other = service(&redis, "other", &[LONG_LEASE, "--wait-ms", "100"]).await;
+    let _gather = gathering(&redis, &busy).await;
     let (status, head, body) = get(other.place.clone(), "/gather_stats").await.unwrap();
     assert_eq!((status, &*body), (StatusCode::SERVICE_UNAVAILABLE, &b"busy: busy gathers\n"[..]));
     // The lease is 5 s.
