@@ -4,6 +4,7 @@ mod borrowed;
 mod departures;
 mod job;
 mod many;
+mod parked;
 mod work;
 mod write;
 
@@ -20,7 +21,7 @@ use super::{
         Engine,
         call::CallKind,
         nesting::{LedKeys, limit_own_ttl},
-        permitted::with_permit,
+        permitted::with_permit_in_task,
     },
     key::GroupKey,
     shutdown::work_is_gone,
@@ -340,8 +341,8 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
             ControlFlow::Break(None) => {}
             ControlFlow::Continue((work, reason)) => {
                 miss.monitored.set(|| Source::Uncoordinated(reason).into());
-                let result =
-                    with_permit(&call, || work(Start::without_flight())).await.map_err(StrictError::Refused)?;
+                let result = with_permit_in_task(&call, || work(Start::without_flight())).await;
+                let result = result.map_err(StrictError::Refused)?;
                 if let WorkResult::Value { value, .. } | WorkResult::ForWaiters(value) = result {
                     return Ok(Shared { value, source: Source::Uncoordinated(reason) });
                 }

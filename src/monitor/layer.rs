@@ -199,6 +199,15 @@ impl Monitor {
         );
     }
 
+    /// Warns that a flight has continued without borrowed work, because nothing polls its caller.
+    pub(crate) fn leader_is_parked(&self) {
+        log_due!(
+            WARN EACH_MINUTE, self.0.warnings, "parked";
+            "a call of `run_borrowed` on {self:?} was not polled while its work could continue, so it has delayed other callers, and its \
+             result is not cached: in a loop over `buffered` or `select!`, use `run` or `run_many`, or collect all results first"
+        );
+    }
+
     /// Warns that a call was not coalesced, because it would have waited for itself.
     pub(crate) fn cycle(&self) {
         log_due!(

@@ -21,11 +21,11 @@ use crate::{
 };
 
 /// The time between two checks whether the caller still polls its work.
-const LOOK: Duration = Duration::from_millis(250);
+pub(in crate::group) const LOOK: Duration = Duration::from_millis(250);
 
 /// The number of looks in a row at work that is ready to continue, after which a task takes over. Each takes a turn of the runtime, so
 /// a busy one does not cause this.
-const STALLED: u32 = 3;
+pub(in crate::group) const STALLED: u32 = 3;
 
 /// Replaces [`STALLED`] if no other caller of this process waits. Callers on other replicas may still be waiting.
 const STALLED_ALONE: u32 = 20;

@@ -4,7 +4,7 @@ mod admission;
 pub(super) mod call;
 mod driver;
 mod execution;
-mod in_caller;
+pub(super) mod in_caller;
 mod late_commits;
 pub(super) mod limiter;
 pub(super) mod local_flight;

@@ -13,6 +13,7 @@ use std::{
 };
 
 use tokio::time::{Instant, timeout};
+use tokio_util::task::AbortOnDropHandle;
 
 use super::limiter::{ExecutionPermit, Limiter};
 use crate::{
@@ -187,7 +188,9 @@ impl NestedCall {
         if self.stop_waiting()
             && let Some(turn) = self.outer.limiter.enqueue(Priority::Nested, Lane::Miss, Instant::now(), usize::MAX)
         {
-            self.outer.resume(turn.await);
+            // In a task, because the permit would stay in this future if the outer work is no longer polled.
+            let outer = Arc::clone(&self.outer);
+            let _ = AbortOnDropHandle::new(tokio::spawn(async move { outer.resume(turn.await) })).await;
         }
     }
 

@@ -1,8 +1,9 @@
 //! Permits for work that runs outside a flight.
 
-use std::{future::poll_fn, pin::Pin, sync::Arc, time::Duration};
+use std::{future::poll_fn, panic::resume_unwind, pin::Pin, sync::Arc, time::Duration};
 
 use tokio::{runtime::Handle, time::timeout};
+use tokio_util::task::AbortOnDropHandle;
 
 use super::{
     admission::Queueing,
@@ -11,7 +12,10 @@ use super::{
     nesting::LedKeys,
     permit_slot::{NestedCall, PermitGuard, PermitSlot},
 };
-use crate::group::{answer::Uncoordinated, options::DETACHED};
+use crate::{
+    group::{answer::Uncoordinated, options::DETACHED, shutdown::work_is_gone},
+    monitor::in_current_span,
+};
 
 /// The permit of some work, for another task that may have to return it.
 #[derive(Clone)]
@@ -48,6 +52,24 @@ pub(crate) async fn with_permit<F: Future<Output: Send> + Send + 'static>(
     match call.own_limiter() {
         None => Ok(work().await),
         Some(limiter) => Box::pin(queue_and_run(limiter, call, work)).await,
+    }
+}
+
+/// Like [`with_permit`], for a caller that may not be polled for a while. A task holds the permit, so that it is returned in any case.
+pub(crate) async fn with_permit_in_task<F: Future<Output: Send> + Send + 'static>(
+    call: &Call,
+    work: impl FnOnce() -> F + Send + 'static,
+) -> Result<F::Output, Uncoordinated> {
+    if call.own_limiter().is_none() {
+        return Ok(work().await);
+    }
+
+    let call = call.clone();
+    let task = tokio::spawn(LedKeys::current().carry(in_current_span(async move { with_permit(&call, work).await })));
+    match AbortOnDropHandle::new(task).await {
+        Ok(output) => output,
+        Err(error) if error.is_panic() => resume_unwind(error.into_panic()),
+        Err(_) => work_is_gone().await,
     }
 }
 

@@ -13,6 +13,8 @@ use tokio::{
 use super::{
     Group, Miss, Run,
     departures::{Departures, Leader},
+    error_of_work,
+    parked::Pulse,
 };
 use crate::{
     group::{
@@ -36,6 +38,7 @@ struct Turn<T> {
     /// See [`Start::stored`].
     stored: Option<oneshot::Receiver<()>>,
     reply: Reply<T>,
+    pulse: Arc<Pulse>,
 }
 
 /// The way back to the stub.
@@ -54,8 +57,10 @@ impl<T> Reply<T> {
 
 impl<T> Drop for Reply<T> {
     fn drop(&mut self) {
-        match self.stub {
+        match &self.stub {
             None => {}
+            // The flight has continued without this caller.
+            Some(stub) if stub.is_closed() => {}
             Some(_) if thread::panicking() => self.send(None),
             // The stub would learn of it only after an immediate retry has arrived.
             Some(_) => self.leader.left(),
@@ -70,22 +75,27 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     /// ```
     /// # use std::io;
     /// # use tower_singleflight::Group;
-    /// # struct Connection;
-    /// # async fn load_user(_: &mut Connection, id: u64) -> io::Result<String> { Ok(id.to_string()) }
-    /// async fn user(users: &Group<String>, conn: &mut Connection, id: u64) -> io::Result<String> {
-    ///     users.run_borrowed(id, || load_user(conn, id)).await
+    /// # struct Pool;
+    /// # async fn load_user(_: &Pool, id: u64) -> io::Result<String> { Ok(id.to_string()) }
+    /// async fn user(users: &Group<String>, pool: &Pool, id: u64) -> io::Result<String> {
+    ///     users.run_borrowed(id, || load_user(pool, id)).await
     /// }
     /// ```
     ///
-    /// Write the closure directly in the call, so that Rust infers `FnOnce`. The result is shared with other callers, so do not call this
-    /// inside a [transaction](crate::docs::group#connections-and-transactions), and never compute a write from the result.
+    /// Write the closure directly in the call, so that Rust infers `FnOnce`. The call can wait for Redis and for other callers, so
+    /// [hold no connection](crate::docs::group#connections-and-transactions) meanwhile. The result is shared, so do not call this inside a
+    /// transaction, and never compute a write from the result.
     ///
     /// Where `run` would refresh a value in the background, one caller waits for its own work and receives the new value, and the
     /// others receive the stored one. If that work fails, or has no [permit](Self::max_executions) within a second, its caller receives the
     /// value that was stored when it arrived, as it would from `run`.
     ///
-    /// Work that has started is never dropped while its caller waits, even if another execution ends first. Keep polling the future
-    /// or drop it: if it is merely set aside, the other callers of its key can wait until [`max_work`](Self::max_work).
+    /// Work that has started is never dropped while its caller waits, even if another execution ends first.
+    ///
+    /// The work advances only while this future is polled, which `buffered` and `select!` stop doing while the body of their loop runs.
+    /// If the work is ready to continue and is not polled for about 750 ms, it gives up its key and its permit, with a warning in the log.
+    /// If it is polled again, it continues without a permit, and its result is returned to this caller but not cached. In such a loop,
+    /// prefer [`run`](Self::run) or [`run_many`](Self::run_many).
     ///
     /// # Errors
     ///
@@ -128,16 +138,23 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
         Fut: Future<Output = Result<T, E>>,
     {
         let (caller, mut turn) = oneshot::channel();
-        let mut answer = pin!(self.coalesce_stub(key, miss, caller));
+        let pulse = Arc::new(Pulse::default());
+        let mut answer = pin!(self.coalesce_stub(key, miss, caller, Arc::clone(&pulse)));
         let value = tokio::select! {
             biased;
             Ok(turn) = &mut turn => {
                 let (own, answer) = tokio::join!(biased; self.take_turn(key, turn, work), answer);
-                return own.or_else(|error| answer.ok_or(error));
+                return match (own, answer) {
+                    (Ok(value), _) | (Err(_), Ok(value)) => Ok(value),
+                    // The flight has not seen the error of a parked caller.
+                    (Err(error), Err(NotLoaded::Late)) => self.stand_in(key).await.map(|it| it.value).ok_or(error),
+                    (Err(error), Err(_)) => Err(error),
+                };
             }
             value = &mut answer => value,
+            never = pulse.beat(), if self.config.limiter.is_some() => match never {},
         };
-        let Some(value) = value else { work_is_gone().await };
+        let Ok(value) = value else { work_is_gone().await };
 
         // The flight drops the stub before it answers, unless it needs the stub for a refresh.
         let refreshed = match turn.try_recv() {
@@ -155,8 +172,14 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
         Ok(refreshed.unwrap_or(value))
     }
 
-    /// Joins the flight with a stub. Returns `None` if the caller's own work has failed, and no value replaces its error.
-    async fn coalesce_stub(&self, key: &Key, mut miss: Miss<T>, caller: oneshot::Sender<Turn<T>>) -> Option<T> {
+    /// Joins the flight with a stub. Fails if the caller was parked, or if its own work has failed and no value replaces its error.
+    async fn coalesce_stub(
+        &self,
+        key: &Key,
+        mut miss: Miss<T>,
+        caller: oneshot::Sender<Turn<T>>,
+        pulse: Arc<Pulse>,
+    ) -> Result<T, NotLoaded> {
         let departures: Arc<Departures> = self.engine.process_state().get();
         let monitor = self.engine.monitor.clone();
         let digest = key.digest();
@@ -171,20 +194,32 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
                     return Err(NotLoaded::Late);
                 }
                 let (stub, result) = oneshot::channel();
-                let leader = Leader { departures, monitor, key: digest, arrived, started: Instant::now() };
+                let leader =
+                    Leader { departures, monitor: monitor.clone(), key: digest, arrived, started: Instant::now() };
                 let reply = Reply { stub: Some(stub), leader };
+                // Before the turn is sent, because the caller may take it immediately on another thread.
+                let parked = pulse.parked();
                 drop(caller.send(Turn {
                     led: LedKeys::current(),
                     recent_write: RecentWrite::current(),
                     stored,
                     reply,
+                    pulse: Arc::clone(&pulse),
                 }));
-                result.await.map_err(|_| NotLoaded::Late)?.ok_or(NotLoaded::Failed)
+
+                tokio::select! {
+                    biased;
+                    result = result => result.map_err(|_| NotLoaded::Late)?.ok_or(NotLoaded::Failed),
+                    () = parked => {
+                        monitor.leader_is_parked();
+                        Err(NotLoaded::Late)
+                    }
+                }
             }
         };
 
         let run = Run::Apart { kind: CallKind::Borrowed, cause: |cause| *cause };
-        self.coalesce(key.clone(), miss, stub, run, None).await.ok().map(|shared| shared.value)
+        self.coalesce(key.clone(), miss, stub, run, None).await.map(|shared| shared.value).map_err(error_of_work)
     }
 
     async fn take_turn<F, Fut, E>(&self, key: &Key, turn: Turn<T>, work: F) -> Result<T, E>
@@ -192,8 +227,8 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
         F: FnOnce() -> Fut,
         Fut: Future<Output = Result<T, E>>,
     {
-        let Turn { led, recent_write, stored, mut reply } = turn;
-        let result = led.carry(RecentWrite::scope(recent_write, async { work().await })).await;
+        let Turn { led, recent_write, stored, mut reply, pulse } = turn;
+        let result = pulse.track(led.carry(RecentWrite::scope(recent_write, async { work().await }))).await;
         reply.send(result.as_ref().ok().cloned());
 
         // Otherwise the next call of this caller could return the value from before its refresh.

@@ -3,6 +3,7 @@
 mod borrowed;
 mod derived;
 mod hedges;
+mod parked;
 mod stale;
 
 use std::{pin::Pin, time::Duration};
