@@ -286,3 +286,80 @@ fn write_compiles_in_a_handler() {
 
     drop(Router::new().route("/", put(handler)));
 }
+
+/// Fails if a key or a version is left out after a success, a failure, a cancellation, or a drop before the first poll.
+#[tokio::test(start_paused = true)]
+async fn write_many_treats_each_key_like_write() {
+    let server = Server::start();
+    let writer = rows(server.connect().await).also_invalidate_versions([2]);
+    let reader = rows(server.connect().await);
+    let readers = [reader.clone().version(2), reader];
+    for (reader, key) in readers.iter().flat_map(|reader| (0..=50).map(move |key| (reader, key))) {
+        reader.put(key, &OLD).await.unwrap();
+    }
+
+    assert_eq!(writer.write_many(0..50_u32, commit()).await, Ok("committed"));
+    for (reader, key) in readers.iter().flat_map(|reader| (0..=50).map(move |key| (reader, key))) {
+        assert_eq!(read(reader, key, NEW).await, if key < 50 { NEW } else { OLD }, "key {key}");
+    }
+
+    assert_eq!(writer.write_many(100..110_u32, ready(Err::<(), _>("reset"))).await, Err("reset"));
+    timeout(MOMENT, writer.write_many(110..120_u32, pending::<Result<(), ()>>())).await.unwrap_err();
+    drop(writer.write_many(120..130_u32, commit()));
+    let trial = |(reader, key): (Group<u32>, u32)| async move { assert_commit_shows(&reader, key, 30 * SECOND).await };
+    let trials = readers.iter().flat_map(|reader| (100..130).map(|key| (reader.clone(), key)));
+    trials.map(trial).collect::<JoinSet<_>>().join_all().await;
+}
+
+/// Fails if each key waits for a budget, or if an empty list asks Redis or hides an inner timeout from the enclosing write.
+#[tokio::test(start_paused = true)]
+async fn write_many_waits_one_budget_while_redis_hangs() {
+    let server = Server::start();
+    let proxy = server.proxy();
+    let writer = rows(proxy.connect().await);
+    let reader = rows(server.connect().await);
+    for key in 0..50 {
+        reader.put(key, &OLD).await.unwrap();
+    }
+
+    proxy.hang(true);
+    let no_keys = [0_u32; 0];
+    assert_eq!(takes(..MS, writer.write_many(no_keys, commit())).await, Ok("committed"));
+    assert_eq!(writer.write_many(no_keys, ready(Err::<(), _>("reset"))).await, Err("reset"));
+    let nested = writer.write(0, writer.write_many(no_keys, writer.write_many(1..50_u32, commit())));
+    takes(BUDGET..=BUDGET + 2 * MOMENT, nested).await.unwrap();
+
+    proxy.hang(false);
+    sleep(RECOVERY).await;
+    for key in 0..50 {
+        assert_eq!(read(&reader, key, NEW).await, NEW);
+    }
+}
+
+/// Fails if the outer key is invalidated before the inner one, so that a reader could rebuild a team from its outdated user.
+#[tokio::test(start_paused = true)]
+async fn nested_write_invalidates_its_source_first() {
+    let server = Server::start();
+    let replica = async || {
+        let redis = server.connect().await;
+        ["users", "teams"].map(|name| Group::<u32>::new(redis.clone(), name).ttl(LONG))
+    };
+    let [users, teams] = replica().await;
+    let read_team = |[users, teams]: [Group<u32>; 2], row: u32| async move {
+        teams.run_borrowed(1, || users.run(7, move || ready(Ok::<_, Infallible>(row)))).await.unwrap()
+    };
+    let other = replica().await;
+
+    // The reader starts at each moment of the write.
+    for row in 1..=20 {
+        sleep(10 * SECOND).await;
+        read_team(other.clone(), row - 1).await;
+        let reader = async {
+            sleep(row * MS / 2).await;
+            read_team(other.clone(), row).await
+        };
+        let (written, _) = tokio::join!(biased; teams.write(1, users.write(7, commit())), reader);
+        written.unwrap();
+        assert_eq!(read_team([users.clone(), teams.clone()], row).await, row);
+    }
+}

@@ -21,7 +21,10 @@ tokio::task_local! {
 /// A write that the database may commit. If it is dropped with its keys, its outcome is unknown.
 struct OpenWrite<'a, T: Clone + Send + Sync + 'static> {
     group: &'a Group<T>,
+    /// The keys in all versions.
     keys: Vec<Key>,
+    /// The number of keys that the caller has named.
+    count: usize,
     /// For a drop on a thread without a runtime.
     runtime: Option<Handle>,
     _attached: TaskTrackerToken,
@@ -34,8 +37,9 @@ impl<T: Clone + Send + Sync + 'static> OpenWrite<'_, T> {
         let kind = if config.write_kind.removes() { WriteKind::Accepted } else { config.write_kind };
         let has_budget = !timed_out.iter().any(|state| state.is(engine.process_state()));
 
-        invalidation("application");
-        if engine.write_all(&mem::take(&mut self.keys), config.options.write(kind), has_budget).await.is_none() {
+        let keys = mem::take(&mut self.keys);
+        (0..self.count).for_each(|_| invalidation("application"));
+        if !keys.is_empty() && engine.write_all(&keys, config.options.write(kind), has_budget).await.is_none() {
             timed_out.push(engine.process_state().clone());
         }
         let _ = TIMED_OUT.try_with(|enclosing| enclosing.borrow_mut().extend(timed_out));
@@ -47,7 +51,7 @@ impl<T: Clone + Send + Sync + 'static> Drop for OpenWrite<'_, T> {
         if !self.keys.is_empty()
             && let Some(runtime) = Handle::try_current().ok().or(self.runtime.take())
         {
-            invalidation("unknown_outcome");
+            (0..self.count).for_each(|_| invalidation("unknown_outcome"));
             for key in self.keys.drain(..) {
                 self.group.engine.expect_late_commit(key, self.group.config.options.settle, &runtime);
             }
@@ -71,10 +75,13 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     /// users.write(id, tx.commit()).await?;
     ///
     /// # let tx = Transaction;
-    /// // Nest the calls for several keys or groups.
-    /// users.write(id, teams.write(team, tx.commit())).await?;
+    /// // Nest the calls for several groups. A team is built from cached users, so `users` is innermost.
+    /// teams.write(team, users.write(id, tx.commit())).await?;
     /// # Ok(()) }
     /// ```
+    ///
+    /// The innermost key is invalidated first. In the other order, a reader could rebuild the team from the outdated user. For several keys
+    /// of one group, use [`write_many`](Self::write_many).
     ///
     /// **After `Ok`**, the value is deleted before this returns. New values are then cached only briefly for 5 s, or for
     /// [`settle`](Self::settle) if that is longer. On an [`expiring`](Self::expiring) clone, it is an ordinary soft purge instead.
@@ -104,9 +111,56 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     where
         Fut: Future<Output = Result<R, E>>,
     {
-        let keys = iter::once(self.key(&key)).chain(self.keys_in_other_versions(&key)).collect();
-        let mut open =
-            OpenWrite { group: self, keys, runtime: Handle::try_current().ok(), _attached: self.engine.attach_write() };
+        self.write_many([key], future)
+    }
+
+    /// Like [`write`](Self::write), for a database write that changes several keys, as in `sessions.write_many(&ids, tx.commit()).await?`.
+    ///
+    /// ```
+    /// # use std::io;
+    /// # use tower_singleflight::Group;
+    /// # struct Transaction;
+    /// # impl Transaction { async fn commit(self) -> io::Result<()> { Ok(()) } }
+    /// # async fn delete_sessions(_: &mut Transaction, _: u64) -> io::Result<Vec<String>> { Ok(Vec::new()) }
+    /// # async fn example(sessions: Group<Option<u64>>, mut tx: Transaction, user: u64) -> io::Result<()> {
+    /// let revoked = delete_sessions(&mut tx, user).await?; // DELETE … RETURNING id
+    /// sessions.write_many(&revoked, tx.commit()).await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// The keys are collected when this is called. Without keys, it only runs `future`. Each key costs one command, and the commands are
+    /// sent concurrently, in no particular order. If one value is built from another, nest the calls instead.
+    ///
+    /// # Errors
+    ///
+    /// Only the error of `future`. All keys together wait for Redis for at most one budget.
+    ///
+    /// # Panics
+    ///
+    /// The same as for [`write`](Self::write).
+    ///
+    /// # Cancel safety
+    ///
+    /// The same as for [`write`](Self::write), for each key.
+    pub fn write_many<Fut, R, E>(
+        &self,
+        keys: impl IntoIterator<Item: GroupKey>,
+        future: Fut,
+    ) -> impl Future<Output = Result<R, E>>
+    where
+        Fut: Future<Output = Result<R, E>>,
+    {
+        let mut open = OpenWrite {
+            group: self,
+            keys: Vec::new(),
+            count: 0,
+            runtime: Handle::try_current().ok(),
+            _attached: self.engine.attach_write(),
+        };
+        for key in keys {
+            open.keys.extend(iter::once(self.key(&key)).chain(self.keys_in_other_versions(&key)));
+            open.count += 1;
+        }
         // Otherwise each level of nesting would double the size of the future.
         let mut future = Box::pin(future);
 
