@@ -1,4 +1,4 @@
-use std::{error::Error, fmt};
+use std::{error::Error, fmt, iter};
 
 /// An error returned by a backend.
 ///
@@ -50,6 +50,13 @@ impl BackendError {
     pub fn with_source(mut self, source: impl Into<Box<dyn Error + Send + Sync>>) -> Self {
         self.source = Some(source.into());
         self
+    }
+
+    /// Returns the same error for another caller, with the text of its causes.
+    pub(crate) fn duplicate(&self) -> Self {
+        let causes = iter::successors(self.source(), |cause| (*cause).source());
+        let text = causes.map(ToString::to_string).reduce(|text, cause| format!("{text}: {cause}"));
+        Self { kind: self.kind, message: self.message.clone(), source: text.map(Into::into) }
     }
 
     /// Returns the kind of the error.

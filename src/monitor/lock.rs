@@ -1,14 +1,17 @@
 //! Reports how long locks are waited for and held.
 
-use std::{sync::Arc, time::Duration};
+use std::{fmt::Display, sync::Arc, time::Duration};
 
 use tokio::time::Instant;
 
 use super::{log::log, metrics::Series};
 use crate::bounded::{Pace, Throttle};
 
-/// The last messages, by label. An outage can end many locks.
+/// The last messages, by the name of the lock.
 static MESSAGES: Throttle = Throttle::new();
+
+/// An outage can end many locks, so their number is limited too.
+const PACE: Pace = Pace { burst: Pace::ONCE.burst, ..Pace::EACH_INCIDENT };
 
 /// The label of a mutex in metrics.
 #[derive(Clone, Debug, Default)]
@@ -55,19 +58,21 @@ impl Drop for LockWait {
 }
 
 impl LockHold {
-    /// Ends the time. Only the first call counts.
-    pub(crate) fn end(&mut self, was_valid: bool) {
+    /// Ends the time for the lock with this name. `loss` is the cause if it was no longer valid. Only the first call counts.
+    pub(crate) fn end(&mut self, name: &str, loss: Option<&impl Display>) {
         let Some(since) = self.since.take() else { return };
         self.monitor.record("singleflight_lock_held_seconds", since.elapsed());
         // Registers the counter also if the lock was not lost, so that it starts at zero.
         Series::new("singleflight_lock_lost_total", &[("lock", &self.monitor.0)])
             .counter()
-            .increment(u64::from(!was_valid));
+            .increment(u64::from(loss.is_some()));
         let label = &*self.monitor.0;
-        if !was_valid && MESSAGES.is_due(Pace::EACH_INCIDENT, "lost", label) {
+        if let Some(cause) = loss
+            && MESSAGES.is_due(PACE, "lost", name)
+        {
             log!(
                 WARN,
-                "a lock was lost before its holder released it: another process may have had it (label: {label:?})"
+                "the lock {name:?} was lost before its holder released it, so another process may have had it (label: {label:?}): {cause}"
             );
         }
     }

@@ -3,6 +3,7 @@
 use std::{
     future::poll_fn,
     mem,
+    pin::pin,
     sync::Arc,
     task::{Context, Poll, Waker},
     time::Duration,
@@ -11,6 +12,7 @@ use std::{
 use tokio::{task::yield_now, time::sleep_until};
 
 use super::{
+    attempts::{Attempts, FailedAttempt, jitter},
     config::Config,
     context::{LockContext, NodeState},
     error::{LockError, Taken},
@@ -29,12 +31,6 @@ use crate::{
         quorum::{GrantWait, LockValidity, QuorumResult, QuorumVotes, RequestedLease, STRAGGLER_TIMEOUT, Vote},
     },
 };
-
-/// The number of consecutive attempts that may fail because of nodes, unless `max_attempts` is set.
-const MAX_FAILURES: u32 = 8;
-
-/// The maximum random delay after the end of a lease, so that waiting contenders do not retry at the same time.
-const EXPIRY_JITTER: Duration = Duration::from_millis(50);
 
 /// The maximum factor by which a contender with grants of some nodes waits longer for the others.
 const MAX_WAIT_FACTOR: u32 = 16;
@@ -75,25 +71,25 @@ impl Acquisition {
         let context = LockContext::new(Arc::clone(&config), config.new_token());
         let process = Arc::clone(&context.process);
         *last = Some(LockError::Taken(Taken::default()));
-        let permit = config.queue(&process).wait().await;
+        let mut attempts = Attempts::new(Arc::clone(&config));
+        let permit = wait_for_permit(&context, &mut attempts, last).await?;
+        if let Some(due) = attempts.due() {
+            sleep_until(process.instant(due)).await;
+        }
 
-        let mut attempts = 0;
         // A holder with the same token is waited for as well: its release would take the lock away.
         while let Some(taken) = process.holder(&permit.queue) {
-            attempts += 1;
-            if config.max_attempts.is_some_and(|max| attempts >= max) {
-                return Err(LockError::Taken(taken));
-            }
-            *last = Some(LockError::Taken(taken));
+            *last = Some(attempts.count(LockError::Taken(taken))?.0);
             process.wait_until_released(&permit.queue).await;
         }
         process.wait_until_released(&permit.queue).await;
-        *last = None;
+        if config.max_attempts.is_some() {
+            permit.queue.wait_for_release_replies(config.key.timeout).await;
+        }
+        last.take_if(|last| matches!(last, LockError::Taken(_)));
 
-        let mut failures = 0;
         let mut acquisition = Self::new(context, Some(new_ticket()), permit);
         loop {
-            attempts += 1;
             let error = match acquisition.attempt().await {
                 Ok(hold) => return Ok(acquisition.finish(hold)),
                 Err(error) => error,
@@ -104,20 +100,19 @@ impl Acquisition {
             }
             acquisition.step_back();
 
-            failures = if matches!(error, LockError::Quorum(_)) { failures + 1 } else { 0 };
-            if is_final(&error, &config, attempts, failures) {
-                return Err(error);
+            let sent = acquisition.sent;
+            let now = process.now();
+            match &error {
+                LockError::Quorum(_) if attempts.is_look(sent) => {}
+                LockError::Quorum(error) => {
+                    acquisition.permit.queue.set_failure(Some(FailedAttempt::new(error, &config, sent, now)));
+                }
+                _ => acquisition.permit.queue.set_failure(None),
             }
 
-            let delay = match &error {
-                LockError::Taken(Taken { expires_in: Some(left), .. }) => {
-                    Some(*left + jitter(EXPIRY_JITTER.min(*left)))
-                }
-                _ => config.retry.after(failures.max(1)),
-            };
-            let Some(delay) = delay else { return Err(LockError::Cancelled) };
+            let (error, retry_at) = attempts.after(error, sent, now)?;
             *last = Some(error);
-            if let Some(hold) = acquisition.wait_for_grants(delay).await {
+            if let Some(hold) = acquisition.wait_for_grants(retry_at).await {
                 return Ok(acquisition.finish(hold));
             }
         }
@@ -133,6 +128,7 @@ impl Acquisition {
             return Err(LockError::Taken(taken));
         }
         context.process.wait_until_released(&permit.queue).await;
+        permit.queue.wait_for_release_replies(config.key.timeout).await;
         let mut acquisition = Self::new(context, None, permit);
         let hold = acquisition.attempt().await?;
         Ok(acquisition.finish(hold))
@@ -255,14 +251,14 @@ impl Acquisition {
         self.request.take().map_or_else(Vec::new, |mut request| request.take_pending())
     }
 
-    /// Waits for at most `delay` until a quorum has granted the lock.
+    /// Waits until a quorum has granted the lock, or until it is time to retry.
     ///
     /// A caller that some nodes have granted the lock waits for the others. That time is random, and grows with every attempt.
     /// Otherwise two contenders could hold a part of the nodes each, release them at the same time, and be granted the other
     /// part, without end.
-    async fn wait_for_grants(&mut self, delay: Duration) -> Option<NewHold> {
+    async fn wait_for_grants(&mut self, retry_at: Moment) -> Option<NewHold> {
         let process = Arc::clone(&self.context.process);
-        let mut wait = GrantWait::new(self.nodes.len(), process.now().after(delay));
+        let mut wait = GrantWait::new(self.nodes.len(), retry_at);
         let mut extra_wait = Duration::ZERO;
         if mem::take(&mut self.must_retry) {
             wait.retry_now(process.now());
@@ -305,6 +301,7 @@ impl Acquisition {
     fn finish(self, hold: NewHold) -> Arc<HeldLock> {
         let held = HeldLock::new(self.context.clone(), hold);
         held.enter(&self.permit.queue);
+        self.permit.queue.set_failure(None);
         held
     }
 }
@@ -339,16 +336,37 @@ impl AttemptAnswers {
     }
 }
 
-/// Returns whether the caller gives up with this error, after this number of attempts and consecutive failures.
-fn is_final(error: &LockError, config: &Config, attempts: u32, failures: u32) -> bool {
-    if config.max_attempts.is_some_and(|max| attempts >= max) {
-        return true;
+/// Waits for the earlier callers of this process, and inherits their failures. Otherwise, during an outage, each caller would begin its
+/// retries only after the previous one has given up.
+async fn wait_for_permit(
+    context: &LockContext,
+    attempts: &mut Attempts,
+    last: &mut Option<LockError>,
+) -> Result<QueuePermit, LockError> {
+    let queue = context.config.queue(&context.process);
+    let mut failures = queue.failures();
+    let mut permit = pin!(queue.wait());
+    loop {
+        tokio::select! {
+            biased;
+            Ok(()) = failures.changed() => {}
+            permit = &mut permit => return Ok(permit),
+        }
+
+        // Cloned, because the retry policy is code of the user, and must not run under the channel's lock.
+        let failure = failures.borrow_and_update().clone();
+        match failure {
+            Some(failed) if failed.applies_to(&context.config) => {
+                attempts.inherit(&failed)?;
+                *last = Some(failed.error());
+            }
+            Some(_) => {}
+            None => {
+                attempts.nodes_answered();
+                *last = Some(LockError::Taken(Taken::default()));
+            }
+        }
     }
-    let LockError::Quorum(error) = error else { return false };
-    if config.fail_fast || error.is_misconfigured() {
-        return true;
-    }
-    config.max_attempts.is_none() && failures >= MAX_FAILURES
 }
 
 /// Returns the next message of any node.
@@ -364,9 +382,4 @@ fn poll_next(messages: &mut [Watch<LockMessage>], cx: &mut Context<'_>) -> Poll<
 #[expect(clippy::disallowed_methods, reason = "a ticket must be unique")]
 fn new_ticket() -> u64 {
     rand::random()
-}
-
-#[expect(clippy::disallowed_methods, reason = "contenders must retry at different times")]
-fn jitter(max: Duration) -> Duration {
-    max.mul_f64(rand::random_range(0.0..=1.0))
 }

@@ -101,6 +101,14 @@ impl Config {
         RequestedLease::new(ttl, self.drift_factor)
     }
 
+    /// Returns the TTL, or the length of a longer lease if that is needed to be valid for `left`.
+    pub(super) fn ttl_to_cover(&self, left: Duration) -> Duration {
+        let fixed_drift = self.lease(Duration::ZERO).drift;
+        // The clock counts whole microseconds.
+        let needed = (left + fixed_drift + Duration::from_micros(1)).div_f64(1.0 - self.drift_factor);
+        needed.clamp(self.ttl, MAX_TTL)
+    }
+
     /// Returns the token of a new guard.
     pub(super) fn new_token(&self) -> Token {
         self.token.clone().unwrap_or_else(Token::random)

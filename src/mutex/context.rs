@@ -12,7 +12,7 @@ use tokio::{
 use super::{
     config::Config,
     error::LockError,
-    local_queue::{ProcessLocks, next_seq},
+    local_queue::{PendingRelease, ProcessLocks, next_seq},
     quorum_request::{PendingRequests, QuorumRequest},
     token::Token,
 };
@@ -163,6 +163,7 @@ impl LockContext {
         seq: u64,
         ticket: Option<u64>,
         ttl: Duration,
+        pending: Option<PendingRelease>,
     ) -> (impl Future<Output = ()> + Send + 'static, oneshot::Receiver<Result<(), LockError>>) {
         let _ = self.released.set(());
         let (sender, receiver) = oneshot::channel();
@@ -173,6 +174,7 @@ impl LockContext {
                 self.config.ask(move |node, key| node.release(key, release.clone()))
             };
             let result = request.decide(|node, released| count_release(&mut states[node], released)).await;
+            drop(pending);
             // The receiver is gone if the guard was dropped.
             let _ = sender.send(release_result(result, &mut request));
             while let Some((node, answer)) = request.next_answer().await {

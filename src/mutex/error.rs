@@ -14,7 +14,10 @@ pub enum LockError {
     #[error("the lock is {0}")]
     Taken(Taken),
     /// The lease expired before it was extended. Another holder may have the lock by now.
-    #[error("the lock has expired; extend it in time, turn on auto_renew, or set a longer ttl")]
+    #[error(
+        "the lock has expired before it was extended; set a longer ttl if Redis was unreachable or the process was paused, use \
+         spawn_blocking if code blocks the runtime, or turn on auto_renew if it is off"
+    )]
     Expired,
     /// The nodes no longer hold the lock for this token, although its lease had not expired. Either the lock was deleted or the
     /// nodes lost their data.
@@ -76,6 +79,18 @@ pub struct QuorumError {
 }
 
 impl QuorumError {
+    /// Returns the same error for another caller.
+    pub(super) fn duplicate(&self) -> Self {
+        let nodes = self.nodes.iter().map(|outcome| match outcome {
+            NodeOutcome::Done => NodeOutcome::Done,
+            NodeOutcome::Refused => NodeOutcome::Refused,
+            NodeOutcome::TimedOut => NodeOutcome::TimedOut,
+            NodeOutcome::Failed(error) => NodeOutcome::Failed(error.duplicate()),
+            NodeOutcome::Undecided => NodeOutcome::Undecided,
+        });
+        Self { needed: self.needed, nodes: nodes.collect() }
+    }
+
     /// Returns whether every further attempt fails until a setting is changed.
     pub(super) fn is_misconfigured(&self) -> bool {
         let is_misconfigured =

@@ -52,13 +52,10 @@ impl MutexGuard {
     ///
     /// The lock is released even if the future is dropped.
     pub async fn unlock(mut self) -> Result<(), LockError> {
-        let was_valid = self.held.is_valid();
-        self.hold.end(was_valid);
-        let end = self.held.end_error();
+        let loss = self.end_hold();
         self.release_on_drop = false;
         match self.held.unlock().await {
-            Some(_) if !was_valid => Err(end),
-            Some(result) => result,
+            Some(result) => loss.map_or(result, Err),
             None => Err(LockError::Cancelled),
         }
     }
@@ -82,7 +79,8 @@ impl MutexGuard {
         self.held.extend(self.held.context.config.ttl).await
     }
 
-    /// Renews the lease for `ttl`, counted from now. This may shorten it.
+    /// Renews the lease for `ttl`, counted from now. This may shorten it. [Automatic renewal](crate::Mutex::auto_renew) never
+    /// shortens it afterwards.
     ///
     /// # Errors
     ///
@@ -116,8 +114,8 @@ impl MutexGuard {
     /// Waits until the lock is no longer guaranteed to be held, because its validity has run out or the nodes have refused an
     /// extension.
     ///
-    /// A deleted lock is detected by its next extension. [Automatic renewal](crate::Mutex::auto_renew) sends one after every
-    /// third of the validity time.
+    /// A deleted lock is detected by its next extension. [Automatic renewal](crate::Mutex::auto_renew) sends one at least
+    /// every 3.3 s.
     ///
     /// # Panics
     ///
@@ -173,9 +171,16 @@ impl MutexGuard {
     /// [`Mutex::from_token`](crate::Mutex::from_token).
     pub fn into_token(mut self) -> Token {
         self.release_on_drop = false;
-        self.hold.end(self.held.is_valid());
+        self.end_hold();
         self.held.hand_over();
         self.held.context.token.clone()
+    }
+
+    /// Reports the end of the hold to metrics and the log. Returns the cause if the lock was lost before.
+    fn end_hold(&mut self) -> Option<LockError> {
+        let loss = (!self.held.is_valid()).then(|| self.end_error());
+        self.hold.end(&self.held.context.config.name, loss.as_ref());
+        loss
     }
 
     /// Returns the cause for which the lock ended.
@@ -186,7 +191,7 @@ impl MutexGuard {
 
 impl Drop for MutexGuard {
     fn drop(&mut self) {
-        self.hold.end(self.held.is_valid());
+        self.end_hold();
         if let Some(renewal) = self.renewal.take() {
             renewal.abort();
         }

@@ -31,6 +31,9 @@ use crate::{
 /// The shortest delay between two renewals, unless the validity ends before.
 const MIN_RENEWAL_DELAY: Duration = Duration::from_millis(20);
 
+/// The longest delay between two renewals, which is that of the default TTL. A full Redis evicts the keys that were unused for longest.
+const MAX_RENEWAL_DELAY: Duration = Duration::from_millis(3300);
+
 /// The most by which the request number of a hold grows with one extension.
 ///
 /// The numbers of the process jump when it takes over another lock. If an extension followed that jump and arrived after the
@@ -145,9 +148,16 @@ impl HeldLock {
 
     /// Restarts the lease with a length of `ttl`.
     pub(super) async fn extend(&self, ttl: Duration) -> Result<(), LockError> {
+        self.extend_with(|_| ttl).await
+    }
+
+    /// Restarts the lease with the length that `ttl` returns for the rest of the validity time.
+    async fn extend_with(&self, ttl: impl FnOnce(Duration) -> Duration) -> Result<(), LockError> {
         let _one = self.request.lock().await;
         let LockContext { config, process, token, .. } = &self.context;
-        let (sent, lease) = (process.now(), config.lease(ttl));
+        let sent = process.now();
+        let ttl = ttl(self.validity.borrow().until().since(sent));
+        let lease = config.lease(ttl);
         let Some(seq) = self.start_extension(ttl) else { return Err(self.end_error()) };
         self.validity.send_modify(|validity| validity.start_extension(sent, lease));
         let mut request = {
@@ -218,9 +228,9 @@ impl HeldLock {
         }
     }
 
-    /// Extends the lock after every third of its validity time, until it is lost.
+    /// Extends the lock until it is lost. That never shortens a longer lease from `extend_to`.
     pub(super) async fn renew(self: Arc<Self>) {
-        let (process, ttl) = (&self.context.process, self.context.config.ttl);
+        let LockContext { config, process, .. } = &self.context;
         let mut validity = self.validity.subscribe();
         loop {
             let (now, until) = (process.now(), validity.borrow_and_update().until());
@@ -233,7 +243,7 @@ impl HeldLock {
                 _ = validity.changed() => continue,
             }
             // A failed extension is repeated until the validity ends.
-            let _ = self.extend(ttl).await;
+            let _ = self.extend_with(|left| config.ttl_to_cover(left)).await;
         }
     }
 
@@ -293,8 +303,9 @@ impl HeldLock {
             state.is_released = true;
             (state.nodes.clone(), state.seq, state.ticket, state.max_ttl)
         };
+        let pending = self.queue.get().map(LocalQueue::begin_release);
         self.validity.send_modify(|validity| validity.end(self.context.process.now()));
-        self.context.clone().release(nodes, seq, ticket, max_ttl)
+        self.context.clone().release(nodes, seq, ticket, max_ttl, pending)
     }
 
     /// Prepares the lock for another process: leaves the queues that only this process knows of.
@@ -314,13 +325,13 @@ impl HeldLock {
     }
 }
 
-/// Returns the time of the next renewal of a lock that is valid for `left`: after a third of that time, rounded down to a grid
-/// that all locks of the process share, so that their renewals are sent together.
+/// Returns the time of the next renewal of a lock that is valid for `left`: after a third of that time or
+/// [`MAX_RENEWAL_DELAY`], rounded down to a grid that all locks of the process share, so that their renewals are sent together.
 ///
 /// With 9.9 s left, the delay is 3.3 s, and the grid is 524 ms: the greatest power of two below a quarter of the delay, in
 /// microseconds.
 fn renewal_time(now: Moment, left: Duration) -> Moment {
-    let delay = (left / 3).max(MIN_RENEWAL_DELAY).min(left / 2);
+    let delay = (left / 3).clamp(MIN_RENEWAL_DELAY, MAX_RENEWAL_DELAY).min(left / 2);
     let latest = now.after(delay);
     let grid = u64::try_from(delay.as_micros()).map_or(1, |delay| (delay / 4).next_power_of_two() / 2).max(1);
     let on_grid = Moment::from_micros(latest.as_micros() / grid * grid);

@@ -2,6 +2,7 @@
 
 use std::{
     collections::HashMap,
+    mem,
     sync::{
         Arc, Mutex, Weak,
         atomic::{AtomicU64, Ordering},
@@ -11,10 +12,11 @@ use std::{
 
 use tokio::{
     sync::{self, OwnedMutexGuard, watch},
-    time::{Instant, sleep_until},
+    time::{Instant, sleep_until, timeout},
 };
+use tokio_util::task::{TaskTracker, task_tracker::TaskTrackerToken};
 
-use super::error::Taken;
+use super::{attempts::FailedAttempt, error::Taken};
 use crate::{
     key::Key,
     protocol::{quorum::LockValidity, time},
@@ -26,6 +28,9 @@ pub(super) type Moment = time::Instant<time::Local>;
 
 /// A holder whose validity has ended has this long to send its release before the next caller of its process continues.
 const RELEASE_DELAY: Duration = Duration::from_millis(1);
+
+/// The longest wait for the reply to a release, whose task may belong to a runtime that is blocked.
+const MAX_RELEASE_WAIT: Duration = Duration::from_secs(1);
 
 /// Unused queues are not removed while there are fewer than this.
 const MIN_CLEANUP_LEN: usize = 64;
@@ -40,6 +45,10 @@ pub(super) struct ProcessLocks {
 pub(super) struct LocalQueue {
     first: Arc<sync::Mutex<()>>,
     holder: watch::Sender<Option<LocalHolder>>,
+    /// The last attempt, if it has failed because of nodes.
+    failure: watch::Sender<Option<Arc<FailedAttempt>>>,
+    /// The releases that the nodes have not answered yet.
+    releases: TaskTracker,
 }
 
 /// The holder of a lock, if it is in this process.
@@ -53,6 +62,13 @@ pub(super) struct LocalHolder {
 pub(super) struct QueuePermit {
     pub(super) queue: Arc<LocalQueue>,
     _first: OwnedMutexGuard<()>,
+}
+
+/// A release that the nodes have not answered yet.
+pub(super) struct PendingRelease {
+    _token: TaskTrackerToken,
+    /// Otherwise a new `Mutex` with this name would find a new queue.
+    _queue: Arc<LocalQueue>,
 }
 
 impl Default for ProcessLocks {
@@ -110,7 +126,14 @@ impl ProcessLocks {
         if queues.len() >= MIN_CLEANUP_LEN && queues.len() == queues.capacity() {
             queues.retain(|_, queue| queue.strong_count() > 0);
         }
-        let queue = Arc::new(LocalQueue { first: Arc::default(), holder: watch::Sender::default() });
+        let queue = Arc::new(LocalQueue {
+            first: Arc::default(),
+            holder: watch::Sender::default(),
+            failure: watch::Sender::default(),
+            releases: TaskTracker::new(),
+        });
+        // Only a closed tracker reports that it is empty. It still hands out tokens.
+        queue.releases.close();
         queues.insert(key.clone(), Arc::downgrade(&queue));
         queue
     }
@@ -127,6 +150,30 @@ impl LocalQueue {
     pub(super) fn try_enter(self: Arc<Self>) -> Option<QueuePermit> {
         let first = Arc::clone(&self.first).try_lock_owned().ok()?;
         Some(QueuePermit { queue: self, _first: first })
+    }
+
+    /// Returns the failures of the attempts that end from now on.
+    pub(super) fn failures(&self) -> watch::Receiver<Option<Arc<FailedAttempt>>> {
+        self.failure.subscribe()
+    }
+
+    /// Tells the waiting callers that an attempt has failed, or with `None` that the nodes have answered.
+    pub(super) fn set_failure(&self, failure: Option<FailedAttempt>) {
+        self.failure.send_if_modified(|last| mem::replace(last, failure.map(Arc::new)).is_some() || last.is_some());
+    }
+
+    /// Notes a release until the result is dropped.
+    pub(super) fn begin_release(self: &Arc<Self>) -> PendingRelease {
+        PendingRelease { _token: self.releases.token(), _queue: Arc::clone(self) }
+    }
+
+    /// Waits until the nodes have answered the releases of this process, for a caller that may give up if it is refused.
+    ///
+    /// Sending a release first is not enough. Its task may run late, and it is sent again if the server has forgotten the script.
+    pub(super) async fn wait_for_release_replies(&self, node_timeout: Duration) {
+        if !self.releases.is_empty() {
+            let _ = timeout(node_timeout.min(MAX_RELEASE_WAIT), self.releases.wait()).await;
+        }
     }
 
     pub(super) fn set_holder(&self, holder: LocalHolder) {

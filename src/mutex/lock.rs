@@ -65,7 +65,7 @@ impl Mutex {
     ///
     /// - [`LockError::Quorum`] if too many nodes fail in 8 consecutive attempts, which takes 2 to 5 s with the default
     ///   [`retry`](Self::retry) policy. With [`fail_fast`](Self::fail_fast), or if the nodes are misconfigured, the first
-    ///   failure is returned.
+    ///   failure is returned. Callers that wait behind another caller of this process fail in about the same time.
     /// - [`LockError::TimedOut`] after [`wait_timeout`](Self::wait_timeout), if it is set.
     /// - The error of the last attempt after [`max_attempts`](Self::max_attempts), if it is set.
     /// - [`LockError::Cancelled`] if the retry policy gives up.
@@ -98,7 +98,9 @@ impl Mutex {
         Ok(self.guard(self.acquire(Some(timeout)).await?))
     }
 
-    /// Acquires the lock if it is free, without waiting.
+    /// Acquires the lock if it is free, without waiting for another holder.
+    ///
+    /// If this process has just dropped a guard of the lock, the call first waits for that release, for at most a second.
     ///
     /// # Errors
     ///
@@ -292,7 +294,8 @@ impl Mutex {
     /// Sets the number of attempts after which [`lock`](Self::lock) gives up and returns the last error. Default: no limit while
     /// another holder has the lock, and 8 consecutive attempts that fail because of node errors.
     ///
-    /// One attempt can last as long as the current holder keeps the lock.
+    /// One attempt can last as long as the current holder's lease. A waiter checks a longer lease every 10 s, which does not count as
+    /// an attempt.
     ///
     /// # Panics
     ///
@@ -338,8 +341,11 @@ impl Mutex {
         self.set(|config| config.fail_fast = fail_fast)
     }
 
-    /// Sets whether a held lock is renewed in the background, after every third of its validity time, until its guard is dropped.
-    /// Default: `true` in [`with_lock`](Self::with_lock), `false` for guards.
+    /// Sets whether a held lock is renewed in the background until its guard is dropped. Default: `true` in
+    /// [`with_lock`](Self::with_lock), `false` for guards.
+    ///
+    /// A renewal follows after a third of the validity time, and after at most 3.3 s, so that a full Redis does not evict a long lease
+    /// as unused.
     ///
     /// A holder that hangs keeps a renewed lock for as long as its runtime keeps running.
     ///

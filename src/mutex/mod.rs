@@ -33,6 +33,7 @@
 //! [Redlock]: https://redis.io/docs/latest/develop/clients/patterns/distributed-locks/
 
 mod acquisition;
+mod attempts;
 mod config;
 mod context;
 mod error;

@@ -305,3 +305,44 @@ async fn with_lock_releases_when_work_panics() {
     settle().await;
     assert!(!mutex.is_locked().await.unwrap());
 }
+
+/// Fails if a caller that does not wait overtakes the release of a guard that this process has dropped, however slow that release is.
+#[tokio::test(start_paused = true)]
+async fn lock_is_free_right_after_its_guard_is_dropped() {
+    for delay in [Duration::ZERO, 5 * MS, 900 * MS] {
+        for way in 0..3 {
+            let node = Faulty::new();
+            let guard = Mutex::new(node.clone(), "job").lock().await.unwrap();
+            node.set(Mode::AsksBack(delay));
+            drop(guard);
+            settle().await;
+            node.set(Mode::Up);
+
+            let mutex = Mutex::new(node, "job");
+            let (outcome, took) = timed(async {
+                match way {
+                    0 => mutex.try_lock().await,
+                    1 => mutex.lock_timeout(Duration::ZERO).await,
+                    _ => mutex.max_attempts(1).lock().await,
+                }
+            })
+            .await;
+            assert!(outcome.is_ok() && took == delay, "way {way}: {outcome:?} after {took:?}");
+        }
+    }
+}
+
+/// Fails if `try_lock` waits for a release that hangs for as long as the time limit of a long lease.
+#[tokio::test(start_paused = true)]
+async fn wait_for_a_hanging_release_is_bounded() {
+    let node = Faulty::new();
+    let mutex = Mutex::new(node.clone(), "job").ttl(360 * TTL);
+    let guard = mutex.lock().await.unwrap();
+    node.set(Mode::Hung);
+    drop(guard);
+    settle().await;
+    node.set(Mode::Up);
+
+    let (outcome, took) = timed(mutex.try_lock()).await;
+    assert!(is_taken(outcome) && took == 1000 * MS, "{took:?}");
+}

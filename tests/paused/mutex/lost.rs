@@ -1,6 +1,6 @@
 //! Locks that end before their release.
 
-use support::MS;
+use support::{MS, log::Log};
 use tokio::time::Instant;
 
 use super::*;
@@ -102,4 +102,23 @@ async fn extension_can_be_half_a_second() {
             next.unlock().await.unwrap();
         }
     }
+}
+
+/// Fails if the warning does not say which lock was lost, or if it blames only `auto_renew` for an outage.
+#[tokio::test(start_paused = true)]
+async fn warning_names_each_lost_lock_and_more_than_one_remedy() {
+    let server = Server::start();
+    let nodes = handles(std::slice::from_ref(&server)).await;
+    let names = ["report:7", "report:8"];
+    let mut guards = Vec::new();
+    for name in names {
+        guards.push(mutex(&nodes, name).ttl(RENEWED).auto_renew(true).lock().await.unwrap());
+    }
+
+    server.pause();
+    sleep(RENEWED).await;
+    let log = Log::install();
+    drop(guards);
+    let [first, second] = names.map(|name| [name, "was lost", "Redis was unreachable", "spawn_blocking"]);
+    log.assert(&[&first, &second]);
 }
