@@ -340,26 +340,25 @@ async fn write_many_waits_one_budget_while_redis_hangs() {
 #[tokio::test(start_paused = true)]
 async fn nested_write_invalidates_its_source_first() {
     let server = Server::start();
-    let replica = async || {
-        let redis = server.connect().await;
-        ["users", "teams"].map(|name| Group::<u32>::new(redis.clone(), name).ttl(LONG))
+    let proxy = server.proxy();
+    let group = |redis, name| Group::<u32>::new(redis, name).ttl(LONG);
+    let users = group(proxy.connect().await, "users");
+    let teams = group(server.connect().await, "teams");
+    let other = server.connect().await;
+    let [other_users, other_teams] = ["users", "teams"].map(|name| group(other.clone(), name));
+    let read_team = async |row| {
+        let build = || async { Ok::<_, Infallible>(read(&other_users, 7, row).await) };
+        other_teams.run_borrowed(1, build).await.unwrap()
     };
-    let [users, teams] = replica().await;
-    let read_team = |[users, teams]: [Group<u32>; 2], row: u32| async move {
-        teams.run_borrowed(1, || users.run(7, move || ready(Ok::<_, Infallible>(row)))).await.unwrap()
-    };
-    let other = replica().await;
+    assert_eq!(read_team(OLD).await, OLD);
 
-    // The reader starts at each moment of the write.
-    for row in 1..=20 {
-        sleep(10 * SECOND).await;
-        read_team(other.clone(), row - 1).await;
-        let reader = async {
-            sleep(row * MS / 2).await;
-            read_team(other.clone(), row).await
-        };
-        let (written, _) = tokio::join!(biased; teams.write(1, users.write(7, commit())), reader);
-        written.unwrap();
-        assert_eq!(read_team([users.clone(), teams.clone()], row).await, row);
-    }
+    // A reader arrives while the invalidation of the user is on its way.
+    proxy.hang(true);
+    let reader = async {
+        sleep(BUDGET / 4).await;
+        read_team(NEW).await;
+        proxy.hang(false);
+    };
+    tokio::join!(teams.write(1, users.write(7, commit())), reader).0.unwrap();
+    assert_eq!(read_team(NEW).await, NEW);
 }
