@@ -1,6 +1,7 @@
 //! The recipes of `docs/group.md`.
 
 use reqwest::Method;
+use rustix::process::Signal;
 use support::{MS, wait::until};
 
 use crate::fleet::{COMMITS, FIRST_LOAD, Fleet, MEMBER};
@@ -88,20 +89,18 @@ async fn readers_are_served_while_one_query_hangs() {
     }
 }
 
-/// Fails if a statement that the database rejects before the commit expires the note.
+/// Fails if a statement that the database rejects before the commit invalidates the note, which would leave a state in Redis.
 #[tokio::test]
-async fn rejected_write_costs_no_query() {
-    let fleet = with_old_note("notes").await;
-    assert_eq!(read_both(&fleet, NOTE).await, ["200 old"; 2]);
-    assert_eq!(fleet.replicas[0].send(MEMBER, PUT, NOTE, "invalid").await, "500");
+async fn rejected_write_costs_no_invalidation() {
+    for (text, answer, states) in [("invalid", "500", 0), ("new", "200", 1)] {
+        let mut fleet = with_old_note("notes").await;
+        assert_eq!(fleet.replicas[0].send(MEMBER, PUT, NOTE, text).await, answer);
 
-    // `drain` would send an invalidation that is due.
-    let mut fleet = fleet;
-    fleet.replicas[0].stop_server().await;
-    fleet.replicas[0].until_exit().await;
-    let loads = fleet.count("loads").await;
-    assert_eq!(fleet.replicas[1].send(MEMBER, GET, NOTE, "").await, "200 old");
-    assert_eq!(fleet.count("loads").await, loads);
+        // `drain` sends any invalidation that is due.
+        fleet.replicas[0].stop_server().await;
+        fleet.replicas[0].until_exit().await;
+        assert_eq!(fleet.redis.run::<Vec<String>>(&["KEYS", "*}:s"]).await.len(), states, "{text}");
+    }
 }
 
 /// Fails if the old row stays cached when the database commits after the writer has left, or if the retry is lost.
@@ -140,7 +139,7 @@ async fn commit_shows_after_sigterm() {
         let commits = fleet.hold(COMMITS).await;
         let writer = fleet.burst(1, PUT, path, "new");
         fleet.until_blocked(1).await;
-        fleet.replicas[0].signal(rustix::process::Signal::TERM);
+        fleet.replicas[0].signal(Signal::TERM);
         commits.release().await;
 
         assert_eq!(writer.join_all().await, ["200"]);
@@ -162,7 +161,7 @@ async fn list_is_purged_after_its_writer_has_left() {
         fleet.leave(writer).await;
         if terminates {
             fleet.replicas[0].stop_server().await;
-            // A plain `drain` would wait for 250 ms, which the purge cannot meet.
+            // `drain` alone would return before the purge is sent.
             fleet.link.delay(500 * MS);
         }
 

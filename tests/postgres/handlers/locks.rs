@@ -36,11 +36,13 @@ async fn last_item_is_sold_once_although_its_buyer_leaves() {
     let commits = fleet.hold(COMMITS).await;
     let buyer = fleet.burst(1, POST, ITEM, "");
     fleet.until_blocked(1).await;
+    let token = stored(&fleet, "stock:7").await.unwrap().token;
     fleet.leave(buyer).await;
 
     let retries = fleet.burst(12, POST, ITEM, "");
     fleet.until_gauge("requests", 12).await;
     until_waiting(&fleet, "stock:7").await;
+    assert_eq!(stored(&fleet, "stock:7").await.unwrap().token, token);
     fleet.until_gauge("connections", 1).await;
 
     commits.release().await;
