@@ -3,6 +3,7 @@
 use std::{
     convert::Infallible,
     future::{pending, ready},
+    sync::atomic::{AtomicU32, Ordering},
     thread,
     time::Duration,
 };
@@ -361,4 +362,20 @@ async fn nested_write_invalidates_its_source_first() {
     };
     tokio::join!(teams.write(1, users.write(7, commit())), reader).0.unwrap();
     assert_eq!(read_team(NEW).await, NEW);
+}
+
+/// Fails if keys that the store has confirmed become pending with the last one, so that their number causes a purge of everything.
+#[tokio::test(start_paused = true)]
+async fn write_many_retries_only_unanswered_keys() {
+    const KEYS: u32 = 10_100;
+    let memory = Memory::new();
+    let bystander = rows(memory.replica());
+    bystander.put(KEYS, &OLD).await.unwrap();
+    let commands = AtomicU32::new(0);
+    let last_is_slow = move |_| if commands.fetch_add(1, Ordering::Relaxed) == KEYS - 1 { 2 * SECOND } else { MS };
+    let writer = rows(FaultyBackend::slow(memory, last_is_slow).with_extras());
+
+    takes(MOMENT..SECOND, writer.write_many(0..KEYS, commit())).await.unwrap();
+    sleep(RECOVERY).await;
+    assert_eq!(read(&bystander, KEYS, NEW).await, OLD);
 }

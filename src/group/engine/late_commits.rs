@@ -57,17 +57,20 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
     pub(in crate::group) async fn write_all(&self, keys: &[Key], write: Write, has_budget: bool) -> Option<bool> {
         let number = self.ledger.log.next();
         let sent: Vec<_> = keys.iter().map(|key| self.write(key, write)).collect();
+        let mut answered = 0;
         let replies = async {
             let mut is_delivered = true;
             for reply in sent {
                 is_delivered &= reply.await.is_ok();
+                answered += 1;
             }
             is_delivered
         };
 
-        let is_delivered = if has_budget { self.within_budget(&keys[0], replies).await } else { None };
+        let is_delivered = async { if has_budget { self.within_budget(&keys[0], replies).await } else { None } }.await;
         if is_delivered.is_none() && write.kind.removes() {
-            for key in keys {
+            // Too many pending keys become a purge of everything, so those that were answered must not count.
+            for key in &keys[answered..] {
                 retry_key(&self.backend, key, Write::REMOVAL, number);
                 self.invalidate_flights(key);
             }

@@ -131,6 +131,9 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     /// The keys are collected when this is called. Without keys, it only runs `future`. Each key costs one command, and the commands are
     /// sent concurrently, in no particular order. If one value is built from another, nest the calls instead.
     ///
+    /// For more than a few thousand keys, purge a [tag](Self::tags). Keys that Redis has not confirmed within the budget stay outdated
+    /// on other replicas until it does, and more than 10 000 of them purge the whole cache.
+    ///
     /// # Errors
     ///
     /// Only the error of `future`. All keys together wait for Redis for at most one budget.
