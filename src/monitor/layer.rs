@@ -203,8 +203,8 @@ impl Monitor {
     pub(crate) fn leader_is_parked(&self) {
         log_due!(
             WARN EACH_MINUTE, self.0.warnings, "parked";
-            "a call of `run_borrowed` on {self:?} was not polled while its work could continue, so it has delayed other callers, and its \
-             result is not cached: in a loop over `buffered` or `select!`, use `run` or `run_many`, or collect all results first"
+            "a call of `run_borrowed` on {self:?} was not polled while its work could continue, so it has delayed other callers, runs \
+             beyond `max_executions`, and is not cached: in a loop over `buffered` or `select!`, use `run` or `run_many`, or collect all results first"
         );
     }
 

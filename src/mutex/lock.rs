@@ -65,7 +65,8 @@ impl Mutex {
     ///
     /// - [`LockError::Quorum`] if too many nodes fail in 8 consecutive attempts, which takes 2 to 5 s with the default
     ///   [`retry`](Self::retry) policy. With [`fail_fast`](Self::fail_fast), or if the nodes are misconfigured, the first
-    ///   failure is returned. Callers that wait behind another caller of this process fail in about the same time.
+    ///   failure is returned. A caller that waits behind another one in this process counts that caller's failures as its
+    ///   own, so the queue adds at most one backoff of that caller.
     /// - [`LockError::TimedOut`] after [`wait_timeout`](Self::wait_timeout), if it is set.
     /// - The error of the last attempt after [`max_attempts`](Self::max_attempts), if it is set.
     /// - [`LockError::Cancelled`] if the retry policy gives up.
@@ -294,8 +295,8 @@ impl Mutex {
     /// Sets the number of attempts after which [`lock`](Self::lock) gives up and returns the last error. Default: no limit while
     /// another holder has the lock, and 8 consecutive attempts that fail because of node errors.
     ///
-    /// One attempt can last as long as the current holder's lease. A waiter checks a longer lease every 10 s, which does not count as
-    /// an attempt.
+    /// Between two attempts, the caller waits until the holder releases the lock or its lease ends. Meanwhile it checks the lease of
+    /// another process every 10 s, which does not count as an attempt.
     ///
     /// # Panics
     ///

@@ -94,8 +94,8 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     ///
     /// The work advances only while this future is polled, which `buffered` and `select!` stop doing while the body of their loop runs.
     /// If the work is ready to continue and is not polled for about 750 ms, it gives up its key and its permit, with a warning in the log.
-    /// If it is polled again, it continues without a permit, and its result is returned to this caller but not cached. In such a loop,
-    /// prefer [`run`](Self::run) or [`run_many`](Self::run_many).
+    /// If it is polled again, it starts or continues without a permit, and its result is returned to this caller but not cached. Queueing
+    /// again would stall the loop after each item. In such a loop, prefer [`run`](Self::run) or [`run_many`](Self::run_many).
     ///
     /// # Errors
     ///

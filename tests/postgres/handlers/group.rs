@@ -128,6 +128,24 @@ async fn commit_shows_after_its_client_has_left() {
     assert_eq!(read_both(&fleet, NOTE).await, ["200 retried"; 2]);
 }
 
+/// Fails if a writer that leaves at any moment returns a connection to the pool with its transaction open.
+#[tokio::test]
+async fn writers_that_leave_keep_no_transaction_open() {
+    let fleet = with_old_note("notes").await;
+    assert_eq!(exhaust_pools(&fleet, PUT, "new").await, ["200"; 30]);
+    let open = "SELECT count(*) FROM pg_stat_activity WHERE state = 'idle in transaction'";
+
+    for answers in (0..40).map(|round| round % 4) {
+        // The other writers are at arbitrary steps when this many have been answered.
+        let mut writers = fleet.burst(30, PUT, NOTE, "new");
+        for _ in 0..=answers {
+            writers.join_next().await;
+        }
+        fleet.leave(writers).await;
+        until(0, async || fleet.number(open).await).await;
+    }
+}
+
 /// Fails if a replica exits between a commit and its invalidation.
 #[tokio::test]
 async fn commit_shows_after_sigterm() {

@@ -83,6 +83,20 @@ async fn hung_sale_frees_the_lock() {
     assert_eq!(fleet.replicas[1].send(MEMBER, POST, ITEM, "").await, "201");
 }
 
+/// Fails if a process that is paused in its transaction keeps the row lock that the next buyer needs.
+#[tokio::test]
+async fn paused_sale_does_not_block_the_next_buyer() {
+    let fleet = Fleet::start("sale").await;
+    let inserts = fleet.hold("LOCK sales").await;
+    let _paused = fleet.burst(1, POST, ITEM, "");
+    fleet.until_blocked(1).await;
+    fleet.replicas[0].signal(Signal::STOP);
+    inserts.release().await;
+
+    until("201".to_owned(), async || fleet.replicas[1].send(MEMBER, POST, ITEM, "").await).await;
+    assert_eq!(fleet.number(SALES).await, 1);
+}
+
 /// Fails if the process exits with its lock held, or before a sale whose client has left is complete.
 #[tokio::test]
 async fn sale_ends_and_frees_the_lock_after_sigterm() {

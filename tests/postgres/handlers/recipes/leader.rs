@@ -9,6 +9,9 @@ use tower_singleflight::{Mutex, backend::Redis};
 
 type BoxError = Box<dyn Error + Send + Sync>;
 
+/// The time limit for one message. A leader that exceeds it steps down, and the message is tried again.
+const MAX_STEP: Duration = Duration::from_secs(10);
+
 /// Every replica runs this, and awaits it before `main` returns.
 pub(crate) async fn run_consumer(redis: Redis, pool: PgPool, shutdown: impl Future<Output = ()>) {
     let mutex = Mutex::new(redis.clone(), "consumer").auto_renew(true);
@@ -33,7 +36,7 @@ async fn lead(mutex: &Mutex, pool: &PgPool) -> Result<Infallible, BoxError> {
         tokio::select! {
             biased; // after a pause, both branches can be ready, and the loss must win
             () = guard.lost() => return Err("the lock was lost".into()),
-            step = timeout(Duration::from_secs(30), consume(pool, fence)) => step??,
+            step = timeout(MAX_STEP, consume(pool, fence)) => step??,
         }
     }
 }
@@ -42,7 +45,9 @@ async fn lead(mutex: &Mutex, pool: &PgPool) -> Result<Infallible, BoxError> {
 async fn consume(pool: &PgPool, fence: i64) -> Result<(), BoxError> {
     let mut tx = pool.begin().await?;
     // Otherwise a paused leader would block its successor with the following row lock.
-    query("SET LOCAL idle_in_transaction_session_timeout = '10s'").execute(&mut *tx).await?;
+    query(&format!("SET LOCAL idle_in_transaction_session_timeout = {}", MAX_STEP.as_millis()))
+        .execute(&mut *tx)
+        .await?;
     let claim = query("UPDATE leader SET fence = $1 WHERE fence <= $1").bind(fence).execute(&mut *tx).await?;
     if claim.rows_affected() == 0 {
         return Err("a later leader has written".into());

@@ -38,7 +38,9 @@ pub(crate) async fn buy(State(shop): State<Shop>, Path(id): Path<i64>) -> Status
 async fn sell(pool: &PgPool, id: i64, guard: &MutexGuard) -> Result<bool, BoxError> {
     let fence = i64::try_from(guard.fence().await?.0)?;
     let mut tx = pool.begin().await?;
-    query("SET LOCAL statement_timeout = '5s'").execute(&mut *tx).await?; // a hung query must not keep the lock
+    // Neither a hung query nor a paused process may hold up the next buyer for ever.
+    query("SET LOCAL statement_timeout = '5s'").execute(&mut *tx).await?;
+    query("SET LOCAL idle_in_transaction_session_timeout = '5s'").execute(&mut *tx).await?;
 
     // Finds no row if a later holder has been here.
     let read = query_scalar("UPDATE stock SET fence = $1 WHERE id = $2 AND fence <= $1 RETURNING items");
