@@ -12,12 +12,12 @@ use std::{
 use tokio::{task::yield_now, time::sleep_until};
 
 use super::{
-    attempts::{Attempts, FailedAttempt, jitter},
+    attempts::{Attempts, jitter},
     config::Config,
     context::{LockContext, NodeState},
     error::{LockError, Taken},
     held::{HeldLock, NewHold},
-    local_queue::{Moment, QueuePermit, next_seq},
+    local_queue::{FailedAttempt, Moment, QueuePermit, next_seq},
     quorum_request::{PendingRequests, QuorumRequest},
 };
 use crate::{
@@ -105,7 +105,7 @@ impl Acquisition {
             match &error {
                 LockError::Quorum(_) if attempts.is_look(sent) => {}
                 LockError::Quorum(error) => {
-                    acquisition.permit.queue.set_failure(Some(FailedAttempt::new(error, &config, sent, now)));
+                    acquisition.permit.queue.set_failure(Some(FailedAttempt::new(error, &config.key, sent, now)));
                 }
                 _ => acquisition.permit.queue.set_failure(None),
             }
@@ -356,7 +356,7 @@ async fn wait_for_permit(
         // Cloned, because the retry policy is code of the user, and must not run under the channel's lock.
         let failure = failures.borrow_and_update().clone();
         match failure {
-            Some(failed) if failed.applies_to(&context.config) => {
+            Some(failed) if failed.applies_to(&context.config.key, context.config.nodes.len()) => {
                 attempts.inherit(&failed)?;
                 *last = Some(failed.error());
             }

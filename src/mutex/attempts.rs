@@ -4,8 +4,8 @@ use std::{sync::Arc, time::Duration};
 
 use super::{
     config::Config,
-    error::{LockError, NodeOutcome, QuorumError, Taken},
-    local_queue::Moment,
+    error::{LockError, Taken},
+    local_queue::{FailedAttempt, Moment},
 };
 use crate::backend::Backoff;
 
@@ -24,39 +24,6 @@ const SLEEP_AFTER_FAILED_LOOK: Duration = Duration::from_secs(1);
 
 /// The shortest time that an inherited attempt stands for, so that a retry policy without delays inherits a finite number.
 const MIN_ATTEMPT: Duration = Duration::from_millis(1);
-
-/// An attempt that has failed because of nodes, for the callers that wait behind it in this process.
-pub(super) struct FailedAttempt {
-    error: QuorumError,
-    at: Moment,
-    took: Duration,
-    node_timeout: Duration,
-    min_replicas: u32,
-}
-
-impl FailedAttempt {
-    pub(super) fn new(error: &QuorumError, config: &Config, sent: Moment, at: Moment) -> Self {
-        Self {
-            error: error.duplicate(),
-            at,
-            took: at.since(sent),
-            node_timeout: config.key.timeout,
-            min_replicas: config.key.min_replicas,
-        }
-    }
-
-    pub(super) fn error(&self) -> LockError {
-        LockError::Quorum(self.error.duplicate())
-    }
-
-    /// Returns whether a caller with these settings would have failed too.
-    pub(super) fn applies_to(&self, config: &Config) -> bool {
-        let has_timed_out = self.error.nodes.iter().any(|outcome| matches!(outcome, NodeOutcome::TimedOut));
-        config.nodes.len() == self.error.nodes.len()
-            && config.key.min_replicas >= self.min_replicas
-            && (!has_timed_out || config.key.timeout <= self.node_timeout)
-    }
-}
 
 /// The attempts of one caller.
 ///

@@ -16,8 +16,9 @@ use tokio::{
 };
 use tokio_util::task::{TaskTracker, task_tracker::TaskTrackerToken};
 
-use super::{attempts::FailedAttempt, error::Taken};
+use super::error::{LockError, NodeOutcome, QuorumError, Taken};
 use crate::{
+    backend::lock::LockKey,
     key::Key,
     protocol::{quorum::LockValidity, time},
     sync::lock,
@@ -69,6 +70,39 @@ pub(super) struct PendingRelease {
     _token: TaskTrackerToken,
     /// Otherwise a new `Mutex` with this name would find a new queue.
     _queue: Arc<LocalQueue>,
+}
+
+/// An attempt that has failed because of nodes, for the callers that wait behind it.
+pub(super) struct FailedAttempt {
+    error: QuorumError,
+    pub(super) at: Moment,
+    pub(super) took: Duration,
+    node_timeout: Duration,
+    min_replicas: u32,
+}
+
+impl FailedAttempt {
+    pub(super) fn new(error: &QuorumError, key: &LockKey, sent: Moment, at: Moment) -> Self {
+        Self {
+            error: error.duplicate(),
+            at,
+            took: at.since(sent),
+            node_timeout: key.timeout,
+            min_replicas: key.min_replicas,
+        }
+    }
+
+    pub(super) fn error(&self) -> LockError {
+        LockError::Quorum(self.error.duplicate())
+    }
+
+    /// Returns whether a caller with the settings of `key` and this number of nodes would have failed too.
+    pub(super) fn applies_to(&self, key: &LockKey, nodes: usize) -> bool {
+        let has_timed_out = self.error.nodes.iter().any(|outcome| matches!(outcome, NodeOutcome::TimedOut));
+        nodes == self.error.nodes.len()
+            && key.min_replicas >= self.min_replicas
+            && (!has_timed_out || key.timeout <= self.node_timeout)
+    }
 }
 
 impl Default for ProcessLocks {
