@@ -57,6 +57,7 @@ impl Monitor {
     pub(crate) fn released(&self) {}
     pub(crate) fn refresh_failed(&self) {}
     pub(crate) fn leaders_leave(&self) {}
+    pub(crate) fn leader_is_parked(&self) {}
     pub(crate) fn cycle(&self) {}
     #[cfg(feature = "idempotency")]
     pub(crate) fn warn(&self, _: &str) {}
