@@ -101,12 +101,12 @@ impl Attempts {
         Ok((error, self.look.unwrap_or(due)))
     }
 
-    /// Counts the attempts that this caller would have made by the time of another caller's failure.
+    /// Counts the attempts that this caller would have made by the time of another caller's failed attempt.
     ///
     /// It keeps its own schedule, so a caller that retries every minute does not give up because the one in front retries quickly.
     pub(super) fn inherit(&mut self, failed: &FailedAttempt) -> Result<(), LockError> {
-        let mut due = self.due.unwrap_or(failed.at);
-        while due <= failed.at {
+        let mut due = self.due.unwrap_or(failed.sent);
+        while due <= failed.sent {
             let (_, delay) = self.count(failed.error())?;
             due = due.after(delay.saturating_add(failed.took).max(MIN_ATTEMPT));
         }

@@ -75,18 +75,18 @@ pub(super) struct PendingRelease {
 /// An attempt that has failed because of nodes, for the callers that wait behind it.
 pub(super) struct FailedAttempt {
     error: QuorumError,
-    pub(super) at: Moment,
+    pub(super) sent: Moment,
     pub(super) took: Duration,
     node_timeout: Duration,
     min_replicas: u32,
 }
 
 impl FailedAttempt {
-    pub(super) fn new(error: &QuorumError, key: &LockKey, sent: Moment, at: Moment) -> Self {
+    pub(super) fn new(error: &QuorumError, key: &LockKey, sent: Moment, now: Moment) -> Self {
         Self {
             error: error.duplicate(),
-            at,
-            took: at.since(sent),
+            sent,
+            took: now.since(sent),
             node_timeout: key.timeout,
             min_replicas: key.min_replicas,
         }

@@ -66,7 +66,7 @@ impl Mutex {
     /// - [`LockError::Quorum`] if too many nodes fail in 8 consecutive attempts, which takes 2 to 5 s with the default
     ///   [`retry`](Self::retry) policy. With [`fail_fast`](Self::fail_fast), or if the nodes are misconfigured, the first
     ///   failure is returned. A caller that waits behind another one in this process counts that caller's failures as its
-    ///   own, so the queue adds at most one backoff of that caller.
+    ///   own, so the queue adds at most two attempts of that caller, with their backoff.
     /// - [`LockError::TimedOut`] after [`wait_timeout`](Self::wait_timeout), if it is set.
     /// - The error of the last attempt after [`max_attempts`](Self::max_attempts), if it is set.
     /// - [`LockError::Cancelled`] if the retry policy gives up.

@@ -16,17 +16,16 @@ async fn failure_after(delay: Duration, mutex: Mutex) -> (LockError, Duration) {
 /// Fails if callers give up in turn, if one gives up without its own retries, or if an inherited error lacks its cause.
 #[tokio::test(start_paused = true)]
 async fn waiting_callers_fail_in_the_time_of_their_own_retries() {
-    // Eight attempts have seven delays, which are 1.8 to 3.6 s together. The last failure can be noticed one attempt late.
-    for (mode, expected) in [(Mode::Failing, 1750..=4600), (Mode::Hung, 8750..=13_600)] {
+    // Eight attempts have seven delays, which are 1.8 to 3.6 s together. The first and the last failure can each be noticed one backoff
+    // and one attempt late.
+    for (mode, expected) in [(Mode::Failing, 1750..=5700), (Mode::Hung, 8750..=14_700)] {
         for gap in [Duration::ZERO, 300 * MS] {
             let mutex = Mutex::new(Faulty::with(mode), "job");
             let callers: JoinSet<_> = (0..50).map(|n| failure_after(n * gap, mutex.clone())).collect();
             for (error, took) in callers.join_all().await {
                 let cause = if mode == Mode::Hung { "did not answer" } else { "the node is down: it was unplugged" };
                 assert!(matches!(error, LockError::Quorum(_)) && error.to_string().contains(cause), "{error}");
-                // A caller that arrives between two attempts starts to count with the next one.
-                let late = if gap.is_zero() { 0 } else { 1000 };
-                assert!((*expected.start()..=expected.end() + late).contains(&took.as_millis()), "{mode:?}: {took:?}");
+                assert!(expected.contains(&took.as_millis()), "{mode:?}: {took:?}");
             }
         }
     }
