@@ -163,7 +163,7 @@ impl LockContext {
         seq: u64,
         ticket: Option<u64>,
         ttl: Duration,
-        pending: Option<PendingRelease>,
+        pending: PendingRelease,
     ) -> (impl Future<Output = ()> + Send + 'static, oneshot::Receiver<Result<(), LockError>>) {
         let _ = self.released.set(());
         let (sender, receiver) = oneshot::channel();

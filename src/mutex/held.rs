@@ -303,7 +303,7 @@ impl HeldLock {
             state.is_released = true;
             (state.nodes.clone(), state.seq, state.ticket, state.max_ttl)
         };
-        let pending = self.queue.get().map(LocalQueue::begin_release);
+        let pending = self.context.config.queue(&self.context.process).begin_release();
         self.validity.send_modify(|validity| validity.end(self.context.process.now()));
         self.context.clone().release(nodes, seq, ticket, max_ttl, pending)
     }

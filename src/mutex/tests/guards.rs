@@ -346,3 +346,14 @@ async fn wait_for_a_hanging_release_is_bounded() {
     let (outcome, took) = timed(mutex.try_lock()).await;
     assert!(is_taken(outcome) && took == 1000 * MS, "{took:?}");
 }
+
+/// Fails if the release of a guard that was taken over from another process can be overtaken.
+#[tokio::test(start_paused = true)]
+async fn lock_is_free_right_after_a_guard_from_a_token_is_dropped() {
+    let node = Faulty::new();
+    let token = Mutex::new(node.replica(), "job").lock().await.unwrap().into_token();
+    drop(Mutex::new(node.clone(), "job").from_token(token).await.unwrap());
+
+    let outcome = Mutex::new(node, "job").try_lock().await;
+    assert!(outcome.is_ok(), "{outcome:?}");
+}
