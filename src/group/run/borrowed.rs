@@ -17,10 +17,16 @@ use super::{
     parked::Pulse,
 };
 use crate::{
+    backend::Lifetimes,
     group::{
         answer::Start,
         batch::NotLoaded,
-        engine::{call::CallKind, nesting::LedKeys, permitted::without_permit},
+        engine::{
+            call::CallKind,
+            nesting::{LedKeys, limit_own_ttl},
+            permitted::without_permit,
+            window::Window,
+        },
         key::GroupKey,
         recent_write::RecentWrite,
         shutdown::work_is_gone,
@@ -35,6 +41,7 @@ const REFRESH_PATIENCE: Duration = Duration::from_secs(1);
 struct Turn<T> {
     led: LedKeys,
     recent_write: Option<RecentWrite>,
+    window: Window,
     /// See [`Start::stored`].
     stored: Option<oneshot::Receiver<()>>,
     reply: Reply<T>,
@@ -143,8 +150,14 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
         let value = tokio::select! {
             biased;
             Ok(turn) = &mut turn => {
+                let window = turn.window.clone();
+                let began = turn.reply.leader.started;
                 let (own, answer) = tokio::join!(biased; self.take_turn(key, turn, work), answer);
                 return match (own, answer) {
+                    (Ok(value), Err(NotLoaded::Late)) => {
+                        self.limit_outer_ttl(&value, &window, began);
+                        Ok(value)
+                    }
                     (Ok(value), _) | (Err(_), Ok(value)) => Ok(value),
                     // The flight has not seen the error of a parked caller.
                     (Err(error), Err(NotLoaded::Late)) => self.stand_in(key).await.map(|it| it.value).ok_or(error),
@@ -172,6 +185,14 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
         Ok(refreshed.unwrap_or(value))
     }
 
+    /// Makes outer work provisional if the result of a parked caller would have been. The flight does that for the results that it sees.
+    fn limit_outer_ttl(&self, value: &T, window: &Window, began: Instant) {
+        let (fresh, stale) = self.config.lifetimes(value);
+        let lifetimes = Lifetimes { fresh, stale, keep: fresh.saturating_add(stale) };
+        let fresh_time = window.fresh_time(&self.engine.ledger, &(self.engine.tags)(value), lifetimes, began);
+        limit_own_ttl(fresh_time.derived(Duration::ZERO));
+    }
+
     /// Joins the flight with a stub. Fails if the caller was parked, or if its own work has failed and no value replaces its error.
     async fn coalesce_stub(
         &self,
@@ -188,6 +209,7 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
 
         let stub = move |start: &mut Start<T>| {
             let stored = start.stored.take();
+            let window = start.window.clone();
             async move {
                 // A caller that has stopped waiting for its turn is no leader that leaves.
                 if caller.is_closed() {
@@ -202,6 +224,7 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
                 drop(caller.send(Turn {
                     led: LedKeys::current(),
                     recent_write: RecentWrite::current(),
+                    window,
                     stored,
                     reply,
                     pulse: Arc::clone(&pulse),
@@ -227,7 +250,7 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
         F: FnOnce() -> Fut,
         Fut: Future<Output = Result<T, E>>,
     {
-        let Turn { led, recent_write, stored, mut reply, pulse } = turn;
+        let Turn { led, recent_write, stored, mut reply, pulse, .. } = turn;
         let result = pulse.track(led.carry(RecentWrite::scope(recent_write, async { work().await }))).await;
         reply.send(result.as_ref().ok().cloned());
 

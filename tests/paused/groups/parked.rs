@@ -18,7 +18,7 @@ use super::{
     Method::{Borrowed, Run},
     QUICK, SECOND, failure, fleet, query,
 };
-use crate::rig::{MOMENT, Server, takes};
+use crate::rig::{Endpoint, MOMENT, Server, takes};
 
 /// Three looks, and the part of one that had passed when the work was woken.
 const NOTICED: Duration = SECOND.saturating_add(MOMENT);
@@ -208,5 +208,32 @@ async fn parked_caller_without_a_flight_returns_its_permit() {
         assert_eq!(overflow.await, Ok(1));
         leader.abort();
         follower.abort();
+    }
+}
+
+/// Fails if outer work is cached for its whole TTL with what a resumed caller has read from a lagging database, or only briefly without a
+/// recent write.
+#[tokio::test(start_paused = true)]
+async fn resumed_result_stays_provisional_for_outer_work() {
+    for (pause, is_written) in [(Duration::ZERO, true), (NOTICED, true), (NOTICED, false)] {
+        let server = Server::start();
+        let redis = server.connect().await;
+        let users = Group::new(redis.clone(), "users").ttl(HOUR).settle(10 * SECOND);
+        let teams = Group::new(redis, "teams").ttl(HOUR);
+        sleep(60 * SECOND).await;
+        if is_written {
+            users.invalidate(7).await.unwrap();
+        }
+
+        let build = || async {
+            let mut user = Borrowed.call(&users, after(QUICK, 1));
+            park_after(QUICK / 2, &mut user).await;
+            sleep(pause).await;
+            user.await
+        };
+        assert_eq!(teams.run_borrowed(1, build).await, Ok(1));
+        sleep(60 * SECOND).await;
+        let expected = if is_written { 2 } else { 1 };
+        assert_eq!(teams.run_borrowed(1, || after(QUICK, 2)).await, Ok(expected), "after a pause of {pause:?}");
     }
 }
