@@ -70,7 +70,7 @@ pub enum BypassReason {
     Upgrade,
     /// The request asks for an event stream, and the layer does not [share streams](super::SingleflightLayer::share_streams).
     EventStream,
-    /// The request asks for a range, and the whole response is not cached.
+    /// The request asks for a range that no cached response can answer, such as one in another unit than bytes.
     Range,
     /// The request has a precondition that the inner service must evaluate, such as `If-Match`.
     Conditional,

@@ -43,6 +43,11 @@ pub(crate) fn select_range(request: &Parts, stored: &HeaderMap, length: u64, now
     }
 }
 
+/// Returns whether a request has a `Range` that does not count bytes, such as `items=20-29` or `10-19`. APIs page with these.
+pub(crate) fn has_other_unit(request: &HeaderMap) -> bool {
+    request.get_all(RANGE).iter().any(|line| byte_ranges(line.as_bytes().trim_ascii_start()).is_none())
+}
+
 /// Returns the bytes that a request with exactly one range selects from a body of `length` bytes, whatever its `If-Range` is.
 pub(crate) fn single_range(request: &HeaderMap, length: u64) -> Option<Range<u64>> {
     let [range] = parse_ranges(single_value(request, &RANGE)?)?[..] else { return None };
@@ -81,11 +86,15 @@ enum RangeSpec {
 
 /// Returns the requested ranges, or `None` if the unit is unknown or any range is invalid.
 fn parse_ranges(header: &[u8]) -> Option<Vec<RangeSpec>> {
-    let (unit, ranges) = header.split_at(header.iter().position(|&byte| byte == b'=')?);
-    if !unit.eq_ignore_ascii_case(b"bytes") {
-        return None;
-    }
-    list_elements(&ranges[1..]).map(RangeSpec::parse).collect()
+    list_elements(byte_ranges(header)?).map(RangeSpec::parse).collect()
+}
+
+/// Returns what follows `bytes=`.
+fn byte_ranges(header: &[u8]) -> Option<&[u8]> {
+    const UNIT: &[u8] = b"bytes=";
+
+    let (unit, ranges) = header.split_at_checked(UNIT.len())?;
+    unit.eq_ignore_ascii_case(UNIT).then_some(ranges)
 }
 
 impl RangeSpec {

@@ -95,9 +95,11 @@ pub(crate) async fn lookup(
 ) -> Lookup {
     let directives = context.config.cache.request_directives(headers);
     if conditions.looks_first() {
-        let found = find(context, &base, headers, &directives, Use::InsteadOfError).await;
-        if let Some(response) = from_get(context, (&base, headers), conditions, found, standby) {
-            return Lookup::Reply(response);
+        if !conditions.has_foreign_range() {
+            let found = find(context, &base, headers, &directives, Use::InsteadOfError).await;
+            if let Some(response) = from_get(context, (&base, headers), conditions, found, standby) {
+                return Lookup::Reply(response);
+            }
         }
         if conditions.only_if_cached {
             return Lookup::Reply(not_cached());

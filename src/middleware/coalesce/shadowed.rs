@@ -210,7 +210,8 @@ impl Observed for Shadowed {
     }
 
     fn looks_first(&self) -> Option<Key> {
-        self.conditions.looks_first().then(|| self.context.variant_of(&self.base, &self.head.headers))
+        let looks = self.conditions.looks_first() && !self.conditions.has_foreign_range();
+        looks.then(|| self.context.variant_of(&self.base, &self.head.headers))
     }
 
     fn bypasses(&self) -> Option<&'static str> {

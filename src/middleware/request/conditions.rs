@@ -10,7 +10,10 @@ use http::{
 };
 use tokio::time::Instant;
 
-use crate::semantics::grpc::timeout::{GRPC_TIMEOUT, timeout_value};
+use crate::semantics::{
+    grpc::timeout::{GRPC_TIMEOUT, timeout_value},
+    range::has_other_unit,
+};
 
 /// Returns whether a header is removed from an HTTP request.
 pub(super) fn is_condition(name: &HeaderName) -> bool {
@@ -73,6 +76,12 @@ impl RequestConditions {
 
     pub(crate) fn has_range(&self) -> bool {
         self.removed().is_some_and(|removed| removed.headers.contains_key(RANGE))
+    }
+
+    /// Returns whether the request selects content that the whole response may lack, such as the third page of a list. Not even the
+    /// status or the validators of that response apply to it.
+    pub(crate) fn has_foreign_range(&self) -> bool {
+        self.removed().is_some_and(|removed| has_other_unit(&removed.headers))
     }
 
     /// Returns a head with the method and the removed headers.

@@ -29,6 +29,7 @@ mod next_cache;
 mod no_cache;
 mod not_modified;
 pub(crate) mod origin;
+mod other_ranges;
 mod outdated;
 mod ranges;
 mod recipes;
