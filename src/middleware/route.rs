@@ -15,11 +15,15 @@ use super::{
     outcome::BypassReason,
     request::{
         body_key::{BodyKey, NoKey, ResponseCheck},
-        classify::{Content, content_reason, is_only_if_cached, is_unsafe, may_outlast_a_read, scan, scan_headers},
+        classify::{
+            Content, content_reason, is_only_if_cached, is_unsafe, lines_with_reason, may_outlast_a_read, scan,
+            scan_headers,
+        },
         conditions::RequestConditions,
         effect::Effect,
         grpc_key::CallKeys,
         header_kind::is_identity,
+        methods::possible_methods,
         sent_headers::SentHeaders,
     },
     response::semantics::ResponseSemantics,
@@ -101,7 +105,11 @@ fn bypass_read(config: &Config, head: &Parts, reason: BypassReason, content: Con
 }
 
 /// Decides where a request goes whose content has no key.
-pub(crate) fn without_content(config: &Config, body_key: &BodyKey, head: &mut Parts, is_body_empty: bool) -> Route {
+pub(crate) fn without_content(context: &Context, body_key: &BodyKey, head: &mut Parts, is_body_empty: bool) -> Route {
+    let config = &context.config;
+    if is_read_by_head(config, body_key, head) {
+        return by_read_content(context, body_key, head, None);
+    }
     // A `QUERY` only reads, but has no key here.
     if head.method.as_str() == "QUERY" && is_only_if_cached(&head.headers) {
         return Route::NotCached;
@@ -114,6 +122,19 @@ pub(crate) fn without_content(config: &Config, body_key: &BodyKey, head: &mut Pa
     }
 }
 
+/// Returns whether a request is a `POST` that only reads, whatever its content is.
+fn is_read_by_head(config: &Config, body_key: &BodyKey, head: &Parts) -> bool {
+    body_key.accepts_any_content()
+        && head.method == Method::POST
+        && !is_grpc(&head.headers)
+        && !has_override(config, head)
+        && possible_methods(head).len() == 1
+}
+
+fn has_override(config: &Config, head: &Parts) -> bool {
+    lines_with_reason(&head.headers, &config.identity).any(|(.., reason)| reason == BypassReason::Override)
+}
+
 /// Reads the content of a request, and decides where it goes.
 pub(crate) async fn by_content<B: Body<Data = Bytes>>(
     context: &Context,
@@ -121,6 +142,11 @@ pub(crate) async fn by_content<B: Body<Data = Bytes>>(
     head: &mut Parts,
     body: B,
 ) -> (Route, RequestBody<B>) {
+    // Before the upload, because an outer layer would invalidate if the client left during it.
+    if Effect::is_awaited(&head.extensions) && is_read_by_head(&context.config, body_key, head) {
+        Effect::note_read(&mut head.extensions);
+    }
+
     let limit = body_key.limit();
     let frame_timeout =
         |progress: &BodyProgress| (progress.length() <= limit as u64).then_some(context.config.limits.body_timeout);
@@ -138,9 +164,10 @@ fn by_read_content(context: &Context, body_key: &BodyKey, head: &mut Parts, cont
     let only_if_cached = is_only_if_cached(&head.headers);
     let names_media_types = scan.is_ok_and(|scan| scan.names_media_types);
     let key = match content {
-        // With an overridden method the request may change something.
-        _ if matches!(scan, Err(BypassReason::Override)) => Err(NoKey::Write),
+        // With an overridden method the request may change something. The scan ends at the first header that makes it bypass.
+        _ if scan.is_err() && has_override(config, head) => Err(NoKey::Write),
         Some(content) => body_key.of(head, content),
+        None if is_read_by_head(config, body_key, head) => Err(NoKey::Read),
         None => Err(NoKey::Unknown),
     };
     if matches!(key, Err(NoKey::Write | NoKey::Unknown)) {
@@ -158,7 +185,7 @@ fn by_read_content(context: &Context, body_key: &BodyKey, head: &mut Parts, cont
             };
             let may_write = match no_key {
                 NoKey::Write | NoKey::Unknown => is_unsafe(&head.method),
-                NoKey::Subscription => false,
+                NoKey::Read => false,
                 NoKey::NoMatch => {
                     context.diagnostics().on_obstacle(head, Obstacle::NoPointer(body_key));
                     false

@@ -160,7 +160,7 @@ where
         }
         if !body_key.is_candidate(&head, &body.size_hint()) {
             let body = reveal_end(context, &head, body);
-            let route = route::without_content(&context.config, body_key, &mut head, body.is_end_stream());
+            let route = route::without_content(context, body_key, &mut head, body.is_end_stream());
             return dispatch(context, inner, head, body, route);
         }
 

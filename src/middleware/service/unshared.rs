@@ -89,7 +89,7 @@ impl<'a> OffOrShadow<'a> {
         if !self.needs_route(&head) || !body_key.is_candidate(&head, &body.size_hint()) {
             let body = reveal_end(self.context, &head, body);
             let is_body_empty = body.is_end_stream();
-            let route = |head: &mut _| route::without_content(&self.context.config, body_key, head, is_body_empty);
+            let route = |head: &mut _| route::without_content(self.context, body_key, head, is_body_empty);
             return self.call(inner, head, body, &route);
         }
 

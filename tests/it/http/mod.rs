@@ -22,6 +22,7 @@ mod invalidation;
 mod isolation;
 mod large;
 mod limits;
+mod long_posts;
 mod lost_partitions;
 mod negotiation;
 mod never_worse;

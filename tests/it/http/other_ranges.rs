@@ -43,7 +43,11 @@ async fn range_in_another_unit_reaches_the_handler() {
                 ("GET", ("if-range", "\"0\"")),
             ] {
                 let response = send(&app, request(method, URI, &[("range", range), condition], "")).await;
-                assert_eq!(outcome(&response), Outcome::Bypassed(BypassReason::Range), "{method} {range} {condition:?}");
+                assert_eq!(
+                    outcome(&response),
+                    Outcome::Bypassed(BypassReason::Range),
+                    "{method} {range} {condition:?}"
+                );
                 assert_eq!(header(&response, "x-page"), Some(range));
             }
         }

@@ -40,7 +40,7 @@ const DESCRIPTIONS: [HeaderName; 3] = [CONTENT_TYPE, CONTENT_ENCODING, CONTENT_L
 /// Set it with [`SingleflightLayer::body_key`](super::super::SingleflightLayer::body_key). The URI, the method and the headers
 /// that describe the body are always part of the key.
 ///
-/// A `POST` whose body is too large or arrives too slowly for a key counts as a write.
+/// A `POST` whose body is too large or arrives too slowly for a key counts as a write, except with [`digest`](Self::digest).
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct BodyKey {
@@ -71,9 +71,8 @@ pub(crate) enum NoKey {
     Write,
     /// Its content cannot be read or classified, so it may change something.
     Unknown,
-    /// It only reads, and its response is a stream.
-    #[cfg_attr(not(feature = "graphql"), expect(dead_code, reason = "only GraphQL has subscriptions"))]
-    Subscription,
+    /// It only reads, but its content cannot be buffered, or its response is a stream.
+    Read,
     /// It only reads, but its content has none of the values that would tell it from other requests.
     #[cfg_attr(not(feature = "json"), expect(dead_code, reason = "only JSON pointers can miss"))]
     NoMatch,
@@ -85,6 +84,9 @@ impl BodyKey {
     }
 
     /// Keys requests by their whole body, and treats all of them as read-only.
+    ///
+    /// A `POST` whose body is too large or too slow for a key bypasses the layer, and invalidates nothing, not even in an outer layer.
+    /// It remains a write if it overrides its method, as with `X-HTTP-Method-Override` or `?_method=`.
     pub fn digest() -> Self {
         Self::new(Kind::Digest)
     }
@@ -194,6 +196,11 @@ impl BodyKey {
         may_read && !is_call && !head.headers.contains_key(EXPECT) && length <= self.max_body as u64
     }
 
+    /// Returns whether a request counts as a read whatever its body is.
+    pub(crate) fn accepts_any_content(&self) -> bool {
+        matches!(self.kind, Kind::Digest)
+    }
+
     /// Returns whether every request that has a valid body counts as a read.
     pub(crate) fn knows_no_writes(&self) -> bool {
         match self.kind {
@@ -243,7 +250,7 @@ impl Kind {
             Self::GraphQl => {
                 let query = graphql::canonical_query(text().ok_or(NoKey::Unknown)?).map_err(|effect| match effect {
                     graphql::Effect::Mutation => NoKey::Write,
-                    graphql::Effect::Subscription => NoKey::Subscription,
+                    graphql::Effect::Subscription => NoKey::Read,
                     _ => NoKey::Unknown,
                 })?;
                 let key = Key::builder("graphql").part(digest(&query));
