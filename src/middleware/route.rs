@@ -231,12 +231,13 @@ const MAX_END_DELAY: Duration = Duration::from_millis(100);
 /// for the first message of the server.
 const MAX_START_DELAY: Duration = Duration::from_millis(500);
 
-/// Returns whether a rule names a gRPC call as a write. A method that the layer coalesces is a read, even if a prefix covers it.
+/// Returns whether a rule or `writes` names a gRPC call. A method that the layer coalesces is a read, even if a prefix covers it.
 pub(crate) fn is_grpc_write(config: &Config, calls: &CallKeys, head: &Parts) -> bool {
-    config.family.rules().is_some_and(|rules| !calls.lists(head) && rules.matching(head).next().is_some())
+    let has_rule = || config.family.rules().is_some_and(|rules| rules.matching(head).next().is_some());
+    !calls.lists(head) && (has_rule() || config.is_listed_write(head))
 }
 
-/// Returns whether a request calls a gRPC method that the layer lists, or that one of its rules names as a write.
+/// Returns whether a request calls a gRPC method that the layer lists as a read, or knows as a write.
 pub(crate) fn is_named_call(config: &Config, calls: &CallKeys, head: &Parts) -> bool {
     head.method == Method::POST && is_grpc(&head.headers) && (calls.lists(head) || is_grpc_write(config, calls, head))
 }

@@ -19,7 +19,7 @@ use crate::{
 ///
 /// | section | fields |
 /// |---|---|
-/// | | `mode`, `shadow_sample`, `verify`, `max_executions`, `limit_bypassed`, `ttl`, `ttl_jitter`, `stale_while_revalidate`, `settle`, `stale_if_error`, `cache_status`, `max_message`; the lists `methods`, `share_streams`, `metadata` and `share_codes` |
+/// | | `mode`, `shadow_sample`, `verify`, `max_executions`, `limit_bypassed`, `ttl`, `ttl_jitter`, `stale_while_revalidate`, `settle`, `stale_if_error`, `cache_status`, `max_message`; the lists `methods`, `share_streams`, `writes`, `metadata` and `share_codes` |
 /// | [`key`](GrpcSingleflightLayer::key) | the boolean `ignore_host` |
 /// | [`invalidation`](GrpcSingleflightLayer::rule) | the boolean `expiring`; the list `rules`, each like `/shop.Prices/Set*=/shop.Prices/Get*,/shop.Cart/Total` |
 /// | `identity`, `limits` | as in [`LayerSettings`](super::LayerSettings) |
@@ -31,6 +31,7 @@ pub struct GrpcSettings {
     verify: Setting<ShareOfHits>,
     methods: Setting<List<Method>>,
     share_streams: Setting<List<Method>>,
+    writes: Setting<List<Method>>,
     metadata: Setting<List<Header>>,
     #[serde(deserialize_with = "clearable")]
     share_codes: Setting<List<Code>>,
@@ -67,6 +68,7 @@ impl GrpcSingleflightLayer {
         layer
             .methods(settings.methods.items("methods").iter().map(|path| path.0.as_str()))
             .share_streams(settings.share_streams.items("share_streams").iter().map(|path| path.0.as_str()))
+            .writes(settings.writes.items("writes").iter().map(|path| path.0.as_str()))
             .metadata(settings.metadata.items("metadata").iter().map(|name| name.0.as_str()))
             .with("mode", &settings.mode, |layer, mode| layer.mode(*mode))
             .with("shadow_sample", &settings.shadow_sample, |layer, share| layer.shadow_sample(share.0))

@@ -202,6 +202,7 @@ fn only_ambiguous_lists_are_logged() {
         (http, "invalidation.rules", "/a=/b|/c", json!("PUT /a/{id} = /a, /b; POST /b=")),
         (grpc, "methods", "/a.B/Get;List", json!("/a.B/Get*, /a.B/List")),
         (grpc, "share_streams", "/a.B/{Get}", json!("/a.B/*")),
+        (grpc, "writes", "/a.B/Set;Add", json!("/a.B/Set, /a.B/Add")),
         (grpc, "metadata", "'x-a'", json!("x-a")),
         (grpc, "invalidation.rules", "/a.B/Set=/a.B/Get List", json!("/a.B/Set = /a.B/Get, /a.B/List; /a.B/Add=")),
     ] {

@@ -23,7 +23,7 @@ use crate::{
     backend::{ProcessState, Tag},
     key::Key,
     middleware::{
-        request::{key::Keys, paths::Paths},
+        request::{grpc_key::MethodPattern, key::Keys, paths::Paths},
         response::semantics::ResponseSemantics,
     },
     sync::lock,
@@ -58,6 +58,8 @@ struct Member {
     settle: Duration,
     rules: Arc<Rules>,
     collections: bool,
+    /// The gRPC methods that it shares.
+    methods: Vec<MethodPattern>,
     /// It caches responses for each user, through `partition_by` or with a credential in its key.
     is_partitioned: AtomicBool,
 }
@@ -69,18 +71,33 @@ impl Family {
     }
 
     /// Tells the other layers the current settings of this one.
-    pub(super) fn update(&mut self, keys: &Keys, settle: Duration, invalidation: &Invalidation, is_partitioned: bool) {
+    pub(super) fn update(
+        &mut self,
+        keys: &Keys,
+        methods: &[MethodPattern],
+        settle: Duration,
+        invalidation: &Invalidation,
+        is_partitioned: bool,
+    ) {
         let own = self.own.as_deref();
         let collections = invalidation.collections;
         let has_same_rules =
             own.is_some_and(|own| Arc::ptr_eq(&own.rules, &invalidation.rules) && own.collections == collections);
-        let has_same_keys = own.is_some_and(|own| own.keys.is_same(keys) && own.settle == settle);
+        let has_same_keys =
+            own.is_some_and(|own| own.keys.is_same(keys) && own.methods == methods && own.settle == settle);
         if has_same_rules && has_same_keys && self.is_partitioned() == is_partitioned {
             return;
         }
 
         let rules = Arc::clone(&invalidation.rules);
-        let member = Member { keys: keys.clone(), settle, rules, collections, is_partitioned: is_partitioned.into() };
+        let member = Member {
+            keys: keys.clone(),
+            settle,
+            rules,
+            collections,
+            methods: methods.to_vec(),
+            is_partitioned: is_partitioned.into(),
+        };
         let member = Arc::downgrade(self.own.insert(Arc::new(member)));
 
         let mut members = lock(&self.shared.members);
@@ -121,6 +138,13 @@ impl Family {
     pub(crate) fn rules(&self) -> Option<RwLockReadGuard<'_, Rules>> {
         let Shared { rules, has_rules, .. } = &*self.shared;
         has_rules.load(Ordering::Relaxed).then(|| rules.read().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Returns whether any layer shares the gRPC method of a call.
+    pub(super) fn shares_method(&self, head: &Parts) -> bool {
+        let members = lock(&self.shared.members);
+        let shares = |member: Arc<Member>| member.methods.iter().any(|method| method.matches(head.uri.path()));
+        members.iter().filter_map(Weak::upgrade).any(shares)
     }
 
     pub(crate) fn has_collections(&self) -> bool {

@@ -112,6 +112,10 @@ impl Config {
         }
     }
 
+    pub(super) fn is_grpc(&self) -> bool {
+        matches!(self.semantics, ResponseSemantics::Grpc(_))
+    }
+
     /// Returns whether the rules that shadow mode suggests concern the responses of this layer.
     pub(super) fn takes_advice(&self) -> bool {
         matches!(self.semantics, ResponseSemantics::Http) && self.cache.is_caching()
@@ -133,6 +137,7 @@ impl Config {
     /// Returns the tags that rules purge after a write, or `None` if none applies.
     ///
     /// `everything` covers only writes that pass this layer, and a rule on another clone does not lift it. Tags that the handler names do.
+    /// The `writes` of a gRPC layer name their methods, so they count on any clone, like rules.
     pub(super) fn tags_of_write(
         &self,
         head: &request::Parts,
@@ -140,6 +145,7 @@ impl Config {
         report: &dyn Fn(&Correction),
     ) -> Option<Vec<Tag>> {
         let layer = &self.keys.layer;
+        let is_listed_write = self.is_listed_write(head);
         let rules = self.family.rules()?;
         if let Some(mut survey) = self.family.survey(&rules) {
             survey.note_request(&rules, head);
@@ -149,13 +155,24 @@ impl Config {
             possible_methods(head).into_iter().filter_map(of_method).reduce(|all, more| [all, more].concat());
 
         let own = &*self.invalidation.rules;
-        if let Some(everything) = own.of_everything(layer)
-            && !has_named_tags
-            && !own.names(head)
-        {
-            tags.get_or_insert_default().push(everything);
+        let lacks_rule = match self.semantics {
+            ResponseSemantics::Http => own.everything && !own.names(head),
+            ResponseSemantics::Grpc(_) => {
+                let declaring = if own.lists_write(head) { own } else { &rules };
+                is_listed_write && own.matching(head).chain(declaring.matching(head)).next().is_none()
+            }
+        };
+        if lacks_rule && !has_named_tags {
+            tags.get_or_insert_default().extend(rules.of_everything(layer));
         }
         tags
+    }
+
+    /// Returns whether some layer of the family has the gRPC method of a call in `writes`, and none shares it.
+    pub(super) fn is_listed_write(&self, head: &request::Parts) -> bool {
+        // Two statements, because an update locks the members before the rules.
+        let is_listed = self.family.rules().is_some_and(|rules| rules.lists_write(head));
+        is_listed && !self.family.shares_method(head)
     }
 
     /// Like [`tags_of_write`](Self::tags_of_write), for a write that has passed neither a router nor a particular clone.
@@ -185,7 +202,7 @@ impl Config {
     /// Must follow each change of the settings.
     pub(super) fn update_family(&mut self) {
         let is_partitioned = self.takes_advice() && self.identity.partitioning() == Partitioning::Set;
-        self.family.update(&self.keys, self.limits.options.settle, &self.invalidation, is_partitioned);
+        self.family.update(&self.keys, &self.methods, self.limits.options.settle, &self.invalidation, is_partitioned);
     }
 
     /// Copies the head of a request, if the tags of its response depend on it.

@@ -13,6 +13,7 @@ use crate::{
     backend::Tag,
     key::Key,
     middleware::request::{
+        grpc_key::MethodPattern,
         methods::possible_methods,
         paths::Paths,
         route_name::whole_route,
@@ -23,11 +24,16 @@ use crate::{
 /// The name of the tag that all responses of a layer have. No path is like it.
 const EVERYTHING: &[u8] = b"everything";
 
+/// The same for a gRPC layer. The writes of an HTTP layer with the same name must not reach its replies.
+const ALL_REPLIES: &[u8] = b"all replies";
+
 /// The rules of a layer.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Rules {
     /// A write without a rule outdates all responses.
     pub(crate) everything: bool,
+    /// The gRPC methods that invalidate all replies unless they have a rule.
+    writes: Vec<MethodPattern>,
     /// The rules come from different layers, so one may be relative to a nested router that the layer of its target does not see.
     pub(super) spans_routers: bool,
     rules: Vec<Rule>,
@@ -57,9 +63,16 @@ impl Rules {
         self.rules.push(rule);
     }
 
+    pub(crate) fn add_write(&mut self, method: &MethodPattern) {
+        if !self.writes.contains(method) {
+            self.writes.push(method.clone());
+        }
+    }
+
     /// Adds the rules of another layer.
     pub(super) fn include(&mut self, other: &Self) {
         self.everything |= other.everything;
+        other.writes.iter().for_each(|method| self.add_write(method));
         for rule in &other.rules {
             let is_same =
                 |known: &Rule| known.method == rule.method && known.write == rule.write && known.reads == rule.reads;
@@ -70,7 +83,17 @@ impl Rules {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        !self.everything && self.rules.is_empty()
+        !self.tags_all_responses() && self.rules.is_empty()
+    }
+
+    fn tags_all_responses(&self) -> bool {
+        self.everything || !self.writes.is_empty()
+    }
+
+    /// Returns whether a gRPC call matches `writes`.
+    pub(crate) fn lists_write(&self, head: &Parts) -> bool {
+        let Paths { sent, seen } = Paths::of(head);
+        head.method == Method::POST && self.writes.iter().any(|method| method.matches(sent) || method.matches(seen))
     }
 
     pub(crate) fn all(&self) -> &[Rule] {
@@ -168,7 +191,7 @@ impl Rules {
 
     /// Returns the tag that a write without a rule purges, if there is one.
     pub(crate) fn of_everything(&self, layer: &str) -> Option<Tag> {
-        self.everything.then(|| tag(layer, EVERYTHING))
+        self.tags_all_responses().then(|| tag(layer, if self.everything { EVERYTHING } else { ALL_REPLIES }))
     }
 
     /// Returns the tags of all responses for a path with and without a trailing slash, or `None` if they have no tags.
@@ -178,7 +201,8 @@ impl Rules {
 
         let path = normalized(paths.sent);
         let path = path.strip_suffix(b"/").unwrap_or(&path);
-        (self.everything || !of_targets.is_empty()).then(|| vec![tag(layer, path), tag(layer, &[path, b"/"].concat())])
+        (self.tags_all_responses() || !of_targets.is_empty())
+            .then(|| vec![tag(layer, path), tag(layer, &[path, b"/"].concat())])
     }
 }
 

@@ -25,6 +25,9 @@ pub struct CacheTags(Vec<String>);
 /// a rule, so it replaces [`Invalidation::everything`](crate::Invalidation::everything), and in a layer with that setting it covers all
 /// hosts. Return `PurgeTags::default()` from a write that changes no other page.
 ///
+/// A gRPC handler inserts it into the extensions of its reply. It then covers all hosts of that layer, provided that
+/// [`writes`](crate::GrpcSingleflightLayer::writes) or a [rule](crate::GrpcSingleflightLayer::rule) names the method.
+///
 /// ```
 /// # #[cfg(feature = "axum")] {
 /// use axum::{extract::Path, response::IntoResponse};

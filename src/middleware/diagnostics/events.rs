@@ -36,6 +36,8 @@ pub(crate) enum Role {
     Listed,
     /// The write of a rule.
     Write,
+    /// In `writes`.
+    ListedWrite,
     /// A method that a rule invalidates.
     Target,
     /// In `message_key`.

@@ -119,7 +119,11 @@ impl MethodNames {
         drop(state);
 
         for (role, method, mistake) in mistakes {
-            let setting = if role == Role::Keyed { "`message_key`" } else { "a rule" };
+            let setting = match role {
+                Role::Keyed => "`message_key`",
+                Role::ListedWrite => "`writes`",
+                Role::Listed | Role::Write | Role::Target => "a rule",
+            };
             log_due!(
                 WARN ONCE, layer.warnings, "misspelt", (role, &method);
                 "the method {method:?} in {setting} of the layer {layer:?} {mistake}"
@@ -136,13 +140,16 @@ impl State {
         let method = &name.method;
         let is_read = self.covers(Role::Listed, path);
         match name.role {
-            Role::Write if is_read && !method.is_prefix && method.matches(path) => {
+            Role::Write | Role::ListedWrite if is_read && !method.is_prefix && method.matches(path) => {
                 Some("invalidates nothing, because it is also listed as a read: remove it from `methods`".to_owned())
             }
             Role::Write if !is_read && self.is_misspelling(name, path) => Some(format!(
                 "has matched no call so far, while calls of {path:?} skip that rule: {REMEDY}, or give the other method its own rule"
             )),
-            Role::Write | Role::Listed => None,
+            Role::ListedWrite if !is_read && self.is_misspelling(name, path) => Some(format!(
+                "has matched no call so far, while there are calls of {path:?}: {REMEDY}, or add the other method too if it writes"
+            )),
+            Role::Write | Role::ListedWrite | Role::Listed => None,
             // A mistake that is repeated in `methods` is reported for that setting.
             _ if self.contains(Role::Listed, method) => None,
             _ if is_read && self.is_misspelling(name, path) => {
@@ -160,6 +167,9 @@ impl State {
         !name.has_matched
             && match likeness.name.max(likeness.package) {
                 Likeness::Same | Likeness::Misspelt => true,
+                Likeness::Sibling if matches!(name.role, Role::Write | Role::ListedWrite) => {
+                    !self.covers(Role::Write, path) && !self.covers(Role::ListedWrite, path)
+                }
                 Likeness::Sibling => !self.covers(name.role, path),
                 Likeness::Unrelated => false,
             }
@@ -180,7 +190,7 @@ impl State {
     }
 
     fn contains(&self, role: Role, method: &MethodPattern) -> bool {
-        self.methods(role).any(|other| other.path == method.path && other.is_prefix == method.is_prefix)
+        self.methods(role).any(|other| other == method)
     }
 
     fn methods(&self, role: Role) -> impl Iterator<Item = &MethodPattern> {

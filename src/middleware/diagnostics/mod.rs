@@ -113,7 +113,7 @@ impl<'a> Diagnostics<'a> {
                     true => rules::inspect_grpc_call(layer, head),
                     false => state.named.method_names.inspect(layer, head),
                 }
-                Observation { route: route(head).filter(|_| !self.is_http()), ..Observation::default() }
+                Observation::default()
             }
             Purpose::Shadow { is_sampled } => {
                 state.named.advisor.add_request(layer.config, head, is_sampled);

@@ -31,23 +31,27 @@ pub(super) fn route_of_bypass(layer: InspectedLayer<'_>, head: &Parts) -> Option
     is_ours.then(|| KeptRoute::of(head, layer.config.semantics))
 }
 
-/// Warns if a response has tags to purge, although the layer applies them only after an HTTP write.
+/// Warns if a response has tags to purge, although the layer applies them only after a write.
 pub(super) fn inspect_ignored_purge(layer: InspectedLayer<'_>, route: &KeptRoute, response: &Extensions) {
     if response.get::<PurgeTags>().is_none_or(|tags| tags.iter().next().is_none()) {
         return;
     }
 
     let route = route.name();
-    let (cause, otherwise) = match layer.config.semantics {
-        ResponseSemantics::Http => {
-            ("is a read", " and answer with `Cache-Control: no-store`, or make the change in a write such as a `PUT`")
+    let (cause, remedy) = match layer.config.semantics {
+        ResponseSemantics::Http => (
+            "is a read",
+            "call `Handle::purge_tags` in the handler and answer with `Cache-Control: no-store`, or make the change in a write \
+             such as a `PUT`",
+        ),
+        ResponseSemantics::Grpc(_) => {
+            ("is not known as a write", "name the method in `writes`, and make sure that `methods` does not match it")
         }
-        ResponseSemantics::Grpc(_) => ("is a gRPC call", ""),
     };
     log_due!(
         WARN ONCE, layer.warnings, "ignored purge", &route;
         "the layer {layer:?} ignores the `PurgeTags` of {route:?}, because that request {cause}, so the tagged responses stay \
-         outdated: call `Handle::purge_tags` in the handler{otherwise}"
+         outdated: {remedy}"
     );
 }
 

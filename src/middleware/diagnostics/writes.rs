@@ -56,7 +56,7 @@ pub(super) fn name_of(config: &Config, write: &request::Parts) -> String {
 
 /// Counts a write that purges these tags, which are `None` if it purges all.
 pub(super) fn count_write(savings: &Savings, config: &Config, write: &request::Parts, tags: Option<&[Tag]>) {
-    let everything = config.invalidation.rules.of_everything(&config.keys.layer);
+    let everything = config.family.rules().and_then(|rules| rules.of_everything(&config.keys.layer));
     let reach = match tags {
         Some([]) => Reach::OwnUri,
         Some(tags) if everything.is_some_and(|everything| tags.contains(&everything)) => Reach::Everything,

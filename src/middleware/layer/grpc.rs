@@ -55,8 +55,9 @@ use crate::{
 /// A call with `authorization` or a similar header bypasses the layer, unless [`Identity`] says otherwise. Callers that differ
 /// only in their TLS client certificate share responses, so separate them with [`Identity::partition_by`].
 ///
-/// If only some methods return personal data, let `partition_by` return the user for those methods and a constant for
-/// the others. Wherever you ignore a credential, the handler must check no permission; otherwise,
+/// If only some methods return personal data, ignore the credential, and let `partition_by` return a constant for the public methods and
+/// the user for all others, as in the [guide's server](crate::docs::grpc_and_clients#grpc-servers). Do not give the public methods a
+/// clone, because it keeps the personal methods too. Wherever you ignore a credential, the handler must check no permission; otherwise,
 /// [use a `Group` after the check](crate::docs::choosing#when-handlers-authorize).
 ///
 /// The layer enforces each deadline itself and hides `grpc-timeout` from the handler, because one impatient client
@@ -70,7 +71,7 @@ use crate::{
 ///
 /// # Mistakes in rules
 ///
-/// The layer warns once about each of these mistakes in an
+/// The layer warns once about each of these mistakes in [`writes`](Self::writes) or an
 /// [invalidation rule](crate::docs::grpc_and_clients#invalidating-replies):
 ///
 /// - A name matches no call, but differs from a called method only in case, underscores, the package, a suffix such as
@@ -103,7 +104,9 @@ impl GrpcSingleflightLayer {
     /// Adds methods to coalesce, such as `/hello.Greeter/SayHello`. A trailing `*` matches all methods with that prefix.
     ///
     /// The methods must be unary and read-only. For server streaming, see [`share_streams`](Self::share_streams). The layer logs
-    /// a warning about a path that matches no call.
+    /// a warning if a path matches no call, but resembles a method that is called.
+    ///
+    /// **A clone keeps the methods of its original**, so its other settings, such as [`identity`](Self::identity), apply to those too.
     ///
     /// # Panics
     ///
@@ -128,12 +131,43 @@ impl GrpcSingleflightLayer {
             .set_calls(|calls| calls.methods.extend(methods))
     }
 
+    /// Adds methods that write, in the same form as [`methods`](Self::methods). Such a call invalidates all cached replies of the gRPC layers
+    /// with this name, on all replicas, unless it has a [rule](Self::rule) or returns [`PurgeTags`](crate::PurgeTags).
+    ///
+    /// This is the counterpart of [`Invalidation::everything`](crate::Invalidation::everything). The client receives the call's status
+    /// only after the purge, and the handler continues for up to a minute if the client leaves or its deadline passes. A rejected call
+    /// purges nothing. After an [unknown outcome](crate::docs::invalidation#writes-of-unknown-outcome) without a rule or tags, all replies
+    /// expire.
+    ///
+    /// **Name each write.** A method that this layer or a clone shares is never such a write, but a pattern also matches the reads that
+    /// they do not list, and each of those calls would empty the cache. All replicas need this setting.
+    ///
+    /// ```
+    /// # use tower_singleflight::{GrpcSingleflightLayer, backend::Memory};
+    /// let layer = GrpcSingleflightLayer::new(Memory::new(), "shop")
+    ///     .methods(["/shop.Prices/Get*"])
+    ///     .writes(["/shop.Prices/SetPrice", "/shop.Prices/Import"]);
+    /// ```
+    ///
+    /// # Panics
+    ///
+    /// If a path is not in a form that [`methods`](Self::methods) accepts.
+    pub fn writes(self, methods: impl Strings) -> Self {
+        methods.into_iter().fold(self, |layer, path| {
+            let method = layer.pattern("writes", Role::ListedWrite, path.as_ref());
+            layer.set(|config| Arc::make_mut(&mut config.invalidation.rules).add_write(&method))
+        })
+    }
+
     /// Adds a rule: a call of the method `write` invalidates all cached replies of the methods in `reads`, on all replicas.
     ///
     /// Paths have the same form as in [`methods`](Self::methods), and a method that is listed there never counts as a write. The client
     /// receives the call's status only after the purge. A rejected call purges nothing, and a call that may have committed before it
     /// failed has an [unknown outcome](crate::docs::invalidation#writes-of-unknown-outcome). The layer logs a warning
     /// if a call shows that a path is probably misspelt.
+    ///
+    /// The call's [`PurgeTags`](crate::PurgeTags) apply in addition. The rule takes the place of [`writes`](Self::writes), even after an
+    /// unknown outcome, so `reads` must be complete.
     ///
     /// ```
     /// # use tower_singleflight::{GrpcSingleflightLayer, backend::Memory};
@@ -246,7 +280,7 @@ impl GrpcSingleflightLayer {
         self.set(|config| config.semantics = ResponseSemantics::Grpc(shareable))
     }
 
-    /// Makes the [rules](Self::rule) end the TTL of replies instead of removing them, like
+    /// Makes [writes](Self::writes) and [rules](Self::rule) end the TTL of replies instead of removing them, like
     /// [`Invalidation::expiring`](crate::Invalidation::expiring). **This gives up read-your-writes.**
     #[doc(alias = "soft purge")]
     pub fn expiring(self) -> Self {
@@ -304,7 +338,8 @@ impl GrpcSingleflightLayer {
 
     /// Sets the tags of a response, in addition to those in its `cache-groups` metadata. Default: none.
     ///
-    /// The closure receives the request head and the response head. [`Handle::purge_tag`] removes all responses with a tag.
+    /// The closure receives the request head and the response head. A handler can also return [`CacheTags`](crate::CacheTags). The
+    /// [`PurgeTags`](crate::PurgeTags) of a [write](Self::writes), or [`Handle::purge_tag`] in a job, remove all replies with a tag.
     ///
     /// ```
     /// # use tower_singleflight::{GrpcSingleflightLayer, backend::Memory};
@@ -443,8 +478,6 @@ impl<S> Layer<S> for GrpcSingleflightLayer {
     type Service = Singleflight<S, Grpc>;
 
     fn layer(&self, inner: S) -> Singleflight<S, Grpc> {
-        #[cfg(feature = "admin")]
-        super::inspect::add_layer(&self.context);
         self.context.diagnostics().on_setup(Setup::Done);
         Singleflight { inner, context: Arc::clone(&self.context), traffic: Grpc(Arc::clone(&self.calls)) }
     }

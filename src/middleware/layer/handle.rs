@@ -112,7 +112,7 @@ impl Handle {
 
     /// Applies the layer's [rules](crate::Invalidation::route) as if a write with this method and path had succeeded, for writes that
     /// the layer does not see. Without a matching rule, [`everything`](crate::Invalidation::everything) applies. For gRPC, pass `POST`
-    /// and the path of the method.
+    /// and the path of the method; [`writes`](crate::GrpcSingleflightLayer::writes) then takes the place of `everything`.
     ///
     /// Write the path as clients send it. A rule that omits the prefix of `nest` matches it once this process has served a miss or a
     /// write below that prefix. There is no router here, so any rule for the full path cancels `everything`.
@@ -138,7 +138,8 @@ impl Handle {
         head.uri = uri_of(path)?;
 
         let Some(tags) = self.0.config.tags_of_job(&head, &self.0.reporting_corrections(&head)) else {
-            let message = format!("no rule of this layer matches {} {path}: add one, or set `everything`", head.method);
+            let message =
+                format!("no rule of this layer matches {} {path}: add one, or set {}", head.method, self.catch_all());
             return Err(BackendError::new(ErrorKind::Config, message));
         };
         if tags.is_empty() { Ok(()) } else { self.0.engine.purge(Purge::Tags(tags), self.1).await }
@@ -165,7 +166,7 @@ impl Handle {
     /// If the future is dropped, the purge continues.
     pub async fn invalidate_path(&self, path: &str) -> Result<(), BackendError> {
         let Some(tags) = self.0.config.tags_of_path(uri_of(path)?.path()) else {
-            let message = format!("no rule of this layer has {path} as a target: add one, or set `everything`");
+            let message = format!("no rule of this layer has {path} as a target: add one, or set {}", self.catch_all());
             return Err(BackendError::new(ErrorKind::Config, message));
         };
         self.0.engine.purge(Purge::Tags(tags), self.1).await
@@ -236,6 +237,11 @@ impl Handle {
     /// Returns the current mode of the layer.
     pub fn current_mode(&self) -> Mode {
         self.0.config.rollout.mode()
+    }
+
+    /// Returns the setting for writes without a rule.
+    fn catch_all(&self) -> &'static str {
+        if self.0.config.is_grpc() { "`writes`" } else { "`everything`" }
     }
 }
 

@@ -60,7 +60,7 @@ struct CachedResponse {
     left_ms: u128,
 }
 
-/// Makes the layer of a new service known to the live page, which does not keep it alive.
+/// Makes the HTTP layer of a new service known to the live page, which does not keep it alive.
 pub(crate) fn add_layer(context: &Arc<Context>) {
     let shared = context.engine.process_state().get::<LayersState>();
     let context = Arc::downgrade(context);

@@ -20,7 +20,7 @@ use super::{
     target::original,
 };
 use crate::{
-    key::Key,
+    key::{Key, KeyBuilder},
     middleware::outcome::BypassReason,
     semantics::{
         grpc::{message::is_grpc, response::ShareableCodes},
@@ -75,6 +75,12 @@ impl MethodPattern {
 
     pub(crate) fn has_matched(&self) -> bool {
         self.has_matched.load(Ordering::Relaxed)
+    }
+}
+
+impl PartialEq for MethodPattern {
+    fn eq(&self, other: &Self) -> bool {
+        self.path == other.path && self.is_prefix == other.is_prefix
     }
 }
 
@@ -144,6 +150,11 @@ impl CallKeys {
         let key = chosen.variant.iter().fold(key, |key, variant| key.part(bounded(variant.canonical())));
         Some(key.finish().with_route(route_id(head, keys.is_outgoing, None)))
     }
+}
+
+/// Returns the start of the keys of calls that have the same layer as the key of a URI, and the same host if it has one.
+pub(crate) fn site_of_calls(uri: &Key) -> Key {
+    uri.parts().skip(1).take(2).fold(Key::builder(DOMAIN), KeyBuilder::part).finish()
 }
 
 /// Returns the encodings that the client accepts, sorted. All clients accept `identity`.

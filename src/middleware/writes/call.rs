@@ -1,4 +1,4 @@
-//! Applies the rules for a gRPC call before its client receives the status.
+//! Invalidates after a gRPC write, before its client receives the status.
 
 use std::sync::Arc;
 
@@ -9,10 +9,16 @@ use super::{
     ending::{End, ReadAhead},
     target::{Target, is_unknown_outcome},
 };
-use crate::{middleware::body::frames::AnyBody, semantics::grpc::response::may_have_committed};
+use crate::{
+    middleware::{body::frames::AnyBody, config::tag_extensions::PurgeTags},
+    semantics::grpc::response::may_have_committed,
+};
 
 /// Returns a reply that purges the targets of its call before it ends.
 pub(super) async fn purge_before_status(target: Arc<Target>, response: Response<AnyBody>) -> Response<AnyBody> {
+    if let Some(tags) = response.extensions().get::<PurgeTags>() {
+        target.reply_tags.get_or_init(|| tags.clone());
+    }
     if is_unknown_outcome(response.status()) || may_have_committed(response.headers()) {
         target.doubt(&HeaderMap::new(), None).await;
         return response;

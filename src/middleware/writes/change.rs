@@ -35,14 +35,13 @@ use crate::{
         },
         coalesce::respond::with_outcome,
         context::Context,
-        diagnostics::{CallResult, Obstacle, Purpose},
+        diagnostics::{Obstacle, Purpose},
         inner::{InnerRequest, PendingReply, ReplyResult},
         outcome::{BypassReason, Outcome},
         request::{body_key::ResponseCheck, effect::Effect, nesting::mark_bypass},
         response::{
             body_check::{accept_decodable, decode},
             caching::declared_length,
-            semantics::ResponseSemantics,
         },
     },
     monitor::{ExecutionResult, MonitoredExecution, SLOW_DETACHED_WRITE, in_current_span},
@@ -148,9 +147,9 @@ pub(crate) fn change(
         accept_decodable(&mut head.headers);
     }
     let is_call = head.method == Method::POST && is_grpc(&head.headers);
-    let seen = context.diagnostics().on_call(head, Purpose::Write);
+    context.diagnostics().on_call(head, Purpose::Write);
     let effect = Effect::note_write(&mut head.extensions, context.config.scope.clone());
-    let target = Arc::new(Target { context, head: head.clone() });
+    let target = Arc::new(Target::new(context, head.clone()));
     let is_sent = Arc::new(AtomicBool::new(false));
     let changed = Arc::clone(&target);
     let response = request.send_noting(Arc::clone(&is_sent));
@@ -167,7 +166,7 @@ pub(crate) fn change(
         }
 
         // A gRPC call changes no page.
-        let is_grpc_layer = matches!(changed.context.config.semantics, ResponseSemantics::Grpc(_));
+        let is_grpc_layer = changed.context.config.is_grpc();
         let response = match response {
             Ok(response) => response,
             Err(error) => {
@@ -178,7 +177,6 @@ pub(crate) fn change(
                 return Err(error);
             }
         };
-        changed.context.diagnostics().on_execution(&seen, CallResult::Answered(response.extensions()));
         let time = ResponseTime { received_at: SystemTime::now(), delay: started.elapsed() };
         let status = response.status();
         let may_have_changed = has_succeeded(status, response.headers()) && !(is_call && is_grpc(response.headers()));

@@ -2,7 +2,7 @@
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
-    sync::Arc,
+    sync::{Arc, OnceLock},
     time::Duration,
 };
 
@@ -27,6 +27,7 @@ use crate::{
         context::Context,
         diagnostics::Obstacle,
         request::{
+            grpc_key::site_of_calls,
             methods::possible_methods,
             target::{is_from_client, original, set_uri, to_origin_form},
         },
@@ -46,9 +47,15 @@ use crate::{
 pub(super) struct Target {
     pub(super) context: Arc<Context>,
     pub(super) head: Parts,
+    /// The tags in the reply to a gRPC call. Its status comes later, and may never arrive.
+    pub(super) reply_tags: OnceLock<PurgeTags>,
 }
 
 impl Target {
+    pub(super) fn new(context: Arc<Context>, head: Parts) -> Self {
+        Self { context, head, reply_tags: OnceLock::new() }
+    }
+
     /// Invalidates the cached responses after this response, also if the future is dropped after its first poll.
     pub(super) async fn invalidate(&self, response: &response::Parts) {
         invalidation("request");
@@ -69,9 +76,13 @@ impl Target {
         }
         invalidation("unknown_outcome");
         let status = StatusCode::INTERNAL_SERVER_ERROR;
-        let tags = self.tags(status, response, named).unwrap_or_else(|| self.tags_of_rules(named));
-        let is_http = matches!(self.context.config.semantics, ResponseSemantics::Http);
-        let keys = if is_http { self.keys(status, response) } else { WrittenKeys::new() };
+        let (keys, tags) = match self.context.config.semantics {
+            ResponseSemantics::Http => {
+                let tags = self.tags(status, response, named).unwrap_or_else(|| self.tags_of_rules(named));
+                (self.keys(status, response), tags)
+            }
+            ResponseSemantics::Grpc(_) => (WrittenKeys::new(), self.tags_of_call()),
+        };
         self.apply(WriteKind::Unknown, keys, Some(tags)).await;
     }
 
@@ -109,9 +120,9 @@ impl Target {
         }
     }
 
-    /// Purges what the rules name for this request, whatever its response is.
+    /// Purges what the rules name for this request, whatever its status is, and the tags of a gRPC reply.
     pub(super) async fn purge_by_rules(&self) {
-        let tags = self.tags_of_rules(None);
+        let tags = self.tags_of_call();
         self.context.diagnostics().on_write(&self.head, Some(&tags), None);
         self.purge(tags, self.kind_of_success()).await;
     }
@@ -134,9 +145,28 @@ impl Target {
 
     /// Returns the tags of the targets of this request's rules. The handler's own list counts as a rule.
     fn tags_of_rules(&self, named: Option<&PurgeTags>) -> Vec<Tag> {
-        let Self { context, head } = self;
+        let Self { context, head, .. } = self;
         context.position().note_route(head);
         context.config.tags_of_write(head, named.is_some(), &context.reporting_corrections(head)).unwrap_or_default()
+    }
+
+    /// Returns the tags of the rules, and those that the reply to a gRPC call has named.
+    fn tags_of_call(&self) -> Vec<Tag> {
+        let named = self.reply_tags.get();
+        let mut tags = self.tags_of_rules(named);
+        let Some(named) = named else { return tags };
+
+        let config = &self.context.config;
+        let layer = site_of_calls(&config.keys.root());
+        // The replies of releases up to a989087 lack the tags of their layer, so only those of their host reach them.
+        let mut hosts = WrittenKeys::new();
+        config.family.add_keys(&self.head, &mut hosts);
+
+        for name in self.context.engine.process_state().tag_case.names(named.iter()) {
+            tags.push(tag_of_layer(&layer, &name));
+            tags.extend(hosts.iter().map(|(key, _)| tag_of_host(&site_of_calls(key), &name)));
+        }
+        tags
     }
 
     /// Returns the tags to purge: those of rules, of the handler, of `Cache-Group-Invalidation`, of collections, and of redirects.

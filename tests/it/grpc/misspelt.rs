@@ -1,4 +1,4 @@
-//! Warnings about the methods in rules and in `message_key`.
+//! Warnings about the methods in rules, `writes` and `message_key`.
 
 use support::log::Log;
 use tower_singleflight::{GrpcSingleflightLayer, Mode, backend::Memory};
@@ -46,6 +46,7 @@ async fn misspelt_method_is_named_once_in_any_setting() {
         let read = &*write.replace("Set", "Get").replace("set", "get");
         for (layer, expected) in [
             (layer().rule(write, [GET]), ["WARN", "a rule", write, SET]),
+            (layer().writes([write]), ["WARN", "`writes`", write, SET]),
             (layer().rule(SET, [read]), ["WARN", "a rule", read, GET]),
             (layer().message_key(read, |_, _| Some("")), ["WARN", "`message_key`", read, GET]),
         ] {
@@ -76,6 +77,9 @@ async fn rule_that_contradicts_methods_is_named() {
 
     call(&layer().methods(["/shop.Prices/*"]).rule(SET, [GET]), &[GET, SET]).await;
     log.assert(&[&["WARN", SET, "listed as a read"]]);
+
+    call(&layer().methods(["/shop.Prices/*"]).writes([SET]), &[GET, SET]).await;
+    log.assert(&[&["WARN", SET, "`writes`", "listed as a read"]]);
 }
 
 /// Fails if a rare write, a similar method with its own rule, or a target of another layer or process is reported.
@@ -90,7 +94,8 @@ async fn correct_rules_leave_the_log_quiet() {
         .rule(SET, [GET, "/shop.Prices/List", "/shop.Cart/Total"])
         .rule("/shop.Prices/SetPrices", ["/shop.Prices/GetPrices"])
         .rule("/shop.v2.Prices/SetPrice", [])
-        .rule("/shop.Stock/Set*", ["/shop.Prices/*"]);
+        .rule("/shop.Stock/Set*", ["/shop.Prices/*"])
+        .writes(["/shop.v3.Prices/SetPrice"]);
 
     call(&layer, &["/shop.Prices/GetPrices", "/shop.Prices/SetPrices", "/shop.v2.Prices/SetPrice", GET]).await;
     call(&layer, &["/shop.Stock/GetStock", "/shop.Stock/SendReport", "/shop.Offers/SetPrice"]).await;

@@ -10,3 +10,4 @@ mod settings;
 mod streams;
 pub(crate) mod support;
 mod tonic;
+mod writes;

@@ -5,9 +5,8 @@ use std::time::Duration;
 use axum::body::Body;
 use fakes::faulty_backend::{FaultyBackend, Operation};
 use http::Request;
-use support::log::Log;
 use tokio::time::sleep;
-use tower_singleflight::{GrpcSingleflightLayer, Mode, PurgeTags, backend::Memory};
+use tower_singleflight::{GrpcSingleflightLayer, Mode, backend::Memory};
 
 use super::support::{message, ok, received, request, send, server, status};
 use crate::http::support::{Calls, secs};
@@ -85,27 +84,6 @@ async fn failed_call_expires_its_targets_and_settle_repeats_them() {
         let second = read().await;
         sleep(secs(2)).await;
         assert_eq!([second != first, read().await != second], expected, "{code} {settle}");
-    }
-}
-
-/// Fails if a reply's `PurgeTags` is ignored in silence, whether its method is a read, a write or unknown to the layer.
-#[tokio::test(start_paused = true)]
-async fn purge_tags_on_a_reply_are_named_once() {
-    let log = Log::install();
-    let layer = GrpcSingleflightLayer::new(Memory::new(), "shop")
-        .methods(["/shop.Prices/Get"])
-        .rule("/shop.Prices/Set", ["/shop.Prices/Get"]);
-    let server = server(&layer, &Calls::default(), |_, _, _| {
-        let mut reply = ok("done");
-        reply.extensions_mut().insert(PurgeTags::new(["price:7"]));
-        reply
-    });
-
-    for method in ["Get", "Set", "Import"] {
-        for _ in 0..2 {
-            received(send(&server, call(method, "7")).await).await;
-        }
-        log.assert(&[&["`PurgeTags`", &format!("\"/shop.Prices/{method}\""), "`Handle::purge_tags`"]]);
     }
 }
 

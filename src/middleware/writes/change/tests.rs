@@ -50,7 +50,7 @@ fn request(method: Method, uri: &str) -> Request<Content> {
 
 fn target(request: http::request::Builder) -> Arc<Target> {
     let context = layer(Memory::new()).handle().0;
-    Arc::new(Target { context, head: request.body(()).unwrap().into_parts().0 })
+    Arc::new(Target::new(context, request.body(()).unwrap().into_parts().0))
 }
 
 /// Sends a `GET`, which also caches the response. Returns whether it was cached before.
