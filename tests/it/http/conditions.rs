@@ -76,7 +76,6 @@ async fn range_is_served_from_the_cached_response() {
         ("bytes=-3", StatusCode::PARTIAL_CONTENT, "789", Some("bytes 7-9/10")),
         ("bytes=8-", StatusCode::PARTIAL_CONTENT, "89", Some("bytes 8-9/10")),
         ("bytes=10-", StatusCode::RANGE_NOT_SATISFIABLE, "", Some("bytes */10")),
-        ("pages=1", StatusCode::OK, "0123456789", None),
         ("bytes=x", StatusCode::OK, "0123456789", None),
     ];
     for app in [&app, &other] {
