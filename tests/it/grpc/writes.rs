@@ -88,8 +88,13 @@ async fn outdated_by(reader: &App, change: impl Future) -> [bool; 4] {
     [0, 1, 2, 3].map(|number| before[number] != after[number])
 }
 
+fn replicas(set: Set) -> [App; 2] {
+    let memory = Memory::new();
+    [memory.replica(), memory].map(|memory| shop(&set(layer(memory))))
+}
+
 /// Returns a writer in this mode whose purges are slow, and a reader on another replica.
-fn replicas(set: Set, mode: Mode) -> [App; 2] {
+fn with_slow_purges(set: Set, mode: Mode) -> [App; 2] {
     let memory = Memory::new();
     let delay = |operation| if operation == Operation::Purge { millis(10) } else { Duration::ZERO };
     [mode, Mode::On].map(|mode| shop(&set(layer(FaultyBackend::slow(memory.replica(), delay))).mode(mode)))
@@ -128,7 +133,7 @@ async fn write_invalidates_before_its_status() {
     ];
     for (number, (set, text, expected)) in cases.into_iter().enumerate() {
         for mode in [Mode::On, Mode::Shadow, Mode::Off] {
-            let [writer, reader] = replicas(set, mode);
+            let [writer, reader] = with_slow_purges(set, mode);
             assert_eq!(outdated_by(&reader, write(&writer, SET, text)).await, expected, "{number} {mode:?}");
         }
     }
@@ -138,7 +143,7 @@ async fn write_invalidates_before_its_status() {
 #[tokio::test(start_paused = true)]
 async fn write_invalidates_after_its_client_has_left() {
     for (text, expected) in [("plain", ALL), ("tags", TAGGED)] {
-        let [writer, reader] = replicas(listed, Mode::On);
+        let [writer, reader] = replicas(listed);
         let leave = async {
             timeout(millis(500), write(&writer, SET, text)).await.unwrap_err();
             sleep(secs(3)).await;
@@ -157,7 +162,7 @@ async fn write_of_unknown_outcome_expires_its_replies() {
         (both, "fails", LISTS),
     ];
     for (set, text, expected) in cases {
-        let [writer, reader] = replicas(set, Mode::On);
+        let [writer, reader] = replicas(set);
         assert_eq!(outdated_by(&reader, write(&writer, SET, text)).await, NONE, "{text}");
         assert_eq!(outdated_by(&reader, sleep(secs(2))).await, expected, "{text}");
     }
