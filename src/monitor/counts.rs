@@ -67,7 +67,7 @@ pub(crate) fn stream(event: StreamEvent<'_>) {
         StreamEvent::Stalled => log_due!(
             WARN EACH_INCIDENT, MESSAGES, counted("stalled");
             "the body of a shared response has stalled, so its followers and later requests run again: look for a handler or an upstream \
-             that hangs, or set `share_streams` if it is an event stream"
+             that hangs, or set `share_streams` if it is a stream with pauses"
         ),
         StreamEvent::Resumed => log_due!(
             DEBUG EACH_INCIDENT, MESSAGES, counted("resumed");

@@ -38,6 +38,8 @@ struct Named {
     described: Once,
     warnings: Throttle,
     is_muted: bool,
+    /// Set for a gRPC layer, which lacks some remedies of the others.
+    is_grpc: OnceLock<()>,
 }
 
 impl Named {
@@ -97,7 +99,12 @@ impl Monitor {
             described: Once::new(),
             warnings: Throttle::new(),
             is_muted,
+            is_grpc: OnceLock::new(),
         }))
+    }
+
+    pub(crate) fn advise_for_grpc(&self) {
+        self.0.is_grpc.get_or_init(|| ());
     }
 
     pub(crate) fn name(&self) -> &str {
@@ -171,10 +178,13 @@ impl Monitor {
     /// Warns that callers run their own work, because that of others has failed.
     pub(crate) fn released(&self) {
         if !self.0.is_muted && self.0.warnings.is_new("released") {
+            let remedy = match self.0.is_grpc.get() {
+                Some(()) => "look for the cause in the handler, and set `max_executions` to bound those calls",
+                None => "use `Group::run_sharing_errors`, or turn the error into a 5xx response inside the layer",
+            };
             log!(
                 WARN,
-                "work of {self:?} keeps failing with an error that cannot be shared, so each waiting caller runs its own: use \
-                 `Group::run_sharing_errors`, or turn the error into a 5xx response inside the layer"
+                "work of {self:?} keeps failing with an error that cannot be shared, so each waiting caller runs its own: {remedy}"
             );
         }
     }

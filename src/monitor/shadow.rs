@@ -301,6 +301,24 @@ fn explanation(mismatch: &Mismatch<'_>, is_group: bool) -> String {
     }
 
     let result = list(&mismatch.result);
+    if mismatch.is_grpc {
+        let finding = match mismatch.is_concurrent {
+            true => format!("concurrent calls would share a reply although theirs differ in: {result}"),
+            false => format!(
+                "a cached reply would differ from the current one in: {result}; if its data has changed, name the write in `writes`, \
+                 check its tags and its rule, or shorten the TTL"
+            ),
+        };
+        let calls = match list(&mismatch.request) {
+            names if names.is_empty() => "no metadata differed".to_owned(),
+            names => format!("the calls differed in: {names}; if the handler reads one, add it with `metadata`"),
+        };
+        return format!(
+            "{finding}; {calls}; if the method is personal, let `Identity::partition_by` return its user, and if each call needs its \
+             own reply, take it out of `methods`"
+        );
+    }
+
     let finding = match mismatch.is_concurrent {
         true => format!("concurrent requests would share a response although theirs differ in: {result}"),
         false => format!(

@@ -53,6 +53,7 @@ impl Monitor {
     }
 
     pub(crate) fn local_hit(&self, _: impl FnOnce() -> Instant) {}
+    pub(crate) fn advise_for_grpc(&self) {}
     pub(crate) fn early_refresh(&self) {}
     pub(crate) fn released(&self) {}
     pub(crate) fn refresh_failed(&self) {}

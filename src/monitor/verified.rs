@@ -76,12 +76,29 @@ impl VerifyMonitor {
         Series::new("singleflight_verify_differences_total", &labels).counter().increment(count);
     }
 
-    /// Reports a difference in a response of the route `name`.
-    pub(crate) fn report(&self, name: &str, finding: Finding, difference: &Difference) {
+    /// Reports a difference in a response of the route or the gRPC method `name`.
+    pub(crate) fn report(&self, name: &str, is_grpc: bool, finding: Finding, difference: &Difference) {
         let layer = &self.layer;
         let Difference { age, parts } = difference;
         let causes = match finding {
-            Finding::Clock => return self.report_clock(name, parts),
+            Finding::Clock => return self.report_clock(name, is_grpc, parts),
+            Finding::Refused if is_grpc => {
+                "the handler refuses this call with `UNAUTHENTICATED` or `PERMISSION_DENIED`, so the cache leaks the reply to clients \
+                 without permission: move authentication and permission checks outside the layer, or take the method out of `methods` \
+                 and cache its data with a `Group` after the check, and then purge; the other causes are a revocation that is not in \
+                 `writes`, or a task-local user that the handler lacks in the background (set `scope`)"
+            }
+            Finding::Outdated if is_grpc => {
+                "the likely causes are a method that is missing from `writes`, a write whose `PurgeTags` or rule lacks this reply, a \
+                 job or another service that writes without purging (call `Handle::purge_tags` or `apply_rules` there), a reply that \
+                 depends on metadata outside the key (add it with `metadata`), a task-local value that the handler lacks in the \
+                 background (set `scope`), a write that responds over 5 s after its commit, or a deploy"
+            }
+            Finding::Personal if is_grpc => {
+                "its replies differ between calls, so it may be personal and depend on something outside the key, and clients receive \
+                 each other's replies: let `Identity::partition_by` return the user for this method, or add what its handler reads \
+                 with `metadata`; `verify` does not invalidate its entries"
+            }
             Finding::Refused => {
                 "the handler refuses this request as unauthenticated or forbidden (401 or 403), so the cache leaks the response to \
                  clients without permission: move authentication and permission checks outside the layer, or stop caching the route \
@@ -116,15 +133,19 @@ impl VerifyMonitor {
         );
     }
 
-    fn report_clock(&self, name: &str, parts: &str) {
+    fn report_clock(&self, name: &str, is_grpc: bool, parts: &str) {
         let layer = &self.layer;
+        let remedies = if is_grpc {
+            "if a frequent write changes them, name it in `writes`; if each client needs its own, take the method out of `methods`"
+        } else {
+            "if a frequent write changes them, add this route to its rule; if each client needs its own, send \
+             `Cache-Control: private`, and otherwise set `verify(0.0)` on the route's clone"
+        };
         lock(&self.shown).clock = true;
         log_due!(
             WARN ONCE, self.warnings, "clock";
             "verify in the layer {layer:?}, route {name:?}: the same request gives a new result every second (in: {parts}), as with a \
-             clock, a nonce or a counter, so such responses are no longer checked; if a frequent write changes them, add this \
-             route to its rule; if each client needs its own, send \
-             `Cache-Control: private`, and otherwise set `verify(0.0)` on the route's clone"
+             clock, a nonce or a counter, so such responses are no longer checked; {remedies}"
         );
     }
 }

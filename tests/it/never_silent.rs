@@ -210,6 +210,7 @@ async fn cookies_of_a_user_stay() {
     assert!(!is_hit(&send(&per_user, get_with(URI, "cookie", "sid=2; consent=a,b")).await));
 }
 
+/// Fails if a typo goes unnoticed, or if a method that is only rare causes a warning.
 #[tokio::test(start_paused = true)]
 async fn grpc_method_that_never_matches_is_named_once() {
     let log = Log::install();
@@ -221,7 +222,8 @@ async fn grpc_method_that_never_matches_is_named_once() {
         drop(grpc::burst(std::slice::from_ref(server), times, |_| grpc::say_hello("ada")).await);
     };
 
-    for method in ["/Greeter/SayHello", "/hello.Greeter/say_hello", "/hello.v1.Greeter/Say*"] {
+    for method in ["/Greeter/SayHello", "/hello.Greeter/say_hello", "/hello.v1.Greeter/Say*", "/hello.Greeter/SayHelo"]
+    {
         call(&server(&[method]), 3).await;
         log.assert(&[&[
             "WARN",
@@ -232,11 +234,13 @@ async fn grpc_method_that_never_matches_is_named_once() {
     }
 
     // Its first call may be yet to come.
-    let misspelt = server(&["/hello.Greeter/SayHelo"]);
-    call(&misspelt, 3).await;
-    log.assert(&[]);
-    call(&misspelt, 200).await;
-    log.assert(&[&["SayHelo\""]]);
+    for (method, level) in [("/hello.Greeter/SayHellos", "WARN"), ("/hello.Greeter/ListGuests", "INFO")] {
+        let unused = server(&[method]);
+        call(&unused, 3).await;
+        log.assert(&[]);
+        call(&unused, 200).await;
+        log.assert(&[&[level, method]]);
+    }
 
     let right = server(&["/hello.Greeter/Say*", "/hello.Greeter/SayHello"]);
     call(&right, 1).await;

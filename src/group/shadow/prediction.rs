@@ -242,7 +242,7 @@ impl Shadow {
         };
 
         let (result, request) = (own.differences(shared), own.request.differences(&shared.request));
-        trial.route.mismatch(&Mismatch { is_concurrent, result, request });
+        trial.route.mismatch(&Mismatch { is_concurrent, is_grpc: trial.request.is_grpc(), result, request });
         match source {
             Source::Hit { age } | Source::Stale { age } if !is_concurrent => {
                 Some((execution, self.window_of_change(execution, age)?))

@@ -52,6 +52,11 @@ pub(crate) trait Observed: Send + Sync + 'static {
         let _ = (output, forecast, times);
     }
 
+    /// Returns whether the request is a gRPC call, whose mismatches have other remedies.
+    fn is_grpc(&self) -> bool {
+        false
+    }
+
     /// Learns that the request would have received a result from before a write.
     fn missed_write(&self) {}
 

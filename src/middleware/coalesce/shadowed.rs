@@ -320,6 +320,10 @@ impl Observed for Shadowed {
         self.context.diagnostics().on_execution(&self.seen, CallResult::Predicted(result));
     }
 
+    fn is_grpc(&self) -> bool {
+        self.context.config.is_grpc()
+    }
+
     fn missed_write(&self) {
         self.context.diagnostics().on_obstacle(&self.head, Obstacle::MissedWrite);
     }

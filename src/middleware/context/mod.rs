@@ -107,6 +107,9 @@ impl Context {
         let engine = Engine::new(backend, codec, &config.keys.layer);
         let engine =
             Arc::new(engine.with_tags(StoredResponse::record_tags).with_fresh_time(StoredResponse::set_fresh_time));
+        if config.is_grpc() {
+            engine.monitor.advise_for_grpc();
+        }
 
         Self {
             position: new_position(&config, 0),

@@ -10,7 +10,7 @@ use http::{
 
 use super::{
     grpc::UnlistedCalls,
-    inspection::{InspectedLayer, Inspections, NO_PERMISSION_CHECK},
+    inspection::{InspectedLayer, Inspections, NO_PERMISSION_CHECK, PARTITION_CALLS},
 };
 use crate::{
     bounded::{Table, Throttle},
@@ -70,7 +70,9 @@ impl Causes {
             let keys = layer.config.keys.clone();
             let identity = layer.config.identity.clone();
             let copy = head.clone();
-            UnlessTakenOver::defer(&mut head.extensions, move || name_all(&warnings, &keys, &identity, &copy, &[]));
+            UnlessTakenOver::defer(&mut head.extensions, move || {
+                name_all(&warnings, &keys, &identity, &copy, &[], PERSONAL)
+            });
         }
     }
 
@@ -84,7 +86,8 @@ impl Causes {
                 "gRPC-Web calls bypass the layer {layer:?}: put `GrpcWebLayer` outside it, so that it receives them as gRPC"
             );
         } else if self.is_due(reason) {
-            name_all(layer.warnings, &layer.config.keys, &layer.config.identity, head, &calls.metadata);
+            let remedy = format!("to share them, {PARTITION_CALLS}");
+            name_all(layer.warnings, &layer.config.keys, &layer.config.identity, head, &calls.metadata, &remedy);
         }
     }
 
@@ -154,8 +157,15 @@ impl Causes {
     }
 }
 
-/// Names each header and cookie because of which a request bypasses.
-fn name_all(warnings: &Throttle, keys: &Keys, identity: &Identity, head: &Parts, metadata: &[HeaderName]) {
+/// Names each header and cookie because of which a request bypasses. `remedy` is for those that may identify a user.
+fn name_all(
+    warnings: &Throttle,
+    keys: &Keys,
+    identity: &Identity,
+    head: &Parts,
+    metadata: &[HeaderName],
+    remedy: &str,
+) {
     let layer = &keys.layer;
     let in_key = keys.added_headers(head);
     let has_partition = identity.partition(head).is_some();
@@ -169,15 +179,15 @@ fn name_all(warnings: &Throttle, keys: &Keys, identity: &Identity, head: &Parts,
                  `Identity::partition_by`, and put the middleware that finds the user outside the layer"
             ),
             BypassReason::Identity if *name == COOKIE => {
-                identity.unignored_cookies(line).for_each(|cookie| name_cookie(warnings, layer, cookie));
+                identity.unignored_cookies(line).for_each(|cookie| name_cookie(warnings, layer, cookie, remedy));
             }
-            BypassReason::Identity | BypassReason::Override => name_header(warnings, layer, name, reason),
+            BypassReason::Identity | BypassReason::Override => name_header(warnings, layer, name, reason, remedy),
             _ => {}
         }
     }
 }
 
-fn name_cookie(warnings: &Throttle, layer: &str, name: Option<&str>) {
+fn name_cookie(warnings: &Throttle, layer: &str, name: Option<&str>, remedy: &str) {
     let name = name.filter(|name| name.len() <= MAX_NAME);
     let cause = match name {
         Some(name) => format!("cookie {name:?} may identify a user"),
@@ -185,11 +195,11 @@ fn name_cookie(warnings: &Throttle, layer: &str, name: Option<&str>) {
     };
     log_due!(
         INFO ONCE, warnings, "cookie", name;
-        "requests bypass the layer {layer:?}, because their {cause}: {PERSONAL}; {NO_PERMISSION_CHECK}"
+        "requests bypass the layer {layer:?}, because their {cause}: {remedy}; {NO_PERMISSION_CHECK}"
     );
 }
 
-fn name_header(warnings: &Throttle, layer: &str, name: &HeaderName, reason: BypassReason) {
+fn name_header(warnings: &Throttle, layer: &str, name: &HeaderName, reason: BypassReason, remedy: &str) {
     if name.as_str().len() > MAX_NAME {
         return;
     }
@@ -197,7 +207,7 @@ fn name_header(warnings: &Throttle, layer: &str, name: &HeaderName, reason: Bypa
         BypassReason::Override => {
             ("replace the method or the URI", "`Identity` declares headers that no handler reads")
         }
-        _ => ("identify a user", PERSONAL),
+        _ => ("identify a user", remedy),
     };
     log_due!(
         INFO ONCE, warnings, "header", name;

@@ -34,7 +34,7 @@ const MAX_PATH: usize = 200;
 /// The number of inspected paths at which all are forgotten. Clients can invent paths.
 const MAX_PATHS: usize = 1024;
 
-/// A method is reported after this many calls of unlisted ones, or after [`PATIENCE`], unless a call shows the mistake earlier.
+/// An unused method is reported after this many calls of unlisted ones, or after [`PATIENCE`], unless a call shows a typo earlier.
 const CALLS: u32 = 100;
 
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -48,7 +48,8 @@ pub(super) struct UnlistedCalls {
 }
 
 impl UnlistedCalls {
-    /// Counts a call of `path`, and warns of the `methods` that have had none.
+    /// Counts a call of `path`, and reports the `methods` that have had none. A correct method can be rare, so only a similar name is
+    /// worth a warning.
     pub(super) fn inspect(&self, layer: InspectedLayer<'_>, methods: &[MethodPattern], path: &str) {
         if methods.iter().all(MethodPattern::has_matched) || !self.inspections.is_due() || path.len() > MAX_PATH {
             return;
@@ -57,11 +58,18 @@ impl UnlistedCalls {
         let is_overdue = count >= CALLS || self.first.get_or_init(Instant::now).elapsed() >= PATIENCE;
 
         for method in methods.iter().filter(|method| !method.has_matched()) {
-            if is_overdue || likeness(method, path).name == Likeness::Same {
+            let likeness = likeness(method, path).name;
+            if likeness <= Likeness::Misspelt || is_overdue && likeness == Likeness::Sibling {
                 log_due!(
                     WARN ONCE, layer.warnings, "method", method.to_string();
                     "the method \"{method}\" of the layer {layer:?} has matched no call so far, while calls such as {path:?} pass \
                      through: write it in `methods` as \"/package.Service/Method\", spelt as in the .proto file"
+                );
+            } else if is_overdue {
+                log_due!(
+                    INFO ONCE, layer.warnings, "unused method", method.to_string();
+                    "the method \"{method}\" of the layer {layer:?} has had no call so far, which is normal if clients rarely use it; \
+                     otherwise, compare its name with the .proto file"
                 );
             }
         }

@@ -24,6 +24,11 @@ const STRIDE: u64 = 61;
 pub(super) const NO_PERMISSION_CHECK: &str = "a hit skips the handler, so the handler must check no permission; otherwise, keep its check and \
                                               share the work behind it with a `Group`";
 
+/// How a gRPC layer shares calls with credentials. A clone for the public methods would keep the personal ones, and leak their replies.
+pub(super) const PARTITION_CALLS: &str = "authenticate outside the layer, and give this one layer an `Identity` that ignores the \
+                                          credential, and whose `partition_by` returns a constant for the public methods and the \
+                                          verified user for all others";
+
 /// A layer at one depth. In a message, `{layer:?}` is its name in quotes.
 #[derive(Clone, Copy)]
 pub(super) struct InspectedLayer<'a> {

@@ -4,14 +4,26 @@ use std::ptr;
 
 use http::request::Parts;
 
-use super::inspection::InspectedLayer;
+use super::inspection::{InspectedLayer, PARTITION_CALLS};
 use crate::{
-    middleware::request::{identity::Partitioning, nesting::is_inside_partition, route_name::route_name},
+    middleware::request::{
+        identity::Partitioning,
+        nesting::{is_inside_partition, widens_inherited_method},
+        route_name::route_name,
+    },
     monitor::log_due,
 };
 
-const KEEP_PARTITION: &str = "users or tenants may receive each other's responses: repeat `partition_by` in its `Identity`, or start from \
-                              `Identity::unpartitioned()` if its responses are meant for all of them and its handlers check no permission";
+/// Returns the consequence of a lost partition, and the remedy.
+fn keep_partition(layer: InspectedLayer<'_>) -> &'static str {
+    if layer.config.is_grpc() {
+        "users or tenants may receive each other's replies, also of the methods that a clone keeps from its original: repeat \
+         `partition_by` in its `Identity`, and let it return a constant for public methods whose handlers check no permission"
+    } else {
+        "users or tenants may receive each other's responses: repeat `partition_by` in its `Identity`, or start from \
+         `Identity::unpartitioned()` if its responses are meant for all of them and its handlers check no permission"
+    }
+}
 
 /// Inspects the final settings of a layer.
 pub(super) fn inspect(layer: InspectedLayer<'_>) {
@@ -54,12 +66,12 @@ fn inspect_clone(layer: InspectedLayer<'_>) {
     if let Partitioning::Dropped(place) = layer.config.identity.partitioning() {
         log_due!(
             WARN ONCE, layer.warnings, "dropped partition", place;
-            "the clone of the layer {layer:?} at {place} lacks the `partition_by` of its original, so {KEEP_PARTITION}"
+            "the clone of the layer {layer:?} at {place} lacks the `partition_by` of its original, so {}", keep_partition(layer)
         );
     }
 }
 
-/// Warns if a layer without a partition has taken a request over from a layer that has one.
+/// Warns if a layer without a partition has taken a request over from a layer that has one, or a gRPC clone a personal method.
 ///
 /// Hits skip this check, because a response can leak only after a miss has produced it.
 pub(super) fn inspect_inner_layer(layer: InspectedLayer<'_>, head: &Parts) {
@@ -67,8 +79,16 @@ pub(super) fn inspect_inner_layer(layer: InspectedLayer<'_>, head: &Parts) {
         let (route, _) = route_name(head, layer.config.semantics);
         log_due!(
             WARN ONCE, layer.warnings, "inner partition", ptr::from_ref(layer.position);
-            "the inner layer {layer:?} decides about routes such as {route:?}, but lacks the `partition_by` of its outer layer, so \
-             {KEEP_PARTITION}"
+            "the inner layer {layer:?} decides about routes such as {route:?}, but lacks the `partition_by` of its outer layer, so {}",
+            keep_partition(layer)
+        );
+    } else if layer.config.is_grpc() && widens_inherited_method(head, layer.position) {
+        let (method, _) = route_name(head, layer.config.semantics);
+        log_due!(
+            WARN ONCE, layer.warnings, "inherited method", &method;
+            "a clone of the layer {layer:?} shares {method:?} among users whom its original keeps apart, because it has kept that method \
+             from the original, so they may receive each other's replies: remove the clone, {PARTITION_CALLS}; if the method is \
+             public, you can instead list it on the clone too"
         );
     }
 }

@@ -60,11 +60,12 @@ pub(super) fn inspect_used_tags(layer: InspectedLayer<'_>, route: &KeptRoute, us
     for group in used.groups_beyond(tags) {
         let route = route.name();
         let group = String::from_utf8_lossy(group);
+        let caller = if layer.config.is_grpc() { ", in a method that `writes` names" } else { "" };
         log_due!(
             WARN ONCE, layer.warnings, "group", (&route, &group);
             "the layer {layer:?} caches {route:?} without a tag of a value that its handler takes from the `Group` {group:?}, so a \
              purge of that tag leaves the response outdated: return the value's tags as `CacheTags` too, and purge them with \
-             `Handle::purge_tags`, which covers responses and values"
+             `Handle::purge_tags`, which covers responses and values{caller}"
         );
     }
 }

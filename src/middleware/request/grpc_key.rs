@@ -73,6 +73,10 @@ impl MethodPattern {
         matches
     }
 
+    pub(super) fn is_clone_of(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.has_matched, &other.has_matched)
+    }
+
     pub(crate) fn has_matched(&self) -> bool {
         self.has_matched.load(Ordering::Relaxed)
     }

@@ -75,6 +75,19 @@ pub(crate) fn is_inside_partition(head: &Parts, layer: &Position) -> bool {
     nearest == Some(Partitioning::Set)
 }
 
+/// Returns whether `layer` shares a gRPC method among more users than an outer layer would, and only because it is a clone of that layer.
+pub(crate) fn widens_inherited_method(head: &Parts, layer: &Position) -> bool {
+    let is_stricter = |outer: &Position| match layer.partitioning {
+        // A dropped partition has its own warning.
+        Partitioning::Set | Partitioning::Dropped(_) => false,
+        Partitioning::Unset | Partitioning::Waived => {
+            outer.partitioning == Partitioning::Set || layer.ignored != outer.ignored && !layer.ignored.is_empty()
+        }
+    };
+    let mut layers = head.extensions.get::<OuterLayers>().into_iter().flat_map(OuterLayers::iter);
+    layers.any(|outer| is_stricter(outer) && layer.inherits_method(outer, head))
+}
+
 /// The agreement between an outer layer and an inner one.
 #[derive(Debug)]
 struct Delegation {

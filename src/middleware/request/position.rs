@@ -138,6 +138,12 @@ impl Position {
         self.methods.iter().any(|method| method.matches(head.uri.path()))
     }
 
+    /// Returns whether the layer lists the method of a call, and only by patterns that it has in common with `original` as its clone.
+    pub(super) fn inherits_method(&self, original: &Self, head: &Parts) -> bool {
+        let mut matching = self.methods.iter().filter(|method| method.matches(head.uri.path()));
+        self.lists(head) && matching.all(|method| original.methods.iter().any(|other| method.is_clone_of(other)))
+    }
+
     /// Returns whether two layers can derive the same key.
     pub(super) fn shares_keys_with(&self, other: &Self) -> bool {
         self.name == other.name && self.is_grpc == other.is_grpc

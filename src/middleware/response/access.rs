@@ -78,6 +78,10 @@ impl IgnoredCredentials {
         Self(text.into())
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     /// Returns whether these are the same headers as those of `other`, and at least its cookies.
     fn extends(&self, other: &Self) -> bool {
         let [mut own, mut other] = [self, other].map(|ignored| ignored.0.split(|byte| *byte == COOKIE));

@@ -1,5 +1,6 @@
 //! The layer for gRPC.
 
+mod advice;
 mod calls;
 mod deadlines;
 mod failures;

@@ -70,12 +70,14 @@ async fn inner_layer_without_the_partition_is_logged_once() {
 /// Fails if only HTTP layers are checked, or if a layer is blamed for a method that it does not list.
 #[tokio::test(start_paused = true)]
 async fn grpc_layer_without_the_partition_is_logged() {
+    const REMEDY: &str = "repeat `partition_by` in its `Identity`, and let it return a constant";
+
     let log = Log::install();
     let listing = |method| GrpcSingleflightLayer::new(Memory::new(), "test").methods([method]);
     let outer = listing("/hello.Greeter/SayHello").identity(per_shop());
     for (inner, expected) in [
-        (outer.clone().identity(Identity::new()), &[CLONE][..]),
-        (listing("/hello.Greeter/SayHello"), &[INNER]),
+        (outer.clone().identity(Identity::new()), &[&["WARN", "lost_partitions.rs:", REMEDY][..]][..]),
+        (listing("/hello.Greeter/SayHello"), &[&["WARN", "outer layer", REMEDY]]),
         (listing("/shop.Prices/List"), &[]),
     ] {
         let server = Router::new().fallback(async || ()).layer(inner);

@@ -48,6 +48,7 @@ struct Leaks {
 /// The route of a checked request.
 pub(super) struct CheckedRoute {
     name: String,
+    is_grpc: bool,
     /// Other routes use the same row, because clients have invented too many.
     shares_row: bool,
     row: Arc<Row>,
@@ -66,7 +67,7 @@ impl CheckedRoute {
         let mut routes = lock(routes);
         let shares_row = routes.label(&name, is_declared) != name;
         let row = Arc::clone(routes.route(&name, is_declared, new));
-        Self { name: name.into(), shares_row, row }
+        Self { name: name.into(), is_grpc: context.config.is_grpc(), shares_row, row }
     }
 
     fn history(&self) -> MutexGuard<'_, RouteHistory> {
@@ -119,6 +120,6 @@ impl CheckedRoute {
             Finding::Clock => self.history().has_clock = true,
             Finding::Outdated | Finding::Refused => {}
         }
-        self.row.monitor.report(&self.name, finding, difference);
+        self.row.monitor.report(&self.name, self.is_grpc, finding, difference);
     }
 }

@@ -12,7 +12,7 @@ use super::{
     writes::{MIN_WRITES, Reach, WriteCount, WriteCounts},
 };
 use crate::middleware::{
-    diagnostics::inspection::NO_PERMISSION_CHECK,
+    diagnostics::inspection::{NO_PERMISSION_CHECK, PARTITION_CALLS},
     outcome::BypassReason,
     request::{header_kind::is_identity, identity::cookies::is_analytics},
 };
@@ -62,6 +62,15 @@ fn by_writes(samples: &[Sample], writes: &WriteCounts) -> Option<Cause> {
 
     let counts: Vec<_> = routes.iter().map(|write| format!("{:?} ({})", write.route, write.count)).collect();
     let (effect, remedy) = match reach {
+        Reach::Everything if are_calls(&misses) => (
+            "empty the cache through `writes`",
+            "let each frequent write return `PurgeTags`, or give it a `rule` that lists the methods which it changes; if one of \
+             these methods only reads, take it out of `writes`",
+        ),
+        Reach::Targets | Reach::OwnUri if are_calls(&misses) => (
+            "invalidate replies before they are read again",
+            "narrow their rules or tags, or set `expiring` with `stale_while_revalidate` if replies may lag briefly",
+        ),
         Reach::Everything => (
             "empty the cache through `everything()`",
             "give each frequent write a rule with `Invalidation::route` that lists the routes which it changes, or none if it only \
@@ -109,10 +118,15 @@ fn by_bypass(samples: &[Sample]) -> Option<Cause> {
 
     let inputs = common_inputs(&bypasses, |input, _| !input.is_in_key());
     let remedy = offer(samples, &inputs).unwrap_or_else(|| {
+        let setting = match are_calls(&bypasses) {
+            true => PARTITION_CALLS,
+            false => {
+                "give the routes that anybody may read a clone with an `Identity` that says so, or cache for each verified user \
+                 with `Identity::partition_by`"
+            }
+        };
         format!(
-            "give the routes that anybody may read a clone with an `Identity` that says so, or cache for each verified user with \
-             `Identity::partition_by`; {NO_PERMISSION_CHECK}; shadow mode compares the responses, but cannot see a check that every \
-             client passes"
+            "{setting}; {NO_PERMISSION_CHECK}; shadow mode compares the responses, but cannot see a check that every client passes"
         )
     });
     let text = format!("requests for {} bypass it with {}: {remedy}", listed_routes(&bypasses), described(&inputs));
@@ -141,6 +155,11 @@ fn by_key(samples: &[Sample]) -> Option<Cause> {
         described(&inputs)
     );
     Some(Cause { samples: unique.len(), kind: "unique keys", subject, text })
+}
+
+/// Returns whether most of the samples are gRPC calls.
+fn are_calls(samples: &[&Sample]) -> bool {
+    samples.iter().filter(|sample| sample.is_grpc).count() * 2 > samples.len()
 }
 
 /// Returns the inputs that a quarter of the samples have, and that are `wanted` for their paths and values.

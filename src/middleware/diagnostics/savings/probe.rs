@@ -167,6 +167,11 @@ fn obstacle(config: &Config, response: &response::Parts) -> String {
     match (["no-store", "private", "no-cache"].into_iter().find(has), refusal(&config.cache, response).1) {
         (Some(directive), _) => format!("forbid storing with `Cache-Control: {directive}`: {REMEDY}"),
         (None, Some(header)) => format!("forbid storing with their header {header:?}: {REMEDY}"),
+        (None, None) if config.is_grpc() => {
+            "are too large, end with an error, or are streams: check `Limits::max_body` and `share_codes`, or take their methods \
+             out of `methods`"
+                .into()
+        }
         (None, None) => {
             "have no lifetime or are too large, or their `max-age` ends before the handler returns: check their \
              `Cache-Control`, the layer's `share` and `Limits::max_body`"

@@ -18,6 +18,8 @@ pub(super) struct Sample {
     pub(super) lot: u64,
     pub(super) at: Instant,
     pub(super) route: String,
+    /// Layers for HTTP and gRPC that have one name are sampled together, and need different advice.
+    pub(super) is_grpc: bool,
     pub(super) path: u64,
     /// Each with a hash of its value.
     pub(super) inputs: Vec<(Input, u64)>,
@@ -64,6 +66,7 @@ impl Sample {
             lot,
             at: Instant::now(),
             route: route_name(head, config.semantics).0.into_owned(),
+            is_grpc: config.is_grpc(),
             path: xxh3_64(original(head).path().as_bytes()),
             inputs: Vec::new(),
             fate: None,
