@@ -7,8 +7,10 @@
 mod greeter;
 mod grpc_client;
 mod http_client;
+mod reqwest_client;
 #[path = "../tonic/service.rs"]
 mod service;
+mod shared_client;
 mod upstream;
 
 use std::{
@@ -24,6 +26,7 @@ use http::{
     header::{AUTHORIZATION, CACHE_CONTROL},
 };
 use http_body_util::Empty;
+use reqwest::Url;
 use tokio::task::JoinSet;
 use tower::BoxError;
 use tower_singleflight::{
@@ -36,13 +39,16 @@ async fn main() -> Result<(), BoxError> {
     let flags = Flags::parse();
     let (requests, work) = (flags.requests.into(), Duration::from_millis(flags.work_ms));
     let memory = Memory::new();
-    let (mut clients, mut grpc_layers) = (Vec::new(), Vec::new());
+    let mut clients = Vec::new();
+    let mut reqwest_clients = Vec::new();
+    let mut grpc_layers = Vec::new();
     for _ in 0..flags.workers {
         let (layer, grpc_layer) = match &flags.redis {
             Some(url) => layers(Redis::connect(url, "client").await.map_err(|error| format!("--redis: {error}"))?),
             None => layers(memory.replica()),
         };
-        clients.push(http_client::new(layer));
+        clients.push(http_client::new(layer.clone()));
+        reqwest_clients.push(reqwest_client::new(layer)?);
         grpc_layers.push(grpc_layer);
     }
     let uri = match &flags.upstream {
@@ -66,6 +72,11 @@ async fn main() -> Result<(), BoxError> {
     }
 
     if flags.upstream.is_none() {
+        let url = Url::parse(&uri.to_string())?.join("/greeting")?;
+        let clients = reqwest_clients.into_iter().flat_map(|client| repeat_n(client, requests));
+        let greetings = clients.map(|client| reqwest_client::greet(client, url.clone(), "en"));
+        send("with reqwest", greetings).await?;
+
         let channel = upstream::start_grpc(work).await?;
         let clients = grpc_layers.into_iter().map(|layer| grpc_client::new(layer, channel.clone()));
         let clients = clients.flat_map(|client| repeat_n(client, requests));

@@ -19,9 +19,12 @@ use reqwest::{Client, Method, Request, Response};
 use tokio::{net::TcpListener, task::JoinSet};
 use tower_singleflight::{HttpCaching, Share, SingleflightLayer, backend::Memory};
 
-use self::recipe::SharedClient;
+use self::shared_client::SharedClient;
 
-mod recipe;
+mod middleware_recipe;
+#[path = "../../examples/client/shared_client.rs"]
+mod shared_client;
+mod usage_recipe;
 
 const CALLERS: usize = 10;
 
@@ -171,6 +174,21 @@ async fn reqwest_does_not_revalidate_across_a_redirect() {
     }
 }
 
+/// Fails if the guide's client ignores the lifetime that the upstream declares.
+#[tokio::test]
+async fn usage_caches_as_the_upstream_declares() {
+    let news = async |State(calls): State<Arc<AtomicUsize>>| {
+        ([("cache-control", "max-age=3600")], format!("news {}", calls.fetch_add(1, Ordering::Relaxed)))
+    };
+    let url = serve(Router::new().route("/", get(news)).with_state(Arc::default())).await;
+    let client = Client::new();
+    let shared = usage_recipe::share(&client, "ada", Memory::new());
+
+    for (language, expected) in [("en", "news 0"), ("en", "news 0")] {
+        assert_eq!(usage_recipe::get(&client, &shared, &url, language).await.unwrap(), expected);
+    }
+}
+
 /// Fails if the guide shows other code than is tested here.
 #[test]
 fn guide_has_the_recipes() {
@@ -182,10 +200,7 @@ fn guide_has_the_recipes() {
             .replace(' ', "")
     };
     let guide = code(include_str!("../../docs/grpc-and-clients.md"));
-    let recipe = include_str!("clients/recipe.rs");
-    let (reqwest, middleware) = recipe.split_at(recipe.find("/// Add it").unwrap());
-    let grpc = [include_str!("grpc/channel.rs"), include_str!("grpc/map.rs"), include_str!("grpc/one_service.rs")];
-    for recipe in [reqwest, middleware].into_iter().chain(grpc) {
+    for recipe in [include_str!("clients/usage_recipe.rs"), include_str!("clients/middleware_recipe.rs")] {
         assert!(guide.contains(&code(recipe)), "{recipe}");
     }
 }

@@ -1,25 +1,28 @@
-//! The code of the guide.
+//! A reqwest client that shares responses with the clients of other workers.
+//!
+//! You can copy this file as it is. It needs `http`, `reqwest`, and `tower` with its feature `util`.
 
 use http::{HeaderValue, StatusCode, header};
 use reqwest::{Body, Client, Request, Response, ResponseBuilderExt, Url};
 use tower::{Layer, ServiceExt, service_fn};
 use tower_singleflight::SingleflightLayer;
 
+/// Wraps a `Client`, whose default headers, cookies and redirects the layer cannot see.
 #[derive(Clone)]
-pub(super) struct SharedClient {
+pub struct SharedClient {
     client: Client,
     layer: SingleflightLayer,
 }
 
 impl SharedClient {
     /// Only clients with the same `account` share responses.
-    pub(super) fn new(client: Client, account: &str, layer: SingleflightLayer) -> Self {
+    pub fn new(client: Client, account: &str, layer: SingleflightLayer) -> Self {
         let account = account.to_owned();
         Self { client, layer: layer.outgoing().key(move |key| key.part(&account)) }
     }
 
     /// Sends a request like `Client::execute`, through the layer.
-    pub(super) async fn execute(&self, request: Request) -> reqwest::Result<Response> {
+    pub async fn execute(&self, request: Request) -> reqwest::Result<Response> {
         let client = self.client.clone();
         let service = self.layer.layer(service_fn(move |request| send(client.clone(), request)));
         let requested = request.url().clone();
@@ -52,17 +55,4 @@ async fn send(client: Client, request: http::Request<Body>) -> reqwest::Result<h
     let url = response.url().clone();
     response.extensions_mut().insert(url);
     Ok(response.into())
-}
-
-/// Add it last: `ClientBuilder::new(client.clone()).with(SharedClient::new(client, account, layer))`.
-#[async_trait::async_trait]
-impl reqwest_middleware::Middleware for SharedClient {
-    async fn handle(
-        &self,
-        request: Request,
-        _: &mut http::Extensions,
-        _: reqwest_middleware::Next<'_>,
-    ) -> reqwest_middleware::Result<Response> {
-        Ok(self.execute(request).await?)
-    }
 }
