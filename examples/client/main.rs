@@ -74,8 +74,9 @@ async fn main() -> Result<(), BoxError> {
     if flags.upstream.is_none() {
         let url = Url::parse(&uri.to_string())?.join("/greeting")?;
         let clients = reqwest_clients.into_iter().flat_map(|client| repeat_n(client, requests));
-        let greetings = clients.map(|client| reqwest_client::greet(client, url.clone(), "en"));
-        send("with reqwest", greetings).await?;
+        let clients = clients.zip(["en", "fr"].into_iter().cycle());
+        let greetings = clients.map(|(client, language)| reqwest_client::greet(client, url.clone(), language));
+        send("with reqwest, in two languages", greetings).await?;
 
         let channel = upstream::start_grpc(work).await?;
         let clients = grpc_layers.into_iter().map(|layer| grpc_client::new(layer, channel.clone()));

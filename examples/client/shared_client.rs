@@ -2,10 +2,10 @@
 //!
 //! You can copy this file as it is. It needs `http`, `reqwest`, and `tower` with its feature `util`.
 
-use http::{HeaderValue, StatusCode, header};
+use http::{HeaderName, HeaderValue, StatusCode, header};
 use reqwest::{Body, Client, Request, Response, ResponseBuilderExt, Url};
 use tower::{Layer, ServiceExt, service_fn};
-use tower_singleflight::SingleflightLayer;
+use tower_singleflight::{RequestKey, SingleflightLayer};
 
 /// Wraps a `Client`, whose default headers, cookies and redirects the layer cannot see.
 #[derive(Clone)]
@@ -15,10 +15,10 @@ pub struct SharedClient {
 }
 
 impl SharedClient {
-    /// Only clients with the same `account` share responses.
+    /// Only requests with the same `account`, URL and headers share responses.
     pub fn new(client: Client, account: &str, layer: SingleflightLayer) -> Self {
         let account = account.to_owned();
-        Self { client, layer: layer.outgoing().key(move |key| key.part(&account)) }
+        Self { client, layer: layer.outgoing().key(move |key| request_key(key, &account)) }
     }
 
     /// Sends a request like `Client::execute`, through the layer.
@@ -32,6 +32,34 @@ impl SharedClient {
         let with_url = http::Response::builder().url(url).body(()).expect("it has no headers");
         head.extensions.extend(with_url.into_parts().0.extensions);
         Ok(http::Response::from_parts(head, Body::wrap(body)).into())
+    }
+}
+
+/// Adds the account and the headers, because APIs take arguments in headers without listing them in `Vary`.
+fn request_key<'a>(key: RequestKey<'a>, account: &str) -> RequestKey<'a> {
+    let headers = &key.head().headers;
+    let mut lines: Vec<_> = headers.iter().filter(|(name, _)| is_argument(name)).collect();
+    // The sort is stable, so the values of a repeated header keep their order.
+    lines.sort_by_key(|(name, _)| name.as_str());
+
+    // Without this label, a request without headers would receive what a replica that keys only on the account has stored.
+    let key = key.part(account).part("headers");
+    // Not `key.header(name)`, which would stop requests with a credential such as `X-Api-Key` from bypassing.
+    lines.into_iter().fold(key, |key, (name, value)| key.part(name).part(value))
+}
+
+/// Returns whether a header may select the response.
+fn is_argument(name: &HeaderName) -> bool {
+    match name.as_str() {
+        // A request with these or other credentials bypasses, unless the layer's `Identity` says otherwise.
+        "authorization" | "cookie" | "proxy-authorization" => false,
+        // The layer handles these for each request.
+        "cache-control" | "range" => false,
+        // Trace and request ids differ for each request, so nothing would be shared. Add any others that you send.
+        "b3" | "sentry-trace" | "traceparent" | "tracestate" | "uber-trace-id" => false,
+        "x-amzn-trace-id" | "x-cloud-trace-context" => false,
+        "client-request-id" | "request-id" | "x-correlation-id" | "x-ms-client-request-id" | "x-request-id" => false,
+        name => !name.starts_with("x-b3-") && !name.starts_with("x-datadog-"),
     }
 }
 

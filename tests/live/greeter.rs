@@ -75,7 +75,11 @@ async fn concurrent_calls_to_two_servers_are_one_execution() {
 /// Fails if an example prints other results than its README.
 #[tokio::test]
 async fn examples_without_arguments_print_one_execution() {
-    for (name, line, count) in [("tonic", " 1 execution(s)", 2), ("client", "upstream asked 1 time(s)", 5)] {
+    for (name, line, count) in [
+        ("tonic", " 1 execution(s)", 2),
+        ("client", "upstream asked 1 time(s)", 4),
+        ("client", "upstream asked 2 time(s)", 1),
+    ] {
         let mut example = Command::new(example::build().join(name));
         let example = example.args(["--work-ms", "1000"]).stdin(Stdio::null()).kill_on_drop(true).output();
         let output = timeout(PATIENCE, example).await.expect("the example hangs").unwrap();

@@ -21,9 +21,11 @@ use tower_singleflight::{HttpCaching, Share, SingleflightLayer, backend::Memory}
 
 use self::shared_client::SharedClient;
 
+mod headers;
 mod middleware_recipe;
 #[path = "../../examples/client/shared_client.rs"]
 mod shared_client;
+mod upstream;
 mod usage_recipe;
 
 const CALLERS: usize = 10;
@@ -174,7 +176,7 @@ async fn reqwest_does_not_revalidate_across_a_redirect() {
     }
 }
 
-/// Fails if the guide's client ignores the lifetime that the upstream declares.
+/// Fails if the guide's client ignores the lifetime that the upstream declares, or the language.
 #[tokio::test]
 async fn usage_caches_as_the_upstream_declares() {
     let news = async |State(calls): State<Arc<AtomicUsize>>| {
@@ -184,7 +186,7 @@ async fn usage_caches_as_the_upstream_declares() {
     let client = Client::new();
     let shared = usage_recipe::share(&client, "ada", Memory::new());
 
-    for (language, expected) in [("en", "news 0"), ("en", "news 0")] {
+    for (language, expected) in [("en", "news 0"), ("fr", "news 1"), ("en", "news 0")] {
         assert_eq!(usage_recipe::get(&client, &shared, &url, language).await.unwrap(), expected);
     }
 }
