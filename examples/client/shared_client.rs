@@ -2,7 +2,7 @@
 //!
 //! You can copy this file as it is. It needs `http`, `reqwest`, and `tower` with its feature `util`.
 
-use http::{HeaderName, HeaderValue, StatusCode, header};
+use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use reqwest::{Body, Client, Request, Response, ResponseBuilderExt, Url};
 use tower::{Layer, ServiceExt, service_fn};
 use tower_singleflight::{RequestKey, SingleflightLayer};
@@ -24,7 +24,8 @@ impl SharedClient {
     /// Sends a request like `Client::execute`, through the layer.
     pub async fn execute(&self, request: Request) -> reqwest::Result<Response> {
         let client = self.client.clone();
-        let service = self.layer.layer(service_fn(move |request| send(client.clone(), request)));
+        let has_own_validator = is_conditional(request.headers());
+        let service = self.layer.layer(service_fn(move |request| send(client.clone(), request, has_own_validator)));
         let requested = request.url().clone();
         let (mut head, body) = service.oneshot(request.try_into()?).await?.into_parts();
 
@@ -38,6 +39,12 @@ impl SharedClient {
 /// Adds the account and the headers, because APIs take arguments in headers without listing them in `Vary`.
 fn request_key<'a>(key: RequestKey<'a>, account: &str) -> RequestKey<'a> {
     let headers = &key.head().headers;
+    // The layer would remove the caller's validator to fetch a whole response, and APIs often charge for a 200 but not for a 304.
+    // A write that bypasses still invalidates its URL.
+    if is_conditional(headers) {
+        return key.bypass();
+    }
+
     let mut lines: Vec<_> = headers.iter().filter(|(name, _)| is_argument(name)).collect();
     // The sort is stable, so the values of a repeated header keep their order.
     lines.sort_by_key(|(name, _)| name.as_str());
@@ -63,17 +70,27 @@ fn is_argument(name: &HeaderName) -> bool {
     }
 }
 
-async fn send(client: Client, request: http::Request<Body>) -> reqwest::Result<http::Response<Body>> {
+fn is_conditional(headers: &HeaderMap) -> bool {
+    let conditions = ["if-match", "if-modified-since", "if-none-match", "if-range", "if-unmodified-since"];
+    conditions.into_iter().any(|name| headers.contains_key(name))
+}
+
+/// `has_own_validator` is false if any validator in the request was added by the layer.
+async fn send(
+    client: Client,
+    request: http::Request<Body>,
+    has_own_validator: bool,
+) -> reqwest::Result<http::Response<Body>> {
     let request = Request::try_from(request)?;
     let requested = request.url().clone();
-    let retry = request.try_clone().filter(|request| request.method().is_safe());
+    let retry = if request.method().is_safe() && !has_own_validator { request.try_clone() } else { None };
     let mut response = client.execute(request).await?;
     if *response.url() == requested {
         return Ok(response.into());
     }
 
-    // The target of a redirect cannot confirm the cached response of another URL.
-    if let Some(mut retry) = retry.filter(|_| response.status() == StatusCode::NOT_MODIFIED) {
+    // The target of a redirect cannot confirm the cached response of another URL. A 304 that the caller asked for is its answer.
+    if let (Some(mut retry), StatusCode::NOT_MODIFIED) = (retry, response.status()) {
         retry.headers_mut().remove(header::IF_NONE_MATCH);
         retry.headers_mut().remove(header::IF_MODIFIED_SINCE);
         response = client.execute(retry).await?;

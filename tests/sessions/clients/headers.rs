@@ -1,6 +1,12 @@
 //! The request headers that `SharedClient` puts into the key, and those that it leaves out.
 
-use http::HeaderName;
+use std::sync::{
+    Arc,
+    atomic::{AtomicUsize, Ordering},
+};
+
+use axum::response::{IntoResponse, Redirect};
+use http::{HeaderName, StatusCode, request::Parts};
 use reqwest::{Body, Client, Method, Request, Response};
 use support::log::Log;
 use tower::{Layer, ServiceExt, service_fn};
@@ -232,4 +238,72 @@ async fn write_invalidates_all_variants() {
         send(&clients[0], Method::PUT, &upstream.url, write).await;
         assert_eq!(read_all().await, ["5", "6", "7", "8"], "{write:?}");
     }
+}
+
+/// Answers like a code host, which charges for a 200 but not for a 304. `/old` redirects.
+async fn code_host(control: &'static str) -> (Upstream, Arc<AtomicUsize>) {
+    let paid = Arc::new(AtomicUsize::new(0));
+    let counted = Arc::clone(&paid);
+    let answer = move |head: &Parts, _| {
+        let headers = [("cache-control", control), ("etag", "\"1\""), ("last-modified", DATE)];
+        if head.uri.path() == "/old" {
+            return Redirect::permanent("/").into_response();
+        }
+        if head.headers.contains_key("if-none-match") || head.headers.contains_key("if-modified-since") {
+            return (StatusCode::NOT_MODIFIED, headers).into_response();
+        }
+        counted.fetch_add(1, Ordering::Relaxed);
+        (headers, "repository").into_response()
+    };
+    (Upstream::start(answer).await, paid)
+}
+
+/// Fails if the caller's validator is removed from a request, by the layer or after a redirect.
+#[tokio::test]
+async fn own_validator_keeps_its_free_304() {
+    for control in ["private, max-age=60", "public, max-age=60"] {
+        let (upstream, paid) = code_host(control).await;
+        for client in [ada(layer()), ada(layer().http_caching(HttpCaching::new()))] {
+            for path in ["/", "/old"] {
+                for validator in [("if-none-match", "\"1\""), ("if-modified-since", DATE)] {
+                    let response = send(&client, Method::GET, &format!("{}{path}", upstream.url), &[validator]).await;
+                    let seen = (response.status(), paid.load(Ordering::Relaxed));
+                    assert_eq!(seen, (StatusCode::NOT_MODIFIED, 0), "{control} {path} {validator:?}");
+                }
+            }
+        }
+    }
+}
+
+/// Fails if a conditional request is answered from the cache, loses its condition, or replaces the cached response.
+#[tokio::test]
+async fn own_validator_bypasses_a_cached_response() {
+    for (name, value) in [
+        ("if-none-match", "\"1\""),
+        ("if-modified-since", DATE),
+        ("if-match", "\"1\""),
+        ("if-unmodified-since", DATE),
+        ("if-range", "\"1\""),
+    ] {
+        let upstream = echo(name).await;
+        let client = ada(layer().ttl(HOUR));
+
+        assert_eq!(read(&client, &upstream, &[]).await, "none");
+        assert_eq!(read(&client, &upstream, &[(name, value)]).await, value, "{name}");
+        assert_eq!(read(&client, &upstream, &[(name, value), ("range", "bytes=0-")]).await, value, "{name}");
+        assert_eq!(read(&client, &upstream, &[]).await, "none");
+        assert_eq!(upstream.calls(), 3, "{name}");
+    }
+}
+
+/// Fails if the validators that the layer adds are taken for the caller's, or do not reach the upstream.
+#[tokio::test]
+async fn layer_revalidates_with_its_own_validators() {
+    let (upstream, paid) = code_host("no-cache").await;
+    let client = ada(layer().http_caching(HttpCaching::new().store_no_cache(true)));
+
+    for _ in 0..3 {
+        assert_eq!(read(&client, &upstream, &[("prefer", "short")]).await, "repository");
+    }
+    assert_eq!((upstream.calls(), paid.load(Ordering::Relaxed)), (3, 1));
 }
