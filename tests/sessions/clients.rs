@@ -1,4 +1,4 @@
-//! The recipes for reqwest and reqwest-middleware.
+//! The recipes for HTTP clients: a `Group` around reqwest, and the wrapper of `examples/client` with reqwest-middleware.
 
 use std::{
     sync::{
@@ -21,6 +21,8 @@ use tower_singleflight::{HttpCaching, Share, SingleflightLayer, backend::Memory}
 
 use self::shared_client::SharedClient;
 
+mod group;
+mod group_recipe;
 mod headers;
 mod middleware_recipe;
 #[path = "../../examples/client/shared_client.rs"]
@@ -202,7 +204,11 @@ fn guide_has_the_recipes() {
             .replace(' ', "")
     };
     let guide = code(include_str!("../../docs/grpc-and-clients.md"));
-    for recipe in [include_str!("clients/usage_recipe.rs"), include_str!("clients/middleware_recipe.rs")] {
+    for recipe in [
+        include_str!("clients/group_recipe.rs"),
+        include_str!("clients/usage_recipe.rs"),
+        include_str!("clients/middleware_recipe.rs"),
+    ] {
         assert!(guide.contains(&code(recipe)), "{recipe}");
     }
 }
