@@ -29,6 +29,7 @@ mod middleware_recipe;
 mod shared_client;
 mod upstream;
 mod usage_recipe;
+mod writes;
 
 const CALLERS: usize = 10;
 

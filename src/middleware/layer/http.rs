@@ -253,6 +253,9 @@ impl<M> SingleflightLayer<M> {
     /// Without this setting, an HTTP/2 request looks like one that a server has received, so all upstreams on `localhost` and
     /// private IP addresses share their responses.
     ///
+    /// Put retries and rate limiters for writes outside the layer. It keeps a write running after its caller has left, so from
+    /// inside they would still send a cancelled request.
+    ///
     /// A layer on the server does not treat an outgoing layer as an inner layer, even if a handler forwards its request.
     ///
     /// ```
