@@ -19,7 +19,7 @@ impl WeatherApi {
         let answers = Group::new(backend, "weather-api")
             .ttl(Duration::from_secs(600))
             .stale_if_error(Duration::from_secs(3600))
-            // A refusal replaces the cached body. With a TTL of zero, the body would return in the next outage.
+            // A refusal replaces the cached body, but is cached only briefly and never served stale.
             .ttl_by(|answer: &Answer| answer.is_err().then_some(Duration::from_secs(10)));
         Self { client, answers }
     }
