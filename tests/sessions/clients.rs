@@ -19,7 +19,7 @@ use reqwest::{Client, Method, Request, Response};
 use tokio::{net::TcpListener, task::JoinSet};
 use tower_singleflight::{HttpCaching, Share, SingleflightLayer, backend::Memory};
 
-use self::shared_client::SharedClient;
+use self::{shared_client::SharedClient, upstream::Upstream};
 
 mod group;
 mod group_recipe;
@@ -192,6 +192,21 @@ async fn usage_caches_as_the_upstream_declares() {
     for (language, expected) in [("en", "news 0"), ("fr", "news 1"), ("en", "news 0")] {
         assert_eq!(usage_recipe::get(&client, &shared, &url, language).await.unwrap(), expected);
     }
+}
+
+/// Fails if the request loses reqwest's timeout in the layer, so that only the outer timeout ends the wait.
+#[tokio::test]
+async fn usage_times_out_when_the_upstream_hangs() {
+    let upstream = Upstream::start(|_, _| "news").await;
+    let client = Client::new();
+    let shared = usage_recipe::share(&client, "ada", Memory::new());
+
+    upstream.hold();
+    let (result, ()) = tokio::join!(usage_recipe::get(&client, &shared, &upstream.url, "en"), async {
+        upstream.wait_for_calls(1).await;
+        tokio::time::pause();
+    });
+    assert!(result.unwrap_err().downcast_ref().is_some_and(reqwest::Error::is_timeout));
 }
 
 /// Fails if the guide shows other code than is tested here.
