@@ -1,4 +1,4 @@
-//! The recipes for reqwest and reqwest-middleware.
+//! The recipes for HTTP clients: a `Group` around reqwest, and the wrapper of `examples/client` with reqwest-middleware.
 
 use std::{
     sync::{
@@ -19,9 +19,17 @@ use reqwest::{Client, Method, Request, Response};
 use tokio::{net::TcpListener, task::JoinSet};
 use tower_singleflight::{HttpCaching, Share, SingleflightLayer, backend::Memory};
 
-use self::recipe::SharedClient;
+use self::{shared_client::SharedClient, upstream::Upstream};
 
-mod recipe;
+mod group;
+mod group_recipe;
+mod headers;
+mod middleware_recipe;
+#[path = "../../examples/client/shared_client.rs"]
+mod shared_client;
+mod upstream;
+mod usage_recipe;
+mod writes;
 
 const CALLERS: usize = 10;
 
@@ -171,6 +179,36 @@ async fn reqwest_does_not_revalidate_across_a_redirect() {
     }
 }
 
+/// Fails if the guide's client ignores the lifetime that the upstream declares, or the language.
+#[tokio::test]
+async fn usage_caches_as_the_upstream_declares() {
+    let news = async |State(calls): State<Arc<AtomicUsize>>| {
+        ([("cache-control", "max-age=3600")], format!("news {}", calls.fetch_add(1, Ordering::Relaxed)))
+    };
+    let url = serve(Router::new().route("/", get(news)).with_state(Arc::default())).await;
+    let client = Client::new();
+    let shared = usage_recipe::share(&client, "ada", Memory::new());
+
+    for (language, expected) in [("en", "news 0"), ("fr", "news 1"), ("en", "news 0")] {
+        assert_eq!(usage_recipe::get(&client, &shared, &url, language).await.unwrap(), expected);
+    }
+}
+
+/// Fails if the request loses reqwest's timeout in the layer, so that only the outer timeout ends the wait.
+#[tokio::test]
+async fn usage_times_out_when_the_upstream_hangs() {
+    let upstream = Upstream::start(|_, _| "news").await;
+    let client = Client::new();
+    let shared = usage_recipe::share(&client, "ada", Memory::new());
+
+    upstream.hold();
+    let (result, ()) = tokio::join!(usage_recipe::get(&client, &shared, &upstream.url, "en"), async {
+        upstream.wait_for_calls(1).await;
+        tokio::time::pause();
+    });
+    assert!(result.unwrap_err().downcast_ref().is_some_and(reqwest::Error::is_timeout));
+}
+
 /// Fails if the guide shows other code than is tested here.
 #[test]
 fn guide_has_the_recipes() {
@@ -182,10 +220,11 @@ fn guide_has_the_recipes() {
             .replace(' ', "")
     };
     let guide = code(include_str!("../../docs/grpc-and-clients.md"));
-    let recipe = include_str!("clients/recipe.rs");
-    let (reqwest, middleware) = recipe.split_at(recipe.find("/// Add it").unwrap());
-    let grpc = [include_str!("grpc/channel.rs"), include_str!("grpc/map.rs"), include_str!("grpc/one_service.rs")];
-    for recipe in [reqwest, middleware].into_iter().chain(grpc) {
+    for recipe in [
+        include_str!("clients/group_recipe.rs"),
+        include_str!("clients/usage_recipe.rs"),
+        include_str!("clients/middleware_recipe.rs"),
+    ] {
         assert!(guide.contains(&code(recipe)), "{recipe}");
     }
 }
