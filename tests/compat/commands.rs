@@ -123,6 +123,8 @@ pub enum Layer {
     /// Has the settings in this JSON.
     FromFile(String),
     GrpcFromFile(String),
+    /// `Grpc`, with the settings in this JSON too.
+    GrpcWith(String),
 
     // Since a989087.
     /// `Plain` with `everything()` and rules between routes, also nested below `/nested`.

@@ -95,6 +95,16 @@ in_both_roles! {
     group_leader_outruns_the_hedge_of_the_other [] for Release::since("14b3a443").oldest_and_newest();
 }
 
+/// Each release has stored other tags with its replies.
+#[tokio::test]
+async fn grpc_write_reaches_the_replies_of_each_release() {
+    for release in Release::all() {
+        let servers = [Server::start_with(&[])];
+        let fleet = MixedFleet::start(Version::pairs(release)[1], &servers, &servers[0].url(), &[]).await;
+        fleet.grpc_write_reaches_the_replies_of_the_other().await;
+    }
+}
+
 /// Defines a test for each scenario in which only `a` needs the release with this commit.
 macro_rules! with_newer_a {
     ($($scenario:ident since $commit:literal;)*) => {

@@ -324,6 +324,45 @@ impl MixedFleet<'_> {
         without_rules.assert_shows(Removed, &self.b).await;
     }
 
+    /// Fails if `writes` or the `PurgeTags` of a call on the checkout, which is `a`, miss a reply that the release `b` has stored.
+    pub async fn grpc_write_reaches_the_replies_of_the_other(&self) {
+        let with_writes = Layer::GrpcWith(json!({ "writes": ["/shop.Catalog/Edit"] }).to_string());
+        let find = |layer: &Layer, host: &str, tag: &str| {
+            let mut call = grpc_call(layer, "/shop.Catalog/Find");
+            call.uri = call.uri.replace("shop.example", host);
+            call.headers.extend(lines(&[("x-theme", tag)]));
+            call
+        };
+        let edit = async |headers: &[(&str, &str)]| {
+            let mut reply = grpc_reply("");
+            reply.headers.extend(lines(headers));
+            self.a.request(&grpc_call(&with_writes, "/shop.Catalog/Edit"), &reply).await
+        };
+
+        // Earlier releases tag a reply only for its own host.
+        let on_other_hosts = if self.release.includes("017574d6") { Removed } else { Kept };
+        let replies =
+            [("shop.example", "tea", Removed), ("shop.internal", "tea", on_other_hosts), ("shop.example", "jam", Kept)];
+        for (host, tag, _) in replies {
+            let mut reply = grpc_reply("old");
+            reply.headers.extend(lines(&[("cache-groups", &format!("\"{tag}\""))]));
+            assert_eq!(self.b.request(&find(&Layer::Grpc, host, tag), &reply).await.outcome, "led");
+            self.b.execute(Command::Drain).await;
+            Read::Reply(find(&with_writes, host, tag)).assert_shows(Kept, &self.a).await;
+        }
+
+        edit(&[("x-purge-tag", "tea")]).await;
+        for (host, tag, effect) in replies {
+            Read::Reply(find(&Layer::Grpc, host, tag)).assert_shows(effect, &self.b).await;
+        }
+        self.b.execute(Command::Drain).await;
+
+        edit(&[]).await;
+        for (host, tag, _) in replies {
+            Read::Reply(find(&with_writes, host, tag)).assert_shows(Removed, &self.a).await;
+        }
+    }
+
     /// Fails if `b` does not see a window that `a` has opened, or if the result that it stores meanwhile lasts for its whole TTL.
     pub async fn windows_reach_the_other(&self) {
         let samples = windows();

@@ -200,13 +200,7 @@ impl Replica {
             Layer::Digest => app.layer(self.layer("digest").body_key(BodyKey::digest())),
             Layer::Json => app.layer(self.layer("json").body_key(BodyKey::json(["/q"]))),
             Layer::Graphql => app.layer(self.layer("graphql").body_key(BodyKey::graphql())),
-            Layer::Grpc => app.layer(
-                GrpcSingleflightLayer::new(self.redis.clone(), "grpc")
-                    .methods(["/shop.Catalog/Find"])
-                    .metadata(["x-theme"])
-                    .ttl(DAY)
-                    .limits(limits()),
-            ),
+            Layer::Grpc => app.layer(self.grpc_layer()),
             #[cfg(not(feature = "before-0440891"))]
             other => self.service_since_0440891(other, app)?,
             #[cfg(feature = "before-0440891")]
@@ -226,6 +220,11 @@ impl Replica {
 
     fn layer(&self, name: &str) -> SingleflightLayer {
         SingleflightLayer::new(self.redis.clone(), name).ttl(DAY).limits(limits())
+    }
+
+    fn grpc_layer(&self) -> GrpcSingleflightLayer {
+        let layer = GrpcSingleflightLayer::new(self.redis.clone(), "grpc");
+        layer.methods(["/shop.Catalog/Find"]).metadata(["x-theme"]).ttl(DAY).limits(limits())
     }
 
     fn group(&self) -> Group<Value> {
@@ -291,7 +290,13 @@ async fn handle(State(work): State<Arc<Work>>, Extension(page): Extension<Page>)
         body = Body::new(body.with_trailers(ready(Some(Ok(header_map(page.trailers))))));
     }
     let status = StatusCode::from_u16(page.status).expect("the test sends a valid status");
-    (status, header_map(page.headers), body).into_response()
+    let headers = header_map(page.headers);
+    #[cfg(not(feature = "before-a989087"))]
+    let body = (
+        headers.get("x-purge-tag").and_then(|tag| Some(tower_singleflight::PurgeTags::new([tag.to_str().ok()?]))),
+        body,
+    );
+    (status, headers, body).into_response()
 }
 
 fn limits() -> Limits {

@@ -68,6 +68,7 @@ impl Replica {
                 let layer = SingleflightLayer::new(self.redis.clone(), "file").limits(limits());
                 app.layer(layer.settings(&serde_json::from_str(&file)?))
             }
+            Layer::GrpcWith(file) => app.layer(self.grpc_layer().settings(&serde_json::from_str(&file)?)),
             Layer::GrpcFromFile(file) => {
                 let layer = GrpcSingleflightLayer::new(self.redis.clone(), "grpc file").limits(limits());
                 app.layer(layer.settings(&serde_json::from_str(&file)?))
