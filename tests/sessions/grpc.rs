@@ -25,6 +25,7 @@ use tonic::{
         server::{Router, TcpIncoming},
     },
 };
+use tonic_0_12::body::{BoxBody, boxed};
 use tonic_prost::ProstCodec;
 use tower::{Layer, Service, service_fn};
 use tower_singleflight::{GrpcSingleflightLayer, backend::Memory};
@@ -33,6 +34,7 @@ use self::map::Search;
 
 mod channel;
 mod map;
+mod old_tonic;
 mod one_service;
 
 /// A service with the bounds of a generated one. Each reply is the number of its execution.
@@ -56,6 +58,29 @@ impl<B: codegen::Body<Error: Into<StdError> + Send> + Send + 'static> Service<Re
         let execution = self.0.fetch_add(1, Ordering::Relaxed) + 1;
         let method = service_fn(move |_: tonic::Request<()>| ready(Ok::<_, Status>(tonic::Response::new(execution))));
         Box::pin(async move { Ok(server::Grpc::new(ProstCodec::<u64, ()>::default()).unary(method, request).await) })
+    }
+}
+
+/// The same for tonic 0.12.
+#[derive(Clone, Default)]
+struct OldPrices(Prices);
+
+impl tonic_0_12::server::NamedService for OldPrices {
+    const NAME: &'static str = Prices::NAME;
+}
+
+impl Service<Request<BoxBody>> for OldPrices {
+    type Response = Response<BoxBody>;
+    type Error = Infallible;
+    type Future = BoxFuture<Response<BoxBody>, Infallible>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: Request<BoxBody>) -> Self::Future {
+        let reply = Service::call(&mut self.0, request);
+        Box::pin(async { Ok(reply.await?.map(boxed)) })
     }
 }
 
@@ -123,5 +148,36 @@ async fn channels_to_two_servers_keep_their_replies() {
         for _ in 0..2 {
             assert_eq!(call(&channel::transport(&endpoint, layer.clone()), "GetPrice", ()).await, expected);
         }
+    }
+}
+
+#[tokio::test]
+async fn tonic_0_12_caches_with_a_mapped_body() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let endpoint: Endpoint = format!("http://{}", listener.local_addr().unwrap()).parse().unwrap();
+    old_tonic::serve(
+        layer().methods(["/shop.Prices/GetPrice"]).writes(["/shop.Prices/SetPrice"]),
+        OldPrices::default(),
+        listener,
+    );
+
+    let channel = endpoint.connect_lazy();
+    for (method, expected) in [("GetPrice", 1), ("GetPrice", 1), ("SetPrice", 2), ("GetPrice", 3)] {
+        assert_eq!(call(&channel, method, ()).await, expected);
+    }
+}
+
+/// Fails if the guide shows other code than is tested here.
+#[test]
+fn guide_has_the_recipes() {
+    let code = |text: &str| text.replace("pub(super) ", "").replace([' ', '\n'], "");
+    let guide = code(include_str!("../../docs/grpc-and-clients.md"));
+    let files = [include_str!("grpc/channel.rs"), include_str!("grpc/map.rs"), include_str!("grpc/one_service.rs")];
+    let recipes = files.map(|file| file.split_once("\n\n").unwrap().1);
+
+    let old_tonic =
+        include_str!("grpc/old_tonic.rs").split("\n\n").find_map(|part| Some(&part[part.find("let layer")?..]));
+    for recipe in recipes.into_iter().chain([old_tonic.unwrap()]) {
+        assert!(guide.contains(&code(recipe)), "{recipe}");
     }
 }

@@ -37,11 +37,16 @@ const SCHEMA: &str = "
     CREATE TABLE leader AS SELECT 0::int8 AS fence;
     CREATE TABLE messages (id bigserial, process int8, fence int8);
 
+    CREATE TABLE products AS SELECT id, 100::int8 AS cents FROM generate_series(1::int8, 3) AS id;
+    CREATE VIEW prices AS SELECT * FROM products WHERE (SELECT load());
+    CREATE TABLE customers (name, discount) AS VALUES ('ada', 10), ('bob', 20);
+
     CREATE FUNCTION gate() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
         PERFORM pg_advisory_xact_lock_shared(1);
         RETURN NULL;
     END $$;
     CREATE CONSTRAINT TRIGGER gate AFTER INSERT OR UPDATE ON stored INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION gate();
+    CREATE CONSTRAINT TRIGGER gate AFTER UPDATE ON products INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION gate();
     CREATE CONSTRAINT TRIGGER gate AFTER INSERT ON sales INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION gate();
     CREATE CONSTRAINT TRIGGER gate AFTER UPDATE ON messages INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION gate()";
 
@@ -66,7 +71,7 @@ pub struct Fleet {
 pub struct Replica {
     pub process: Child,
     output: Lines<BufReader<ChildStdout>>,
-    address: String,
+    pub address: String,
     client: Client,
 }
 

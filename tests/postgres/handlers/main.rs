@@ -1,10 +1,13 @@
-//! The recipes of `docs/group.md` and `docs/locks.md`, on two replicas.
+//! The recipes of `docs/group.md` and `docs/locks.md`, and the server of `docs/grpc-and-clients.md`, on two replicas.
 
 #[path = "recipes/accounts.rs"]
 mod accounts;
 mod fleet;
 mod group;
+mod grpc;
 mod locks;
+#[path = "recipes/proto.rs"]
+mod proto;
 
 /// Fails if a guide has other code than is tested here.
 #[test]
@@ -17,6 +20,7 @@ fn guides_have_the_recipes() {
         (locks, include_str!("recipes/sale.rs")),
         (locks, include_str!("recipes/leader.rs")),
         (locks, include_str!("recipes/accounts.rs")),
+        (include_str!("../../../docs/grpc-and-clients.md"), include_str!("recipes/shop.rs")),
     ];
 
     for (guide, file) in recipes {

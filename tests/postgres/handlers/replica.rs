@@ -21,7 +21,7 @@ use tokio_util::task::TaskTracker;
 use tower_singleflight::{Group, backend::Redis};
 use uuid::Uuid;
 
-use self::recipes::{leader, lists, notes, sale};
+use self::recipes::{leader, lists, notes, sale, shop};
 
 /// So that the speed of the machine does not decide whether Redis counts as unavailable, or whether a drain ends in time.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -42,6 +42,7 @@ enum Recipe {
     Lists,
     Sale,
     Leader,
+    Grpc,
 }
 
 #[tokio::main(flavor = "current_thread")]
@@ -58,6 +59,10 @@ async fn main() -> Result<(), BoxError> {
     };
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     println!("{}", listener.local_addr()?);
+
+    if let Recipe::Grpc = flags.recipe {
+        return Ok(shop::serve(listener.into(), flags.postgres.parse()?, redis, stop).await?);
+    }
 
     let serve = async |routes, stop| {
         let served = axum::serve(listener, with_gauges(routes, pool.clone())).with_graceful_shutdown(stop).await;
@@ -79,6 +84,7 @@ async fn main() -> Result<(), BoxError> {
             sale::finish(&shop).await;
         }
         Recipe::Leader => leader::run_consumer(redis, pool.clone(), stop).await,
+        Recipe::Grpc => unreachable!("it has its own server"),
     }
     Ok(())
 }
