@@ -17,3 +17,4 @@ pub(super) mod storage;
 pub(super) mod tap;
 #[cfg(test)]
 pub(super) mod test_body;
+pub(super) mod upload;

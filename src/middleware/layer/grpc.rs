@@ -139,6 +139,8 @@ impl GrpcSingleflightLayer {
     /// purges nothing. After an [unknown outcome](crate::docs::invalidation#writes-of-unknown-outcome) without a rule or tags, all replies
     /// expire.
     ///
+    /// A call whose client leaves while it still streams its messages is cancelled, as without the layer, and its outcome is unknown.
+    ///
     /// **Name each write.** A method that this layer or a clone shares is never such a write, but a pattern also matches the reads that
     /// they do not list, and each of those calls would empty the cache. All replicas need this setting.
     ///

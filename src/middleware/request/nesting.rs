@@ -30,6 +30,7 @@ use crate::{
     backend::Fence,
     group::{Ancestors, HeldPermit},
     key::Key,
+    middleware::body::upload::Uploads,
     monitor::{Claim, IS_COUNTING, IS_ENABLED, MonitoredExecution},
     sync::lock,
 };
@@ -227,6 +228,7 @@ pub(crate) fn arrive(head: &mut Parts, layer: &Arc<Position>, applies: &dyn Fn(&
         head.extensions.remove::<HeldPermit>();
         head.extensions.remove::<Receipt>();
         head.extensions.remove::<SentHeaders>();
+        head.extensions.remove::<Uploads>();
         return Arrival::Handle { depth: 0 };
     }
 

@@ -24,10 +24,11 @@ use self::{
     unshared::OffOrShadow,
 };
 use super::{
-    body::{request_body::RequestBody, response_body::ResponseBody},
+    body::{request_body::RequestBody, response_body::ResponseBody, upload::Uploads},
     coalesce::respond::deadline_exceeded,
     context::Context,
     diagnostics::Obstacle,
+    inner::InnerRequest,
     request::{
         body_key::BodyKey,
         grpc_key::CallKeys,
@@ -199,18 +200,29 @@ where
         let is_named = |head: &_| route::is_named_call(&context.config, calls, head);
         let context = match enter::<B>(context, &mut head, &is_named) {
             Arrival::Handle { depth } => context.at_depth(depth),
-            Arrival::Pass => return ResponseFuture::passed(inner.clone(), head, RequestBody::untouched(body)),
+            Arrival::Pass => {
+                let body = RequestBody::of_call(body, &head.extensions);
+                return ResponseFuture::passed(inner.clone(), head, body);
+            }
             Arrival::Wait(ended) => return ResponseFuture::after(ended, self.clone(), Request::from_parts(head, body)),
         };
+        if route::is_grpc_write(&context.config, calls, &head) {
+            Uploads::attach(&mut head.extensions);
+            let body = RequestBody::of_call(body, &head.extensions);
+            return match OffOrShadow::of(context) {
+                Some(unshared) => {
+                    ResponseFuture::erased(unshared.write(InnerRequest::new(inner.clone(), head, body), None))
+                }
+                None => dispatch(context, inner, head, body, Route::Write(None)),
+            };
+        }
         if let Some(unshared) = OffOrShadow::of(context) {
             return unshared.call_grpc(inner.clone(), head, body, calls);
         }
-        if route::is_grpc_write(&context.config, calls, &head) {
-            return dispatch(context, inner, head, RequestBody::untouched(body), Route::Write(None));
-        }
         let bypass = route::grpc_bypass_reason(context, calls, &mut head);
         if let Some(reason) = bypass.filter(|reason| !route::is_limited_call(&context.config, *reason)) {
-            return dispatch(context, inner, head, RequestBody::untouched(body), Route::Bypass(reason));
+            let body = RequestBody::of_call(body, &head.extensions);
+            return dispatch(context, inner, head, body, Route::Bypass(reason));
         }
 
         // Counted from now rather than from the first poll: a server outside the layer measures the same time.

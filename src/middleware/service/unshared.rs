@@ -103,7 +103,7 @@ impl<'a> OffOrShadow<'a> {
         })
     }
 
-    /// Sends a gRPC call, which keeps its `grpc-timeout`.
+    /// Sends a gRPC call that is no write. It keeps its `grpc-timeout`.
     pub(super) fn call_grpc<S: InnerService<RequestBody<B>, R>, B, R: InnerBody>(
         self,
         inner: S,
@@ -114,17 +114,14 @@ impl<'a> OffOrShadow<'a> {
     where
         B: Body<Data = Bytes, Error: Send + 'static> + Send + 'static,
     {
-        if route::is_grpc_write(&self.context.config, calls, &head) {
-            return ResponseFuture::erased(
-                self.write(InnerRequest::new(inner, head, RequestBody::untouched(body)), None),
-            );
-        }
         if self.shadow().is_none() {
-            return self.serve(inner, head, RequestBody::untouched(body), None);
+            let body = RequestBody::of_call(body, &head.extensions);
+            return self.serve(inner, head, body, None);
         }
         let mut copy = head.clone();
         if let Some(reason) = route::grpc_bypass_reason(self.context, calls, &mut copy) {
-            return self.serve(inner, head, RequestBody::untouched(body), Some((Route::Bypass(reason), copy)));
+            let body = RequestBody::of_call(body, &head.extensions);
+            return self.serve(inner, head, body, Some((Route::Bypass(reason), copy)));
         }
 
         let context = Arc::clone(self.context);
@@ -152,7 +149,11 @@ impl<'a> OffOrShadow<'a> {
     }
 
     /// A write invalidates in every mode, because other replicas may be on.
-    fn write(self, mut request: Box<InnerRequest>, is_rejection: Option<ResponseCheck>) -> PendingReply<'static> {
+    pub(super) fn write(
+        self,
+        mut request: Box<InnerRequest>,
+        is_rejection: Option<ResponseCheck>,
+    ) -> PendingReply<'static> {
         let context = Arc::clone(self.context);
         let mode = self.mode;
         Box::pin(async move {

@@ -32,6 +32,7 @@ use crate::{
             frames::AnyBody,
             recorder::Recorded,
             reply_body::{Reply, ReplyBody},
+            upload::Uploads,
         },
         coalesce::respond::with_outcome,
         context::Context,
@@ -56,6 +57,8 @@ pub(crate) struct Change {
     /// The inner service has received the request.
     is_sent: Arc<AtomicBool>,
     effect: Effect,
+    /// Set for a gRPC call, which must not continue with a part of its messages.
+    uploads: Option<Uploads>,
     _attached: TaskTrackerToken,
 }
 
@@ -77,6 +80,7 @@ impl Drop for Change {
         if let Some(call) = self.call.take()
             && self.is_sent.load(Ordering::Relaxed)
             && !self.effect.is_read()
+            && self.uploads.as_ref().is_none_or(Uploads::are_complete)
             && let Ok(runtime) = Runtime::try_current()
         {
             let context = &self.target.context;
@@ -149,6 +153,7 @@ pub(crate) fn change(
     let is_call = head.method == Method::POST && is_grpc(&head.headers);
     context.diagnostics().on_call(head, Purpose::Write);
     let effect = Effect::note_write(&mut head.extensions, context.config.scope.clone());
+    let uploads = is_call.then(|| Uploads::attach(&mut head.extensions));
     let target = Arc::new(Target::new(context, head.clone()));
     let is_sent = Arc::new(AtomicBool::new(false));
     let changed = Arc::clone(&target);
@@ -205,7 +210,7 @@ pub(crate) fn change(
         let cache_status = changed.context.config.cache_status.as_ref().filter(|_| is_on);
         Ok(with_outcome(response, outcome, Duration::ZERO, cache_status))
     }));
-    Change { _attached: target.context.engine.attach_write(), target, call: Some(call), is_sent, effect }
+    Change { _attached: target.context.engine.attach_write(), target, call: Some(call), is_sent, effect, uploads }
 }
 
 /// Reads the body of a response, and invalidates the cached responses unless it is a rejection.

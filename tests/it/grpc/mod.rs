@@ -11,4 +11,5 @@ mod settings;
 mod streams;
 pub(crate) mod support;
 mod tonic;
+mod uploads;
 mod writes;
