@@ -166,6 +166,9 @@ fn by_read_content(context: &Context, body_key: &BodyKey, head: &mut Parts, cont
     let key = match content {
         // With an overridden method the request may change something. The scan ends at the first header that makes it bypass.
         _ if scan.is_err() && has_override(config, head) => Err(NoKey::Write),
+        _ if body_key.accepts_any_content() && head.uri.query().is_some() && possible_methods(head).len() > 1 => {
+            Err(NoKey::Write)
+        }
         Some(content) => body_key.of(head, content),
         None if is_read_by_head(config, body_key, head) => Err(NoKey::Read),
         None => Err(NoKey::Unknown),

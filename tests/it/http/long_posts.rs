@@ -85,6 +85,7 @@ async fn digest_invalidates_after_another_method_or_an_override() {
     for (number, write) in [
         request("PUT", EMBED, &[], LONG),
         request("POST", "http://a.test/embed?_method=DELETE", &[], LONG),
+        request("POST", "http://a.test/embed?_method=DELETE", &[], "{}"),
         post(&[OVERRIDE], LONG),
         post(&[("expect", "100-continue"), OVERRIDE], "{}"),
         post(&[("cache-control", "no-store"), OVERRIDE], "{}"),

@@ -86,7 +86,7 @@ impl BodyKey {
     /// Keys requests by their whole body, and treats all of them as read-only.
     ///
     /// A `POST` whose body is too large or too slow for a key bypasses the layer, and invalidates nothing, not even in an outer layer.
-    /// It remains a write if it overrides its method, as with `X-HTTP-Method-Override` or `?_method=`.
+    /// A `POST` of any size is a write if it overrides its method, as with `X-HTTP-Method-Override` or `?_method=DELETE`.
     pub fn digest() -> Self {
         Self::new(Kind::Digest)
     }
