@@ -305,8 +305,8 @@ fn explanation(mismatch: &Mismatch<'_>, is_group: bool) -> String {
         let finding = match mismatch.is_concurrent {
             true => format!("concurrent calls would share a reply although theirs differ in: {result}"),
             false => format!(
-                "a cached reply would differ from the current one in: {result}; if its data has changed, name the write in `writes`, \
-                 check its tags and its rule, or shorten the TTL"
+                "a cached reply would differ from the current one in: {result}; if its data has changed, check that `writes` \
+                 names the write and that its tags or its rule cover this reply, or shorten the TTL"
             ),
         };
         let calls = match list(&mismatch.request) {

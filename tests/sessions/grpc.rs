@@ -99,9 +99,16 @@ async fn call<T, M: Message + 'static>(transport: &T, method: &str, message: M) 
 where
     T: GrpcService<Body, ResponseBody: codegen::Body<Data = Bytes, Error: Into<StdError>> + Send + 'static> + Clone,
 {
+    call_path(transport, &format!("/shop.Prices/{method}"), message).await
+}
+
+async fn call_path<T, M: Message + 'static>(transport: &T, path: &str, message: M) -> u64
+where
+    T: GrpcService<Body, ResponseBody: codegen::Body<Data = Bytes, Error: Into<StdError>> + Send + 'static> + Clone,
+{
     let mut client = client::Grpc::new(transport.clone());
     assert!(client.ready().await.is_ok());
-    let path = format!("/shop.Prices/{method}").parse().unwrap();
+    let path = path.parse().unwrap();
     client.unary(tonic::Request::new(message), path, ProstCodec::<M, u64>::default()).await.unwrap().into_inner()
 }
 
@@ -138,6 +145,18 @@ async fn named_layer_caches_the_listed_method_of_its_service() {
     }
 }
 
+/// Fails if the write of a service that caches nothing misses the replies of another service.
+#[tokio::test]
+async fn named_layer_invalidates_the_replies_of_another_service() {
+    let layer = layer();
+    let prices = one_service::cached(Prices::default(), layer.clone());
+    let stock = one_service::writing(Prices::default(), layer);
+    for expected in [1, 2] {
+        assert_eq!([call(&prices, "GetPrice", ()).await, call(&prices, "GetPrice", ()).await], [expected; 2]);
+        call_path(&stock, "/shop.Stock/Restock", ()).await;
+    }
+}
+
 /// Fails if one server's reply is served for another, or if neither is cached.
 #[tokio::test]
 async fn channels_to_two_servers_keep_their_replies() {
@@ -164,6 +183,16 @@ async fn tonic_0_12_caches_with_a_mapped_body() {
     let channel = endpoint.connect_lazy();
     for (method, expected) in [("GetPrice", 1), ("GetPrice", 1), ("SetPrice", 2), ("GetPrice", 3)] {
         assert_eq!(call(&channel, method, ()).await, expected);
+    }
+}
+
+/// Fails if a client misses its own write.
+#[tokio::test]
+async fn channel_reads_its_own_writes() {
+    let endpoint = serve(Server::builder().add_service(Prices::default())).await;
+    let transport = channel::transport(&endpoint, layer().writes(["/shop.Prices/SetPrice"]));
+    for (method, expected) in [("GetPrice", 1), ("GetPrice", 1), ("SetPrice", 2), ("GetPrice", 3)] {
+        assert_eq!(call(&transport, method, ()).await, expected);
     }
 }
 

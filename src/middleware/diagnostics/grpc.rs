@@ -63,7 +63,7 @@ impl UnlistedCalls {
                 log_due!(
                     WARN ONCE, layer.warnings, "method", method.to_string();
                     "the method \"{method}\" of the layer {layer:?} has matched no call so far, while calls such as {path:?} pass \
-                     through: write it in `methods` as \"/package.Service/Method\", spelt as in the .proto file"
+                     through: write it in `methods` as \"/package.Service/Method\", spelt as in the .proto file, unless both methods exist"
                 );
             } else if is_overdue {
                 log_due!(

@@ -60,7 +60,11 @@ pub(super) fn inspect_used_tags(layer: InspectedLayer<'_>, route: &KeptRoute, us
     for group in used.groups_beyond(tags) {
         let route = route.name();
         let group = String::from_utf8_lossy(group);
-        let caller = if layer.config.is_grpc() { ", in a method that `writes` names" } else { "" };
+        let caller = if layer.config.is_grpc() {
+            ", in a method that is in `writes` and returns them as `PurgeTags`"
+        } else {
+            ""
+        };
         log_due!(
             WARN ONCE, layer.warnings, "group", (&route, &group);
             "the layer {layer:?} caches {route:?} without a tag of a value that its handler takes from the `Group` {group:?}, so a \

@@ -164,7 +164,7 @@ async fn differences_get_remedies_for_calls() {
     let with_clock: Answer = |_, _, call| ok(&call.to_string());
 
     for (layer, answer, users, parts) in [
-        (layer().mode(Mode::Shadow), changing, 1, ["shadow mode", "name the write in `writes`"]),
+        (layer().mode(Mode::Shadow), changing, 1, ["shadow mode", "`writes` names the write"]),
         (layer().mode(Mode::Shadow), personal, 3, ["concurrent calls", "`metadata`"]),
         (layer().verify(1.0), changing, 1, ["verify", "missing from `writes`"]),
         (layer().verify(1.0), personal, 3, ["verify", "return the user for this method"]),

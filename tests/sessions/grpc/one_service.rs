@@ -11,7 +11,11 @@ use tower_singleflight::{
     middleware::{Grpc, Singleflight},
 };
 
-/// `Server::builder().add_service(cached(PricesServer::new(prices), layer)).add_service(StockServer::new(stock))`
+/// `Server::builder().add_service(cached(prices, layer.clone())).add_service(writing(stock, layer))`
 pub(super) fn cached<S: NamedService>(prices: S, layer: GrpcSingleflightLayer) -> Layered<Singleflight<S, Grpc>, S> {
     layer.methods(["/shop.Prices/GetPrice"]).ttl(Duration::from_secs(300)).named_layer(prices)
+}
+
+pub(super) fn writing<S: NamedService>(stock: S, layer: GrpcSingleflightLayer) -> Layered<Singleflight<S, Grpc>, S> {
+    layer.writes(["/shop.Stock/Restock"]).named_layer(stock)
 }
