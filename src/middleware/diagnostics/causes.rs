@@ -71,7 +71,7 @@ impl Causes {
             let identity = layer.config.identity.clone();
             let copy = head.clone();
             UnlessTakenOver::defer(&mut head.extensions, move || {
-                name_all(&warnings, &keys, &identity, &copy, &[], PERSONAL)
+                name_all(&warnings, &keys, &identity, &copy, &[], PERSONAL);
             });
         }
     }

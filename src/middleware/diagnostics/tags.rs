@@ -44,9 +44,10 @@ pub(super) fn inspect_ignored_purge(layer: InspectedLayer<'_>, route: &KeptRoute
             "call `Handle::purge_tags` in the handler and answer with `Cache-Control: no-store`, or make the change in a write \
              such as a `PUT`",
         ),
-        ResponseSemantics::Grpc(_) => {
-            ("is not known as a write", "name the method in `writes`, and make sure that `methods` does not match it")
-        }
+        ResponseSemantics::Grpc(_) => (
+            "is not known as a write",
+            "name the method in `writes` or give it a `rule`, and make sure that `methods` does not match it",
+        ),
     };
     log_due!(
         WARN ONCE, layer.warnings, "ignored purge", &route;
