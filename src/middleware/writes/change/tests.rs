@@ -97,6 +97,7 @@ async fn change_is_not_polled_again_after_a_panic() {
     });
     let target = target(Request::put(URI));
     let mut change = Change {
+        uploads: None,
         _attached: target.context.engine.attach_write(),
         effect: Effect::note_write(&mut http::Extensions::new(), None),
         target,
