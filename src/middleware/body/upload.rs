@@ -11,7 +11,7 @@ use std::sync::{
 use http::Extensions;
 
 /// Counts the bodies of a call that are still open or have broken off. It travels in the request, because the outermost layer decides
-/// whether the call continues, and only a gRPC layer can watch the body.
+/// whether the call continues, and may be unable to watch the body itself.
 #[derive(Clone, Default)]
 pub(crate) struct Uploads(Arc<AtomicUsize>);
 

@@ -6,6 +6,7 @@ mod hidden_end;
 mod unshared;
 
 use std::{
+    any::Any,
     fmt,
     sync::Arc,
     task::{Context as TaskContext, Poll},
@@ -97,6 +98,25 @@ fn enter<B: 'static>(context: &Context, head: &mut Parts, applies: &dyn Fn(&Part
     arrive(head, context.position(), applies)
 }
 
+/// Lets a layer for HTTP learn how the upload of a gRPC call ends. The body must keep its type, so this works only with that of axum.
+#[cfg(feature = "axum")]
+#[inline]
+fn watch_upload(head: &mut Parts, body: &mut dyn Any) {
+    use http_body_util::BodyExt;
+
+    if head.method == http::Method::POST
+        && crate::semantics::grpc::message::is_grpc(&head.headers)
+        && let Some(body) = body.downcast_mut::<axum::body::Body>()
+    {
+        Uploads::attach(&mut head.extensions);
+        let watched = RequestBody::of_call(std::mem::take(body), &head.extensions);
+        *body = axum::body::Body::new(watched.map_err(axum::Error::into_inner));
+    }
+}
+
+#[cfg(not(feature = "axum"))]
+fn watch_upload(_: &mut Parts, _: &mut dyn Any) {}
+
 impl<S, B, R> Service<Request<B>> for Singleflight<S>
 where
     S: Service<Request<B>, Response = Response<R>> + Clone + Send + 'static,
@@ -121,6 +141,7 @@ where
             Arrival::Pass => return ResponseFuture::passed(inner.clone(), head, body),
             Arrival::Wait(ended) => return ResponseFuture::after(ended, self.clone(), Request::from_parts(head, body)),
         };
+        watch_upload(&mut head, &mut body);
         let is_body_empty = body.is_end_stream() || has_hidden_end(context, &head, &mut body);
         let route = |head: &mut _| route::by_head(&context.config, head, is_body_empty);
         if let Some(unshared) = OffOrShadow::of(context) {
@@ -150,12 +171,13 @@ where
 
     fn call(&mut self, request: Request<B>) -> Self::Future {
         let Self { inner, context, traffic: HttpWithBody(body_key) } = &*self;
-        let (mut head, body) = request.into_parts();
+        let (mut head, mut body) = request.into_parts();
         let context = match enter::<B>(context, &mut head, &|_| true) {
             Arrival::Handle { depth } => context.at_depth(depth),
             Arrival::Pass => return ResponseFuture::passed(inner.clone(), head, RequestBody::untouched(body)),
             Arrival::Wait(ended) => return ResponseFuture::after(ended, self.clone(), Request::from_parts(head, body)),
         };
+        watch_upload(&mut head, &mut body);
         if let Some(unshared) = OffOrShadow::of(context) {
             return unshared.call_with_content(inner.clone(), head, body, body_key);
         }

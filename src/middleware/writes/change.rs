@@ -106,7 +106,7 @@ impl Drop for Change {
 
 /// Notices a call that is cancelled or panics after it was sent.
 struct Unfinished {
-    /// `None` once the call has ended.
+    /// `None` once the call has ended, or if it cannot change the responses of this layer.
     target: Option<Arc<Target>>,
     is_sent: Arc<AtomicBool>,
     effect: Effect,
@@ -158,8 +158,14 @@ pub(crate) fn change(
     let is_sent = Arc::new(AtomicBool::new(false));
     let changed = Arc::clone(&target);
     let response = request.send_noting(Arc::clone(&is_sent));
-    let unfinished =
-        Unfinished { target: Some(Arc::clone(&target)), is_sent: Arc::clone(&is_sent), effect: effect.clone() };
+    // A gRPC call changes no page.
+    let is_grpc_layer = target.context.config.is_grpc();
+    let is_relevant = is_grpc_layer || !is_call;
+    let unfinished = Unfinished {
+        target: is_relevant.then(|| Arc::clone(&target)),
+        is_sent: Arc::clone(&is_sent),
+        effect: effect.clone(),
+    };
     // Its client may leave.
     let call = Box::pin(in_current_span(async move {
         let mut unfinished = unfinished;
@@ -170,12 +176,10 @@ pub(crate) fn change(
             return Ok(response?.map(ReplyBody::untouched));
         }
 
-        // A gRPC call changes no page.
-        let is_grpc_layer = changed.context.config.is_grpc();
         let response = match response {
             Ok(response) => response,
             Err(error) => {
-                if unfinished.is_sent.load(Ordering::Relaxed) && (is_grpc_layer || !is_call) {
+                if unfinished.is_sent.load(Ordering::Relaxed) && is_relevant {
                     Box::pin(changed.doubt(&HeaderMap::new(), None)).await;
                 }
                 unfinished.target = None;

@@ -5,17 +5,22 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use axum::{Router, body::Body, extract::Request, routing::post};
+use axum::{
+    Router,
+    body::Body,
+    extract::Request,
+    routing::{get as on_get, post},
+};
 use bytes::Bytes;
 use http_body_util::channel::Channel;
 use tokio::time::{sleep, timeout};
 use tonic::{Status, Streaming};
 use tonic_prost::ProstCodec;
-use tower::service_fn;
-use tower_singleflight::{GrpcSingleflightLayer, Mode, SingleflightLayer, backend::Memory};
+use tower::{service_fn, util::MapRequestLayer};
+use tower_singleflight::{BodyKey, GrpcSingleflightLayer, Invalidation, Mode, SingleflightLayer, backend::Memory};
 
 use super::support::{layer, message, millis, ok, received, request, say_hello};
-use crate::http::support::{is_hit, secs, send, spawn};
+use crate::http::support::{get, is_hit, secs, send, spawn};
 
 const IMPORT: &str = "/hello.Greeter/Import";
 
@@ -31,6 +36,8 @@ enum End {
 }
 
 /// Returns the number of rows that the handler commits, if it commits, and whether a cached reply survives.
+///
+/// Fails if the call costs an HTTP layer its page.
 async fn import(stack: impl Fn(Router) -> Router, end: End) -> (Option<usize>, bool) {
     let committed = Arc::new(Mutex::new(None));
     let table = Arc::clone(&committed);
@@ -53,8 +60,12 @@ async fn import(stack: impl Fn(Router) -> Router, end: End) -> (Option<usize>, b
             tonic::server::Grpc::new(ProstCodec::<(), ()>::default()).client_streaming(handler, call).await,
         )
     };
-    let app = stack(Router::new().route(IMPORT, post(method)).fallback(async || ok("hello")));
+    let app =
+        stack(Router::new().route(IMPORT, post(method)).route("/", on_get("page")).fallback(async || ok("hello")));
     received(send(&app, say_hello("ada")).await).await;
+    let has_page = async || is_hit(&send(&app, get("http://a.test/")).await);
+    has_page().await;
+    let had_page = has_page().await;
 
     let (mut rows, body) = Channel::<Bytes, Status>::new(3);
     for _ in 0..3 {
@@ -77,6 +88,7 @@ async fn import(stack: impl Fn(Router) -> Router, end: End) -> (Option<usize>, b
     drop(still_open);
     sleep(secs(5)).await;
 
+    assert_eq!(has_page().await, had_page, "{end:?}");
     let is_kept = is_hit(&send(&app, say_hello("ada")).await);
     (*committed.lock().unwrap(), is_kept)
 }
@@ -86,7 +98,7 @@ fn caching() -> GrpcSingleflightLayer {
 }
 
 fn pages() -> SingleflightLayer {
-    SingleflightLayer::new(Memory::new(), "pages")
+    SingleflightLayer::new(Memory::new(), "pages").ttl(secs(600)).invalidation(Invalidation::new().everything())
 }
 
 /// Fails if a handler that the layer keeps running commits a part of an upload, or if a complete upload is cancelled.
@@ -98,12 +110,26 @@ async fn write_continues_only_with_a_complete_upload() {
             let listed = || caching().writes([IMPORT]).mode(mode);
             assert_eq!(import(|app| app.layer(listed()), end).await, expected, "{end:?} {mode:?}");
             assert_eq!(import(|app| app.layer(listed()).layer(pages()), end).await, expected, "{end:?} {mode:?}");
-
-            // An outer layer for HTTP takes any call for a write.
-            let unlisted = import(|app| app.layer(caching().mode(mode)).layer(pages()), end).await;
-            assert_eq!(unlisted.0, expected.0, "{end:?} {mode:?}");
         }
         let ruled = caching().rule(IMPORT, ["/hello.Greeter/Say*"]);
         assert_eq!(import(|app| app.layer(ruled.clone()), end).await, expected, "{end:?}");
+    }
+}
+
+/// Fails if a layer for HTTP, which takes any call for a write, commits a part of an upload, with or without a gRPC layer inside it.
+#[tokio::test(start_paused = true)]
+async fn http_layer_continues_a_call_only_with_a_complete_upload() {
+    // With another body than axum's, only the gRPC layer can watch the upload.
+    let as_on_tonic = MapRequestLayer::new(|call: Request| call.map(tonic::body::Body::new));
+
+    for end in [End::Complete, End::ResetFirst, End::ClosedLater] {
+        for mode in [Mode::On, Mode::Shadow, Mode::Off] {
+            let committed = [
+                import(|app| app.layer(pages().mode(mode)), end).await.0,
+                import(|app| app.layer(pages().mode(mode).body_key(BodyKey::digest())), end).await.0,
+                import(|app| app.layer((as_on_tonic.clone(), pages(), caching().mode(mode))), end).await.0,
+            ];
+            assert_eq!(committed, [(end == End::Complete).then_some(3); 3], "{end:?} {mode:?}");
+        }
     }
 }
