@@ -15,7 +15,7 @@ use super::{ledger::Ledger, tag_case::TagCase};
 use crate::monitor::BackendMonitor;
 #[cfg(feature = "admin")]
 use crate::monitor::{Fleet, Process};
-use crate::{monitor::CodecMonitor, sync::lock};
+use crate::{monitor::{CodecMonitor, undelivered}, sync::lock};
 
 /// How long a drain waits for the writes that still have a caller. It has a limit because the drain may run within such a write.
 const CALLER_GRACE: Duration = Duration::from_millis(250);
@@ -101,19 +101,26 @@ impl ProcessState {
         state
     }
 
-    /// Waits until no task is unfinished, for `limit` at most.
+    /// Waits until no task is unfinished, for `limit` at most. Warns if it gives up, or is cancelled, while invalidations remain.
     pub(super) async fn drain(&self, limit: Duration) {
         /// A program can go on after a drain, also after one that was cancelled.
-        struct Draining<'a>(&'a watch::Sender<usize>);
+        struct Draining<'a> {
+            state: &'a ProcessState,
+            is_complete: bool,
+        }
 
         impl Drop for Draining<'_> {
             fn drop(&mut self) {
-                self.0.send_modify(|stops| *stops -= 1);
+                self.state.stops.send_modify(|stops| *stops -= 1);
+                let invalidations = self.state.ledger.log.undelivered();
+                if !self.is_complete && invalidations > 0 {
+                    undelivered(invalidations);
+                }
             }
         }
 
         self.begin_shutdown();
-        let _draining = Draining(&self.stops);
+        let mut draining = Draining { state: self, is_complete: false };
         if let Some(prepare) = self.before_drain.get() {
             prepare(self);
         }
@@ -124,7 +131,7 @@ impl ProcessState {
             let _ = timeout(CALLER_GRACE, self.attached_writes.wait()).await;
             self.unfinished.wait().await;
         };
-        let _ = timeout(limit, drain).await;
+        draining.is_complete = timeout(limit, drain).await.is_ok();
     }
 
     pub(super) fn begin_shutdown(&self) {

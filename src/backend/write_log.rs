@@ -1,6 +1,6 @@
 //! The log of this process's writes. Each has a number from before it is sent, and is then in one of three states:
 //!
-//! - *On its way.* Its writer still waits, so it concerns no reader yet, and needs no entry.
+//! - *On its way.* Its writer still waits, so it concerns no reader yet, and is only counted.
 //! - *Pending.* It has failed, or its writer waits no longer. It is retried until it succeeds, and a removal counts in each
 //!   [verdict](super::Ledger::judge) meanwhile. An expiry or a window holds nothing back, because it permits the old value for a while.
 //! - *Acknowledged.* Redis can still lose it, so its receipt is kept for a replay.
@@ -12,7 +12,7 @@ use std::{
     fmt, mem,
     sync::{
         Arc, Mutex,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicU64, AtomicUsize, Ordering},
     },
     time::Duration,
 };
@@ -25,7 +25,7 @@ use tokio::{
 use super::{Fence, Purge, PurgeNumber, Tag, Write, WriteKind};
 use crate::{
     key::Key,
-    monitor::retry_overflow,
+    monitor::{PendingGauge, retry_overflow},
     protocol::validity::{OwnPurges, Stamp, WriteNumber},
     sync::lock,
 };
@@ -53,6 +53,12 @@ pub(crate) enum Pending {
     TagWindow(Tag, WriteKind),
 }
 
+impl Pending {
+    fn is_expiry(&self) -> bool {
+        matches!(self, Self::KeyWindow(_, Write { kind, .. }) | Self::TagWindow(_, kind) if !kind.removes())
+    }
+}
+
 /// A write that Redis has acknowledged.
 #[derive(Clone)]
 pub(super) enum AcknowledgedWrite {
@@ -70,6 +76,16 @@ pub(crate) struct WriteLog {
     quiet_since: AtomicU64,
     /// Announces that a replay is due.
     due: watch::Sender<()>,
+    on_their_way: AtomicUsize,
+}
+
+/// Counts invalidations as on their way, until it is dropped.
+pub(crate) struct OnTheirWay(Arc<WriteLog>, usize);
+
+impl Drop for OnTheirWay {
+    fn drop(&mut self) {
+        self.0.on_their_way.fetch_sub(self.1, Ordering::Relaxed);
+    }
 }
 
 #[derive(Default)]
@@ -80,6 +96,9 @@ struct Entries {
     overflow: Option<WriteNumber>,
     /// The number of pending windows. They have their own capacity, so that failing requests never cause an overflow.
     windows: usize,
+    /// The number of those windows that have no removal beside them.
+    expiries: usize,
+    gauge: PendingGauge,
     has_retry_task: bool,
 
     receipts: VecDeque<(Instant, AcknowledgedWrite)>,
@@ -128,6 +147,17 @@ impl WriteLog {
         WriteNumber(self.last.load(Ordering::Acquire))
     }
 
+    pub(crate) fn on_their_way(self: &Arc<Self>, invalidations: usize) -> OnTheirWay {
+        self.on_their_way.fetch_add(invalidations, Ordering::Relaxed);
+        OnTheirWay(Arc::clone(self), invalidations)
+    }
+
+    /// Returns how many invalidations would at least be lost if the process exited now.
+    pub(super) fn undelivered(&self) -> usize {
+        // Not their sum, because a write whose writer waits no longer is pending while its command is still on its way.
+        lock(&self.entries).invalidations().max(self.on_their_way.load(Ordering::Relaxed))
+    }
+
     /// Returns whether no removal is pending, and no purge has been pending `since` a moment.
     pub(super) fn is_quiet(&self, since: Option<WriteNumber>) -> bool {
         let quiet_since = self.quiet_since.load(Ordering::Acquire);
@@ -145,6 +175,8 @@ impl WriteLog {
         change(&mut entries);
         let is_quiet = entries.pending.len() == entries.windows;
         self.quiet_since.store(if is_quiet { entries.purges.delivered.own.0 } else { NOT_QUIET }, Ordering::Release);
+        let invalidations = entries.invalidations();
+        entries.gauge.set(invalidations);
     }
 }
 
@@ -198,6 +230,7 @@ impl WriteLog {
             if entries.pending.get(write).is_some_and(|entry| entry.number <= sent) {
                 entries.pending.remove(write);
                 entries.windows -= usize::from(matches!(write, Pending::KeyWindow(..) | Pending::TagWindow(..)));
+                entries.expiries -= usize::from(write.is_expiry());
             }
         });
     }
@@ -358,6 +391,12 @@ impl Entries {
         self.overflow.is_some() || self.purges.pending.contains_key(&Tag::EVERYTHING)
     }
 
+    /// Returns the number of keys and tags whose removal or expiry is pending. A purge of everything counts as one.
+    fn invalidations(&self) -> usize {
+        let keys = self.pending.len() - self.windows - usize::from(self.pending.contains_key(&Pending::Purges));
+        keys + self.expiries + self.purges.pending.len() + usize::from(self.overflow.is_some())
+    }
+
     fn has_room_for(&self, writes: usize) -> bool {
         self.pending.len() - self.windows + self.purges.pending.len() + writes <= MAX_PENDING
     }
@@ -374,6 +413,7 @@ impl Entries {
                 return false;
             }
             self.windows += 1;
+            self.expiries += usize::from(write.is_expiry());
         }
         self.add(write, number);
         true

@@ -101,6 +101,35 @@ pub(crate) fn retry_overflow(capacity: usize) {
     );
 }
 
+/// Warns that `drain` has ended before the backend received this many invalidations.
+pub(crate) fn undelivered(invalidations: usize) {
+    log!(
+        WARN,
+        "`drain` has given up on invalidations that the backend has not confirmed (at least {invalidations}): if this process \
+         exits now, other replicas serve outdated results until their TTL ends, so call `purge_all` from a process that \
+         reaches the backend"
+    );
+}
+
+/// The part of one backend handle in the gauge of pending invalidations.
+#[derive(Default)]
+pub(crate) struct PendingGauge(usize);
+
+impl PendingGauge {
+    pub(crate) fn set(&mut self, pending: usize) {
+        if pending != self.0 {
+            change("singleflight_pending_invalidations", pending.cast_signed() - self.0.cast_signed());
+            self.0 = pending;
+        }
+    }
+}
+
+impl Drop for PendingGauge {
+    fn drop(&mut self) {
+        self.set(0);
+    }
+}
+
 /// Reports a result that was dropped because the list of purges has overflowed.
 pub(crate) fn purge_overflow(capacity: usize) {
     log_due!(

@@ -45,6 +45,7 @@ const ALL_GAUGES: &[(&str, &str)] = &[
     ("singleflight_detached", "Executions that run without a waiting client"),
     ("singleflight_buffered_bytes", "Bytes of response bodies that are being recorded"),
     ("singleflight_spooled_bytes", "Bytes of response bodies in the temporary file"),
+    ("singleflight_pending_invalidations", "Keys and tags whose invalidation has failed, and is being retried"),
     ("singleflight_backend_connected", "1 if the connection is established"),
     ("singleflight_backend_breaker_open", "1 while requests bypass this server"),
 ];
@@ -73,6 +74,11 @@ const EVENTS: [(&str, &str, &[&str]); 4] = [
     ("singleflight_leases_total", "event", &["lost", "taken_over", "superseded", "poisoned", "hedged"]),
     ("singleflight_backend_failures_total", "kind", &["config", "unavailable", "timeout", "refused", "protocol"]),
 ];
+
+/// Gauges that start at zero.
+#[cfg(feature = "__metrics")]
+const IDLE_GAUGES: [&str; 4] =
+    ["singleflight_waiters", "singleflight_detached", "singleflight_buffered_bytes", "singleflight_pending_invalidations"];
 
 /// The labels of a metric.
 type Labels<'a> = &'a [(&'static str, &'a str)];
@@ -167,7 +173,7 @@ macro_rules! facade {
 
             use crate::monitor::{
                 handles::{Handles, find, next_id},
-                metrics::{ALL_COUNTERS, ALL_GAUGES, ALL_HISTOGRAMS, EVENTS, Labels},
+                metrics::{ALL_COUNTERS, ALL_GAUGES, ALL_HISTOGRAMS, EVENTS, IDLE_GAUGES, Labels},
             };
 
             static METADATA: Metadata<'_> = Metadata::new("tower_singleflight", Level::INFO, None);
@@ -237,7 +243,7 @@ macro_rules! facade {
                         drop(Series::new(name, &[(label, value)]).counter());
                     }
                 }
-                for name in ["singleflight_waiters", "singleflight_detached", "singleflight_buffered_bytes"] {
+                for name in IDLE_GAUGES {
                     drop(Series::new(name, &[]).gauge());
                 }
             }

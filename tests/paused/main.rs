@@ -31,5 +31,6 @@ mod round_trips;
 mod shadow_notes;
 mod strict;
 mod trimming;
+mod undelivered;
 mod verify;
 mod waiting_callers;

@@ -104,6 +104,9 @@ impl Redis {
     /// `limit` that is longer than your longest work and shorter than the grace period before the process is killed. Also call it
     /// before a serverless instance freezes. See [deployment](crate::docs::deployment).
     ///
+    /// If invalidations remain when it gives up, it logs their number. They are lost if the process then exits, so call
+    /// [`purge_all`](crate::Group::purge_all) from a process that reaches Redis.
+    ///
     /// ```no_run
     /// # use std::time::Duration;
     /// # use tower_singleflight::backend::Redis;

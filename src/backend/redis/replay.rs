@@ -33,7 +33,8 @@ pub(super) async fn replay_writes(client: Weak<Client>, mut due: watch::Receiver
                 AcknowledgedWrite::Key(key, ..) => client.slot(key),
                 AcknowledgedWrite::Tag(..) => slot_of_purges,
             });
-            _unfinished = (!writes.is_empty()).then(|| client.process_state.unfinished.token());
+            _unfinished = (!writes.is_empty())
+                .then(|| (client.process_state.unfinished.token(), client.local.ledger.log.on_their_way(writes.len())));
 
             let needs_purges = lacks_purges || suspect.contains(|| slot_of_purges);
             let copy = async { needs_purges && client.purges.copy_recent_purges().await.is_err() };

@@ -30,9 +30,11 @@ pub(crate) async fn purge(backend: &AnyBackend, purge: Purge, kind: WriteKind) -
     });
     let (sender, received) = oneshot::channel();
     let number = backend.ledger().log.next();
+    let on_their_way = backend.ledger().log.on_their_way(purge.tags().len());
     let unfinished = &backend.process_state().unfinished;
     let backend = backend.clone();
     unfinished.spawn(async move {
+        let _on_their_way = on_their_way;
         let result = backend.purge_as(&purge, kind).await;
         if result.as_ref().is_err_and(|error| is_retried(&backend, error)) {
             backend.ledger().purge_pending(&purge, kind, number);
@@ -66,6 +68,7 @@ pub(super) async fn write_key(
 ) -> Result<(), BackendError> {
     let log = &backend.ledger().log;
     let number = log.next();
+    let _on_its_way = log.on_their_way(1);
     let result = command.await;
     if result.is_err() {
         retry_key(backend, key, write, number);

@@ -93,8 +93,10 @@ impl Drop for Change {
             // Outer middleware drops this future within its task-local scope, so the hooks can still read the values.
             let mut call = self.effect.in_scopes(call);
             let target = Arc::clone(&self.target);
+            // The write can commit although the process exits, so `drain` must report its invalidation as missing.
+            let on_its_way = context.engine.process_state().ledger.log.on_their_way(1);
             runtime.spawn(context.engine.unfinished.track_future(async move {
-                let _reservation = reservation;
+                let _guards = (reservation, on_its_way);
                 if timeout(SLOW_DETACHED_WRITE, &mut call).await.is_err() {
                     target.context.diagnostics().on_obstacle(&target.head, Obstacle::SlowDetachedWrite);
                     let _ = timeout(MAX_ABANDONED - SLOW_DETACHED_WRITE, call).await;

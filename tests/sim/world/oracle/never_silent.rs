@@ -37,6 +37,7 @@ enum Cause {
     FailingWork,
     SlowWork,
     DetachedWrite,
+    Undelivered,
     Stall,
     Cut,
     SlowLink,
@@ -51,7 +52,7 @@ enum Cause {
 }
 
 /// The words by which a warning names its cause. Any other warning is false.
-const PHRASES: [(&str, Cause); 24] = [
+const PHRASES: [(&str, Cause); 25] = [
     ("has restarted from a snapshot", Cause::Restart),
     ("replicas do not share responses", Cause::NoRedis),
     ("redis does not hand out the permits", Cause::NoRedis),
@@ -63,6 +64,7 @@ const PHRASES: [(&str, Cause); 24] = [
     ("keeps failing", Cause::FailingWork),
     ("takes longer than 60s", Cause::SlowWork),
     ("still runs 5s after its client left", Cause::DetachedWrite),
+    ("`drain` has given up on invalidations", Cause::Undelivered),
     ("has stalled", Cause::Stall),
     ("broke off", Cause::Cut),
     ("less than 1 MB/s", Cause::SlowLink),
@@ -203,6 +205,9 @@ fn exists(evidence: &Evidence<'_>, cause: Cause, process: usize, at: Ms) -> bool
             let request = &with.requests[it.request];
             request.has_left() && request.ended_at() + DETACHED <= at && overlap(&it.working(), &lately)
         }),
+        Cause::Undelivered => executions
+            .filter(|it| it.is_write && it.process == process)
+            .any(|it| overlap(&it.working(), &lately) || evidence.is_cut_off(process, lately.clone())),
         Cause::Stall => {
             executions.any(|it| it.stalled_at.is_some_and(|stalled| overlap(&(stalled..it.ended_at()), &lately)))
         }
