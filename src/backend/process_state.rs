@@ -15,7 +15,10 @@ use super::{ledger::Ledger, tag_case::TagCase};
 use crate::monitor::BackendMonitor;
 #[cfg(feature = "admin")]
 use crate::monitor::{Fleet, Process};
-use crate::{monitor::{CodecMonitor, undelivered}, sync::lock};
+use crate::{
+    monitor::{CodecMonitor, undelivered},
+    sync::lock,
+};
 
 /// How long a drain waits for the writes that still have a caller. It has a limit because the drain may run within such a write.
 const CALLER_GRACE: Duration = Duration::from_millis(250);

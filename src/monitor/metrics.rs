@@ -77,8 +77,12 @@ const EVENTS: [(&str, &str, &[&str]); 4] = [
 
 /// Gauges that start at zero.
 #[cfg(feature = "__metrics")]
-const IDLE_GAUGES: [&str; 4] =
-    ["singleflight_waiters", "singleflight_detached", "singleflight_buffered_bytes", "singleflight_pending_invalidations"];
+const IDLE_GAUGES: [&str; 4] = [
+    "singleflight_waiters",
+    "singleflight_detached",
+    "singleflight_buffered_bytes",
+    "singleflight_pending_invalidations",
+];
 
 /// The labels of a metric.
 type Labels<'a> = &'a [(&'static str, &'a str)];

@@ -75,7 +75,10 @@ pub(crate) use self::{
 };
 pub(crate) use self::{
     codec_failures::CodecMonitor,
-    counts::{PendingGauge, cannot_settle, change, count_purge, invalidation, lease, purge_overflow, retry_overflow, stream, undelivered},
+    counts::{
+        PendingGauge, cannot_settle, change, count_purge, invalidation, lease, purge_overflow, retry_overflow, stream,
+        undelivered,
+    },
     limit::{Holder, LimitMonitor},
     lock::{LockHold, LockMonitor},
     log::{SLOW_DETACHED_WRITE, is_logged, log, log_due, warn_of_setting},

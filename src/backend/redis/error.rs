@@ -245,6 +245,33 @@ impl Failure {
         Self { source: Some(error.into()), outcome, replace, refuses_writes, redirect, ..failure }
     }
 
+    /// Explains why a command has failed in a script. Missing permissions and a server that refuses writes have their usual explanations.
+    pub(super) fn in_script(lacking: &str, error: &str) -> Self {
+        // Redis 6 gives these errors no code, or puts the position in the script before it.
+        let reply = match error.split_once(": -") {
+            Some((_, reply)) => reply.to_owned(),
+            None if error.starts_with('@') => format!("ERR {error}"),
+            None => error.to_owned(),
+        };
+
+        if let Ok(Value::ServerError(error)) = redis::parse_redis_value(format!("-{}\r\n", reply.trim()).as_bytes()) {
+            let failure = Self::of_server(error);
+            if failure.kind != ErrorKind::Protocol {
+                return failure;
+            }
+        }
+
+        let problem = match lacking {
+            "channels" => {
+                "cannot PUBLISH to every channel, as on a service with sharded pub/sub such as ElastiCache Serverless"
+                    .to_owned()
+            }
+            "struct" => "lack the Lua library `struct`".to_owned(),
+            command => format!("cannot run {command}"),
+        };
+        Self::unsupported(&format!("scripts on this server {problem} ({error})"))
+    }
+
     /// A failed attempt to connect to `address`.
     pub(super) fn connecting(address: &str, error: RedisError) -> Self {
         let kind = error.kind();

@@ -20,8 +20,9 @@ use super::{
         health::{Health, Role},
         managed_connection::{ManagedConnection, Purpose},
         probes::{WriteProbe, follow_changes, retry_restart_check, send_pings},
+        proofs::prove,
         reply::{body, body_at, number, number_or_zero},
-        subscription::{Subscription, prove},
+        subscription::Subscription,
     },
     data::{
         known_records::KnownRecord,
@@ -821,7 +822,7 @@ impl Server {
         if let reply @ Value::Array(_) = server.commands.run(&call).await? {
             let (lacking, error): (String, String) =
                 redis::from_redis_value_ref(&reply).map_err(|_| Failure::unexpected_reply(&reply))?;
-            return Err(explain(&lacking, &error));
+            return Err(Failure::in_script(&lacking, &error));
         }
 
         let cached = server.check_flight(&key).await;
@@ -854,33 +855,6 @@ impl Server {
         let begun = self.begin(key, Begin { expects_record: true, ..begin }, Verdict::default(), None).await?;
         if matches!(begun, Begun::Hit(_)) && self.get(key).await?.is_some() { Ok(()) } else { Err(lost()) }
     }
-}
-
-/// Explains why a command has failed in a script. Missing permissions and a server that refuses writes have their usual explanations.
-fn explain(lacking: &str, error: &str) -> Failure {
-    // Redis 6 gives these errors no code, or puts the position in the script before it.
-    let reply = match error.split_once(": -") {
-        Some((_, reply)) => reply.to_owned(),
-        None if error.starts_with('@') => format!("ERR {error}"),
-        None => error.to_owned(),
-    };
-
-    if let Ok(Value::ServerError(error)) = redis::parse_redis_value(format!("-{}\r\n", reply.trim()).as_bytes()) {
-        let failure = Failure::of_server(error);
-        if failure.kind != ErrorKind::Protocol {
-            return failure;
-        }
-    }
-
-    let problem = match lacking {
-        "channels" => {
-            "cannot PUBLISH to every channel, as on a service with sharded pub/sub such as ElastiCache Serverless"
-                .to_owned()
-        }
-        "struct" => "lack the Lua library `struct`".to_owned(),
-        command => format!("cannot run {command}"),
-    };
-    Failure::unsupported(&format!("scripts on this server {problem} ({error})"))
 }
 
 /// The time of the server at a point of the local clock, from the last new fence. Fences are times.

@@ -21,12 +21,14 @@ pub(super) mod managed_connection;
 pub(super) mod no_tls;
 #[expect(clippy::disallowed_methods, reason = "measures the time between two pings")]
 pub(super) mod probes;
+#[expect(clippy::disallowed_methods, reason = "sends the time to the inbox")]
+pub(super) mod proofs;
 #[expect(clippy::disallowed_methods, reason = "measures the delay of a timer")]
 pub(super) mod pulse;
 #[expect(clippy::disallowed_methods, reason = "measures how long a connection lasted")]
 pub(super) mod reconnect;
 pub(super) mod reply;
-#[expect(clippy::disallowed_methods, reason = "chooses a random name for the inbox, and sends it the time")]
+#[expect(clippy::disallowed_methods, reason = "chooses a random name for the inbox, and measures how long it lasted")]
 pub(super) mod subscription;
 #[cfg(any(feature = "tls-rustls-no-provider", feature = "tls-native"))]
 pub(super) mod tls;

@@ -11,28 +11,25 @@ use futures_core::Stream;
 use redis::aio::{PubSubSink, PubSubStream};
 use tokio::{
     sync::watch,
-    time::{Instant, sleep, timeout},
+    time::{Instant, sleep},
 };
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{
-    Connection,
     address::Host,
     endpoint::Endpoint,
-    probes::WriteProbe,
     pulse::Pulse,
     reconnect::{ConnectionState, DisconnectReason, ReconnectBackoff, connect_before, connected},
-    reply::body,
 };
 use crate::{
     backend::{
         Notice, Watches,
         lock::LockMessage,
-        near_cache::{NearCache, NearInbox},
+        near_cache::NearInbox,
         patient_timeout,
         redis::{
             data::{
-                message::{self, Message, proof},
+                message::{self, Message},
                 names::node_suffix,
                 purge_copy::Via,
             },
@@ -42,7 +39,7 @@ use crate::{
         },
     },
     key::Digest,
-    protocol::{lease::Inbox, near::BOUND},
+    protocol::lease::Inbox,
 };
 
 /// The time between two pings. Without them a broken connection would go unnoticed, because it only receives.
@@ -55,9 +52,6 @@ const RETRY_BATCH: usize = 64;
 
 /// The pause between two batches.
 const RETRY_PAUSE: Duration = Duration::from_millis(5);
-
-/// The time between two messages. Some can be late before copies become unusable.
-const PAUSE: Duration = BOUND.checked_div(4).unwrap();
 
 /// The subscription of one replica to its inbox, a channel with a random name.
 ///
@@ -273,47 +267,4 @@ async fn retry<N: Clone>(keys: Vec<Digest>, watches: &Watches<N>, notice: &N) {
         }
         sleep(RETRY_PAUSE).await;
     }
-}
-
-/// Sends messages to the own inbox through one server, as long as there is a subscription and the server accepts invalidations. They prove
-/// to a near cache that all earlier messages have arrived.
-pub(crate) async fn prove(
-    near: Arc<NearCache>,
-    local: Local,
-    mut inbox: watch::Receiver<ConnectionState<Inbox>>,
-    commands: Arc<Connection>,
-    writes: Arc<WriteProbe>,
-) {
-    loop {
-        let connected = inbox.borrow_and_update().connection().copied();
-        if let (Some(inbox), Ok(())) = (connected, commands.health.check_reads()) {
-            // Without an answer there is no proof either.
-            let _ = send(&near, &local, inbox, &commands, &writes).await;
-        }
-        if let Ok(Err(_)) = timeout(PAUSE, inbox.changed()).await {
-            return;
-        }
-    }
-}
-
-async fn send(
-    near: &NearCache,
-    local: &Local,
-    inbox: Inbox,
-    commands: &Connection,
-    writes: &WriteProbe,
-) -> Result<(), Failure> {
-    let name = local.names.inbox(inbox);
-    // On a cluster, messages come from all servers, and the list of purges is on one of them.
-    if let Some(head) = &local.purges.head {
-        // Changes nothing, but fails if another server has become the primary.
-        commands.uncounted(redis::cmd("PEXPIRE").arg(&name).arg(1)).await?;
-        // Hits in the near cache do not notice that Redis has lost its data.
-        let gaps = local.purges.gaps();
-        local.purges.compare(body(commands.uncounted(redis::cmd("GET").arg(head)).await?), gaps);
-    } else if let Some(key) = writes.key() {
-        // A node that has restarted publishes seconds before it serves its slots.
-        commands.uncounted(redis::cmd("PEXPIRE").arg(key).arg(1)).await?;
-    }
-    commands.uncounted(redis::cmd("PUBLISH").arg(&name).arg(proof(near.local(Instant::now())))).await.map(drop)
 }
