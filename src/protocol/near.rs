@@ -28,7 +28,7 @@ pub struct Known {
 #[derive(Clone, Debug, Default, Hash)]
 pub struct Inboxes {
     connections: u64,
-    /// For each server: when the last message to itself was sent that this replica has received.
+    /// For each server: when the last message to itself was sent that this replica has received since the last new connection.
     proofs: BTreeMap<u64, Option<Instant<Local>>>,
 }
 
@@ -42,15 +42,24 @@ impl Inboxes {
 
     /// A server sends messages on a new connection. Earlier ones may be lost.
     pub fn connected(&mut self, server: u64) {
-        self.connections += 1;
         self.proofs.insert(server, None);
+        self.start_over();
     }
 
     /// A server has no more records.
     pub fn removed(&mut self, server: u64) {
         if self.proofs.remove(&server).is_some() {
-            self.connections += 1;
+            self.start_over();
         }
+    }
+
+    /// Messages may have been lost, so all servers must prove again that they deliver.
+    ///
+    /// Suppose that one node of a cluster is down, and another one reconnects. The last proof of the dead node must not count, or
+    /// the store would seem to be back, and the copies that serve the outage would end.
+    pub fn start_over(&mut self) {
+        self.connections += 1;
+        self.proofs.values_mut().for_each(|proof| *proof = None);
     }
 
     /// A message to this replica itself has arrived, which it sent at `sent`.

@@ -221,3 +221,27 @@ async fn small_copies_stay_within_the_budget() {
         assert!(buffer.is_unique());
     }
 }
+
+/// Fails if the last proof of a dead server makes the store seem to be back, when another server reconnects, joins or leaves.
+#[tokio::test(start_paused = true)]
+async fn copy_for_outages_lasts_until_every_server_has_proved_itself_again() {
+    for event in ["reconnects", "joins", "leaves"] {
+        let (cache, dead, key) = copy_for_outages();
+        let mut healthy = vec![NearInbox::new(Arc::clone(&cache)), NearInbox::new(Arc::clone(&cache))];
+        let prove = |inbox: &NearInbox| inbox.proved(cache.local(Instant::now()), true);
+        healthy.iter().chain([&dead]).for_each(prove);
+        let lifetimes = Lifetimes { fresh: TIME, ..Lifetimes::default() };
+        NearCache::keep(&cache, &key, cache.start(&key), &Record { lifetimes, ..Record::of("") }.found(Fence(2)));
+
+        match event {
+            "reconnects" => healthy[0].connected(),
+            "joins" => healthy.push(NearInbox::new(Arc::clone(&cache))),
+            _ => healthy.truncate(1),
+        }
+        healthy.iter().for_each(prove);
+        assert!(cache.recall(&key).is_some(), "a server {event}");
+
+        prove(&dead);
+        assert!(cache.recall(&key).is_none(), "a server {event}");
+    }
+}

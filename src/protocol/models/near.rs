@@ -24,6 +24,8 @@ enum Mutation {
     ForgetsOwnChanges,
     /// One server is proof for the others.
     TrustsOneServer,
+    /// After one server has reconnected, the earlier proof of the other still counts.
+    KeepsOtherProof,
 }
 
 /// The number of times that each action is possible.
@@ -85,6 +87,8 @@ struct World {
     inboxes: Inboxes,
     changes: u32,
     messages: [Vec<Message>; 2],
+    /// The last proof that each server has delivered since any reconnect.
+    proofs: [Option<Instant<Local>>; 2],
     /// The read that runs, and the number of changes when it was executed.
     read: Option<(Known, Option<usize>)>,
     copy: Option<(usize, Known)>,
@@ -96,8 +100,8 @@ impl World {
     fn new(_: &Setup) -> Self {
         let mut inboxes = Inboxes::default();
         assert_eq!([inboxes.added(), inboxes.added()], [0, 1]);
-        let (changed, messages, changes, read, copy, taken) = Default::default();
-        Self { now: Instant::from_micros(1), changed, inboxes, changes, messages, read, copy, taken }
+        let (changed, messages, proofs, changes, read, copy, taken) = Default::default();
+        Self { now: Instant::from_micros(1), changed, inboxes, changes, messages, proofs, read, copy, taken }
     }
 
     fn known(&self, setup: &Setup) -> Known {
@@ -177,6 +181,7 @@ impl Model for World {
                 Message::Proof(sent) => {
                     let sent = if setup.has(Mutation::TrustsArrival) { self.now } else { sent };
                     self.inboxes.proved(server, sent);
+                    self.proofs[server as usize] = Some(sent);
                     if setup.has(Mutation::TrustsOneServer) {
                         self.inboxes.proved(1 - server, sent);
                     }
@@ -185,6 +190,10 @@ impl Model for World {
             Action::Reconnect(server) => {
                 self.messages[server as usize].clear();
                 self.inboxes.connected(server);
+                let other = std::mem::take(&mut self.proofs)[1 - server as usize];
+                if let (Some(sent), true) = (other, setup.has(Mutation::KeepsOtherProof)) {
+                    self.inboxes.proved(1 - server, sent);
+                }
             }
             Action::Wait => self.now = self.now.after(Duration::from_secs(1)),
         }
@@ -201,6 +210,10 @@ impl Model for World {
     }
 
     fn rests(&self, setup: &Setup, _: &[Action]) -> Result<(), Broken> {
+        // The copies for outages end as soon as the store seems to be back.
+        let seems_back = self.inboxes.connections() > 2 && self.inboxes.usable_until() > Instant::ZERO;
+        Broken::unless(!(seems_back && self.proofs.contains(&None)), "back", "a silent server counts as back")?;
+
         let missed = self.missed(setup).unwrap_or_default();
         Broken::unless(
             !missed.iter().any(|change| change.is_own),
@@ -232,4 +245,5 @@ mutants! {
     copies_from_before_a_reconnect: KeepsOldCopies in BROKEN_OFF => "bound";
     own_changes_not_counted: ForgetsOwnChanges in OWN => "own";
     proof_of_one_server_for_all: TrustsOneServer in SLOW => "bound";
+    proof_from_before_a_reconnect: KeepsOtherProof in BROKEN_OFF => "back";
 }
