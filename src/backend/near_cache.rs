@@ -67,6 +67,8 @@ pub(super) struct NearCache {
     /// Those of the inboxes. A hit needs no lock.
     connections: AtomicU64,
     usable_until: AtomicU64,
+    /// The number of [`Suspension`]s.
+    suspensions: AtomicU32,
     origin: Instant,
     monitor: NearMonitor,
 }
@@ -151,6 +153,7 @@ impl NearCache {
             inboxes: Mutex::default(),
             connections: AtomicU64::new(0),
             usable_until: AtomicU64::new(0),
+            suspensions: AtomicU32::new(0),
             origin: Instant::now(),
             monitor: NearMonitor::default(),
         })
@@ -261,6 +264,10 @@ impl OutageCache for NearCache {
 
     fn recall(&self, key: &Key) -> Option<(Found, Mark)> {
         let outage = self.outage.as_ref()?;
+        if self.suspensions.load(Ordering::Acquire) > 0 {
+            return None;
+        }
+
         let copy = self.copies.get(key)?;
         // Read first: a write that comes after the following checks then also ends a result that stands in for this copy.
         let writes = outage.writes.get(copy.counter);
@@ -326,6 +333,26 @@ impl<'a> Change<'a> {
 impl Drop for Change<'_> {
     fn drop(&mut self) {
         self.cache.changes.count(self.primary);
+    }
+}
+
+/// Keeps all copies from being served, until it is dropped, because a server does not announce its changes. That server must receive no
+/// proofs meanwhile.
+pub(super) struct Suspension(Arc<NearCache>);
+
+impl Suspension {
+    pub(super) fn new(cache: &Arc<NearCache>) -> Self {
+        cache.suspensions.fetch_add(1, Ordering::Release);
+        cache.change_inboxes(Inboxes::start_over);
+        Self(Arc::clone(cache))
+    }
+}
+
+impl Drop for Suspension {
+    fn drop(&mut self) {
+        // The copies from the meantime have missed their changes.
+        self.0.change_inboxes(Inboxes::start_over);
+        self.0.suspensions.fetch_sub(1, Ordering::Release);
     }
 }
 

@@ -98,6 +98,15 @@ impl BackendMonitor {
         );
     }
 
+    /// Reports that the copies in this process are not served, because the scripts of a server cannot announce changes.
+    pub(crate) fn cannot_publish(&self, address: &str, cause: &str) {
+        log_due!(
+            WARN EACH_MINUTE, self.warnings, "publish", address;
+            "scripts on redis at {address} cannot PUBLISH invalidations, so this replica serves nothing from its near cache or \
+             outage cache: {cause}"
+        );
+    }
+
     /// Notes that a server evicts keys when it is full.
     pub(crate) fn evicts(&self, address: &str, policy: &str) {
         self.check_eviction(|eviction| eviction.server = Some((address.to_owned(), policy.to_owned())));

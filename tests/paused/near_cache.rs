@@ -2,11 +2,12 @@
 
 use std::{convert::Infallible, time::Duration};
 
-use support::LONG;
+use fakes::forge::{self, group_key};
+use support::{LONG, log::Log};
 use tokio::time::{Instant, sleep};
 use tower_singleflight::{Group, backend::Redis};
 
-use crate::rig::{APP, Endpoint, Proxy, Server, until};
+use crate::rig::{APP, Endpoint, Proxy, Server, group, until};
 
 /// The time after which a replica without messages uses no copy.
 const BOUND: Duration = Duration::from_secs(2);
@@ -100,4 +101,35 @@ async fn copies_end_when_redis_loses_its_data() {
         assert!(lost.elapsed() < BOUND);
         sleep(Duration::from_millis(1)).await;
     }
+}
+
+/// The server's scripts cannot publish, as with sharded pub/sub, while the proofs arrive.
+///
+/// Fails if a near or outage copy is served, if the log lacks the cause or repeats it, or if the copies stay off on a better server.
+#[tokio::test(start_paused = true)]
+async fn copies_are_not_served_while_scripts_cannot_publish() {
+    let log = Log::install();
+    let server = Server::start();
+    let proxy = server.proxy();
+    proxy.rewrite_scripts("'PUBLISH', prefix", "'SHARDED', prefix");
+    server.fail_command(Some("SHARDED"));
+    let builder = Redis::builder(APP).near_cache(1 << 20).outage_cache(LONG, 1 << 20);
+    let reader = group(proxy.connect_with(builder).await).ttl(LONG);
+    sleep(BOUND).await;
+    log.assert(&[&["WARN", "redis.test", "cannot PUBLISH", "near cache"]]);
+
+    for value in ["first", "second", "third"] {
+        assert_eq!(run(&reader, value).await, value);
+        assert_eq!(run(&reader, "a miss").await, value, "hits in Redis continue");
+        // What remains of an invalidation whose message is refused.
+        let _: u64 = server.run(&["UNLINK", &forge::name(APP, &group_key("key"), "r")]).await;
+    }
+    assert_eq!(run(&reader, "old").await, "old");
+    server.kill();
+    assert_eq!(run(&reader, "new").await, "new", "the outage cache has served a copy");
+
+    proxy.rewrite_scripts("'SHARDED'", "'PUBLISH'");
+    server.restart();
+    until(true, async || reader.put("key", &"kept".to_owned()).await.is_ok()).await;
+    until_kept(&reader, &proxy, "kept").await;
 }

@@ -61,7 +61,14 @@ script!(OFFER, "scripts/flight.lua", "scripts/superseded.lua", "scripts/offer.lu
 script!(PERMITS, "scripts/permits.lua");
 #[cfg(feature = "idempotency")]
 script!(ATTEMPTS, "scripts/attempts.lua");
-script!(CHECK, "scripts/info.lua", "scripts/purges.lua", "scripts/wide.lua", "scripts/check.lua");
+script!(
+    CHECK,
+    "scripts/info.lua",
+    "scripts/purges.lua",
+    "scripts/wide.lua",
+    "scripts/channels.lua",
+    "scripts/check.lua"
+);
 script!(RESTART, "scripts/info.lua", "scripts/purges.lua", "scripts/wide.lua", "scripts/restart.lua");
 script!(
     PURGE,
@@ -81,11 +88,16 @@ script!(LOCK_RAISE, "scripts/lock.lua", "scripts/lock_raise.lua");
 pub(super) static BEGIN_AND_REPORT: LazyLock<Script> = LazyLock::new(|| BEGIN.and_report());
 pub(super) static COMPLETE_AND_REPORT: LazyLock<Script> = LazyLock::new(|| COMPLETE.and_report());
 
-/// The source of `probe.lua`. It is sent every second, and therefore has no comments.
-pub(super) static PROBE: LazyLock<String> = LazyLock::new(|| {
-    let lines = concat!(include_str!("scripts/info.lua"), include_str!("scripts/probe.lua")).lines();
-    lines.filter(|line| !line.starts_with("--")).collect::<Vec<_>>().join("\n")
+pub(super) static PROBE: LazyLock<String> =
+    LazyLock::new(|| without_comments(concat!(include_str!("scripts/info.lua"), include_str!("scripts/probe.lua"))));
+pub(super) static PROBE_CHANNELS: LazyLock<String> = LazyLock::new(|| {
+    without_comments(concat!(include_str!("scripts/channels.lua"), include_str!("scripts/probe_channels.lua")))
 });
+
+/// Shortens the source of a probe, which is sent again and again.
+fn without_comments(source: &str) -> String {
+    source.lines().filter(|line| !line.starts_with("--")).collect::<Vec<_>>().join("\n")
+}
 
 /// Returns the source of `probe_mark.lua`. Each mark needs its own script, because all applications and databases share those.
 pub(super) fn probe_mark(mark: &str, database: i64) -> String {

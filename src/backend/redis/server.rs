@@ -20,7 +20,7 @@ use super::{
         health::{Health, Role},
         managed_connection::{ManagedConnection, Purpose},
         probes::{WriteProbe, follow_changes, retry_restart_check, send_pings},
-        proofs::prove,
+        proofs::Prover,
         reply::{body, body_at, number, number_or_zero},
         subscription::Subscription,
     },
@@ -150,9 +150,8 @@ impl Server {
         let leases = Arc::new(Leases::new(&local, &subscription));
         let watchdog = Arc::new(Watchdog::new(endpoint.clone(), Arc::clone(&leases)));
         let proofs = local.near.clone().map(|near| {
-            let inbox = subscription.state.clone();
-            let prove = prove(near, local.clone(), inbox, Arc::clone(&commands), Arc::clone(&writes));
-            Arc::new(AbortOnDropHandle::new(tokio::spawn(prove)))
+            let prover = Prover::new(near, local.clone(), Arc::clone(&commands), Arc::clone(&writes));
+            Arc::new(AbortOnDropHandle::new(tokio::spawn(prover.run(subscription.state.clone(), endpoint.clone()))))
         });
 
         let clock = Arc::default();

@@ -7,11 +7,14 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-use super::{Connection, probes::WriteProbe, reconnect::ConnectionState, reply::body};
+use super::{
+    Connection, endpoint::Endpoint, identity::Generation, probes::WriteProbe, reconnect::ConnectionState, reply::body,
+};
 use crate::{
     backend::{
-        near_cache::NearCache,
-        redis::{data::message::proof, error::Failure, local::Local},
+        ErrorKind,
+        near_cache::{NearCache, Suspension},
+        redis::{data::message::proof, error::Failure, local::Local, script},
     },
     protocol::{lease::Inbox, near::BOUND},
 };
@@ -19,45 +22,83 @@ use crate::{
 /// The time between two messages. Some can be late before copies become unusable.
 const PAUSE: Duration = BOUND.checked_div(4).unwrap();
 
-/// Sends messages to the own inbox through one server, as long as there is a subscription and the server accepts invalidations. They prove
-/// to a near cache that all earlier messages have arrived.
-pub(crate) async fn prove(
+/// Sends the proofs for one server.
+pub(crate) struct Prover {
     near: Arc<NearCache>,
     local: Local,
-    mut inbox: watch::Receiver<ConnectionState<Inbox>>,
     commands: Arc<Connection>,
     writes: Arc<WriteProbe>,
-) {
-    loop {
-        let connected = inbox.borrow_and_update().connection().copied();
-        if let (Some(inbox), Ok(())) = (connected, commands.health.check_reads()) {
-            // Without an answer there is no proof either.
-            let _ = send(&near, &local, inbox, &commands, &writes).await;
-        }
-        if let Ok(Err(_)) = timeout(PAUSE, inbox.changed()).await {
-            return;
-        }
-    }
+    /// The server whose scripts are known to publish.
+    probed: Option<Generation>,
+    /// Set while they are known not to. It outlasts the connection, because an outage is when the copies would be served.
+    suspension: Option<Suspension>,
 }
 
-async fn send(
-    near: &NearCache,
-    local: &Local,
-    inbox: Inbox,
-    commands: &Connection,
-    writes: &WriteProbe,
-) -> Result<(), Failure> {
-    let name = local.names.inbox(inbox);
-    // On a cluster, messages come from all servers, and the list of purges is on one of them.
-    if let Some(head) = &local.purges.head {
-        // Changes nothing, but fails if another server has become the primary.
-        commands.uncounted(redis::cmd("PEXPIRE").arg(&name).arg(1)).await?;
-        // Hits in the near cache do not notice that Redis has lost its data.
-        let gaps = local.purges.gaps();
-        local.purges.compare(body(commands.uncounted(redis::cmd("GET").arg(head)).await?), gaps);
-    } else if let Some(key) = writes.key() {
-        // A node that has restarted publishes seconds before it serves its slots.
-        commands.uncounted(redis::cmd("PEXPIRE").arg(key).arg(1)).await?;
+impl Prover {
+    pub(crate) fn new(near: Arc<NearCache>, local: Local, commands: Arc<Connection>, writes: Arc<WriteProbe>) -> Self {
+        Self { near, local, commands, writes, probed: None, suspension: None }
     }
-    commands.uncounted(redis::cmd("PUBLISH").arg(&name).arg(proof(near.local(Instant::now())))).await.map(drop)
+
+    /// Sends messages to the own inbox, as long as there is a subscription and the server accepts invalidations. They prove to a near
+    /// cache that all earlier messages have arrived.
+    pub(crate) async fn run(mut self, mut inbox: watch::Receiver<ConnectionState<Inbox>>, endpoint: Endpoint) {
+        loop {
+            let connected = inbox.borrow_and_update().connection().copied();
+            // Without an answer there is no proof either. The user may also have lost a permission, so the server is probed again.
+            if let (Some(inbox), Ok(())) = (connected, self.commands.health.check_reads())
+                && (self.probe(&endpoint).await.is_err() || self.send(inbox).await.is_err())
+            {
+                self.probed = None;
+            }
+            if let Ok(Err(_)) = timeout(PAUSE, inbox.changed()).await {
+                return;
+            }
+        }
+    }
+
+    /// Fails unless scripts can publish. With sharded pub/sub, a proof arrives although the messages of invalidations never do.
+    async fn probe(&mut self, endpoint: &Endpoint) -> Result<(), Failure> {
+        let generation = Some(self.commands.identity.generation());
+        if self.probed == generation {
+            return Ok(());
+        }
+        // A node without slots has no records.
+        let Some(key) = self.writes.key() else { return Ok(()) };
+
+        let mut probe = redis::cmd("EVAL");
+        probe.arg(&*script::PROBE_CHANNELS).arg(1).arg(key).arg(self.local.names.channel());
+        let Some(error) = body(self.commands.uncounted(&probe).await?) else {
+            self.probed = generation;
+            self.suspension = None;
+            return Ok(());
+        };
+
+        // Any other kind is a passing refusal, and the copies are there for such an outage.
+        let failure = Failure::in_script("channels", &String::from_utf8_lossy(&error));
+        if failure.kind == ErrorKind::Config {
+            endpoint.events.monitor.count_failure(failure.kind.label());
+            if self.suspension.is_none() {
+                self.suspension = Some(Suspension::new(&self.near));
+                endpoint.events.monitor.cannot_publish(&endpoint.address, &failure.message);
+            }
+        }
+        Err(failure)
+    }
+
+    async fn send(&self, inbox: Inbox) -> Result<(), Failure> {
+        let Self { near, local, commands, writes, .. } = self;
+        let name = local.names.inbox(inbox);
+        // On a cluster, messages come from all servers, and the list of purges is on one of them.
+        if let Some(head) = &local.purges.head {
+            // Changes nothing, but fails if another server has become the primary.
+            commands.uncounted(redis::cmd("PEXPIRE").arg(&name).arg(1)).await?;
+            // Hits in the near cache do not notice that Redis has lost its data.
+            let gaps = local.purges.gaps();
+            local.purges.compare(body(commands.uncounted(redis::cmd("GET").arg(head)).await?), gaps);
+        } else if let Some(key) = writes.key() {
+            // A node that has restarted publishes seconds before it serves its slots.
+            commands.uncounted(redis::cmd("PEXPIRE").arg(key).arg(1)).await?;
+        }
+        commands.uncounted(redis::cmd("PUBLISH").arg(&name).arg(proof(near.local(Instant::now())))).await.map(drop)
+    }
 }

@@ -4,18 +4,9 @@
 -- ARGV  channel prefix
 -- Returns 0, or { what has failed, the error }
 
--- Returns the error of a command, if it has one. Some servers raise it even in `redis.pcall`.
-local function error_of(command)
-  local ok, reply = pcall(redis.pcall, (table.unpack or unpack)(command))
-  return type(reply) == 'table' and reply.err or not ok and tostring(reply)
-end
-
--- At least one of two channels is in another slot than the keys. No replica subscribes to them.
-for number = 1, 2 do
-  local problem = error_of({ 'PUBLISH', ARGV[1] .. 'check:' .. number, '' })
-  if problem then
-    return { 'channels', problem }
-  end
+local refusal = publish_error(ARGV[1])
+if refusal then
+  return { 'channels', refusal }
 end
 
 local commands = {
