@@ -56,12 +56,14 @@ impl BackendMonitor {
         Series::new("singleflight_backend_failures_total", &[("kind", kind)]).counter().increment(1);
     }
 
-    /// Reports the cause of a failure because of which replicas do not share results.
-    pub(crate) fn failed<D: fmt::Debug>(&self, message: &str, details: impl FnOnce() -> D) {
+    /// Reports the cause of a failure because of which replicas do not share results, and its `node` if that is one of a cluster.
+    pub(crate) fn failed<D: fmt::Debug>(&self, node: Option<&str>, message: &str, details: impl FnOnce() -> D) {
         // Addresses come first. An application may add a different text each time.
         let cause = message.split(": ").next().unwrap_or(message);
+        let place = node.filter(|node| !cause.contains(node)).map(|node| format!(" (node {node})")).unwrap_or_default();
+        let cause = &format!("{cause}{place}");
         if lock(&self.outages).failed(Instant::now(), cause) {
-            log!(WARN, "replicas do not share responses: {:?}", details());
+            log!(WARN, "replicas do not share responses: {:?}{place}", details());
             self.outage_began.notify_one();
         }
     }
@@ -87,6 +89,16 @@ impl BackendMonitor {
     /// Reports that another server is the primary with this name now.
     pub(crate) fn new_primary(&self, name: &str, address: &impl fmt::Display) {
         log!(INFO, "the sentinels have replaced the redis primary {name:?}: it is at {address} now");
+    }
+
+    /// Reports an operation that fails because the migration of a cluster's slot from this node does not end.
+    pub(crate) fn stuck_slot(&self, slot: u16, node: &str) {
+        self.count_failure("refused");
+        log_due!(
+            WARN EACH_INCIDENT, self.warnings, "slot", node;
+            "slot {slot} of the redis cluster stays in migration from the node {node}, so replicas do not share its responses, \
+             and their invalidations wait: finish the resharding with `redis-cli --cluster fix {node}`"
+        );
     }
 
     /// Reports that everything was purged, because a server has restarted from a snapshot.

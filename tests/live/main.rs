@@ -8,6 +8,7 @@ mod busy;
 mod cluster;
 mod cluster_moves;
 mod cluster_purges;
+mod cluster_warnings;
 mod compression;
 mod conformance;
 mod connecting;

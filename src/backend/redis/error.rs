@@ -157,11 +157,11 @@ impl Failure {
         self.source.as_ref().and_then(RedisError::detail).is_some_and(|detail| detail.contains("Hash slot not served"))
     }
 
-    /// Reports that replicas do not share results because of this failure.
-    pub(super) fn report(&self, monitor: &BackendMonitor) {
+    /// Reports that replicas do not share results because of this failure. On a cluster, `node` is the address of its server.
+    pub(super) fn report(&self, monitor: &BackendMonitor, node: Option<&str>) {
         monitor.count_failure(self.kind.label());
         if !self.is_explained_later {
-            monitor.failed(&self.message, || BackendError::from(self.clone()));
+            monitor.failed(node, &self.message, || BackendError::from(self.clone()));
         }
     }
 

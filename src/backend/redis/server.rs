@@ -100,10 +100,8 @@ impl Server {
     /// Connects in the background.
     pub(super) fn new(local: Local, mut endpoint: Endpoint) -> Self {
         let settings = local.settings;
-        let pulse = endpoint.events.pulse.clone();
-        let monitor = endpoint.events.monitor.clone();
         let address = Arc::clone(&endpoint.address);
-        let health = Arc::new(Health::new(settings.budget, settings.breaker_pause, address, pulse, monitor));
+        let health = Arc::new(Health::new(settings.budget, settings.breaker_pause, address, endpoint.events.clone()));
         endpoint.health = Arc::downgrade(&health);
         let connection = |purpose, limits| Connection {
             managed: Arc::new(ManagedConnection::new(endpoint.clone(), purpose)),

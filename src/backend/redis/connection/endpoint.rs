@@ -120,8 +120,9 @@ impl Endpoint {
     }
 
     fn with(&self, dialer: Dialer) -> Self {
-        let address = dialer.address().to_string().into();
-        Self { dialer, address, events: self.events.for_other_server(), last_access: Arc::default(), ..self.clone() }
+        let address: Arc<str> = dialer.address().to_string().into();
+        let events = self.events.for_node(Arc::clone(&address));
+        Self { dialer, address, events, last_access: Arc::default(), ..self.clone() }
     }
 
     /// Returns the beginning of the scheme in the address: `rediss` with TLS.

@@ -21,13 +21,12 @@ use std::{
 
 use tokio::{sync::Notify, time::Instant};
 
-use super::pulse::Pulse;
+use super::reconnect::ConnectionEvents;
 use crate::{
     backend::{
         ErrorKind,
         redis::error::{CommandOutcome, Failure},
     },
-    monitor::BackendMonitor,
     sync::lock,
 };
 
@@ -50,10 +49,9 @@ pub(crate) struct Health {
     pub(crate) was_late: Notify,
     /// Notified when the restart check is due: it was refused, or another server answers.
     pub(crate) was_unchecked: Notify,
-    pulse: Pulse,
     budget: Duration,
     server: Arc<str>,
-    monitor: Arc<BackendMonitor>,
+    events: ConnectionEvents,
 }
 
 /// What has gone wrong since the server last worked.
@@ -98,23 +96,16 @@ pub(crate) struct CommandGuard<'a> {
 }
 
 impl Health {
-    pub(crate) fn new(
-        budget: Duration,
-        pause: Duration,
-        server: Arc<str>,
-        pulse: Pulse,
-        monitor: Arc<BackendMonitor>,
-    ) -> Self {
+    pub(crate) fn new(budget: Duration, pause: Duration, server: Arc<str>, events: ConnectionEvents) -> Self {
         let state = Mutex::new(State { pause, ..State::default() });
         Self {
             is_spotless: AtomicBool::new(true),
             state,
             was_late: Notify::new(),
             was_unchecked: Notify::new(),
-            pulse,
             budget,
             server,
-            monitor,
+            events,
         }
     }
 
@@ -130,7 +121,7 @@ impl Health {
 
     /// Returns whether requests should not wait for the server.
     pub(crate) fn is_slow(&self) -> bool {
-        self.needs_pings() && self.pulse.is_steady()
+        self.needs_pings() && self.events.pulse.is_steady()
     }
 
     /// Fails if the server [is slow](Self::is_slow).
@@ -174,7 +165,7 @@ impl Health {
         self.update(|state| state.late = state.late.saturating_add(1));
         self.was_late.notify_one();
         if self.needs_pings() {
-            self.slowness().report(&self.monitor);
+            self.events.report(&self.slowness());
         }
     }
 
@@ -185,7 +176,7 @@ impl Health {
 
     /// Notes that the server has refused the restart check.
     pub(crate) fn set_unchecked(&self, refusal: Failure) {
-        refusal.report(&self.monitor);
+        self.events.report(&refusal);
         self.update(|state| state.unchecked = Some(refusal.as_refusal()));
         self.was_unchecked.notify_one();
     }
@@ -196,7 +187,7 @@ impl Health {
     }
 
     fn check_state(&self, state: &State) -> Result<(), Failure> {
-        if !state.refuses(Instant::now()) || !self.pulse.is_steady() {
+        if !state.refuses(Instant::now()) || !self.events.pulse.is_steady() {
             return Ok(());
         }
         let last = &state.last_failure;
@@ -220,7 +211,7 @@ impl Health {
         self.is_spotless.store(state.is_spotless(), Ordering::Relaxed);
         // Under the lock, so that two changes cannot be reported in the wrong order.
         if state.is_bypassed() != was_bypassed {
-            self.monitor.breaker(&self.server, !was_bypassed);
+            self.events.monitor.breaker(&self.server, !was_bypassed);
         }
     }
 }
@@ -293,7 +284,7 @@ impl CommandGuard<'_> {
         // If the server is gone, the next attempt to connect reports it.
         let is_sent_again = failure.is_lost || failure.crosses_slots && self.role == Role::Batch;
         if !is_sent_again {
-            failure.report(&self.health.monitor);
+            self.health.events.report(failure);
         }
         if failure.outcome != CommandOutcome::Answered {
             lock(&self.health.state).last_failure.clone_from(&failure.message);

@@ -206,7 +206,7 @@ async fn supervise(
                 successor = Some(opened);
                 continue;
             }
-            opened = connect_before(ends, since, &endpoint.events.monitor, connect) => {
+            opened = connect_before(ends, since, &endpoint.events, connect) => {
                 // Requests that were sent on the old connection keep it open until they are answered.
                 successor = Some(opened);
                 continue;

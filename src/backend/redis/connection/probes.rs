@@ -69,7 +69,7 @@ impl WriteProbe {
     /// Sends probes, until it is dropped.
     pub(crate) async fn run(&self, connection: &Connection, events: &ConnectionEvents) {
         let set_refusal = |refusal: Option<Failure>| {
-            refusal.iter().for_each(|refusal| refusal.report(&events.monitor));
+            refusal.iter().for_each(|refusal| events.report(refusal));
             connection.health.set_refusal(refusal);
         };
         let send = || async {

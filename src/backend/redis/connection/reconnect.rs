@@ -95,7 +95,7 @@ pub(crate) async fn connected_unless<T: Clone>(
 pub(crate) async fn connect_before<T, F>(
     ends: Option<Instant>,
     since: Instant,
-    monitor: &BackendMonitor,
+    events: &ConnectionEvents,
     mut connect: impl FnMut() -> F,
 ) -> T
 where
@@ -108,7 +108,7 @@ where
         match connect().await {
             Ok(connection) => return connection,
             Err(failure) => {
-                failure.report(monitor);
+                events.report(&failure);
                 sleep(LONG_PAUSE).await;
             }
         }
@@ -130,6 +130,8 @@ pub(crate) struct ConnectionEvents {
     pub(crate) switched: watch::Sender<()>,
     pub(crate) identity: Arc<ServerIdentity>,
     pub(crate) monitor: Arc<BackendMonitor>,
+    /// The address of the server if it is one of a cluster, so that warnings can name it.
+    pub(crate) node: Option<Arc<str>>,
     /// A connection to one of the servers was lost, or cannot be made. Its slots may have moved.
     pub(crate) failed: Arc<Notify>,
     /// Learns of each connection to any of the servers, and of the changes of a cluster. Each may follow a loss of writes.
@@ -141,10 +143,14 @@ pub(crate) struct ConnectionEvents {
 }
 
 impl ConnectionEvents {
-    /// Returns separate events, whose failures and connections are reported together with these.
-    pub(crate) fn for_other_server(&self) -> Self {
+    /// Returns separate events for a node of a cluster, whose failures and connections are reported together with these.
+    pub(crate) fn for_node(&self, address: Arc<str>) -> Self {
         let Self { monitor, failed, write_log, purge_source, purge_node, pulse, .. } = self.clone();
-        Self { monitor, failed, write_log, purge_source, purge_node, pulse, ..Self::default() }
+        Self { monitor, failed, write_log, purge_source, purge_node, pulse, node: Some(address), ..Self::default() }
+    }
+
+    pub(crate) fn report(&self, failure: &Failure) {
+        failure.report(&self.monitor, self.node.as_deref());
     }
 }
 
@@ -194,7 +200,7 @@ impl ReconnectBackoff {
                     return (connection, Instant::now());
                 }
                 Err(failure) => {
-                    failure.report(&self.events.monitor);
+                    self.events.report(&failure);
                     self.monitor.lost(&failure.message);
                     self.events.failed.notify_one();
                     publish.send_replace(ConnectionState::Failed(failure))
@@ -252,7 +258,7 @@ impl ReconnectBackoff {
 
         match &state {
             ConnectionState::Failed(failure) => {
-                failure.report(&self.events.monitor);
+                self.events.report(failure);
                 self.monitor.lost(&failure.message);
             }
             _ => self.monitor.lost("the connection was closed"),

@@ -161,7 +161,7 @@ async fn supervise(
                 tokio::join!(retry(flights, watches, &Notice::Retry), retry(locks, lock_watches, &LockMessage::Retry));
                 heartbeat(&mut sink, endpoint.command_timeout.max(HEARTBEAT)).await;
             } => DisconnectReason::NoAnswer,
-            subscribed = connect_before(ends, since, &endpoint.events.monitor, subscribe) => {
+            subscribed = connect_before(ends, since, &endpoint.events, subscribe) => {
                 successor = Some(subscribed);
                 let local = local.clone();
                 let near = near.clone();

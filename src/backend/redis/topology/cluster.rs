@@ -52,6 +52,9 @@ const BACKOFF: Backoff = Backoff::new(MIN_PAUSE, MAX_PAUSE);
 /// The pause before a command is repeated while its keys are on their way.
 const RETRY: Duration = Duration::from_millis(5);
 
+/// A slot that holds up operations for this long is reported. A resharding moves a slot of a cache within milliseconds.
+const STUCK: Duration = Duration::from_secs(3);
+
 /// The largest record in a message: Redis sends each message to all servers of a cluster.
 const MAX_INLINE: usize = 1024;
 
@@ -99,6 +102,8 @@ pub(crate) struct Route<'a> {
     /// The target of the redirect that the last attempt has followed.
     redirected: Option<(Host, Arc<Server>)>,
     next: Option<(Host, Arc<Server>)>,
+    /// The operation has been counted as one that its slot holds up.
+    is_reported: bool,
 }
 
 /// The owners of the slots.
@@ -106,6 +111,8 @@ pub(crate) struct Route<'a> {
 pub(crate) struct SlotMap {
     ranges: Ranges,
     servers: BTreeMap<Host, Arc<Server>>,
+    /// When each migrating slot first held up an operation. A migration that ends replaces the whole map.
+    held_up: Mutex<BTreeMap<Slot, Instant>>,
 }
 
 impl Cluster {
@@ -154,7 +161,15 @@ impl Cluster {
 
     /// Returns the way to the server with this slot.
     pub(crate) fn route(&self, slot: Slot) -> Route<'_> {
-        Route { cluster: self, slot, start: Instant::now(), map: Arc::default(), redirected: None, next: None }
+        Route {
+            cluster: self,
+            slot,
+            start: Instant::now(),
+            map: Arc::default(),
+            redirected: None,
+            next: None,
+            is_reported: false,
+        }
     }
 }
 
@@ -166,7 +181,9 @@ impl Route<'_> {
         self.redirected.as_ref().map(|(_, server)| Arc::clone(server)).or_else(|| self.map.owner(self.slot)).ok_or_else(
             || {
                 self.cluster.failed.notify_one();
-                without_server()
+                let failure = without_server();
+                self.cluster.guests.endpoint.events.report(&failure);
+                failure
             },
         )
     }
@@ -183,6 +200,10 @@ impl Route<'_> {
             return false;
         }
 
+        // One redirect is usual. A second one means that the nodes disagree, as after a resharding that has told only some of them.
+        if failure.redirect == Some(Redirect::TryAgain) || self.redirected.is_some() {
+            self.note_held_up();
+        }
         if self.start.elapsed() >= self.cluster.budget {
             let message = "the redis cluster is moving the data of this key; try again later";
             *failure = Failure { source: failure.source.take(), ..Failure::new(ErrorKind::Unavailable, message) };
@@ -199,6 +220,17 @@ impl Route<'_> {
             sleep(RETRY).await;
         }
         true
+    }
+
+    /// Reports the slot if its migration does not end. This cannot wait for the end of the budget, when the caller may be gone.
+    fn note_held_up(&mut self) {
+        let since = *lock(&self.map.held_up).entry(self.slot).or_insert_with(Instant::now);
+        if since.elapsed() >= STUCK
+            && let Some(owner) = self.map.owner(self.slot)
+            && !mem::replace(&mut self.is_reported, true)
+        {
+            owner.endpoint.events.monitor.stuck_slot(self.slot, &owner.endpoint.address);
+        }
     }
 
     /// Returns the node at the address in a redirect. It need not have slots yet.
@@ -266,7 +298,7 @@ async fn supervise(
                         server
                     });
                 }
-                let old = mem::replace(&mut map, Arc::new(SlotMap { ranges, servers }));
+                let old = mem::replace(&mut map, Arc::new(SlotMap { ranges, servers, ..SlotMap::default() }));
                 publish.send_replace(ConnectionState::Connected(Arc::clone(&map)));
                 _stand_in = AbortOnDropHandle::new(tokio::spawn(stand_in(Arc::clone(&map), purge_slot)));
                 if !old.servers.is_empty() {
@@ -278,7 +310,7 @@ async fn supervise(
             }
             Ok(_) => {}
             Err(failure) => {
-                failure.report(&endpoint.events.monitor);
+                endpoint.events.report(&failure);
                 if map.servers.is_empty() {
                     publish.send_replace(ConnectionState::Failed(failure));
                     endpoint.events.failed.notify_one();
