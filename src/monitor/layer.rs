@@ -36,6 +36,8 @@ struct Named {
     execution_seconds: Series,
     in_flight: Series,
     described: Once,
+    /// The outcome whose counter starts at zero.
+    rare_outcome: OnceLock<RequestOutcome>,
     warnings: Throttle,
     is_muted: bool,
     /// Set for a gRPC layer, which lacks some remedies of the others.
@@ -48,13 +50,24 @@ impl Named {
             return;
         }
 
-        self.described.call_once(describe);
-        self.requests.increment(outcome, now, |outcome| {
-            let reason = outcome.reason().map(|reason| reason.replace([' ', '-'], "_"));
-            let labels =
-                [("layer", &*self.name), ("outcome", outcome.text()), ("reason", reason.as_deref().unwrap_or(""))];
-            Series::new("singleflight_requests_total", if reason.is_some() { &labels } else { &labels[..2] })
+        self.described.call_once(|| {
+            describe();
+            // The application may have installed its recorder after it created the layer.
+            self.register_rare_outcome();
         });
+        self.requests.increment(outcome, now, |outcome| self.requests_with(outcome));
+    }
+
+    fn register_rare_outcome(&self) {
+        if let Some(outcome) = self.rare_outcome.get() {
+            self.requests_with(*outcome).counter().increment(0);
+        }
+    }
+
+    fn requests_with(&self, outcome: RequestOutcome) -> Series {
+        let reason = outcome.reason().map(|reason| reason.replace([' ', '-'], "_"));
+        let labels = [("layer", &*self.name), ("outcome", outcome.text()), ("reason", reason.as_deref().unwrap_or(""))];
+        Series::new("singleflight_requests_total", if reason.is_some() { &labels } else { &labels[..2] })
     }
 }
 
@@ -97,6 +110,7 @@ impl Monitor {
             execution_seconds: Series::new("singleflight_execution_seconds", &[("layer", name)]),
             in_flight: Series::new("singleflight_in_flight", &[]),
             described: Once::new(),
+            rare_outcome: OnceLock::new(),
             warnings: Throttle::new(),
             is_muted,
             is_grpc: OnceLock::new(),
@@ -105,6 +119,13 @@ impl Monitor {
 
     pub(crate) fn advise_for_grpc(&self) {
         self.0.is_grpc.get_or_init(|| ());
+    }
+
+    /// Starts the counter of an outcome at zero, because Prometheus sees no increase when a counter appears with its first event.
+    #[cfg(feature = "idempotency")]
+    pub(crate) fn start_at_zero(&self, outcome: RequestOutcome) {
+        self.0.rare_outcome.get_or_init(|| outcome);
+        self.0.register_rare_outcome();
     }
 
     pub(crate) fn name(&self) -> &str {

@@ -56,6 +56,8 @@ impl Drop for Holder {
 impl LimitMonitor {
     pub(crate) fn new(name: &str) -> Self {
         let series = |metric| Series::new(metric, &[("limit", name)]);
+        let abandoned = series("singleflight_permit_abandoned_total");
+        let _starts_at_zero = abandoned.counter();
         Self {
             name: name.into(),
             usage: Mutex::default(),
@@ -63,7 +65,7 @@ impl LimitMonitor {
             in_use: series("singleflight_permits_in_use"),
             queue: series("singleflight_permit_queue"),
             wait_seconds: series("singleflight_permit_wait_seconds"),
-            abandoned: series("singleflight_permit_abandoned_total"),
+            abandoned,
             holders: Mutex::default(),
             warnings: Throttle::new(),
         }

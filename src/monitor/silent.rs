@@ -61,6 +61,8 @@ impl Monitor {
     pub(crate) fn leader_is_parked(&self) {}
     pub(crate) fn cycle(&self) {}
     #[cfg(feature = "idempotency")]
+    pub(crate) fn start_at_zero(&self, _: RequestOutcome) {}
+    #[cfg(feature = "idempotency")]
     pub(crate) fn warn(&self, _: &str) {}
     #[cfg(feature = "idempotency")]
     pub(crate) fn warn_of(&self, _: &'static str, _: &dyn std::fmt::Display) {}

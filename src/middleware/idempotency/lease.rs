@@ -10,14 +10,14 @@ use tokio::{
 };
 use tokio_util::task::TaskTracker;
 
-use super::request::Fingerprint;
+use super::{problem::Problem, request::Fingerprint};
 use crate::{
     backend::{
         AnyBackend, BackendError, Backoff, Owner,
         attempts::{Attempt, AttemptStore, Ending, Operation, Reply},
     },
     key::Key,
-    monitor::Monitor,
+    monitor::{Monitor, RequestOutcome},
 };
 
 /// How long an ending is retried while the store is unavailable.
@@ -41,6 +41,7 @@ impl Keys {
             .attempt_store()
             .expect("this backend cannot store idempotency keys: use `Redis` or `Memory`");
         let monitor = Monitor::new(name);
+        monitor.start_at_zero(RequestOutcome::Refused(Problem::OUTCOME_UNKNOWN.name));
         #[cfg(feature = "admin")]
         backend.process_state().process.add_layer(&monitor);
         Self {
