@@ -16,15 +16,96 @@ groups:
           summary: "{{ $labels.instance }} has not worked with Redis for two minutes"
           description: >-
             Requests are answered, but the replica shares nothing with others and caches nothing. Check that
-            {{ $labels.server }} runs, answers within 250 ms, and has memory. The log of the replica contains the last error.
+            {{ $labels.server }} runs, answers within 250 ms, and accepts writes. The log of the replica contains the last error.
+
+      # Hits continue on a full Redis, and only some keys suffer from a cluster slot that stays in migration, so no breaker opens.
+      - alert: SingleflightRedisRefuses
+        expr: |
+          (
+            sum by (instance) (increase(singleflight_backend_failures_total{kind="refused"}[2m])) > 0
+            or sum by (instance) (rate(singleflight_requests_total{reason=~"backend_unavailable|outage"}[2m]))
+              > 0.05 * sum by (instance) (rate(singleflight_requests_total[2m]))
+          )
+          unless on (instance) ALERTS{alertname="SingleflightWithoutRedis"}
+        # Longer than the ranges, so that the refusals during a failover do not fire.
+        for: 2m30s
+        labels: { severity: warning }
+        annotations:
+          summary: "Redis keeps refusing some commands of {{ $labels.instance }}"
+          description: >-
+            The affected responses are neither cached nor shared. The log of the replica names the cause. If Redis is full, raise
+            maxmemory or set an eviction policy. If a resharding was interrupted, run `redis-cli --cluster fix`.
+
+      - alert: SingleflightInvalidationsPending
+        expr: sum by (instance) (singleflight_pending_invalidations) > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $value }} invalidations of {{ $labels.instance }} have not reached Redis"
+          description: >-
+            Other replicas can serve outdated responses until they arrive. They are lost if this replica stops first, so restore
+            its access to Redis before you deploy, or call purge_all afterwards.
+
+      # The last value of a replica that is gone, or a recent value of one that has restarted and reset its counters.
+      - alert: SingleflightInvalidationsLost
+        expr: |
+          sum by (instance) (last_over_time(singleflight_pending_invalidations[15m]) unless singleflight_pending_invalidations) > 0
+          or sum by (instance) (max_over_time(singleflight_pending_invalidations[2m])) > 0
+            and sum by (instance) (resets(singleflight_backend_failures_total[2m])) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} has stopped while invalidations were pending"
+          description: >-
+            Unless `drain` has delivered them, responses stay outdated until their TTL ends. Call purge_all, or use the live page to
+            purge everything, once all replicas reach Redis.
+
+      # Layers with less than one request in ten seconds are left out.
+      - alert: SingleflightClientsGiveUp
+        expr: |
+          sum by (layer) (rate(singleflight_requests_total{outcome="cancelled"}[2m]))
+            / (sum by (layer) (rate(singleflight_requests_total[2m])) > 0.1)
+          > 0.2
+        for: 2m30s
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of the clients of the layer {{ $labels.layer }} leave before their response"
+          description: >-
+            They probably time out. Look for a slow or hung handler. Hung work keeps its permit of max_executions, so other misses
+            wait too: put a timeout inside the layer.
+
+      # Also fires if so many requests are hits that the previous alert stays quiet, or if the layer answers with 503.
+      - alert: SingleflightPermitsExhausted
+        expr: |
+          sum by (limit) (rate(singleflight_permit_abandoned_total[2m]))
+            > 0.25 * sum by (limit) (rate(singleflight_permit_wait_seconds_count[2m]))
+        for: 2m30s
+        labels: { severity: critical }
+        annotations:
+          summary: "More than a fifth of the misses receive no permit of the limit {{ $labels.limit }}"
+          description: >-
+            Their clients time out or are refused, or their work starts beyond the limit. The log names the routes that hold the
+            permits. Put a timeout inside the layer if those hang, and raise max_executions if the database has idle CPU.
+
+      - alert: SingleflightOutcomeUnknown
+        expr: sum by (layer) (increase(singleflight_requests_total{reason="outcome_unknown"}[15m])) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "The layer {{ $labels.layer }} cannot tell a client whether its write has taken effect"
+          description: >-
+            Each retry with that idempotency key fails until you resolve it. The log names the key, and docs/idempotency.md has
+            the steps.
 
       # Compares with the same time of the previous day. Layers with less than one request per second are left out.
       - alert: SingleflightSparedShareFell
         expr: |
-          1 - sum by (layer) (rate(singleflight_executions_total[30m]))
-            / (sum by (layer) (rate(singleflight_requests_total{outcome!="refused"}[30m])) > 1)
-          < 0.5 * (1 - sum by (layer) (rate(singleflight_executions_total[30m] offset 1d))
-            / sum by (layer) (rate(singleflight_requests_total{outcome!="refused"}[30m] offset 1d)))
+          (
+            sum by (layer) (rate(singleflight_requests_total{outcome!~"refused|cancelled"}[30m]))
+            - sum by (layer) (rate(singleflight_executions_total[30m]))
+          ) / (sum by (layer) (rate(singleflight_requests_total{outcome!="refused"}[30m])) > 1)
+          < 0.5 * (
+            sum by (layer) (rate(singleflight_requests_total{outcome!~"refused|cancelled"}[30m] offset 1d))
+            - sum by (layer) (rate(singleflight_executions_total[30m] offset 1d))
+          ) / sum by (layer) (rate(singleflight_requests_total{outcome!="refused"}[30m] offset 1d))
         for: 15m
         labels: { severity: warning }
         annotations:
@@ -51,3 +132,4 @@ groups:
           description: >-
             The replica works without Redis until this is corrected. Its log contains the reason. Compare the password with that of
             the server. `ACL LOG` on the server names a missing permission, and "ACL permissions" in docs/redis.md lists them all.
+            A server whose scripts cannot publish fires this alert too.

@@ -358,3 +358,23 @@ async fn lease_events_start_at_zero() {
         assert!(metrics.0.render().contains(&format!("singleflight_leases_total{{event=\"{event}\"}} 0\n")), "{event}");
     }
 }
+
+/// Fails if the first unknown outcome creates its series, so that the alert on its increase misses it.
+#[cfg(feature = "idempotency")]
+#[tokio::test(start_paused = true)]
+async fn unknown_outcomes_start_at_zero() {
+    let layer = || tower_singleflight::IdempotencyLayer::new(Memory::new(), "payments", |_| Some("ada"));
+    let zero = r#"singleflight_requests_total{layer="payments",outcome="refused",reason="outcome_unknown"} 0"#;
+    let selector = r#"singleflight_requests_total{reason="outcome_unknown"}"#;
+    assert!(include_str!("../../examples/dashboard/alerts.yml").contains(selector));
+    let before_the_recorder = Router::new().fallback(async || ()).layer(layer());
+
+    let (metrics, recorder) = Metrics::install();
+    drop(layer());
+    assert!(metrics.0.render().contains(zero), "before any request");
+    drop(recorder);
+
+    let (metrics, _recorder) = Metrics::install();
+    send(&before_the_recorder, Request::post("/").body(Body::empty()).unwrap()).await;
+    assert!(metrics.0.render().contains(zero), "with a recorder that was installed late");
+}

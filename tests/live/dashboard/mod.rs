@@ -27,6 +27,12 @@ fn panels() -> Vec<Vec<String>> {
     dashboard["panels"].as_array().expect("a dashboard has panels").iter().map(queries).collect()
 }
 
+/// Returns the offload ratio as the guide defines it.
+fn documented_ratio() -> String {
+    let (_, section) = include_str!("../../../docs/observability.md").split_once("## Dashboard and alerts").unwrap();
+    section.split_once("```text").unwrap().1.split_once("```").unwrap().0.to_owned()
+}
+
 /// Replaces the variables of a query, as Grafana does.
 fn filled(query: &str) -> String {
     let query = query.replace("$__rate_interval", "1m").replace("$layer", ".*");
@@ -85,6 +91,19 @@ async fn dashboard_shows_faults_and_the_exact_share_of_executions_spared() {
     .await;
     alert("SingleflightLeasesLost").await;
 
+    // A full Redis leaves the connections up and the breakers closed, so its alert needs the refusals.
+    let () = server.run(&["CONFIG", "SET", "maxmemory", "1"]).await;
+    replicas[0].client().await.get("/report/200").await.unwrap();
+    prometheus.until("sum(increase(singleflight_backend_failures_total{kind=\"refused\"}[2m])) > bool 0", 1.0).await;
+    let () = server.run(&["CONFIG", "SET", "maxmemory", "0"]).await;
+
+    // This client leaves before its response. Its execution stays in flight for a minute.
+    let started = replicas[0].executions().await + 1;
+    let hung = tokio::spawn(reqwest::get(format!("http://{}/report/201?work_ms=3600000", places[0])));
+    until(started, async || replicas[0].executions().await).await;
+    hung.abort();
+    prometheus.until("sum(singleflight_requests_total{outcome=\"cancelled\"})", 1.0).await;
+
     let clients = Clients::start(&places);
     server.kill();
     alert("SingleflightWithoutRedis").await;
@@ -111,18 +130,24 @@ async fn dashboard_shows_faults_and_the_exact_share_of_executions_spared() {
     }
     alert("SingleflightCredentialsFailing").await;
 
-    let requests = (clients.stop().await + cold + flushed) as f64;
+    let requests = (clients.stop().await + cold + flushed + 2) as f64;
     let executions = (replicas[0].executions().await + replicas[1].executions().await) as f64;
     prometheus.until("sum(singleflight_requests_total)", requests).await;
-    prometheus.until("sum(singleflight_executions_total)", executions).await;
+    prometheus.until("sum(singleflight_executions_total) + sum(singleflight_in_flight)", executions).await;
     let panels = panels();
-    let spared = filled(&panels[0][0].replace("rate(", "(").replace("[$__rate_interval]", ""));
-    assert_eq!(prometheus.value(&spared).await, Some(1.0 - executions / requests), "{spared}");
+    let expected = format!("1 - (sum(singleflight_executions_total) + 1) / {requests}");
+    for ratio in [filled(&panels[0][0]), documented_ratio()] {
+        let ratio = ratio.replace("rate(", "(").replace("[1m]", "").replace("[5m]", "");
+        let error = prometheus.value(&format!("abs(({ratio}) - ({expected}))")).await;
+        assert!(error.is_some_and(|error| error < 1e-9), "{ratio} is off by {error:?}");
+    }
 
     assert!(panels.len() <= 12, "{} panels", panels.len());
     let rules = prometheus.api("rules", &[]).await;
     let rules = rules["groups"][0]["rules"].as_array().expect("the group has rules");
     let alerts = rules.iter().flat_map(|rule| selectors(rule["query"].as_str().expect("a rule has a query")));
+    // This example has no idempotency keys. `it unknown_outcomes_start_at_zero` checks that selector.
+    let alerts = alerts.filter(|selector| !selector.contains("outcome_unknown"));
     let queries: Vec<_> = panels.concat().iter().map(|query| filled(query)).chain(alerts).collect();
     assert!(queries.len() > 20, "{queries:?}");
     let mut empty = Vec::new();

@@ -89,6 +89,28 @@ async fn page_shows_the_permits_and_the_queue_of_all_replicas() {
     browser.wait_until(&format!("{row} === 'reports,3 of 3,7,work waits for permits'")).await;
 }
 
+/// Fails if clients that time out count as saved work, or raise the ratio by leaving its total.
+#[tokio::test]
+async fn page_counts_no_cancelled_request_as_spared() {
+    example::build();
+    let server = Server::start();
+    let replica = replica(&server).await;
+    let browser = Browser::start().await;
+    browser.goto(&format!("http://{}/singleflight", replica.place)).await;
+    let get = |path: String| reqwest::get(format!("http://{}{path}", replica.place));
+    for _ in 0..4 {
+        get("/report/1".into()).await.unwrap().text().await.unwrap();
+    }
+    browser.wait_until("document.querySelector('#spared').textContent === '75.0 %'").await;
+
+    let hung: JoinSet<_> = (0..4).map(|_| get("/report/2?work_ms=3600000".into())).collect();
+    browser.wait_until("document.querySelector('#flights tbody tr')?.cells[3].textContent === '3'").await;
+    drop(hung);
+    // Three hits among eight requests. The hung execution has not ended, so it does not count yet.
+    browser.wait_until("document.querySelector('#spared').textContent === '37.5 %'").await;
+    browser.wait_until("document.querySelector('#layers tbody tr').cells[4].textContent === '37.5 %'").await;
+}
+
 /// Publishes a report of another replica to everything that asks, until the page shows it.
 async fn forge(server: &Server, browser: &Browser, reports: &[Value], condition: &str) {
     let is_shown = async || browser.execute(&format!("return !!({condition})")).await == json!(true);
