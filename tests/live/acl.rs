@@ -17,7 +17,7 @@ use crate::support::{
     cluster::Cluster,
     locks::{ask as alone, back, waiting},
     patient,
-    server::documented_acl,
+    server::{documented_acl, released_acl},
 };
 
 /// Creates a user, and returns its URL.
@@ -86,12 +86,13 @@ async fn assert_nothing_denied(server: &Server) {
 
 #[tokio::test]
 async fn documented_rights_suffice() {
-    let server = Server::start();
-    let rights = documented_acl("shop");
-    assert!(rights.len() > 20, "{rights:?}");
-    let url = limited(&server, &rights).await;
-    all_operations(&url).await.unwrap();
-    assert_nothing_denied(&server).await;
+    for rights in [documented_acl("shop"), released_acl()] {
+        let server = Server::start();
+        assert!(rights.len() > 20, "{rights:?}");
+        let url = limited(&server, &rights).await;
+        all_operations(&url).await.unwrap();
+        assert_nothing_denied(&server).await;
+    }
 }
 
 #[tokio::test]
@@ -115,8 +116,8 @@ async fn documented_rights_suffice_on_a_cluster() {
 #[tokio::test]
 async fn missing_right_is_a_named_error() {
     let rights = documented_acl("shop");
-    // Without the last one, a dead leader is replaced later.
-    let needed = |right: &str| right.starts_with('+') && right != "+pubsub|numsub";
+    // Without these, a dead leader is replaced later, and a restart from a snapshot goes unnoticed.
+    let needed = |right: &str| right.starts_with('+') && !["+pubsub|numsub", "+info"].contains(&right);
     for (index, right) in rights.iter().enumerate().filter(|(_, right)| needed(right)) {
         let server = Server::start();
         let mut fewer = rights.clone();

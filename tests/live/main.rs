@@ -35,6 +35,7 @@ mod locks;
 mod log;
 mod lost_writes;
 mod memory;
+mod moving;
 mod mutex;
 mod near_cache;
 mod next_cache;

@@ -16,7 +16,7 @@ use crate::support::{
     LONG, Server,
     fleet::{APP, group},
     patient,
-    server::documented_acl,
+    server::released_acl,
     until,
 };
 
@@ -140,7 +140,7 @@ async fn permit_passes_over_a_disconnected_replica() {
 async fn replicas_share_the_permits_with_the_documented_acl() {
     for numsub in ["+pubsub|numsub", "-pubsub"] {
         let server = Server::start_with(&[]);
-        let acl = documented_acl("shop").into_iter().map(|word| word.replace("sf2:shop:", "sf2:live:"));
+        let acl = released_acl().into_iter().map(|word| word.replace("sf2:shop:", "sf2:live:"));
         let acl: Vec<_> = acl.chain([numsub.to_owned()]).collect();
         let () = server.run(&acl.iter().map(String::as_str).collect::<Vec<_>>()).await;
         let url = format!("redis://shop:password@127.0.0.1:{}/", server.port());

@@ -5,10 +5,6 @@ use std::sync::{
     atomic::{AtomicU16, Ordering::SeqCst},
 };
 
-use tokio::{
-    io::copy_bidirectional,
-    net::{TcpListener, TcpStream},
-};
 use tower_singleflight::backend::{Backend, Notice, Owner};
 
 use crate::support::{
@@ -16,6 +12,7 @@ use crate::support::{
     calls::{LONG, follow, key, lead, next_notice, record, until_ok},
     fleet::until,
     patient,
+    switch::switch,
 };
 
 /// After a failover the address leads to another server, and the old one refuses writes but keeps its connections.
@@ -25,18 +22,7 @@ use crate::support::{
 async fn subscription_follows_a_failover() {
     let (old, new) = (Server::start(), Server::start());
     let target = Arc::new(AtomicU16::new(old.port()));
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let url = format!("redis://{}/", listener.local_addr().unwrap());
-    let port = Arc::clone(&target);
-    tokio::spawn(async move {
-        while let Ok((mut client, _)) = listener.accept().await {
-            let port = port.load(SeqCst);
-            tokio::spawn(async move {
-                let mut server = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
-                let _ = copy_bidirectional(&mut client, &mut server).await;
-            });
-        }
-    });
+    let url = format!("redis://127.0.0.1:{}/", switch(Arc::clone(&target)).await);
     let redis = patient("moved").connect(&url).await.unwrap();
     let other = patient("moved").connect(&old.url()).await.unwrap();
     lead(&other, &key("parked"), 1).await;

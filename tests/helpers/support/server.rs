@@ -51,6 +51,14 @@ pub fn documented_acl(user: &str) -> Vec<String> {
     line.expect("docs/redis.md has this user").split_whitespace().map(str::to_owned).collect()
 }
 
+/// Returns the command that the guide gave for the user `shop` up to the release 14b3a443. It lacks `INFO`, and must keep working.
+pub fn released_acl() -> Vec<String> {
+    let command = "ACL SETUSER shop on >password ~sf2:shop:* resetchannels &sf2:shop:inbox:* -@all +ping +subscribe +publish +evalsha \
+                   +eval +time +get +mget +set +getrange +setrange +exists +rename +unlink +pttl +pexpire +hget +hgetall +hmget +hset \
+                   +hdel +zadd +zrange +zrangebyscore +zremrangebyscore +wait +pubsub|numsub";
+    command.split_whitespace().map(str::to_owned).collect()
+}
+
 /// Returns the address of a single server on this port, or of its proxy, with the user and the database of `REDIS_TOPOLOGY=managed`.
 pub fn url_of_port(port: u16) -> String {
     if env::var("REDIS_TOPOLOGY").is_ok_and(|topology| topology == "managed") {
@@ -88,7 +96,7 @@ impl Server {
         server
     }
 
-    /// Starts a server that closes idle clients, writes snapshots, is nearly full, looks sharded, and has a user with the documented permissions.
+    /// Starts a server that closes idle clients, writes snapshots, is nearly full, looks sharded, and has a user without `INFO`.
     fn start_managed() -> Self {
         let snapshots = ["--save", "3600 1", "--save", "300 100", "--save", "60 10000"];
         let memory = ["--maxmemory", "32mb", "--maxmemory-policy", "volatile-lru"];
@@ -98,7 +106,7 @@ impl Server {
         server.topology = Topology::Managed(Shards::start(server.port));
 
         // Tests use several application names. The user is among the arguments, so that it outlasts a restart.
-        let acl: Vec<_> = documented_acl("shop").iter().map(|word| word.replace("sf2:shop:", "sf2:*:")).collect();
+        let acl: Vec<_> = released_acl().iter().map(|word| word.replace("sf2:shop:", "sf2:*:")).collect();
         let acl: Vec<_> = acl.iter().map(String::as_str).chain(["+select"]).collect();
         let () = server.ask(&acl);
         server.args.extend(["--user"].iter().chain(&acl[2..]).map(|&word| word.to_owned()));

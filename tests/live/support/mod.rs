@@ -3,6 +3,7 @@
 pub mod fleet;
 pub mod load;
 pub mod locks;
+pub mod switch;
 
 pub use fakes::{calls, forge};
 pub use support::*;
