@@ -28,6 +28,7 @@ mod max_executions;
 mod memory;
 mod monitoring;
 mod never_silent;
+mod outage_shares;
 mod outgoing;
 mod overload;
 #[cfg(unix)]

@@ -38,7 +38,8 @@ pub struct Leases {
 }
 
 impl Leases {
-    /// A replica with permits or waiters reports four times per short lease, and an idle one three times per membership.
+    /// A replica with permits or waiters reports four times per short lease, and an idle one three times per membership,
+    /// or twice per short lease while the load of the fleet changes its share.
     pub const USUAL: Self = Self { short: Duration::from_millis(600), member: Duration::from_secs(15) };
 }
 

@@ -39,7 +39,9 @@ pub struct Share {
     /// The last known size of the fleet.
     replicas: u64,
     link: Link,
-    surplus: Surplus,
+    /// The permits that the store counts for this replica, and for the whole fleet.
+    own_use: MovingAverage,
+    fleet_use: MovingAverage,
     /// Until then, other replicas may hold permits that the store does not know, so this one keeps to its share.
     careful_until: Instant,
     /// Until then, it passes its permits to its own waiters, unless others have a better priority.
@@ -59,6 +61,8 @@ pub struct Share {
 struct Sent {
     seq: u64,
     at: Instant,
+    held: u64,
+    seen: u64,
 }
 
 /// The report that is on its way.
@@ -87,25 +91,27 @@ enum Link {
     Down,
 }
 
-/// How many more permits this replica holds than the average one, in thousandths. Over the fleet, these add up to zero.
+/// One permit in an average. A coarser unit would round away the change between two reports that are only microseconds apart.
+const PERMIT: i64 = 1_000_000;
+
+/// A number of permits over time, scaled by [`PERMIT`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-struct Surplus {
+struct MovingAverage {
     /// The moving average until `since`.
     lately: i64,
     present: i64,
     since: Instant,
 }
 
-impl Surplus {
-    fn set(&mut self, now: Instant, present: i64) {
+impl MovingAverage {
+    const ZERO: Self = Self { lately: 0, present: 0, since: Instant::ZERO };
+
+    /// Sets the number from `now` on. `None` keeps the average as it is.
+    fn set(&mut self, now: Instant, permits: Option<u64>) {
         let weight = now.since(self.since).min(LATELY).as_micros() as i64;
         let lately = self.lately + (self.present - self.lately).saturating_mul(weight) / LATELY.as_micros() as i64;
+        let present = permits.map_or(lately, |permits| PERMIT.saturating_mul(permits.try_into().unwrap_or(i64::MAX)));
         *self = Self { lately, present, since: now };
-    }
-
-    /// Rounds to whole permits, and a half towards zero.
-    fn permits(self) -> i64 {
-        (self.lately + 499 * self.lately.signum()) / 1000
     }
 }
 
@@ -121,10 +127,11 @@ impl Share {
             seen: 0,
             replicas: 1,
             link: Link::Unknown,
-            surplus: Surplus { lately: 0, present: 0, since: Instant::ZERO },
+            own_use: MovingAverage::ZERO,
+            fleet_use: MovingAverage::ZERO,
             careful_until: Instant::ZERO,
             turn_until: Instant::ZERO,
-            last: Sent { seq: 0, at: Instant::ZERO },
+            last: Sent { seq: 0, at: Instant::ZERO, held: 0, seen: 0 },
             pending: Pending::Nothing,
             reported: 0,
             has_changed: true,
@@ -308,7 +315,7 @@ impl Share {
     }
 
     fn report(&mut self, now: Instant, pending: Pending) -> Report {
-        self.last = Sent { seq: self.last.seq + 1, at: now };
+        self.last = Sent { seq: self.last.seq + 1, at: now, held: self.held, seen: self.seen };
         self.pending = pending;
         self.has_changed = false;
         self.has_overdrawn = false;
@@ -329,12 +336,13 @@ impl Share {
 
     /// Returns when the next report is due.
     pub fn poll_timeout(&self) -> Option<Instant> {
-        let is_idle = self.held == 0 && self.queue.is_empty();
         let pause = match self.link {
             // Each attempt would fail immediately.
             Link::Down => self.leases.short / 4,
             _ if self.has_changed => Duration::ZERO,
-            _ if is_idle => self.leases.member / 3,
+            // Its share depends on the load of the fleet, so it must notice when that load ends or moves.
+            _ if self.is_idle() && self.surplus() != 0 => self.leases.short / 2,
+            _ if self.is_idle() => self.leases.member / 3,
             _ => self.leases.short / 4,
         };
         match (self.pending, self.link) {
@@ -378,12 +386,15 @@ impl Share {
         let is_overdrawn = used > self.limit || self.has_overdrawn;
         self.link = Link::Up { answered: self.last, round_trip, rival, is_overdrawn };
         self.queue.note_others(now, Others { replicas: grant.replicas.saturating_sub(1), queued: queued_elsewhere });
-        self.take(now, grant);
 
         // While replicas keep to their shares, what they hold says nothing about their traffic.
-        let thousandths = |permits: u64| i64::try_from(permits.saturating_mul(1000)).unwrap_or(i64::MAX);
-        let present = thousandths(self.held) - thousandths(used) / grant.replicas.max(1).cast_signed();
-        self.surplus.set(now, if now < self.careful_until { self.surplus.lately } else { present });
+        let used = (now >= self.careful_until).then_some(used);
+        // The previous heartbeat of an idle replica can be seconds old, so this one is the better estimate for the time since.
+        if self.is_idle() && self.own_use.present == 0 {
+            self.fleet_use.set(self.fleet_use.since, used);
+        }
+        self.fleet_use.set(now, used);
+        self.take(now, grant);
     }
 
     /// Handles a message.
@@ -413,6 +424,12 @@ impl Share {
 
         let needs_more = new > 0 && self.reported == 0 && !self.queue.is_empty();
         self.has_changed |= used < new || needs_more;
+
+        // The store counts a permit from its grant until the report of its return. With `held` instead, each replica would ascribe its
+        // own permits to the others while they travel, which is most of the time if the store is slow.
+        if let Link::Up { answered, .. } = self.link {
+            self.own_use.set(now, is_complete.then(|| answered.held.saturating_add(self.seen - answered.seen)));
+        }
     }
 
     /// Gives a permit to the first waiter. Returns `false` if there is none, or no room for it.
@@ -444,7 +461,18 @@ impl Share {
     ///
     /// Rounded down, the shares of six replicas would use six of ten permits, and lose clients whom the database has room for.
     fn own_share(&self) -> u64 {
-        self.limit.div_ceil(self.replicas).saturating_add_signed(self.surplus.permits()).min(self.limit).max(1)
+        self.limit.div_ceil(self.replicas).saturating_add_signed(self.surplus()).min(self.limit).max(1)
+    }
+
+    /// Returns how many more permits this replica has lately used than the average one. Over the fleet, these add up to about zero.
+    fn surplus(&self) -> i64 {
+        let surplus = self.own_use.lately - self.fleet_use.lately / self.replicas.cast_signed();
+        // A half is rounded towards zero, also if the averages have not quite settled.
+        (surplus + PERMIT * 499 / 1000 * surplus.signum()) / PERMIT
+    }
+
+    fn is_idle(&self) -> bool {
+        self.held == 0 && self.queue.is_empty()
     }
 
     fn report_length(&self) -> u64 {

@@ -441,6 +441,62 @@ fn replica_keeps_the_share_that_it_has_lately_used_without_the_store() {
     assert!(fleet.held()[1] <= 5);
 }
 
+/// Fails if a permit that the store still counts for a replica lowers that replica's share, because its work has ended.
+#[test]
+fn only_replica_keeps_the_whole_limit_after_the_store_was_slow() {
+    let Fleet { mut pool, mut shares, .. } = Fleet::new(1, 10);
+    let share = &mut shares[0];
+    for now in (100..5000).step_by(100) {
+        (0..5).for_each(|_| _ = share.enqueue(at(now), Priority::Client, Lane::Miss, at(now)));
+        let report = share.poll_report(at(now)).unwrap();
+        let (reply, _) = pool.report(Instant::from_micros((now + 50) * MS), 0, &report, |_| None);
+        (0..share.held()).for_each(|_| share.release(at(now + 60)));
+        share.replied(at(now + 100), Some(reply));
+    }
+
+    share.reply_is_late(at(5000));
+    assert_eq!(share.alone(), Some(10));
+}
+
+/// Fails if the change of an average between two reports is rounded to zero, so that the busiest replica receives only an equal share.
+#[test]
+fn replica_keeps_its_share_if_it_reports_every_hundred_microseconds() {
+    let mut fleet = Fleet::new(2, 10);
+    fleet.enqueue(0, Priority::Client, 8);
+    for _ in 0..40_000 {
+        fleet.now += 100;
+        fleet.release(0);
+        fleet.enqueue(0, Priority::Client, 1);
+    }
+
+    fleet.shares[0].reply_is_late(Instant::from_micros(fleet.now));
+    assert_eq!(fleet.shares[0].alone(), Some(9));
+}
+
+/// Fails if an idle replica keeps a small share after the load has ended, or keeps sending frequent reports in an idle fleet.
+#[test]
+fn idle_replica_follows_the_load_of_the_fleet_until_it_ends() {
+    let shares = |fleet: &Fleet| {
+        let alone = |mut share: Share| {
+            share.reply_is_late(Instant::from_micros(fleet.now));
+            share.alone().unwrap()
+        };
+        fleet.shares.iter().cloned().map(alone).collect::<Vec<_>>()
+    };
+    let mut fleet = Fleet::new(2, 10);
+    fleet.enqueue(0, Priority::Client, 8);
+    fleet.wait(5100);
+    assert_eq!(shares(&fleet), [9, 1]);
+
+    (0..8).for_each(|_| fleet.release(0));
+    fleet.wait(3000);
+    assert_eq!(shares(&fleet), [5, 5]);
+
+    let before = fleet.reports;
+    fleet.wait(10_000);
+    assert_eq!(fleet.reports - before, 4);
+}
+
 /// Fails if the first replica does not learn of later ones, or if the first one back takes all permits while the others are still alone.
 #[test]
 fn replicas_keep_to_their_share_without_the_store_and_shortly_after() {
