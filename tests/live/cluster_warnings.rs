@@ -6,7 +6,7 @@ use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusRecorder};
 use tower_singleflight::Group;
 
 use crate::support::{
-    LONG, Server,
+    LONG, PATIENCE, Server,
     cluster::Cluster,
     fleet::{APP, Job, answers, call, group, group_key},
     forge,
@@ -56,7 +56,8 @@ async fn slot_is_reported_once_it_stays_in_migration() {
     let _recorder = metrics::set_default_local_recorder(&recorder);
     let cluster = Cluster::start(2, 0).await;
     let log = Log::install();
-    let group = connect(&cluster).await;
+    let redis = patient(APP).connect(&cluster.url()).await.unwrap();
+    let group = group(redis.clone()).ttl(LONG);
     let (key, state) = key_on(&cluster, 0).await;
     let slot = format!("slot {} ", cluster.slot(&state).await);
 
@@ -83,6 +84,8 @@ async fn slot_is_reported_once_it_stays_in_migration() {
             errors().await == before
         })
         .await;
+        // The replay of these invalidations would count in the next round.
+        redis.drain(PATIENCE).await;
     }
 }
 

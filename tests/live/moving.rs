@@ -77,8 +77,9 @@ async fn two_primaries() -> (Server, Server) {
     (old, new)
 }
 
-/// Shows that the halves of the fleet miss each other's writes.
-async fn assert_split(on_old: &Replica, on_new: &Replica) {
+/// Shows that the new server misses the writes on the old one. Their replica stops, so it cannot replay them later.
+async fn assert_split(old: &Server, on_new: &Replica) {
+    let on_old = Replica::connect(old.port()).await;
     on_old.values.invalidate("written").await.unwrap();
     on_old.values.purge_tag("old").await.unwrap();
     for key in ["written", "purged"] {
@@ -108,11 +109,9 @@ async fn assert_purge_completes_the_move(replicas: [&Replica; 2]) {
 #[tokio::test]
 async fn rolling_deploy_moves_the_fleet_to_another_server() {
     let (old, new) = two_primaries().await;
-    let last = Replica::connect(old.port()).await;
     let first = Replica::connect(new.port()).await;
-    assert_split(&last, &first).await;
+    assert_split(&old, &first).await;
 
-    drop(last);
     assert_purge_completes_the_move([&first, &Replica::connect(new.port()).await]).await;
 }
 
@@ -125,10 +124,11 @@ async fn demotion_moves_the_fleet_behind_a_proxy() {
     let connected = Replica::connect(proxy).await;
     target.store(new.port(), SeqCst);
     let restarted = Replica::connect(proxy).await;
-    assert_split(&connected, &restarted).await;
+    assert_split(&old, &restarted).await;
+    let subscribers = async || new.run::<(String, u64)>(&["PUBSUB", "NUMSUB", "sf2:shop:inbox:all"]).await.1;
+    assert_eq!(subscribers().await, 1, "the open connections stay on the old server");
 
     run_documented(&old, "REPLICAOF new-host 6379", &new).await;
-    let subscribers = async || new.run::<(String, u64)>(&["PUBSUB", "NUMSUB", "sf2:shop:inbox:all"]).await.1;
     until(2, subscribers).await;
     until(true, async || connected.redis.check().await.is_ok()).await;
     assert_purge_completes_the_move([&connected, &restarted]).await;
