@@ -119,6 +119,10 @@ impl BackendMonitor {
         );
     }
 
+    pub(crate) fn publishes_again(&self, address: &str) {
+        log!(INFO, "scripts on redis at {address} can publish again, so its copies in this replica are served");
+    }
+
     /// Notes that a server evicts keys when it is full.
     pub(crate) fn evicts(&self, address: &str, policy: &str) {
         self.check_eviction(|eviction| eviction.server = Some((address.to_owned(), policy.to_owned())));

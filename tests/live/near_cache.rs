@@ -1,6 +1,6 @@
 //! Copies of results in the memory of a replica: on a cluster, and with restricted permissions.
 
-use std::convert::Infallible;
+use std::{convert::Infallible, slice};
 
 use tower_singleflight::Group;
 
@@ -46,11 +46,20 @@ async fn copies_on_a_cluster_end_with_each_change() {
 }
 
 /// Waits until a hit needs no read of its record.
-async fn until_near_hit(server: &Server, group: &Group<String>, value: &str) {
+async fn until_near_hit(servers: &[Server], group: &Group<String>, value: &str) {
+    let reads = async || {
+        let mut reads = 0;
+        for server in servers {
+            // With a single server, each proof needs a `GET` too.
+            let read = if servers.len() == 1 { "mget" } else { "get" };
+            reads += server.calls(read).await + server.calls("evalsha").await;
+        }
+        reads
+    };
     until(0, async || {
-        let before = server.calls("mget").await + server.calls("evalsha").await;
+        let before = reads().await;
         assert_eq!(run(group, "other").await, value);
-        server.calls("mget").await + server.calls("evalsha").await - before
+        reads().await - before
     })
     .await;
 }
@@ -70,7 +79,7 @@ async fn copies_need_the_permission_to_publish_and_no_free_memory() {
 
     let log = Log::install();
     let reader = connect(&server.url().replace("://", "://shop:password@")).await;
-    until_near_hit(&server, &reader, "old").await;
+    until_near_hit(slice::from_ref(&server), &reader, "old").await;
     log.assert(&[]);
 
     let () = server.run(&["CONFIG", "SET", "maxmemory", "0"]).await;
@@ -78,5 +87,24 @@ async fn copies_need_the_permission_to_publish_and_no_free_memory() {
     let is_named = |line: &String| line.contains("cannot PUBLISH") && line.contains("ACL LOG");
     until(true, async || log.take().iter().any(is_named)).await;
     let () = server.run(&["ACL", "SETUSER", "shop", "+publish"]).await;
-    until_near_hit(&server, &reader, "old").await;
+    until(true, async || log.take().iter().any(|line| line.contains("can publish again"))).await;
+    until_near_hit(slice::from_ref(&server), &reader, "old").await;
+}
+
+/// Fails if near hits end without a word while the slot in which a replica probes its node stays in migration.
+#[tokio::test]
+async fn copies_are_served_while_the_slot_of_the_probes_migrates() {
+    let cluster = Cluster::start(2, 0).await;
+    let purges = format!("{{{APP}}}");
+    let from = cluster.owner(&purges).await;
+    let writer = replica(&cluster.url()).await;
+    assert_eq!(run(&writer, "old").await, "old");
+    let slot = cluster.slot(&purges).await.to_string();
+    let () = cluster.servers[1 - from].run(&["CLUSTER", "SETSLOT", &slot, "IMPORTING", &cluster.id(from).await]).await;
+    let () = cluster.servers[from].run(&["CLUSTER", "SETSLOT", &slot, "MIGRATING", &cluster.id(1 - from).await]).await;
+
+    let reader = replica(&cluster.url()).await;
+    until_near_hit(&cluster.servers, &reader, "old").await;
+    writer.invalidate("key").await.unwrap();
+    until("new".to_owned(), async || run(&reader, "new").await).await;
 }

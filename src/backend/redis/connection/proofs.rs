@@ -14,7 +14,12 @@ use crate::{
     backend::{
         ErrorKind,
         near_cache::{NearCache, Suspension},
-        redis::{data::message::proof, error::Failure, local::Local, script},
+        redis::{
+            data::message::proof,
+            error::{Failure, Redirect},
+            local::Local,
+            script,
+        },
     },
     protocol::{lease::Inbox, near::BOUND},
 };
@@ -67,9 +72,15 @@ impl Prover {
 
         let mut probe = redis::cmd("EVAL");
         probe.arg(&*script::PROBE_CHANNELS).arg(1).arg(key).arg(self.local.names.channel());
-        let Some(error) = body(self.commands.uncounted(&probe).await?) else {
+        let reply = match self.commands.uncounted(&probe).await {
+            Err(failure) if is_migrating(&failure) && self.suspension.is_none() => return Ok(()),
+            reply => reply?,
+        };
+        let Some(error) = body(reply) else {
             self.probed = generation;
-            self.suspension = None;
+            if self.suspension.take().is_some() {
+                endpoint.events.monitor.publishes_again(&endpoint.address);
+            }
             return Ok(());
         };
 
@@ -97,8 +108,17 @@ impl Prover {
             local.purges.compare(body(commands.uncounted(redis::cmd("GET").arg(head)).await?), gaps);
         } else if let Some(key) = writes.key() {
             // A node that has restarted publishes seconds before it serves its slots.
-            commands.uncounted(redis::cmd("PEXPIRE").arg(key).arg(1)).await?;
+            match commands.uncounted(redis::cmd("PEXPIRE").arg(key).arg(1)).await {
+                Err(failure) if !is_migrating(&failure) => return Err(failure),
+                _ => {}
+            }
         }
         commands.uncounted(redis::cmd("PUBLISH").arg(&name).arg(proof(near.local(Instant::now())))).await.map(drop)
     }
+}
+
+/// Returns whether the slot of a probe's key is in migration. Only a primary that serves its slots says so, and one slot that stays open
+/// must not end the copies of all others.
+fn is_migrating(failure: &Failure) -> bool {
+    matches!(failure.redirect, Some(Redirect::Ask(_)))
 }
