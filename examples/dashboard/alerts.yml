@@ -46,12 +46,14 @@ groups:
             Other replicas can serve outdated responses until they arrive. They are lost if this replica stops first, so restore
             its access to Redis before you deploy, or call purge_all afterwards.
 
-      # The last value of a replica that is gone, or a recent value of one that has restarted and reset its counters.
+      # Fires for 15 minutes if a replica is gone, or if its gauge fell between the same two scrapes in which a restart reset its counters.
+      # It cannot see invalidations that fail after the last scrape, so also alert on the log line "`drain` has given up".
       - alert: SingleflightInvalidationsLost
         expr: |
           sum by (instance) (last_over_time(singleflight_pending_invalidations[15m]) unless singleflight_pending_invalidations) > 0
-          or sum by (instance) (max_over_time(singleflight_pending_invalidations[2m])) > 0
-            and sum by (instance) (resets(singleflight_backend_failures_total[2m])) > 0
+          or sum by (instance) (max_over_time(
+            (-idelta(singleflight_pending_invalidations[5m]) > 0 and on (instance) idelta(singleflight_backend_failures_total[5m]) < 0)[15m:5s]
+          ))
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.instance }} has stopped while invalidations were pending"
@@ -86,8 +88,13 @@ groups:
             Their clients time out or are refused, or their work starts beyond the limit. The log names the routes that hold the
             permits. Put a timeout inside the layer if those hang, and raise max_executions if the database has idle CPU.
 
+      # The second part is for the successor of a crashed replica, which can receive the retry before its first scrape.
       - alert: SingleflightOutcomeUnknown
-        expr: sum by (layer) (increase(singleflight_requests_total{reason="outcome_unknown"}[15m])) > 0
+        expr: |
+          sum by (layer) (increase(singleflight_requests_total{reason="outcome_unknown"}[15m])) > 0
+          or sum by (layer) (
+            singleflight_requests_total{reason="outcome_unknown"} unless singleflight_requests_total{reason="outcome_unknown"} offset 5m
+          ) > 0
         labels: { severity: critical }
         annotations:
           summary: "The layer {{ $labels.layer }} cannot tell a client whether its write has taken effect"

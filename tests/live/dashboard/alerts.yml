@@ -63,6 +63,8 @@ tests:
       - { series: 'singleflight_backend_failures_total{instance="one", kind="refused"}', values: 0x19 40 80x60 }
       - { series: 'singleflight_pending_invalidations{instance="one"}', values: 0x19 9 9 0x60 }
       - { series: 'singleflight_pending_invalidations{instance="replaced"}', values: 0x19 9 0 stale }
+      - { series: 'singleflight_pending_invalidations{instance="restarted later"}', values: 0x19 9 0x60 }
+      - { series: 'singleflight_backend_failures_total{instance="restarted later", kind="unavailable"}', values: 0x19 30 30 0x59 }
       - { series: 'singleflight_requests_total{instance="one", layer="catalog", outcome="hit"}', values: 0+150x80 }
       - { series: 'singleflight_requests_total{instance="one", layer="catalog", outcome="cancelled"}', values: 0x19 900x60 }
       - { series: 'singleflight_permit_abandoned_total{limit="catalog"}', values: 0x19 900x60 }
@@ -139,12 +141,13 @@ tests:
         exp_samples:
           - { labels: '{}', value: 1 }
 
-  - name: the first unknown outcome fires
+  - name: the first unknown outcome fires, also on a replica that was not scraped before
     interval: 15s
     input_series:
       - { series: 'singleflight_requests_total{layer="payments", outcome="refused", reason="outcome_unknown"}', values: 0x19 1x20 }
+      - { series: 'singleflight_requests_total{layer="refunds", outcome="refused", reason="outcome_unknown"}', values: _x20 1x20 }
     promql_expr_test:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 6m
         exp_samples:
-          - { labels: '{alertname="SingleflightOutcomeUnknown"}', value: 1 }
+          - { labels: '{alertname="SingleflightOutcomeUnknown"}', value: 2 }
