@@ -191,12 +191,17 @@ impl NearCache {
         }
     }
 
-    /// Returns the copy of a record, if it is a hit.
-    pub(super) fn get(&self, key: &Key, ledger: &Ledger) -> Option<AtHand> {
+    /// Returns the copy of a record, if it is a hit. `lacks_purges` tells whether the `ledger` may have missed one.
+    pub(super) fn get(&self, key: &Key, ledger: &Ledger, lacks_purges: impl FnOnce() -> bool) -> Option<AtHand> {
         let copy = self.serves_hits.then(|| self.copies.get(key))??;
         let now = Instant::now();
         // Read first: the other numbers are then at least as new as this proof.
         let usable_until = time::Instant::from_micros(self.usable_until.load(Ordering::Acquire));
+        // Before the verdict. Otherwise the ledger accepts the copy, another task fetches the missed purge, and the gap is gone.
+        if lacks_purges() {
+            return None;
+        }
+
         if copy.mark.known != self.known(copy.counter)
             || copy.until <= now
             || !ledger.judge(Subject::Result(&copy.tags, Provenance::Store), Use::NearHit).is_current()

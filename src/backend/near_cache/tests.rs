@@ -9,6 +9,10 @@ use tokio::{
 };
 
 use super::*;
+use crate::{
+    backend::{Purge, PurgeNumber},
+    protocol::purges::PurgeUpdate,
+};
 
 /// The simulated time of one history.
 const TIME: Duration = Duration::from_secs(60);
@@ -46,7 +50,7 @@ fn change(world: &Shared, key: &Key) -> usize {
 async fn read(world: Shared, cache: Arc<NearCache>, key: Key) {
     loop {
         pause(&world, 50).await;
-        if let Some(copy) = cache.get(&key, &Ledger::default()) {
+        if let Some(copy) = cache.get(&key, &Ledger::default(), || false) {
             let version = copy.value(|payload| str::from_utf8(&payload).unwrap().parse::<usize>().ok()).unwrap();
             let mut world = world.borrow_mut();
             for (at, is_own) in &world.replaced[version..] {
@@ -164,7 +168,7 @@ fn copy_for_outages() -> (Arc<NearCache>, NearInbox, Key) {
 async fn copy_serves_an_outage_for_its_ttl_after_the_last_proof() {
     for (knows_purges, seconds) in [(true, 14), (false, 10)] {
         let (start, (cache, inbox, key)) = (Instant::now(), copy_for_outages());
-        assert!(cache.get(&key, &Ledger::default()).is_none(), "it is no hit without a near cache");
+        assert!(cache.get(&key, &Ledger::default(), || false).is_none(), "it is no hit without a near cache");
         sleep(Duration::from_secs(5)).await;
         inbox.proved(cache.local(start + Duration::from_secs(4)), knows_purges);
 
@@ -244,4 +248,46 @@ async fn copy_for_outages_lasts_until_every_server_has_proved_itself_again() {
         prove(&dead);
         assert!(cache.recall(&key).is_none(), "a server {event}");
     }
+}
+
+/// Returns a cache with a proven connection and a copy that is a hit, and a ledger without gaps.
+fn copy_for_hits() -> (Arc<NearCache>, NearInbox, Key, Ledger) {
+    let cache = Arc::new(NearCache::new(NearSettings { hit_bytes: 1 << 20, ..NearSettings::default() }).unwrap());
+    let inbox = NearInbox::new(Arc::clone(&cache));
+    inbox.proved(cache.local(Instant::now()), true);
+    let ledger = Ledger::default();
+    ledger.purges.apply(&PurgeUpdate::restart(PurgeNumber(1)));
+
+    let key = Key::builder("test").finish();
+    let lifetimes = Lifetimes { fresh: TIME, ..Lifetimes::default() };
+    let tags = Tags { tags: vec![Tag(7)], last_purge: PurgeNumber(1), ..Tags::default() };
+    NearCache::keep(&cache, &key, cache.start(&key), &Record { lifetimes, tags, ..Record::of("") }.found(Fence(1)));
+    assert!(cache.get(&key, &ledger, || false).is_some());
+    (cache, inbox, key, ledger)
+}
+
+/// Fails if a hit asks the ledger before it looks for gaps.
+#[tokio::test(start_paused = true)]
+async fn hit_sees_the_purge_of_a_gap_that_closes_meanwhile() {
+    let (cache, _inbox, key, ledger) = copy_for_hits();
+    assert!(cache.get(&key, &ledger, || true).is_none());
+
+    let close_gap = || {
+        ledger.purges.change(|list| list.purge(100, &Purge::Tags(vec![Tag(7)])));
+        false
+    };
+    assert!(cache.get(&key, &ledger, close_gap).is_none());
+}
+
+/// Fails if a hit looks for gaps before it reads the proof. A message that opens a gap can arrive in between, followed by a proof.
+#[tokio::test(start_paused = true)]
+async fn hit_ignores_a_proof_that_arrives_after_its_check_for_gaps() {
+    let (cache, inbox, key, ledger) = copy_for_hits();
+    sleep(BOUND).await;
+
+    let prove = || {
+        inbox.proved(cache.local(Instant::now()), false);
+        false
+    };
+    assert!(cache.get(&key, &ledger, prove).is_none());
 }

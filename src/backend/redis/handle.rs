@@ -285,7 +285,7 @@ impl Extras for Redis {
 
     fn at_hand(&self, key: &Key) -> Option<AtHand> {
         let Local { near, purges, ledger, .. } = &self.0.local;
-        near.as_ref()?.get(key, ledger).filter(|_| !purges.is_outdated(purges.gaps()))
+        near.as_ref()?.get(key, ledger, || purges.is_outdated(purges.gaps()))
     }
 
     fn upkeep_interval(&self) -> Duration {
