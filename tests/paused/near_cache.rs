@@ -114,7 +114,8 @@ async fn copies_are_not_served_while_scripts_cannot_publish() {
     proxy.rewrite_scripts("'PUBLISH', prefix", "'SHARDED', prefix");
     server.fail_command(Some("SHARDED"));
     let builder = Redis::builder(APP).near_cache(1 << 20).outage_cache(LONG, 1 << 20);
-    let reader = group(proxy.connect_with(builder).await).ttl(LONG);
+    let redis = proxy.connect_with(builder).await;
+    let reader = group(redis.clone()).ttl(LONG);
     sleep(BOUND).await;
     log.assert(&[&["WARN", "redis.test", "cannot PUBLISH", "near cache"]]);
 
@@ -130,6 +131,8 @@ async fn copies_are_not_served_while_scripts_cannot_publish() {
 
     proxy.rewrite_scripts("'SHARDED'", "'PUBLISH'");
     server.restart();
-    until(true, async || reader.put("key", &"kept".to_owned()).await.is_ok()).await;
+    // A `put` that fails is retried as an invalidation, which could remove the value of the next one.
+    until(true, async || redis.check().await.is_ok()).await;
+    reader.put("key", &"kept".to_owned()).await.unwrap();
     until_kept(&reader, &proxy, "kept").await;
 }
