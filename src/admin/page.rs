@@ -111,7 +111,10 @@ impl LivePage {
     /// Purges values by tag, or all, also those of groups.
     async fn purge_values(&self, values: Purge) -> Response<PageBody> {
         match purge(&self.backend, values, WriteKind::Removed).await {
-            Ok(()) => answer(StatusCode::OK, &json!({})),
+            Ok(()) => {
+                self.backend.process_state().wait_for_near_caches().await;
+                answer(StatusCode::OK, &json!({}))
+            }
             Err(error) if is_retried(&self.backend, &error) => {
                 let reason = format!("{error}. This replica retries the purge until it succeeds");
                 refuse(StatusCode::BAD_GATEWAY, &reason)

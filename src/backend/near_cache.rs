@@ -4,8 +4,11 @@
 //! The same copies are the [`OutageCache`], together with results that the store has not received. For that purpose a copy survives the
 //! loss of a connection, and ends when the store has proved that it is back: changes in between went unnoticed.
 
+mod renewal;
+
 use std::{
     fmt,
+    future::pending,
     sync::{
         Arc, Mutex,
         atomic::{AtomicU32, AtomicU64, Ordering},
@@ -17,6 +20,7 @@ use bytes::Bytes;
 use quick_cache::{Weighter, sync::Cache};
 use tokio::time::Instant;
 
+use self::renewal::Renewal;
 use super::{
     AtHand, Fence, Found, FreshTime, Ledger, Lifetimes, Provenance, Record, Subject, Tag, Tags, Use,
     at_hand::KeptPayload,
@@ -27,7 +31,7 @@ use crate::{
     key::{Digest, Key},
     monitor::NearMonitor,
     protocol::{
-        near::{BOUND, Inboxes, Known},
+        near::{BOUND, Inboxes, Known, ProofKind},
         time,
     },
     sync::lock,
@@ -55,6 +59,16 @@ pub(super) struct NearSettings {
     pub(super) hit_bytes: usize,
     /// The TTL and the bytes for outages.
     pub(super) outage: Option<(Duration, usize)>,
+    /// How long a proof admits hits, and how long writers wait. Zero means that only the [`BOUND`] applies.
+    pub(super) lag: Duration,
+}
+
+impl NearSettings {
+    /// Returns the settings for a store that cannot keep a lag. It has no near hits, and its outage cache keeps its size.
+    pub(super) fn without_hits(self) -> Self {
+        let outage = self.outage.map(|(ttl, bytes)| (ttl, bytes.max(self.hit_bytes)));
+        Self { outage, ..Self::default() }
+    }
 }
 
 /// The copies of one process.
@@ -64,7 +78,9 @@ pub(super) struct NearCache {
     changes: Counters,
     outage: Option<Outage>,
     inboxes: Mutex<Inboxes>,
-    /// Those of the inboxes. A hit needs no lock.
+    lag: Duration,
+    renewal: Option<Renewal>,
+    /// Atomic copies of two values in `inboxes`, so that hits need not lock it.
     connections: AtomicU64,
     usable_until: AtomicU64,
     /// The number of [`Suspension`]s.
@@ -142,7 +158,7 @@ impl Counters {
 
 impl NearCache {
     /// Returns `None` if the settings need no copies.
-    pub(super) fn new(NearSettings { hit_bytes, outage }: NearSettings) -> Option<Self> {
+    pub(super) fn new(NearSettings { hit_bytes, outage, lag }: NearSettings) -> Option<Self> {
         let bytes = hit_bytes.max(outage.map_or(0, |(_, bytes)| bytes));
         let overhead = if hit_bytes > 0 { OVERHEAD + DECODED } else { OVERHEAD };
         (bytes > 0).then(|| Self {
@@ -151,6 +167,8 @@ impl NearCache {
             changes: Counters::new(),
             outage: outage.map(|(ttl, _)| Outage { ttl, writes: Counters::new(), proved: Mutex::default() }),
             inboxes: Mutex::default(),
+            lag,
+            renewal: (hit_bytes > 0 && !lag.is_zero()).then(|| Renewal::new(lag)),
             connections: AtomicU64::new(0),
             usable_until: AtomicU64::new(0),
             suspensions: AtomicU32::new(0),
@@ -181,7 +199,11 @@ impl NearCache {
 
         let stored = sent.checked_sub(found.age).unwrap_or(sent);
         let Some(until) = stored.checked_add(fresh_until_refresh(&found.lifetimes, found.cost)) else { return };
-        if until > Instant::now() || self.outage.is_some() && found.is_usable() {
+        let now = Instant::now();
+        if let (Some(renewal), true) = (&self.renewal, until > now) {
+            renewal.read(self.local(now));
+        }
+        if until > now || self.outage.is_some() && found.is_usable() {
             let Found { fence, lifetimes, cost, .. } = *found;
             let mark = Mark { at: sent, known, provenance: Provenance::Store };
             let tags = found.tags.clone();
@@ -211,13 +233,26 @@ impl NearCache {
             }
             return None;
         }
-        if self.local(now) >= usable_until {
+        let local_now = self.local(now);
+        if local_now >= usable_until {
             return None;
+        }
+
+        if let Some(renewal) = &self.renewal {
+            renewal.hit(local_now);
         }
         self.monitor.hit(now);
         let age = now.saturating_duration_since(copy.stored);
         let fresh = FreshTime::of(&copy.lifetimes, &copy.tags);
         Some(AtHand { fence: copy.fence, age, fresh, now: Some(now), payload: Arc::clone(&copy.payload) })
+    }
+
+    /// Waits until hits need a [requested](ProofKind::Requested) proof. Without a lag, they never do.
+    pub(super) async fn proof_requested(&self) {
+        match &self.renewal {
+            Some(renewal) => renewal.requested().await,
+            None => pending().await,
+        }
     }
 
     fn remove(&self, key: &Key, copy: &Arc<NearCopy>) {
@@ -244,7 +279,7 @@ impl NearCache {
         let mut inboxes = lock(&self.inboxes);
         let result = change(&mut inboxes);
         self.connections.store(inboxes.connections(), Ordering::Release);
-        self.usable_until.store(inboxes.usable_until().as_micros(), Ordering::Release);
+        self.usable_until.store(inboxes.hits_until(self.lag).as_micros(), Ordering::Release);
         result
     }
 }
@@ -383,12 +418,17 @@ impl NearInbox {
     /// A message to this replica itself has arrived. `sent` is its content: the time at which it was sent.
     ///
     /// Unless the replica `knows_purges`, it has heard of a purge that it has not read yet.
-    pub(super) fn proved(&self, sent: time::Instant<time::Local>, knows_purges: bool) {
+    pub(super) fn proved(&self, kind: ProofKind, sent: time::Instant<time::Local>, knows_purges: bool) {
         let cache = &*self.cache;
+        let now = cache.local(Instant::now());
         // Any client that may publish can forge the message.
-        let sent = sent.min(cache.local(Instant::now()));
+        let sent = sent.min(now);
+        if cache.renewal.as_ref().is_some_and(|renewal| renewal.arrived(kind, sent, now)) {
+            cache.monitor.too_far(now.since(sent), cache.lag);
+        }
+
         cache.change_inboxes(|inboxes| {
-            inboxes.proved(self.server, sent);
+            inboxes.proved(self.server, kind, sent);
 
             let until = inboxes.usable_until();
             if let Some(outage) = cache.outage.as_ref().filter(|_| until > time::Instant::ZERO) {

@@ -7,7 +7,10 @@ use std::{
     time::Duration,
 };
 
-use tokio::{sync::watch, time::timeout};
+use tokio::{
+    sync::watch,
+    time::{sleep, timeout},
+};
 use tokio_util::task::TaskTracker;
 
 use super::{ledger::Ledger, tag_case::TagCase};
@@ -38,6 +41,8 @@ pub struct ProcessState {
     /// Adds to the unfinished tasks what would otherwise be sent only later.
     pub(crate) before_drain: Arc<OnceLock<fn(&Self)>>,
     pub(crate) ledger: Arc<Ledger>,
+    /// For how long the near caches of other replicas can miss a write. It is zero unless they promise to see each one that has returned.
+    pub(crate) near_cache_lag: Duration,
     pub(crate) tag_case: Arc<TagCase>,
     pub(crate) codec_monitor: Arc<CodecMonitor>,
     #[cfg(feature = "redis")]
@@ -68,6 +73,7 @@ impl Default for ProcessState {
             stops: Arc::new(watch::Sender::new(0)),
             before_drain: Arc::default(),
             ledger: Arc::default(),
+            near_cache_lag: Duration::ZERO,
             tag_case: Arc::default(),
             codec_monitor: Arc::default(),
             #[cfg(feature = "redis")]
@@ -102,6 +108,15 @@ impl ProcessState {
         let state = entry.upgrade().unwrap_or_else(new);
         *entry = Arc::downgrade(&state);
         state
+    }
+
+    /// Waits until no near cache can miss the writes that the store has acknowledged so far.
+    ///
+    /// Each call that promises a visible change does this last, once for all its keys and tags, and outside its budget.
+    pub(crate) async fn wait_for_near_caches(&self) {
+        if !self.near_cache_lag.is_zero() {
+            sleep(self.near_cache_lag).await;
+        }
     }
 
     /// Waits until no task is unfinished, for `limit` at most. Warns if it gives up, or is cancelled, while invalidations remain.

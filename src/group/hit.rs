@@ -23,7 +23,11 @@ use tokio::{
 
 use super::{
     answer::{Hit, MissedRead, Read, SetFreshTime},
-    engine::{nesting::is_led_here, patience::within_budget, table::Table},
+    engine::{
+        nesting::{is_in_work, is_led_here},
+        patience::within_budget,
+        table::Table,
+    },
 };
 use crate::{
     backend::{AnyBackend, FreshTime, Ledger, Provenance, Subject, Use},
@@ -42,6 +46,8 @@ pub(crate) struct HitReader<T> {
     flights: Arc<Table<T>>,
     reads: Arc<Reads<T>>,
     ledger: Arc<Ledger>,
+    /// Whether local hits promise to see each write that has returned.
+    has_lag: bool,
     pub(super) set_fresh_time: Option<SetFreshTime<T>>,
 }
 
@@ -74,7 +80,8 @@ impl<T: Clone + Send + Sync + 'static> HitReader<T> {
     pub(super) fn new(backend: AnyBackend, codec: Arc<dyn Codec<T>>, set_fresh_time: Option<SetFreshTime<T>>) -> Self {
         let state = backend.process_state();
         let ledger = Arc::clone(&state.ledger);
-        Self { flights: state.get(), reads: state.get(), ledger, backend, codec, set_fresh_time }
+        let has_lag = !state.near_cache_lag.is_zero();
+        Self { flights: state.get(), reads: state.get(), ledger, has_lag, backend, codec, set_fresh_time }
     }
 
     /// Returns the value of `key`, if it is fresh and in the memory of this process.
@@ -84,6 +91,11 @@ impl<T: Clone + Send + Sync + 'static> HitReader<T> {
 
     /// Also returns the time of the lookup, if the backend has read the clock for it.
     pub(super) fn local_with_time(&self, key: &Key) -> Option<(Hit<T>, Option<Instant>)> {
+        // A copy can miss a write that has not returned yet. If that write has purged a user and a team, the work of the team would
+        // rebuild it from the old user, and store it for its whole TTL.
+        if self.has_lag && is_in_work() {
+            return None;
+        }
         // Before the lookup, or a write that is delivered in between would go unnoticed.
         if !self.ledger.judge(Subject::Unread(key), Use::NearHit).is_current() {
             return None;

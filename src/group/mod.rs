@@ -75,6 +75,7 @@ pub(crate) use self::{
         limiter::Limiter,
         local_flight::WaiterHandle,
         permitted::{HeldPermit, name_permit, release_permit, with_permit, with_spare_permit},
+        retries::PurgeStatus,
         window::Window,
     },
     jitter::Jitter,

@@ -123,6 +123,14 @@ impl BackendMonitor {
         log!(INFO, "scripts on redis at {address} can publish again, so its copies in this replica are served");
     }
 
+    pub(crate) fn lag_on_cluster(&self) {
+        log!(
+            WARN,
+            "`near_cache_lag` cannot be kept on a redis cluster, so this replica has no near cache hits, and each hit asks redis: \
+             remove `near_cache_lag` and `near_cache`, or only the lag if hits may miss a write for a moment"
+        );
+    }
+
     /// Notes that a server evicts keys when it is full.
     pub(crate) fn evicts(&self, address: &str, policy: &str) {
         self.check_eviction(|eviction| eviction.server = Some((address.to_owned(), policy.to_owned())));
@@ -255,18 +263,31 @@ pub(crate) fn time_round_trip<F: Future>(
     RoundTrip { operation, sent: cfg!(feature = "__metrics").then(Instant::now), answer, result }
 }
 
-/// Counts the hits of a near cache.
-pub(crate) struct NearMonitor(Series);
+/// Counts the hits of a near cache, and reports why it has few.
+pub(crate) struct NearMonitor {
+    hits: Series,
+    warnings: Throttle,
+}
 
 impl Default for NearMonitor {
     fn default() -> Self {
-        Self(Series::new("singleflight_near_hits_total", &[]))
+        Self { hits: Series::new("singleflight_near_hits_total", &[]), warnings: Throttle::new() }
     }
 }
 
 impl NearMonitor {
     pub(crate) fn hit(&self, now: Instant) {
-        self.0.frequent_counter(now).increment(1);
+        self.hits.frequent_counter(now).increment(1);
+    }
+
+    /// Reports that all recent proofs have taken more than half the `lag`, and the last one this `delay`.
+    pub(crate) fn too_far(&self, delay: Duration, lag: Duration) {
+        log_due!(
+            WARN EACH_MINUTE, self.warnings, "too far";
+            "redis is too far away for a `near_cache_lag` of {lag:?}, or this process is overloaded: a round trip takes {delay:.1?}, \
+             so hits ask redis although writes still wait. Set the lag to at least four round trips on all replicas and jobs, or \
+             remove it together with `near_cache`"
+        );
     }
 }
 

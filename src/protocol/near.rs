@@ -4,16 +4,32 @@
 //! long as this number stays the same, and as long as the replica has proof that messages arrive: it sends itself one again and again,
 //! through the store. Messages on one connection keep their order, so all changes from before the last proof have arrived with it.
 //!
+//! With a *lag*, a copy is a hit only for that long after a proof was sent, and a writer returns that long after the store has applied its
+//! change. A read that starts later therefore needs a proof from after the change, which arrives behind its message. This needs no list of
+//! replicas and no common clock, so a slow or dead replica delays nobody.
+//!
 //! Redis's `CLIENT TRACKING` is not used, because several managed services lack it, and Redis would have to remember
 //! every key that each replica has read.
+
+mod schedule;
 
 use core::time::Duration;
 use std::collections::BTreeMap;
 
+pub use self::schedule::ProofSchedule;
 use super::time::{Instant, Local};
 
 /// A copy is not used if its record may have been changed longer ago than this.
 pub const BOUND: Duration = Duration::from_secs(2);
+
+/// Why a proof was sent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum ProofKind {
+    /// Several times within the [`BOUND`], and only after checks that the server is still the primary, and has its data.
+    Periodic,
+    /// By the [`ProofSchedule`]. It lacks those checks, so it counts only for the lag.
+    Requested,
+}
 
 /// The changes that a replica knows when it starts to read a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -28,8 +44,10 @@ pub struct Known {
 #[derive(Clone, Debug, Default, Hash)]
 pub struct Inboxes {
     connections: u64,
-    /// For each server: when the last message to itself was sent that this replica has received since the last new connection.
+    /// For each server: when the last periodic proof was sent that this replica has received since the last new connection.
     proofs: BTreeMap<u64, Option<Instant<Local>>>,
+    /// When the last proof of either kind was sent. A lag needs it, and is only used with one server.
+    latest: Option<Instant<Local>>,
 }
 
 impl Inboxes {
@@ -63,8 +81,9 @@ impl Inboxes {
     }
 
     /// A message to this replica itself has arrived, which it sent at `sent`.
-    pub fn proved(&mut self, server: u64, sent: Instant<Local>) {
-        if let Some(proof) = self.proofs.get_mut(&server) {
+    pub fn proved(&mut self, server: u64, kind: ProofKind, sent: Instant<Local>) {
+        self.latest = self.latest.max(Some(sent));
+        if let (Some(proof), ProofKind::Periodic) = (self.proofs.get_mut(&server), kind) {
             *proof = (*proof).max(Some(sent));
         }
     }
@@ -78,5 +97,13 @@ impl Inboxes {
     pub fn usable_until(&self) -> Instant<Local> {
         let oldest = self.proofs.values().min().copied().flatten();
         oldest.map_or(Instant::ZERO, |proof| proof.after(BOUND))
+    }
+
+    /// Returns the end of the time in which copies are hits. A `lag` shortens it, unless it is zero.
+    pub fn hits_until(&self, lag: Duration) -> Instant<Local> {
+        match self.latest {
+            Some(latest) if !lag.is_zero() => self.usable_until().min(latest.after(lag)),
+            _ => self.usable_until(),
+        }
     }
 }

@@ -8,7 +8,7 @@ use serde::Deserialize;
 use super::read::With;
 use super::{
     read::{Section, Setting, required},
-    values::{Capacity, Limit, MaxSize, Time},
+    values::{Capacity, Lag, Limit, MaxSize, Time},
 };
 #[cfg(feature = "redis")]
 use crate::backend::{Redis, is_memory, redis::RedisBuilder};
@@ -23,7 +23,7 @@ use crate::{
 /// |---|---|
 /// | `address` | required: `memory://`, or the [address of Redis](crate::docs::redis) |
 /// | `application` | required: the application's namespace on that Redis |
-/// | `connect_timeout`, `budget`, `command_timeout`, `transfer_timeout`, `state_retention`, `breaker_pause`, `inline_limit`, `near_cache`, and `outage_cache` with `ttl` and `bytes` | as in [`RedisBuilder`]; `memory://` ignores them, so that only the address differs between environments |
+/// | `connect_timeout`, `budget`, `command_timeout`, `transfer_timeout`, `state_retention`, `breaker_pause`, `inline_limit`, `near_cache`, `near_cache_lag`, and `outage_cache` with `ttl` and `bytes` | as in [`RedisBuilder`]; `memory://` ignores them, so that only the address differs between environments |
 #[derive(Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 #[cfg_attr(not(feature = "redis"), expect(dead_code, reason = "the same file is valid for a build without Redis"))]
@@ -39,6 +39,7 @@ pub struct BackendSettings {
     breaker_pause: Setting<Limit>,
     inline_limit: Setting<MaxSize>,
     near_cache: Setting<Capacity>,
+    near_cache_lag: Setting<Lag>,
     outage_cache: Setting<OutageSettings>,
 }
 
@@ -103,6 +104,7 @@ impl BackendSettings {
             .with("breaker_pause", &self.breaker_pause, |redis, time| redis.breaker_pause(time.0))
             .with("inline_limit", &self.inline_limit, |redis, bytes| redis.inline_limit(bytes.0))
             .with("near_cache", &self.near_cache, |redis, bytes| redis.near_cache(bytes.0))
+            .with("near_cache_lag", &self.near_cache_lag, |redis, time| redis.near_cache_lag(time.0))
             .with("outage_cache", &self.outage_cache, |redis, cache| {
                 match (cache.ttl.get("outage_cache.ttl"), cache.bytes.get("outage_cache.bytes")) {
                     (Some(ttl), Some(bytes)) => redis.outage_cache(ttl.0, bytes.0),

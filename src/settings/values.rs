@@ -13,6 +13,7 @@ use crate::{
     group::{ExecutionLimit, Jitter, MIN_LEASE_TTL, Mode, Sample},
     middleware::{VerifiedShare, is_cookie_name, is_method_pattern, is_path_pattern, is_shareable_code},
     monitor::warn_of_setting,
+    protocol::near::BOUND,
 };
 
 /// Parses the words for a boolean in YAML 1.1 and in the crate `config`.
@@ -238,6 +239,7 @@ macro_rules! bounded {
 
 bounded!(Limit(Time => Duration), |time| !time.is_zero(), "is no time limit: use more than zero, or leave the field out");
 bounded!(Lease(Time => Duration), |time| time >= MIN_LEASE_TTL, "leaves no time to renew a lease: use at least 10ms");
+bounded!(Lag(Time => Duration), |time| time <= BOUND, "would delay each write by that long: use at most 2s, such as 20ms");
 bounded!(MaxCount(Count => usize), |count| count > 0, "admits nothing: use a nonzero number, or leave the field out");
 bounded!(MaxSize(Size => usize), |bytes| bytes > 0, "leaves no room: use a nonzero size, or leave the field out");
 

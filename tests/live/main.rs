@@ -38,6 +38,7 @@ mod memory;
 mod moving;
 mod mutex;
 mod near_cache;
+mod near_lag;
 mod next_cache;
 mod other_servers;
 mod outage_cache;

@@ -21,6 +21,7 @@ mod many_flights;
 mod member_order;
 mod mutex;
 mod near_cache;
+mod near_lag;
 mod outage;
 mod outage_cache;
 mod passwords;

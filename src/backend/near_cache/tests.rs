@@ -110,7 +110,7 @@ async fn deliver(world: Shared, cache: Arc<NearCache>) {
                 pause(&world, 60).await;
                 match world.borrow_mut().messages.pop_front() {
                     Some(Message::Changed(primary)) => cache.changed(primary),
-                    Some(Message::Proof(sent)) => inbox.proved(sent, true),
+                    Some(Message::Proof(sent)) => inbox.proved(ProofKind::Periodic, sent, true),
                     None => {}
                 }
             }
@@ -129,7 +129,8 @@ fn copies_are_not_used_for_too_long_in_any_history() {
         let world = Rc::new(RefCell::new(world));
         let tasks = LocalSet::new();
         tasks.block_on(&runtime, async {
-            let cache = Arc::new(NearCache::new(NearSettings { hit_bytes: 1 << 20, outage: None }).unwrap());
+            let cache =
+                Arc::new(NearCache::new(NearSettings { hit_bytes: 1 << 20, ..NearSettings::default() }).unwrap());
             let key = Key::builder("test").finish();
             let parts = [
                 spawn_local(read(Rc::clone(&world), Arc::clone(&cache), key.clone())),
@@ -151,10 +152,10 @@ fn copies_are_not_used_for_too_long_in_any_history() {
 
 /// Returns a cache for outages of 10 s with a proven connection, and a copy of a record that is fresh for an hour.
 fn copy_for_outages() -> (Arc<NearCache>, NearInbox, Key) {
-    let settings = NearSettings { hit_bytes: 0, outage: Some((Duration::from_secs(10), 1 << 20)) };
+    let settings = NearSettings { outage: Some((Duration::from_secs(10), 1 << 20)), ..NearSettings::default() };
     let cache = Arc::new(NearCache::new(settings).unwrap());
     let inbox = NearInbox::new(Arc::clone(&cache));
-    inbox.proved(cache.local(Instant::now()), true);
+    inbox.proved(ProofKind::Periodic, cache.local(Instant::now()), true);
 
     let key = Key::builder("test").finish();
     let lifetimes = Lifetimes { fresh: Duration::from_secs(3600), ..Lifetimes::default() };
@@ -170,7 +171,7 @@ async fn copy_serves_an_outage_for_its_ttl_after_the_last_proof() {
         let (start, (cache, inbox, key)) = (Instant::now(), copy_for_outages());
         assert!(cache.get(&key, &Ledger::default(), || false).is_none(), "it is no hit without a near cache");
         sleep(Duration::from_secs(5)).await;
-        inbox.proved(cache.local(start + Duration::from_secs(4)), knows_purges);
+        inbox.proved(ProofKind::Periodic, cache.local(start + Duration::from_secs(4)), knows_purges);
 
         while cache.recall(&key).is_some() {
             sleep(Duration::from_millis(500)).await;
@@ -186,7 +187,7 @@ async fn copy_for_outages_ends_with_the_first_proof_on_a_new_connection() {
     inbox.connected();
     assert!(cache.recall(&key).is_some());
 
-    inbox.proved(cache.local(Instant::now()), true);
+    inbox.proved(ProofKind::Periodic, cache.local(Instant::now()), true);
     assert!(cache.recall(&key).is_none());
 }
 
@@ -232,7 +233,7 @@ async fn copy_for_outages_lasts_until_every_server_has_proved_itself_again() {
     for event in ["reconnects", "joins", "leaves"] {
         let (cache, dead, key) = copy_for_outages();
         let mut healthy = vec![NearInbox::new(Arc::clone(&cache)), NearInbox::new(Arc::clone(&cache))];
-        let prove = |inbox: &NearInbox| inbox.proved(cache.local(Instant::now()), true);
+        let prove = |inbox: &NearInbox| inbox.proved(ProofKind::Periodic, cache.local(Instant::now()), true);
         healthy.iter().chain([&dead]).for_each(prove);
         let lifetimes = Lifetimes { fresh: TIME, ..Lifetimes::default() };
         NearCache::keep(&cache, &key, cache.start(&key), &Record { lifetimes, ..Record::of("") }.found(Fence(2)));
@@ -254,7 +255,7 @@ async fn copy_for_outages_lasts_until_every_server_has_proved_itself_again() {
 fn copy_for_hits() -> (Arc<NearCache>, NearInbox, Key, Ledger) {
     let cache = Arc::new(NearCache::new(NearSettings { hit_bytes: 1 << 20, ..NearSettings::default() }).unwrap());
     let inbox = NearInbox::new(Arc::clone(&cache));
-    inbox.proved(cache.local(Instant::now()), true);
+    inbox.proved(ProofKind::Periodic, cache.local(Instant::now()), true);
     let ledger = Ledger::default();
     ledger.purges.apply(&PurgeUpdate::restart(PurgeNumber(1)));
 
@@ -286,7 +287,7 @@ async fn hit_ignores_a_proof_that_arrives_after_its_check_for_gaps() {
     sleep(BOUND).await;
 
     let prove = || {
-        inbox.proved(cache.local(Instant::now()), false);
+        inbox.proved(ProofKind::Periodic, cache.local(Instant::now()), false);
         false
     };
     assert!(cache.get(&key, &ledger, prove).is_none());

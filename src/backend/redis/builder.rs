@@ -27,10 +27,13 @@ use super::{
     server::Server,
     topology::{Servers, cluster::Cluster},
 };
-use crate::backend::{
-    BUDGET, BackendError, ErrorKind, ProcessState, Watches,
-    near_cache::{NearCache, NearSettings},
-    transport::Ports,
+use crate::{
+    backend::{
+        BUDGET, BackendError, ErrorKind, ProcessState, Watches,
+        near_cache::{NearCache, NearSettings},
+        transport::Ports,
+    },
+    protocol::near::BOUND,
 };
 
 impl Redis {
@@ -227,6 +230,7 @@ impl RedisBuilder {
     ///
     /// A write on another replica takes effect here when its notification arrives, usually within a millisecond. If the
     /// connection to Redis is lost, local copies are served for at most 2 s. A write on this replica takes effect immediately.
+    /// Add [`near_cache_lag`](Self::near_cache_lag) if a read must see every write that has returned on another replica.
     ///
     /// For example, `near_cache(64 << 20)` allows 64 MiB. Each copy counts with the uncompressed size of its result, its key
     /// and its tags, about 700 bytes for bookkeeping, and 1 KiB for its decoded value. A larger [`Group`](crate::Group) value, or
@@ -236,6 +240,41 @@ impl RedisBuilder {
     /// replica with a near cache or an outage cache sends three Redis commands every 500 ms.
     pub fn near_cache(mut self, bytes: usize) -> Self {
         self.near_cache.hit_bytes = bytes;
+        self
+    }
+
+    /// Gives the [`near_cache`](Self::near_cache) read-your-writes consistency: a read that starts after a write has returned sees
+    /// that write, on any replica. In exchange, **each write takes `lag` longer**. Default: zero, which turns this off.
+    ///
+    /// A replica then serves its copies only while it has proof that it has received all invalidations older than `lag`, and otherwise
+    /// reads from Redis. Each invalidation, `put` and purge, and each write through a layer, returns `lag` after Redis has acknowledged it.
+    /// That wait is not part of the [`budget`](Self::budget).
+    ///
+    /// **Set the same value on all replicas and jobs**, also on those without a near cache. Choose at least four round trips to Redis;
+    /// 10 to 20 ms suit a Redis in the same region. If Redis is too far away, hits ask Redis, and the log says so.
+    ///
+    /// The guarantee holds on one server, and behind Sentinel except during a failover. On a cluster, this setting turns near cache hits
+    /// off, and writes do not wait. [Redis in production](crate::docs::redis#near-cache) has the costs and the limits.
+    ///
+    /// ```no_run
+    /// # fn example() -> Result<(), Box<dyn std::error::Error>> {
+    /// use std::time::Duration;
+    /// use tower_singleflight::backend::Redis;
+    ///
+    /// let redis = Redis::builder("shop")
+    ///     .near_cache(64 << 20)
+    ///     .near_cache_lag(Duration::from_millis(20))
+    ///     .connect_lazy("redis://127.0.0.1/")?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Panics
+    ///
+    /// Panics if it is longer than 2 s.
+    #[doc(alias = "read-your-writes")]
+    pub fn near_cache_lag(mut self, lag: Duration) -> Self {
+        assert!(lag <= BOUND, "near_cache_lag is {lag:?}, and each write would wait that long: set at most {BOUND:?}");
+        self.near_cache.lag = lag;
         self
     }
 
@@ -433,7 +472,7 @@ impl RedisBuilder {
     }
 
     fn open(self, address: &Address, tls: Option<Tls>) -> Result<Redis, BackendError> {
-        let Self { application, settings, near_cache, credentials, address_map, .. } = self;
+        let Self { application, settings, mut near_cache, credentials, address_map, .. } = self;
         let is_cluster = address.topology == Topology::Cluster;
         let names = Arc::new(Names::new(&application, address.info.redis_settings().db(), is_cluster)?);
         if Handle::try_current().is_err() {
@@ -441,8 +480,15 @@ impl RedisBuilder {
             return Err(BackendError::new(ErrorKind::Config, message));
         }
 
-        let process_state = ProcessState::default();
+        let mut process_state = ProcessState::default();
         let monitor = Arc::clone(&process_state.backend_monitor);
+        // Each proof would go to every node, and a node that has given a slot away would still deliver proofs for its keys.
+        if is_cluster && !near_cache.lag.is_zero() {
+            monitor.lag_on_cluster();
+            near_cache = near_cache.without_hits();
+        }
+        process_state.near_cache_lag = near_cache.lag;
+
         #[cfg(feature = "admin")]
         process_state.process.set_backend(&application, names.database(), Arc::clone(&monitor));
         let purges = Arc::new(PurgeCopy::new(Arc::clone(&process_state.ledger.purges), &names, is_cluster));

@@ -46,7 +46,7 @@ use self::{
     outage::Copies,
     patience::within_budget,
     permit_slot::NestedCall,
-    retries::{flush_key, flush_purges, purge, purge_within_budget, retry_key, write_key},
+    retries::{PurgeStatus, flush_key, flush_purges, purge, purge_within_budget, retry_key, write_key},
     state::EngineState,
     store_client::{StoreClient, decode},
     table::{Table, TableFlight},
@@ -616,28 +616,30 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         self.backend.extras().can_purge()
     }
 
-    /// Purges values by tag, or all, like [`purge`].
+    /// Purges values by tag, or all, like [`purge`], and then waits for the near caches.
     pub(crate) async fn purge(&self, values: Purge, kind: WriteKind) -> Result<(), BackendError> {
-        purge(&self.backend, values, kind).await
+        purge(&self.backend, values, kind).await?;
+        self.process_state().wait_for_near_caches().await;
+        Ok(())
     }
 
-    /// Like [`purge`](Self::purge), without an error, and returns within the budget of the store.
-    ///
-    /// Returns `false` if the backend does not support purges.
-    pub(crate) async fn purge_within_budget(&self, purge: Purge, kind: WriteKind) -> bool {
+    /// Like [`purge`], without an error, and returns within the budget of the store.
+    pub(crate) async fn purge_within_budget(&self, purge: Purge, kind: WriteKind) -> PurgeStatus {
         purge_within_budget(&self.backend, purge, kind).await
     }
 
-    /// Like [`write`](Self::write), without an error, and returns within the budget of the store.
+    /// Like [`write`](Self::write), without an error. Returns whether the store has acknowledged it within its budget.
     ///
     /// After a removal, the flights of this process are invalidated in any case.
-    pub(crate) async fn write_within_budget(&self, key: &Key, write: Write) {
+    pub(crate) async fn write_within_budget(&self, key: &Key, write: Write) -> bool {
         let number = self.ledger.log.next();
-        if self.within_budget(key, self.write(key, write)).await.is_none() && write.kind.removes() {
+        let result = self.within_budget(key, self.write(key, write)).await;
+        if result.is_none() && write.kind.removes() {
             // The write is acknowledged now, so this process must not read the old value while the command is on its way.
             retry_key(&self.backend, key, Write::REMOVAL, number);
             self.invalidate_flights(key);
         }
+        matches!(result, Some(Ok(())))
     }
 
     /// Removes a value that has turned out to be outdated. That is no write, so it opens no window.

@@ -172,6 +172,11 @@ impl Drop for Wait {
     }
 }
 
+/// Returns whether the current task runs the work of any key.
+pub(crate) fn is_in_work() -> bool {
+    LED.try_with(|led| !led.is_empty()).unwrap_or(false)
+}
+
 /// Returns whether the current task runs the work of `key`.
 pub(crate) fn is_led_here<T>(table: &T, key: &Key) -> bool {
     LED.try_with(|led| led.level.is_some() && led.contains(&(address(table), key.clone()))).unwrap_or(false)

@@ -47,8 +47,17 @@ pub(crate) async fn purge(backend: &AnyBackend, purge: Purge, kind: WriteKind) -
     received.await.unwrap_or_else(|_| Err(BackendError::new(ErrorKind::Unknown, "the backend has panicked")))
 }
 
-/// Like [`purge`], and returns within the budget of the store. Returns `false` if the backend does not support purges.
-pub(super) async fn purge_within_budget(backend: &AnyBackend, values: Purge, kind: WriteKind) -> bool {
+/// What has become of a purge within the budget of the store.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum PurgeStatus {
+    Acknowledged,
+    /// It is on its way, or will be retried.
+    Pending,
+    Unsupported,
+}
+
+/// Like [`purge`], and returns within the budget of the store.
+pub(super) async fn purge_within_budget(backend: &AnyBackend, values: Purge, kind: WriteKind) -> PurgeStatus {
     let number = backend.ledger().log.next();
     let result = patient_timeout(backend.budget(), purge(backend, values.clone(), kind)).await;
     if result.is_none() && kind.removes() {
@@ -56,7 +65,11 @@ pub(super) async fn purge_within_budget(backend: &AnyBackend, values: Purge, kin
         backend.ledger().purge_pending(&values, WriteKind::Removed, number);
         start_retries(backend);
     }
-    result.and_then(Result::err).is_none_or(|error| is_retried(backend, &error))
+    match result {
+        Some(Ok(())) => PurgeStatus::Acknowledged,
+        Some(Err(error)) if !is_retried(backend, &error) => PurgeStatus::Unsupported,
+        Some(Err(_)) | None => PurgeStatus::Pending,
+    }
 }
 
 /// Sends a command that applies `write` to `key`, or replaces its value.

@@ -32,17 +32,25 @@ struct OpenWrite<'a, T: Clone + Send + Sync + 'static> {
 
 impl<T: Clone + Send + Sync + 'static> OpenWrite<'_, T> {
     /// Invalidates the keys. It does not wait for a backend on which a nested write has just `timed_out`.
-    async fn committed(mut self, mut timed_out: Vec<ProcessState>) {
+    ///
+    /// Returns whether there were keys, and the store has acknowledged all of them.
+    async fn committed(mut self, mut timed_out: Vec<ProcessState>) -> bool {
         let Group { engine, config } = self.group;
         let kind = if config.write_kind.removes() { WriteKind::Accepted } else { config.write_kind };
         let has_budget = !timed_out.iter().any(|state| state.is(engine.process_state()));
 
         let keys = mem::take(&mut self.keys);
         (0..self.count).for_each(|_| invalidation("application"));
-        if !keys.is_empty() && engine.write_all(&keys, config.options.write(kind), has_budget).await.is_none() {
-            timed_out.push(engine.process_state().clone());
+        let mut is_acknowledged = false;
+        if !keys.is_empty() {
+            match engine.write_all(&keys, config.options.write(kind), has_budget).await {
+                Some(is_delivered) => is_acknowledged = is_delivered,
+                None => timed_out.push(engine.process_state().clone()),
+            }
         }
+
         let _ = TIMED_OUT.try_with(|enclosing| enclosing.borrow_mut().extend(timed_out));
+        is_acknowledged
     }
 }
 
@@ -175,8 +183,8 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
             })
             .await;
 
-            if result.is_ok() {
-                open.committed(timed_out).await;
+            if result.is_ok() && open.committed(timed_out).await {
+                self.engine.process_state().wait_for_near_caches().await;
             }
             result
         }
@@ -203,7 +211,9 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
         let kind = self.config.write_kind;
         invalidation("application");
         let others = self.write_other_versions(&key, kind);
-        self.engine.write(&self.key(key), self.config.options.write(kind)).await.and(others.await)
+        self.engine.write(&self.key(key), self.config.options.write(kind)).await.and(others.await)?;
+        self.engine.process_state().wait_for_near_caches().await;
+        Ok(())
     }
 
     /// The former spelling of [`expiring`](Self::expiring) with [`invalidate`](Self::invalidate).
@@ -232,7 +242,9 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     /// If the future is dropped, the value may or may not be stored.
     pub async fn put(&self, key: impl GroupKey, value: &T) -> Result<(), BackendError> {
         let others = self.write_other_versions(&key, WriteKind::Removed);
-        self.replace(self.key(key), value).await.and(others.await)
+        self.replace(self.key(key), value).await.and(others.await)?;
+        self.engine.process_state().wait_for_near_caches().await;
+        Ok(())
     }
 
     async fn replace(&self, key: Key, value: &T) -> Result<(), BackendError> {

@@ -105,7 +105,7 @@ impl PageAddress {
                     let handle = Handle::new(&context);
                     let uri = format!("{scheme}://{host}{}", page.path);
                     // In a task, because the functions of the application may panic.
-                    match tokio::spawn(async move { handle.invalidate(uri).await }).await {
+                    match tokio::spawn(async move { handle.invalidate_in_store(uri).await }).await {
                         Ok(Ok(())) => {}
                         Ok(Err(error)) => failure = Some(error.to_string()),
                         Err(_) => failure = Some(format!("the key of the layer {} panicked", found.layer)),
@@ -116,6 +116,7 @@ impl PageAddress {
                 purged.insert(found.layer);
             }
         }
+        state.wait_for_near_caches().await;
         failure.map_or(Ok(purged), Err)
     }
 

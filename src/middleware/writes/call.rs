@@ -42,7 +42,9 @@ async fn conclude(target: &Arc<Target>, end: End) {
         target.purge_by_rules().await;
     }
     match end {
-        End::Complete { trailers, .. } if !trailers.as_ref().is_some_and(may_have_committed) => {}
+        End::Complete { trailers, .. } if !trailers.as_ref().is_some_and(may_have_committed) => {
+            target.wait_for_near_caches().await;
+        }
         End::Complete { .. } | End::Broken => target.doubt(&HeaderMap::new(), None).await,
         // An upstream server learns of the cancellation later, and may commit until then.
         End::Abandoned => target.doubt_later(),

@@ -50,7 +50,7 @@ use crate::{
 };
 
 /// A call that continues in a task if its client leaves: its response decides whether it changed anything.
-pub(crate) struct Change {
+struct Change {
     target: Arc<Target>,
     /// `None` after the end, and while it is polled: a call that has panicked cannot continue.
     call: Option<PendingReply<'static>>,
@@ -145,7 +145,7 @@ pub(crate) fn change(
     mut request: Box<InnerRequest>,
     is_rejection: Option<ResponseCheck>,
     mut execution: MonitoredExecution,
-) -> Change {
+) -> impl Future<Output = ReplyResult> {
     let head = &mut request.head;
     mark_bypass(&mut head.extensions, context.position(), &execution);
     let is_on = mode == Mode::On;
@@ -216,7 +216,14 @@ pub(crate) fn change(
         let cache_status = changed.context.config.cache_status.as_ref().filter(|_| is_on);
         Ok(with_outcome(response, outcome, Duration::ZERO, cache_status))
     }));
-    Change { _attached: target.context.engine.attach_write(), target, call: Some(call), is_sent, effect, uploads }
+    let _attached = target.context.engine.attach_write();
+    let change = Change { _attached, target: Arc::clone(&target), call: Some(call), is_sent, effect, uploads };
+    async move {
+        let result = change.await;
+        // Outside the `Change`, because nothing has to continue if the client leaves now.
+        target.wait_for_near_caches().await;
+        result
+    }
 }
 
 /// Reads the body of a response, and invalidates the cached responses unless it is a rejection.
@@ -263,9 +270,10 @@ async fn invalidate(
 
 async fn invalidate_again(target: Arc<Target>, response: response::Parts, end: End) {
     target.invalidate(&response).await;
-    // The handler may go on without its body, and commit later.
-    if !matches!(end, End::Complete { .. }) {
-        target.doubt(&response.headers, response.extensions.get()).await;
+    match end {
+        End::Complete { .. } => target.wait_for_near_caches().await,
+        // The handler may go on without its body, and commit later.
+        End::Broken | End::Abandoned => target.doubt(&response.headers, response.extensions.get()).await,
     }
 }
 

@@ -2,7 +2,10 @@
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
-    sync::{Arc, OnceLock},
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -17,6 +20,7 @@ use tokio::{runtime::Handle as Runtime, time::sleep};
 
 use crate::{
     backend::{Purge, Tag, Write, WriteKind},
+    group::PurgeStatus,
     key::Key,
     middleware::{
         config::{
@@ -49,11 +53,13 @@ pub(super) struct Target {
     pub(super) head: Parts,
     /// The tags in the reply to a gRPC call. Its status comes later, and may never arrive.
     pub(super) reply_tags: OnceLock<PurgeTags>,
+    /// Whether the store has acknowledged the invalidation of a successful write, and nobody has waited for the near caches since.
+    owes_wait: AtomicBool,
 }
 
 impl Target {
     pub(super) fn new(context: Arc<Context>, head: Parts) -> Self {
-        Self { context, head, reply_tags: OnceLock::new() }
+        Self { context, head, reply_tags: OnceLock::new(), owes_wait: AtomicBool::new(false) }
     }
 
     /// Invalidates the cached responses after this response, also if the future is dropped after its first poll.
@@ -65,7 +71,18 @@ impl Target {
 
         let shadow = self.context.config.rollout.shadow_for_write(&self.context.engine);
         self.context.diagnostics().on_write(&self.head, tags.as_deref(), Some((response, shadow)));
-        self.apply(kind, self.keys(status, &response.headers), tags).await;
+        let is_acknowledged = self.apply(kind, self.keys(status, &response.headers), tags).await;
+        self.owes_wait.store(is_acknowledged, Ordering::Relaxed);
+    }
+
+    /// Waits until no near cache can serve what this write has invalidated. Call it last, before the client learns of the success.
+    ///
+    /// In particular, the response to a `POST` must be stored by then. Otherwise A invalidates and waits, B commits and invalidates, and
+    /// A then stores its older response.
+    pub(super) async fn wait_for_near_caches(&self) {
+        if self.owes_wait.swap(false, Ordering::Relaxed) {
+            self.context.engine.process_state().wait_for_near_caches().await;
+        }
     }
 
     /// Lets the cached responses expire after a write of unknown outcome. `response` has the headers of its response, if any.
@@ -103,44 +120,53 @@ impl Target {
     }
 
     /// Applies a write to keys and tags concurrently. Without `tags`, they are unreadable.
-    async fn apply(&self, kind: WriteKind, keys: WrittenKeys, tags: Option<Vec<Tag>>) {
+    ///
+    /// Returns whether the store has acknowledged all of them.
+    async fn apply(&self, kind: WriteKind, keys: WrittenKeys, tags: Option<Vec<Tag>>) -> bool {
         let start = |(key, settle)| {
             let write = Write { kind, settle };
             let engine = Arc::clone(&self.context.engine);
             self.context.engine.unfinished.spawn(async move { engine.write_within_budget(&key, write).await })
         };
         let tasks: Vec<_> = keys.into_iter().map(start).collect();
-        match tags {
-            Some(tags) => self.purge(tags, kind).await,
+        let mut is_acknowledged = match tags {
+            Some(tags) => tags.is_empty() || self.purge(tags, kind).await,
             None => self.purge_all().await,
-        }
+        };
         for task in tasks {
             // If the backend panics for one key, the others are still invalidated.
-            let _ = task.await;
+            is_acknowledged &= task.await.unwrap_or(false);
         }
+        is_acknowledged
     }
 
     /// Purges what the rules name for this request, whatever its status is, and the tags of a gRPC reply.
     pub(super) async fn purge_by_rules(&self) {
         let tags = self.tags_of_call();
         self.context.diagnostics().on_write(&self.head, Some(&tags), None);
-        self.purge(tags, self.kind_of_success()).await;
+        let is_acknowledged = !tags.is_empty() && self.purge(tags, self.kind_of_success()).await;
+        self.owes_wait.store(is_acknowledged, Ordering::Relaxed);
     }
 
-    /// Purges tags in one round trip, within the time limit for the backend. After that it continues.
-    async fn purge(&self, mut tags: Vec<Tag>, kind: WriteKind) {
+    /// Purges at least one tag in one round trip. Returns whether the store has acknowledged that within its budget; otherwise it continues.
+    async fn purge(&self, mut tags: Vec<Tag>, kind: WriteKind) -> bool {
         tags.sort_unstable();
         tags.dedup();
-        if !tags.is_empty() && !self.context.engine.purge_within_budget(Purge::Tags(tags), kind).await {
+
+        let status = self.context.engine.purge_within_budget(Purge::Tags(tags), kind).await;
+        if status == PurgeStatus::Unsupported {
             self.context.diagnostics().on_obstacle(&self.head, Obstacle::CannotPurge);
         }
+        status == PurgeStatus::Acknowledged
     }
 
     /// Purges all that a write with unreadable tags may have meant. Responses have no tag in common that a narrower purge could name.
-    async fn purge_all(&self) {
-        let is_purged = self.context.engine.purge_within_budget(Purge::All, WriteKind::Removed).await;
-        let obstacle = if is_purged { Obstacle::UnreadablePurge } else { Obstacle::CannotPurge };
+    async fn purge_all(&self) -> bool {
+        let status = self.context.engine.purge_within_budget(Purge::All, WriteKind::Removed).await;
+        let obstacle =
+            if status == PurgeStatus::Unsupported { Obstacle::CannotPurge } else { Obstacle::UnreadablePurge };
         self.context.diagnostics().on_obstacle(&self.head, obstacle);
+        status == PurgeStatus::Acknowledged
     }
 
     /// Returns the tags of the targets of this request's rules. The handler's own list counts as a rule.

@@ -1,7 +1,8 @@
 //! All interleavings of a replica that keeps a copy of one record, two servers, and the messages between them. A connection keeps their
-//! order, and loses those on their way when it ends. Replies can take any time. A mutant breaks each rule once.
+//! order, and loses those on their way when it ends. Replies can take any time. With a lag, there is only one server. A mutant breaks
+//! each rule once.
 
-use core::time::Duration;
+use core::{ops::Range, time::Duration};
 
 use super::explore::{Broken, Model, Trail, configurations, explore, mutants, verify};
 use crate::protocol::{
@@ -26,6 +27,12 @@ enum Mutation {
     TrustsOneServer,
     /// After one server has reconnected, the earlier proof of the other still counts.
     KeepsOtherProof,
+    /// A writer returns as soon as the server has applied its change.
+    WriterDoesNotWait,
+    /// The reader has no lag, although the writer has.
+    ReaderIgnoresLag,
+    /// A requested proof counts like a periodic one.
+    TrustsRequestedProof,
 }
 
 /// The number of times that each action is possible.
@@ -36,6 +43,8 @@ struct Setup {
     proofs: u8,
     reconnects: u8,
     seconds: u8,
+    requested_proofs: u8,
+    lag: Duration,
     mutation: Option<Mutation>,
 }
 
@@ -47,10 +56,14 @@ enum Action {
     Reply,
     /// Another replica changes the record.
     Change,
+    /// The oldest call of another replica returns, after it has waited for the lag.
+    Return,
     /// This replica changes the record, and receives the reply.
     ChangeHere,
     /// This replica sends itself a message through a server.
     Prove(u64),
+    /// The same, without the checks of a periodic proof.
+    RequestProof,
     /// The oldest message of a server arrives.
     Deliver(u64),
     Reconnect(u64),
@@ -64,12 +77,14 @@ enum Event {
     UsesChangedCopy,
     RefusesChangedCopy,
     UsesCopyAfterReconnect,
+    UsesCopyAfterReturn,
+    UsesRequestedProof,
 }
 
 #[derive(Clone, Copy, Debug, Hash)]
 enum Message {
     Changed,
-    Proof(Instant<Local>),
+    Proof(ProofKind, Instant<Local>),
 }
 
 /// A change of the record.
@@ -77,6 +92,7 @@ enum Message {
 struct Change {
     at: Instant<Local>,
     is_own: bool,
+    has_returned: bool,
 }
 
 /// Server 0 has the record.
@@ -87,7 +103,7 @@ struct World {
     inboxes: Inboxes,
     changes: u32,
     messages: [Vec<Message>; 2],
-    /// The last proof that each server has delivered since any reconnect.
+    /// The last periodic proof that each server has delivered since any reconnect.
     proofs: [Option<Instant<Local>>; 2],
     /// The read that runs, and the number of changes when it was executed.
     read: Option<(Known, Option<usize>)>,
@@ -97,9 +113,9 @@ struct World {
 }
 
 impl World {
-    fn new(_: &Setup) -> Self {
+    fn new(setup: &Setup) -> Self {
         let mut inboxes = Inboxes::default();
-        assert_eq!([inboxes.added(), inboxes.added()], [0, 1]);
+        setup.servers().for_each(|server| assert_eq!(inboxes.added(), server));
         let (changed, messages, proofs, changes, read, copy, taken) = Default::default();
         Self { now: Instant::from_micros(1), changed, inboxes, changes, messages, proofs, read, copy, taken }
     }
@@ -112,7 +128,8 @@ impl World {
     /// Returns the changes since the read of the copy, if the replica uses it.
     fn missed(&self, setup: &Setup) -> Option<&[Change]> {
         let (version, known) = self.copy?;
-        let is_proved = self.now < self.inboxes.usable_until() || setup.has(Mutation::NeedsNoProof);
+        let lag = if setup.has(Mutation::ReaderIgnoresLag) { Duration::ZERO } else { setup.lag };
+        let is_proved = self.now < self.inboxes.hits_until(lag) || setup.has(Mutation::NeedsNoProof);
         (known == self.known(setup) && is_proved).then(|| &self.changed[version..])
     }
 
@@ -121,14 +138,24 @@ impl World {
     }
 
     fn change(&mut self, is_own: bool) {
-        self.changed.push(Change { at: self.now, is_own });
+        self.changed.push(Change { at: self.now, is_own, has_returned: is_own });
         self.messages[0].push(Message::Changed);
+    }
+
+    /// Returns the oldest change of another replica whose wait is over.
+    fn may_return(&self, setup: &Setup) -> Option<usize> {
+        let wait = if setup.has(Mutation::WriterDoesNotWait) { Duration::ZERO } else { setup.lag };
+        self.changed.iter().position(|change| !change.has_returned && self.now >= change.at.after(wait))
     }
 }
 
 impl Setup {
     fn has(&self, mutation: Mutation) -> bool {
         self.mutation == Some(mutation)
+    }
+
+    fn servers(&self) -> Range<u64> {
+        if self.lag.is_zero() { 0..2 } else { 0..1 }
     }
 }
 
@@ -149,7 +176,9 @@ impl Model for World {
         add(Change, counted(Change) < setup.changes);
         add(ChangeHere, counted(ChangeHere) < setup.own_changes);
         add(Wait, counted(Wait) < setup.seconds);
-        for server in [0, 1] {
+        add(Return, !setup.lag.is_zero() && self.may_return(setup).is_some());
+        add(RequestProof, counted(RequestProof) < setup.requested_proofs);
+        for server in setup.servers() {
             add(Prove(server), counted(Prove(server)) < setup.proofs);
             add(Deliver(server), !self.messages[server as usize].is_empty());
             add(Reconnect(server), self.count(|taken| matches!(taken, Reconnect(_))) < setup.reconnects);
@@ -158,7 +187,7 @@ impl Model for World {
     }
 
     fn step(&mut self, setup: &Setup, trail: &mut Trail<Event>, action: Action) -> Result<(), Broken> {
-        if !matches!(action, Action::Execute | Action::Reply | Action::Deliver(_)) {
+        if !matches!(action, Action::Execute | Action::Reply | Action::Return | Action::Deliver(_)) {
             self.taken.push(action);
             self.taken.sort_unstable();
         }
@@ -171,19 +200,27 @@ impl Model for World {
                 self.copy = version.map(|version| (version, known));
             }
             Action::Change => self.change(false),
+            Action::Return => {
+                let change = self.may_return(setup).expect("a wait is over");
+                self.changed[change].has_returned = true;
+            }
             Action::ChangeHere => {
                 self.change(true);
                 self.changes += u32::from(!setup.has(Mutation::ForgetsOwnChanges));
             }
-            Action::Prove(server) => self.messages[server as usize].push(Message::Proof(self.now)),
+            Action::Prove(server) => self.messages[server as usize].push(Message::Proof(ProofKind::Periodic, self.now)),
+            Action::RequestProof => self.messages[0].push(Message::Proof(ProofKind::Requested, self.now)),
             Action::Deliver(server) => match self.messages[server as usize].remove(0) {
                 Message::Changed => self.changes += 1,
-                Message::Proof(sent) => {
+                Message::Proof(kind, sent) => {
                     let sent = if setup.has(Mutation::TrustsArrival) { self.now } else { sent };
-                    self.inboxes.proved(server, sent);
-                    self.proofs[server as usize] = Some(sent);
+                    let counted = if setup.has(Mutation::TrustsRequestedProof) { ProofKind::Periodic } else { kind };
+                    self.inboxes.proved(server, counted, sent);
+                    if kind == ProofKind::Periodic {
+                        self.proofs[server as usize] = Some(sent);
+                    }
                     if setup.has(Mutation::TrustsOneServer) {
-                        self.inboxes.proved(1 - server, sent);
+                        self.inboxes.proved(1 - server, kind, sent);
                     }
                 }
             },
@@ -192,7 +229,7 @@ impl Model for World {
                 self.inboxes.connected(server);
                 let other = std::mem::take(&mut self.proofs)[1 - server as usize];
                 if let (Some(sent), true) = (other, setup.has(Mutation::KeepsOtherProof)) {
-                    self.inboxes.proved(1 - server, sent);
+                    self.inboxes.proved(1 - server, ProofKind::Periodic, sent);
                 }
             }
             Action::Wait => self.now = self.now.after(Duration::from_secs(1)),
@@ -202,7 +239,15 @@ impl Model for World {
                 trail.saw(Event::RefusesChangedCopy);
             }
             None => {}
-            Some([]) if self.inboxes.connections() > 2 => trail.saw(Event::UsesCopyAfterReconnect),
+            Some([]) if self.inboxes.connections() > setup.servers().end => trail.saw(Event::UsesCopyAfterReconnect),
+            Some([])
+                if !setup.lag.is_zero() && self.proofs[0].is_some_and(|sent| self.now >= sent.after(setup.lag)) =>
+            {
+                trail.saw(Event::UsesRequestedProof);
+            }
+            Some([]) if self.changed.iter().any(|change| change.has_returned && !change.is_own) => {
+                trail.saw(Event::UsesCopyAfterReturn);
+            }
             Some([]) => trail.saw(Event::UsesCopy),
             Some(_) => trail.saw(Event::UsesChangedCopy),
         }
@@ -212,30 +257,56 @@ impl Model for World {
     fn rests(&self, setup: &Setup, _: &[Action]) -> Result<(), Broken> {
         // The copies for outages end as soon as the store seems to be back.
         let seems_back = self.inboxes.connections() > 2 && self.inboxes.usable_until() > Instant::ZERO;
-        Broken::unless(!(seems_back && self.proofs.contains(&None)), "back", "a silent server counts as back")?;
+        let is_silent = setup.servers().any(|server| self.proofs[server as usize].is_none());
+        Broken::unless(!(seems_back && is_silent), "back", "a silent server counts as back")?;
 
-        let missed = self.missed(setup).unwrap_or_default();
+        let Some(missed) = self.missed(setup) else { return Ok(()) };
         Broken::unless(
             !missed.iter().any(|change| change.is_own),
             "own",
             "a replica uses a copy from before its change",
         )?;
         let is_late = missed.iter().any(|change| self.now.since(change.at) > BOUND);
-        Broken::unless(!is_late, "bound", "a copy is used for too long after a change")
+        Broken::unless(!is_late, "bound", "a copy is used for too long after a change")?;
+
+        let has_returned = missed.iter().any(|change| change.has_returned);
+        Broken::unless(!has_returned, "returned", "a read misses a write that has returned")?;
+        let is_checked = self.proofs[0].is_some_and(|sent| self.now < sent.after(BOUND));
+        Broken::unless(
+            is_checked || setup.lag.is_zero(),
+            "checked",
+            "a copy is used although the server may be demoted",
+        )
     }
 }
 
-const SLOW: Setup =
-    Setup { reads: 1, changes: 1, own_changes: 0, proofs: 2, reconnects: 0, seconds: 4, mutation: None };
+const SLOW: Setup = Setup {
+    reads: 1,
+    changes: 1,
+    own_changes: 0,
+    proofs: 2,
+    reconnects: 0,
+    seconds: 4,
+    requested_proofs: 0,
+    lag: Duration::ZERO,
+    mutation: None,
+};
 
 const BROKEN_OFF: Setup = Setup { reconnects: 1, proofs: 2, seconds: 3, ..SLOW };
 
 const OWN: Setup = Setup { reads: 2, changes: 1, own_changes: 1, proofs: 1, seconds: 1, ..SLOW };
 
+const LAGGING: Setup =
+    Setup { reads: 2, changes: 2, proofs: 1, seconds: 3, requested_proofs: 2, lag: Duration::from_secs(1), ..SLOW };
+
+const LAGGING_AND_BROKEN_OFF: Setup = Setup { changes: 1, proofs: 2, requested_proofs: 1, reconnects: 1, ..LAGGING };
+
 configurations! {
     copies_on_slow_connections: SLOW => [UsesCopy UsesChangedCopy RefusesChangedCopy];
     copies_and_lost_connections: BROKEN_OFF => [UsesCopy UsesCopyAfterReconnect UsesChangedCopy];
     copies_and_own_changes: OWN => [UsesCopy UsesChangedCopy RefusesChangedCopy];
+    copies_with_a_lag: LAGGING => [UsesCopy UsesChangedCopy RefusesChangedCopy UsesCopyAfterReturn UsesRequestedProof];
+    copies_with_a_lag_and_lost_connections: LAGGING_AND_BROKEN_OFF => [UsesCopyAfterReconnect UsesCopyAfterReturn];
 }
 
 mutants! {
@@ -246,4 +317,9 @@ mutants! {
     own_changes_not_counted: ForgetsOwnChanges in OWN => "own";
     proof_of_one_server_for_all: TrustsOneServer in SLOW => "bound";
     proof_from_before_a_reconnect: KeepsOtherProof in BROKEN_OFF => "back";
+    writer_without_a_wait: WriterDoesNotWait in LAGGING => "returned";
+    proof_counted_from_arrival_with_a_lag: TrustsArrival in LAGGING => "returned";
+    reader_without_the_lag: ReaderIgnoresLag in LAGGING => "returned";
+    copies_from_before_a_reconnect_with_a_lag: KeepsOldCopies in LAGGING_AND_BROKEN_OFF => "returned";
+    requested_proof_instead_of_a_periodic_one: TrustsRequestedProof in LAGGING => "checked";
 }

@@ -42,6 +42,7 @@ struct Mode {
     hang: bool,
     mute: bool,
     drop_messages: bool,
+    holds_subscriptions: bool,
     refuse: bool,
     delay: Duration,
     /// The further delay of replies above [`READ`] bytes.
@@ -137,6 +138,11 @@ impl<E> Proxy<E> {
     /// Drops all pub/sub messages while this is set.
     pub fn drop_messages(&self, drop: bool) {
         self.relay.mode.send_modify(|mode| mode.drop_messages = drop);
+    }
+
+    /// Delays all that the server sends on connections with a subscription while this is set, and keeps its order.
+    pub fn hold_subscriptions(&self, hold: bool) {
+        self.relay.mode.send_modify(|mode| mode.holds_subscriptions = hold);
     }
 
     /// Delays all traffic while this is set.
@@ -278,7 +284,12 @@ async fn forward<S: AsyncRead + AsyncWrite>(
         from_server,
         to_client,
         mode,
-        |mode| mode.hang || mode.mute || mode.drops != drops,
+        |mode| {
+            mode.hang
+                || mode.mute
+                || mode.drops != drops
+                || mode.holds_subscriptions && traffic.lock().unwrap().subscribed
+        },
         |mode, bytes| if bytes > READ { mode.delay + mode.large_delay } else { mode.delay },
         &answering,
         |frame, mode, out| {

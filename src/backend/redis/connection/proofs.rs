@@ -21,10 +21,13 @@ use crate::{
             script,
         },
     },
-    protocol::{lease::Inbox, near::BOUND},
+    protocol::{
+        lease::Inbox,
+        near::{BOUND, ProofKind},
+    },
 };
 
-/// The time between two messages. Some can be late before copies become unusable.
+/// The time between two periodic proofs. Some can be late before copies become unusable.
 const PAUSE: Duration = BOUND.checked_div(4).unwrap();
 
 /// Sends the proofs for one server.
@@ -44,9 +47,34 @@ impl Prover {
         Self { near, local, commands, writes, probed: None, suspension: None }
     }
 
-    /// Sends messages to the own inbox, as long as there is a subscription and the server accepts invalidations. They prove to a near
-    /// cache that all earlier messages have arrived.
-    pub(crate) async fn run(mut self, mut inbox: watch::Receiver<ConnectionState<Inbox>>, endpoint: Endpoint) {
+    /// Sends messages to the own inbox, until its subscription is dropped. They prove to a near cache that all earlier messages have arrived.
+    pub(crate) async fn run(self, inbox: watch::Receiver<ConnectionState<Inbox>>, endpoint: Endpoint) {
+        tokio::select! {
+            biased;
+            () = self.send_requested(inbox.clone()) => {}
+            () = self.send_periodically(inbox, endpoint) => {}
+        }
+    }
+
+    /// Sends the proofs that hits ask for, one at a time. The periodic ones must not delay them, because those need three round trips.
+    fn send_requested(&self, inbox: watch::Receiver<ConnectionState<Inbox>>) -> impl Future<Output = ()> + use<> {
+        let near = Arc::clone(&self.near);
+        let names = Arc::clone(&self.local.names);
+        let commands = Arc::clone(&self.commands);
+        async move {
+            loop {
+                near.proof_requested().await;
+                let connected = inbox.borrow().connection().copied();
+                if let (Some(inbox), Ok(())) = (connected, commands.health.check_reads()) {
+                    // Without this proof, hits ask Redis, and report its failure.
+                    let _ = publish(&commands, &names.inbox(inbox), ProofKind::Requested, &near).await;
+                }
+            }
+        }
+    }
+
+    /// Sends proofs as long as there is a subscription and the server accepts invalidations.
+    async fn send_periodically(mut self, mut inbox: watch::Receiver<ConnectionState<Inbox>>, endpoint: Endpoint) {
         loop {
             let connected = inbox.borrow_and_update().connection().copied();
             // Without an answer there is no proof either. The user may also have lost a permission, so the server is probed again.
@@ -113,8 +141,12 @@ impl Prover {
                 _ => {}
             }
         }
-        commands.uncounted(redis::cmd("PUBLISH").arg(&name).arg(proof(near.local(Instant::now())))).await.map(drop)
+        publish(commands, &name, ProofKind::Periodic, near).await
     }
+}
+
+async fn publish(commands: &Connection, inbox: &str, kind: ProofKind, near: &NearCache) -> Result<(), Failure> {
+    commands.uncounted(redis::cmd("PUBLISH").arg(inbox).arg(proof(kind, near.local(Instant::now())))).await.map(drop)
 }
 
 /// Returns whether the slot of a probe's key is in migration. Only a primary that serves its slots says so, and one slot that stays open

@@ -14,7 +14,7 @@
 //!
 //! Two messages are for near caches. After a change, the kind is followed by the digest of the primary key in hexadecimal digits, and by the
 //! database in digits, which the first release leaves out. A replica sends the other one to itself: the kind, and microseconds on its own
-//! clock (8 bytes).
+//! clock (8 bytes). One more byte marks a proof that hits have requested.
 //!
 //! Three messages are for streams. In an offer, the kind is followed by the head as a record. In the others, it is followed by a port (8 bytes),
 //! and then by a packet, or by the number of a parcel (8 bytes).
@@ -32,6 +32,7 @@ use crate::{
     key::Digest,
     protocol::{
         lock::Grant,
+        near::ProofKind,
         purges::PurgeUpdate,
         time::{Instant, Local},
     },
@@ -78,7 +79,7 @@ pub(crate) enum Message {
     /// A record of this primary key or of its variants was changed.
     Changed(Digest),
     /// This replica has sent this to itself, at this time on its clock.
-    Proof(Instant<Local>),
+    Proof(ProofKind, Instant<Local>),
     /// The lock with this digest was granted to a waiting caller.
     LockGranted(Digest, Grant),
 }
@@ -123,7 +124,9 @@ pub(crate) fn parse(message: Bytes, database: i64) -> Option<Message> {
     }
 
     if kind == PROOF {
-        return Some(Message::Proof(Instant::from_micros(u64::from_be_bytes(*rest.first_chunk()?))));
+        let (sent, rest) = rest.split_first_chunk()?;
+        let kind = if rest.is_empty() { ProofKind::Periodic } else { ProofKind::Requested };
+        return Some(Message::Proof(kind, Instant::from_micros(u64::from_be_bytes(*sent))));
     }
 
     let (digest, rest) = rest.split_first_chunk()?;
@@ -151,8 +154,9 @@ pub(crate) fn parse(message: Bytes, database: i64) -> Option<Message> {
 }
 
 /// Returns the message that a replica sends to itself.
-pub(crate) fn proof(now: Instant<Local>) -> Vec<u8> {
-    [&[PROOF][..], &now.as_micros().to_be_bytes()].concat()
+pub(crate) fn proof(kind: ProofKind, now: Instant<Local>) -> Vec<u8> {
+    let suffix: &[u8] = if kind == ProofKind::Requested { &[1] } else { &[] };
+    [&[PROOF][..], &now.as_micros().to_be_bytes(), suffix].concat()
 }
 
 /// Parses the message of a purge in this database.
@@ -262,8 +266,13 @@ mod tests {
         let Some(Message::Changed(of)) = parse([&[CHANGED][..], digest.to_string().as_bytes()].concat().into()) else {
             panic!("expected a change");
         };
-        let Some(Message::Proof(at)) = parse(proof(Instant::from_micros(9)).into()) else { panic!("expected a proof") };
-        assert_eq!((of, at), (digest, Instant::from_micros(9)));
+        assert_eq!(of, digest);
+
+        let sent = Instant::from_micros(9);
+        for kind in [ProofKind::Periodic, ProofKind::Requested] {
+            let Some(Message::Proof(parsed, at)) = parse(proof(kind, sent).into()) else { panic!("expected a proof") };
+            assert_eq!((parsed, at), (kind, sent));
+        }
     }
 
     #[test]

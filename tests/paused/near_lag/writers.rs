@@ -1,0 +1,286 @@
+//! The calls that wait for the near caches of other replicas, and those that do not.
+
+use std::{
+    convert::Infallible,
+    future::ready,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use axum::{
+    Router,
+    body::{Body, to_bytes},
+    extract::{Path, Request},
+    http::{HeaderMap, Method, StatusCode},
+    response::IntoResponse,
+    routing::{get, put},
+};
+use bytes::Bytes;
+use futures_util::stream;
+use http_body::Frame;
+use http_body_util::{BodyExt, StreamBody};
+use serde_json::json;
+use support::{LONG, MS, log::Log};
+use tokio::time::{Instant, sleep, timeout};
+use tower::ServiceExt;
+use tower_singleflight::{
+    GrpcSingleflightLayer, HttpCaching, Invalidation, Mode, SingleflightLayer, admin::LivePage, backend::Redis,
+    settings::BackendSettings,
+};
+
+use super::{job, read, rows, send};
+use crate::rig::{APP, BUDGET, Endpoint, MOMENT, Server, assert_elapsed, takes};
+
+/// Longer than the budget and the command timeout, of which the wait must be no part.
+const LAG: Duration = Duration::from_millis(1500);
+
+const STREAM: Duration = Duration::from_secs(5);
+
+#[track_caller]
+fn waits_once<T>(call: impl Future<Output = T>) -> impl Future<Output = T> {
+    takes(LAG + MS..LAG + MOMENT, call)
+}
+
+#[track_caller]
+fn does_not_wait<T>(call: impl Future<Output = T>) -> impl Future<Output = T> {
+    takes(..2 * BUDGET, call)
+}
+
+async fn commit() -> Result<(), Infallible> {
+    Ok(())
+}
+
+fn layer(redis: Redis) -> SingleflightLayer {
+    SingleflightLayer::new(redis, "pages").ttl(LONG).invalidation(Invalidation::new().route("/items/{id}", ["/list"]))
+}
+
+/// A write to `/items/N` has the status N.
+fn shop(layer: SingleflightLayer) -> Router {
+    let streamed = async || {
+        let last_line = async {
+            sleep(STREAM).await;
+            Ok::<_, Infallible>("done")
+        };
+        Body::from_stream(stream::once(last_line))
+    };
+    Router::new()
+        .route("/list", get(async || "list"))
+        .route("/items/{id}", put(async |Path(status)| StatusCode::from_u16(status).unwrap()))
+        .route("/import", put(streamed))
+        .layer(layer)
+}
+
+/// Fails if a call returns early, waits for each key or version in turn, or takes its wait for a failure of Redis.
+#[tokio::test(start_paused = true)]
+async fn group_waits_once_after_each_change() {
+    let server = Server::start();
+    let group = rows(job(&server, LAG).await).version(1).also_invalidate_versions([2, 3]);
+    let log = Log::install();
+
+    for group in [group.clone(), group.expiring(), group.clone().mode(Mode::Off)] {
+        waits_once(group.invalidate(1)).await.unwrap();
+        waits_once(group.put(1, &1)).await.unwrap();
+        waits_once(group.write(1, commit())).await.unwrap();
+        waits_once(group.write_many(0..100, commit())).await.unwrap();
+        waits_once(group.purge_tags(["a", "b"])).await.unwrap();
+        waits_once(group.purge_all()).await.unwrap();
+    }
+    assert!(!log.take().iter().any(|line| line.contains("WARN")));
+}
+
+/// Fails if the wait begins when the command is sent. Redis may apply it only just before its reply.
+#[tokio::test(start_paused = true)]
+async fn wait_counts_from_the_acknowledgement() {
+    let server = Server::start();
+    let proxy = server.proxy();
+    let redis = job(&proxy, LAG).await;
+    let group = rows(redis.clone());
+    let app = shop(layer(redis));
+    send(&app, "PUT", "/items/200", "").await;
+
+    proxy.delay(50 * MS);
+    takes(LAG + 50 * MS.., group.invalidate(1)).await.unwrap();
+    takes(LAG + 50 * MS.., send(&app, "PUT", "/items/200", "")).await;
+}
+
+/// Fails if the key of a write and the tags of its rule wait in turn, or if a mode does not wait although other replicas may be on.
+#[tokio::test(start_paused = true)]
+async fn layer_waits_once_after_each_successful_write() {
+    let server = Server::start();
+    let redis = job(&server, LAG).await;
+    for mode in [Mode::On, Mode::Shadow, Mode::Off] {
+        let app = shop(layer(redis.clone()).mode(mode));
+        for path in ["/items/200", "/items/202", "/items/303"] {
+            waits_once(send(&app, "PUT", path, "")).await;
+        }
+    }
+
+    let layer = layer(redis);
+    let handle = layer.handle();
+    waits_once(handle.invalidate("http://shop.test/list")).await.unwrap();
+    waits_once(handle.invalidate_path("/list")).await.unwrap();
+    waits_once(handle.apply_rules(Method::PUT, "/items/7")).await.unwrap();
+    waits_once(handle.purge_tag("a")).await.unwrap();
+    waits_once(handle.purge_all()).await.unwrap();
+}
+
+/// A handler can commit before its head, and until the end of its body.
+#[tokio::test(start_paused = true)]
+async fn streamed_write_waits_before_its_head_and_before_its_end() {
+    let server = Server::start();
+    let app = shop(layer(job(&server, LAG).await));
+
+    let request = Request::put("/import").body(Body::empty()).unwrap();
+    let start = Instant::now();
+    let response = takes(LAG..LAG + 2 * MOMENT, app.oneshot(request)).await.unwrap();
+    to_bytes(response.into_body(), 10).await.unwrap();
+    assert_elapsed(start, STREAM + LAG..STREAM + LAG + MOMENT);
+}
+
+#[tokio::test(start_paused = true)]
+async fn grpc_write_waits_before_its_status_unless_it_has_failed() {
+    const MESSAGE: &[u8] = &[0; 5];
+    let server = Server::start();
+    let layer = GrpcSingleflightLayer::new(job(&server, LAG).await, "calls").ttl(LONG).methods(["/shop.Prices/Get"]);
+    let reply = async |request: Request| {
+        let status = HeaderMap::from_iter([("grpc-status".parse().unwrap(), request.headers()["x-status"].clone())]);
+        let content_type = [("content-type", "application/grpc")];
+        if request.uri().path().ends_with("WithoutTrailers") {
+            return (content_type, status).into_response();
+        }
+        let frames = [Frame::data(Bytes::from(MESSAGE)), Frame::trailers(status)].map(Ok::<_, Infallible>);
+        (content_type, Body::new(StreamBody::new(stream::iter(frames)))).into_response()
+    };
+    let app = Router::new().fallback(reply).layer(layer.writes(["/shop.Prices/Set*"]));
+
+    for method in ["Set", "SetWithoutTrailers"] {
+        let call = async |status| {
+            let request = Request::post(format!("http://shop.test/shop.Prices/{method}"));
+            let request = request.header("content-type", "application/grpc").header("x-status", status);
+            let response = app.clone().oneshot(request.body(Body::from(MESSAGE)).unwrap()).await.unwrap();
+            response.into_body().collect().await.unwrap();
+        };
+        waits_once(call("0")).await;
+        does_not_wait(call("14")).await;
+    }
+}
+
+/// Fails if the purge of a page waits for each of its schemes and hosts.
+#[tokio::test(start_paused = true)]
+async fn live_page_waits_once_after_each_purge() {
+    let server = Server::start();
+    let redis = job(&server, LAG).await;
+    let app = shop(layer(redis.clone()));
+    send(&app, "GET", "/list", "").await;
+
+    for query in ["purge=/list&host=shop.test", "purge&tag=a", "purge&everything=paused"] {
+        let request = Request::post(format!("/?{query}")).header("x-singleflight-page", "purge");
+        let purge = LivePage::new(redis.clone()).oneshot(request.body(Body::empty()).unwrap());
+        assert_eq!(takes(LAG..2 * LAG, purge).await.unwrap().status(), 200, "{query}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn call_without_a_visible_change_does_not_wait() {
+    let server = Server::start();
+    let redis = job(&server, LAG).await;
+    let group = rows(redis.clone());
+    let app = shop(layer(redis.clone()));
+
+    does_not_wait(read(&group, 1, 1)).await;
+    does_not_wait(send(&app, "GET", "/list", "")).await;
+    does_not_wait(group.write_many(0..0, commit())).await.unwrap();
+    does_not_wait(group.write(1, ready(Err::<(), _>("reset")))).await.unwrap_err();
+    for path in ["/items/403", "/items/500"] {
+        does_not_wait(send(&app, "PUT", path, "")).await;
+    }
+    does_not_wait(redis.drain(LONG)).await;
+}
+
+/// Fails if an outage makes writes slower than their budget, or if the retries after it wait.
+#[tokio::test(start_paused = true)]
+async fn write_without_an_acknowledgement_does_not_wait() {
+    for is_hanging in [true, false] {
+        let server = Server::start();
+        let redis = job(&server, LAG).await;
+        let group = rows(redis.clone());
+        let app = shop(layer(redis.clone()));
+
+        if is_hanging {
+            server.pause()
+        } else {
+            server.refuse_writes(true)
+        }
+        does_not_wait(group.write(1, commit())).await.unwrap();
+        does_not_wait(send(&app, "PUT", "/items/200", "")).await;
+        takes(..LAG, group.purge_all()).await.unwrap_err();
+
+        server.resume();
+        server.refuse_writes(false);
+        takes(..LAG, redis.drain(LONG)).await;
+    }
+}
+
+/// Fails if a write that is dropped during its wait counts as one of unknown outcome, or keeps a shutdown waiting.
+#[tokio::test(start_paused = true)]
+async fn caller_that_leaves_during_the_wait_leaves_nothing_behind() {
+    let server = Server::start();
+    let proxy = server.proxy();
+    let redis = job(&proxy, LAG).await;
+    let group = rows(redis.clone());
+    let app = shop(layer(redis.clone()));
+
+    timeout(LAG / 2, group.write(1, commit())).await.unwrap_err();
+    timeout(LAG / 2, send(&app, "PUT", "/items/200", "")).await.unwrap_err();
+    let commands = proxy.commands();
+    takes(..MS, redis.drain(LONG)).await;
+    sleep(STREAM).await;
+    assert_eq!(proxy.commands(), commands);
+}
+
+/// Fails if the layer waits between its invalidation and storing the response. The first `POST` would then be stored after the second
+/// has invalidated, and the second would find it fresh.
+#[tokio::test(start_paused = true)]
+async fn response_to_a_post_is_stored_before_the_wait() {
+    let server = Server::start();
+    let row = Arc::new(Mutex::new(String::new()));
+    let mut replicas = Vec::new();
+    for _ in 0..2 {
+        let row = Arc::clone(&row);
+        let handler = async move |method: Method, body: String| {
+            let mut row = row.lock().unwrap();
+            if method == Method::POST {
+                *row = body;
+            }
+            ([("cache-control", "max-age=3600"), ("content-location", "/note")], format!("{method} {row}"))
+        };
+        let layer =
+            SingleflightLayer::new(job(&server, LAG).await, "notes").http_caching(HttpCaching::new().cache_post(true));
+        replicas.push(Router::new().fallback(handler).layer(layer));
+    }
+
+    let second = async {
+        sleep(LAG / 2).await;
+        assert_eq!(send(&replicas[1], "GET", "/note", "").await, "POST first");
+        send(&replicas[1], "POST", "/note", "second").await
+    };
+    tokio::join!(send(&replicas[0], "POST", "/note", "first"), second);
+    assert_eq!(send(&replicas[0], "GET", "/note", "").await, "POST second");
+}
+
+#[test]
+#[should_panic(expected = "near_cache_lag is 2.001s, and each write would wait that long: set at most 2s")]
+fn lag_above_two_seconds_panics() {
+    let _ = Redis::builder(APP).near_cache_lag(2000 * MS).near_cache_lag(2001 * MS);
+}
+
+#[test]
+fn settings_refuse_a_lag_above_two_seconds() {
+    let read = |lag| {
+        serde_json::from_value::<BackendSettings>(
+            json!({ "address": "memory://", "application": APP, "near_cache_lag": lag }),
+        )
+    };
+    assert!(read("0s").is_ok() && read("2s").is_ok());
+    assert!(read("20s").unwrap_err().to_string().contains("use at most 2s"));
+}
