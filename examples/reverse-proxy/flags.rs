@@ -40,6 +40,9 @@ pub struct Flags {
     /// Memory for copies of cached results, which then need no exchange with Redis. With 0, there are none.
     #[arg(long, value_name = "N", default_value_t = 0)]
     pub near_cache_mb: usize,
+    /// Time that each write waits, so that no copy misses it afterwards. Use the same value on all proxies. With 0, writes do not wait.
+    #[arg(long, value_name = "N", default_value = "0", value_parser = near_cache_lag)]
+    pub near_cache_lag_ms: Duration,
     /// Time for which this proxy serves its own copies of responses while Redis is unavailable. With 0, it keeps none.
     #[arg(long, value_name = "N", default_value = "0", value_parser = milliseconds)]
     pub outage_ttl_ms: Duration,
@@ -171,7 +174,10 @@ impl Flags {
     fn without_effect(&self) -> Vec<(&'static [&'static str], &'static str)> {
         let mut flags = Vec::<(&[_], _)>::new();
         if self.redis.is_none() {
-            flags.push((&["redis_budget_ms", "near_cache_mb", "outage_ttl_ms"], "without Redis: add `--redis`"));
+            flags.push((
+                &["redis_budget_ms", "near_cache_mb", "near_cache_lag_ms", "outage_ttl_ms"],
+                "without Redis: add `--redis`",
+            ));
         }
         if self.idempotency_scope.is_none() {
             flags.push((&["idempotency_exempt"], "without idempotency keys: add `--idempotency-scope`"));
@@ -317,6 +323,11 @@ fn positive(number: &str) -> Result<Duration, &'static str> {
         Duration::ZERO => Err("use a number above 0"),
         duration => Ok(duration),
     }
+}
+
+fn near_cache_lag(number: &str) -> Result<Duration, &'static str> {
+    let lag = milliseconds(number)?;
+    if lag <= Duration::from_secs(2) { Ok(lag) } else { Err("use at most 2000, because each write waits that long") }
 }
 
 fn error_status(text: &str) -> Result<StatusCode, &'static str> {

@@ -57,6 +57,7 @@ async fn main() -> Result<(), BoxError> {
         Redis::builder(NAME)
             .budget(flags.redis_budget_ms)
             .near_cache(flags.near_cache_mb << 20)
+            .near_cache_lag(flags.near_cache_lag_ms)
             .outage_cache(flags.outage_ttl_ms, 64 << 20)
             .connect_lazy(url)
     };

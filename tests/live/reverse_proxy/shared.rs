@@ -4,7 +4,7 @@ use rustix::process::Signal;
 use tokio::{io::AsyncWriteExt, net::TcpStream, sync::watch};
 
 use super::{Answer, Origin, flights_end, get, origin::ok, proxy, read, request, send, within};
-use crate::support::{Server, example::Example, fleet::until};
+use crate::support::{Proxy, Server, example::Example, fleet::until};
 
 /// Caches responses, and waits for Redis even on a busy machine.
 const CACHED: [&str; 4] = ["--ttl-ms", "600000", "--redis-budget-ms", "60000"];
@@ -42,6 +42,34 @@ async fn response_cached_by_one_proxy_is_a_hit_on_the_other() {
         assert_eq!((second.status(), second.body()), (200, first.body()));
         assert!(second.cache_status().starts_with("reverse-proxy; hit; ttl="), "{second:?}");
         assert_eq!(count(&origin, "/x"), 1);
+    })
+    .await;
+}
+
+/// Fails unless `--near-cache-lag-ms` makes the writer wait, and limits the copies of a reader whose subscription is late.
+#[tokio::test]
+async fn write_through_one_proxy_shows_in_the_near_cache_of_the_other() {
+    within(async {
+        let origin = Origin::start(|_, before| ok(&before.to_string())).await;
+        let server = Server::start();
+        let link = Proxy::start(server.port()).await;
+        let start = async |url: String| {
+            let flags = ["--near-cache-mb", "1", "--near-cache-lag-ms", "200", "--redis", &url];
+            proxy(&origin.address, &[&CACHED[..], &flags].concat()).await
+        };
+        let [writer, reader] = [start(server.url()).await, start(link.url()).await];
+        until(true, async || get(&writer, "/warm-up").await.cache_status().contains("hit")).await;
+
+        let reads = || link.commands().iter().filter(|name| ["MGET", "EVALSHA"].contains(&name.as_str())).count();
+        until(true, async || {
+            let before = reads();
+            get(&reader, "/x").await.cache_status().contains("hit") && reads() == before
+        })
+        .await;
+        let old = get(&reader, "/x").await;
+        link.hold_subscriptions(true);
+        assert_eq!(send(&writer, &request("PUT", "/x", "")).await.status(), 200);
+        assert_ne!(get(&reader, "/x").await.body(), old.body());
     })
     .await;
 }
