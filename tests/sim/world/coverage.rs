@@ -13,7 +13,7 @@ type Path = fn(&Request, Head, Option<&Execution>) -> bool;
 
 const PATHS: &[(&str, Path)] = &[
     ("hit", |request, head, _| matches!(head.outcome, Some(Outcome::Hit { .. })) && head.at > request.start),
-    ("near hit", |request, head, _| matches!(head.outcome, Some(Outcome::Hit { .. })) && head.at == request.start),
+    ("near hit", |request, _, _| request.is_near_hit()),
     ("outage hit", |_, head, _| matches!(head.outcome, Some(Outcome::OutageHit { .. }))),
     ("stale", |_, head, _| matches!(head.outcome, Some(Outcome::Stale { .. }))),
     ("joined", |_, head, _| head.outcome == Some(Outcome::Joined { elsewhere: false })),

@@ -38,6 +38,8 @@ features! {
     StaleWhileRevalidate = 30,
     StaleIfError = 25,
     NearCache = 30,
+    /// `near_cache_lag`, which needs `NearCache`. It can be too short for a `DistantRedis`.
+    NearCacheLag = 50,
     OutageCache = 30,
     /// `max_buffered` and `max_spooled` fit only a few downloads.
     SmallBudgets = 15,
@@ -166,7 +168,7 @@ impl Feature {
         use Feature::*;
         self.disturbs_redis()
             || self.stops_a_replica()
-            || matches!(self, NearCache | OutageCache | DistantRedis | AdminReplica)
+            || matches!(self, NearCache | NearCacheLag | OutageCache | DistantRedis | AdminReplica)
     }
 
     pub fn stops_a_replica(self) -> bool {

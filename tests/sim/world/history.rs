@@ -126,6 +126,11 @@ impl Request {
         self.waiting().end - self.start
     }
 
+    /// Returns whether it was a hit that needed no round trip.
+    pub fn is_near_hit(&self) -> bool {
+        self.head.is_some_and(|head| matches!(head.outcome, Some(Outcome::Hit { .. })) && head.at == self.start)
+    }
+
     pub fn has_status(&self, status: u16) -> bool {
         self.head.is_some_and(|head| head.status == status)
     }

@@ -130,6 +130,7 @@ impl App {
 fn backend(scenario: &Scenario, network: Network, process: usize) -> Redis {
     Redis::builder("world")
         .near_cache(if scenario.has(NearCache) { 16 << 20 } else { 0 })
+        .near_cache_lag(duration(scenario.near_cache_lag))
         .outage_cache(duration(scenario.outage_ttl), 16 << 20)
         .simulated_network(move || network.connect(process))
         .connect_lazy("redis://redis.test/")

@@ -23,13 +23,14 @@ const LADDER: [&[Feature]; 5] =
     [&[Everything], &[Rules], &[Everything, Rules], &[Tags], &[Everything, Tags, TagExtensions]];
 
 /// Each runs on each step of [`LADDER`], and on the backend `Memory`.
-const WRITES: [&[Feature]; 6] = [
+const WRITES: [&[Feature]; 7] = [
     &[Downloads, DistantRedis],
     &[Ttl, NearCache, OutageCache],
     &[Ttl, Lag, Settle, NearCache, StaleWhileRevalidate],
     &[Ttl, AcceptedWrites, StaleWhileRevalidate],
     &[Ttl, FailingWrites],
     &[Ttl, Expire],
+    &[Ttl, NearCache, NearCacheLag, DistantRedis],
 ];
 
 /// The faults that meet the only write of their run, so that no later write hides a lost invalidation.
@@ -42,13 +43,15 @@ const AIMS: [&[Feature]; 5] = [
 ];
 
 /// The company of each of [`AIMS`].
-const AIMED: [&[Feature]; 6] = [
+const AIMED: [&[Feature]; 8] = [
     &[AdminReplica, NearCache],
     &[AdminReplica, Rules, Lists],
     &[OutageCache, Rules, Lists],
     &[FailingWrites, Everything, Lists],
     &[FailingWrites],
     &[Expire, Tags, Lists],
+    &[AdminReplica, NearCache, NearCacheLag],
+    &[NearCache, NearCacheLag, OutageCache, Rules, Lists],
 ];
 
 /// The company of `max_executions`.

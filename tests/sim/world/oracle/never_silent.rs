@@ -41,6 +41,7 @@ enum Cause {
     Stall,
     Cut,
     SlowLink,
+    TooFar,
     NoRoom,
     DiskFails,
     LacksRules,
@@ -52,7 +53,7 @@ enum Cause {
 }
 
 /// The words by which a warning names its cause. Any other warning is false.
-const PHRASES: [(&str, Cause); 25] = [
+const PHRASES: [(&str, Cause); 26] = [
     ("has restarted from a snapshot", Cause::Restart),
     ("replicas do not share responses", Cause::NoRedis),
     ("redis does not hand out the permits", Cause::NoRedis),
@@ -68,6 +69,7 @@ const PHRASES: [(&str, Cause); 25] = [
     ("has stalled", Cause::Stall),
     ("broke off", Cause::Cut),
     ("less than 1 MB/s", Cause::SlowLink),
+    ("too far away for a `near_cache_lag`", Cause::TooFar),
     ("used up their memory and disk", Cause::NoRoom),
     ("a client was too slow", Cause::NoRoom),
     ("response was too slow", Cause::NoRoom),
@@ -213,6 +215,7 @@ fn exists(evidence: &Evidence<'_>, cause: Cause, process: usize, at: Ms) -> bool
         }
         Cause::Cut => requests.any(|it| it.has_ended(End::Cut) && lately.contains(&it.ended_at())),
         Cause::SlowLink => evidence.has_fault(|fault| fault.disturbs_redis() || fault == Freeze, lately, NOTICE),
+        Cause::TooFar => (1..4 * 2 * scenario.redis_delay).contains(&scenario.near_cache_lag),
         Cause::NoRoom => {
             evidence.lacks_room(lately) || scenario.has(NoDisk) && scenario.during(SlowReaders, at).is_some()
         }

@@ -125,8 +125,12 @@ impl Answer<'_> {
         let settling = 2 * lag + produced + MARGIN + when(has_failed, AFTER_FAILED_WRITE);
         let is_kept = is_refill || only_expires;
         let is_covered = evidence.window(write, change.page).is_some_and(|window| !is_refill || lag <= window);
+        let is_in_transit = match scenario.near_cache_lag {
+            0 => scenario.has(NearCache) || only_expires,
+            _ => has_failed || only_expires && !self.is_near_hit_with_lag(),
+        };
         let allowances = [
-            (InTransit, when(scenario.has(NearCache) || answered.is_none() || only_expires, evidence.round_trips())),
+            (InTransit, when(is_in_transit || answered.is_none(), evidence.round_trips())),
             (LateWrite, when(is_refill || has_failed, settling)),
             (Outage, self.delivered(write, change, is_kept, answered.is_some()).saturating_sub(acknowledged)),
             (InsteadOfError, when(is_kept, if self.replaces_error() { FOREVER } else { self.instead_of_wait() })),
@@ -149,12 +153,19 @@ impl Answer<'_> {
             return when(!is_answered && evidence.is_cut_off(write.process, sending), write.ended_at() + BUDGET);
         }
 
-        let processes = [write.process, request.process];
-        let caught_up = self.caught_up(&processes, sending.start, sending.end + when(is_undone, UNREPLICATED));
+        // With a lag, a near hit can only lack a write that has not returned, or that Redis lacks too.
+        let has_waited = is_answered && write.finish() != Some(Finish::Failed) && !is_undone;
+        let both = [write.process, request.process];
+        let processes = if has_waited && self.is_near_hit_with_lag() { &both[..1] } else { &both };
+        let caught_up = self.caught_up(processes, sending.start, sending.end + when(is_undone, UNREPLICATED));
         // Work that has lost its lease, or never had one, learns of no write.
         let lacks_lease = self.outages(execution.process, execution.start..sending.end).next().is_some();
         let joinable = execution.ended_at().min(execution.working().end + LEASE) + evidence.round_trips();
         caught_up.min(self.last_copy()).max(when(lacks_lease, joinable))
+    }
+
+    fn is_near_hit_with_lag(&self) -> bool {
+        self.evidence.scenario.near_cache_lag > 0 && self.request.is_near_hit()
     }
 
     /// Returns the faults that can hide a write from a process. A full Redis accepts writes, but they do not reach an outage cache.
@@ -170,8 +181,13 @@ impl Answer<'_> {
         let outages = evidence.outages(request.process, waiting.clone());
         let total =
             outages.filter(|it| it.feature != RedisFull && it.span.start <= waiting.start && waiting.end < it.span.end);
-        let kept = evidence.scenario.outage_ttl.max(when(evidence.scenario.has(NearCache), UNCONFIRMED));
+        let lag = evidence.scenario.near_cache_lag;
+        let kept = evidence.scenario.outage_ttl.max(when(evidence.scenario.has(NearCache) && lag == 0, UNCONFIRMED));
         let end = |outage: Ms| {
+            if self.is_near_hit_with_lag() {
+                return outage + lag;
+            }
+
             // A refresh that has begun before the outage keeps serving its stale response, also while it is queued.
             let scenario = evidence.scenario;
             let serves_stale =
