@@ -1,12 +1,16 @@
-//! Hits in the near cache, and the time for which a replica returns a value that another one has invalidated.
+//! Hits in the near cache, with and without `near_cache_lag`, and the time for which a replica returns a value that another one has invalidated.
 
 use std::{
     convert::Infallible,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, Ordering::SeqCst},
+    },
     time::{Duration, Instant},
 };
 
 use support::{Proxy, Server};
-use tokio::time::sleep;
+use tokio::{task::yield_now, time::sleep};
 use tower_singleflight::{Group, backend::Redis};
 
 use crate::measure::percentile;
@@ -20,8 +24,21 @@ const CUT_OFF: usize = 10;
 /// The number of hits of each thread.
 const HITS: u32 = 2_000_000;
 
+const LAG: Duration = Duration::from_millis(10);
+
+/// The time for which a busy caller is measured, and how often each configuration takes its turn.
+const TURN: Duration = Duration::from_secs(1);
+const TURNS: usize = 5;
+
+/// The number of writes that a busy caller could miss.
+const WRITES: u64 = 250;
+
 async fn replica(url: &str) -> Group<u64> {
-    let redis = Redis::builder("near").near_cache(1 << 20).connect(url).await.unwrap();
+    replica_with(url, 1 << 20, Duration::ZERO).await
+}
+
+async fn replica_with(url: &str, near_cache: usize, lag: Duration) -> Group<u64> {
+    let redis = Redis::builder("near").near_cache(near_cache).near_cache_lag(lag).connect(url).await.unwrap();
     Group::new(redis, "near").ttl(Duration::from_secs(3600))
 }
 
@@ -58,13 +75,96 @@ async fn old_for(writer: &Group<u64>, reader: &Group<u64>, number: u64) -> Durat
             return last_old - invalidated;
         }
         last_old = asked;
-        tokio::task::yield_now().await;
+        yield_now().await;
+    }
+}
+
+/// Returns the hits per second of one task that does nothing else.
+async fn busy_caller(group: Group<u64>) -> f64 {
+    let calls = async move {
+        let started = Instant::now();
+        let mut hits = 0;
+        while started.elapsed() < TURN {
+            for _ in 0..100 {
+                value(&group, 0).await;
+            }
+            hits += 100;
+        }
+        f64::from(hits) / started.elapsed().as_secs_f64()
+    };
+    tokio::spawn(calls).await.unwrap()
+}
+
+/// Returns after how many of the [`WRITES`] a busy `reader` has received an older value, in a call that began after the write had returned.
+async fn missed_writes(writer: &Group<u64>, reader: Group<u64>) -> usize {
+    let returned = Arc::new(AtomicU64::new(0));
+    let is_done = Arc::new(AtomicBool::new(false));
+    writer.put("key", &0).await.unwrap();
+
+    let reads = tokio::spawn({
+        let returned = Arc::clone(&returned);
+        let is_done = Arc::clone(&is_done);
+        async move {
+            let mut missed = Vec::new();
+            for call in (0..).take_while(|_: &u64| !is_done.load(SeqCst)) {
+                let expected = returned.load(SeqCst);
+                let received = reader.get("key").await.unwrap().map(|shared| shared.value);
+                if received < Some(expected) && missed.last() != Some(&expected) {
+                    missed.push(expected);
+                }
+                // Otherwise this task could keep the subscription from running on its thread.
+                if call % 100 == 0 {
+                    yield_now().await;
+                }
+            }
+            missed.len()
+        }
+    });
+    for number in 1..=WRITES {
+        sleep(LAG).await;
+        writer.put("key", &number).await.unwrap();
+        returned.store(number, SeqCst);
+    }
+
+    is_done.store(true, SeqCst);
+    reads.await.unwrap()
+}
+
+/// Compares a busy caller without a near cache, with one, and with a lag.
+async fn compare_lags(url: &str) {
+    let configurations = [
+        ("no near cache", 0, Duration::ZERO),
+        ("near cache", 1 << 20, Duration::ZERO),
+        ("with a lag of 10 ms", 1 << 20, LAG),
+    ];
+    let mut rates = configurations.map(|_| Vec::new());
+    for _ in 0..TURNS {
+        for ((_, bytes, lag), rates) in configurations.iter().zip(&mut rates) {
+            let group = replica_with(url, *bytes, *lag).await;
+            // A caller that never yields would otherwise begin before the first proof.
+            sleep(10 * LAG).await;
+            rates.push(busy_caller(group).await);
+        }
+    }
+
+    let medians = rates.map(|mut rates| {
+        rates.sort_by(f64::total_cmp);
+        rates[TURNS / 2]
+    });
+    for ((label, bytes, lag), rate) in configurations.into_iter().zip(medians) {
+        let missed = missed_writes(&replica_with(url, 0, lag).await, replica_with(url, bytes, lag).await).await;
+        let ratio = rate / medians[1];
+        println!(
+            "  one busy caller, {label:<26} {rate:.0} hits per second ({ratio:.2} x), missed {missed} of {WRITES} writes"
+        );
     }
 }
 
 pub async fn run() {
     println!("near cache");
     let server = Server::start();
+    compare_lags(&server.url()).await;
+
     let proxy = Proxy::start(server.port()).await;
     let (writer, direct, cut_off) =
         (replica(&server.url()).await, replica(&server.url()).await, replica(&proxy.url()).await);

@@ -1,8 +1,20 @@
 //! The number of commands that Redis has executed. It comes from `INFO`, because `MONITOR` would distort the CPU time.
 
-/// What this crate sends in the contest. `INFO` does not tell a client's commands from those of a script, so the count is too high by
-/// the one `GET` in each purge, and lacks a few rare commands. README.md compares it with `MONITOR`.
+use redis::{
+    AsyncConnectionConfig, Client, PushInfo, Value,
+    aio::{ConnectionLike, MultiplexedConnection},
+};
+use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
+
+/// What this crate sends in the contest, besides proofs. `INFO` does not tell a client's commands from those of a script, so the count is
+/// too high by the one `GET` in each purge, and lacks a few rare commands. README.md compares it with `MONITOR`.
 const SENT_BESIDE_SCRIPTS: [&str; 5] = ["eval", "evalsha", "mget", "get", "ping"];
+
+/// The channel of each replica has a name of 24 hexadecimal digits.
+const INBOXES: &str = "sf2:blog:inbox:????????????????????????";
+
+/// The first byte of the message with which a replica proves that it has received all invalidations.
+const PROOF: u8 = 11;
 
 #[derive(Clone, Copy)]
 pub struct Commands {
@@ -12,15 +24,46 @@ pub struct Commands {
     pub executed: f64,
 }
 
-impl Commands {
-    /// Returns the totals since the start of the server, or `None` if it is down.
-    pub async fn total(url: &str) -> Option<Self> {
-        let mut connection = redis::Client::open(url).ok()?.get_multiplexed_async_connection().await.ok()?;
-        let stats: String = redis::cmd("INFO").arg("commandstats").query_async(&mut connection).await.ok()?;
-        Some(Self::parse(&stats))
+/// Counts the commands since its start.
+pub struct Counter {
+    connection: MultiplexedConnection,
+    before: Commands,
+    /// The messages to the replicas. Scripts publish too, so only these show how many proofs the replicas have sent.
+    messages: UnboundedReceiver<PushInfo>,
+}
+
+impl Counter {
+    /// Returns `None` if the server is down.
+    pub async fn start(url: &str) -> Option<Self> {
+        let (sender, messages) = unbounded_channel();
+        let config = AsyncConnectionConfig::new().set_push_sender(sender);
+        let client = Client::open(format!("{url}?protocol=resp3")).ok()?;
+        let mut connection = client.get_multiplexed_async_connection_with_config(&config).await.ok()?;
+
+        let inboxes: Vec<String> =
+            redis::cmd("PUBSUB").arg("CHANNELS").arg(INBOXES).query_async(&mut connection).await.ok()?;
+        for inbox in inboxes {
+            connection.subscribe(inbox).await.ok()?;
+        }
+        Some(Self { before: Commands::total(&mut connection).await?, connection, messages })
     }
 
-    fn parse(stats: &str) -> Self {
+    /// Returns the mean for each of these requests, or `None` if the server is down.
+    pub async fn per_request(mut self, requests: usize) -> Option<Commands> {
+        let after = Commands::total(&mut self.connection).await?;
+        let is_proof = |message: &PushInfo| matches!(&message.data[..], [_, Value::BulkString(text)] if text.first() == Some(&PROOF));
+        let proofs = std::iter::from_fn(|| self.messages.try_recv().ok()).filter(is_proof).count();
+
+        let sent = after.sent - self.before.sent + proofs as f64;
+        let executed = after.executed - self.before.executed;
+        Some(Commands { sent: sent / requests as f64, executed: executed / requests as f64 })
+    }
+}
+
+impl Commands {
+    /// Returns the totals since the start of the server.
+    async fn total(connection: &mut impl ConnectionLike) -> Option<Self> {
+        let stats: String = redis::cmd("INFO").arg("commandstats").query_async(connection).await.ok()?;
         let calls = stats.lines().filter_map(|line| {
             let (name, rest) = line.strip_prefix("cmdstat_")?.split_once(":calls=")?;
             Some((name, rest.split(',').next()?.parse::<f64>().ok()?))
@@ -28,12 +71,6 @@ impl Commands {
 
         let has_scripts = stats.contains("cmdstat_eval");
         let sent = calls.clone().filter(|(name, _)| !has_scripts || SENT_BESIDE_SCRIPTS.contains(name));
-        Self { sent: sent.map(|(_, count)| count).sum(), executed: calls.map(|(_, count)| count).sum() }
-    }
-
-    /// Returns the mean for each of the requests since an earlier total.
-    pub fn per_request(self, before: Self, requests: usize) -> Self {
-        let requests = requests as f64;
-        Self { sent: (self.sent - before.sent) / requests, executed: (self.executed - before.executed) / requests }
+        Some(Self { sent: sent.map(|(_, count)| count).sum(), executed: calls.map(|(_, count)| count).sum() })
     }
 }

@@ -8,6 +8,7 @@ pub enum Contender {
     Ttl,
     Everything,
     Rules,
+    RulesNear,
     Tags,
     TowerHttpCache,
     TowerHttpCacheMemory,
@@ -22,6 +23,7 @@ impl Contender {
             Self::Ttl => "tower-singleflight: TTL",
             Self::Everything => "tower-singleflight: everything",
             Self::Rules => "tower-singleflight: rules",
+            Self::RulesNear => "tower-singleflight: rules-near",
             Self::Tags => "tower-singleflight: tags",
             Self::TowerHttpCache => "tower-http-cache",
             Self::TowerHttpCacheMemory => "tower-http-cache, in memory",
@@ -37,7 +39,7 @@ impl Contender {
         let ladder = include_str!("../../../examples/blog/ladder.rs");
         let files: &[_] = match self {
             Self::NoCache => &[],
-            Self::Ttl | Self::Everything | Self::Rules => &[own, ladder],
+            Self::Ttl | Self::Everything | Self::Rules | Self::RulesNear => &[own, ladder],
             Self::Tags => &[own, ladder, include_str!("../../../examples/blog/tags_and_rules.rs")],
             Self::TowerHttpCache | Self::TowerHttpCacheMemory => &[
                 include_str!("caches/tower_http_cache.rs"),

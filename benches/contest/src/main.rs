@@ -17,7 +17,7 @@ mod tally;
 mod verify;
 mod workload;
 
-use std::{num::NonZeroUsize, process::ExitCode, time::Duration};
+use std::{process::ExitCode, time::Duration};
 
 use clap::{Parser, Subcommand, ValueEnum};
 use tokio::{runtime, signal::ctrl_c, time::Instant};
@@ -61,9 +61,9 @@ struct Flags {
     /// The share of hits that this crate's contenders check. Default: none, or 0.01 for the command `verify`.
     #[arg(long, value_name = "SHARE", value_parser = verify::parse_share)]
     verify: Option<f64>,
-    /// The limit of this crate's contenders. Default: twice the cores.
+    /// The limit of this crate's contenders, or 0 for none. Default: twice the cores.
     #[arg(long, value_name = "PERMITS")]
-    max_executions: Option<NonZeroUsize>,
+    max_executions: Option<usize>,
     /// Let each handler wait before its query, as if it called another service.
     #[arg(long, value_name = "MILLISECONDS")]
     wait: Option<u64>,

@@ -1,6 +1,6 @@
 //! The settings that a run changes in the blog and its layer.
 
-use std::{fs::File, num::NonZeroUsize, time::Duration};
+use std::{fs::File, time::Duration};
 
 use axum::{Router, extract::Request, middleware::map_request};
 use blog::database::Database;
@@ -25,7 +25,7 @@ pub struct Overrides {
     #[arg(long)]
     pub without: Option<String>,
     #[arg(long)]
-    pub max_executions: Option<NonZeroUsize>,
+    pub max_executions: Option<usize>,
     #[arg(long)]
     pub wait: Option<u64>,
 }

@@ -1,5 +1,7 @@
 //! This program in its other role: one replica of the blog, with a contender's cache.
 
+use std::time::Duration;
+
 use axum::{routing::put, serve::ListenerExt};
 use blog::{
     database::{Database, Standby},
@@ -7,6 +9,7 @@ use blog::{
 };
 use sqlx::PgPool;
 use tokio::net::TcpListener;
+use tower_singleflight::backend::Redis;
 
 use crate::{
     caches::{hitbox, purge::Peers, singleflight, tower_http_cache, varnish},
@@ -32,12 +35,15 @@ pub async fn serve(Flags { contender, address, redis, primary, standby, override
 
     let routes = overrides.routes();
     let peers = Peers::new();
+    let plain = Redis::builder("blog");
+    let near = plain.clone().near_cache(64 << 20).near_cache_lag(Duration::from_millis(20));
     let app = match contender {
         Contender::NoCache => routes,
-        Contender::Ttl => singleflight::cache(routes, Step::Ttl, &redis, &overrides).await,
-        Contender::Everything => singleflight::cache(routes, Step::Everything, &redis, &overrides).await,
-        Contender::Rules => singleflight::cache(routes, Step::Rules, &redis, &overrides).await,
-        Contender::Tags => singleflight::cache(routes, Step::TagsAndRules, &redis, &overrides).await,
+        Contender::Ttl => singleflight::cache(routes, Step::Ttl, plain, &redis, &overrides).await,
+        Contender::Everything => singleflight::cache(routes, Step::Everything, plain, &redis, &overrides).await,
+        Contender::Rules => singleflight::cache(routes, Step::Rules, plain, &redis, &overrides).await,
+        Contender::RulesNear => singleflight::cache(routes, Step::Rules, near, &redis, &overrides).await,
+        Contender::Tags => singleflight::cache(routes, Step::TagsAndRules, plain, &redis, &overrides).await,
         Contender::TowerHttpCache => tower_http_cache::in_tiers(peers.purge_after_writes(routes), &redis).await,
         Contender::TowerHttpCacheMemory => tower_http_cache::in_memory(peers.purge_after_writes(routes)),
         Contender::Hitbox => hitbox::cache(peers.purge_after_writes(routes), &redis),

@@ -7,13 +7,13 @@ use crate::{
     database::{LAG, Schema},
     load::TIMEOUT,
     scenarios::{AFTER_FLUSH, CRAWL, Crawl, Flush, GOODPUT, OUTAGE, Step},
-    tally::Outcome,
+    tally::{Outcome, Tally},
     workload::Mix,
 };
 
 /// The columns with which each table ends.
 const COMMON: &str = "old pages | older than the database | cores: generator | PostgreSQL | service | p50, ms | p99, ms | \
-                      commands per request | with those in scripts";
+                      writes: p50, ms | writes: p99, ms | commands per request | with those in scripts";
 
 pub struct Report {
     setup: String,
@@ -110,12 +110,10 @@ impl Table {
     }
 
     fn push(&mut self, contender: Contender, cells: &str, Step { tally, cpu, commands, .. }: &Step) {
-        let [p50, p99] = [50, 99].map(|percent| {
-            tally.latency(percent).map_or("–".into(), |time| format!("{:.1}", 1000.0 * time.as_secs_f64()))
-        });
+        let [all, writes] = [tally, &tally.writes()].map(latencies);
         let commands = commands.map_or("– | –".into(), |mean| format!("{:.2} | {:.1}", mean.sent, mean.executed));
         self.rows.push(format!(
-            "| {} | {cells} | {} ({:.2} %) | {} | {:.2} | {:.2} | {:.2} | {p50} | {p99} | {commands} |",
+            "| {} | {cells} | {} ({:.2} %) | {} | {:.3} | {:.3} | {:.3} | {all} | {writes} | {commands} |",
             contender.name(),
             tally.old_pages(),
             tally.old_percent(),
@@ -125,4 +123,11 @@ impl Table {
             cpu.service,
         ));
     }
+}
+
+/// Returns the cells for p50 and p99.
+fn latencies(tally: &Tally) -> String {
+    let cell =
+        |percent| tally.latency(percent).map_or("–".into(), |time| format!("{:.1}", 1000.0 * time.as_secs_f64()));
+    [50, 99].map(cell).join(" | ")
 }

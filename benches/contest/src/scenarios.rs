@@ -6,7 +6,7 @@ use clap::ValueEnum;
 use tokio::time::sleep;
 
 use crate::{
-    commands::Commands,
+    commands::{Commands, Counter},
     contender::Contender,
     cpu::{Cpu, Meter},
     database::Schema,
@@ -51,7 +51,7 @@ impl Part {
     /// Returns whether a complete run includes the contender in this part, which keeps it to about 20 minutes.
     pub fn includes(self, contender: Contender) -> bool {
         match contender {
-            Contender::NoCache | Contender::Ttl | Contender::Everything => {
+            Contender::NoCache | Contender::Ttl | Contender::Everything | Contender::RulesNear => {
                 matches!(self, Self::FewWrites | Self::ManyWrites)
             }
             // Its tiers share pages between the replicas, but store nothing while Redis is down. Each part gets the better backend.
@@ -140,12 +140,11 @@ pub async fn at_peak(fleet: &Fleet, peak: u32, seconds: u64) -> Step {
 
 async fn visit(clients: &Clients, redis: &str, mix: Mix, rate: u32, length: Duration, max_failures: usize) -> Step {
     let arrivals = workload::visitors(mix, rate, length);
-    let before = Commands::total(redis).await;
+    let counter = Counter::start(redis).await;
     let meter = Meter::start();
     let tally = clients.offer(arrivals, max_failures).await;
     let cpu = meter.cores();
-    let commands =
-        Commands::total(redis).await.zip(before).map(|(after, before)| after.per_request(before, tally.0.len()));
+    let commands = async { counter?.per_request(tally.0.len()).await }.await;
 
     eprintln!(
         "  {rate:>4}/s with {} % writes: {:.1} % of {} in time, {} failed, {} old, {} older than the database; \

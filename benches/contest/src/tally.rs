@@ -56,6 +56,11 @@ impl Tally {
         latencies.get((self.0.len() * percent).div_ceil(100).checked_sub(1)?).copied()
     }
 
+    /// Returns the successful writes.
+    pub fn writes(&self) -> Self {
+        Self(self.0.iter().filter(|sample| sample.outcome == Outcome::Written).copied().collect())
+    }
+
     pub fn old_pages(&self) -> usize {
         self.count(Outcome::OldWithinLag) + self.count(Outcome::OlderThanDatabase)
     }
