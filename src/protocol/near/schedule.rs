@@ -23,7 +23,8 @@ const NEVER: Instant<Local> = Instant::from_micros(u64::MAX);
 /// The requested proofs of one replica.
 #[derive(Clone, Debug)]
 pub struct ProofSchedule {
-    /// Half the lag. The next proof is due this long after the last one, and has the other half to arrive.
+    lag: Duration,
+    /// The time between two proofs. The rest of the lag is for a hit that requests the next one, and for its round trip.
     interval: Duration,
     due: Instant<Local>,
     credit: u8,
@@ -39,6 +40,7 @@ impl ProofSchedule {
     pub fn new(lag: Duration) -> Self {
         let never_asked = Instant::ZERO;
         Self {
+            lag,
             interval: lag / 2,
             due: never_asked,
             credit: 0,
@@ -77,13 +79,15 @@ impl ProofSchedule {
 
     /// Notes the arrival of a proof. Returns whether all proofs have been late for so long that the operator should know.
     pub fn arrived(&mut self, kind: ProofKind, sent: Instant<Local>, now: Instant<Local>) -> bool {
+        let round_trip = now.since(sent);
+        self.interval = self.lag.saturating_sub(3 * round_trip).clamp(self.lag / 2, self.lag * 3 / 4);
         self.due = self.due.max(sent.after(self.interval));
         if kind == ProofKind::Periodic {
             // Rare reads must not save up for a proof that no hit will use.
             self.credit = 0;
         }
 
-        let is_late = now.since(sent) > self.interval;
+        let is_late = round_trip > self.lag / 2;
         self.late_since = is_late.then(|| self.late_since.unwrap_or(now));
         self.late_for = now.since(self.late_since.unwrap_or(now));
         self.late_for >= BOUND

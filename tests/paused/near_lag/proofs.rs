@@ -93,22 +93,25 @@ async fn reads_and_proofs_are_at_most_a_tenth_more_than_the_commands_without_cop
     }
 }
 
-/// Fails if hits ask for the next proof too late, so that some of them go to Redis.
+/// Fails if hits ask for the next proof too early, or so late that some of them go to Redis.
 #[tokio::test(start_paused = true)]
-async fn frequent_hits_need_two_proofs_per_lag_and_no_reads() {
-    let server = Server::start();
-    let proxy = server.proxy();
-    let group = rows(reader(&proxy, LAG).await);
-    until_near_hit(&group, 0, 0).await;
+async fn frequent_hits_need_at_most_two_proofs_per_lag_and_no_reads() {
+    for (distance, expected) in [(Duration::ZERO, 130..150), (LAG / 4, 190..220)] {
+        let server = Server::start();
+        let proxy = server.proxy();
+        let group = rows(reader(&proxy, LAG).await);
+        proxy.delay(distance);
+        until_near_hit(&group, 0, 0).await;
 
-    let before = proxy.commands().len();
-    for _ in 0..100 * LAG.as_millis() {
-        read(&group, 0, 0).await;
-        sleep(MS).await;
+        let before = proxy.commands().len();
+        for _ in 0..100 * LAG.as_millis() {
+            read(&group, 0, 0).await;
+            sleep(MS).await;
+        }
+        let commands = proxy.commands().split_off(before);
+        let reads = commands.iter().filter(|command| *command == "MGET").count();
+        assert!(reads == 0 && expected.contains(&commands.len()), "{reads} reads in {} commands", commands.len());
     }
-    let commands = proxy.commands().split_off(before);
-    assert!(!commands.iter().any(|command| command == "MGET"), "{commands:?}");
-    assert!((190..220).contains(&commands.len()), "{} commands", commands.len());
 }
 
 #[tokio::test(start_paused = true)]

@@ -123,17 +123,17 @@ async fn work_that_fills_the_cache_reads_from_redis() {
     }
 }
 
-/// A demoted primary refuses writes, and still delivers proofs. Fails if the proofs that hits request replace the periodic ones.
+/// A server that has lost its data, or its role, still delivers proofs. Fails if the proofs that hits request replace the periodic ones.
 #[tokio::test(start_paused = true)]
 async fn busy_replica_stops_its_near_hits_if_the_checks_of_the_server_fail() {
     let server = Server::start();
     let reader = rows(reader(&server, LAG).await);
     until_near_hit(&reader, 0, OLD).await;
 
-    server.fail_command(Some("PEXPIRE"));
-    let demoted = Instant::now();
-    while demoted.elapsed() < 2 * BOUND {
-        let asked = demoted.elapsed();
+    server.fail_command(Some("GET"));
+    let failed = Instant::now();
+    while failed.elapsed() < 2 * BOUND {
+        let asked = failed.elapsed();
         assert!(!is_near_hit(&reader, 0, OLD).await || asked < BOUND + MOMENT, "a near hit after {asked:?}");
         sleep(MS).await;
     }
