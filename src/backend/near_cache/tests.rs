@@ -261,7 +261,7 @@ fn copy_for_hits() -> (Arc<NearCache>, NearInbox, Key, Ledger) {
 
     let key = Key::builder("test").finish();
     let lifetimes = Lifetimes { fresh: TIME, ..Lifetimes::default() };
-    let tags = Tags { tags: vec![Tag(7)], last_purge: PurgeNumber(1), ..Tags::default() };
+    let tags = Tags { tags: vec![Tag(7)], last_purge: PurgeNumber(1) };
     NearCache::keep(&cache, &key, cache.start(&key), &Record { lifetimes, tags, ..Record::of("") }.found(Fence(1)));
     assert!(cache.get(&key, &ledger, || false).is_some());
     (cache, inbox, key, ledger)

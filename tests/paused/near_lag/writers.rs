@@ -207,9 +207,9 @@ async fn write_without_an_acknowledgement_does_not_wait() {
         let app = shop(layer(redis.clone()));
 
         if is_hanging {
-            server.pause()
+            server.pause();
         } else {
-            server.refuse_writes(true)
+            server.refuse_writes(true);
         }
         does_not_wait(group.write(1, commit())).await.unwrap();
         does_not_wait(send(&app, "PUT", "/items/200", "")).await;
