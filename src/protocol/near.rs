@@ -11,12 +11,11 @@
 //! Redis's `CLIENT TRACKING` is not used, because several managed services lack it, and Redis would have to remember
 //! every key that each replica has read.
 
-mod schedule;
+pub mod schedule;
 
 use core::time::Duration;
 use std::collections::BTreeMap;
 
-pub use self::schedule::ProofSchedule;
 use super::time::{Instant, Local};
 
 /// A copy is not used if its record may have been changed longer ago than this.
@@ -27,7 +26,7 @@ pub const BOUND: Duration = Duration::from_secs(2);
 pub enum ProofKind {
     /// Several times within the [`BOUND`], and only after checks that the server is still the primary, and has its data.
     Periodic,
-    /// By the [`ProofSchedule`]. It lacks those checks, so it counts only for the lag.
+    /// By the [`schedule`]. It lacks those checks, so it counts only for the lag.
     Requested,
 }
 

@@ -217,7 +217,8 @@ impl Value for ShareOfTtl {
 
 /// Defines a [`Value`] that is read like `$read`, and for which `$is_valid` holds.
 macro_rules! bounded {
-    ($name:ident($read:ty => $inner:ty), $is_valid:expr, $remedy:literal) => {
+    ($(#[$attribute:meta])* $name:ident($read:ty => $inner:ty), $is_valid:expr, $remedy:literal) => {
+        $(#[$attribute])*
         #[derive(Clone, Copy, Debug)]
         pub(super) struct $name(pub(super) $inner);
 
@@ -239,7 +240,12 @@ macro_rules! bounded {
 
 bounded!(Limit(Time => Duration), |time| !time.is_zero(), "is no time limit: use more than zero, or leave the field out");
 bounded!(Lease(Time => Duration), |time| time >= MIN_LEASE_TTL, "leaves no time to renew a lease: use at least 10ms");
-bounded!(Lag(Time => Duration), |time| time <= BOUND, "would delay each write by that long: use at most 2s, such as 20ms");
+bounded!(
+    #[cfg_attr(not(feature = "redis"), expect(dead_code, reason = "the same file is valid for a build without Redis"))]
+    Lag(Time => Duration),
+    |time| time <= BOUND,
+    "would delay each write by that long: use at most 2s, such as 20ms"
+);
 bounded!(MaxCount(Count => usize), |count| count > 0, "admits nothing: use a nonzero number, or leave the field out");
 bounded!(MaxSize(Size => usize), |bytes| bytes > 0, "leaves no room: use a nonzero size, or leave the field out");
 

@@ -12,7 +12,7 @@ use tokio::sync::Notify;
 
 use crate::{
     protocol::{
-        near::{ProofKind, ProofSchedule},
+        near::{ProofKind, schedule::ProofSchedule},
         time::{Instant, Local},
     },
     sync::lock,
