@@ -94,6 +94,7 @@ pub use self::{
     kept_lease::{KeptLease, LeaderSign},
 };
 pub(crate) use crate::protocol::{
+    near::BOUND as MAX_NEAR_CACHE_LAG,
     validity::{Provenance, Stamp, Subject, Use, Validity, Windows, WriteNumber},
     writes::{DEFAULT_WINDOW, Write, WriteKind},
 };

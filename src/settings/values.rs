@@ -10,10 +10,10 @@ use super::{
     read::{Section, Setting, Value, required, unexpected},
 };
 use crate::{
+    backend::MAX_NEAR_CACHE_LAG,
     group::{ExecutionLimit, Jitter, MIN_LEASE_TTL, Mode, Sample},
     middleware::{VerifiedShare, is_cookie_name, is_method_pattern, is_path_pattern, is_shareable_code},
     monitor::warn_of_setting,
-    protocol::near::BOUND,
 };
 
 /// Parses the words for a boolean in YAML 1.1 and in the crate `config`.
@@ -243,7 +243,7 @@ bounded!(Lease(Time => Duration), |time| time >= MIN_LEASE_TTL, "leaves no time 
 bounded!(
     #[cfg_attr(not(feature = "redis"), expect(dead_code, reason = "the same file is valid for a build without Redis"))]
     Lag(Time => Duration),
-    |time| time <= BOUND,
+    |time| time <= MAX_NEAR_CACHE_LAG,
     "would delay each write by that long: use at most 2s, such as 20ms"
 );
 bounded!(MaxCount(Count => usize), |count| count > 0, "admits nothing: use a nonzero number, or leave the field out");

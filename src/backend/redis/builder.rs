@@ -27,13 +27,10 @@ use super::{
     server::Server,
     topology::{Servers, cluster::Cluster},
 };
-use crate::{
-    backend::{
-        BUDGET, BackendError, ErrorKind, ProcessState, Watches,
-        near_cache::{NearCache, NearSettings},
-        transport::Ports,
-    },
-    protocol::near::BOUND,
+use crate::backend::{
+    BUDGET, BackendError, ErrorKind, MAX_NEAR_CACHE_LAG, ProcessState, Watches,
+    near_cache::{NearCache, NearSettings},
+    transport::Ports,
 };
 
 impl Redis {
@@ -273,7 +270,10 @@ impl RedisBuilder {
     /// Panics if it is longer than 2 s.
     #[doc(alias = "read-your-writes")]
     pub fn near_cache_lag(mut self, lag: Duration) -> Self {
-        assert!(lag <= BOUND, "near_cache_lag is {lag:?}, and each write would wait that long: set at most {BOUND:?}");
+        assert!(
+            lag <= MAX_NEAR_CACHE_LAG,
+            "near_cache_lag is {lag:?}, and each write would wait that long: set at most 2s"
+        );
         self.near_cache.lag = lag;
         self
     }
