@@ -618,8 +618,11 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
 
     /// Purges values by tag, or all, like [`purge`], and then waits for the near caches.
     pub(crate) async fn purge(&self, values: Purge, kind: WriteKind) -> Result<(), BackendError> {
+        let is_empty = values.tags().is_empty();
         purge(&self.backend, values, kind).await?;
-        self.process_state().wait_for_near_caches().await;
+        if !is_empty {
+            self.process_state().wait_for_near_caches().await;
+        }
         Ok(())
     }
 

@@ -1,13 +1,18 @@
 //! The calls that replace, invalidate and purge values.
 
-use std::{cell::RefCell, future::poll_fn, iter, mem, time::Duration};
+use std::{
+    cell::{Cell, RefCell},
+    future::poll_fn,
+    iter, mem,
+    time::Duration,
+};
 
 use tokio::runtime::Handle;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::Group;
 use crate::{
-    backend::{BackendError, Lifetimes, ProcessState, Purge, Record, Tag, WriteKind},
+    backend::{BackendError, Lifetimes, ProcessState, Purge, Record, Tag, Write, WriteKind},
     group::key::GroupKey,
     key::Key,
     monitor::invalidation,
@@ -16,6 +21,8 @@ use crate::{
 tokio::task_local! {
     /// The backends for which nested writes have stopped waiting, during the current poll of the enclosing write.
     static TIMED_OUT: RefCell<Vec<ProcessState>>;
+    /// Whether a nested write has committed and waits for the near caches, during the current poll of the enclosing write.
+    static HAS_COMMITTED: Cell<bool>;
 }
 
 /// A write that the database may commit. If it is dropped with its keys, its outcome is unknown.
@@ -25,25 +32,31 @@ struct OpenWrite<'a, T: Clone + Send + Sync + 'static> {
     keys: Vec<Key>,
     /// The number of keys that the caller has named.
     count: usize,
+    /// Whether a nested write has committed. A drop during its wait must not leave these keys with the mere expiry of an unknown outcome.
+    has_committed: bool,
     /// For a drop on a thread without a runtime.
     runtime: Option<Handle>,
     _attached: TaskTrackerToken,
 }
 
 impl<T: Clone + Send + Sync + 'static> OpenWrite<'_, T> {
+    fn after_commit(&self) -> Write {
+        let config = &self.group.config;
+        config.options.write(if config.write_kind.removes() { WriteKind::Accepted } else { config.write_kind })
+    }
+
     /// Invalidates the keys. It does not wait for a backend on which a nested write has just `timed_out`.
     ///
     /// Returns whether there were keys, and the store has acknowledged all of them.
     async fn committed(mut self, mut timed_out: Vec<ProcessState>) -> bool {
-        let Group { engine, config } = self.group;
-        let kind = if config.write_kind.removes() { WriteKind::Accepted } else { config.write_kind };
+        let engine = &self.group.engine;
         let has_budget = !timed_out.iter().any(|state| state.is(engine.process_state()));
 
         let keys = mem::take(&mut self.keys);
         (0..self.count).for_each(|_| invalidation("application"));
         let mut is_acknowledged = false;
         if !keys.is_empty() {
-            match engine.write_all(&keys, config.options.write(kind), has_budget).await {
+            match engine.write_all(&keys, self.after_commit(), has_budget).await {
                 Some(is_delivered) => is_acknowledged = is_delivered,
                 None => timed_out.push(engine.process_state().clone()),
             }
@@ -60,11 +73,20 @@ impl<T: Clone + Send + Sync + 'static> Drop for OpenWrite<'_, T> {
             && let Some(runtime) = Handle::try_current().ok().or(self.runtime.take())
         {
             (0..self.count).for_each(|_| invalidation("unknown_outcome"));
-            for key in self.keys.drain(..) {
+            let _entered = runtime.enter();
+            for key in mem::take(&mut self.keys) {
+                if self.has_committed {
+                    drop(self.group.engine.write(&key, self.after_commit()));
+                }
                 self.group.engine.expect_late_commit(key, self.group.config.options.settle, &runtime);
             }
         }
     }
+}
+
+/// Tells the enclosing write, if there is one, that the database has committed.
+fn report_commit() {
+    let _ = HAS_COMMITTED.try_with(|enclosing| enclosing.set(true));
 }
 
 impl<T: Clone + Send + Sync + 'static> Group<T> {
@@ -165,6 +187,7 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
             group: self,
             keys: Vec::new(),
             count: 0,
+            has_committed: false,
             runtime: Handle::try_current().ok(),
             _attached: self.engine.attach_write(),
         };
@@ -177,14 +200,26 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
 
         async move {
             open.runtime = Some(Handle::current());
+            let has_committed = &mut open.has_committed;
             let (result, timed_out) = poll_fn(move |cx| {
-                let poll = || future.as_mut().poll(cx).map(|result| (result, TIMED_OUT.with(RefCell::take)));
-                TIMED_OUT.sync_scope(RefCell::default(), poll)
+                let poll = || {
+                    let polled = future.as_mut().poll(cx).map(|result| (result, TIMED_OUT.with(RefCell::take)));
+                    *has_committed |= HAS_COMMITTED.with(Cell::get);
+                    polled
+                };
+                let polled =
+                    HAS_COMMITTED.sync_scope(Cell::new(false), || TIMED_OUT.sync_scope(RefCell::default(), poll));
+                if *has_committed {
+                    report_commit();
+                }
+                polled
             })
             .await;
 
-            if result.is_ok() && open.committed(timed_out).await {
-                self.engine.process_state().wait_for_near_caches().await;
+            let state = self.engine.process_state();
+            if result.is_ok() && open.committed(timed_out).await && !state.near_cache_lag.is_zero() {
+                report_commit();
+                state.wait_for_near_caches().await;
             }
             result
         }

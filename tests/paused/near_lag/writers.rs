@@ -24,7 +24,7 @@ use support::{LONG, MS, log::Log};
 use tokio::time::{Instant, sleep, timeout};
 use tower::ServiceExt;
 use tower_singleflight::{
-    GrpcSingleflightLayer, HttpCaching, Invalidation, Mode, SingleflightLayer, admin::LivePage, backend::Redis,
+    Group, GrpcSingleflightLayer, HttpCaching, Invalidation, Mode, SingleflightLayer, admin::LivePage, backend::Redis,
     settings::BackendSettings,
 };
 
@@ -189,6 +189,7 @@ async fn call_without_a_visible_change_does_not_wait() {
 
     does_not_wait(read(&group, 1, 1)).await;
     does_not_wait(send(&app, "GET", "/list", "")).await;
+    does_not_wait(group.purge_tags([""; 0])).await.unwrap();
     does_not_wait(group.write_many(0..0, commit())).await.unwrap();
     does_not_wait(group.write(1, ready(Err::<(), _>("reset")))).await.unwrap_err();
     for path in ["/items/403", "/items/500"] {
@@ -236,6 +237,24 @@ async fn caller_that_leaves_during_the_wait_leaves_nothing_behind() {
     takes(..MS, redis.drain(LONG)).await;
     sleep(STREAM).await;
     assert_eq!(proxy.commands(), commands);
+}
+
+/// The commit has succeeded, and the outer calls have not invalidated yet. Fails if their values only expire, a second later.
+#[tokio::test(start_paused = true)]
+async fn nested_write_removes_all_values_if_it_is_dropped_during_the_inner_wait() {
+    let server = Server::start();
+    let redis = job(&server, LAG).await;
+    let groups = ["users", "teams", "companies"].map(|name| Group::new(redis.clone(), name).ttl(LONG));
+    let [users, teams, companies] = &groups;
+    for group in &groups {
+        read(group, 1, 1).await;
+    }
+
+    timeout(MOMENT, companies.write(1, teams.write(1, users.write(1, commit())))).await.unwrap_err();
+    sleep(MOMENT).await;
+    for group in &groups {
+        assert_eq!(read(group, 1, 2).await, 2);
+    }
 }
 
 /// Fails if the layer waits between its invalidation and storing the response. The first `POST` would then be stored after the second
