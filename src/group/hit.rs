@@ -24,7 +24,7 @@ use tokio::{
 use super::{
     answer::{Hit, MissedRead, Read, SetFreshTime},
     engine::{
-        nesting::{is_in_work, is_led_here},
+        nesting::{fills_cache, is_led_here},
         patience::within_budget,
         table::Table,
     },
@@ -93,7 +93,7 @@ impl<T: Clone + Send + Sync + 'static> HitReader<T> {
     pub(super) fn local_with_time(&self, key: &Key) -> Option<(Hit<T>, Option<Instant>)> {
         // A copy can miss a write that has not returned yet. If that write has purged a user and a team, the work of the team would
         // rebuild it from the old user, and store it for its whole TTL.
-        if self.has_lag && is_in_work() {
+        if self.has_lag && fills_cache() {
             return None;
         }
         // Before the lookup, or a write that is delivered in between would go unnoticed.

@@ -74,6 +74,7 @@ pub(crate) use self::{
         call::{Call, CallKind},
         limiter::Limiter,
         local_flight::WaiterHandle,
+        nesting::filling_cache,
         permitted::{HeldPermit, name_permit, release_permit, with_permit, with_spare_permit},
         retries::PurgeStatus,
         window::Window,

@@ -11,6 +11,7 @@ use crate::{key::Key, sync::lock};
 
 tokio::task_local! {
     static LED: LedKeys;
+    static RESULT_IS_STORED: ();
 }
 
 /// The keys whose work a task runs, directly or for other work.
@@ -172,9 +173,14 @@ impl Drop for Wait {
     }
 }
 
-/// Returns whether the current task runs the work of any key.
-pub(crate) fn is_in_work() -> bool {
-    LED.try_with(|led| !led.is_empty()).unwrap_or(false)
+/// Returns whether the result of the current task may be stored: it runs the work of a key, or within [`filling_cache`].
+pub(crate) fn fills_cache() -> bool {
+    LED.try_with(|led| !led.is_empty()).unwrap_or(false) || RESULT_IS_STORED.try_with(|()| ()).is_ok()
+}
+
+/// Runs a call that leads no flight, although its result may be stored.
+pub(crate) fn filling_cache<F: Future>(call: F) -> impl Future<Output = F::Output> {
+    RESULT_IS_STORED.scope((), call)
 }
 
 /// Returns whether the current task runs the work of `key`.

@@ -26,7 +26,7 @@ use super::{
     target::{Target, has_succeeded, is_unknown_outcome},
 };
 use crate::{
-    group::Mode,
+    group::{Mode, filling_cache},
     middleware::{
         body::{
             frames::AnyBody,
@@ -169,7 +169,7 @@ pub(crate) fn change(
         effect: effect.clone(),
     };
     // Its client may leave.
-    let call = Box::pin(in_current_span(async move {
+    let mut call: PendingReply<'static> = Box::pin(in_current_span(async move {
         let mut unfinished = unfinished;
         let started = Instant::now();
         let response = response.await;
@@ -216,6 +216,10 @@ pub(crate) fn change(
         let cache_status = changed.context.config.cache_status.as_ref().filter(|_| is_on);
         Ok(with_outcome(response, outcome, Duration::ZERO, cache_status))
     }));
+    if is_on && target.may_be_stored() {
+        call = Box::pin(filling_cache(call));
+    }
+
     let _attached = target.context.engine.attach_write();
     let change = Change { _attached, target: Arc::clone(&target), call: Some(call), is_sent, effect, uploads };
     async move {

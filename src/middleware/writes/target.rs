@@ -280,10 +280,15 @@ impl Target {
         }
     }
 
+    /// Returns whether the response can be stored for later `GET` requests.
+    pub(super) fn may_be_stored(&self) -> bool {
+        self.head.method == Method::POST && self.context.config.cache.http.as_ref().is_some_and(|http| http.caches_post)
+    }
+
     /// Returns the key and the head of the `GET` that this response to a `POST` answers as well.
     pub(super) fn equivalent_get(&self, status: StatusCode, response: &HeaderMap) -> Option<(Key, Parts)> {
         let config = &self.context.config;
-        if !config.cache.http.as_ref()?.caches_post || self.head.method != Method::POST || status != StatusCode::OK {
+        if !self.may_be_stored() || status != StatusCode::OK {
             return None;
         }
         // "a Content-Location header field that has the same value as the POST's target URI" (RFC 9110 §9.3.3)

@@ -2,11 +2,15 @@
 
 use std::{convert::Infallible, time::Duration};
 
-use axum::{Router, body::Body, routing::get};
+use axum::{
+    Router,
+    body::Body,
+    routing::{get, post},
+};
 use futures_util::stream;
 use support::{LONG, MS};
 use tokio::time::{Instant, sleep, timeout};
-use tower_singleflight::{Group, SingleflightLayer, backend::Redis, group::Source};
+use tower_singleflight::{Group, HttpCaching, SingleflightLayer, backend::Redis, group::Source};
 
 use super::{LAG, is_near_hit, job, read, reader, rows, send, until_near_hit};
 use crate::rig::{APP, Endpoint, MOMENT, ROUND_TRIP, Server, until};
@@ -94,10 +98,12 @@ async fn work_that_fills_the_cache_reads_from_redis() {
         let text = text.clone();
         move || std::future::ready(Body::from_stream(stream::once(text())))
     };
+    let posted = post(text.clone())
+        .layer(SingleflightLayer::new(redis.clone(), "posts").http_caching(HttpCaching::new().cache_post(true)));
     let app = Router::new().route("/page", get(text)).route("/stream", get(streamed));
-    let app = app.layer(SingleflightLayer::new(redis, "pages").ttl(LONG));
+    let app = app.layer(SingleflightLayer::new(redis, "pages").ttl(LONG)).route("/post", posted);
 
-    for work in ["run", "run_borrowed", "run_many", "/page", "/stream"] {
+    for work in ["run", "run_borrowed", "run_many", "/page", "/stream", "cache_post"] {
         writer.invalidate(0).await.unwrap();
         sleep(MOMENT).await;
         until_near_hit(&users, 0, OLD).await;
@@ -116,6 +122,7 @@ async fn work_that_fills_the_cache_reads_from_redis() {
                 };
                 teams.run_many([0], load_all).await.unwrap()[&0]
             }
+            "cache_post" => send(&app, "POST", "/post", "").await.parse().unwrap(),
             path => send(&app, "GET", path, "").await.parse().unwrap(),
         };
         assert_eq!(team, NEW, "{work}");
