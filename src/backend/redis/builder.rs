@@ -251,7 +251,8 @@ impl RedisBuilder {
     /// 10 to 20 ms suit a Redis in the same region. If Redis is too far away, hits ask Redis, and the log says so.
     ///
     /// The guarantee holds on one server, and behind Sentinel except during a failover. On a cluster, this setting turns near cache hits
-    /// off, and writes do not wait. [Redis in production](crate::docs::redis#near-cache) has the costs and the limits.
+    /// off, and writes do not wait. A cached result that is built from a value read in outer middleware or in a spawned task can miss a
+    /// write for its whole TTL. [Redis in production](crate::docs::redis#near-cache) has the costs and all limits.
     ///
     /// ```no_run
     /// # fn example() -> Result<(), Box<dyn std::error::Error>> {

@@ -2,7 +2,8 @@
 //!
 //! A proof costs a command, and is wasted unless a hit follows within the lag. No rate of requests shows whether one will, because they
 //! can come in bursts. So each proof is paid in advance: by a near hit, which has saved a command, or by twelve reads from the store.
-//! Whatever the traffic is, proofs then add at most a twelfth to the commands that the replica would send without copies.
+//! Proofs then add at most a twelfth to the commands that the replica would send without copies. The exception is a near hit that would
+//! have shared its command with a batch of other reads. Such a batch has at least five commands, so its proof adds at most a fifth.
 
 use core::time::Duration;
 
