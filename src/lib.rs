@@ -113,6 +113,7 @@ pub mod backend;
 mod bounded;
 pub mod codec;
 pub mod docs;
+mod engine;
 pub mod group;
 mod key;
 pub mod middleware;

@@ -28,7 +28,7 @@ use super::{
 };
 use crate::{
     backend::{AnyBackend, Backend, ProcessState, Purge, WriteKind},
-    group::{is_retried, purge},
+    engine::{is_retried, purge},
     middleware::host_of,
 };
 

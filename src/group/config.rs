@@ -1,16 +1,9 @@
 use std::{fmt, sync::Arc, time::Duration};
 
-use super::{
-    answer::WorkResult,
-    engine::{
-        call::{Call, CallKind},
-        limiter::Limiter,
-    },
-    jitter::Jitter,
-    options::Options,
-    rollout::Rollout,
+use crate::{
+    backend::WriteKind,
+    engine::{Call, CallKind, Jitter, Limiter, Options, Rollout, WorkResult},
 };
-use crate::backend::WriteKind;
 
 /// Returns the TTL of a value, or `None` for the default.
 type TtlBy<T> = dyn Fn(&T) -> Option<Duration> + Send + Sync;

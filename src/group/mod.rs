@@ -31,72 +31,18 @@
 //! While Redis is unavailable, `run` fails open and coalesces the work within each process, whereas `run_strict` returns an
 //! error.
 
-mod answer;
-#[expect(clippy::disallowed_methods, reason = "notes the start of a query")]
-mod batch;
-mod budget;
 mod config;
-#[expect(clippy::disallowed_methods, reason = "the engine supplies the clock and the random owners of the protocol")]
-mod engine;
-#[expect(clippy::disallowed_methods, reason = "measures how long a read takes")]
-mod hit;
-mod jitter;
 mod key;
-mod limit;
-mod mode;
-#[expect(clippy::disallowed_methods, reason = "relates the age of a note to this clock")]
-mod notes;
-mod options;
-mod recent;
-mod recent_write;
-mod rollout;
 #[expect(clippy::disallowed_methods, reason = "measures how long a caller has waited for a read")]
 mod run;
 mod settings;
-#[expect(clippy::disallowed_methods, reason = "a flight takes as long as the work of its request")]
-mod shadow;
-mod shutdown;
 #[cfg(all(test, feature = "json"))]
 #[expect(clippy::disallowed_methods, reason = "the tests measure on a paused clock")]
 mod tests;
 mod unshared;
-mod used_tags;
 
-#[cfg(feature = "admin")]
-pub(crate) use self::engine::retries::{is_retried, purge};
-#[cfg(feature = "idempotency")]
-pub(crate) use self::shutdown::yield_to_shutdown;
-pub(crate) use self::{
-    answer::{Announce, Announcement, Answer, Hit, Read, Served, Start, StoredValue, Work, WorkResult},
-    budget::{Budget, Reservation},
-    engine::{
-        Engine,
-        call::{Call, CallKind},
-        limiter::Limiter,
-        local_flight::WaiterHandle,
-        nesting::filling_cache,
-        permitted::{HeldPermit, name_permit, release_permit, with_permit, with_spare_permit},
-        retries::PurgeStatus,
-        window::Window,
-    },
-    jitter::Jitter,
-    mode::ModeSwitch,
-    notes::{Notes, Unanswered},
-    options::{MIN_LEASE_TTL, Options},
-    recent::Recent,
-    rollout::Rollout,
-    shadow::{
-        Fingerprint, Forecast, Hashes, Observed, Reporter, Sample, Shadow, Sharing, may_be_unordered, shadow_key,
-        unordered_hash,
-    },
-    used_tags::UsedTags,
-};
 pub use self::{
-    answer::{Shared, Source, Uncoordinated},
     key::GroupKey,
-    limit::ExecutionLimit,
-    mode::{Mode, UnknownMode},
-    recent_write::RecentWrite,
     run::{Group, StrictError},
 };
-pub(crate) use crate::protocol::flight::{Ancestors, UNKNOWN_FLIGHT, is_refreshed_by};
+pub use crate::engine::{ExecutionLimit, Mode, RecentWrite, Shared, Source, Uncoordinated, UnknownMode};

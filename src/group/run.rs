@@ -13,23 +13,13 @@ use std::{convert::Infallible, fmt, ops::ControlFlow, panic::resume_unwind, sync
 use thiserror::Error;
 use tokio::time::Instant;
 
-use super::{
-    answer::{Answer, Read, Shared, SharedError, Source, Start, StoredValue, Uncoordinated, Work, WorkResult},
-    batch::{BatchTicket, NotLoaded},
-    config::Config,
-    engine::{
-        Engine,
-        call::CallKind,
-        nesting::{LedKeys, limit_own_ttl},
-        permitted::with_permit_in_task,
-    },
-    key::GroupKey,
-    shutdown::work_is_gone,
-    unshared::Unshared,
-    used_tags::UsedTags,
-};
+use super::{config::Config, key::GroupKey, unshared::Unshared};
 use crate::{
     backend::BackendError,
+    engine::{
+        Answer, BatchTicket, CallKind, Engine, LedKeys, NotLoaded, Read, Shared, SharedError, Source, Start,
+        StoredValue, Uncoordinated, UsedTags, Work, WorkResult, limit_own_ttl, with_permit_in_task, work_is_gone,
+    },
     key::Key,
     monitor::{MonitoredRequest, RequestOutcome},
 };

@@ -4,18 +4,11 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 
-use super::{
-    config::Config,
-    engine::Engine,
-    jitter::Jitter,
-    limit::ExecutionLimit,
-    mode::{Mode, ModeSwitch},
-    run::Group,
-    shadow::Sample,
-};
+use super::{config::Config, run::Group};
 use crate::{
     backend::{Backend, WriteKind},
     codec::{Codec, CodecError},
+    engine::{Engine, ExecutionLimit, Jitter, Mode, ModeSwitch, Sample},
     monitor::CodecMonitor,
 };
 

@@ -1,6 +1,5 @@
 //! Tests that need access to the internals: the table of local flights, and the number of polls.
 
-mod announced;
 mod batch;
 mod brief;
 mod edges;
@@ -11,7 +10,6 @@ mod overdue;
 mod purged;
 mod queued;
 mod refreshed;
-mod variants;
 
 use std::{
     convert::Infallible,
@@ -35,27 +33,18 @@ use tokio::{
 use super::*;
 use crate::{
     backend::{
-        Backend, BackendError, ErrorKind, Memory, Purge, Tag,
+        Backend, Memory, Purge, Tag,
         hooked::{Hook, Hooked, hook, takes},
     },
-    codec::Json,
+    engine::{
+        Answer, Call, Start, Work, WorkResult,
+        tests::{MS, engine, settle, start, unavailable},
+    },
     key::Key,
 };
 
-const MS: Duration = Duration::from_millis(1);
-
 fn group(memory: &Memory) -> Group<u64> {
     Group::new(memory.clone(), "test")
-}
-
-fn engine(backend: impl Backend) -> Engine<u64> {
-    Engine::new(backend.into_any_backend(), Arc::new(Json), "test")
-}
-
-/// Returns a backend that fails every begin.
-fn unavailable() -> Hooked {
-    let begin = hook(|| async { Err(BackendError::new(ErrorKind::Unavailable, "gone")) });
-    Hooked { begin, ..Hooked::new(Memory::new()) }
 }
 
 /// Calls `run` in a task, with work that returns `result` after `time`.
@@ -71,11 +60,6 @@ fn spawn_run(
 
 fn runtime() -> Runtime {
     Builder::new_multi_thread().worker_threads(1).enable_time().build().expect("a runtime can be started")
-}
-
-/// Runs all tasks until each of them waits for something.
-async fn settle() {
-    sleep(MS).await;
 }
 
 async fn polls<F: Future>(future: F) -> (usize, F::Output) {
@@ -100,12 +84,12 @@ async fn aborted_callers_leave_an_empty_table() {
         leaders.spawn(async move { group.run(key.to_be_bytes(), pending::<Result<u64, Infallible>>).await });
     }
     settle().await;
-    assert_eq!(group.engine.table.len(), 10_000);
+    assert_eq!(group.engine.usage().flights, 10_000);
     leaders.shutdown().await;
     settle().await;
-    assert_eq!(group.engine.table.len(), 256, "the limit of work without callers");
+    assert_eq!(group.engine.usage().flights, 256, "the limit of work without callers");
     sleep(Duration::from_secs(60)).await;
-    assert_eq!(group.engine.table.len(), 0, "after its time limit");
+    assert_eq!(group.engine.usage().flights, 0, "after its time limit");
 }
 
 #[tokio::test(start_paused = true)]
@@ -119,7 +103,7 @@ async fn finished_flight_leaves_the_table() {
     }
     calls.join_all().await;
     settle().await;
-    assert_eq!(groups.map(|group| group.engine.table.len()), [0, 0]);
+    assert_eq!(groups.map(|group| group.engine.usage().flights), [0, 0]);
 }
 
 async fn value(value: u64, time: Duration) -> Result<u64, Infallible> {
@@ -129,12 +113,6 @@ async fn value(value: u64, time: Duration) -> Result<u64, Infallible> {
 
 fn seven(time: Duration) -> impl Future<Output = Result<u64, Infallible>> + Send {
     value(7, time)
-}
-
-/// Polls a future once.
-async fn start<F: Future + Unpin>(future: &mut F) {
-    let pending = poll_fn(|cx| Poll::Ready(Pin::new(&mut *future).poll(cx).is_pending())).await;
-    assert!(pending, "the future is not ready at its first poll");
 }
 
 #[tokio::test(start_paused = true)]
@@ -158,9 +136,8 @@ async fn waiting_caller_is_polled_twice() {
 async fn groups_share_flights_on_clones_of_one_handle() {
     let memory = Memory::new();
     let groups = [group(&memory), group(&memory), group(&memory.replica())];
-    let tables: Vec<_> = groups.iter().map(|group| Arc::as_ptr(&group.engine.table)).collect();
-    assert_eq!(tables[0], tables[1]);
-    assert_ne!(tables[0], tables[2]);
+    assert!(groups[0].engine.shares_flights_with(&groups[1].engine));
+    assert!(!groups[0].engine.shares_flights_with(&groups[2].engine));
 }
 
 #[test]

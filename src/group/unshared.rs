@@ -4,14 +4,16 @@ use std::{collections::HashMap, hash::Hash, sync::Arc};
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{
-    answer::{Shared, Source, TagsOf},
-    config::Config,
-    engine::Engine,
-    mode::Mode,
-    shadow::{Fingerprint, Hashes, Observed, Reporter, Sharing, shadow_key, unordered_hash},
+use super::config::Config;
+use crate::{
+    codec::Codec,
+    engine::{
+        Engine, Fingerprint, Hashes, Mode, Observed, Reporter, Shared, Sharing, Source, TagsOf, shadow_key,
+        unordered_hash,
+    },
+    key::Key,
+    monitor::ExecutionResult,
 };
-use crate::{codec::Codec, key::Key, monitor::ExecutionResult};
 
 /// A group that shares nothing.
 pub(super) struct Unshared<'a, T> {

@@ -2,7 +2,7 @@
 
 use std::{path::Path, sync::Arc, time::Duration};
 
-use crate::group::Options;
+use crate::engine::Options;
 
 /// Timeouts and memory limits for a layer.
 ///

@@ -5,7 +5,7 @@ use std::{fmt, time::Duration};
 use http::Extensions;
 
 use crate::{
-    group::{Mode, Source, Uncoordinated},
+    engine::{Mode, Source, Uncoordinated},
     monitor::RequestOutcome,
 };
 

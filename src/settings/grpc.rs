@@ -10,7 +10,7 @@ use super::{
     values::{Code, Executions, Header, LimitSwitch, MaxSize, Method, Share, ShareOfHits, ShareOfTtl, Time},
 };
 use crate::{
-    group::Mode,
+    engine::Mode,
     middleware::{GrpcSingleflightLayer, RequestKey},
 };
 

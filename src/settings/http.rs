@@ -10,7 +10,7 @@ use super::{
     values::{Executions, Header, KeptParameter, LimitSwitch, PathPattern, Share, ShareOfHits, ShareOfTtl, Time},
 };
 use crate::{
-    group::Mode,
+    engine::Mode,
     middleware::{HttpCaching, RequestKey, SingleflightLayer},
 };
 

@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     backend::MAX_NEAR_CACHE_LAG,
-    group::{ExecutionLimit, Jitter, MIN_LEASE_TTL, Mode, Sample},
+    engine::{ExecutionLimit, Jitter, MIN_LEASE_TTL, Mode, Sample},
     middleware::{VerifiedShare, is_cookie_name, is_method_pattern, is_path_pattern, is_shareable_code},
     monitor::warn_of_setting,
 };

@@ -18,19 +18,8 @@ use super::{
 };
 use crate::{
     backend::Lifetimes,
-    group::{
-        answer::Start,
-        batch::NotLoaded,
-        engine::{
-            call::CallKind,
-            nesting::{LedKeys, limit_own_ttl},
-            permitted::without_permit,
-            window::Window,
-        },
-        key::GroupKey,
-        recent_write::RecentWrite,
-        shutdown::work_is_gone,
-    },
+    engine::{CallKind, LedKeys, NotLoaded, RecentWrite, Start, Window, limit_own_ttl, without_permit, work_is_gone},
+    group::key::GroupKey,
     key::Key,
 };
 

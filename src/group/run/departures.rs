@@ -8,7 +8,7 @@ use std::{mem, sync::Arc, time::Duration};
 
 use tokio::time::Instant;
 
-use crate::{group::recent::Recent, key::Digest, monitor::Monitor};
+use crate::{engine::Recent, key::Digest, monitor::Monitor};
 
 /// The number of leaders in a row whose departure is more than bad luck.
 const MANY: u8 = 3;

@@ -11,12 +11,8 @@ use tokio::task::JoinSet;
 
 use super::{Group, Run, error_of_work};
 use crate::{
-    group::{
-        batch::{NotLoaded, Query, QueryStart, resume},
-        engine::{call::CallKind, nesting::LedKeys, permitted::with_permit},
-        key::GroupKey,
-        recent_write::RecentWrite,
-    },
+    engine::{CallKind, LedKeys, NotLoaded, Query, QueryStart, RecentWrite, resume, with_permit},
+    group::key::GroupKey,
     monitor::{ExecutionResult, in_current_span},
     sync::lock,
 };

@@ -15,7 +15,7 @@ use std::{
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    group::engine::in_caller::{LOOK, STALLED},
+    engine::{LOOK, STALLED},
     sync::lock,
 };
 

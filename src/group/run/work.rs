@@ -7,12 +7,7 @@ use tokio::sync::{Notify, oneshot};
 use super::{Group, Run};
 use crate::{
     backend::Use,
-    group::{
-        answer::{Shared, Start, StoredValue, Work, WorkResult},
-        batch::NotLoaded,
-        engine::call::CallKind,
-        recent_write::RecentWrite,
-    },
+    engine::{CallKind, NotLoaded, RecentWrite, Shared, Start, StoredValue, Work, WorkResult},
     key::Key,
     monitor::ExecutionResult,
 };

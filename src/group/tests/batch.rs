@@ -164,7 +164,7 @@ async fn dropped_batch_leaves_values_to_others() {
     settle().await;
     early.abort();
     sleep(100 * MS).await;
-    assert_eq!((log.ids().len(), slow.engine.table.len()), (1, 0));
+    assert_eq!((log.ids().len(), slow.engine.usage().flights), (1, 0));
 }
 
 /// Fails if a batch needs the store, or if callers of one process do not share its values without the store.

@@ -91,7 +91,7 @@ async fn longest_durations_do_not_overflow() {
         assert_eq!(outcome, expected);
     }
     settle().await;
-    assert_eq!(engine.table.len(), 0);
+    assert_eq!(engine.usage().flights, 0);
 }
 
 #[tokio::test(start_paused = true)]

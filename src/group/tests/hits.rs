@@ -27,7 +27,7 @@ async fn group_with_known_record() -> Group<u64> {
 }
 
 fn flights_and_reads<T: Clone + Send + Sync + 'static>(group: &Group<T>) -> (usize, usize) {
-    (group.engine.table.len(), group.engine.reader.len())
+    (group.engine.usage().flights, group.engine.usage().reads)
 }
 
 /// Returns a hook that counts its calls, and takes this time.

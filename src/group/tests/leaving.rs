@@ -19,7 +19,7 @@ async fn lease_without_callers_is_returned() {
     start(&mut call).await;
     drop(call);
     sleep(30 * MS).await;
-    assert_eq!(group.engine.table.len(), 0);
+    assert_eq!(group.engine.usage().flights, 0);
     assert_no_lease(&memory).await;
 }
 
@@ -41,7 +41,7 @@ async fn caller_after_wait_timeout_runs_its_own_work() {
     assert_eq!(alone, Shared { value: 2, source: Source::Led });
     assert_eq!(leader.await.unwrap(), Err("no"));
     settle().await;
-    assert_eq!(long.engine.table.len(), 0);
+    assert_eq!(long.engine.usage().flights, 0);
     assert_no_lease(&memory).await;
 }
 
@@ -81,7 +81,7 @@ async fn detached_work_frees_its_place_when_it_ends() {
         }
     }
     assert_eq!(ended.load(Relaxed), 600);
-    assert_eq!(group.engine.table.len(), 0);
+    assert_eq!(group.engine.usage().flights, 0);
 }
 
 /// After two failures, two calls run at once. Fails if the slower work is not counted when its caller leaves.

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use tokio::{runtime::Handle, sync::Semaphore, task::spawn_blocking, time::Instant};
 
 use crate::{
-    group::{Budget, Reservation},
+    engine::{Budget, Reservation},
     sync::lock,
 };
 

@@ -29,7 +29,7 @@ use super::{
     },
 };
 use crate::{
-    group::WaiterHandle,
+    engine::WaiterHandle,
     middleware::response::stored::StoredResponse,
     monitor::{StreamEvent, stream},
 };

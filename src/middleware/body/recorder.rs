@@ -15,7 +15,7 @@ use super::{
     spool::{CompleteBody, Hold},
     storage::{Space, Storage},
 };
-use crate::{group::Reservation, middleware::config::Config, semantics::grpc::message::MessagePrefix};
+use crate::{engine::Reservation, middleware::config::Config, semantics::grpc::message::MessagePrefix};
 
 /// A body that is read as fast as possible, up to the limits of the cache.
 ///

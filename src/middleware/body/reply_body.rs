@@ -23,7 +23,7 @@ use super::{
     spool::reader::{MAX_FRAME, Next, Reader},
 };
 use crate::{
-    group::WaiterHandle,
+    engine::WaiterHandle,
     middleware::response::{semantics::deadline_trailers, stored::StoredResponse},
     monitor::{StreamEvent, stream},
     sync::lock,

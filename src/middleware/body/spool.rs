@@ -28,7 +28,7 @@ use super::{
     storage::Room,
 };
 use crate::{
-    group::Reservation,
+    engine::Reservation,
     monitor::{StreamEvent, stream},
     sync::lock,
 };

@@ -4,7 +4,7 @@ use std::{path::Path, sync::Arc};
 
 use super::disk::Disk;
 use crate::{
-    group::{Budget, Reservation},
+    engine::{Budget, Reservation},
     middleware::limits::Limits,
     monitor::{StreamEvent, stream},
 };

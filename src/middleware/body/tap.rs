@@ -6,7 +6,7 @@ use http_body::Frame;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_64};
 
-use crate::group::{Reservation, may_be_unordered, unordered_hash};
+use crate::engine::{Reservation, may_be_unordered, unordered_hash};
 
 /// What a [`Tap`] has seen of a body.
 pub(crate) enum Tapped {

@@ -18,7 +18,7 @@ use tokio::{
 use super::storing::Storing;
 use crate::{
     backend::{Fence, FreshTime, Lifetimes, Subject, Tags, Use, Validity},
-    group::{Announce, Announcement, Served, Start, Uncoordinated, Window},
+    engine::{Announce, Announcement, Served, Start, Uncoordinated, Window},
     key::Key,
     middleware::{
         body::{

@@ -14,7 +14,7 @@ use super::{
     scout::{Pass, confirm, end_scouting, until_passed_on},
 };
 use crate::{
-    group::{Call, CallKind, HeldPermit, with_permit},
+    engine::{Call, CallKind, HeldPermit, with_permit},
     middleware::{
         body::reply_body::ReplyBody,
         context::Context,

@@ -12,7 +12,7 @@ use super::{
     scout::{confirm, end_scouting},
 };
 use crate::{
-    group::Source,
+    engine::Source,
     key::Key,
     middleware::{
         body::reply_body::{Reply, ReplyBody},

@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     backend::FreshTime,
-    group::{Announcement, Answer, Call, Source, Start, Uncoordinated, WaiterHandle, Work, with_permit},
+    engine::{Announcement, Answer, Call, Source, Start, Uncoordinated, WaiterHandle, Work, with_permit},
     key::Key,
     middleware::{
         body::{

@@ -10,7 +10,7 @@ use super::{
     respond::{not_modified_if_matches, stored_to_response},
 };
 use crate::{
-    group::{Ancestors, Hit, Read, Source, is_refreshed_by},
+    engine::{Ancestors, Hit, Read, Source, is_refreshed_by},
     key::Key,
     middleware::{
         body::reply_body::Reply,

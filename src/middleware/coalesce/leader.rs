@@ -24,7 +24,7 @@ use super::{
 };
 use crate::{
     backend::Fence,
-    group::{Start, StoredValue, UNKNOWN_FLIGHT, Uncoordinated, UsedTags, Work, WorkResult},
+    engine::{Start, StoredValue, UNKNOWN_FLIGHT, Uncoordinated, UsedTags, Work, WorkResult},
     key::Key,
     middleware::{
         body::{

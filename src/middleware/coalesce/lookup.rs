@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     backend::Use,
-    group::{Ancestors, Hit, Source, StoredValue, is_refreshed_by},
+    engine::{Ancestors, Hit, Source, StoredValue, is_refreshed_by},
     key::Key,
     middleware::{
         body::reply_body::Reply,

@@ -25,7 +25,7 @@ use super::{
     verify::{verifier::Chosen, verify},
 };
 use crate::{
-    group::{Answer, Call, Read, Source, Uncoordinated, WaiterHandle, Work, with_permit},
+    engine::{Answer, Call, Read, Source, Uncoordinated, WaiterHandle, Work, with_permit},
     key::Key,
     middleware::{
         body::reply_body::{Reply, ReplyBody},

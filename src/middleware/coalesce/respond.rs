@@ -9,7 +9,7 @@ use http::{
 };
 
 use crate::{
-    group::Source,
+    engine::Source,
     middleware::{
         body::reply_body::{Reply, ReplyBody},
         config::Config,

@@ -12,7 +12,7 @@ use http::{
 use super::respond::{limit_downstream, replay};
 use crate::{
     backend::{Fence, FreshTime, Use, Validity},
-    group::StoredValue,
+    engine::StoredValue,
     key::Key,
     middleware::{
         body::reply_body::Reply,

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use super::sharing::{self, Occasion};
 use crate::{
     backend::Tag,
-    group::{Fingerprint, Forecast, Jitter, Observed, Reporter, Sharing, shadow_key},
+    engine::{Fingerprint, Forecast, Jitter, Observed, Reporter, Sharing, shadow_key},
     key::Key,
     middleware::{
         body::tap::{Content, Tap, Tapped},

@@ -13,7 +13,7 @@ use http::{
 use super::ranges::part_index::PartRequest;
 use crate::{
     backend::Tag,
-    group::Jitter,
+    engine::Jitter,
     key::Key,
     middleware::{
         body::recorder::Recorded,

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::{
-    group::WorkResult,
+    engine::WorkResult,
     key::Key,
     middleware::{
         body::recorder::Recorded,

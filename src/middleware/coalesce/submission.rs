@@ -10,7 +10,7 @@ use http::{HeaderMap, Method, request::Parts};
 use tokio::sync::oneshot;
 
 use crate::{
-    group::Call,
+    engine::Call,
     key::Key,
     middleware::{
         body::reply_body::Reply,

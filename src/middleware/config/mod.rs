@@ -37,7 +37,7 @@ use super::{
 };
 use crate::{
     backend::Tag,
-    group::{Call, CallKind, Limiter, Rollout},
+    engine::{Call, CallKind, Limiter, Rollout},
     key::Key,
     semantics::cache_control::ResponseDirectives,
 };

@@ -12,7 +12,7 @@ use std::{
 
 use tokio::sync::oneshot;
 
-use crate::{group::Work, sync::lock};
+use crate::{engine::Work, sync::lock};
 
 pub(crate) type Call<T = ()> = Pin<Box<dyn Future<Output = T> + Send>>;
 

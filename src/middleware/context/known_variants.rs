@@ -5,7 +5,7 @@ use std::{collections::VecDeque, sync::Mutex};
 use http::{HeaderMap, uri::Authority};
 
 use crate::{
-    group::Recent,
+    engine::Recent,
     key::Key,
     middleware::{request::header_kind::is_identity, response::selection::Selection},
     sync::lock,

@@ -44,7 +44,7 @@ use super::{
 use crate::{
     backend::AnyBackend,
     codec::Codec,
-    group::{Budget, Engine, ExecutionLimit, name_permit, release_permit},
+    engine::{Budget, Engine, ExecutionLimit, name_permit, release_permit},
     key::Key,
     monitor::Monitor,
     semantics::freshness::Freshness,

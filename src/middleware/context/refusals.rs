@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use crate::{
     backend::Fence,
-    group::Recent,
+    engine::Recent,
     key::Key,
     semantics::{headers::describes_request, status::Denial},
 };

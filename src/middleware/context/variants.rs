@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use http::HeaderMap;
 
-use crate::{group::Recent, key::Key, middleware::response::selection::Selection};
+use crate::{engine::Recent, key::Key, middleware::response::selection::Selection};
 
 /// The headers that select the responses of each URI, as far as this replica knows them.
 ///

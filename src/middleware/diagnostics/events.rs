@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use crate::{
     backend::Tag,
-    group::{Forecast, UsedTags},
+    engine::{Forecast, UsedTags},
     key::Key,
     middleware::{
         body::tap::Tapped,

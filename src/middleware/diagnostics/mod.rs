@@ -32,7 +32,7 @@ use super::{
     request::{conditions::RequestConditions, position::Position, route_name::KeptRoute},
     response::semantics::ResponseSemantics,
 };
-use crate::{backend::Tag, group::Shadow, semantics::tags::CACHE_GROUP_INVALIDATION};
+use crate::{backend::Tag, engine::Shadow, semantics::tags::CACHE_GROUP_INVALIDATION};
 
 type HttpWrite<'a> = (&'a response::Parts, Option<&'a Arc<Shadow>>);
 

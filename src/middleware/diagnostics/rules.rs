@@ -6,7 +6,7 @@ use http::{Method, request::Parts};
 
 use super::inspection::InspectedLayer;
 use crate::{
-    group::Mode,
+    engine::Mode,
     middleware::{
         config::{rule::Rule, rules::Rules},
         request::{

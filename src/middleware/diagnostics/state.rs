@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::{advice::Advisor, causes::Causes, grpc::MethodNames, savings::Savings};
 #[cfg(feature = "admin")]
 use crate::monitor::{Report, ReportPart};
-use crate::{backend::AnyBackend, bounded::Throttle, group::Notes};
+use crate::{backend::AnyBackend, bounded::Throttle, engine::Notes};
 
 /// Shared by a layer and its clones.
 pub(crate) struct DiagnosticsState {

@@ -5,7 +5,7 @@ use http::{Extensions, HeaderMap, HeaderValue, request::Parts};
 use super::inspection::InspectedLayer;
 use crate::{
     backend::Tag,
-    group::UsedTags,
+    engine::UsedTags,
     middleware::{
         config::tag_extensions::PurgeTags,
         request::{classify::is_unsafe, route_name::KeptRoute},

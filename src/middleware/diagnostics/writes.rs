@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{
     backend::{DEFAULT_WINDOW, Tag},
-    group::Shadow,
+    engine::Shadow,
     middleware::{
         config::{Config, tag_extensions::PurgeTags},
         request::{route_name::route_name, target::original},

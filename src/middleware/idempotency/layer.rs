@@ -11,7 +11,7 @@ use super::{
     lease::Keys,
     service::{Config, Idempotency},
 };
-use crate::{backend::Backend, group::MIN_LEASE_TTL};
+use crate::{backend::Backend, engine::MIN_LEASE_TTL};
 
 /// Runs the handler once for each `Idempotency-Key`, and replays its response to retries on any replica.
 ///

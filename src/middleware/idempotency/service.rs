@@ -31,7 +31,7 @@ use crate::{
         Fence,
         attempts::{Ending, Reply},
     },
-    group::yield_to_shutdown,
+    engine::yield_to_shutdown,
     key::Key,
     middleware::{
         body::{

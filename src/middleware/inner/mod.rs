@@ -25,7 +25,7 @@ use tower::{BoxError, Service};
 
 use self::{empty::empty_body, written::after_write};
 use super::body::{frames::AnyBody, reply_body::Reply};
-use crate::group::RecentWrite;
+use crate::engine::RecentWrite;
 
 /// A service that a layer can wrap. It takes request bodies of type `B`, and returns response bodies of type `R`.
 pub(super) trait InnerService<B, R>:

@@ -11,7 +11,7 @@ use http_body::{Body, Frame, SizeHint};
 use http_body_util::BodyExt;
 use tower::BoxError;
 
-use crate::{group::RecentWrite, middleware::body::frames::AnyBody};
+use crate::{engine::RecentWrite, middleware::body::frames::AnyBody};
 
 pub(super) async fn after_write<E>(
     written: RecentWrite,

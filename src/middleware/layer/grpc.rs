@@ -8,7 +8,7 @@ use tower_layer::Layer;
 use super::{handle::Handle, http::named};
 use crate::{
     backend::Backend,
-    group::{ExecutionLimit, Jitter, Mode, ModeSwitch, Sample},
+    engine::{ExecutionLimit, Jitter, Mode, ModeSwitch, Sample},
     middleware::{
         config::{
             Config,

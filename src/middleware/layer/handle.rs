@@ -6,7 +6,7 @@ use http::{Method, Request, Uri, Version};
 
 use crate::{
     backend::{BackendError, ErrorKind, Purge, Write, WriteKind},
-    group::Mode,
+    engine::Mode,
     middleware::{
         config::family::WrittenKeys, context::Context, request::target::to_origin_form,
         response::semantics::ResponseSemantics,

@@ -10,7 +10,7 @@ use super::handle::Handle;
 use super::inspect::add_layer;
 use crate::{
     backend::{AnyBackend, Backend},
-    group::{ExecutionLimit, Jitter, Mode, ModeSwitch, Sample},
+    engine::{ExecutionLimit, Jitter, Mode, ModeSwitch, Sample},
     middleware::{
         config::{
             Config,

@@ -17,7 +17,7 @@ use serde::Serialize;
 use super::handle::Handle;
 use crate::{
     backend::{BackendError, ProcessState, Use},
-    group::StoredValue,
+    engine::StoredValue,
     key::Key,
     middleware::{
         context::{Context, LayersState},

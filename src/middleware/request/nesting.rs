@@ -28,7 +28,7 @@ use super::{
 };
 use crate::{
     backend::Fence,
-    group::{Ancestors, HeldPermit},
+    engine::{Ancestors, HeldPermit},
     key::Key,
     middleware::body::upload::Uploads,
     monitor::{Claim, IS_COUNTING, IS_ENABLED, MonitoredExecution},

@@ -7,7 +7,7 @@ use std::{sync::Arc, time::Duration};
 use tokio::{sync::OnceCell, time::Instant};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::{group::Recent, key::Key, middleware::response::access::Access};
+use crate::{engine::Recent, key::Key, middleware::response::access::Access};
 
 /// For this time, a layer relies on what the backend has told it about the other audiences of a key.
 const TRUST: Duration = Duration::from_secs(1);

@@ -23,7 +23,7 @@ use super::{
 };
 use crate::{
     bounded::{Pace, Throttle},
-    group::Recent,
+    engine::Recent,
     key::Key,
     middleware::response::access::IgnoredCredentials,
 };

@@ -13,7 +13,7 @@ use super::{
     http_caching::{DAY, HttpCaching},
 };
 use crate::{
-    group::Jitter,
+    engine::Jitter,
     semantics::{
         cache_control::{RequestDirectives, ResponseDirectives},
         freshness::{

@@ -3,7 +3,7 @@
 use http::{HeaderMap, HeaderName, StatusCode, header::SET_COOKIE};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::{group::Hashes, semantics::headers::must_not_copy};
+use crate::{engine::Hashes, semantics::headers::must_not_copy};
 
 /// The headers that are usually computed from the bytes of the body.
 const CHECKSUMS: [&str; 5] = ["content-digest", "content-md5", "digest", "etag", "repr-digest"];

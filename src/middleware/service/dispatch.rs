@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use super::future::{Bypass, ResponseFuture};
 use crate::{
-    group::{Mode, Read},
+    engine::{Mode, Read},
     key::Key,
     middleware::{
         body::{

@@ -15,7 +15,7 @@ use pin_project::pin_project;
 use tower::{Service, util::Oneshot};
 
 use crate::{
-    group::Reporter,
+    engine::Reporter,
     middleware::{
         body::{
             reply_body::{Reply, ReplyBody},

@@ -11,7 +11,7 @@ use http_body::Body;
 use tokio::runtime::Handle;
 
 use crate::{
-    group::Mode,
+    engine::Mode,
     middleware::{
         body::request_body::RequestBody, context::Context, diagnostics::Obstacle, request::classify::announces_content,
     },

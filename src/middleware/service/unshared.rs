@@ -11,7 +11,7 @@ use super::{
     hidden_end::reveal_end,
 };
 use crate::{
-    group::{Mode, Reporter, Shadow},
+    engine::{Mode, Reporter, Shadow},
     key::Key,
     middleware::{
         body::request_body::RequestBody,

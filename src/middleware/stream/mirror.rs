@@ -22,7 +22,7 @@ use super::{
 };
 use crate::{
     backend::transport::{Address, Arrival, Port, Transport},
-    group::{Budget, Reservation},
+    engine::{Budget, Reservation},
     key::Key,
     middleware::body::{
         spool::{Hold, Spool, reader::Reader},

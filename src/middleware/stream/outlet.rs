@@ -21,7 +21,7 @@ use crate::{
         Fence, Lifetimes, Record, Tags, TraceId,
         transport::{Address, Arrival, Offered, Port, Transport},
     },
-    group::{Budget, Engine},
+    engine::{Budget, Engine},
     key::Key,
     middleware::{
         body::spool::{Hold, reader::Reader},

@@ -20,7 +20,7 @@ use crate::{
         ErrorKind,
         transport::{Address, Arrival, MAX_INLINE, Port, Transport},
     },
-    group::{Budget, Engine, Reservation},
+    engine::{Budget, Engine, Reservation},
     key::Key,
     middleware::{
         body::spool::{

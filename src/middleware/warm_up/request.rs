@@ -10,7 +10,7 @@ use http_body::Body;
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    group::{Call, CallKind, Options, Work, WorkResult},
+    engine::{Call, CallKind, Options, Work, WorkResult},
     middleware::{
         body::reply_body::Reply,
         config::Config,

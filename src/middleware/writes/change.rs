@@ -26,7 +26,7 @@ use super::{
     target::{Target, has_succeeded, is_unknown_outcome},
 };
 use crate::{
-    group::{Mode, filling_cache},
+    engine::{Mode, filling_cache},
     middleware::{
         body::{
             frames::AnyBody,

@@ -4,7 +4,7 @@ use http::{Method, Response, request};
 use tokio::sync::oneshot;
 
 use crate::{
-    group::{Call, CallKind, Options, Work, WorkResult},
+    engine::{Call, CallKind, Options, Work, WorkResult},
     key::Key,
     middleware::{
         body::{

@@ -20,7 +20,7 @@ use tokio::{runtime::Handle as Runtime, time::sleep};
 
 use crate::{
     backend::{Purge, Tag, Write, WriteKind},
-    group::PurgeStatus,
+    engine::PurgeStatus,
     key::Key,
     middleware::{
         config::{

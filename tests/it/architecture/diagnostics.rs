@@ -50,6 +50,6 @@ fn diagnostics_cannot_act_on_requests() {
     let acts = |path: &str| acting.iter().any(|part| path.starts_with(&format!("middleware::{part}")));
 
     let mut wrong = paths(true);
-    wrong.retain(|(_, path)| acts(path) || path.starts_with("group::Engine"));
+    wrong.retain(|(_, path)| acts(path) || path.starts_with("engine::Engine"));
     assert!(wrong.is_empty(), "an observer only reports: {wrong:#?}");
 }

@@ -22,7 +22,7 @@ use super::{
     reader::Reader,
 };
 use crate::{
-    group::Reservation,
+    engine::Reservation,
     monitor::{StreamEvent, stream},
 };
 

@@ -9,7 +9,7 @@ use tower::service_fn;
 use super::*;
 use crate::{
     backend::{Backend, Memory},
-    group::Source,
+    engine::Source,
     key::Key,
     middleware::{
         body::test_body::{End, TestBody, trailers},
@@ -254,7 +254,7 @@ fn cached_response_has_an_age() {
 #[cfg(feature = "axum")]
 #[tokio::test(start_paused = true)]
 async fn inner_service_finds_the_outcome_in_the_extensions() {
-    use crate::{group::Uncoordinated, middleware::BypassReason};
+    use crate::{engine::Uncoordinated, middleware::BypassReason};
     for (alone, expected) in
         [(None, Outcome::Led), (Some(Uncoordinated::Unavailable), Outcome::Bypassed(BypassReason::BackendUnavailable))]
     {

@@ -13,7 +13,7 @@ use http_body_util::BodyExt;
 use super::part_index::Representation;
 use crate::{
     backend::Use,
-    group::{Reservation, Source},
+    engine::{Reservation, Source},
     key::Key,
     middleware::{
         body::reply_body::{Reply, ReplyBody},

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     backend::{Tag, patient_timeout},
-    group::{Answer, Call, CallKind, Options, Source, StoredValue, Work, WorkResult},
+    engine::{Answer, Call, CallKind, Options, Source, StoredValue, Work, WorkResult},
     key::{Digest, Key},
     middleware::{
         context::Context,

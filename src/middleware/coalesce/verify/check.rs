@@ -10,7 +10,7 @@ use super::{
     verifier::{Verifier, Witness},
 };
 use crate::{
-    group::{RecentWrite, StoredValue},
+    engine::{RecentWrite, StoredValue},
     key::Key,
     middleware::{
         context::Context,

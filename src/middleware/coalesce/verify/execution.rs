@@ -10,7 +10,7 @@ use tokio::{
 
 use super::verifier::Verifier;
 use crate::{
-    group::{RecentWrite, Start, WorkResult, unordered_hash, with_spare_permit},
+    engine::{RecentWrite, Start, WorkResult, unordered_hash, with_spare_permit},
     key::Key,
     middleware::{
         body::{frames::AnyBody, recorder::Recorded},

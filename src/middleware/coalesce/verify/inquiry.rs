@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{
     backend::Fence,
-    group::StoredValue,
+    engine::StoredValue,
     key::Key,
     middleware::{
         context::Context,

@@ -20,7 +20,7 @@ use self::{
     verifier::{Chosen, Turn, Verifier},
 };
 use crate::{
-    group::RecentWrite,
+    engine::RecentWrite,
     key::Key,
     middleware::{
         context::Context,

@@ -21,7 +21,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::route::CheckedRoutes;
 use crate::{
     backend::Fence,
-    group::{Recent, RecentWrite},
+    engine::{Recent, RecentWrite},
     key::{Digest, Key},
     middleware::{
         context::Context,

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use super::timeline::{MAX_ROUTES, Span, Traits};
 use crate::{
     bounded::Table,
-    group::{Notes, Unanswered},
+    engine::{Notes, Unanswered},
 };
 
 /// The time between two notes of a replica.

@@ -39,7 +39,7 @@ pub(crate) use self::{
 };
 use crate::{
     bounded::Table,
-    group::{Notes, Recent},
+    engine::{Notes, Recent},
     key::Digest,
     middleware::{
         config::{Config, family::Family},

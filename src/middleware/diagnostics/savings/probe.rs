@@ -14,7 +14,7 @@ use super::{
     window::Savings,
 };
 use crate::{
-    group::Forecast,
+    engine::Forecast,
     key::Key,
     middleware::{
         body::tap::{Tap, Tapped},

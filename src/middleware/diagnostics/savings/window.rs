@@ -19,7 +19,7 @@ use super::{
 };
 use crate::{
     bounded::{Table, Throttle},
-    group::Notes,
+    engine::Notes,
     middleware::{outcome::BypassReason, sampler::Sampler},
     monitor::log_due,
     sync::lock,

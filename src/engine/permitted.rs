@@ -1,0 +1,173 @@
+//! Permits for work that runs outside a flight.
+
+use std::{future::poll_fn, panic::resume_unwind, pin::Pin, sync::Arc, time::Duration};
+
+use tokio::{runtime::Handle, time::timeout};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::{
+    admission::Queueing,
+    answer::Uncoordinated,
+    call::Call,
+    limiter::{ExecutionPermit, Limiter},
+    nesting::LedKeys,
+    options::DETACHED,
+    permit_slot::{NestedCall, PermitGuard, PermitSlot},
+    shutdown::work_is_gone,
+};
+use crate::monitor::in_current_span;
+
+/// The permit of some work, for another task that may have to return it.
+#[derive(Clone)]
+pub(crate) struct HeldPermit(Arc<Limiter>, Arc<PermitSlot>);
+
+impl HeldPermit {
+    /// Returns that of the work that this task runs.
+    pub(crate) fn current(limiter: &Arc<Limiter>) -> Option<Self> {
+        Some(Self(Arc::clone(limiter), LedKeys::current().slot?))
+    }
+
+    pub(crate) fn release(&self) {
+        self.1.release(&self.0);
+    }
+}
+
+/// Returns the permit of the work that this task runs, because the rest of it is paced by clients, or may never end.
+pub(crate) fn release_permit(limiter: &Arc<Limiter>) {
+    LedKeys::current().slot.inspect(|slot| slot.release(limiter));
+}
+
+/// Names the work that this task runs, for the warning about a standing queue.
+pub(crate) fn name_permit(limiter: &Arc<Limiter>, name: &str) {
+    LedKeys::current().slot.inspect(|slot| slot.name(limiter, name));
+}
+
+/// Runs work outside a flight, with a permit if there is a limit. Returns the reason if the caller is refused instead.
+///
+/// Cancel safe. Work that has received a permit continues.
+pub(crate) async fn with_permit<F: Future<Output: Send> + Send + 'static>(
+    call: &Call,
+    work: impl FnOnce() -> F,
+) -> Result<F::Output, Uncoordinated> {
+    match call.own_limiter() {
+        None => Ok(work().await),
+        Some(limiter) => Box::pin(queue_and_run(limiter, call, work)).await,
+    }
+}
+
+/// Like [`with_permit`], for a caller that may not be polled for a while. A task holds the permit, so that it is returned in any case.
+pub(crate) async fn with_permit_in_task<F: Future<Output: Send> + Send + 'static>(
+    call: &Call,
+    work: impl FnOnce() -> F + Send + 'static,
+) -> Result<F::Output, Uncoordinated> {
+    if call.own_limiter().is_none() {
+        return Ok(work().await);
+    }
+
+    let call = call.clone();
+    let task = tokio::spawn(LedKeys::current().carry(in_current_span(async move { with_permit(&call, work).await })));
+    match AbortOnDropHandle::new(task).await {
+        Ok(output) => output,
+        Err(error) if error.is_panic() => resume_unwind(error.into_panic()),
+        Err(_) => work_is_gone().await,
+    }
+}
+
+/// Waits for other work that needs a permit. If this task holds one of the same limit, it returns that permit meanwhile.
+pub(crate) async fn without_permit<F: Future>(limiter: Option<&Arc<Limiter>>, wait: F) -> F::Output {
+    let nested = limiter.and_then(|limiter| NestedCall::new(limiter, LedKeys::current().slot));
+    nested.iter().for_each(NestedCall::wait);
+    let output = wait.await;
+    if let Some(nested) = &nested {
+        nested.end().await;
+    }
+    output
+}
+
+/// Runs work that no caller waits for, with a permit that no client needs. Returns `None` if either takes too long.
+pub(crate) async fn with_spare_permit<F: Future<Output: Send> + Send + 'static>(
+    call: &Call,
+    work: F,
+) -> Option<F::Output> {
+    let queueing = Queueing::new(call, false).map(|queueing| queueing.for_spare_permit());
+    run_spare(queueing, call.options.max_work, DETACHED, work).await
+}
+
+/// Like [`with_spare_permit`]. `queueing` is `None` without `max_executions`, and the work is cancelled after `limit`.
+pub(super) async fn run_spare<F: Future<Output: Send> + Send + 'static>(
+    queueing: Option<Queueing>,
+    max_work: Duration,
+    limit: Duration,
+    work: F,
+) -> Option<F::Output> {
+    let run = || timeout(limit, work);
+    let Some(queueing) = queueing else { return run().await.ok() };
+    let (permit, _) = timeout(DETACHED, queueing.permit(|| ())).await.ok()?.ok()?;
+    run_with(permit, max_work, run).await.ok()
+}
+
+async fn queue_and_run<F: Future<Output: Send> + Send + 'static>(
+    limiter: &Arc<Limiter>,
+    call: &Call,
+    work: impl FnOnce() -> F,
+) -> Result<F::Output, Uncoordinated> {
+    let nested = NestedCall::new(limiter, LedKeys::current().slot);
+    let queueing = Queueing::new(call, nested.is_some()).expect("the call has a limiter");
+    let output = async {
+        // The permit of the outer work is returned only now, so that this work can receive it.
+        let (permit, client) = queueing.permit(|| nested.iter().for_each(NestedCall::wait)).await?;
+        let output = run_with(permit, call.options.max_work, work).await;
+        client.served();
+        Ok(output)
+    };
+
+    let output = output.await;
+    if let Some(nested) = &nested {
+        nested.end().await;
+    }
+    output
+}
+
+/// Runs work that has its permit. It continues if the future is dropped.
+pub(super) async fn run_with<F: Future<Output: Send> + Send + 'static>(
+    permit: ExecutionPermit,
+    max_work: Duration,
+    work: impl FnOnce() -> F,
+) -> F::Output {
+    let mut led = LedKeys::current();
+    let guard = PermitGuard::new(permit, None, &mut led.slot);
+    let slot = led.slot.clone();
+    let work = Box::pin(guard.run(max_work, led.carry(work())));
+    Uninterrupted { work: Some(work), slot, max_work }.finish().await
+}
+
+/// Work that moves into a task if its caller leaves while it has its permit.
+///
+/// A database rarely notices that a query was cancelled. If cancelling returned the permit, clients that time out would multiply the limit.
+struct Uninterrupted<T: Send + 'static> {
+    work: Option<Pin<Box<dyn Future<Output = T> + Send>>>,
+    slot: Option<Arc<PermitSlot>>,
+    max_work: Duration,
+}
+
+impl<T: Send + 'static> Uninterrupted<T> {
+    async fn finish(mut self) -> T {
+        poll_fn(|cx| {
+            // Taken out, so that work which panics is not polled again.
+            let mut work = self.work.take().expect("work is not polled after its end");
+            let polled = work.as_mut().poll(cx);
+            self.work = polled.is_pending().then_some(work);
+            polled
+        })
+        .await
+    }
+}
+
+impl<T: Send + 'static> Drop for Uninterrupted<T> {
+    fn drop(&mut self) {
+        let is_bounded = self.slot.as_ref().is_some_and(|slot| slot.is_bounded());
+        if let (Some(work), true, Ok(runtime)) = (self.work.take(), is_bounded, Handle::try_current()) {
+            runtime.spawn(timeout(self.max_work, work));
+        }
+    }
+}

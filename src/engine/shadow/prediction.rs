@@ -1,0 +1,391 @@
+//! Runs the flights of fingerprints, and reports what they show.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use tokio::{
+    runtime::Handle,
+    time::{Instant, sleep},
+};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::{
+    fingerprint::{Fingerprint, FingerprintCodec},
+    journal::Journal,
+    overlaps::{Execution, Overlaps},
+    trial::{End, Forecast, Observed, Reporter, Sharing, Trial},
+};
+use crate::{
+    engine::{
+        answer::{Answer, Source, Uncoordinated, Work, WorkResult},
+        budget::Budget,
+        call::{Call, CallKind},
+        operations::Engine,
+        options::Options,
+        table::Table,
+    },
+    key::Key,
+    monitor::{Mismatch, Monitor, ShadowMonitor, ShadowRoute},
+};
+
+/// The maximum number of requests that a layer or group observes at a time. It bounds the memory while the store or the work hangs.
+const MAX_TRIALS: usize = 16_384;
+
+/// The number of keys that a request tries, because only a result shows which requests it is for.
+const MAX_KEYS: usize = 3;
+
+/// The resolution of tokio's timers.
+const TICK: Duration = Duration::from_millis(1);
+
+/// The time by which a write may be noted after its effect has shown, or before the estimated start of the shared execution.
+const WRITE_MARGIN: Duration = Duration::from_secs(1);
+
+/// The longest time around a refill in which an invalidation and a change are attributed to the same write.
+const MAX_LAG: Duration = Duration::from_secs(10);
+
+/// The time after its last request for which shadow mode counts as in use.
+const IN_USE: Duration = Duration::from_secs(300);
+
+/// The shadow mode of a layer or group, and of its clones.
+pub(crate) struct Shadow {
+    engine: Engine<Arc<Fingerprint>>,
+    pub(crate) monitor: Arc<ShadowMonitor>,
+    trials: Arc<Budget>,
+    overlaps: Overlaps,
+    /// The same without concurrent mismatches, which do not show when a result has changed.
+    versions: Arc<Overlaps>,
+    journal: Journal,
+    created: Instant,
+    /// The seconds from `created` to the last observed request.
+    last_observed: AtomicU64,
+}
+
+impl Shadow {
+    /// Returns the shadow mode on the backend of `real`.
+    pub(crate) fn new<T: Clone + Send + Sync + 'static>(real: &Engine<T>) -> Arc<Self> {
+        let name = real.monitor.name();
+        let mut engine = Engine::new(real.backend.clone(), Arc::new(FingerprintCodec), name)
+            .with_brief_work()
+            .with_tags(|fingerprint: &Arc<Fingerprint>| fingerprint.tags.clone());
+        // No real request waits or is refreshed, so the usual metrics and warnings must not say so.
+        engine.table = Arc::new(Table::without_gauges());
+        engine.monitor = Monitor::muted(name);
+        // During an outage, the room for copies belongs to the routes that are on.
+        engine.has_copies = false;
+
+        let monitor = Arc::new(ShadowMonitor::new(name));
+        #[cfg(feature = "admin")]
+        real.process_state().process.add_shadow(&monitor);
+        Arc::new(Self {
+            journal: Journal::new(real.backend.clone(), name),
+            engine,
+            monitor,
+            trials: Arc::default(),
+            overlaps: Overlaps::new(),
+            versions: Arc::new(Overlaps::new()),
+            created: Instant::now(),
+            last_observed: AtomicU64::new(0),
+        })
+    }
+
+    /// Returns whether a request was observed recently.
+    pub(crate) fn is_in_use(&self) -> bool {
+        self.created.elapsed() < Duration::from_secs(self.last_observed.load(Ordering::Relaxed)) + IN_USE
+    }
+
+    /// Tells all replicas, in the background, that a write to this route has succeeded.
+    pub(crate) fn note_write(self: &Arc<Self>, route: String) {
+        let Ok(runtime) = Handle::try_current() else { return };
+        let Some(reservation) = self.trials.take(MAX_TRIALS) else { return };
+        let shadow = Arc::clone(self);
+        runtime.spawn(async move {
+            let _reservation = reservation;
+            shadow.journal.add(&route).await
+        });
+    }
+
+    /// Starts to observe a request of a layer or group with these options. Returns `None` if too many are observed.
+    pub(crate) fn observe<O: Observed>(
+        self: &Arc<Self>,
+        request: O,
+        route: ShadowRoute,
+        options: &Options,
+    ) -> Option<Reporter<O>> {
+        // A service may be called outside the runtime that polls its future.
+        let runtime = Handle::try_current().ok()?;
+        let Some(reservation) = self.trials.take(MAX_TRIALS) else {
+            self.monitor.skipped(MAX_TRIALS);
+            return None;
+        };
+        let (trial, reporter) = Trial::start(request, route, reservation);
+        self.last_observed.store(trial.started.duration_since(self.created).as_secs(), Ordering::Relaxed);
+        // The other limits protect the real work, so a fingerprint takes no permit of `max_executions`.
+        let Options { lease_ttl, wait_timeout, max_work, max_detached, kept_detached, settle, .. } = *options;
+        let options =
+            Options { lease_ttl, wait_timeout, max_work, max_detached, kept_detached, settle, ..Options::default() };
+        let call = Call::new(CallKind::Plain, options);
+
+        let shadow = Arc::clone(self);
+        runtime.spawn(async move { shadow.predict(&trial, &call).await });
+        Some(reporter)
+    }
+
+    /// Counts a request, and compares its result with the one that it would have received.
+    async fn predict<O: Observed>(&self, trial: &Arc<Trial<O>>, call: &Call) {
+        let prediction = self.find(trial, call).await;
+        let end = trial.end().await;
+        if trial.request.is_delegated() {
+            return;
+        }
+
+        trial.route.request(trial.started);
+        end.inspect(|end| trial.request.conclude(&end.output, prediction.forecast(), [trial.started, end.at]));
+        match (prediction, end) {
+            (Prediction::Received { key, shared, source }, Some(end)) => {
+                let Some((execution, window)) = self.compare(trial, end, &key, &shared, source) else { return };
+                let age = execution.started.duration_since(execution.stored);
+                let writes = if shared.unchanged_refill.is_some() && age <= MAX_LAG {
+                    // The write that caused the refill needs no rule, so the window ends after it.
+                    Box::pin(self.name_lag(&trial.route, &key, &shared, execution, window.min(age))).await
+                } else if trial.route.has_path() {
+                    Box::pin(self.writes_before(window, trial.started)).await
+                } else {
+                    return;
+                };
+                if !writes.is_empty() {
+                    trial.route.changed_after(&writes);
+                    trial.request.missed_write();
+                }
+            }
+            (Prediction::Uncacheable, end) => {
+                // The cause lies in the results, and this one may show it.
+                let reason = match end.map(|end| trial.request.sharing(&end.output)) {
+                    Some(Sharing::Refused { reason, .. }) => reason,
+                    _ => Uncoordinated::Uncacheable.label(),
+                };
+                trial.route.execution(reason, trial.started);
+            }
+            (Prediction::Alone(reason), _) => trial.route.execution(reason, trial.started),
+            (Prediction::Received { .. } | Prediction::Answered | Prediction::Led, _) => {}
+        }
+    }
+
+    /// Finds out how a request would be answered.
+    async fn find<O: Observed>(&self, trial: &Arc<Trial<O>>, call: &Call) -> Prediction {
+        let request = &trial.request;
+        if let Some(key) = request.looks_first()
+            && Box::pin(self.is_stored(request, &key)).await
+        {
+            return Prediction::Answered;
+        }
+        if let Some(reason) = request.bypasses() {
+            return Prediction::Alone(reason);
+        }
+
+        for _ in 0..MAX_KEYS {
+            let key = request.key();
+            let answer = match self.engine.reader.local(&key) {
+                Some(found) => Answer::Value(found.value, Source::Hit { age: found.age }),
+                None => Box::pin(self.engine.coalesce(key.clone(), lead(trial, &key, &self.versions), call)).await.0,
+            };
+            match answer {
+                Answer::Value(shared, source) => match source {
+                    _ if !request.accepts(&key, &shared) => {}
+                    Source::Led | Source::Uncoordinated(_) => return Prediction::Led,
+                    source => return Prediction::Received { key, shared, source },
+                },
+                Answer::Uncoordinated(_, Uncoordinated::Uncacheable) => return Prediction::Uncacheable,
+                Answer::Uncoordinated(_, reason) | Answer::Refused(reason) => return Prediction::Alone(reason.label()),
+                _ => return Prediction::Led,
+            }
+        }
+        Prediction::Alone("variants")
+    }
+
+    async fn is_stored(&self, request: &impl Observed, key: &Key) -> bool {
+        let found = self.engine.within_budget(key, self.engine.get(key)).await.and_then(Result::ok).flatten();
+        found.is_some_and(|found| matches!(found.source, Source::Hit { .. }) && request.accepts(key, &found.value))
+    }
+
+    /// Reports a mismatch. If it shows a new change over time, returns the execution, and how long before it that change
+    /// may have happened.
+    fn compare<O: Observed>(
+        &self,
+        trial: &Trial<O>,
+        end: &End<O::Output>,
+        key: &Key,
+        shared: &Fingerprint,
+        source: Source,
+    ) -> Option<(Execution, Duration)> {
+        let (digest, shared_digest) = (trial.request.digest(&end.output)?, shared.compared_digest()?);
+        let stored = match source {
+            Source::Hit { age } | Source::Stale { age } => trial.started.checked_sub(age)?,
+            _ => end.at,
+        };
+        let execution =
+            Execution { key: xxh3_64(key.canonical()), digest, started: trial.started, ended: end.at, stored };
+        let has_joined = matches!(source, Source::JoinedHere | Source::JoinedElsewhere);
+        let is_concurrent = self.overlaps.differs_from_concurrent(execution) || has_joined;
+        trial.route.comparison(trial.started);
+        // The fingerprint of a released replica has only the digest of the exact bytes.
+        let own = (digest != shared_digest).then(|| trial.request.fingerprint(&end.output));
+        let Some(own) = own.filter(|own| own.digest != shared.digest) else {
+            self.versions.replace(execution);
+            return None;
+        };
+
+        let (result, request) = (own.differences(shared), own.request.differences(&shared.request));
+        trial.route.mismatch(&Mismatch { is_concurrent, is_grpc: trial.request.is_grpc(), result, request });
+        match source {
+            Source::Hit { age } | Source::Stale { age } if !is_concurrent => {
+                Some((execution, self.window_of_change(execution, age)?))
+            }
+            _ => None,
+        }
+    }
+
+    /// Returns the time between the last execution that had another result and this one, which differs from a fingerprint of this `age`.
+    /// Returns `None` if an earlier mismatch has shown the same result, because the writes since then have not changed it.
+    fn window_of_change(&self, execution: Execution, age: Duration) -> Option<Duration> {
+        let since = |last: &Execution| execution.started.duration_since(last.started);
+        match self.versions.replace(execution).filter(|last| since(last) <= age) {
+            Some(last) => (last.digest != execution.digest).then(|| since(&last)),
+            // The shared execution has probably taken as long as this one.
+            None => Some(age + execution.ended.duration_since(execution.started)),
+        }
+    }
+
+    /// Returns the write routes that have succeeded in the `window` before a request that has `started` then.
+    async fn writes_before(&self, window: Duration, started: Instant) -> Vec<String> {
+        let mut writes = self.journal.routes_within(window, started).await;
+        if writes.is_empty() {
+            // A handler commits before it responds.
+            sleep(WRITE_MARGIN).await;
+            writes = self.journal.routes_within(window + WRITE_MARGIN, started).await;
+        }
+        writes
+    }
+
+    /// Reports a `change` that came soon after the `refill` for an invalidation. Unless another write in the `window` before it explains
+    /// it, the refill has read data from before its write. Returns those other writes.
+    async fn name_lag(
+        &self,
+        route: &ShadowRoute,
+        key: &Key,
+        refill: &Fingerprint,
+        change: Execution,
+        window: Duration,
+    ) -> Vec<String> {
+        // A handler commits before it responds.
+        sleep(WRITE_MARGIN).await;
+        let writes = self.journal.routes_within(window, change.started).await;
+        if !writes.is_empty() && route.has_path() {
+            return writes;
+        }
+
+        // A result that keeps changing contains a clock or a counter.
+        let is_steady = self.versions.last(change.key).is_some_and(|last| last.digest == change.digest);
+        // A window that is already open has shortened the lifetime, and then the mismatch ends by itself.
+        let stored =
+            self.engine.within_budget(key, self.engine.get_at_any_age(key)).await.and_then(Result::ok).flatten();
+        let is_lasting = stored.is_some_and(|stored| {
+            stored.value.digest == refill.digest
+                && refill.unchanged_refill.is_some_and(|fresh| stored.fresh + TICK >= fresh)
+        });
+        if is_steady && is_lasting {
+            route.changed_after_refill();
+        }
+        Vec::new()
+    }
+}
+
+/// The way in which a request would be answered.
+enum Prediction {
+    /// With the result of another one.
+    Received { key: Key, shared: Arc<Fingerprint>, source: Source },
+    /// With a part of a stored result, which cannot be compared with its own.
+    Answered,
+    /// By its own work in a flight, which has counted the execution.
+    Led,
+    /// By its own work without a flight, because recent results could not be shared.
+    Uncacheable,
+    /// By its own work without a flight, for this reason.
+    Alone(&'static str),
+}
+
+impl Prediction {
+    fn forecast(&self) -> Forecast {
+        match self {
+            Self::Received { .. } | Self::Answered => Forecast::Shared,
+            Self::Led | Self::Uncacheable => Forecast::Executed,
+            Self::Alone(reason) => Forecast::Alone(reason),
+        }
+    }
+}
+
+/// Returns the work of a flight: it takes as long as the request's own work, and returns the fingerprint of its result.
+fn lead<O: Observed>(trial: &Arc<Trial<O>>, key: &Key, versions: &Arc<Overlaps>) -> Work<Arc<Fingerprint>> {
+    let (trial, key) = (Arc::clone(trial), key.clone());
+    let versions = Arc::clone(versions);
+    Box::new(move |start| {
+        Box::pin(async move {
+            let began = Instant::now();
+            let previous = start.previous.as_ref().filter(|_| start.refreshes);
+            if previous.is_some_and(|previous| !trial.request.accepts(&key, &previous.value)) {
+                return WorkResult::Declined;
+            }
+            let end = trial.end().await;
+            if trial.request.is_delegated() {
+                return WorkResult::Declined;
+            }
+            let Some(End { output, at }) = end else {
+                trial.route.execution("cancelled", began);
+                return WorkResult::Declined;
+            };
+
+            // The own work had a head start, at least of the round trip that made this request the leader.
+            let rest = at.duration_since(trial.started).saturating_sub(began.elapsed());
+            if rest >= TICK {
+                sleep(rest).await;
+            }
+
+            let sharing = trial.request.sharing(output);
+            let reason = match (&sharing, start.uncoordinated) {
+                (Sharing::Stored { .. }, Some(reason)) => reason.label(),
+                (Sharing::Stored { .. }, None) if start.refreshes => "refresh",
+                _ => sharing.reason(),
+            };
+            trial.route.execution(reason, began);
+            match sharing {
+                Sharing::Stored { fresh, stale, tags } => {
+                    let mut fingerprint = trial.fingerprint(output, tags);
+                    if let (Some(digest), None) = (fingerprint.compared_digest(), start.uncoordinated) {
+                        let key = xxh3_64(key.canonical());
+                        let own = Execution { key, digest, started: trial.started, ended: *at, stored: Instant::now() };
+                        let is_refill = versions.replace(own).is_some_and(|last| is_unchanged_refill(last, own, fresh));
+                        fingerprint.unchanged_refill = (is_refill && !start.refreshes).then_some(fresh);
+                    }
+                    let value = Arc::new(fingerprint);
+                    WorkResult::Value { value, fresh, stale, keep: Duration::ZERO, earlier_cost: Duration::ZERO }
+                }
+                Sharing::Waiting { tags, .. } => WorkResult::ForWaiters(Arc::new(trial.fingerprint(output, tags))),
+                Sharing::Refused { pause, .. } => WorkResult::Uncacheable { ttl: pause, evicts: true },
+                Sharing::Failed => WorkResult::Failed(None),
+            }
+        })
+    })
+}
+
+/// Returns whether a miss shows that the result was invalidated since the `last` execution, and is still the same.
+///
+/// This holds for every kind of invalidation and on every replica, and costs no round trip.
+fn is_unchanged_refill(last: Execution, miss: Execution, fresh: Duration) -> bool {
+    // The margin keeps an ordinary expiry from counting, because ages are estimates.
+    let was_fresh = miss.started.duration_since(last.stored) + WRITE_MARGIN < fresh;
+    was_fresh && last.digest == miss.digest && miss.started.duration_since(last.started) <= MAX_LAG
+}

@@ -1,0 +1,219 @@
+//! A caller that waits in a flight, and the channel on which it receives its answer.
+
+use std::{
+    collections::BTreeMap,
+    mem,
+    sync::{Arc, Weak},
+    time::Duration,
+};
+
+use tokio::sync::{Notify, oneshot};
+
+use super::{
+    admission::Queueing,
+    answer::{Answer, Arrival, Work},
+    batch::BatchTicket,
+    budget::Reservation,
+    call::{Call, CallKind},
+    in_caller,
+    nesting::LedKeys,
+    permit_slot::NestedCall,
+};
+use crate::{
+    monitor::CallerSpan,
+    protocol::flight::{CallerId, Timing},
+};
+
+/// A caller that waits for its answer.
+pub(crate) struct Waiter<T> {
+    /// The caller's own work, until it starts.
+    pub(super) work: Option<Work<T>>,
+    pub(super) terms: WorkTerms,
+    pub(super) joining: Joining,
+    pub(super) answer: AnswerSender<T>,
+    /// Counts the caller against `max_waiters`.
+    pub(super) reservation: Option<Reservation>,
+    pub(super) ticket: Option<BatchTicket>,
+    /// Dropping the last clone tells the work that its announcement has reached everybody.
+    pub(super) unserved: Option<Arc<oneshot::Sender<()>>>,
+}
+
+/// How the work of a caller runs, if the flight chooses it.
+pub(super) struct WorkTerms {
+    pub(super) kind: CallKind,
+    pub(super) timing: Timing,
+    /// The limit for work that runs without a waiting caller.
+    pub(super) max_detached: usize,
+    pub(super) kept_detached: usize,
+    pub(super) settle: Duration,
+    /// `None` if the work needs no permit.
+    pub(super) queueing: Option<Box<Queueing>>,
+    /// The keys for which the caller itself runs work.
+    pub(super) led: LedKeys,
+    pub(super) span: CallerSpan,
+    /// See [`Call::failed_elsewhere`].
+    pub(super) failed_elsewhere: Option<Arc<Notify>>,
+}
+
+/// The circumstances in which a caller joins a flight.
+#[derive(Clone)]
+pub(crate) struct Joining {
+    pub(crate) arrival: Arrival,
+    /// The caller comes from a superseded flight of the key. It arrived before this flight existed, so each request to the store
+    /// confirms it.
+    pub(crate) rejoins: bool,
+    /// Set if the caller is a part of work that holds a permit of the same limit. The caller keeps it alive.
+    pub(crate) nested: Weak<NestedCall>,
+}
+
+impl<T> Waiter<T> {
+    /// Returns the waiter for a call of the current task, and the receiver of its answer.
+    pub(super) fn new(
+        work: Work<T>,
+        call: &Call,
+        timing: Timing,
+        ticket: Option<BatchTicket>,
+        joining: Joining,
+    ) -> (Self, oneshot::Receiver<Message<T>>) {
+        let terms = WorkTerms {
+            kind: call.kind,
+            timing,
+            max_detached: call.options.max_detached,
+            kept_detached: call.options.kept_detached,
+            settle: call.options.settle,
+            queueing: Queueing::new(call, joining.nested.strong_count() > 0),
+            led: LedKeys::current(),
+            span: CallerSpan::current(),
+            failed_elsewhere: call.failed_elsewhere.clone(),
+        };
+        let (answer, receiver) = AnswerSender::new();
+        (Self { work: Some(work), terms, joining, answer, reservation: None, ticket, unserved: None }, receiver)
+    }
+
+    /// Returns whether its work may refresh a value that expires soon. A batch loads all its ids with one query, and the work of a
+    /// strict caller runs only if it must.
+    pub(super) fn refreshes_early(&self) -> bool {
+        self.ticket.is_none() && !self.terms.kind.is_strict() && self.terms.max_detached > 0
+    }
+
+    /// Takes the work out of a caller that is answered, for a refresh that nobody waits for.
+    pub(super) fn for_refresh(&mut self) -> Self {
+        let own = &mut self.terms;
+        let terms = WorkTerms {
+            kind: if own.kind == CallKind::Job { CallKind::Job } else { CallKind::Plain },
+            queueing: own.queueing.take(),
+            led: own.led.clone(),
+            span: own.span.clone(),
+            failed_elsewhere: None,
+            ..*own
+        };
+        let joining = Joining { rejoins: false, nested: Weak::new(), ..self.joining };
+        let (answer, _) = AnswerSender::new();
+        Self { work: self.work.take(), terms, joining, answer, reservation: None, ticket: None, unserved: None }
+    }
+}
+
+/// The channel to a caller that waits.
+pub(super) struct AnswerSender<T>(oneshot::Sender<Message<T>>);
+
+pub(crate) enum Message<T> {
+    Answer(Answer<T>),
+    /// The caller polls its own work, and waits for the next message.
+    Poller(in_caller::Poller<T>, oneshot::Receiver<Self>),
+}
+
+impl<T> AnswerSender<T> {
+    pub(super) fn new() -> (Self, oneshot::Receiver<Message<T>>) {
+        let (sender, receiver) = oneshot::channel();
+        (Self(sender), receiver)
+    }
+
+    /// Sends the answer, unless the caller has left.
+    pub(super) fn send(self, answer: Answer<T>) {
+        drop(self.0.send(Message::Answer(answer)));
+    }
+
+    /// Waits until the caller has left.
+    pub(super) async fn closed(&mut self) {
+        self.0.closed().await;
+    }
+
+    /// Takes the channel to the caller, in order to [send it its work](PollerSender::send). Its answer will follow on a new one.
+    pub(super) fn for_poller(&mut self) -> PollerSender<T> {
+        let (next, receiver) = Self::new();
+        PollerSender(mem::replace(self, next), receiver)
+    }
+}
+
+/// The channel to a caller that will poll its own work.
+pub(super) struct PollerSender<T>(AnswerSender<T>, oneshot::Receiver<Message<T>>);
+
+impl<T> PollerSender<T> {
+    /// If the caller has left, the work moves into a task.
+    pub(super) fn send(self, poller: in_caller::Poller<T>) {
+        drop(self.0.0.send(Message::Poller(poller, self.1)));
+    }
+}
+
+/// The caller that starts a flight.
+const FIRST: CallerId = 1;
+
+/// A map of callers that needs no allocation for the first one. Most flights have no other.
+pub(crate) struct Callers<W> {
+    first: Option<W>,
+    /// A map reserves room for more callers than it has, so it contains only pointers.
+    others: BTreeMap<CallerId, Box<W>>,
+}
+
+impl<W> Default for Callers<W> {
+    fn default() -> Self {
+        Self { first: None, others: BTreeMap::new() }
+    }
+}
+
+impl<W> Callers<W> {
+    pub(crate) fn insert(&mut self, caller: CallerId, waiter: W) {
+        if caller == FIRST {
+            self.first = Some(waiter);
+        } else {
+            self.others.insert(caller, Box::new(waiter));
+        }
+    }
+
+    pub(crate) fn remove(&mut self, caller: CallerId) -> Option<W> {
+        if caller == FIRST { self.first.take() } else { self.others.remove(&caller).map(|waiter| *waiter) }
+    }
+
+    pub(crate) fn get_mut(&mut self, caller: CallerId) -> Option<&mut W> {
+        if caller == FIRST { self.first.as_mut() } else { self.others.get_mut(&caller).map(Box::as_mut) }
+    }
+
+    /// Returns this caller if no other one has waited for longer.
+    pub(crate) fn if_first(&self, caller: CallerId) -> Option<&W> {
+        match &self.first {
+            Some(first) => (caller == FIRST).then_some(first),
+            None => self.others.first_key_value().filter(|(id, _)| **id == caller).map(|(_, waiter)| &**waiter),
+        }
+    }
+
+    /// Returns the number of callers that joined a running flight.
+    pub(crate) fn joined(&self) -> usize {
+        self.others.len()
+    }
+
+    pub(crate) fn values(&self) -> impl Iterator<Item = &W> {
+        self.first.iter().chain(self.others.values().map(Box::as_ref))
+    }
+
+    pub(crate) fn values_mut(&mut self) -> impl Iterator<Item = &mut W> {
+        self.first.iter_mut().chain(self.others.values_mut().map(Box::as_mut))
+    }
+
+    pub(crate) fn values_up_to(&mut self, last: CallerId) -> impl Iterator<Item = &mut W> {
+        self.first.iter_mut().chain(self.others.range_mut(..=last).map(|(_, waiter)| &mut **waiter))
+    }
+
+    pub(crate) fn into_values(self) -> impl Iterator<Item = W> {
+        self.first.into_iter().chain(self.others.into_values().map(|waiter| *waiter))
+    }
+}

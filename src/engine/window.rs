@@ -1,0 +1,104 @@
+//! What an execution knows about the writes before it.
+
+use std::{
+    sync::{Arc, Mutex, OnceLock},
+    time::Duration,
+};
+
+use tokio::time::Instant;
+
+use super::recent_write::RecentWrite;
+use crate::{
+    backend::{
+        Fence, FreshTime, Ledger, Lifetimes, Provenance, Stamp, Subject, Tag, Tags, Use, Validity, Windows, Written,
+    },
+    key::Key,
+    protocol::lease::RecordInfo,
+    sync::lock,
+};
+
+/// The writes that preceded one execution.
+#[derive(Clone, Default)]
+pub(crate) struct Window {
+    pub(super) stamp: Stamp,
+    pub(super) settle: Duration,
+    /// The writes to its key, which came with its lease.
+    pub(super) of_key: Option<Box<Written>>,
+    pub(super) inputs: Arc<Inputs>,
+}
+
+/// What writes have done to the values that an execution has taken from groups.
+#[derive(Default)]
+pub(super) struct Inputs {
+    /// The longest fresh time of its result, if one of the values was expired or provisional.
+    ttl: Mutex<Option<Duration>>,
+    /// For an id of a batch: the inputs of its query.
+    pub(super) of_query: OnceLock<Arc<Inputs>>,
+}
+
+impl Inputs {
+    pub(super) fn limit(&self, ttl: Duration) {
+        let mut known = lock(&self.ttl);
+        *known = Some(known.map_or(ttl, |known| known.min(ttl)));
+    }
+
+    fn ttl(&self) -> Option<Duration> {
+        self.of_query.get().map_or_else(|| *lock(&self.ttl), |query| query.ttl())
+    }
+}
+
+impl Window {
+    pub(super) fn new(stamp: Stamp, settle: Duration, of_key: Option<Box<Written>>) -> Self {
+        Self { stamp, settle, of_key, inputs: Arc::default() }
+    }
+
+    pub(crate) fn provenance(&self) -> Provenance {
+        Provenance::Work(self.stamp.own)
+    }
+
+    /// Returns the tags of a result of this execution.
+    pub(crate) fn tags(&self, tags: Vec<Tag>) -> Tags {
+        Tags { tags, last_purge: self.stamp.purge }
+    }
+
+    /// Returns the last write whose window is open for work that begins at this time.
+    pub(super) fn recent_write(&self, ledger: &Ledger, key: &Key, began: Instant) -> Option<RecentWrite> {
+        ledger.recent_write(key, &self.windows(began)).map(RecentWrite)
+    }
+
+    /// Returns the write that work without the store must assume if the database lags, because it cannot learn of other replicas' writes.
+    pub(super) fn unknown_write(&self) -> Option<RecentWrite> {
+        RecentWrite::assumed(self.settle)
+    }
+
+    /// Returns the verdict on storing the result.
+    pub(crate) fn judge(&self, ledger: &Ledger, tags: &Tags, lifetimes: &Lifetimes, began: Instant) -> Validity {
+        let validity =
+            ledger.judge(Subject::Result(tags, self.provenance()), Use::Store(lifetimes, &self.windows(began)));
+        // A job must not run again.
+        let ttl = self.inputs.ttl().filter(|_| !tags.is_job());
+        ttl.map_or(validity, |ttl| validity.fresh_for_at_most(ttl, *lifetimes))
+    }
+
+    /// Returns the fresh time that the result would have if it were stored now.
+    pub(crate) fn fresh_time(
+        &self,
+        ledger: &Ledger,
+        tags: &[Tag],
+        mut lifetimes: Lifetimes,
+        began: Instant,
+    ) -> FreshTime {
+        let mut tags = self.tags(tags.to_vec());
+        if let Some(limited) = self.judge(ledger, &tags, &lifetimes, began).limit() {
+            lifetimes = limited;
+            tags.set_provisional();
+        }
+        let record = RecordInfo { fence: Fence::NONE, age: Duration::ZERO, lifetimes };
+        ledger.fresh_time(Subject::Result(&tags, self.provenance()), record)
+    }
+
+    fn windows(&self, began: Instant) -> Windows {
+        let of_key = self.of_key.as_ref().map(|written| written.before(began));
+        Windows { settle: self.settle, elapsed: began.elapsed(), of_key }
+    }
+}
