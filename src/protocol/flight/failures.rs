@@ -7,13 +7,12 @@
 //! The first retry runs alone, because a single bad request is the usual cause, and every further execution is load
 //! that a hostile client could provoke.
 
-use core::time::Duration;
 use std::collections::BTreeSet;
 
 use super::{
     super::lease::{Begun, FAILURES, Fence, Reason},
-    Attempt, CallerAnswer, CallerId, Flight, Instant, Origin, Uncoordinated,
-    phase::{Caller, Leading, Others, Phase},
+    CallerAnswer, CallerId, Flight, Instant, Origin, Uncoordinated,
+    phase::{BRIEF, Caller, Leading, Others, Phase},
 };
 
 /// The number of rounds after which the next one is a caller's last. Also the number of failures in a row after which the next
@@ -25,49 +24,6 @@ const MAX_RUNNERS: u32 = 3;
 
 /// If no more callers wait, several of them check work that keeps failing. A single one could be due to an attacker.
 const FEW_CALLERS: usize = 8;
-
-/// A second round that fails this fast earns its callers a fourth, because it costs them no noticeable time. Failures that a client
-/// provokes are usually that fast.
-pub(super) const BRIEF: Duration = Duration::from_millis(250);
-
-/// What the callers of a flight know about the rounds that have failed.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub(super) struct Failures {
-    /// The number of failures in a row on this replica.
-    pub(super) in_a_row: u32,
-    /// The last result without a lease could not be shared.
-    pub(super) is_suspect: bool,
-    /// Callers have received a failure. Until a success, one caller at a time tries if many wait.
-    were_shared: bool,
-    /// The reason why the next round is unlikely to answer anyone but its runners, unless it succeeds.
-    pub(super) unshareable: Option<Uncoordinated>,
-    /// The last round took less than [`BRIEF`].
-    was_brief: bool,
-    /// The last work of this replica has succeeded. Without a lease, the store has not learned of that.
-    has_succeeded: bool,
-    /// The number of callers that the last round here has begun with.
-    pub(super) runners: usize,
-    /// The store's count of failures, for the begin whose answer comes next.
-    pub(super) reported: Option<(Attempt, u32)>,
-    /// The store's count before the followed flight.
-    before_followed: u32,
-    /// A followed flight that seems to have ended in the queue for a permit, until the next answer of the store.
-    pub(super) uncounted: Option<(Fence, Instant)>,
-    /// The last successor of borrowed work was the eldest caller.
-    chose_eldest: bool,
-}
-
-impl Failures {
-    pub(super) fn after_success() -> Self {
-        Self { has_succeeded: true, ..Self::default() }
-    }
-
-    /// Ends a series of failures, because a leader has left. Otherwise one error and one departure would release all callers.
-    pub(super) fn interrupt(&mut self) {
-        self.in_a_row = 0;
-        self.unshareable = None;
-    }
-}
 
 impl Flight {
     /// Counts a round that began at `started` for all callers that still wait.

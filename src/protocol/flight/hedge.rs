@@ -8,21 +8,12 @@ use core::time::Duration;
 
 use super::{
     super::lease::{Fence, HEDGE_AFTER},
-    Attempt, CallerAnswer, CallerId, Flight, Instant, Joins, Output, Uncoordinated,
-    phase::{Leading, Lease, Others, Phase},
+    Attempt, CallerAnswer, CallerId, Flight, Instant, Output, Uncoordinated,
+    phase::{Hedge, Leading, Lease, Others, Phase},
 };
 
 /// A retry can be this much faster than the news that its client has given up.
 const OVERTAKES: Duration = Duration::from_millis(100);
-
-/// How far the hedge of one flight has come.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) enum Hedge {
-    GivenUp,
-    Wanted,
-    Asked { attempt: Attempt, sent: Instant, joins: Joins },
-    Spent,
-}
 
 impl Flight {
     /// Returns whether a hedge waits for [`Input::RoomForHedge`](super::Input::RoomForHedge).

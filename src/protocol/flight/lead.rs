@@ -6,9 +6,9 @@ use std::collections::BTreeSet;
 use super::{
     super::lease::{Completed, Fence, Reason, Renewed, Uncacheable},
     Attempt, CallerAnswer, CallerId, Flight, Instant, Joins, Origin, Output, Uncoordinated, WorkOutcome,
-    failures::Failures,
     phase::{
-        Announced, Confirmation, Finish, Finishing, JobCallers, Leading, Lease, Others, Phase, Renewal, Unconfirmed,
+        Announced, Confirmation, Failures, Finish, Finishing, JobCallers, Leading, Lease, Others, Phase, Renewal,
+        Unconfirmed,
     },
 };
 

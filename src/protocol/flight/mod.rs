@@ -24,10 +24,8 @@ mod tests;
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use self::{
-    failures::{BRIEF, Failures},
-    hedge::Hedge,
-    phase::{Caller, Confirmation, Finishing, Leading, Offer, Others, Phase, Renewal, SupersededWork},
+use self::phase::{
+    BRIEF, Caller, Confirmation, Failures, Finishing, Hedge, Leading, Offer, Others, Phase, Renewal, SupersededWork,
 };
 pub use super::events::{
     Ancestors, Attempt, CallerAnswer, CallerId, Detachment, Input, Joins, Origin, Output, Timing, UNKNOWN_FLIGHT,

@@ -1,4 +1,4 @@
-//! The phases of a flight.
+//! The state of a flight: its phases, its callers, its failed rounds and its hedge.
 
 use core::time::Duration;
 use std::collections::BTreeSet;
@@ -205,4 +205,56 @@ pub(super) struct Unconfirmed {
 pub(super) enum Finish {
     Complete { fence: Fence, for_waiters: bool },
     Abort(Reason),
+}
+
+/// A second round that fails this fast earns its callers a fourth, because it costs them no noticeable time. Failures that a client
+/// provokes are usually that fast.
+pub(super) const BRIEF: Duration = Duration::from_millis(250);
+
+/// What the callers of a flight know about the rounds that have failed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct Failures {
+    /// The number of failures in a row on this replica.
+    pub(super) in_a_row: u32,
+    /// The last result without a lease could not be shared.
+    pub(super) is_suspect: bool,
+    /// Callers have received a failure. Until a success, one caller at a time tries if many wait.
+    pub(super) were_shared: bool,
+    /// The reason why the next round is unlikely to answer anyone but its runners, unless it succeeds.
+    pub(super) unshareable: Option<Uncoordinated>,
+    /// The last round took less than [`BRIEF`].
+    pub(super) was_brief: bool,
+    /// The last work of this replica has succeeded. Without a lease, the store has not learned of that.
+    pub(super) has_succeeded: bool,
+    /// The number of callers that the last round here has begun with.
+    pub(super) runners: usize,
+    /// The store's count of failures, for the begin whose answer comes next.
+    pub(super) reported: Option<(Attempt, u32)>,
+    /// The store's count before the followed flight.
+    pub(super) before_followed: u32,
+    /// A followed flight that seems to have ended in the queue for a permit, until the next answer of the store.
+    pub(super) uncounted: Option<(Fence, Instant)>,
+    /// The last successor of borrowed work was the eldest caller.
+    pub(super) chose_eldest: bool,
+}
+
+impl Failures {
+    pub(super) fn after_success() -> Self {
+        Self { has_succeeded: true, ..Self::default() }
+    }
+
+    /// Ends a series of failures, because a leader has left. Otherwise one error and one departure would release all callers.
+    pub(super) fn interrupt(&mut self) {
+        self.in_a_row = 0;
+        self.unshareable = None;
+    }
+}
+
+/// How far the hedge of one flight has come.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) enum Hedge {
+    GivenUp,
+    Wanted,
+    Asked { attempt: Attempt, sent: Instant, joins: Joins },
+    Spent,
 }

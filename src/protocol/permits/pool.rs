@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use super::{
     super::time::{Instant, Store},
-    Claim, DAY, FURTHER, Grant, OUT_OF_ORDER, Reply, Report,
+    messages::{Claim, DAY, FURTHER, Grant, OUT_OF_ORDER, Reply, Report},
 };
 
 /// The last report of each replica, with the grants since.

@@ -4,7 +4,7 @@ use core::{mem, time::Duration};
 
 use super::{
     super::time,
-    Claim, DAY, Delivery, FURTHER, Grant, Leases, OUT_OF_ORDER, Reply, Report,
+    messages::{Claim, DAY, Delivery, FURTHER, Grant, Leases, OUT_OF_ORDER, Reply, Report},
     overload::Others,
     queue::{Demand, Lane, Priority, Queue, Ticket},
 };

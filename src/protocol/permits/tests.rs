@@ -1,3 +1,5 @@
+use core::time::Duration;
+
 use super::{
     super::time::{Instant, Local},
     queue::Queue,

@@ -4,7 +4,7 @@
 //! which is exact. One that began within a span expires when it began, which is too early by the forgotten pause between two expiries.
 //! The pause that is shortest for its age is forgotten first, because a long and recent one may hold the start of a hot page.
 
-use super::{GRACE, Instant, WriteKind, Writes};
+use super::effects::{GRACE, Instant, WriteKind, Writes};
 
 /// The greatest number of spans for each kind of write. `write.lua` has the same value.
 const SPANS: usize = 8;

@@ -2,8 +2,10 @@
 
 use proptest::prelude::*;
 
-use super::*;
-use crate::protocol::lease::Fence;
+use core::time::Duration;
+
+use super::{effects::Instant, *};
+use crate::protocol::lease::{Fence, Lifetimes, RecordInfo};
 
 const MS: Duration = Duration::from_millis(1);
 const HOUR: Duration = Duration::from_secs(3600);
