@@ -12,11 +12,13 @@ use std::{
 use tokio::time::{Instant, timeout_at};
 
 use super::{
-    answer::Uncoordinated,
     call::{Call, CallKind},
     limiter::{CarriedReport, ExecutionPermit, Limiter, Turn},
 };
-use crate::protocol::permits::{Lane, Priority, Ticket};
+use crate::protocol::{
+    flight::Uncoordinated,
+    permits::{Lane, Priority, Ticket},
+};
 
 /// The time after which a refresh no longer yields to all misses.
 const REFRESH_YIELDS: Duration = Duration::from_secs(1);

@@ -8,11 +8,11 @@ use tokio::{
 };
 
 use super::{mode::Mode, nesting::limit_own_ttl, recent_write::RecentWrite, window::Window};
-pub(super) use crate::protocol::flight::Uncoordinated;
 use crate::{
     backend::{Fence, Found, FreshTime, Provenance, Stamp, Subject, Tag, Tags, TraceId},
     key::Key,
     monitor::{ExecutionResult, MonitoredExecution, RequestOutcome, WorkTrace},
+    protocol::flight::Uncoordinated,
 };
 
 /// The work of one caller. It runs at most once, in a separate task or within the caller.

@@ -16,7 +16,7 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
-use super::{answer::Uncoordinated, patience::within_budget};
+use super::patience::within_budget;
 use crate::{
     backend::{
         AnyBackend,
@@ -26,6 +26,7 @@ use crate::{
     key::Key,
     monitor::{Holder, LimitMonitor, LimitUsage},
     protocol::{
+        flight::Uncoordinated,
         permits::{Delivery, Demand, Grant, Lane, Leases, Priority, Reply, Report, Share, Ticket},
         time::{self, Local},
     },

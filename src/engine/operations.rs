@@ -15,9 +15,7 @@ use tokio::{
 use tokio_util::task::{TaskTracker, task_tracker::TaskTrackerToken};
 
 use super::{
-    answer::{
-        Answer, Arrival, Hit, MissedRead, Read, SetFreshTime, Shared, Source, StoredValue, TagsOf, Uncoordinated, Work,
-    },
+    answer::{Answer, Arrival, Hit, MissedRead, Read, SetFreshTime, Shared, Source, StoredValue, TagsOf, Work},
     batch::BatchTicket,
     call::Call,
     driver::{Driver, Results, Worker},
@@ -47,7 +45,7 @@ use crate::{
     key::Key,
     monitor::{LeaseEvent, Monitor, lease},
     protocol::{
-        flight::{Input, Timing},
+        flight::{Input, Timing, Uncoordinated},
         lease::HEDGE_AFTER,
     },
 };

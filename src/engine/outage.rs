@@ -7,7 +7,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     admission::Queueing,
-    answer::{Start, StoredValue, TagsOf, Uncoordinated, Work, WorkResult},
+    answer::{Start, StoredValue, TagsOf, Work, WorkResult},
     execution::{Ended, Marks},
     nesting::LedKeys,
     permitted::run_spare,
@@ -23,7 +23,7 @@ use crate::{
     },
     codec::Codec,
     key::Key,
-    protocol::flight::WorkOutcome,
+    protocol::flight::{Uncoordinated, WorkOutcome},
     sync::lock,
 };
 

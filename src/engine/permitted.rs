@@ -7,7 +7,6 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::{
     admission::Queueing,
-    answer::Uncoordinated,
     call::Call,
     limiter::{ExecutionPermit, Limiter},
     nesting::LedKeys,
@@ -15,7 +14,7 @@ use super::{
     permit_slot::{NestedCall, PermitGuard, PermitSlot},
     shutdown::work_is_gone,
 };
-use crate::monitor::in_current_span;
+use crate::{monitor::in_current_span, protocol::flight::Uncoordinated};
 
 /// The permit of some work, for another task that may have to return it.
 #[derive(Clone)]

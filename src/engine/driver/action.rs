@@ -7,7 +7,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use crate::{
     backend::Fence,
     engine::{
-        answer::{Announcement, Uncoordinated, Work},
+        answer::{Announcement, Work},
         call::CallKind,
         limiter::ExecutionPermit,
         local_flight::FlightState,
@@ -15,7 +15,7 @@ use crate::{
         waiter::{PollerSender, Waiter},
     },
     monitor::CallerSpan,
-    protocol::flight::{CallerAnswer, CallerId, Output},
+    protocol::flight::{CallerAnswer, CallerId, Output, Uncoordinated},
 };
 
 /// What the driver executes once it has released the lock.

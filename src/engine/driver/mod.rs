@@ -27,18 +27,13 @@ use self::{
     store_link::{StoreEvent, StoreLink},
 };
 use super::{
-    answer::{Answer, Uncoordinated},
-    budget::Reservation,
-    execution::Execution,
-    in_caller::TaskResult,
-    store_client::StoreClient,
-    table::TableFlight,
-    waiter::Waiter,
+    answer::Answer, budget::Reservation, execution::Execution, in_caller::TaskResult, store_client::StoreClient,
+    table::TableFlight, waiter::Waiter,
 };
 use crate::{
     backend::{Notice, PatientTimer},
     protocol::{
-        flight::{CallerAnswer, CallerId, Detachment, Input, Origin, Output},
+        flight::{CallerAnswer, CallerId, Detachment, Input, Origin, Output, Uncoordinated},
         lease,
     },
     sync::lock,

@@ -19,7 +19,7 @@ use super::{
 use crate::{
     backend::{Ledger, Notice, Tag, Use, Written},
     engine::{
-        answer::{Start, StoredValue, Uncoordinated},
+        answer::{Start, StoredValue},
         batch::BatchPlace,
         budget::Reservation,
         call::CallKind,
@@ -36,7 +36,7 @@ use crate::{
     key::Key,
     monitor::{LeaseEvent, WorkTrace, lease},
     protocol::{
-        flight::{CallerAnswer, CallerId, Detachment, Input, Output, Timing, WorkOutcome},
+        flight::{CallerAnswer, CallerId, Detachment, Input, Output, Timing, Uncoordinated, WorkOutcome},
         lease::{Begun, RecordInfo},
         time::{self, Local},
     },

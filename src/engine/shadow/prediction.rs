@@ -22,7 +22,7 @@ use super::{
 };
 use crate::{
     engine::{
-        answer::{Answer, Source, Uncoordinated, Work, WorkResult},
+        answer::{Answer, Source, Work, WorkResult},
         budget::Budget,
         call::{Call, CallKind},
         operations::Engine,
@@ -31,6 +31,7 @@ use crate::{
     },
     key::Key,
     monitor::{Mismatch, Monitor, ShadowMonitor, ShadowRoute},
+    protocol::flight::Uncoordinated,
 };
 
 /// The maximum number of requests that a layer or group observes at a time. It bounds the memory while the store or the work hangs.
