@@ -48,6 +48,19 @@ fn modules_depend_in_one_direction() {
     assert!(modules["protocol"].uses.is_empty(), "`protocol` uses another module");
 }
 
+/// Fails if the table lets `middleware` reach the engine through `group`, or lets the engine know one of its users.
+#[test]
+fn layers_and_groups_meet_only_in_the_engine() {
+    let modules = modules();
+    let may_use = |user: &str, used: &str| modules[user].uses.iter().any(|name| name == used);
+
+    for (user, other) in [("group", "middleware"), ("middleware", "group")] {
+        assert!(may_use(user, "engine"), "`{user}` does not rest on `engine`");
+        assert!(!may_use("engine", user), "`engine` may use `{user}`");
+        assert!(!may_use(user, other), "`{user}` may use `{other}`");
+    }
+}
+
 /// Fails if a file matches on a verdict, where a `_ =>` or a `!= Removed` would serve a new variant.
 #[test]
 fn verdicts_are_read_through_their_methods() {

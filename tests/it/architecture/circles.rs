@@ -27,13 +27,15 @@ impl Imports {
         Self { sources }
     }
 
-    /// Returns the module that defines the item at `path`. Re-exports are followed.
+    /// Returns the file that an import of `path` depends on. Only a module with children can pass on an item without that dependency.
     fn definition(&self, path: &[String]) -> Option<Vec<String>> {
         let mut path = path.to_vec();
         for _ in 0..8 {
             let length = (0..=path.len()).rev().find(|length| self.sources.contains_key(&path[..*length]))?;
             let (module, item) = path.split_at(length);
-            let exported = item.first().and_then(|item| {
+            let is_folder = self.sources.keys().any(|other| other.len() > module.len() && other.starts_with(module));
+            let name = if is_folder { item.first() } else { None };
+            let exported = name.and_then(|item| {
                 let uses = self.sources[module].uses();
                 uses.into_iter().find(|used| used.ours && used.path.last() == Some(item) && used.path != path)
             });
@@ -55,10 +57,9 @@ impl Imports {
     }
 }
 
-/// Removes the test module at the end of a file.
+/// Removes the test module at the end of a file. The declaration of a file of tests stays, because re-exports can follow it.
 fn without_tests(text: &str) -> &str {
-    let start = ["\n#[cfg(test)]\nmod tests", "\n#[cfg(all(test"].iter().filter_map(|start| text.find(start)).min();
-    &text[..start.unwrap_or(text.len())]
+    text.split_once("\nmod tests {").map_or(text, |(code, _)| code)
 }
 
 #[test]
