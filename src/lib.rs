@@ -124,7 +124,7 @@ pub mod mutex;
 mod protocol;
 #[cfg(feature = "contract")]
 #[doc(hidden)]
-#[allow(unreachable_pub, reason = "its models are private")]
+#[allow(unreachable_pub, reason = "some of its modules are private")]
 pub mod protocol;
 mod semantics;
 pub mod settings;

@@ -101,7 +101,7 @@ pub struct Entry {
     marker: Option<Marker>,
     fence: Fence,
     /// A `begin` of these owners may still be on its way, and must not mark the key.
-    pub(super) withdrawn: VecDeque<Owner>,
+    pub(crate) withdrawn: VecDeque<Owner>,
     waiting: BTreeSet<Inbox>,
     expires: Option<Instant>,
 }
@@ -174,7 +174,7 @@ impl Entry {
         (reply, if has_ended { core::mem::take(&mut self.waiting) } else { BTreeSet::new() })
     }
 
-    pub(super) fn state(&self, now: Instant, asking: Option<&Attempt>) -> Reply {
+    pub(crate) fn state(&self, now: Instant, asking: Option<&Attempt>) -> Reply {
         let Some(marker @ Marker { is_rerun, phase, .. }) = &self.marker else { return Reply::Unused };
         match phase {
             _ if asking.is_some_and(|attempt| !marker.is_retried_by(attempt)) => Reply::Mismatch,

@@ -2,7 +2,8 @@
 //!
 //! They are described in `protocol.md`, `locks.md`, `permits.md` and `idempotency.md` of `docs/internals`.
 //!
-//! The feature `models` belongs to the package in `tests/models`, which compiles this module alone with its exhaustive model checks.
+//! The feature `models` belongs to the package in `tests/models`, which compiles this module beside its exhaustive model checks. It adds
+//! a few methods with which they inspect or break a private state.
 
 #[cfg(any(feature = "idempotency", feature = "models"))]
 pub mod attempts;
@@ -10,8 +11,6 @@ mod events;
 pub mod flight;
 pub mod lease;
 pub mod lock;
-#[cfg(feature = "models")]
-mod models;
 #[cfg_attr(not(feature = "redis"), allow(dead_code, reason = "`Memory` needs no copies"))]
 pub mod near;
 pub mod permits;

@@ -219,13 +219,13 @@ impl Entries {
 /// The purges of an application.
 #[derive(Clone, Debug, Default)]
 pub struct PurgeList {
-    last: PurgeNumber,
-    everything: PurgeNumber,
-    watermark: PurgeNumber,
+    pub(crate) last: PurgeNumber,
+    pub(crate) everything: PurgeNumber,
+    pub(crate) watermark: PurgeNumber,
     /// Purged tags up to this number may be missing from this copy.
-    skipped: PurgeNumber,
+    pub(crate) skipped: PurgeNumber,
     /// The last removal of each tag.
-    tags: HashMap<Tag, PurgeNumber>,
+    pub(crate) tags: HashMap<Tag, PurgeNumber>,
     /// The other writes.
     marked: HashMap<Tag, History>,
 }
@@ -341,7 +341,7 @@ impl PurgeList {
     }
 
     /// Forgets all tags but this number of the newest ones.
-    fn keep_newest(&mut self, count: usize) {
+    pub(crate) fn keep_newest(&mut self, count: usize) {
         let newest = |history: &History| PurgeNumber(history.writes().newest().as_micros());
         let mut numbers: Vec<_> = self.tags.values().copied().chain(self.marked.values().map(newest)).collect();
         let Some(forgotten) = numbers.len().checked_sub(count + 1) else { return };
@@ -378,7 +378,17 @@ impl PurgeList {
     }
 }
 
+/// The private predicates, for `tests/models`. The rest of the crate asks for a [verdict](super::validity).
 #[cfg(feature = "models")]
-mod model;
+impl PurgeList {
+    pub(crate) fn seems_purged(&self, tags: &Tags) -> bool {
+        self.is_purged(tags)
+    }
+
+    pub(crate) fn newest_write(&self, tags: &Tags) -> Instant {
+        self.writes(tags.tags.iter().copied()).newest()
+    }
+}
+
 #[cfg(test)]
 mod tests;

@@ -590,13 +590,13 @@ impl Record {
 #[cfg(test)]
 impl Slot {
     /// Removes the state, as an eviction does.
-    pub(in crate::protocol) fn evict_state(&mut self) {
+    pub(crate) fn evict_state(&mut self) {
         self.state = None;
     }
 
     /// Remembers a result that could not be shared, which no store may make up.
     #[cfg(feature = "models")]
-    pub(in crate::protocol) fn suspect(&mut self) {
+    pub(crate) fn suspect(&mut self) {
         if let Some(state) = &mut self.state {
             state.is_suspect = true;
         }
@@ -604,7 +604,7 @@ impl Slot {
 
     /// Returns the owners of the lease and of the superseded flights.
     #[cfg(feature = "models")]
-    pub(in crate::protocol) fn owners(&self) -> Vec<Owner> {
+    pub(crate) fn owners(&self) -> Vec<Owner> {
         let superseded = self.state.iter().flat_map(|state| &state.superseded).map(|flight| flight.owner);
         let hedge = self.state.iter().flat_map(|state| &state.leader).filter_map(|leader| match leader.hedge {
             Hedge::Granted(owner) => Some(owner),
@@ -615,7 +615,7 @@ impl Slot {
 
     /// Returns the slot without its superseded flights, which owners without a lease may change.
     #[cfg(feature = "models")]
-    pub(in crate::protocol) fn without_superseded(&self) -> Self {
+    pub(crate) fn without_superseded(&self) -> Self {
         let mut slot = self.clone();
         slot.state.iter_mut().for_each(|state| state.superseded.clear());
         slot
@@ -623,19 +623,19 @@ impl Slot {
 
     /// Forgets the abandoned flight. It only orders a queue, and its time would multiply the states.
     #[cfg(feature = "models")]
-    pub(in crate::protocol) fn forget_abandoned(&mut self) {
+    pub(crate) fn forget_abandoned(&mut self) {
         self.state.iter_mut().for_each(|state| state.abandoned = None);
     }
 
     /// Forgets the hedge of the flight, which no store may do.
     #[cfg(feature = "models")]
-    pub(in crate::protocol) fn forget_hedge(&mut self) {
+    pub(crate) fn forget_hedge(&mut self) {
         self.state.iter_mut().flat_map(|state| &mut state.leader).for_each(|leader| leader.hedge = Hedge::Open);
     }
 
     /// Restarts the fences, which no store may do.
     #[cfg(feature = "models")]
-    pub(in crate::protocol) fn restart_fence(&mut self) -> Fence {
+    pub(crate) fn restart_fence(&mut self) -> Fence {
         if let Some(state) = &mut self.state {
             state.fence = Fence(1);
         }

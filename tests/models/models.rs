@@ -1,8 +1,16 @@
-//! The module `protocol` of the crate, with its models.
+//! The model checks, which [`explore`] every interleaving of a protocol. `./test models` runs them in an optimized build.
 
+mod attempts;
+mod explore;
+mod flight;
+mod lock;
+mod near;
+mod permits;
 #[allow(dead_code, unused_imports, reason = "the rest of the crate uses what the models do not")]
 #[path = "../../src/protocol/mod.rs"]
 mod protocol;
+mod purges;
+mod shared;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

@@ -7,7 +7,7 @@ use proptest::{
     test_runner::{TestRng, TestRunner},
 };
 
-use super::*;
+use crate::protocol::purges::*;
 
 /// A broken rule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -196,7 +196,7 @@ impl World {
                 self.compare(replica);
                 let tags = tag.map(|tag| Tag(tag.into())).into_iter().chain(is_job.then_some(Tag::JOB)).collect();
                 let tags = Tags { tags, last_purge: self.copies[replica].last() };
-                let known = self.copies[replica].writes(tags.tags.iter().copied()).newest();
+                let known = self.copies[replica].newest_write(&tags);
                 self.running.insert(key, Entry { tags, is_purged: false, is_uncertain: false });
                 return self.written.get(&(replica, tag)).is_none_or(|number| known >= number.time());
             }
@@ -218,7 +218,7 @@ impl World {
                     if self.is(Mutation::PurgesJobs) {
                         tags.tags.retain(|tag| *tag != Tag::JOB);
                     }
-                    let seems_purged = self.copies[replica].is_purged(&tags);
+                    let seems_purged = self.copies[replica].seems_purged(&tags);
                     return seems_purged == is_purged || seems_purged && is_uncertain;
                 }
             }

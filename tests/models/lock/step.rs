@@ -9,10 +9,12 @@ use super::{
         World,
     },
 };
-use crate::protocol::{
-    lock::{Acquire, Acquired},
-    models::explore::{Broken, Model},
-    quorum::{QuorumResult, QuorumVotes, Vote},
+use crate::{
+    explore::{Broken, Model},
+    protocol::{
+        lock::{Acquire, Acquired},
+        quorum::{QuorumResult, QuorumVotes, Vote},
+    },
 };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -7,7 +7,7 @@ use core::{
 };
 use std::rc::Rc;
 
-use super::explore::fingerprint;
+use crate::explore::fingerprint;
 
 /// A copy-on-write value with a cached hash. A search copies and hashes the whole state for each step, although a step changes
 /// little of it.

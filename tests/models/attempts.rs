@@ -4,11 +4,13 @@ use core::time::Duration;
 
 use bytes::Bytes;
 
-use crate::protocol::{
-    attempts::{Attempt, Ending, Entry, Operation, Reply},
-    lease::{Inbox, Owner},
-    models::explore::{Air, Broken, Model, Trail, explore},
-    time,
+use crate::{
+    explore::{Air, Broken, Model, Trail, explore},
+    protocol::{
+        attempts::{Attempt, Ending, Entry, Operation, Reply},
+        lease::{Inbox, Owner},
+        time,
+    },
 };
 
 type Instant = time::Instant<time::Store>;

@@ -4,7 +4,7 @@ use super::{
     event::Event,
     world::{Fault, Setup, World},
 };
-use crate::protocol::models::explore::{configurations, verify};
+use crate::explore::{configurations, verify};
 
 const ANYTHING: &[Fault] =
     &[Fault::Lose, Fault::LoseReply, Fault::Late, Fault::LateReply, Fault::Crash, Fault::Unreachable];

@@ -4,12 +4,15 @@ use core::time::Duration;
 use std::collections::BTreeSet;
 
 use super::mutation::Mutation;
-use crate::protocol::{
-    flight::{Attempt, CallerId, Flight, Input, Joins, Timing, WorkOutcome},
-    lease::{Begin, Begun, Fence, Inbox, Lifetimes, Notice, Owner, Reason, Uncacheable},
-    models::{explore::Air, shared::Shared},
-    store::Slot,
-    time::{Instant, Local, Store},
+use crate::{
+    explore::Air,
+    protocol::{
+        flight::{Attempt, CallerId, Flight, Input, Joins, Timing, WorkOutcome},
+        lease::{Begin, Begun, Fence, Inbox, Lifetimes, Notice, Owner, Reason, Uncacheable},
+        store::Slot,
+        time::{Instant, Local, Store},
+    },
+    shared::Shared,
 };
 
 /// One second on the only clock of the model, in microseconds.

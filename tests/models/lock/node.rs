@@ -5,12 +5,14 @@ use super::{
     mutation::Mutation,
     world::{CheckerState, GrantSource, LONG, Message, Node, Op, Reply, Request, STATE_RETENTION, Setup, World, owner},
 };
-use crate::protocol::{
-    lease::Fence,
-    lock::{Acquire, Acquired, CurrentHolder, Extended, Grant, Lock, Release},
-    models::explore::Broken,
-    quorum::Vote,
-    time::{Instant, Store},
+use crate::{
+    explore::Broken,
+    protocol::{
+        lease::Fence,
+        lock::{Acquire, Acquired, CurrentHolder, Extended, Grant, Lock, Release},
+        quorum::Vote,
+        time::{Instant, Store},
+    },
 };
 
 /// If `unreachable`, the inboxes of all waiting contenders are unreachable.

@@ -5,9 +5,9 @@ use super::{
     event::Event,
     world::{Address, Confirmation, Found, Person, S, Value},
 };
-use crate::protocol::{
-    flight::{CallerAnswer, CallerId, Origin, Uncoordinated},
-    models::explore::Broken,
+use crate::{
+    explore::Broken,
+    protocol::flight::{CallerAnswer, CallerId, Origin, Uncoordinated},
 };
 
 impl Driver<'_> {

@@ -3,12 +3,15 @@
 use core::time::Duration;
 
 use super::mutation::Mutation;
-use crate::protocol::{
-    lease::{Fence, Inbox},
-    lock::{Grant, Lock, LockWaiter},
-    models::{explore::Air, shared::Shared},
-    quorum::{LockValidity, QuorumVotes, RequestedLease, Vote},
-    time::{Instant, Local, Store},
+use crate::{
+    explore::Air,
+    protocol::{
+        lease::{Fence, Inbox},
+        lock::{Grant, Lock, LockWaiter},
+        quorum::{LockValidity, QuorumVotes, RequestedLease, Vote},
+        time::{Instant, Local, Store},
+    },
+    shared::Shared,
 };
 
 /// The step of all clocks.

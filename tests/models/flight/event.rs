@@ -1,6 +1,6 @@
 //! The events that an exploration must reach, as proof that its configuration is useful.
 
-use crate::protocol::models::explore;
+use crate::explore;
 
 /// The events that were reached.
 pub(super) type Trail = explore::Trail<Event>;

@@ -10,10 +10,12 @@ use super::{
         Response, Setup, TIMING, Value, Work, World, inbox, local_time,
     },
 };
-use crate::protocol::{
-    flight::{CallerAnswer, CallerId, Flight, Input, Origin, Output, Timing, WorkOutcome},
-    lease::{Begun, Fence, Lifetimes, Notice, Reason},
-    models::explore::Broken,
+use crate::{
+    explore::Broken,
+    protocol::{
+        flight::{CallerAnswer, CallerId, Flight, Input, Origin, Output, Timing, WorkOutcome},
+        lease::{Begun, Fence, Lifetimes, Notice, Reason},
+    },
 };
 
 pub(super) type Checked = Result<(), Broken>;

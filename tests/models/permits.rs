@@ -2,8 +2,10 @@
 
 use core::time::Duration;
 
-use super::explore::{Air, Broken, Model, Trail, configurations, explore, mutants, verify};
-use crate::protocol::{permits::*, time::Instant};
+use crate::{
+    explore::{Air, Broken, Model, Trail, configurations, explore, mutants, verify},
+    protocol::{permits::*, time::Instant},
+};
 
 const S: u64 = 1_000_000;
 

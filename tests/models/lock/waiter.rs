@@ -8,11 +8,13 @@ use super::{
     mutation::Mutation,
     world::{EarlierAttempt, Fault, Message, PendingRequest, Phase, Waiting},
 };
-use crate::protocol::{
-    lock::Grant,
-    models::explore::Broken,
-    quorum::{GrantWait, LockValidity},
-    time::Instant,
+use crate::{
+    explore::Broken,
+    protocol::{
+        lock::Grant,
+        quorum::{GrantWait, LockValidity},
+        time::Instant,
+    },
 };
 
 impl Driver<'_> {

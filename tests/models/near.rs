@@ -4,10 +4,12 @@
 
 use core::{ops::Range, time::Duration};
 
-use super::explore::{Broken, Model, Trail, configurations, explore, mutants, verify};
-use crate::protocol::{
-    near::*,
-    time::{Instant, Local},
+use crate::{
+    explore::{Broken, Model, Trail, configurations, explore, mutants, verify},
+    protocol::{
+        near::*,
+        time::{Instant, Local},
+    },
 };
 
 /// A broken rule.

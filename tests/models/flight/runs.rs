@@ -6,10 +6,9 @@ use super::{
     event::Event,
     world::{Fault, Past, Setup, World},
 };
-use crate::protocol::{
-    flight::WorkOutcome,
-    lease::Lifetimes,
-    models::explore::{configurations, verify},
+use crate::{
+    explore::{configurations, verify},
+    protocol::{flight::WorkOutcome, lease::Lifetimes},
 };
 
 const VALUE: &[WorkOutcome] = &[WorkOutcome::Value];

@@ -8,7 +8,7 @@ use super::{
     },
     world::{Setup, World},
 };
-use crate::protocol::models::explore::{explore, mutants};
+use crate::explore::{explore, mutants};
 
 mutants! {
     release_by_any_token: ReleaseByAnyone in ALONE => "L3";

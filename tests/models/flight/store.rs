@@ -8,14 +8,16 @@ use super::{
         Setup, TIMING, Value, World, inbox, store_time,
     },
 };
-use crate::protocol::{
-    flight::Input,
-    lease::{
-        ABSENCE, Begin, Begun, Completed, Fence, Lifetimes, Notice, Owner, Reason, RecordInfo, Renewed, Superseded,
-        Uncacheable,
+use crate::{
+    explore::Broken,
+    protocol::{
+        flight::Input,
+        lease::{
+            ABSENCE, Begin, Begun, Completed, Fence, Lifetimes, Notice, Owner, Reason, RecordInfo, Renewed, Superseded,
+            Uncacheable,
+        },
+        store::{Notices, Slot},
     },
-    models::explore::Broken,
-    store::{Notices, Slot},
 };
 
 /// The faults that can end a lease.

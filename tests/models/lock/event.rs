@@ -1,6 +1,6 @@
 //! The events that the explorations must reach.
 
-use crate::protocol::models::explore;
+use crate::explore;
 
 /// The events that an exploration has reached.
 pub(super) type Trail = explore::Trail<Event>;

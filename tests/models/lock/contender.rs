@@ -9,10 +9,12 @@ use super::{
         EarlierAttempt, Holding, LONG, Op, PendingRequest, Phase, Reply, Request, SHORT, Setup, Waiting, World, waiter,
     },
 };
-use crate::protocol::{
-    lease::Fence,
-    models::explore::Broken,
-    quorum::{LockValidity, QuorumResult, QuorumVotes, RequestedLease, Vote},
+use crate::{
+    explore::Broken,
+    protocol::{
+        lease::Fence,
+        quorum::{LockValidity, QuorumResult, QuorumVotes, RequestedLease, Vote},
+    },
 };
 
 /// A contender, with everything that its actions need.

@@ -9,7 +9,7 @@ use super::{
     },
     world::{Fault, Setup, World},
 };
-use crate::protocol::models::explore::{explore, mutants};
+use crate::explore::{explore, mutants};
 
 mutants! {
     complete_ignores_fence: CompleteUnfenced in CRASH_OR_SLEEP_CACHED => "I1";

@@ -6,10 +6,12 @@ use super::{
     store,
     world::{Address, Fault, LOCAL_OFFSET, Message, Op, Person, Request, Response, S, Setup, Work, World, inbox},
 };
-use crate::protocol::{
-    flight::{Input, Unanswered, WorkOutcome},
-    lease::Notice,
-    models::explore::{Broken, Model},
+use crate::{
+    explore::{Broken, Model},
+    protocol::{
+        flight::{Input, Unanswered, WorkOutcome},
+        lease::Notice,
+    },
 };
 
 /// The time in seconds after the horizon within which everything must end.
