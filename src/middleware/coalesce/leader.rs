@@ -101,6 +101,12 @@ enum NewBody {
     Checked(Box<(ReplyBody, Recorded, Verdict)>),
 }
 
+impl Drop for Candidate {
+    fn drop(&mut self) {
+        self.request.withdraw_offer();
+    }
+}
+
 impl Candidate {
     /// Returns the work for the flight. If it runs, `client` receives the request's own response.
     pub(super) fn into_work(self, client: oneshot::Sender<LeaderAnswer>) -> Work<StoredResponse> {

@@ -60,11 +60,16 @@ pub(crate) struct Miss<'a> {
 }
 
 /// How a request continues after a flight that has no response for it.
-enum Detour {
+enum NextStep {
     /// The shared response was selected by other headers. The key of the right variant is known now.
-    Retry,
+    OtherVariant,
     /// Another audience uses the key. The next place for this request is known now.
-    Moved,
+    OtherPlace,
+    Detour(Detour),
+}
+
+/// Why a request leaves the search for its variant.
+enum Detour {
     /// An inner layer handles the request.
     Delegated(PendingReply<'static>),
     /// An inner layer is expected to handle the request, which has not been sent yet.
@@ -77,7 +82,25 @@ enum Detour {
 }
 
 /// The result of one flight.
-type Step = ControlFlow<ReplyResult, Detour>;
+type Step = ControlFlow<ReplyResult, NextStep>;
+
+/// The request searches for its variant from the beginning: under another key, or as a warm-up that has waited.
+struct StartOver;
+
+/// How far a request has come in the search for its variant. Each response can point to another key, so the search needs a limit.
+#[derive(Default)]
+struct VariantSearch {
+    keys_tried: usize,
+    /// Another audience has taken one of those keys, so the request may try further ones.
+    has_moved: bool,
+}
+
+impl VariantSearch {
+    fn is_exhausted(&self) -> bool {
+        let further_keys = if self.has_moved { MAX_MOVES } else { 0 };
+        self.keys_tried >= MAX_VARIANT_LOOKUPS + further_keys
+    }
+}
 
 impl<'a> Miss<'a> {
     pub(crate) fn new(
@@ -151,7 +174,8 @@ impl<'a> Miss<'a> {
         standby.or(context, result)
     }
 
-    /// Tries the variants of the key until one answers the request: each with a read, and after a miss with its flight.
+    /// Tries the variants of the key until one answers the request: each with a read, and after a miss with its flight. The request
+    /// bypasses the cache when its [search](VariantSearch) is exhausted.
     ///
     /// `first_read` is the variant that the caller has already read, with the result.
     pub(crate) async fn try_variants(
@@ -164,8 +188,9 @@ impl<'a> Miss<'a> {
             first_read.take_if(|read| read.0 != self.context.variant_of(&self.key, &self.head().headers));
         }
 
-        let mut lookups = 0..MAX_VARIANT_LOOKUPS;
-        while lookups.next().is_some() {
+        let mut search = VariantSearch::default();
+        while !search.is_exhausted() {
+            search.keys_tried += 1;
             if self.context.position().has_inner_layer(self.head(), &self.key) {
                 return self.delegate().await;
             }
@@ -180,18 +205,17 @@ impl<'a> Miss<'a> {
                 },
             };
 
-            let detour = match self.join_or_lead(variant, read).await {
+            let next = match self.join_or_lead(variant, read).await {
                 Step::Break(result) => return result,
-                Step::Continue(Detour::Retry) => continue,
-                Step::Continue(Detour::Moved) => {
-                    lookups.end = MAX_VARIANT_LOOKUPS + MAX_MOVES;
-                    continue;
-                }
-                Step::Continue(detour) => detour,
+                Step::Continue(next) => next,
             };
-            match Box::pin(self.take_detour(detour)).await {
-                Some(result) => return result,
-                None => lookups = 0..MAX_VARIANT_LOOKUPS,
+            match next {
+                NextStep::OtherVariant => {}
+                NextStep::OtherPlace => search.has_moved = true,
+                NextStep::Detour(detour) => match Box::pin(self.take_detour(detour)).await {
+                    ControlFlow::Break(result) => return result,
+                    ControlFlow::Continue(StartOver) => search = VariantSearch::default(),
+                },
             }
         }
         Box::pin(self.bypass(BypassReason::Variants)).await
@@ -244,7 +268,7 @@ impl<'a> Miss<'a> {
             Err(Exit::Copy(copy)) => return self.reply(*copy),
             Err(Exit::InnerLayer(request, pass)) => {
                 self.request = Some(request);
-                return Step::Continue(Detour::PassOn(pass));
+                return Step::Continue(NextStep::Detour(Detour::PassOn(pass)));
             }
         };
         let (answer, waiter) = match answered {
@@ -282,9 +306,9 @@ impl<'a> Miss<'a> {
                     // The response to a warm-up could not be stored.
                     Ok(own) => self.reply_with_own(own, Outcome::Bypassed(reason.into()), None),
                     Err(_) if reason == Uncoordinated::Uncacheable => {
-                        self.take_back(&submission, Detour::Uncacheable(submission.key.clone()))
+                        self.take_back(&submission, NextStep::Detour(Detour::Uncacheable(submission.key.clone())))
                     }
-                    Err(_) => self.take_back(&submission, Detour::Bypass(reason.into())),
+                    Err(_) => self.take_back(&submission, NextStep::Detour(Detour::Bypass(reason.into()))),
                 };
             }
             Answer::Panicked(panic) => resume_unwind(panic),
@@ -297,7 +321,11 @@ impl<'a> Miss<'a> {
         let Ok(own) = (&mut submission.own_answer).await else {
             self.request = submission.request.reclaim();
             // Or it has hung beside a hedge, whose result this request could not use.
-            return if self.request.is_some() { Step::Continue(Detour::Retry) } else { Step::Break(Ok(bad_gateway())) };
+            return if self.request.is_some() {
+                Step::Continue(NextStep::OtherVariant)
+            } else {
+                Step::Break(Ok(bad_gateway()))
+            };
         };
         if let (Some(warm_up), LeaderAnswer::Response(Ok(own)), false) = (&self.warm_up, &own, is_running) {
             warm_up.not_shared(&context.config, &own.response);
@@ -337,7 +365,7 @@ impl<'a> Miss<'a> {
             self.context.avoid(&self.key, &submission.key, &stored, self.started.elapsed());
             self.request = Some(submission.request.reclaim()?);
             self.expect_inner_layer(&submission.key, stored, source);
-            return Some(Step::Continue(Detour::Moved));
+            return Some(Step::Continue(NextStep::OtherPlace));
         }
         self.context.remember_variant(&self.key, &submission.key, &stored);
         if let Some(warm_up) = &self.warm_up {
@@ -351,14 +379,17 @@ impl<'a> Miss<'a> {
         let is_own_variant = submission.request.selects(self.context.access(&self.key), &stored) == Some(true);
         if is_own_variant && !stored.freshness().is_always_validated {
             self.report_shared(submission, &stored);
-            // A refresh that has the work of this request still needs it.
-            if self.is_chosen && Arc::strong_count(&submission.request) == 1 {
-                self.request = submission.request.reclaim();
+            if self.is_chosen {
+                self.request = submission.request.reclaim_if_unneeded();
             }
             return Some(self.reply(stored_to_response(&self.context.config, stored, source)));
         }
         self.request = Some(submission.request.reclaim()?);
-        Some(Step::Continue(if is_own_variant { Detour::Validate(stored) } else { Detour::Retry }))
+        Some(Step::Continue(if is_own_variant {
+            NextStep::Detour(Detour::Validate(stored))
+        } else {
+            NextStep::OtherVariant
+        }))
     }
 
     /// Prepares the request for the layer whose response it has received under `key`, if that is an inner one.
@@ -377,11 +408,11 @@ impl<'a> Miss<'a> {
     fn follow(&mut self, submission: Submission, stream: Stream) -> Step {
         if !stream.head.belongs_to(self.context.access(&self.key)) {
             self.context.avoid(&self.key, &submission.key, &stream.head, self.started.elapsed());
-            return self.take_back(&submission, Detour::Moved);
+            return self.take_back(&submission, NextStep::OtherPlace);
         }
         self.context.remember_variant(&self.key, &submission.key, &stream.head);
         if submission.request.selects(self.context.access(&self.key), &stream.head) != Some(true) {
-            return self.take_back(&submission, Detour::Retry);
+            return self.take_back(&submission, NextStep::OtherVariant);
         }
         self.report_shared(&submission, &stream.head);
         self.reply(stream.follow(Arc::clone(self.context), submission, Reruns::default()))
@@ -409,7 +440,7 @@ impl<'a> Miss<'a> {
                 // The inner layer continues as soon as this flight has ended.
                 self.monitored.delegate();
                 drop(flight);
-                return Step::Continue(Detour::Delegated(response));
+                return Step::Continue(NextStep::Detour(Detour::Delegated(response)));
             }
         };
 
@@ -427,29 +458,31 @@ impl<'a> Miss<'a> {
     }
 
     /// Takes the request back, after an answer that shows that its work has not started.
-    fn take_back(&mut self, submission: &Submission, detour: Detour) -> Step {
+    fn take_back(&mut self, submission: &Submission, next: NextStep) -> Step {
         self.request =
             Some(submission.request.reclaim().expect("a flight returns a request only if it has not sent it"));
-        Step::Continue(detour)
+        Step::Continue(next)
     }
 
-    /// Answers a request without a flight. Returns `None` if it starts over: under another key, or as a warm-up that has waited.
-    async fn take_detour(&mut self, detour: Detour) -> Option<ReplyResult> {
+    /// Answers a request without a flight, unless it starts over.
+    async fn take_detour(&mut self, detour: Detour) -> ControlFlow<ReplyResult, StartOver> {
         let context = self.context;
         let reason = match detour {
-            Detour::Retry | Detour::Moved => return None,
-            Detour::Delegated(response) => return Some(response.await),
-            Detour::PassOn(_pass) => return Some(self.delegate().await),
+            Detour::Delegated(response) => return ControlFlow::Break(response.await),
+            Detour::PassOn(_pass) => return ControlFlow::Break(self.delegate().await),
             Detour::Validate(stored) if context.config.cache.stores_no_cache() => {
-                return Some(self.validate(stored).await);
+                return ControlFlow::Break(self.validate(stored).await);
             }
-            Detour::Uncacheable(key) if self.escapes_refusals(&key).await => return None,
+            Detour::Uncacheable(key) if self.escapes_refusals(&key).await => return ControlFlow::Continue(StartOver),
             Detour::Validate(_) | Detour::Uncacheable(_) => BypassReason::Uncacheable,
             Detour::Bypass(reason) => reason,
         };
 
         if let Some(warm_up) = &self.warm_up {
-            return (!warm_up.waits_after(reason).await).then(|| Ok(self.refuse_warm_up(reason)));
+            if warm_up.waits_after(reason).await {
+                return ControlFlow::Continue(StartOver);
+            }
+            return ControlFlow::Break(Ok(self.refuse_warm_up(reason)));
         }
         if reason == BypassReason::Overloaded || reason == BypassReason::WaitTimeout && context.config.limiter.is_some()
         {
@@ -457,10 +490,10 @@ impl<'a> Miss<'a> {
             let key = self.key.clone();
             let (conditions, headers) = self.conditions_and_headers();
             if let Some(response) = find_response(context, &key, conditions, headers).await {
-                return Some(Ok(response));
+                return ControlFlow::Break(Ok(response));
             }
         }
-        Some(self.bypass(reason).await)
+        ControlFlow::Break(self.bypass(reason).await)
     }
 
     /// Sends the request without coordination, or refuses it if the layer refuses requests above a limit.

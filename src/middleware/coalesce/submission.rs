@@ -54,7 +54,10 @@ pub(super) struct LeaderResponse {
 pub(super) struct SubmittedRequest(Mutex<State>);
 
 enum State {
-    Waiting(Box<InnerRequest>),
+    /// Its work may still run. That can be so after the caller has its answer: a stale hit leaves the work to a refresh.
+    Offered(Box<InnerRequest>),
+    /// Its work was dropped before it ran.
+    Unneeded(Box<InnerRequest>),
     /// The flight has sent the request, which had these headers.
     Sent(Arc<HeaderMap>),
     Reclaimed,
@@ -62,13 +65,13 @@ enum State {
 
 impl SubmittedRequest {
     pub(super) fn new(request: Box<InnerRequest>) -> Arc<Self> {
-        Arc::new(Self(Mutex::new(State::Waiting(request))))
+        Arc::new(Self(Mutex::new(State::Offered(request))))
     }
 
     /// Returns whether the request, which has this access, may receive a response, or `None` if it was reclaimed.
     pub(super) fn selects(&self, access: Access<'_>, response: &StoredResponse) -> Option<bool> {
         match &*lock(&self.0) {
-            State::Waiting(request) => Some(response.serves(access, &request.head.headers)),
+            State::Offered(request) | State::Unneeded(request) => Some(response.serves(access, &request.head.headers)),
             State::Sent(headers) => Some(response.serves(access, headers)),
             State::Reclaimed => None,
         }
@@ -76,13 +79,16 @@ impl SubmittedRequest {
 
     /// Calls `inspect` with the head of a request that was not sent.
     pub(super) fn inspect<T>(&self, inspect: impl FnOnce(&Parts) -> T) -> Option<T> {
-        if let State::Waiting(request) = &*lock(&self.0) { Some(inspect(&request.head)) } else { None }
+        match &*lock(&self.0) {
+            State::Offered(request) | State::Unneeded(request) => Some(inspect(&request.head)),
+            State::Sent(_) | State::Reclaimed => None,
+        }
     }
 
     /// Adds `Range` and `If-Range` to a `GET` that was not sent yet. Returns `false` for any other request.
     pub(super) fn ask_for_range(&self, range: HeaderMap) -> bool {
         match &mut *lock(&self.0) {
-            State::Waiting(request) if request.head.method == Method::GET => {
+            State::Offered(request) | State::Unneeded(request) if request.head.method == Method::GET => {
                 request.head.headers.extend(range);
                 true
             }
@@ -93,19 +99,34 @@ impl SubmittedRequest {
     /// Takes the request for the flight, with a copy of its headers, unless the caller has reclaimed it.
     pub(super) fn take(&self) -> Option<(Box<InnerRequest>, Arc<HeaderMap>)> {
         let mut state = lock(&self.0);
-        let State::Waiting(request) = &*state else { return None };
+        let State::Offered(request) = &*state else { return None };
         let headers = Arc::new(request.head.headers.clone());
         match mem::replace(&mut *state, State::Sent(Arc::clone(&headers))) {
-            State::Waiting(request) => Some((request, headers)),
-            State::Sent(_) | State::Reclaimed => unreachable!("the lock is held since the request was found waiting"),
+            State::Offered(request) => Some((request, headers)),
+            _ => unreachable!("the lock is held since the request was found offered"),
         }
+    }
+
+    /// Notes that the work of the request is gone, so that no flight can send the request any longer.
+    pub(super) fn withdraw_offer(&self) {
+        let mut state = lock(&self.0);
+        *state = match mem::replace(&mut *state, State::Reclaimed) {
+            State::Offered(request) => State::Unneeded(request),
+            other => other,
+        };
+    }
+
+    /// Like [`reclaim`](Self::reclaim), but leaves the request to a refresh that has yet to send it.
+    pub(super) fn reclaim_if_unneeded(&self) -> Option<Box<InnerRequest>> {
+        let is_unneeded = matches!(*lock(&self.0), State::Unneeded(_));
+        if is_unneeded { self.reclaim() } else { None }
     }
 
     /// Takes the request back for the caller, unless the flight has sent it.
     pub(super) fn reclaim(&self) -> Option<Box<InnerRequest>> {
         let mut state = lock(&self.0);
         match mem::replace(&mut *state, State::Reclaimed) {
-            State::Waiting(request) => Some(request),
+            State::Offered(request) | State::Unneeded(request) => Some(request),
             gone => {
                 *state = gone;
                 None
