@@ -348,6 +348,34 @@ async fn check_never_stores_its_result() {
     assert_eq!(site.browse(3, "/pages/rows", None).await, ["rows of guest"; 60]);
 }
 
+/// Fails if a request that has received its hit from a flight is not taken back for the check.
+#[tokio::test(start_paused = true)]
+async fn first_hit_of_a_replica_is_checked() {
+    let site = Site::new(|layer| layer.verify(1.0)).await;
+    site.get(0, "/pages/offers", None).await;
+    sleep(SECOND).await;
+    site.take_executions();
+
+    site.get(1, "/pages/offers", None).await;
+    sleep(SECOND).await;
+    assert_eq!(site.take_executions(), 1);
+}
+
+/// Fails if `verify` takes a request back although a refresh, which waits for a permit, has yet to send it.
+#[tokio::test(start_paused = true)]
+async fn stale_hit_leaves_its_request_to_the_refresh() {
+    let site = Site::new(|layer| layer.verify(1.0).ttl(SECOND).stale_while_revalidate(LONG).max_executions(1)).await;
+    assert_eq!(site.get(0, "/pages/nonce", None).await, "0");
+    let holds_the_permit =
+        tokio::spawn(site.replicas[0].clone().oneshot(Request::get("/pages/slow").body(Body::empty()).unwrap()));
+    sleep(10 * SECOND - 200 * MS).await;
+
+    assert_eq!(site.get(0, "/pages/nonce", None).await, "0");
+    holds_the_permit.await.unwrap().unwrap();
+    sleep(100 * MS).await;
+    assert_eq!(site.get(0, "/pages/nonce", None).await, "2");
+}
+
 /// Fails if an equal result renews the entry, or if a miss joins a running check or waits for it.
 #[tokio::test(start_paused = true)]
 async fn entry_expires_during_a_check() {

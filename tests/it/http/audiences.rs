@@ -13,13 +13,13 @@ use axum::{
 use http::{HeaderMap, StatusCode};
 use tokio::time::{Instant, sleep};
 use tower::Layer;
-use tower_singleflight::{BodyKey, HttpCaching, Identity, SingleflightLayer, backend::Memory};
+use tower_singleflight::{BodyKey, BypassReason, HttpCaching, Identity, Outcome, SingleflightLayer, backend::Memory};
 
 use crate::{
     grpc::support as grpc,
     http::support::{
-        BodyEnd, Calls, get, get_with, is_hit, is_stale, join_all, millis, request, secs, send, send_all, slow_body,
-        spawn, text, texts,
+        BodyEnd, Calls, get, get_with, is_hit, is_stale, join_all, millis, outcome, request, secs, send, send_all,
+        slow_body, spawn, text, texts,
     },
 };
 
@@ -362,4 +362,29 @@ async fn audience_seldom_waits_for_another() {
         assert_eq!(texts(send_all(apps.clone().map(|app| (app, get(URI)))).await).await, [ROUTE, "/{*rest}"]);
     }
     assert!(start.elapsed() <= WORK * 55, "{:?}", start.elapsed());
+}
+
+/// Each response varies on one more header, so it is of no use to the requests that have waited for it.
+///
+/// Fails if a request that has waited for another audience is not allowed two further keys, or is allowed more.
+#[tokio::test(start_paused = true)]
+async fn moved_request_tries_two_more_keys() {
+    const NAMES: [&str; 6] = ["x-a", "x-b", "x-c", "x-d", "x-e", "x-f"];
+    let memory = Memory::new();
+    let other = site(layer(&memory), "/reports/7", page(&Calls::default(), "report"));
+    let varying = on_get(async |headers: HeaderMap| {
+        sleep(WORK).await;
+        let own = NAMES.iter().position(|name| headers.contains_key(*name)).unwrap();
+        ([("vary", NAMES[..=own].join(", "))], NAMES[own])
+    });
+    let app = site(layer(&memory), ROUTE, varying);
+
+    spawn(&other, get(URI));
+    sleep(millis(1)).await;
+    let responses = send_all(NAMES.map(|name| (app.clone(), get_with(URI, name, "1")))).await;
+
+    let outcomes: Vec<_> = responses.iter().map(outcome).collect();
+    assert_eq!(outcomes[..4], [Outcome::Led; 4]);
+    assert_eq!(outcomes[4..], [Outcome::Bypassed(BypassReason::Variants); 2]);
+    assert_eq!(texts(responses).await, NAMES);
 }

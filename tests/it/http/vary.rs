@@ -5,9 +5,11 @@ use std::{future::poll_fn, task::Poll};
 use axum::{Router, extract::Request};
 use fakes::faulty_backend::FaultyBackend;
 use tokio::time::{Instant, sleep};
-use tower_singleflight::{HttpCaching, Outcome, SingleflightLayer, backend::Memory};
+use tower_singleflight::{BypassReason, HttpCaching, Outcome, SingleflightLayer, backend::Memory};
 
-use crate::http::support::{Calls, app, fleet, get_with, outcome, secs, send, send_all, spawn, text};
+use crate::http::support::{
+    Calls, app, fleet, get_with, join_all, layer, millis, outcome, secs, send, send_all, spawn, text, texts,
+};
 
 const URI: &str = "http://a.test/report";
 
@@ -172,4 +174,29 @@ async fn request_keeps_its_call_when_the_foreign_variant_to_refresh_is_purged() 
     sleep(secs(1) / 10).await;
 
     assert_eq!(text(danish.await).await, r#"accept-language: ["da"]"#);
+}
+
+/// Each response varies on one more header, so it is of no use to the requests that have waited for it.
+///
+/// Fails if a request follows such responses without end, or gives up before its third key.
+#[tokio::test(start_paused = true)]
+async fn request_bypasses_after_three_foreign_variants() {
+    const NAMES: [&str; 6] = ["x-a", "x-b", "x-c", "x-d", "x-e", "x-f"];
+    let calls = Calls::default();
+    let app = app(&layer(), &calls, |request, _| {
+        let own = NAMES.iter().position(|name| request.headers().contains_key(*name)).unwrap();
+        ([("vary", NAMES[..=own].join(", "))], NAMES[own])
+    });
+
+    let mut requests = Vec::new();
+    for name in NAMES {
+        requests.push(spawn(&app, get_with(URI, name, "1")));
+        sleep(millis(1)).await;
+    }
+    let responses = join_all(requests).await;
+
+    let outcomes: Vec<_> = responses.iter().map(outcome).collect();
+    assert_eq!(outcomes[..3], [Outcome::Led; 3]);
+    assert_eq!(outcomes[3..], [Outcome::Bypassed(BypassReason::Variants); 3]);
+    assert_eq!(texts(responses).await, NAMES);
 }
