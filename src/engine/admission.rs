@@ -45,7 +45,7 @@ pub(super) struct Queueing {
     is_borrowed: bool,
 }
 
-/// The place of some work in the queue. A flight keeps it if the work of another caller replaces the first one.
+/// The place of some work in the queue. A flight keeps it if the work of another caller replaces the first caller's.
 #[derive(Default)]
 pub(super) struct Admission {
     place: Option<Place>,
@@ -218,8 +218,9 @@ impl Admission {
             place.turn.update(priority, lane, callers, place.latest);
         }
 
-        // A caller that is refused at its deadline leaves by itself, and the next one keeps the place.
-        let due = wanted.refreshes_until.or(work.deadline.filter(|_| !work.refuses));
+        // A caller that is refused at its deadline leaves by itself, and the next caller keeps the place.
+        let deadline = if work.refuses { None } else { work.deadline };
+        let due = wanted.refreshes_until.or(deadline);
         let permit = match Pin::new(&mut place.turn).poll(cx) {
             Poll::Ready(permit) => Ok(permit),
             Poll::Pending if due.is_some_and(|due| due <= now) => match wanted.waiting {

@@ -137,7 +137,7 @@ impl Served {
         self.0.is_some()
     }
 
-    /// Waits until each of them has an answer or has left. Some must be confirmed first, and strict ones take no announcement.
+    /// Waits until each of them has an answer or has left. Some must be confirmed first, and strict callers take no announcement.
     pub(crate) async fn all(self) {
         if let Some(waiting) = self.0 {
             let _ = waiting.await;
@@ -183,7 +183,7 @@ pub(crate) enum WorkResult<T> {
         stale: Duration,
         /// The time after that for which it is stored, as input of later work.
         keep: Duration,
-        /// The duration of earlier work that this one only confirmed. The next one may take as long again.
+        /// The duration of earlier work that this work only confirmed. The next execution may take as long again.
         earlier_cost: Duration,
     },
     /// A result for waiting callers only. A stored value that is still returned stale stays in place.
@@ -227,7 +227,7 @@ pub(crate) enum Answer<T> {
     /// coordination if there is a reason.
     Running(Option<Uncoordinated>),
     /// The announcement of another caller's work, which continues as long as a caller keeps its handle. The caller has its own work
-    /// back, in case the other one breaks off.
+    /// back, in case the announced work breaks off.
     Announced(Announcement, Work<T>),
     /// The caller's own work ran, and its result is not shared. The caller has received it from the work.
     NotShared,
@@ -251,7 +251,7 @@ pub(crate) struct Arrival {
     pub(crate) is_complete: bool,
 }
 
-/// A stored value with its age. Those of a `HitReader` are fresh.
+/// A stored value with its age. A `HitReader` returns only fresh values.
 #[derive(Clone)]
 pub(crate) struct Hit<T> {
     pub(crate) value: T,

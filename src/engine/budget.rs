@@ -127,7 +127,8 @@ mod tests {
     #[test]
     fn threads_together_stay_within_limit() {
         for _ in 0..50 {
-            let (budget, all) = (Arc::new(Budget::default()), Barrier::new(4));
+            let budget = Arc::new(Budget::default());
+            let all = Barrier::new(4);
             let take = || {
                 all.wait();
                 (0..20_000).filter_map(|_| budget.take(50_000)).collect::<Vec<_>>()

@@ -97,7 +97,7 @@ impl Call {
 
     /// Returns the limiter from which the work needs a permit.
     pub(super) fn own_limiter(&self) -> Option<&Arc<Limiter>> {
-        self.limiter.as_ref().filter(|_| self.kind != CallKind::Batch)
+        if self.kind == CallKind::Batch { None } else { self.limiter.as_ref() }
     }
 
     /// Returns the rest of the wait timeout.
@@ -109,7 +109,7 @@ impl Call {
     ///
     /// With `max_executions`, the timeout starts no second execution. It only ends the wait for a permit, or refuses the caller.
     pub(crate) fn patience(&self) -> Option<Duration> {
-        self.time_left().filter(|_| self.refuses() || self.limiter.is_none())
+        if self.refuses() || self.limiter.is_none() { self.time_left() } else { None }
     }
 
     /// Returns when the caller began to wait.
@@ -118,7 +118,7 @@ impl Call {
         now.checked_sub(self.waited).unwrap_or(now)
     }
 
-    /// Returns the time limits of its flight. `budget` is that of the backend.
+    /// Returns the time limits of its flight. `budget` is how long a caller waits for the backend.
     pub(super) fn timing(&self, budget: Duration) -> Timing {
         let lease = self.options.lease_ttl;
         let is_job = self.kind == CallKind::Job;

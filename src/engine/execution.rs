@@ -51,7 +51,7 @@ pub(super) struct Execution<T> {
     /// Notified when the work has answered its caller, which may still use it.
     pub(super) announces: Arc<Notify>,
     pub(super) permit: Option<FlightPermit>,
-    /// Its caller has received another result, and waits for this one after all if it cannot use that.
+    /// Its caller has received another result, and falls back to this execution if it cannot use that result.
     pub(super) may_be_awaited: bool,
 }
 
@@ -170,9 +170,9 @@ impl<T: Send + 'static> Execution<T> {
 /// The longest work that a driver runs itself. Longer work could delay the renewal of a lease, and other callers.
 const BRIEF: Duration = Duration::from_micros(100);
 
-/// Remembers if the last work of a group ended at once. The next one then needs no task.
+/// Remembers if the last work of a group ended immediately. The next work then needs no task.
 ///
-/// The first one always has a task. Otherwise work could use task-local values of its caller in a test with `Memory`, and panic with Redis.
+/// The first work always has a task. Otherwise work could use task-local values of its caller in a test with `Memory`, and panic with Redis.
 #[derive(Debug, Default)]
 pub(crate) struct WorkHistory(AtomicBool);
 

@@ -138,7 +138,7 @@ impl<T: Clone + Send + Sync + 'static> HitReader<T> {
         }
     }
 
-    /// Starts a read, or returns the receiver of the next one if `key` is being read.
+    /// Starts a read, or returns the receiver of the next read if `key` is being read.
     fn arrive<'a>(self: &'a Arc<Self>, key: &'a Key) -> Result<FirstCaller<'a, T>, oneshot::Receiver<Read<T>>> {
         let mut shard = self.shard(key);
         let callers = match shard.entry(key.clone()) {

@@ -44,7 +44,7 @@ struct Schedules {
 }
 
 struct Schedule {
-    /// The last failure. The pauses that it needs are also short enough for all earlier ones.
+    /// The last failure. The pauses that it needs are also short enough for all earlier failures.
     failed: Instant,
     /// Set if the next invalidation is due immediately. `drain` waits for this token, and not for the task.
     urgent: Option<TaskTrackerToken>,
@@ -69,7 +69,7 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
 
         let is_delivered = async { if has_budget { self.within_budget(&keys[0], replies).await } else { None } }.await;
         if is_delivered.is_none() && write.kind.removes() {
-            // Too many pending keys become a purge of everything, so those that were answered must not count.
+            // Too many pending keys become a purge of everything, so the keys that were answered must not count.
             for key in &keys[answered..] {
                 retry_key(&self.backend, key, Write::REMOVAL, number);
                 self.invalidate_flights(key);
@@ -150,7 +150,7 @@ impl Task {
         }
     }
 
-    /// Returns what follows the invalidation that was `sent` then. A new failure can only bring the next one forward.
+    /// Returns what follows the invalidation that was `sent` then. A new failure can only bring the next invalidation forward.
     fn next(&mut self, sent: Instant) -> Option<Step> {
         let mut schedules = lock(&self.schedules);
         let schedule = schedules.keys.get_mut(&self.key)?;

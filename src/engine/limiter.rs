@@ -306,7 +306,7 @@ impl Member {
         let admitted: Vec<_> =
             std::iter::from_fn(|| share.poll_admitted()).filter_map(|ticket| waiters.remove(&ticket)).collect();
         // Without the task, the runtime has ended, which is no failure of the store.
-        let alone = share.alone().filter(|_| matches!(task, Task::Running(_)));
+        let alone = if matches!(task, Task::Running(_)) { share.alone() } else { None };
         // Under the lock, so that two changes cannot be reported in the wrong order.
         self.monitor.set(LimitUsage {
             limit: share.limit(),
@@ -382,7 +382,8 @@ impl Reporter {
     }
 }
 
-/// If the task ends with its runtime, waiters on other runtimes continue with the share of this replica. The next one starts another task.
+/// If the task ends with its runtime, waiters on other runtimes continue with the share of this replica. The next waiter starts
+/// another task.
 impl Drop for Reporter {
     fn drop(&mut self) {
         let Some(port) = self.port.take() else { return };

@@ -52,7 +52,7 @@ pub(crate) struct FlightState<T> {
     pub(crate) flight: Flight,
     pub(crate) waiters: Callers<Waiter<T>>,
     last_caller: CallerId,
-    /// The caller that has waited longest for a permit. After a write, callers rejoin in any order, and behind new ones.
+    /// The caller that has waited longest for a permit. After a write, callers rejoin in any order, and behind new callers.
     eldest: CallerId,
     /// Whether callers wait for the store, as last reported to the tickets of batches.
     is_undecided: bool,
@@ -270,7 +270,7 @@ impl<T> FlightState<T> {
         before_flight: Option<PurgeNumber>,
     ) {
         for waiter in self.waiters.values_up_to(last_caller) {
-            let earlier = before_flight.filter(|_| waiter.joining.rejoins);
+            let earlier = if waiter.joining.rejoins { before_flight } else { None };
             let arrival = &mut waiter.joining.arrival;
             if !mem::replace(&mut arrival.is_complete, true) {
                 arrival.stamp.purge = earlier.map_or(last_purge, |purge| purge.max(arrival.stamp.purge));

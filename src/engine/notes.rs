@@ -1,4 +1,7 @@
-//! Small records in which replicas tell each other what they have seen. Losing one is harmless, so it is neither retried nor replayed.
+//! Small records in which replicas tell each other what they have seen.
+//!
+//! Losing a note is harmless, so a failed write is not retried. An acknowledged write is replayed after a failover like any `put`: the
+//! replay removes an older note that the new primary may still have, and does not store the text again.
 
 use std::{sync::Arc, time::Duration};
 

@@ -143,7 +143,10 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
 
     /// Returns the cache for outages, if the backend has one.
     fn copies(&self) -> Option<Copies<T>> {
-        self.backend.extras().outage_cache().filter(|_| self.has_copies)?;
+        if !self.has_copies || self.backend.extras().outage_cache().is_none() {
+            return None;
+        }
+
         let backend = self.backend.clone();
         let codec = Arc::clone(&self.codec);
         let table = Arc::clone(&self.table);
@@ -378,7 +381,7 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         Driver::new(flight, store, worker, results, self.unfinished.token())
     }
 
-    /// Waits for an answer. After `time_left` the caller is refused, or its own work may run. That repeats after each `wait_timeout`.
+    /// Waits for an answer. After `time_left` the caller is refused, or its own work may run. The check recurs after each `wait_timeout`.
     async fn wait_within(
         mut time_left: Duration,
         wait_timeout: Duration,
@@ -433,13 +436,13 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         self.backend.budget()
     }
 
-    /// Notes that the refresh of a stale value has failed. The next one waits for the `asked` pause, or with backoff if that is zero.
+    /// Notes that the refresh of a stale value has failed. The next refresh waits for the `asked` pause, or with backoff if that is zero.
     pub(crate) fn pause_refreshes(&self, key: &Key, asked: Duration) {
         self.monitor.refresh_failed();
         self.table.refresh_pauses.failed(key.digest(), asked);
     }
 
-    /// Returns whether the last refresh of `key` has failed, and the next one is not due yet.
+    /// Returns whether the last refresh of `key` has failed, and the next refresh is not due yet.
     pub(crate) fn are_refreshes_paused(&self, key: &Key) -> bool {
         self.table.refresh_pauses.contains(key.digest())
     }
@@ -619,7 +622,7 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         matches!(result, Some(Ok(())))
     }
 
-    /// Removes a value that has turned out to be outdated. That is no write, so it opens no window.
+    /// Removes a value that has turned out to be outdated. The removal is no write, so it opens no window.
     pub(crate) async fn invalidate_within_budget(&self, key: &Key) {
         self.write_within_budget(key, Write::REMOVAL).await;
     }

@@ -101,7 +101,7 @@ impl<T: Clone + Send + Sync + 'static> Copies<T> {
         if self.table.refresh_pauses.contains(key.digest()) {
             return;
         }
-        let Some(room) = self.table.refreshing.take(caller.terms.max_detached) else { return };
+        let Some(reservation) = self.table.refreshing.take(caller.terms.max_detached) else { return };
         let Some(refresh) = Refresh::start(self, key) else { return };
         let Some(work) = caller.work.take() else { return };
 
@@ -110,7 +110,7 @@ impl<T: Clone + Send + Sync + 'static> Copies<T> {
         let queueing = caller.terms.queueing.as_deref().map(Queueing::for_spare_permit);
         tokio::spawn(async move {
             run_spare(queueing, timing.max_work, timing.refresh, refresh.run(old, work, settle)).await;
-            drop(room);
+            drop(reservation);
         });
     }
 }
@@ -172,7 +172,7 @@ impl<T: Clone + Send + Sync + 'static> FlightCopies<T> {
         let has_failed = self.copies.table.refresh_pauses.contains(self.key.digest());
         let mark = if has_failed { marks.previous } else { Some(marks.start) };
         let is_current = is_cut_off || matches!(lease, Some(Ok(_)));
-        self.unstored = mark.filter(|_| is_current && outcome == WorkOutcome::Value);
+        self.unstored = if is_current && outcome == WorkOutcome::Value { mark } else { None };
         if is_cut_off {
             self.not_stored(Some(ended));
         }
@@ -242,7 +242,7 @@ impl<T: Clone + Send + Sync + 'static> Refresh<T> {
                 if !verdict.is_usable() {
                     return;
                 }
-                if let Some(limited) = verdict.limit().filter(|_| !stands_in) {
+                if !stands_in && let Some(limited) = verdict.limit() {
                     lifetimes = limited;
                     tags.set_provisional();
                 }

@@ -21,7 +21,7 @@ use crate::{monitor::in_current_span, protocol::flight::Uncoordinated};
 pub(crate) struct HeldPermit(Arc<Limiter>, Arc<PermitSlot>);
 
 impl HeldPermit {
-    /// Returns that of the work that this task runs.
+    /// Returns the permit of the work that this task runs.
     pub(crate) fn current(limiter: &Arc<Limiter>) -> Option<Self> {
         Some(Self(Arc::clone(limiter), LedKeys::current().slot?))
     }

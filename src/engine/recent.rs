@@ -20,7 +20,7 @@ impl<K: Eq + Hash, V, const CAPACITY: usize> Recent<K, V, CAPACITY> {
             let options = OptionsBuilder::new()
                 .estimated_items_capacity(CAPACITY)
                 .weight_capacity(CAPACITY as u64)
-                // By default, a full cache gives new keys only 3 % of its room. Many keys here are read first after a whole TTL.
+                // By default, a full cache gives new keys only 3 % of its capacity. Many keys here are read first after a whole TTL.
                 .hot_allocation(0.5)
                 .build()
                 .expect("both capacities are set");

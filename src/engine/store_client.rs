@@ -71,7 +71,7 @@ pub(super) enum StoreReply<T> {
         watch: Option<Watch>,
         report: Option<Box<CarriedReport>>,
     },
-    /// The followed flight still runs. Without a watch, the last one stays valid.
+    /// The followed flight still runs. Without a watch, the previous watch stays valid.
     Checked { attempt: Attempt, fence: Fence, leader: LeaderSign, watch: Option<Watch> },
     /// A hedge that is granted has a watch, unless the store has no say.
     Hedged { attempt: Attempt, is_granted: Option<bool>, watch: Option<Watch> },
@@ -129,7 +129,8 @@ pub(super) fn decode<T: 'static>(codec: &dyn Codec<T>, found: &Found) -> Option<
 
 /// Returns whether a record may be the only evidence that a job has run.
 ///
-/// The first release does not tag those, so the caller of a job must assume it of any result of work. A value from `put` has no cost.
+/// The first release does not tag the results of jobs, so the caller of a job must assume that any result of work is a job's. A value
+/// from `put` is recognized by its cost of zero.
 fn is_job_result(has_job_caller: bool, found: &Found) -> bool {
     found.tags.is_job() || has_job_caller && !found.cost.is_zero()
 }
@@ -213,6 +214,7 @@ impl<T: Send + 'static> StoreClient<T> {
     ) -> StoreFuture<T> {
         let owner = self.owner(attempt);
         let lease = self.stretched().first_lease;
+        let expected_work = self.expected_work.take();
         let request = BeginRequest {
             backend: self.backend.clone(),
             codec: Arc::clone(&self.codec),
@@ -220,7 +222,7 @@ impl<T: Send + 'static> StoreClient<T> {
             attempt,
             has_job_caller: self.has_job_caller,
             begin: Begin { owner, lease, followed, refreshes: self.refreshes, expects_record },
-            expected_work: self.expected_work.take().filter(|_| self.refreshes == Fence::NONE),
+            expected_work: if self.refreshes == Fence::NONE { expected_work } else { None },
         };
         let max_work = self.timing.max_work;
         let miss = self.miss.take();
@@ -327,7 +329,7 @@ impl<T: Send + 'static> StoreClient<T> {
         let backend = self.backend.clone();
         let key = self.key.clone();
         Box::pin(async move {
-            // If it is lost, the next client that leaves another replica repeats it.
+            // If this mark is lost, the next client that leaves another replica sends it again.
             within_budget(&backend, &key, backend.extras().give_up(&key, fence)).await;
             StoreReply::Sent
         })
@@ -383,7 +385,7 @@ impl<T: Send + 'static> StoreClient<T> {
         )
     }
 
-    /// Gives back a lease that no work uses. Repeats it as long as the lease may hold up other replicas.
+    /// Gives back a lease that no work uses. Retries as long as the lease may hold up other replicas.
     pub(super) fn give_back(&self, attempt: Attempt) -> StoreFuture<T> {
         let backend = self.backend.clone();
         let key = self.key.clone();
@@ -434,7 +436,7 @@ impl<T: Send + 'static> StoreClient<T> {
                 },
                 // Replicas with `stale_if_error` then read the expired value themselves.
                 None if has_stand_in => Reason::ERROR,
-                // An error cannot be sent to other replicas, so the next one runs its own work.
+                // An error cannot be sent to other replicas, so the next replica runs its own work.
                 None if is_error || lifetimes.is_none() => Reason::Abandon,
                 None => Reason::Uncacheable(UNENCODABLE),
             };
@@ -575,8 +577,9 @@ impl<T: 'static> BeginRequest<T> {
             let is_undecodable = job_tags.is_some();
             let is_job_purged = job_tags.is_some_and(|tags| self.awaits_purge(&tags, sent));
 
-            // A notice names no flight, so one for the last flight would end this one too, and waste its execution. Another begin returns
-            // the same lease if that is still valid. Only once, because frequent writes could overtake each reply.
+            // A notice names no flight, so an invalidation of the previous flight would end this flight too, and waste its execution.
+            // Another `begin` returns the same lease if it is still valid. It is sent only once, because frequent writes could overtake
+            // each reply.
             if matches!(begun, Begun::Lead { .. })
                 && watch.as_ref().is_some_and(Watch::has_invalidation)
                 && !mem::replace(&mut has_led, true)

@@ -56,7 +56,7 @@ pub(crate) struct Table<T> {
     pub(crate) waiters: Arc<Budget>,
     /// The flights whose work runs although all of its callers have left.
     pub(crate) detached: Arc<Budget>,
-    /// Those of them that are cancelled when other work starts, unless a caller has joined them since.
+    /// The detached flights that are cancelled when other work starts, unless a caller has joined them since.
     surplus: Mutex<BTreeMap<Digest, Weak<LocalFlight<T>>>>,
     /// The jobs that run without a waiting caller. New jobs are refused while there are too many.
     pub(super) jobs: Arc<Budget>,

@@ -1,6 +1,6 @@
 //! The keys whose results cannot be shared, as far as work without a lease has shown.
 //!
-//! The store keeps this mark for work with a lease. Without a local one, each request for a personal page would wait for two other
+//! The store keeps this mark for work with a lease. Without a local mark, each request for a personal response would wait for two other
 //! executions during an outage, and the database would receive those requests in bursts.
 
 use std::time::Duration;

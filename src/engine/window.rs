@@ -76,7 +76,7 @@ impl Window {
         let validity =
             ledger.judge(Subject::Result(tags, self.provenance()), Use::Store(lifetimes, &self.windows(began)));
         // A job must not run again.
-        let ttl = self.inputs.ttl().filter(|_| !tags.is_job());
+        let ttl = if tags.is_job() { None } else { self.inputs.ttl() };
         ttl.map_or(validity, |ttl| validity.fresh_for_at_most(ttl, *lifetimes))
     }
 

@@ -1,8 +1,8 @@
 //! The time after a write, in which the database may not show it yet.
 //!
 //! A write opens a *window* for its key or tag. A result whose work begins in that window is *provisional*: it is fresh for about as
-//! long as the write is old. A page is then old for about twice the real lag, whatever that is, and a hot page costs one execution for
-//! each doubling.
+//! long as the write is old. So a result is stale for about twice the real replication lag, and a hot key costs one execution each time
+//! the age of the write doubles.
 //!
 //! Some writes also *expire* the results from before them, instead of removing them.
 

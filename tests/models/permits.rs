@@ -243,7 +243,8 @@ impl Model for World {
         if waits && (actions.is_empty() || self.now < S + setup.horizon * S) {
             actions.push(Action::Wait);
         }
-        for fault in setup.faults.iter().filter(|_| self.has_fault_left && waits) {
+        let faults = if self.has_fault_left && waits { setup.faults } else { &[] };
+        for fault in faults {
             let targets: Vec<_> = match fault {
                 Fault::LoseMessage => (0..self.messages.0.len()).collect(),
                 Fault::GiveUp => reports(|_| true).collect(),
@@ -308,7 +309,8 @@ impl Model for World {
             }
             Action::Wait => {
                 self.now += S;
-                for at in (0..2).filter(|_| setup.mutation != Some(Mutation::HasNoHeartbeat)) {
+                let beating = if setup.mutation == Some(Mutation::HasNoHeartbeat) { 0..0 } else { 0..2 };
+                for at in beating {
                     self.change((setup, trail), at, Event::Alone, |_| {})?;
                 }
             }

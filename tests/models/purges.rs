@@ -77,7 +77,9 @@ enum Event {
 }
 
 fn event() -> impl Strategy<Value = Event> {
-    let (replica, key, tag) = (0..2_usize, 0..2_u8, 0..2_u8);
+    let replica = 0..2_usize;
+    let key = 0..2_u8;
+    let tag = 0..2_u8;
     prop_oneof![
         (replica.clone(), key.clone(), prop::option::of(tag.clone()), any::<bool>())
             .prop_map(|(replica, key, tag, is_job)| Event::Start { replica, key, tag, is_job }),
@@ -127,7 +129,8 @@ struct World {
 
 impl World {
     fn new(mutation: Option<Mutation>) -> Self {
-        let (store, copies) = (PurgeList::of_store(), Default::default());
+        let store = PurgeList::of_store();
+        let copies = Default::default();
         let (log, messages, running, stored, written) = Default::default();
         let mut world = Self { mutation, now: 100, store, log, copies, messages, running, stored, written };
         world.restart();
@@ -177,7 +180,8 @@ impl World {
             return;
         }
 
-        let (previous, until) = (tags.last_purge, self.copies[replica].skipped());
+        let previous = tags.last_purge;
+        let until = self.copies[replica].skipped();
         let later = self.store.tags.iter().filter(|(_, number)| **number > previous);
         self.apply(replica, &self.page(previous, later.map(|(tag, number)| (*tag, *number)).collect()));
         let previous = if self.is(Mutation::CompleteAfterOneFetch) { PurgeNumber(0) } else { previous };

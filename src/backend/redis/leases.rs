@@ -142,7 +142,7 @@ impl Leases {
         !self.is_cluster && !self.is_sharded.load(Ordering::Relaxed)
     }
 
-    /// Ends such scripts if the server has refused one because of its slots. Returns whether it has.
+    /// Disables multi-key scripts after a cross-slot error. Returns whether `failure` is such an error.
     pub(super) fn stops_batches(&self, failure: &Failure) -> bool {
         self.is_sharded.fetch_or(failure.crosses_slots, Ordering::Relaxed);
         failure.crosses_slots

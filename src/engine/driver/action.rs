@@ -36,7 +36,7 @@ pub(super) enum Action<T> {
 /// A command for the store.
 pub(super) struct StoreCommand {
     pub(super) output: Output,
-    /// Set if the command must also ask for the purges. Its reply then holds for the callers up to this one.
+    /// Set if the command must also ask for the purges. Its reply then holds for all callers up to this id.
     pub(super) asks_for: Option<CallerId>,
 }
 
@@ -61,7 +61,7 @@ pub(super) struct ChosenWork<T> {
     pub(super) poller: Option<PollerSender<T>>,
     /// The permit, and the `max_work` after which it is returned.
     pub(super) permit: Option<(ExecutionPermit, Duration)>,
-    /// Set for a hedge: the next one of this process starts when this work has ended.
+    /// Set for a hedge: the next hedge of this process starts when this work has ended.
     pub(super) hedge_turn: Option<OwnedSemaphorePermit>,
 }
 

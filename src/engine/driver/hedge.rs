@@ -21,7 +21,7 @@ use crate::{
     },
 };
 
-/// A hedge can hang too, so the next one waits no longer than this.
+/// A hedge can hang too, so the next hedge waits no longer than this.
 const LONGEST_TURN: Duration = Duration::from_secs(5);
 
 /// What a hedge holds while it runs.

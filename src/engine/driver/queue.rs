@@ -93,7 +93,7 @@ impl<T> Queue<T> {
         }
     }
 
-    /// Keeps the work of the queued caller if it is among those that are answered, because it still has to refresh their value.
+    /// Keeps the work of the queued caller if that caller is answered, because it still has to refresh their value.
     pub(super) fn keep_refresher(&mut self, queued: CallerId, answered: &mut Answered<T>) {
         if let Some((_, waiter)) = answered.waiters.iter_mut().find(|(caller, _)| *caller == queued) {
             let refresher = waiter.for_refresh();

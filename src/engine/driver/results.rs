@@ -56,7 +56,7 @@ impl<T: Clone + Send + 'static> Results<T> {
         Self { ended: None, found: None, stale: None, offer: None, ledger, tags, set_fresh_time, first_purges: None }
     }
 
-    /// Returns the results of another flight, which refreshes a value of this one.
+    /// Returns the results of another flight, which refreshes a value of this flight.
     pub(super) fn for_refresh(&self) -> Self {
         Self::new(Arc::clone(&self.ledger), Arc::clone(&self.tags), self.set_fresh_time)
     }
@@ -93,7 +93,9 @@ impl<T: Clone + Send + 'static> Results<T> {
 
     /// Keeps the value in a reply. If its request has asked for the purges, the callers up to `asked_for` now know them.
     pub(super) fn note_reply(&mut self, reply: StoreReply<T>, asked_for: Option<CallerId>, flight: &LocalFlight<T>) {
-        if let Some(last_caller) = asked_for.filter(|_| reply.confirms()) {
+        if let Some(last_caller) = asked_for
+            && reply.confirms()
+        {
             flight.state().learn_purges(last_caller, self.ledger.stamp().purge, self.first_purges);
         }
 
@@ -162,7 +164,7 @@ impl<T: Clone + Send + 'static> Results<T> {
                     flight.supersede();
                     Answer::Outdated(work, arrival)
                 }
-                // The other one of two executions has produced it, and this caller has to wait for its own.
+                // A concurrent execution has produced the invalid result, so this caller waits for its own work.
                 None if is_outrun && !is_valid() => Answer::NotShared,
                 work => {
                     let mut value = self.value_for(caller, work, answer, announced.as_ref());
@@ -203,8 +205,11 @@ impl<T: Clone + Send + 'static> Results<T> {
     /// Returns what is known about the writes before a caller arrived.
     fn arrival(&self, joining: &Joining) -> Arrival {
         let mut arrival = joining.arrival;
-        // A begin that was sent before such a caller joined has confirmed it, without telling it about the purges.
-        if let Some(first) = self.first_purges.filter(|_| joining.rejoins && !arrival.is_complete) {
+        // A caller that rejoins is confirmed by a `begin` from before it joined, so no reply has told it about the purges.
+        if let Some(first) = self.first_purges
+            && joining.rejoins
+            && !arrival.is_complete
+        {
             arrival.stamp.purge = arrival.stamp.purge.max(first);
         }
         arrival

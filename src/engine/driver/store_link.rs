@@ -130,7 +130,7 @@ impl<T: Send + 'static> StoreLink<T> {
             state.flight.set_lease(self.client.stretch().lease);
         }
 
-        // The reply to these commands can confirm callers. Those must know by then which purges were acknowledged before they arrived.
+        // The reply to these commands can confirm callers, which must know by then which purges were acknowledged before they arrived.
         let confirms = matches!(
             output,
             Output::Begin { .. } | Output::Renew { .. } | Output::Hedge { .. } | Output::Complete { .. }
@@ -217,7 +217,7 @@ impl<T: Send + 'static> StoreLink<T> {
 
     pub(super) fn poll_message(&mut self, cx: &mut Context<'_>) -> Option<StoreEvent<T>> {
         let watch = self.watch.as_mut()?;
-        // An offer comes before the notices, because one of those may end the flight that has made it.
+        // An offer comes before the notices, because a notice may end the flight that has made the offer.
         if let Some(head) = watch.take_offer() {
             return Some(StoreEvent::Offered(head));
         }

@@ -115,7 +115,7 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
         }
     }
 
-    /// Returns the worker of another flight, which refreshes a value of this one.
+    /// Returns the worker of another flight, which refreshes a value of this flight.
     pub(super) fn for_refresh(&self, key: &Key) -> Self {
         Self::new(key, self.outage.as_ref().map(|outage| Arc::clone(&outage.copies)), None)
     }
@@ -310,7 +310,7 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
         let refreshes = self.refreshes();
         let uncoordinated = lease.and_then(Result::err);
         let window = Window::new(ledger.stamp(), settle, self.written.clone());
-        let marks = self.outage.as_mut().filter(|_| !is_job).map(|outage| outage.start(&window));
+        let marks = if is_job { None } else { self.outage.as_mut().map(|outage| outage.start(&window)) };
 
         // The work may return the previous value. It is judged after the stamp is taken, so that no purge falls between the two.
         let previous = self.previous.as_ref().map(|old| &old.value);
@@ -318,7 +318,8 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
         let announces = Arc::default();
         let trace = span.work(flight.monitor.name(), || flight.key.digest(), refreshes);
         let started = Instant::now();
-        let unknown_write = window.unknown_write().filter(|_| uncoordinated == Some(Uncoordinated::Unavailable));
+        let is_cut_off = uncoordinated == Some(Uncoordinated::Unavailable);
+        let unknown_write = if is_cut_off { window.unknown_write() } else { None };
         let (storing, stored) = refreshes.then(oneshot::channel).unzip();
         self.storing = storing;
         let start = Start {
@@ -454,7 +455,10 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
 
     /// Notes the callers that receive another result while their own work runs.
     pub(super) fn note_answered(&mut self, answered: &Answered<T>) {
-        for execution in self.executions.iter_mut().filter(|_| matches!(answered.answer, CallerAnswer::Value(_))) {
+        if !matches!(answered.answer, CallerAnswer::Value(_)) {
+            return;
+        }
+        for execution in &mut self.executions {
             execution.may_be_awaited |= answered.waiters.iter().any(|(caller, _)| *caller == execution.caller);
         }
     }
@@ -539,7 +543,7 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
         self.executions.iter().any(|execution| execution.tags.is_job())
     }
 
-    /// Returns whether jobs are bounded by refusing new ones. An explicit `max_detached` cancels them like any other work.
+    /// Returns whether jobs are bounded by refusing new jobs. An explicit `max_detached` cancels them like any other work.
     fn spares_jobs(&self) -> bool {
         self.kept_detached < self.max_detached
     }
@@ -579,7 +583,7 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
         self.has_waited = true;
     }
 
-    /// A new begin outdates the value of the last one, even if it is never answered.
+    /// A new `begin` invalidates the value that the previous `begin` has returned, even if the store never answers it.
     pub(super) fn note_command(&mut self, output: &Output) {
         if let Output::Begin { .. } = output {
             self.previous = None;
@@ -624,7 +628,7 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
         }
     }
 
-    /// If the callers receive an expired copy from the cache for outages, the work of the first one refreshes it.
+    /// If the callers receive an expired copy from the cache for outages, the first caller's work refreshes it.
     pub(super) fn note_stale_answer(&mut self, answered: &mut Answered<T>, results: &Results<T>) {
         if let (Some(outage), Some((_, first))) = (&mut self.outage, answered.waiters.first_mut())
             && results.stale().is_some_and(|stale| stale.is_outage_copy)

@@ -76,7 +76,7 @@ impl Shadow {
         // No real request waits or is refreshed, so the usual metrics and warnings must not say so.
         engine.table = Arc::new(Table::without_gauges());
         engine.monitor = Monitor::muted(name);
-        // During an outage, the room for copies belongs to the routes that are on.
+        // During an outage, the memory for copies belongs to the routes that are on.
         engine.has_copies = false;
 
         let monitor = Arc::new(ShadowMonitor::new(name));
@@ -164,7 +164,7 @@ impl Shadow {
                 }
             }
             (Prediction::Uncacheable, end) => {
-                // The cause lies in the results, and this one may show it.
+                // The cause lies in the results, and this result may show it.
                 let reason = match end.map(|end| trial.request.sharing(&end.output)) {
                     Some(Sharing::Refused { reason, .. }) => reason,
                     _ => Uncoordinated::Uncacheable.label(),
@@ -223,7 +223,8 @@ impl Shadow {
         shared: &Fingerprint,
         source: Source,
     ) -> Option<(Execution, Duration)> {
-        let (digest, shared_digest) = (trial.request.digest(&end.output)?, shared.compared_digest()?);
+        let digest = trial.request.digest(&end.output)?;
+        let shared_digest = shared.compared_digest()?;
         let stored = match source {
             Source::Hit { age } | Source::Stale { age } => trial.started.checked_sub(age)?,
             _ => end.at,
@@ -240,7 +241,8 @@ impl Shadow {
             return None;
         };
 
-        let (result, request) = (own.differences(shared), own.request.differences(&shared.request));
+        let result = own.differences(shared);
+        let request = own.request.differences(&shared.request);
         trial.route.mismatch(&Mismatch { is_concurrent, is_grpc: trial.request.is_grpc(), result, request });
         match source {
             Source::Hit { age } | Source::Stale { age } if !is_concurrent => {
@@ -256,7 +258,7 @@ impl Shadow {
         let since = |last: &Execution| execution.started.duration_since(last.started);
         match self.versions.replace(execution).filter(|last| since(last) <= age) {
             Some(last) => (last.digest != execution.digest).then(|| since(&last)),
-            // The shared execution has probably taken as long as this one.
+            // The shared execution has probably taken as long as this execution.
             None => Some(age + execution.ended.duration_since(execution.started)),
         }
     }
@@ -331,13 +333,16 @@ impl Prediction {
 
 /// Returns the work of a flight: it takes as long as the request's own work, and returns the fingerprint of its result.
 fn lead<O: Observed>(trial: &Arc<Trial<O>>, key: &Key, versions: &Arc<Overlaps>) -> Work<Arc<Fingerprint>> {
-    let (trial, key) = (Arc::clone(trial), key.clone());
+    let trial = Arc::clone(trial);
+    let key = key.clone();
     let versions = Arc::clone(versions);
     Box::new(move |start| {
         Box::pin(async move {
             let began = Instant::now();
-            let previous = start.previous.as_ref().filter(|_| start.refreshes);
-            if previous.is_some_and(|previous| !trial.request.accepts(&key, &previous.value)) {
+            if start.refreshes
+                && let Some(previous) = &start.previous
+                && !trial.request.accepts(&key, &previous.value)
+            {
                 return WorkResult::Declined;
             }
             let end = trial.end().await;

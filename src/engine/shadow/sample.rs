@@ -2,7 +2,7 @@
 
 use xxhash_rust::xxh3::xxh3_64;
 
-/// A share of all keys. All replicas choose the same ones, so that they see all requests for them.
+/// A share of all keys. All replicas choose the same keys, so that shadow mode sees all requests for a key.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Sample(f64);
 

@@ -23,7 +23,8 @@ async fn announced_work_continues_until_last_caller_leaves() {
                 WorkResult::ForWaiters(7)
             })
         });
-        let (engine, key) = (engine.clone(), key.clone());
+        let engine = engine.clone();
+        let key = key.clone();
         tokio::spawn(async move { engine.coalesce(key, work, &Call::default()).await })
     };
     let (answer, own) = call().await.unwrap();

@@ -26,7 +26,8 @@ impl Fleet {
             assert!(matches!(self.1.begin(key, begin).await, Ok(Begun::Lead { .. })));
             sleep(MS).await;
         }
-        let (engine, key) = (self.0.clone(), key.clone());
+        let engine = self.0.clone();
+        let key = key.clone();
         let work: Work<u64> = Box::new(|_| {
             Box::pin(async {
                 sleep(Duration::from_secs(3600)).await;
@@ -46,7 +47,8 @@ impl Fleet {
 
 #[tokio::test(start_paused = true)]
 async fn invalidated_primary_ends_flights_of_its_variants() {
-    let (page, other) = (Key::builder("page").finish(), Key::builder("other").finish());
+    let page = Key::builder("page").finish();
+    let other = Key::builder("other").finish();
     let keys = [page.clone(), page.variant("one"), page.variant("two"), other.clone(), other.variant("one")];
     for put in [false, true] {
         let fleet = Fleet::new();

@@ -76,7 +76,7 @@ enum Detour {
     PassOn(Pass),
     /// The inner service must confirm the shared response for this request.
     Validate(StoredResponse),
-    /// The responses under this key cannot be shared, but they may be those of another audience.
+    /// The responses under this key cannot be shared, but they may belong to another audience.
     Uncacheable(Key),
     Bypass(BypassReason),
 }
@@ -330,7 +330,7 @@ impl<'a> Miss<'a> {
         if let (Some(warm_up), LeaderAnswer::Response(Ok(own)), false) = (&self.warm_up, &own, is_running) {
             warm_up.not_shared(&context.config, &own.response);
         }
-        self.reply_with_own(own, outcome, waiter.filter(|_| is_running))
+        self.reply_with_own(own, outcome, if is_running { waiter } else { None })
     }
 
     /// Makes the request the work of a flight.

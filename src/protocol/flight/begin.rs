@@ -99,7 +99,7 @@ impl Flight {
             Ok(Begun::Follow { fence, left, .. }) => {
                 self.confirmed = self.asked;
                 self.followed = self.followed.max(fence);
-                // The store answers. Asking about a long flight many times must not use up the budget.
+                // The store replied, so reset the timeout budget. Otherwise polling a slow leader would look like an outage.
                 self.spent = Duration::ZERO;
                 let flight = Followed { fence, trusted_until: now.after(self.timing.trust) };
                 self.phase = Phase::Following { flight, until: now.after(left.min(self.timing.trust / 2)) };

@@ -133,7 +133,8 @@ impl OverloadSigns {
     /// Notes who waits now.
     pub(super) fn note_length(&mut self, now: Instant, waiting: Waiting, others: Others) {
         let Waiting { clients, has_old_client, has_many_hot_keys } = waiting;
-        // Until then, new clients would wait behind a backlog that a proxy may have hidden the departures of.
+        // Overload ends only a second after the last departure. A proxy can hide that clients have left, so new clients could
+        // otherwise wait behind requests that nobody wants.
         if clients == 0 && self.departures.is_none_or(|departures| now.since(departures.last) >= SECOND) {
             *self = Self { departures: self.departures(now), ..Self::default() };
             return;

@@ -2,7 +2,7 @@
 //!
 //! There can be any number of expiries, so neighbours are merged into *spans*. A result that began before a span expires at its start,
 //! which is exact. One that began within a span expires when it began, which is too early by the forgotten pause between two expiries.
-//! The pause that is shortest for its age is forgotten first, because a long and recent one may hold the start of a hot page.
+//! The pause that is shortest for its age is forgotten first, because a long and recent pause may contain the start of the work for a hot key.
 
 use super::effects::{GRACE, Instant, WriteKind, Writes};
 

@@ -23,8 +23,11 @@ impl Driver<'_> {
         self.check_wait(joined, 3)?;
         let (_, strict) = self.setup.callers[caller as usize];
         let Some(holder) = self.world.holder(at) else { return Ok(()) };
-        let (done, ran, found) = (holder.done, holder.ran, holder.found.or(holder.noticed));
-        let (announced, offer) = (holder.announced, holder.offer);
+        let done = holder.done;
+        let ran = holder.ran;
+        let found = holder.found.or(holder.noticed);
+        let announced = holder.announced;
+        let offer = holder.offer;
         let epoch = if holder.is_cut_off { arrival.notified } else { arrival.epoch };
         let value = match answer {
             CallerAnswer::Value(Origin::Computed(by)) => {

@@ -121,7 +121,7 @@ impl Driver<'_> {
         self.abandon_job(at, caller as CallerId);
         self.handle(at, Input::Leave { caller: caller as CallerId })?;
 
-        let holder = self.world.holder(at).filter(|_| self.setup.borrows);
+        let holder = if self.setup.borrows { self.world.holder(at) } else { None };
         let own = holder.and_then(|holder| holder.works.iter().position(|work| work.caller == caller as CallerId));
         own.map_or(Ok(()), |number| self.worked(at, number, WorkOutcome::Declined))
     }
@@ -262,8 +262,9 @@ impl Driver<'_> {
 
     /// Changes the confirmation of the callers of a flight.
     fn advance(&mut self, flight: Address, from: Confirmation, to: Confirmation) {
-        for person in self.world.callers.iter_mut().filter(|_| self.setup.punctual) {
-            if let Person::Waiting { at, confirmation, .. } = person
+        for person in &mut self.world.callers {
+            if self.setup.punctual
+                && let Person::Waiting { at, confirmation, .. } = person
                 && (*at, *confirmation) == (flight, from)
             {
                 *confirmation = to;
@@ -349,7 +350,8 @@ impl Driver<'_> {
     /// Lets a flight find a copy for outages. How old that may be is not a matter of the flight.
     pub fn recall(&mut self, at: Address) -> Checked {
         self.trail.saw(Event::Recalled);
-        let (value, now) = (Value { by: BEFORE, epoch: self.world.ledger.epoch, failed_since: None }, self.world.now);
+        let value = Value { by: BEFORE, epoch: self.world.ledger.epoch, failed_since: None };
+        let now = self.world.now;
         let copy = Found { value, fence: Fence::NONE, stored: now, sent: now, fresh: true };
         self.world.holder(at).into_iter().for_each(|holder| holder.found = Some(copy));
         self.handle(at, Input::Recalled)
@@ -426,7 +428,9 @@ impl Driver<'_> {
     }
 
     fn execute(&mut self, at: Address, output: Output) -> Checked {
-        let (epoch, failures, now) = (self.world.ledger.epoch, self.world.ledger.failures, self.world.now);
+        let epoch = self.world.ledger.epoch;
+        let failures = self.world.ledger.failures;
+        let now = self.world.now;
         let mutation = self.setup.mutation;
         // Each caller may then run its own work anyway.
         let is_uncacheable = self.world.ledger.unshared > failures + 1;

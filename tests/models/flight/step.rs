@@ -101,7 +101,7 @@ fn actions(world: &World, setup: &Setup) -> Vec<Action> {
             side.holders.iter().map(move |holder| (address(holder.id), holder))
         })
     };
-    let end_of = |work: &Work| work.since.filter(|_| setup.timed).map(|since| since + S);
+    let end_of = |work: &Work| if setup.timed { work.since.map(|since| since + S) } else { None };
     for (at, holder) in flights() {
         for (number, _) in
             holder.works.iter().enumerate().filter(|(_, work)| end_of(work).is_none_or(|end| end <= world.now))
@@ -124,13 +124,16 @@ fn actions(world: &World, setup: &Setup) -> Vec<Action> {
     let deliverable = world.messages.0.iter().enumerate().filter(|(_, message)| !overtakes(message));
     actions.extend(deliverable.map(|(number, _)| Action::Notify(number)));
     let busy = !actions.is_empty();
-    for (at, holder) in flights().filter(|_| setup.streams) {
-        // One offer is enough: later flights are the newer ones that it must not be taken for.
-        let silent = holder.works.iter().enumerate().filter(|(_, work)| !work.has_announced && world.offers.is_empty());
-        actions.extend(silent.map(|(number, _)| Action::Announce(at, number)));
-        let is_new = |fence| holder.works.is_empty() && holder.offer.is_none_or(|(known, _)| known < fence);
-        let offers = world.offers.iter().enumerate().filter(|(_, (fence, _))| is_new(*fence));
-        actions.extend(offers.map(|(number, _)| Action::Offer(at, number)));
+    if setup.streams {
+        for (at, holder) in flights() {
+            // One offer is enough: later flights are the newer ones that it must not be taken for.
+            let silent =
+                holder.works.iter().enumerate().filter(|(_, work)| !work.has_announced && world.offers.is_empty());
+            actions.extend(silent.map(|(number, _)| Action::Announce(at, number)));
+            let is_new = |fence| holder.works.is_empty() && holder.offer.is_none_or(|(known, _)| known < fence);
+            let offers = world.offers.iter().enumerate().filter(|(_, (fence, _))| is_new(*fence));
+            actions.extend(offers.map(|(number, _)| Action::Offer(at, number)));
+        }
     }
     actions.extend(flights().filter(|(_, holder)| holder.flight.wants_hedge()).map(|(at, _)| Action::Hedge(at)));
     actions.extend(
@@ -155,7 +158,10 @@ fn actions(world: &World, setup: &Setup) -> Vec<Action> {
     let waits = waits && !ends().any(due);
     let next =
         waits.then(|| next_instant(world, setup, timers.iter().map(|(_, timer)| *timer).chain(ends()))).flatten();
-    if let Some(next) = next.filter(|_| lively && !overdue) {
+    if let Some(next) = next
+        && lively
+        && !overdue
+    {
         actions.push(Action::Wait(next));
     }
     if !late {

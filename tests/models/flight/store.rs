@@ -284,7 +284,8 @@ impl Visit<'_> {
             deliver(self.world, self.setup, notices, None);
             return self.unchanged(&before);
         }
-        if let Some(lease) = self.world.ledger.lease.as_mut().filter(|_| reason == Reason::Abandon)
+        if reason == Reason::Abandon
+            && let Some(lease) = &mut self.world.ledger.lease
             && let Some(hedger) = lease.hedger.take_if(|hedger| *hedger != self.me)
         {
             lease.owner = hedger;
@@ -311,7 +312,9 @@ impl Visit<'_> {
         let lease = result.is_none().then_some(TIMING.first_lease);
         let (is_awaited, notices) = self.world.slot.hand_over(store_time(now), self.me, lease, STATE_RETENTION);
         let found = result.map(|(fence, value)| Found { value, fence, stored: now, sent: now, fresh: true });
-        self.world.handed_over.extend(found.filter(|_| is_awaited));
+        if is_awaited {
+            self.world.handed_over.extend(found);
+        }
 
         if self.leads() {
             self.world.ledger.lease = None;

@@ -52,7 +52,9 @@ impl Driver<'_> {
         let votes = QuorumVotes::new(if self.is(Mutation::HalfIsEnough) { nodes - 1 } else { nodes });
         let drift = if self.is(Mutation::IgnoresDrift) { core::time::Duration::ZERO } else { lease.drift };
         let lease = RequestedLease { drift, ..lease };
-        let (sent, open, fence) = (self.world.now(), (1 << nodes) - 1, Fence::NONE);
+        let sent = self.world.now();
+        let open = (1 << nodes) - 1;
+        let fence = Fence::NONE;
         PendingRequest {
             op,
             seq,
@@ -74,7 +76,8 @@ impl Driver<'_> {
         if contender.phase == Phase::Idle {
             contender.ticket += 2;
         }
-        let (waiter, earlier) = (self.ticket().map(waiter), self.earlier());
+        let waiter = self.ticket().map(waiter);
+        let earlier = self.earlier();
         let request = PendingRequest { earlier, ..self.ask(Op::Acquire { waiter }, LONG) };
         *self.phase() = Phase::Acquiring(request);
     }

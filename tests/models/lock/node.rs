@@ -30,8 +30,10 @@ pub(super) fn process(
     let after = lock.inspect(*now);
 
     let CheckerState { newest, source, .. } = &mut *world.checker;
-    let (newest, source) = (&mut newest[node], &mut source[node]);
-    let (was_own, is_own) = (is_of(before.as_ref(), from), is_of(after.as_ref(), from));
+    let newest = &mut newest[node];
+    let source = &mut source[node];
+    let was_own = is_of(before.as_ref(), from);
+    let is_own = is_of(after.as_ref(), from);
     check_holder(before.as_ref(), after.as_ref(), request, newest[from])?;
     if was_own && seq < newest[from] {
         trail.saw(Event::LateRequest);

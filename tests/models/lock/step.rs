@@ -134,7 +134,9 @@ fn actions(world: &World, setup: &Setup) -> Vec<Action> {
         }
         actions.extend((may(Fault::Crash) && contender.phase != Phase::Idle).then_some(Action::Crash(who)));
     }
-    actions.extend((0..setup.nodes.len()).filter(|_| may(Fault::StepBack)).map(Action::StepBack));
+    if may(Fault::StepBack) {
+        actions.extend((0..setup.nodes.len()).map(Action::StepBack));
+    }
     let mut in_time = world.requests.0.iter().filter(|request| !request.late);
     let waits = in_time.clone().any(|request| setup.prompt[request.from])
         || in_time.by_ref().count() > world.budget(setup, Fault::Late).into();
@@ -142,8 +144,9 @@ fn actions(world: &World, setup: &Setup) -> Vec<Action> {
     let has_begun = world.contenders.iter().any(|contender| contender.seq > 0);
     if has_begun && !waits && world.ticks < setup.horizon {
         actions.push(Action::Tick { fast: None });
-        let fast = (0..setup.nodes.len()).filter(|_| may(Fault::Fast));
-        actions.extend(fast.map(|node| Action::Tick { fast: Some(node) }));
+        if may(Fault::Fast) {
+            actions.extend((0..setup.nodes.len()).map(|node| Action::Tick { fast: Some(node) }));
+        }
     }
     actions
 }
@@ -170,7 +173,8 @@ fn act(world: &mut World, setup: &Setup, trail: &mut Trail, action: Action) -> R
     let reply = match action {
         Action::Deliver(number) | Action::DeliverAndLoseReply(number) | Action::DeliverAndDelayReply(number) => {
             let request = world.requests.0.remove(number);
-            process(world, setup, trail, request, false)?.filter(|_| !request.repeated)
+            let reply = process(world, setup, trail, request, false)?;
+            if request.repeated { None } else { reply }
         }
         Action::DeliverWhileUnreachable(number) => {
             let request = world.requests.0.remove(number);

@@ -29,7 +29,8 @@ impl Driver<'_> {
 
     /// Handles a message. A contender that cannot use it may try again, as at any other time.
     pub fn receive_grant(&mut self, message: Message) -> Result<(), Broken> {
-        let (now, Message { node, grant, .. }) = (self.world.now(), message);
+        let now = self.world.now();
+        let Message { node, grant, .. } = message;
         let Phase::Waiting(mut waiting) = *self.phase() else { return Ok(()) };
         if !self.is_current(grant, waiting.seq) {
             return Ok(());

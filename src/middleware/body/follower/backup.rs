@@ -170,7 +170,7 @@ impl Backup {
         }
     }
 
-    /// Waits until it has something that the client lacks. Returns `None` if it never will.
+    /// Waits until the second execution has produced bytes that this client has not yet received. Returns `None` if it never will.
     pub(super) fn poll_rest(&mut self, cx: &mut Context<'_>, head: &StoredResponse) -> Poll<Option<Rest>> {
         let (true, State::Repeating(repetition)) = (ready!(self.poll_level(cx, head)), &mut self.state) else {
             return Poll::Ready(None);
