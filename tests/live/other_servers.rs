@@ -73,4 +73,5 @@ async fn flights_work_if_a_missing_range_is_nil() {
         groups.push(group(patient(APP).connect(&proxy.url()).await.unwrap()));
     }
     assert_coalesced(&server, &groups, "key").await;
+    assert!(proxy.traffic().iter().any(|traffic| traffic.rewritten_scripts > 0), "no script has the replaced text");
 }

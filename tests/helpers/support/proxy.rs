@@ -35,6 +35,8 @@ pub struct Traffic {
     pub received: usize,
     /// True if the client has subscribed to a channel.
     pub subscribed: bool,
+    /// The number of scripts in which [`Proxy::rewrite_scripts`] has found its text.
+    pub rewritten_scripts: usize,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -264,12 +266,14 @@ async fn forward<S: AsyncRead + AsyncWrite>(
             if mode.fatal.contains(&&*name) {
                 return Err(io::ErrorKind::Unsupported.into());
             }
-            match mode.rewrite {
-                Some((from, to)) if name == "EVAL" => out.extend(rewritten(frame, from, to)),
-                _ => out.extend_from_slice(frame),
-            }
+            let changed = match mode.rewrite {
+                Some((from, to)) if name == "EVAL" => rewritten(frame, from, to),
+                _ => None,
+            };
+            out.extend_from_slice(changed.as_deref().unwrap_or(frame));
 
             let mut traffic = traffic.lock().unwrap();
+            traffic.rewritten_scripts += usize::from(changed.is_some());
             traffic.sent += frame.len();
             traffic.subscribed |= name == "SUBSCRIBE";
             if !is_upkeep(&name, frame) {
@@ -371,9 +375,14 @@ fn is_upkeep(name: &str, frame: &[u8]) -> bool {
         || name.starts_with("EVAL") && (contains(":probe:") || contains("restarted from a snapshot"))
 }
 
-/// Returns an `EVAL` command with a text of its script replaced.
-fn rewritten(frame: &[u8], from: &str, to: &str) -> Vec<u8> {
+/// Returns an `EVAL` command with a text of its script replaced, or `None` if the script lacks that text.
+fn rewritten(frame: &[u8], from: &str, to: &str) -> Option<Vec<u8>> {
     let mut words: Vec<Vec<u8>> = redis::from_redis_value(redis::parse_redis_value(frame).unwrap()).unwrap();
-    words[1] = String::from_utf8_lossy(&words[1]).replace(from, to).into_bytes();
-    redis::pack_command(&words)
+    let source = String::from_utf8_lossy(&words[1]);
+    if !source.contains(from) {
+        return None;
+    }
+
+    words[1] = source.replace(from, to).into_bytes();
+    Some(redis::pack_command(&words))
 }
