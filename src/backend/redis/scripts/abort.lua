@@ -9,12 +9,12 @@
 
 local state = redis.call('HMGET', KEYS[2], 'o', 'n', 'w', 'f', 's', 'u', 'q')
 local floor = family(KEYS[3])
-local text = message(2, ARGV[4], ARGV[2] == 'error' and 1 or 0)
+local text = encode_notice(2, ARGV[4], ARGV[2] == 'error' and 1 or 0)
 local hedger = state[1] and hedger_of(state[4], state[7])
 if state[1] ~= ARGV[1] and hedger ~= ARGV[1] or tonumber(state[4]) <= floor then
   if state[1] == ARGV[1] then
     -- The invalidation of all variants did not touch this state.
-    supersede(KEYS[2], clock(), state[1], state[4], state[3])
+    supersede(KEYS[2], server_time(), state[1], state[4], state[3])
   end
   -- Replicas may still wait for a superseded flight.
   local _, _, has_result, waiting = string.match(redis.call('HGET', KEYS[2], 'x' .. ARGV[1]) or '', SUPERSEDED)
@@ -27,8 +27,8 @@ end
 -- Work that has lost its clients is cancelled sooner or later, and its hedge goes on.
 if hedger and hedger ~= ARGV[1] and ARGV[2] == 'abandon' and redis.call('HGET', KEYS[2], 'p') == false then
   -- The hedge may have died, or never have started. A running one renews the lease when it receives this message.
-  local deadline = math.min(tonumber(redis.call('HGET', KEYS[2], 'd')), clock() + ABSENCE)
-  redis.call('HSET', KEYS[2], 'o', hedger, 'd', int(deadline))
+  local deadline = math.min(tonumber(redis.call('HGET', KEYS[2], 'd')), server_time() + ABSENCE)
+  redis.call('HSET', KEYS[2], 'o', hedger, 'd', digits(deadline))
   tell(state[3], ARGV[5], text)
   return 1
 end
@@ -39,7 +39,7 @@ if ARGV[2] == 'uncacheable' then
   if state[2] then
     redis.call('HSET', KEYS[2], 'n', 0)
   end
-  local now, time = clock(), tonumber(ARGV[6])
+  local now, time = server_time(), tonumber(ARGV[6])
   -- Callers receive a stale record meanwhile, so none of them waits.
   local record = seen(KEYS[1])
   local refreshes = record and record.fence > floor and record.age < record.fresh + record.stale
@@ -56,15 +56,15 @@ if ARGV[2] == 'uncacheable' then
     redis.call('HSET', KEYS[2], 's', 1)
   end
   if confirmed and not refreshes then
-    redis.call('HSET', KEYS[2], 'u', int(now + time), 'm', int(time))
+    redis.call('HSET', KEYS[2], 'u', digits(now + time), 'm', digits(time))
     keep(KEYS[2], now, now + time + tonumber(ARGV[3]))
-    text = message(3, ARGV[4], time)
+    text = encode_notice(3, ARGV[4], time)
   end
 elseif ARGV[2] == 'retry' then
   redis.call('HSET', KEYS[2], 'n', tonumber(state[2] or 0) + 1)
 elseif ARGV[2] == 'abandon' then
-  redis.call('HSET', KEYS[2], 'b', int(clock()))
+  redis.call('HSET', KEYS[2], 'b', digits(server_time()))
 end
 -- The other one of two leaders would take any other message for a lease that the server has lost.
-tell(state[3], ARGV[5], hedger and hedger ~= state[1] and message(4, ARGV[4], 0) or text)
+tell(state[3], ARGV[5], hedger and hedger ~= state[1] and encode_notice(4, ARGV[4], 0) or text)
 return 1

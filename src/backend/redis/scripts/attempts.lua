@@ -17,9 +17,9 @@
 local UNUSED, OWNED, RUNNING, COMPLETED, UNKNOWN, MISMATCH = 0, 1, 2, 3, 4, 5
 local key, operation, owner, request, retention, response = KEYS[1], ARGV[1], ARGV[2], ARGV[3], ARGV[5], ARGV[10]
 
-local entry = ours('HMGET', key, 'r', 'b', 'o', 'd', 'f', 'u', 'w', 'x', 'm')
+local entry = read_or_reset('HMGET', key, 'r', 'b', 'o', 'd', 'f', 'u', 'w', 'x', 'm')
 local fence, is_rerun, waiting, withdrawn = tonumber(entry[5] or 0), entry[6], entry[7] or '', entry[8] or ''
-local now = clock()
+local now = server_time()
 
 local multipart = ARGV[9]
 if entry[1] and entry[9] == entry[1] .. multipart then
@@ -82,11 +82,11 @@ if operation == 'begin' or operation == 'rerun' then
     fence = math.max(now, fence + 1)
   end
   mark(request)
-  redis.call('HSET', key, 'o', owner, 'd', int(now + ARGV[4]), 'f', int(fence))
+  redis.call('HSET', key, 'o', owner, 'd', digits(now + ARGV[4]), 'f', digits(fence))
   if found == UNKNOWN then
     redis.call('HSET', key, 'u', '1')
   end
-  redis.call('PEXPIRE', key, int(math.ceil(ARGV[4] / 1000) + retention))
+  redis.call('PEXPIRE', key, digits(math.ceil(ARGV[4] / 1000) + retention))
   return { OWNED, fence, (is_rerun or found == UNKNOWN) and 1 or 0 }
 end
 
@@ -113,7 +113,7 @@ elseif operation ~= 'read' then
   if found == OWNED then
     redis.call('HDEL', key, 'w')
     for inbox in string.gmatch(waiting, '%x+') do
-      redis.call('PUBLISH', ARGV[7] .. inbox, message(2, ARGV[8], 0))
+      redis.call('PUBLISH', ARGV[7] .. inbox, encode_notice(2, ARGV[8], 0))
     end
   end
 end

@@ -43,7 +43,7 @@ local HIT, LEAD, FOLLOW, STALE, UNCACHEABLE, POISONED, EXPIRED = 1, 2, 3, 4, 5, 
 
 local owner, inbox, retention = ARGV[1], ARGV[2], tonumber(ARGV[4])
 local primary = KEYS[3]
-local now = clock()
+local now = server_time()
 local floor, greatest, removed, writes = family(primary)
 local record = seen(KEYS[1])
 local purged = record and record.fence == tonumber(ARGV[8])
@@ -68,7 +68,7 @@ if usable then
     record.fresh = tonumber(ARGV[13] or 0)
   elseif record.is_expired or record.fence <= floor then
     -- The caller works out when it has expired, as it does for an expiry by tag.
-    return { EXPIRED, record.fence, record.age, math.floor(now), ours('HMGET', primary or KEYS[2], 't', 'e3', 'e4') }
+    return { EXPIRED, record.fence, record.age, math.floor(now), read_or_reset('HMGET', primary or KEYS[2], 't', 'e3', 'e4') }
   end
   local followed = tonumber(ARGV[9] or 0)
   local is_fresh = record.age < record.fresh and record.fence ~= tonumber(ARGV[10])
@@ -79,7 +79,7 @@ end
 local stale = usable and record.age < record.fresh + record.stale
 
 -- Faster than `HMGET`, because most keys have no state.
-local fields, state = ours('HGETALL', KEYS[2]), {}
+local fields, state = read_or_reset('HGETALL', KEYS[2]), {}
 for index = 1, #fields, 2 do
   state[fields[index]] = fields[index + 1]
 end
@@ -108,7 +108,7 @@ if state.f then
     local at, longest = tonumber(state[field] or 0), tonumber(state[length] or math.huge)
     if at - now > longest then
       at = now + longest
-      redis.call('HSET', KEYS[2], field, int(at))
+      redis.call('HSET', KEYS[2], field, digits(at))
     end
     return at
   end
@@ -146,8 +146,8 @@ if state.f then
       -- The leader has probably died. A living one renews its lease at once: after it has connected again, or when a cluster whose
       -- slots have moved delivers this message.
       deadline = now + ABSENCE
-      redis.call('HSET', KEYS[2], 'd', int(deadline))
-      tell(state.i, ARGV[5], message(2, ARGV[6], 0))
+      redis.call('HSET', KEYS[2], 'd', digits(deadline))
+      tell(state.i, ARGV[5], encode_notice(2, ARGV[6], 0))
     end
     local left = deadline - now
     if left > 0 then
@@ -199,7 +199,7 @@ end
 
 fence = math.max(now, fence + 1, greatest + 1)
 local deadline = now + tonumber(ARGV[3])
-redis.call('HSET', KEYS[2], 'f', int(fence), 'o', owner, 'i', inbox, 'd', int(deadline), 'l', ARGV[3])
+redis.call('HSET', KEYS[2], 'f', digits(fence), 'o', owner, 'i', inbox, 'd', digits(deadline), 'l', ARGV[3])
 local till = math.max(deadline, now + (record and record.left or 0)) + retention
 keep(KEYS[2], now, till, not fields[1])
 if primary then

@@ -59,7 +59,7 @@ local waits = state[4] and state[4] ~= ''
 if waits and ARGV[7] == '' then
   return AWAITED
 end
-local now, total = clock(), tonumber(ARGV[4])
+local now, total = server_time(), tonumber(ARGV[4])
 -- The lifetime starts with the result. A server that hangs executes this much later.
 local age = math.max(0, math.floor((now - ARGV[3]) / 1000))
 if waits then
@@ -75,14 +75,14 @@ else
   if ready then
     redis.call('RENAME', ready, KEYS[1])
   else
-    redis.call('SET', KEYS[1], ARGV[7], 'PX', int(total - age))
+    redis.call('SET', KEYS[1], ARGV[7], 'PX', digits(total - age))
   end
   if total > tonumber(ARGV[4]) then
     redis.call('SETRANGE', KEYS[1], '12', struct.pack('>I8', total))
   end
   -- Last, because `PEXPIRE` may delete the key, which `SETRANGE` would create again without an expiry.
   if ready then
-    redis.call('PEXPIRE', KEYS[1], int(total - age))
+    redis.call('PEXPIRE', KEYS[1], digits(total - age))
   end
 end
 redis.call('HSET', KEYS[2], 'c', owner)
@@ -94,6 +94,6 @@ end
 -- The lifetime of the state is not extended: failures are reset, and later fences are greater because they are times.
 -- A small record is published as it is: it contains its key and its fence.
 if waits then
-  tell(state[4], ARGV[6], ARGV[7] or message(1, ARGV[5], tonumber(fence)))
+  tell(state[4], ARGV[6], ARGV[7] or encode_notice(1, ARGV[5], tonumber(fence)))
 end
 return STORED

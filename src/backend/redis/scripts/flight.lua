@@ -30,7 +30,7 @@
 -- An expired record begins with 'sfe', so that released replicas take it for none.
 local function seen(key)
   -- Kvrocks returns nil for a missing key.
-  local head = ours('GETRANGE', key, '0', '35') or ''
+  local head = read_or_reset('GETRANGE', key, '0', '35') or ''
   local magic = string.sub(head, 1, 4)
   if #head < 36 or (magic ~= 'sfr\1' and magic ~= 'sfe\1') then
     return nil
@@ -48,7 +48,7 @@ end
 local function keep(key, now, till, is_new)
   local left = math.ceil((till - now) / 1000)
   if is_new or redis.call('PTTL', key) < left then
-    redis.call('PEXPIRE', key, int(left))
+    redis.call('PEXPIRE', key, digits(left))
   end
 end
 
@@ -59,7 +59,7 @@ local function family(primary)
   if not primary then
     return 0, 0, 0
   end
-  local state = ours('HMGET', primary, 'v', 'g', 'y', 'h', 't')
+  local state = read_or_reset('HMGET', primary, 'v', 'g', 'y', 'h', 't')
   local floor = tonumber(state[1]) or math.huge
   return floor, tonumber(state[2]) or 0, state[3] == state[1] and tonumber(state[4]) or floor, state[5]
 end

@@ -6,8 +6,8 @@
 --         {1, owner}                  the result is in the upload of this owner
 --         {2, time until the next sign of the leader (us)}
 
-local now = clock()
-local state = ours('HMGET', KEYS[1], 'o', 'f', 'w')
+local now = server_time()
+local state = read_or_reset('HMGET', KEYS[1], 'o', 'f', 'w')
 if state[1] and tonumber(state[2]) <= family(KEYS[2]) then
   -- The invalidation of all variants did not touch this state.
   supersede(KEYS[1], now, state[1], state[2], state[3])

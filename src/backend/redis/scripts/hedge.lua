@@ -5,7 +5,7 @@
 -- Returns 0, or for a hedge that is granted {now (us), last writes or nothing}
 
 local fence, owner, inbox = ARGV[1], ARGV[2], ARGV[3]
-local state = ours('HMGET', KEYS[1], 'o', 'f', 'q', 'i', 'w', 't')
+local state = read_or_reset('HMGET', KEYS[1], 'o', 'f', 'q', 'i', 'w', 't')
 local floor, _, _, writes = family(KEYS[2])
 local hedger = hedger_of(state[2], state[3])
 if not state[1] or state[2] ~= fence or tonumber(fence) <= floor or hedger and hedger ~= owner then
@@ -27,4 +27,4 @@ if owner ~= state[1] then
     note(KEYS[2], inbox)
   end
 end
-return { math.floor(clock()), writes or state[6] or nil }
+return { math.floor(server_time()), writes or state[6] or nil }

@@ -5,7 +5,7 @@
 --       replayed, so that only what is older is invalidated, and 1 if that write was an expiry or else 0
 -- Returns a fence above those of everything that it has invalidated for the last key
 
-local now = clock()
+local now = server_time()
 local fence, place = 0, 1
 for index = 3, #ARGV, 4 do
   local primary = ARGV[index + 1] == '1' and KEYS[place + 2] or nil

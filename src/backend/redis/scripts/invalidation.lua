@@ -6,7 +6,7 @@
 local function invalidate(now, name, key, primary, digest, replayed, is_expiry)
   local channel, scope = ARGV[1], ARGV[2]
   local record = seen(name)
-  local state = ours('HMGET', key, 'f', 'i', 'w', 'v', 'g', 'j', 'o', 'y', 'h')
+  local state = read_or_reset('HMGET', key, 'f', 'i', 'w', 'v', 'g', 'j', 'o', 'y', 'h')
   local fence = replayed or math.max(now, tonumber(state[1] or 0) + 1, (record and record.fence or 0) + 1)
   local keeps = record and is_expiry and (not replayed or record.is_expired)
   local removes = record and record.fence < fence and not keeps
@@ -24,7 +24,7 @@ local function invalidate(now, name, key, primary, digest, replayed, is_expiry)
   -- A flight that is newer than a replayed write has received the removed record with its lease, and would keep serving it stale.
   if state[1] and (tonumber(state[1]) < fence or removes) then
     supersede(key, now, state[7], state[1], state[3])
-    redis.call('HSET', key, 'f', int(math.max(fence, tonumber(state[1]))))
+    redis.call('HSET', key, 'f', digits(math.max(fence, tonumber(state[1]))))
     -- Flights below the floor were notified when the floor was raised.
     told = tonumber(state[1]) > family(primary) and participants(state[2], state[3])
   end
@@ -32,18 +32,18 @@ local function invalidate(now, name, key, primary, digest, replayed, is_expiry)
   local has_variants = state[4] and (not replayed or tonumber(state[4]) < replayed)
   if has_variants and replayed then
     -- Later variants are valid, so the inboxes of their flights stay.
-    redis.call('HSET', key, 'v', int(replayed), 'g', int(math.max(replayed, tonumber(state[5]))))
+    redis.call('HSET', key, 'v', digits(replayed), 'g', digits(math.max(replayed, tonumber(state[5]))))
   elseif has_variants then
     raise(key, fence, state[5])
   elseif replayed and not is_expiry and state[8] and tonumber(state[9]) < replayed then
     -- A later expiry has raised the floor, and has kept the variants that the lost write had removed.
-    redis.call('HSET', key, 'h', int(replayed))
+    redis.call('HSET', key, 'h', digits(replayed))
   end
 
   drop_copies(name, channel, scope)
-  tell(told, channel, message(4, digest, 0))
+  tell(told, channel, encode_notice(4, digest, 0))
   if has_variants then
-    tell(state[6], channel, message(5, digest, 0))
+    tell(state[6], channel, encode_notice(5, digest, 0))
   end
   return math.floor(fence), record
 end

@@ -4,7 +4,7 @@
 -- ARGV  channel prefix; own inbox; for each flight its fence, and 1 for a variant or else 0
 -- Returns for each flight {rest of the lease (us), inbox of the leader}, or 0 if it needs begin.lua
 
-local now = clock()
+local now = server_time()
 
 -- As in begin.lua, but asked once per replica.
 local absent = {}

@@ -48,7 +48,7 @@ end
 local queue = position and remove_waiter(lock, position) or lock and string.sub(lock.text, lock.queue_start) or ''
 if not lock then
   -- The clock counts as well: a server that was restarted may have lost its latest floor.
-  local fence = math.max(clock(), (floor or 0) + 1)
+  local fence = math.max(server_time(), (floor or 0) + 1)
   lock = { fence = fence, made_floor = floor and 0 or 1, waiters = 0 }
 elseif lock.seq ~= seq then
   -- The holder may have used an earlier grant. An undo of this attempt must keep the floor.

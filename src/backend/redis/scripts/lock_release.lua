@@ -17,7 +17,7 @@ local function publish(channel, text)
   local subscribers = redis.pcall('PUBSUB', 'NUMSUB', channel)
   local is_here = subscribers.err or subscribers[2] > 0
   pcall(redis.set_repl, redis.REPL_NONE)
-  local receivers = redis.call('PUBLISH', channel, is_here and text or message(2, ARGV[5], 0))
+  local receivers = redis.call('PUBLISH', channel, is_here and text or encode_notice(2, ARGV[5], 0))
   pcall(redis.set_repl, redis.REPL_ALL)
   return is_here and receivers > 0
 end
@@ -53,7 +53,7 @@ while next_position <= #text do
   ticket, inbox, lock.seq, lease, floor_ttl, lock.token, lock.metadata, next_position =
     struct.unpack(WAITER, text, next_position)
   lock.waiters = lock.waiters - 1
-  local grant = message(6, ARGV[5], lock.fence) .. struct.pack('>I8', lock.seq) .. string.sub(ticket, 2)
+  local grant = encode_notice(6, ARGV[5], lock.fence) .. struct.pack('>I8', lock.seq) .. string.sub(ticket, 2)
   if publish(ARGV[6] .. inbox, grant) then
     write(KEYS[1], lock, string.sub(text, next_position), 'PX', lease)
     if floor_ttl ~= '' then

@@ -4,7 +4,7 @@
 -- ARGV  fence; the head, as a record; number of replicas that read the stream already; channel prefix
 -- Returns {1 if the flight is current, number of replicas that have followed it}
 
-local state = ours('HMGET', KEYS[1], 'o', 'f', 'w')
+local state = read_or_reset('HMGET', KEYS[1], 'o', 'f', 'w')
 local leads = state[1] and state[2] == ARGV[1]
 local waiting = leads and state[3] or ''
 if not leads then

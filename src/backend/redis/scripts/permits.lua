@@ -12,7 +12,7 @@
 -- The summary lets most reports read only their own field. It has the two leases, the six totals below, and the priority, arrival,
 -- permits and name of the replica that is first in the queue. Released scripts delete it, so it never hides their changes.
 
-local HEAD, SUMMARY, DAY, now, own = '>I8I8I8I8', '>c16I8I8I8I8I8I8I8I8I8', 86400000000, clock(), ARGV[1]
+local HEAD, SUMMARY, DAY, now, own = '>I8I8I8I8', '>c16I8I8I8I8I8I8I8I8I8', 86400000000, server_time(), ARGV[1]
 local seq, limit, seen, held, short, membership, first_rank = struct.unpack('>I8I8I8I8I8I8', ARGV[3])
 local leases = string.sub(ARGV[3], 33, 48)
 
@@ -20,7 +20,7 @@ local leases = string.sub(ARGV[3], 33, 48)
 -- until the first lease could end.
 local replicas, used, queued, unordered, valid_from, valid_until
 
-local stored, lifetime = ours('HMGET', KEYS[1], 'summary', own), int(math.ceil(membership / 1000))
+local stored, lifetime = read_or_reset('HMGET', KEYS[1], 'summary', own), digits(math.ceil(membership / 1000))
 -- This is also the first write, for a full server.
 redis.call('PEXPIRE', KEYS[1], lifetime)
 

@@ -30,14 +30,14 @@ local function keep_earlier(marker, number)
   if not free then
     table.sort(spans, function(one, other) return one.last < other.last end)
     spans[#spans + 1] = { first = number, last = number }
-    local grown, removed = forget_pause(spans, clock())
-    redis.call('ZREMRANGEBYSCORE', KEYS[2], int(grown.last), int(grown.last))
+    local grown, removed = forget_pause(spans, server_time())
+    redis.call('ZREMRANGEBYSCORE', KEYS[2], digits(grown.last), digits(grown.last))
     local _, last_entry = span_entries(marker, grown.slot)
-    redis.call('ZADD', KEYS[2], int(grown.last), last_entry)
+    redis.call('ZADD', KEYS[2], digits(grown.last), last_entry)
     free = removed.slot
   end
   if free then
-    redis.call('ZADD', KEYS[2], int(number), (span_entries(marker, free)))
+    redis.call('ZADD', KEYS[2], digits(number), (span_entries(marker, free)))
   end
 end
 
@@ -61,7 +61,7 @@ for index = 5, #ARGV do
     is_repeated[tag] = true
     -- The expiry takes the place of the tag's last write, which must still count. After a removal, no result needs earlier expiries.
     if number > 0 and earlier ~= number + 1 and listed(string.sub(entry, 17, 24)) ~= number + 1 then
-      redis.call('ZADD', KEYS[2], int(number), string.sub(entry, 25, 32))
+      redis.call('ZADD', KEYS[2], digits(number), string.sub(entry, 25, 32))
     elseif earlier > 0 then
       keep_earlier(marker, earlier)
     end

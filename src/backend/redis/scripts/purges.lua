@@ -20,7 +20,7 @@ local EVERYTHING = '\157\60\81\167\232\75\38\241'
 
 -- Writes the head and the summary, and removes the tags up to the watermark.
 local function write(list)
-  redis.call('ZREMRANGEBYSCORE', KEYS[2], '0', int(list.watermark))
+  redis.call('ZREMRANGEBYSCORE', KEYS[2], '0', digits(list.watermark))
   redis.call('ZADD', KEYS[2], '0', struct.pack('>I8I8', list.everything, list.watermark) .. list.run)
   redis.call('SET', KEYS[1], struct.pack('>I8I8', list.floor, list.last))
 end
@@ -28,10 +28,10 @@ end
 -- Returns the list. If one of its keys was lost, a new one starts, and everything older is purged. `known` is the last purge that the
 -- caller knows.
 local function read(known)
-  local head = ours('GET', KEYS[1])
+  local head = read_or_reset('GET', KEYS[1])
   if head and #head == 16 then
     local floor, last = struct.unpack('>I8I8', head)
-    local newest = ours('ZRANGE', KEYS[2], -1, -1, 'WITHSCORES')
+    local newest = read_or_reset('ZRANGE', KEYS[2], -1, -1, 'WITHSCORES')
     if floor == last or tonumber(newest[2]) == last then
       local list = { floor = floor, last = last, everything = floor, watermark = floor, run = '' }
       local summary = redis.call('ZRANGEBYSCORE', KEYS[2], '0', '0')[1]
@@ -43,7 +43,7 @@ local function read(known)
     end
     known = math.max(known, last)
   end
-  local number = math.max(clock(), known) + 1
+  local number = math.max(server_time(), known) + 1
   local list = { floor = number, last = number, everything = number, watermark = number, run = run_id() }
   redis.call('UNLINK', KEYS[2])
   redis.call('ZADD', KEYS[2], HOLDS, struct.pack('>I8', 0))
@@ -55,7 +55,7 @@ end
 local function purge(list, tags, known, channel, capacity, database)
   local previous, entries = list.last, {}
   -- The caller may know a purge that was lost in a failover.
-  list.last = math.max(clock(), previous, known)
+  list.last = math.max(server_time(), previous, known)
   for index, tag in ipairs(tags) do
     list.last = list.last + 1
     if tag == EVERYTHING then
@@ -63,7 +63,7 @@ local function purge(list, tags, known, channel, capacity, database)
       list.floor, list.last = list.last, list.last + 1
       list.everything = list.last
     end
-    redis.call('ZADD', KEYS[2], int(list.last), tag)
+    redis.call('ZADD', KEYS[2], digits(list.last), tag)
     entries[index] = tag .. struct.pack('>I8', list.last)
   end
 

@@ -6,9 +6,9 @@
 --         and its number (8 bytes each)
 
 local list = read(tonumber(ARGV[1]))
-local after = '(' .. int(math.max(tonumber(ARGV[2]), list.watermark))
+local after = '(' .. digits(math.max(tonumber(ARGV[2]), list.watermark))
 local found, entries = redis.call('ZRANGEBYSCORE', KEYS[2], after, '+inf', 'WITHSCORES', 'LIMIT', 0, 1000), {}
 for index = 1, #found, 2 do
   entries[#entries + 1] = found[index] .. struct.pack('>I8', tonumber(found[index + 1]))
 end
-return { int(clock()), int(list.last), int(list.everything), int(list.watermark), table.concat(entries) }
+return { digits(server_time()), digits(list.last), digits(list.everything), digits(list.watermark), table.concat(entries) }

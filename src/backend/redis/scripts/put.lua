@@ -11,10 +11,10 @@ end
 if ready and redis.call('EXISTS', ready) == 0 then
   return 0
 end
-local now = clock()
+local now = server_time()
 local floor, greatest = family(primary)
 local record = seen(KEYS[1])
-local state = ours('HMGET', KEYS[2], 'f', 'i', 'w', 'u', 'v', 'g', 'j', 'o')
+local state = read_or_reset('HMGET', KEYS[2], 'f', 'i', 'w', 'u', 'v', 'g', 'j', 'o')
 local fence = math.max(now, tonumber(state[1] or 0) + 1, (record and record.fence or 0) + 1, greatest + 1)
 local till = now + tonumber(ARGV[3]) * 1000
 
@@ -37,7 +37,7 @@ end
 local told
 if state[1] then
   supersede(KEYS[2], now, state[8], state[1], state[3])
-  redis.call('HSET', KEYS[2], 'f', int(fence))
+  redis.call('HSET', KEYS[2], 'f', digits(fence))
   keep(KEYS[2], now, math.max(till, tonumber(state[4] or 0)) + tonumber(ARGV[2]))
   -- Flights below the floor were notified when the floor was raised.
   told = tonumber(state[1]) > floor and participants(state[2], state[3])
@@ -46,8 +46,8 @@ if state[5] then
   raise(KEYS[2], fence, state[6])
 end
 drop_copies(KEYS[1], ARGV[5], ARGV[1])
-tell(told, ARGV[5], message(4, ARGV[4], 0))
+tell(told, ARGV[5], encode_notice(4, ARGV[4], 0))
 if state[7] then
-  tell(state[7], ARGV[5], message(5, ARGV[4], 0))
+  tell(state[7], ARGV[5], encode_notice(5, ARGV[4], 0))
 end
 return fence

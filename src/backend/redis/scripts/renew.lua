@@ -6,10 +6,10 @@
 -- Returns for each flight 1 held, 0 lost
 
 local retention, inbox = tonumber(ARGV[1]), ARGV[2]
-local now = clock()
+local now = server_time()
 
 local function renew(key, primary, owner, lease)
-  local state = ours('HMGET', key, 'o', 'f', 'q')
+  local state = read_or_reset('HMGET', key, 'o', 'f', 'q')
   if not state[1] or state[1] ~= owner and hedger_of(state[2], state[3]) ~= owner or tonumber(state[2]) <= family(primary) then
     return 0
   end
@@ -17,9 +17,9 @@ local function renew(key, primary, owner, lease)
   -- The first write, for a full server. Without a new inbox the leader still lives, but messages to its old one are lost.
   redis.call('HDEL', key, 'i')
   if inbox == '' then
-    redis.call('HSET', key, 'd', int(deadline), 'l', lease)
+    redis.call('HSET', key, 'd', digits(deadline), 'l', lease)
   else
-    redis.call('HSET', key, 'd', int(deadline), 'l', lease, 'i', inbox)
+    redis.call('HSET', key, 'd', digits(deadline), 'l', lease, 'i', inbox)
   end
   keep(key, now, deadline + retention)
   if primary then

@@ -26,5 +26,5 @@ local function supersede(key, now, owner, fence, waiting)
       redis.call('HDEL', key, fields[index])
     end
   end
-  redis.call('HSET', key, 'x' .. owner, fence .. ' ' .. int(now + ABSENCE) .. ' 0 ' .. waiting)
+  redis.call('HSET', key, 'x' .. owner, fence .. ' ' .. digits(now + ABSENCE) .. ' 0 ' .. waiting)
 end

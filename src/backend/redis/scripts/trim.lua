@@ -25,7 +25,7 @@ if not subscribers.err and subscribers[2] > subscribers[4] then
   released = list.last
 end
 
-local now, holds, longest = clock(), {}, tonumber(ARGV[5])
+local now, holds, longest = server_time(), {}, tonumber(ARGV[5])
 local function hold(age, deadline)
   if deadline > now then
     holds[#holds + 1] = struct.pack('>I8I8', age, deadline)
@@ -53,7 +53,7 @@ end
 
 -- The watermark is the number of an entry, and not the cutoff: a later result has that number if no purge has followed.
 local cutoff = math.min(newest_surplus, now - longest)
-local newest = redis.call('ZRANGE', KEYS[2], int(cutoff), '(0', 'BYSCORE', 'REV', 'WITHSCORES', 'LIMIT', 0, 1)
+local newest = redis.call('ZRANGE', KEYS[2], digits(cutoff), '(0', 'BYSCORE', 'REV', 'WITHSCORES', 'LIMIT', 0, 1)
 if newest[2] then
   list.watermark = math.max(list.watermark, tonumber(newest[2]))
   list.floor = math.max(list.floor, list.watermark)

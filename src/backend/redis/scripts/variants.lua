@@ -3,9 +3,9 @@
 -- Records the new fence of a variant. If there was no floor, everything older stays invalidated.
 local function rise(primary, floor, fence)
   if floor == math.huge then
-    redis.call('HSET', primary, 'v', int(fence - 1))
+    redis.call('HSET', primary, 'v', digits(fence - 1))
   end
-  redis.call('HSET', primary, 'g', int(fence))
+  redis.call('HSET', primary, 'g', digits(fence))
 end
 
 -- Records an inbox that is notified when all variants are invalidated. Keeps the last 256, each of 24 digits and a space.
@@ -18,7 +18,7 @@ end
 
 -- Invalidates all variants of a key, by raising the floor. Their records stay, because every operation checks the floor.
 local function raise(primary, fence, greatest)
-  local floor = int(math.max(fence, tonumber(greatest)))
+  local floor = digits(math.max(fence, tonumber(greatest)))
   redis.call('HSET', primary, 'v', floor, 'g', floor)
   redis.call('HDEL', primary, 'j', 'y')
 end

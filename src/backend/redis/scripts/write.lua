@@ -14,7 +14,7 @@ local TIMES = '>I8I8I8I8I8I8'
 local GRACE, SPANS = 1000000, 8
 
 local key, kind = KEYS[2], tonumber(ARGV[4])
-local now = clock()
+local now = server_time()
 local floor, _, removed, packed = family(key)
 local times = packed and #packed == 48 and { struct.unpack(TIMES, packed) } or { 0, 0, 0, 0, 0, 0 }
 
@@ -62,7 +62,7 @@ else
     -- No record of a variant is above the new floor.
     times[kind] = family(key)
     if keeps then
-      redis.call('HSET', key, 'y', int(times[kind]), 'h', int(removed))
+      redis.call('HSET', key, 'y', digits(times[kind]), 'h', digits(removed))
     end
   end
   if kind == UNKNOWN then
