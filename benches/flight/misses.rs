@@ -19,6 +19,9 @@ const TURNS: u32 = 6;
 
 const TTL: Duration = Duration::from_secs(60);
 
+/// The start of each script.
+const FIELDS: &str = include_str!("../../src/backend/redis/scripts/fields.lua");
+
 /// The shared functions of each script, and its own file.
 const BEGIN: [&str; 2] = [
     concat!(
@@ -90,7 +93,7 @@ impl Scripts {
     fn new(connection: &MultiplexedConnection) -> Self {
         let sources =
             [BEGIN, COMPLETE].map(|[shared, own]| own.replace("-- The shared functions are inserted here.", shared));
-        let [begin, complete] = sources.map(|source| Arc::new(Script::new(&source)));
+        let [begin, complete] = sources.map(|source| Arc::new(Script::new(&[FIELDS, &source].concat())));
         Self { connection: connection.clone(), begin, complete }
     }
 

@@ -183,7 +183,7 @@ async fn every_operation(redis: &Redis, key: &Key, done: impl AsyncFn(&str)) {
 async fn record_that_expires_within_its_script_leaves_no_key() {
     let server = Server::start();
     let proxy = Proxy::start(server.port()).await;
-    proxy.rewrite_scripts("'PEXPIRE', KEYS[1], ", "'PEXPIRE', KEYS[1], 0 * ");
+    proxy.rewrite_scripts("'PEXPIRE', record_key, ", "'PEXPIRE', record_key, 0 * ");
     let connect = async |url: String| patient("expiry").connect(&url).await.unwrap();
     let leader = connect(proxy.url()).await;
     let follower = connect(server.url()).await;

@@ -173,6 +173,7 @@ async fn evicted_upload_changes_nothing() {
     let [record, state, ready] = ["r", "s", "t:1"].map(|kind| forge::name("gone", &key, kind));
     let run = async |script: &str, args: &[&str]| -> u64 {
         let shared = [
+            include_str!("../../src/backend/redis/scripts/fields.lua"),
             include_str!("../../src/backend/redis/scripts/lib.lua"),
             include_str!("../../src/backend/redis/scripts/flight.lua"),
             include_str!("../../src/backend/redis/scripts/variants.lua"),

@@ -8,7 +8,10 @@ use redis::Cmd;
 /// script can handle its most common case above this line.
 const SHARED_FUNCTIONS: &str = "-- The shared functions are inserted here.";
 
-/// A Lua script: `lib.lua` and other files with shared functions, and last its own file.
+/// The names of the hash fields. Scripts that use no hash omit them, because some of those are always sent with their source.
+const FIELDS: &str = include_str!("scripts/fields.lua");
+
+/// A Lua script: [`FIELDS`] if it uses a hash, then `lib.lua` and other files with shared functions, and last its own file.
 #[derive(Debug)]
 pub(super) struct Script {
     source: String,
@@ -17,18 +20,25 @@ pub(super) struct Script {
 
 macro_rules! script {
     ($name:ident, $($file:literal),+) => {
+        script!(@define $name, "", $($file),+);
+    };
+    ($name:ident, FIELDS, $($file:literal),+) => {
+        script!(@define $name, FIELDS, $($file),+);
+    };
+    (@define $name:ident, $fields:expr, $($file:literal),+) => {
         pub(super) static $name: LazyLock<Script> =
-            LazyLock::new(|| Script::new(&[include_str!("scripts/lib.lua"), $(include_str!($file)),+]));
+            LazyLock::new(|| Script::new($fields, &[include_str!("scripts/lib.lua"), $(include_str!($file)),+]));
     };
 }
 
-script!(BEGIN, "scripts/flight.lua", "scripts/variants.lua", "scripts/superseded.lua", "scripts/begin.lua");
-script!(COMPLETE, "scripts/flight.lua", "scripts/complete.lua");
-script!(ABORT, "scripts/flight.lua", "scripts/superseded.lua", "scripts/copies.lua", "scripts/abort.lua");
-script!(RENEW, "scripts/flight.lua", "scripts/variants.lua", "scripts/renew.lua");
-script!(LEADERS, "scripts/flight.lua", "scripts/leaders.lua");
+script!(BEGIN, FIELDS, "scripts/flight.lua", "scripts/variants.lua", "scripts/superseded.lua", "scripts/begin.lua");
+script!(COMPLETE, FIELDS, "scripts/flight.lua", "scripts/complete.lua");
+script!(ABORT, FIELDS, "scripts/flight.lua", "scripts/superseded.lua", "scripts/copies.lua", "scripts/abort.lua");
+script!(RENEW, FIELDS, "scripts/flight.lua", "scripts/variants.lua", "scripts/renew.lua");
+script!(LEADERS, FIELDS, "scripts/flight.lua", "scripts/leaders.lua");
 script!(
     INVALIDATE,
+    FIELDS,
     "scripts/flight.lua",
     "scripts/variants.lua",
     "scripts/superseded.lua",
@@ -38,6 +48,7 @@ script!(
 );
 script!(
     WRITE,
+    FIELDS,
     "scripts/flight.lua",
     "scripts/variants.lua",
     "scripts/superseded.lua",
@@ -48,19 +59,20 @@ script!(
 );
 script!(
     PUT,
+    FIELDS,
     "scripts/flight.lua",
     "scripts/variants.lua",
     "scripts/superseded.lua",
     "scripts/copies.lua",
     "scripts/put.lua"
 );
-script!(HAND_OVER, "scripts/flight.lua", "scripts/superseded.lua", "scripts/hand_over.lua");
-script!(FOLLOW_SUPERSEDED, "scripts/flight.lua", "scripts/superseded.lua", "scripts/follow_superseded.lua");
-script!(HEDGE, "scripts/flight.lua", "scripts/variants.lua", "scripts/hedge.lua");
-script!(OFFER, "scripts/flight.lua", "scripts/superseded.lua", "scripts/offer.lua");
-script!(PERMITS, "scripts/permits.lua");
+script!(HAND_OVER, FIELDS, "scripts/flight.lua", "scripts/superseded.lua", "scripts/hand_over.lua");
+script!(FOLLOW_SUPERSEDED, FIELDS, "scripts/flight.lua", "scripts/superseded.lua", "scripts/follow_superseded.lua");
+script!(HEDGE, FIELDS, "scripts/flight.lua", "scripts/variants.lua", "scripts/hedge.lua");
+script!(OFFER, FIELDS, "scripts/flight.lua", "scripts/superseded.lua", "scripts/offer.lua");
+script!(PERMITS, FIELDS, "scripts/permits.lua");
 #[cfg(feature = "idempotency")]
-script!(ATTEMPTS, "scripts/attempts.lua");
+script!(ATTEMPTS, FIELDS, "scripts/attempts.lua");
 script!(
     CHECK,
     "scripts/info.lua",
@@ -116,10 +128,10 @@ pub(super) struct ScriptCall<'a> {
 }
 
 impl Script {
-    fn new(files: &[&str]) -> Self {
+    fn new(fields: &str, files: &[&str]) -> Self {
         let (own, shared) = files.split_last().expect("a script has a file");
         let (before, after) = own.split_once(SHARED_FUNCTIONS).unwrap_or(("", own));
-        Self::of_source([before, &shared.join("\n"), "\n", after].concat())
+        Self::of_source([fields, before, &shared.join("\n"), "\n", after].concat())
     }
 
     /// Returns `piggyback.lua` for this script.

@@ -45,7 +45,8 @@
 //!
 //! - Add data that older readers can ignore as an optional field.
 //! - Add data that changes the meaning of the key or the payload, such as another compression, as a required field.
-//! - Keep the version and the first 56 bytes, because released replicas read no others. `seen` in `flight.lua` reads them as well.
+//! - Keep the version and the first 56 bytes, because released replicas read no others. `read_record_header` in `flight.lua`
+//!   reads them as well.
 //! - Never use a number again.
 
 use std::{ops::Range, time::Duration};

@@ -1,70 +1,95 @@
--- Ends a flight without a result. Needs the owner only, because the fence is unknown after a lost reply.
---
--- KEYS  record, state; for a variant also the state of its primary key
--- ARGV  owner, reason, retention of the state (us), digest, channel prefix, uncacheable time (us), '1' if callers of the
---       leader's replica waited, '1' if the record is no longer valid, scope (see copies.lua)
---       reasons: 'retry' (the work failed), 'abandon' (no caller waits), 'uncacheable' (the result cannot be shared),
---       'error' (the work failed, and that cannot be shared)
--- Returns 1 if the owner led, else 0
+-- Ends a flight without a result. Takes only the owner, because the fence is unknown after a lost reply.
 
-local state = redis.call('HMGET', KEYS[2], 'o', 'n', 'w', 'f', 's', 'u', 'q')
-local floor = family(KEYS[3])
-local text = encode_notice(2, ARGV[4], ARGV[2] == 'error' and 1 or 0)
-local hedger = state[1] and hedger_of(state[4], state[7])
-if state[1] ~= ARGV[1] and hedger ~= ARGV[1] or tonumber(state[4]) <= floor then
-  if state[1] == ARGV[1] then
+local record_key, state_key, primary_key = KEYS[1], KEYS[2], KEYS[3]
+
+local owner = ARGV[1]
+-- 'retry': the work failed. 'abandon': no caller waits. 'uncacheable': the result cannot be shared.
+-- 'error': the work failed, and the error cannot be shared.
+local reason = ARGV[2]
+local retention = tonumber(ARGV[3])          -- of the state (us)
+local digest = ARGV[4]
+local channel_prefix = ARGV[5]
+local uncacheable_length = tonumber(ARGV[6]) -- us
+local has_local_followers = ARGV[7] == '1'   -- callers on the leader's replica have waited
+local is_record_invalid = ARGV[8] == '1'
+local scope = ARGV[9]                        -- see copies.lua
+
+local NOT_LEADER, ABORTED = 0, 1
+
+local leader, failures, followers, fence, was_unshared, uncacheable_until, hedge =
+  unpack(redis.call('HMGET', state_key, OWNER, FAILURES, FOLLOWERS, FENCE, UNSHARED, UNCACHEABLE_UNTIL, HEDGE))
+local epoch = read_variant_epoch(primary_key)
+local hedge_owner = leader and hedge_owner_of(fence, hedge)
+local notice = encode_notice(NOTICE_RETRY, digest, reason == 'error' and 1 or 0)
+
+local holds_lease = leader == owner or hedge_owner == owner
+if not holds_lease or tonumber(fence) <= epoch then
+  if leader == owner then
     -- The invalidation of all variants did not touch this state.
-    supersede(KEYS[2], server_time(), state[1], state[4], state[3])
+    supersede(state_key, server_time(), leader, fence, followers)
   end
+
   -- Replicas may still wait for a superseded flight.
-  local _, _, has_result, waiting = string.match(redis.call('HGET', KEYS[2], 'x' .. ARGV[1]) or '', SUPERSEDED)
+  local field = SUPERSEDED_PREFIX .. owner
+  local _, _, has_result, inboxes = string.match(redis.call('HGET', state_key, field) or '', SUPERSEDED_PATTERN)
   if has_result == '0' then
-    redis.call('HDEL', KEYS[2], 'x' .. ARGV[1])
-    tell(waiting, ARGV[5], text)
+    redis.call('HDEL', state_key, field)
+    publish_to(inboxes, channel_prefix, notice)
   end
-  return 0
+  return NOT_LEADER
 end
--- Work that has lost its clients is cancelled sooner or later, and its hedge goes on.
-if hedger and hedger ~= ARGV[1] and ARGV[2] == 'abandon' and redis.call('HGET', KEYS[2], 'p') == false then
-  -- The hedge may have died, or never have started. A running one renews the lease when it receives this message.
-  local deadline = math.min(tonumber(redis.call('HGET', KEYS[2], 'd')), server_time() + ABSENCE)
-  redis.call('HSET', KEYS[2], 'o', hedger, 'd', digits(deadline))
-  tell(state[3], ARGV[5], text)
-  return 1
+
+-- Work that has lost its clients is eventually cancelled. Its hedge then continues as the leader.
+local leaves_hedge_behind = reason == 'abandon' and hedge_owner and hedge_owner ~= owner
+if leaves_hedge_behind and redis.call('HGET', state_key, STREAM_HEAD) == false then
+  -- The hedge may have died, or never have started. If it runs, it renews the lease when it receives this notice.
+  local deadline = math.min(tonumber(redis.call('HGET', state_key, DEADLINE)), server_time() + ABSENCE)
+  redis.call('HSET', state_key, OWNER, hedge_owner, DEADLINE, digits(deadline))
+  publish_to(followers, channel_prefix, notice)
+  return ABORTED
 end
--- The first write, for a full server.
-redis.call('HDEL', KEYS[2], 'o', 'i', 'w', 'p')
-if ARGV[2] == 'uncacheable' then
+
+-- A full server accepts this first write, and then all others.
+redis.call('HDEL', state_key, OWNER, LEADER_INBOX, FOLLOWERS, STREAM_HEAD)
+
+if reason == 'uncacheable' then
   -- The work has succeeded, although only for its own caller.
-  if state[2] then
-    redis.call('HSET', KEYS[2], 'n', 0)
+  if failures then
+    redis.call('HSET', state_key, FAILURES, 0)
   end
-  local now, time = server_time(), tonumber(ARGV[6])
-  -- Callers receive a stale record meanwhile, so none of them waits.
-  local record = seen(KEYS[1])
-  local refreshes = record and record.fence > floor and record.age < record.fresh + record.stale
-  local affects = refreshes or ARGV[7] == '1' or (state[3] and state[3] ~= '')
-  -- One result may depend on its request. A second one in a row makes the key uncacheable.
-  local confirmed = state[5] or tonumber(state[6] or 0) > now
-  if ARGV[8] == '1' and confirmed then
-    redis.call('UNLINK', KEYS[1])
-    drop_copies(KEYS[1], ARGV[5], ARGV[9])
+
+  local now = server_time()
+  local record = read_record_header(record_key)
+  -- During a refresh, callers receive the stale record, so none of them waits.
+  local is_refresh = record and record.fence > epoch and record.age < record.fresh + record.stale
+  local affects_others = is_refresh or has_local_followers or (followers and followers ~= '')
+  -- A single result may depend on its request, so only the second in a row makes the key uncacheable.
+  local is_confirmed = was_unshared or tonumber(uncacheable_until or 0) > now
+
+  if is_record_invalid and is_confirmed then
+    redis.call('UNLINK', record_key)
+    drop_near_copies(record_key, channel_prefix, scope)
   end
-  if confirmed then
-    redis.call('HDEL', KEYS[2], 's')
-  elseif affects then
-    redis.call('HSET', KEYS[2], 's', 1)
+  if is_confirmed then
+    redis.call('HDEL', state_key, UNSHARED)
+  elseif affects_others then
+    redis.call('HSET', state_key, UNSHARED, 1)
   end
-  if confirmed and not refreshes then
-    redis.call('HSET', KEYS[2], 'u', digits(now + time), 'm', digits(time))
-    keep(KEYS[2], now, now + time + tonumber(ARGV[3]))
-    text = encode_notice(3, ARGV[4], time)
+  if is_confirmed and not is_refresh then
+    local ends_at = now + uncacheable_length
+    redis.call('HSET', state_key, UNCACHEABLE_UNTIL, digits(ends_at), UNCACHEABLE_LENGTH, digits(uncacheable_length))
+    extend_ttl(state_key, now, ends_at + retention)
+    notice = encode_notice(NOTICE_UNCACHEABLE, digest, uncacheable_length)
   end
-elseif ARGV[2] == 'retry' then
-  redis.call('HSET', KEYS[2], 'n', tonumber(state[2] or 0) + 1)
-elseif ARGV[2] == 'abandon' then
-  redis.call('HSET', KEYS[2], 'b', digits(server_time()))
+elseif reason == 'retry' then
+  redis.call('HSET', state_key, FAILURES, tonumber(failures or 0) + 1)
+elseif reason == 'abandon' then
+  redis.call('HSET', state_key, ABANDONED_AT, digits(server_time()))
 end
--- The other one of two leaders would take any other message for a lease that the server has lost.
-tell(state[3], ARGV[5], hedger and hedger ~= state[1] and encode_notice(4, ARGV[4], 0) or text)
-return 1
+
+if hedge_owner and hedge_owner ~= leader then
+  -- Two replicas run this flight. After any other notice, the second would conclude that the server has lost its lease.
+  notice = encode_notice(NOTICE_INVALIDATED, digest)
+end
+publish_to(followers, channel_prefix, notice)
+return ABORTED

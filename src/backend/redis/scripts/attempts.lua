@@ -1,120 +1,132 @@
 -- Applies an operation to an idempotency key. `protocol/attempts.rs` is the model.
---
--- KEYS  entry
--- ARGV  1 operation: 'begin', 'rerun', 'response', 'withdrawn', 'unknown', 'resolve' or 'read'
---       2 owner, or an empty string       5 retention (ms)   8 digest
---       3 hash of the request             6 own inbox        9 hash without the multipart boundary, or an empty string
---       4 lease (us)                      7 channel prefix   10 response, if there is one
--- Returns {0} unused, {1, fence, 1 if it is a rerun} owned, {2} running, {3, response} completed, {4, fence} unknown, {5} mismatch
---
--- The entry is a hash:
---   r  hash of the request: the marker     f  last fence
---   o  owner of the lease                  u  '1' if an earlier attempt may have had an effect
---   d  deadline of the lease (us)          w  inboxes of waiting replicas, each followed by a space
---   b  response                            x  the last 16 owners that have withdrawn, each followed by a space
---   m  `r`, followed by the hash without the multipart boundary. Replicas of 0440891 replace `r` and leave `m`, which then matches nothing.
 
-local UNUSED, OWNED, RUNNING, COMPLETED, UNKNOWN, MISMATCH = 0, 1, 2, 3, 4, 5
-local key, operation, owner, request, retention, response = KEYS[1], ARGV[1], ARGV[2], ARGV[3], ARGV[5], ARGV[10]
+local entry_key = KEYS[1]
 
-local entry = read_or_reset('HMGET', key, 'r', 'b', 'o', 'd', 'f', 'u', 'w', 'x', 'm')
-local fence, is_rerun, waiting, withdrawn = tonumber(entry[5] or 0), entry[6], entry[7] or '', entry[8] or ''
+local operation = ARGV[1]      -- 'begin', 'rerun', 'response', 'withdrawn', 'unknown', 'resolve' or 'read'
+local owner = ARGV[2]          -- may be empty
+local request_hash = ARGV[3]
+local lease = ARGV[4]          -- us
+local retention = ARGV[5]      -- ms
+local inbox = ARGV[6]
+local channel_prefix = ARGV[7]
+local digest = ARGV[8]
+local multipart_hash = ARGV[9] -- the hash of the request without its multipart boundary, or empty
+local response = ARGV[10]      -- nil if there is none
+
+-- A reply is a list of one of these codes and its values.
+local UNUSED = 0
+local OWNED = 1     -- fence, 1 if it is a rerun
+local RUNNING = 2
+local COMPLETED = 3 -- response
+local UNKNOWN = 4   -- fence
+local MISMATCH = 5
+
+local stored_hash, stored_response, stored_owner, deadline, fence, is_rerun, followers, withdrawn, stored_multipart =
+  unpack(read_or_reset('HMGET', entry_key,
+    REQUEST_HASH, RESPONSE, OWNER, DEADLINE, FENCE, RERUN, FOLLOWERS, WITHDRAWN_OWNERS, MULTIPART_HASH))
+fence, followers, withdrawn = tonumber(fence or 0), followers or '', withdrawn or ''
 local now = server_time()
 
-local multipart = ARGV[9]
-if entry[1] and entry[9] == entry[1] .. multipart then
-  request = entry[1]
+-- A retry that differs only in its multipart boundary is the same request. Release 0440891 replaces REQUEST_HASH and
+-- leaves MULTIPART_HASH, which then matches nothing, because it begins with the old hash.
+if stored_hash and stored_multipart == stored_hash .. multipart_hash then
+  request_hash = stored_hash
 end
 
-local state
-if not entry[1] then
-  state = { UNUSED }
-elseif owner ~= '' and entry[1] ~= request then
-  state = { MISMATCH }
-elseif entry[2] then
-  state = { COMPLETED, entry[2] }
-elseif entry[3] == owner then
-  state = { OWNED, fence, is_rerun and 1 or 0 }
-elseif entry[3] and tonumber(entry[4]) > now then
-  state = { RUNNING }
+local reply
+if not stored_hash then
+  reply = { UNUSED }
+elseif owner ~= '' and stored_hash ~= request_hash then
+  reply = { MISMATCH }
+elseif stored_response then
+  reply = { COMPLETED, stored_response }
+elseif stored_owner == owner then
+  reply = { OWNED, fence, is_rerun and 1 or 0 }
+elseif stored_owner and tonumber(deadline) > now then
+  reply = { RUNNING }
 else
-  state = { UNKNOWN, fence }
+  reply = { UNKNOWN, fence }
 end
-local found = state[1]
+local status = reply[1]
 local has_withdrawn = owner ~= '' and string.find(withdrawn, owner, 1, true)
 
-local function mark(marker)
-  redis.call('HSET', key, 'r', marker)
-  if found == UNUSED and multipart ~= '' then
-    redis.call('HSET', key, 'm', marker .. multipart)
+local function mark_used(hash)
+  redis.call('HSET', entry_key, REQUEST_HASH, hash)
+  if status == UNUSED and multipart_hash ~= '' then
+    redis.call('HSET', entry_key, MULTIPART_HASH, hash .. multipart_hash)
   end
 end
 
--- Ends the lease, and keeps the marker with or without a response. It begins with a write that a full server accepts.
-local function settle(marker)
-  redis.call('HDEL', key, 'o', 'd')
-  mark(marker)
+local function mark_unused()
+  redis.call('HDEL', entry_key, REQUEST_HASH, MULTIPART_HASH, OWNER, DEADLINE, RERUN)
+  redis.call('PEXPIRE', entry_key, '60000')
+end
+
+-- Ends the lease, and keeps the key used, with or without a response.
+local function store_outcome(hash)
+  -- A full server accepts this write, and then all others.
+  redis.call('HDEL', entry_key, OWNER, DEADLINE)
+  mark_used(hash)
   if response then
-    redis.call('HSET', key, 'b', response)
+    redis.call('HSET', entry_key, RESPONSE, response)
   end
-  redis.call('PEXPIRE', key, retention)
-end
-
-local function remove_marker()
-  redis.call('HDEL', key, 'r', 'm', 'o', 'd', 'u')
-  redis.call('PEXPIRE', key, '60000')
+  redis.call('PEXPIRE', entry_key, retention)
 end
 
 if operation == 'begin' or operation == 'rerun' then
-  if found == RUNNING and not string.find(waiting, ARGV[6], 1, true) then
-    -- A full server accepts this write, and then all others of the script.
-    redis.call('HDEL', key, 'w')
-    redis.call('HSET', key, 'w', waiting .. ARGV[6] .. ' ')
-  end
-  if has_withdrawn or not (found == OWNED or found == UNUSED or (found == UNKNOWN and operation == 'rerun')) then
-    return state
+  if status == RUNNING and not string.find(followers, inbox, 1, true) then
+    -- A full server accepts this write, and then all others.
+    redis.call('HDEL', entry_key, FOLLOWERS)
+    redis.call('HSET', entry_key, FOLLOWERS, followers .. inbox .. ' ')
   end
 
-  if found == OWNED then
-    -- A full server renews leases, and refuses new keys.
-    redis.call('HDEL', key, 'd')
+  local may_run = status == OWNED or status == UNUSED or (status == UNKNOWN and operation == 'rerun')
+  if has_withdrawn or not may_run then
+    return reply
+  end
+
+  if status == OWNED then
+    -- Only a renewal begins with a write that needs no memory, so a full server renews leases but refuses new keys.
+    redis.call('HDEL', entry_key, DEADLINE)
   else
     fence = math.max(now, fence + 1)
   end
-  mark(request)
-  redis.call('HSET', key, 'o', owner, 'd', digits(now + ARGV[4]), 'f', digits(fence))
-  if found == UNKNOWN then
-    redis.call('HSET', key, 'u', '1')
+  mark_used(request_hash)
+  redis.call('HSET', entry_key, OWNER, owner, DEADLINE, digits(now + lease), FENCE, digits(fence))
+  if status == UNKNOWN then
+    redis.call('HSET', entry_key, RERUN, '1')
   end
-  redis.call('PEXPIRE', key, digits(math.ceil(ARGV[4] / 1000) + retention))
-  return { OWNED, fence, (is_rerun or found == UNKNOWN) and 1 or 0 }
+  redis.call('PEXPIRE', entry_key, digits(math.ceil(lease / 1000) + retention))
+  return { OWNED, fence, (is_rerun or status == UNKNOWN) and 1 or 0 }
 end
 
 if operation == 'resolve' then
-  if found == UNKNOWN and response then
-    settle(entry[1])
-  elseif found == UNKNOWN then
-    remove_marker()
+  if status == UNKNOWN and response then
+    store_outcome(stored_hash)
+  elseif status == UNKNOWN then
+    mark_unused()
   end
 elseif operation ~= 'read' then
   if operation == 'withdrawn' and not has_withdrawn then
-    redis.call('HDEL', key, 'x')
-    redis.call('HSET', key, 'x', string.sub(withdrawn .. owner .. ' ', -16 * 33))
+    redis.call('HDEL', entry_key, WITHDRAWN_OWNERS)
+    -- Keeps the last 16 owners, each of 32 digits and a space.
+    redis.call('HSET', entry_key, WITHDRAWN_OWNERS, string.sub(withdrawn .. owner .. ' ', -16 * 33))
   end
 
-  -- If the server has lost the marker, the ending restores it.
-  if found == OWNED or found == UNUSED then
+  -- The key is unused here if the server has lost the entry, which the outcome then restores.
+  if status == OWNED or status == UNUSED then
     if operation == 'withdrawn' and not is_rerun then
-      remove_marker()
+      mark_unused()
     else
-      settle(request)
+      store_outcome(request_hash)
     end
   end
-  if found == OWNED then
-    redis.call('HDEL', key, 'w')
-    for inbox in string.gmatch(waiting, '%x+') do
-      redis.call('PUBLISH', ARGV[7] .. inbox, encode_notice(2, ARGV[8], 0))
+
+  if status == OWNED then
+    redis.call('HDEL', entry_key, FOLLOWERS)
+    for follower in string.gmatch(followers, '%x+') do
+      redis.call('PUBLISH', channel_prefix .. follower, encode_notice(NOTICE_RETRY, digest))
     end
   end
 end
-return state
+return reply

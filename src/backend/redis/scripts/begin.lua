@@ -1,210 +1,246 @@
 -- Returns a usable record, starts a flight, or joins the current one.
---
--- KEYS  record, state; for a variant also the state of its primary key
--- ARGV  1 owner
---       2 own inbox
---       3 lease (us)
---       4 retention of the state (us)
---       5 channel prefix
---       6 digest
---       The others are left out from the end while they are 0:
---       7 last purge of a tag that all records of this key have
---       8 fence of a purged record
---       9 greatest fence followed so far
---      10 fence of a fresh record that the caller refreshes early
---      11 1 to ignore the record because the caller cannot use it: it has another key, or an unknown format
---      12 fence of a record that a write has expired
---      13 its shortened fresh time (ms)
--- Returns {1, fence, age}                                    hit
---         {2, fence, failures, previous fence or 0, its age, 1 if uncacheable, 1 if it is a retry, last writes or nothing}
---                                                            lead; only the fence if the others are 0
---         {3, fence, rest of the lease (us), 1 if it can have a hedge, failures, head or nothing}
---                                                            follow
---         {4, fence, age}                                    stale, and another replica refreshes it
---         {5, us}                                            uncacheable for this time
---         {6}                                                poisoned: too many leaders failed or died
---         {7, fence, age, now (us), {t, e3, e4}}             expired by a write; nothing was changed
--- Ages are in milliseconds.
 
--- Most misses find neither a record nor a state. They take the lease as the end of this script does, but with one command less, and
--- before any function is defined.
-if not KEYS[3] and not ARGV[8] and redis.call('EXISTS', KEYS[1], KEYS[2]) == 0 then
+local record_key, state_key, primary_key = KEYS[1], KEYS[2], KEYS[3]
+
+local owner = ARGV[1]
+local inbox = ARGV[2]
+local lease = ARGV[3]            -- us
+local retention = ARGV[4]        -- of the state (us)
+local channel_prefix = ARGV[5]
+local digest = ARGV[6]
+-- The caller omits the other arguments from the end while they are 0.
+local last_purge = ARGV[7]       -- the last purge of a tag that all records of this key have
+local purged_fence = ARGV[8]     -- of a record that the caller knows to be purged
+local followed_fence = ARGV[9]   -- the greatest fence that the caller has followed so far
+local refreshed_fence = ARGV[10] -- of a fresh record that the caller refreshes early
+local ignores_record = ARGV[11] == '1' -- the caller cannot use the record: it has another key, or an unknown format
+local expired_fence = ARGV[12]   -- of a record that a write has expired
+local shortened_fresh = ARGV[13] -- the fresh time of that record (ms)
+
+-- Most misses find neither a record nor a state. They take the lease as the end of this script does, but with one
+-- command less, and before any function is defined.
+if not primary_key and not purged_fence and redis.call('EXISTS', record_key, state_key) == 0 then
   local call, format = redis.call, string.format
   local time = call('TIME')
-  local now, lease = time[1] * 1000000 + time[2], ARGV[3] + 0
-  call('HSET', KEYS[2], 'f', format('%d', now), 'o', ARGV[1], 'i', ARGV[2], 'd', format('%d', now + lease), 'l', ARGV[3])
-  call('PEXPIRE', KEYS[2], format('%d', math.ceil((lease + ARGV[4]) / 1000)))
+  local now, length = time[1] * 1000000 + time[2], lease + 0
+  call('HSET', state_key, FENCE, format('%d', now), OWNER, owner, LEADER_INBOX, inbox,
+    DEADLINE, format('%d', now + length), LEASE_LENGTH, lease)
+  call('PEXPIRE', state_key, format('%d', math.ceil((length + retention) / 1000)))
   return now
 end
 
 -- The shared functions are inserted here.
 
-local HIT, LEAD, FOLLOW, STALE, UNCACHEABLE, POISONED, EXPIRED = 1, 2, 3, 4, 5, 6, 7
+-- A reply is a list of one of these codes and its values. Ages are in milliseconds.
+local HIT = 1         -- fence, age
+local LEAD = 2        -- fence, failures, previous fence or 0, its age, 1 if uncacheable, 1 if a retry,
+                      -- last writes if any. If all values but the fence are 0, the reply is only the fence.
+local FOLLOW = 3      -- fence, rest of the lease (us), 1 if it can have a hedge, failures, head of a stream if any
+local STALE = 4       -- fence, age. Another replica refreshes the record.
+local UNCACHEABLE = 5 -- rest of the uncacheable period (us)
+local POISONED = 6    -- no values. Too many leaders have failed or died.
+local EXPIRED = 7     -- fence, age, now (us), {LAST_WRITES, EXPIRY_SPANS, UNKNOWN_SPANS}. Nothing was changed.
 
-local owner, inbox, retention = ARGV[1], ARGV[2], tonumber(ARGV[4])
-local primary = KEYS[3]
+-- The same values as in the model. The times are in microseconds.
+local HEDGE_AFTER, RETRY_WITHIN, POISONED_AFTER = 750000, 1000000, 3
+
+retention, last_purge, followed_fence = tonumber(retention), tonumber(last_purge or 0), tonumber(followed_fence or 0)
+
 local now = server_time()
-local floor, greatest, removed, writes = family(primary)
-local record = seen(KEYS[1])
-local purged = record and record.fence == tonumber(ARGV[8])
-local last_purge = tonumber(ARGV[7] or 0)
-if record and not purged and record.fence < last_purge then
-  -- The lease is older than the purge, but queued work may have begun after it. Field 129 of the record tells, and only short fields
-  -- precede it (see record.rs). If it is not found, the caller judges the record.
-  local fields, at = redis.call('GETRANGE', KEYS[1], '56', '135'), 1
-  while at + 12 <= #fields and not purged do
-    local field, length, known = struct.unpack('>BI4I8', fields, at)
-    purged = field == 129 and known < last_purge
-    at = field < 129 and at + 5 + math.floor(length) or #fields
+local epoch, variant_fence, removed_up_to, last_writes = read_variant_epoch(primary_key)
+local record = read_record_header(record_key)
+
+local is_purged = record and record.fence == tonumber(purged_fence)
+if record and not is_purged and record.fence < last_purge then
+  -- The lease is older than the purge, but queued work may have begun after it. A field of the record has the last
+  -- purge before the work, and only short fields precede it (see record.rs). If the field is not found here, the caller
+  -- judges the record.
+  local PURGE_FIELD = 129
+  local fields, position = redis.call('GETRANGE', record_key, '56', '135'), 1
+  while position + 12 <= #fields and not is_purged do
+    local field, length, purge_before_work = struct.unpack('>BI4I8', fields, position)
+    is_purged = field == PURGE_FIELD and purge_before_work < last_purge
+    position = field < PURGE_FIELD and position + 5 + math.floor(length) or #fields
   end
 end
-if purged then
-  redis.call('UNLINK', KEYS[1])
+if is_purged then
+  redis.call('UNLINK', record_key)
 end
--- The fence counts even if the record is ignored: the record that replaces it must have a greater one.
-local usable = record and record.fence > removed and ARGV[11] ~= '1' and not purged
-if usable then
-  if record.fence == tonumber(ARGV[12]) then
-    record.fresh = tonumber(ARGV[13] or 0)
-  elseif record.is_expired or record.fence <= floor then
-    -- The caller works out when it has expired, as it does for an expiry by tag.
-    return { EXPIRED, record.fence, record.age, math.floor(now), read_or_reset('HMGET', primary or KEYS[2], 't', 'e3', 'e4') }
+
+local is_usable = record and record.fence > removed_up_to and not ignores_record and not is_purged
+if is_usable then
+  if record.fence == tonumber(expired_fence) then
+    record.fresh = tonumber(shortened_fresh or 0)
+  elseif record.is_expired or record.fence <= epoch then
+    -- The caller computes when the record has expired, as it does for an expiry by tag.
+    local history = read_or_reset('HMGET', primary_key or state_key, LAST_WRITES, EXPIRY_SPANS, UNKNOWN_SPANS)
+    return { EXPIRED, record.fence, record.age, math.floor(now), history }
   end
-  local followed = tonumber(ARGV[9] or 0)
-  local is_fresh = record.age < record.fresh and record.fence ~= tonumber(ARGV[10])
-  if (followed > 0 and record.fence >= followed) or is_fresh then
+
+  local was_awaited = followed_fence > 0 and record.fence >= followed_fence
+  local is_fresh = record.age < record.fresh and record.fence ~= tonumber(refreshed_fence)
+  if was_awaited or is_fresh then
     return { HIT, record.fence, record.age }
   end
 end
-local stale = usable and record.age < record.fresh + record.stale
+local can_serve_stale = is_usable and record.age < record.fresh + record.stale
 
--- Faster than `HMGET`, because most keys have no state.
-local fields, state = read_or_reset('HGETALL', KEYS[2]), {}
+-- `HGETALL` is faster than `HMGET` here, because most keys have no state.
+local fields, state = read_or_reset('HGETALL', state_key), {}
 for index = 1, #fields, 2 do
   state[fields[index]] = fields[index + 1]
 end
+local is_new_state = #fields == 0
+last_writes = last_writes or state[LAST_WRITES]
 
-local fence, failures, dead, uncacheable = record and record.fence or 0, 0, 0, 0
+-- Even the fence of an unusable record counts, because the record that replaces it must have a greater fence.
+local fence = record and record.fence or 0
+local failures, uncacheable_left = 0, 0
 
-writes = writes or state.t
-
--- The same values as in the model (us).
-local HEDGE_AFTER, RETRY_WITHIN = 750000, 1000000
-
--- The second value tells piggyback.lua that callers wait for the work.
-local function lead()
-  local is_retry = state.b and now - state.b < RETRY_WITHIN
-  if failures == 0 and not usable and uncacheable <= 0 and not is_retry and not writes then
+-- The second return value tells piggyback.lua that callers wait for the work.
+local function lead_reply()
+  local is_uncacheable = uncacheable_left > 0
+  local is_retry = state[ABANDONED_AT] and now - state[ABANDONED_AT] < RETRY_WITHIN
+  if failures == 0 and not is_usable and not is_uncacheable and not is_retry and not last_writes then
     return math.floor(fence)
   end
-  local previous = usable and record or { fence = 0, age = 0 }
-  return { LEAD, fence, failures, previous.fence, previous.age, uncacheable > 0 and 1 or 0, is_retry and 1 or 0, writes or nil }, not stale
+
+  local previous = is_usable and record or { fence = 0, age = 0 }
+  local reply = {
+    LEAD, fence, failures, previous.fence, previous.age, is_uncacheable and 1 or 0, is_retry and 1 or 0,
+    last_writes or nil,
+  }
+  return reply, not can_serve_stale
 end
 
-if state.f then
-  -- Returns the end of a duration that was stored with its length. After a step back of the clock it would be too late, and is
-  -- corrected.
-  local function stop(field, length)
-    local at, longest = tonumber(state[field] or 0), tonumber(state[length] or math.huge)
-    if at - now > longest then
-      at = now + longest
-      redis.call('HSET', KEYS[2], field, digits(at))
+if state[FENCE] then
+  -- Returns the end of a period that was stored with its length. If the clock was set back, the end is further away
+  -- than that length, and is corrected.
+  local function end_of_period(end_field, length_field)
+    local ends_at, length = tonumber(state[end_field] or 0), tonumber(state[length_field] or math.huge)
+    if ends_at - now > length then
+      ends_at = now + length
+      redis.call('HSET', state_key, end_field, digits(ends_at))
     end
-    return at
+    return ends_at
   end
 
-  local last = tonumber(state.f)
-  local leader, deadline, waiting = state.o, stop('d', 'l'), state.w or ''
-  fence, failures, dead = math.max(last, fence), tonumber(state.n or 0), tonumber(state.k or 0)
-  uncacheable = stop('u', 'm') - now
-  if last <= floor then
-    -- All variants were invalidated since, and the waiting replicas were notified.
-    supersede(KEYS[2], now, leader, state.f, waiting)
-    leader, waiting, failures = nil, '', leader and 0 or failures
-  elseif state.v and deadline + retention < now then
-    -- Only its variants have kept this state. Its own retention is over.
-    leader, waiting, failures, dead = nil, '', 0, 0
-    redis.call('HDEL', KEYS[2], 's')
+  -- Returns whether the replica with this inbox receives messages, or nil if this server cannot tell. The user may lack
+  -- the ACL permission for `PUBSUB`. Or replicas subscribe on another server, in which case even the caller's own inbox
+  -- has no subscriber here.
+  local function is_subscribed(other_inbox)
+    local reply = other_inbox
+      and redis.pcall('PUBSUB', 'NUMSUB', channel_prefix .. other_inbox, channel_prefix .. inbox)
+    if not reply or reply.err then
+      return nil
+    end
+
+    local subscribers, own_subscribers = reply[2], reply[4]
+    if own_subscribers > 0 then
+      return subscribers > 0
+    end
   end
 
-  -- Returns whether the replica with this inbox receives messages. Returns nil if this server does not know: the user may lack the
-  -- right to ask, or subscriptions are made on another server, which the caller's own inbox shows.
-  local function receives(other)
-    local reply = other and redis.pcall('PUBSUB', 'NUMSUB', ARGV[5] .. other, ARGV[5] .. inbox)
-    if reply and not reply.err and reply[4] > 0 then
-      return reply[2] > 0
+  local last_fence = tonumber(state[FENCE])
+  local leader, followers = state[OWNER], state[FOLLOWERS] or ''
+  local deadline = end_of_period(DEADLINE, LEASE_LENGTH)
+  local dead_leaders = tonumber(state[DEAD_LEADERS] or 0)
+  fence = math.max(last_fence, fence)
+  failures = tonumber(state[FAILURES] or 0)
+  uncacheable_left = end_of_period(UNCACHEABLE_UNTIL, UNCACHEABLE_LENGTH) - now
+
+  if last_fence <= epoch then
+    -- All variants were invalidated after this flight began, and its followers were notified then.
+    supersede(state_key, now, leader, state[FENCE], followers)
+    if leader then
+      failures = 0
     end
+    leader, followers = nil, ''
+  elseif state[VARIANT_EPOCH] and deadline + retention < now then
+    -- The retention of this state is over. It still exists only because its variants need it.
+    leader, followers, failures, dead_leaders = nil, '', 0, 0
+    redis.call('HDEL', state_key, UNSHARED)
   end
 
   if leader then
     if leader == owner then
       -- A retry after a lost reply.
-      return lead()
+      return lead_reply()
     end
-    local lives = receives(state.i)
-    if lives == false and deadline > now + ABSENCE then
-      -- The leader has probably died. A living one renews its lease at once: after it has connected again, or when a cluster whose
-      -- slots have moved delivers this message.
+
+    local leader_is_alive = is_subscribed(state[LEADER_INBOX])
+    if leader_is_alive == false and deadline > now + ABSENCE then
+      -- The leader has probably died. If it is alive, it renews its lease as soon as it has reconnected, or when a
+      -- cluster whose slots have moved delivers this notice.
       deadline = now + ABSENCE
-      redis.call('HSET', KEYS[2], 'd', digits(deadline))
-      tell(state.i, ARGV[5], encode_notice(2, ARGV[6], 0))
+      redis.call('HSET', state_key, DEADLINE, digits(deadline))
+      publish_to(state[LEADER_INBOX], channel_prefix, encode_notice(NOTICE_RETRY, digest))
     end
-    local left = deadline - now
-    if left > 0 then
-      if stale then
+
+    local lease_left = deadline - now
+    if lease_left > 0 then
+      if can_serve_stale then
         return { STALE, record.fence, record.age }
       end
-      if uncacheable > 0 then
-        return { UNCACHEABLE, uncacheable }
+      if uncacheable_left > 0 then
+        return { UNCACHEABLE, uncacheable_left }
       end
-      if failures >= 3 then
+      if failures >= POISONED_AFTER then
         return { POISONED }
       end
-      -- The inbox is recorded in the same step, so no result can be stored between this reply and the wait.
-      if not string.find(waiting, inbox, 1, true) then
-        redis.call('HSET', KEYS[2], 'w', waiting .. inbox .. ' ')
+
+      -- The inbox is registered in the same step, so no result can be stored between this reply and the wait.
+      if not string.find(followers, inbox, 1, true) then
+        redis.call('HSET', state_key, FOLLOWERS, followers .. inbox .. ' ')
       end
-      if primary then
-        note(primary, inbox)
+      if primary_key then
+        register_variant_inbox(primary_key, inbox)
       end
-      local offers_hedge = state.q == state.f and now - last >= HEDGE_AFTER
-      return { FOLLOW, fence, left, offers_hedge and 1 or 0, failures, lives ~= false and state.p or nil }
+
+      local offers_hedge = state[HEDGE] == state[FENCE] and now - last_fence >= HEDGE_AFTER
+      local stream_head = leader_is_alive ~= false and state[STREAM_HEAD] or nil
+      return { FOLLOW, fence, lease_left, offers_hedge and 1 or 0, failures, stream_head }
     end
-    if not lives then
-      -- A living leader is late, or does not know that it leads.
-      failures, dead = failures + 1, dead + 1
+
+    -- The lease has expired. That is no failure if the leader is alive: it is late, or does not know that it leads.
+    if not leader_is_alive then
+      failures, dead_leaders = failures + 1, dead_leaders + 1
     end
-    if dead >= 3 then
-      redis.call('HSET', KEYS[2], 'n', failures, 'k', dead)
-      redis.call('HDEL', KEYS[2], 'o', 'i')
+    if dead_leaders >= POISONED_AFTER then
+      redis.call('HSET', state_key, FAILURES, failures, DEAD_LEADERS, dead_leaders)
+      redis.call('HDEL', state_key, OWNER, LEADER_INBOX)
     end
   end
-  if dead >= 3 then
-    -- The state itself may last as long as a record does.
+
+  if dead_leaders >= POISONED_AFTER then
+    -- The poisoning ends with the retention, although the state may last as long as a record does.
     if deadline + retention > now then
       return { POISONED }
     end
-    failures, dead = 0, 0
+    failures, dead_leaders = 0, 0
   end
-  if failures > 0 or state.n then
-    redis.call('HSET', KEYS[2], 'n', failures, 'k', dead)
+
+  if failures > 0 or state[FAILURES] then
+    redis.call('HSET', state_key, FAILURES, failures, DEAD_LEADERS, dead_leaders)
   end
-  if state.p then
-    redis.call('HDEL', KEYS[2], 'p')
+  if state[STREAM_HEAD] then
+    redis.call('HDEL', state_key, STREAM_HEAD)
   end
-  if waiting == '' and state.w then
-    redis.call('HSET', KEYS[2], 'w', '')
+  if followers == '' and state[FOLLOWERS] then
+    redis.call('HSET', state_key, FOLLOWERS, '')
   end
 end
 
-fence = math.max(now, fence + 1, greatest + 1)
-local deadline = now + tonumber(ARGV[3])
-redis.call('HSET', KEYS[2], 'f', digits(fence), 'o', owner, 'i', inbox, 'd', digits(deadline), 'l', ARGV[3])
-local till = math.max(deadline, now + (record and record.left or 0)) + retention
-keep(KEYS[2], now, till, not fields[1])
-if primary then
-  rise(primary, floor, fence)
-  note(primary, inbox)
-  keep(primary, now, till)
+fence = math.max(now, fence + 1, variant_fence + 1)
+local deadline = now + tonumber(lease)
+redis.call('HSET', state_key, FENCE, digits(fence), OWNER, owner, LEADER_INBOX, inbox,
+  DEADLINE, digits(deadline), LEASE_LENGTH, lease)
+
+local expires_at = math.max(deadline, now + (record and record.left or 0)) + retention
+extend_ttl(state_key, now, expires_at, is_new_state)
+if primary_key then
+  store_variant_fence(primary_key, epoch, fence)
+  register_variant_inbox(primary_key, inbox)
+  extend_ttl(primary_key, now, expires_at)
 end
-return lead()
+return lead_reply()

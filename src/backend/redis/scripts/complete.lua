@@ -1,99 +1,118 @@
 -- Stores the result of a flight, ends the flight, and notifies all waiting replicas.
---
--- KEYS  record, state; for a large record also its upload; for a variant also the state of its primary key
--- ARGV  owner, fence, when this was sent (us), total lifetime (ms), digest, channel prefix; for a small record also the
---       record, and for a large one that only waiting replicas need an empty string
--- Returns 1 stored, 3 stored before, 0 superseded, 2 the upload is missing, 4 a replica waits for the large record
 
-local SUPERSEDED, STORED, UPLOAD_MISSING, STORED_BEFORE, AWAITED = 0, 1, 2, 3, 4
+local owner = ARGV[1]
+local fence = ARGV[2]
+local sent_at = ARGV[3]      -- when the replica sent this call (us)
+local lifetime = ARGV[4]     -- of the record (ms)
+local digest = ARGV[5]
+local channel_prefix = ARGV[6]
+-- Nil if the record is large and was uploaded. Empty if it is large, and will be uploaded only if a replica waits.
+local small_record = ARGV[7]
 
-local owner, fence = ARGV[1], ARGV[2]
-local state = redis.call('HMGET', KEYS[2], 'f', 'o', 'c', 'w')
+local record_key, state_key, upload_key, primary_key = KEYS[1], KEYS[2], KEYS[3], KEYS[4]
+if small_record then
+  upload_key, primary_key = nil, KEYS[3]
+end
 
--- Most results are small, belong to no variant, and have no follower on another replica. They are stored as the end of this script
--- does, but before any function is defined.
-if state[1] == fence and state[2] == owner and state[3] ~= owner and not state[4] and ARGV[7] and not KEYS[3] then
+local SUPERSEDED = 0
+local STORED = 1
+local UPLOAD_MISSING = 2
+local STORED_BEFORE = 3
+local AWAITED = 4 -- a replica waits for the large record that was not uploaded
+
+local last_fence, leader, completed_by, followers =
+  unpack(redis.call('HMGET', state_key, FENCE, OWNER, COMPLETED_BY, FOLLOWERS))
+
+-- Most results are small, belong to no variant, and have no follower on another replica. They are stored as the end of
+-- this script does, but before any function is defined.
+local still_leads = last_fence == fence and leader == owner and completed_by ~= owner
+if still_leads and not followers and small_record and not primary_key then
   local call = redis.call
   local time = call('TIME')
-  local age = (time[1] * 1000000 + time[2] - ARGV[3]) / 1000
-  local left = age < 1 and ARGV[4] or string.format('%d', math.max(0, ARGV[4] - math.floor(age)))
-  if left == '0' then
-    call('UNLINK', KEYS[1])
+  local age = (time[1] * 1000000 + time[2] - sent_at) / 1000
+  local ttl = age < 1 and lifetime or string.format('%d', math.max(0, lifetime - math.floor(age)))
+  if ttl == '0' then
+    call('UNLINK', record_key)
   else
-    call('SET', KEYS[1], ARGV[7], 'PX', left)
+    call('SET', record_key, small_record, 'PX', ttl)
   end
-  call('HDEL', KEYS[2], 'o', 'i', 's', 'u', 'n', 'k', 'p')
-  call('HSET', KEYS[2], 'c', owner)
+  call('HDEL', state_key, OWNER, LEADER_INBOX, UNSHARED, UNCACHEABLE_UNTIL, FAILURES, DEAD_LEADERS, STREAM_HEAD)
+  call('HSET', state_key, COMPLETED_BY, owner)
   return STORED
 end
 
 -- The shared functions are inserted here.
 
-local ready, primary = KEYS[3], KEYS[4]
-if ARGV[7] then
-  ready, primary = nil, KEYS[3]
-end
-
--- Deletes the upload of a record that is not stored.
-local function answer(code)
-  if ready then
-    redis.call('UNLINK', ready)
+-- Deletes the upload of a record that is not stored, and returns `reply`.
+local function discard_upload(reply)
+  if upload_key then
+    redis.call('UNLINK', upload_key)
   end
-  return code
+  return reply
 end
 
-if state[3] == owner then
+if completed_by == owner then
   -- A retry after a lost reply.
-  return answer(STORED_BEFORE)
-end
--- The fence identifies the flight: an owner could lead again. The stored record is not compared, because each write of a
--- record clears the owner.
-local leads = state[2] == owner or state[2] and hedger_of(state[1], redis.call('HGET', KEYS[2], 'q')) == owner
-if not leads or state[1] ~= fence or (primary and tonumber(fence) <= family(primary)) then
-  return answer(SUPERSEDED)
+  return discard_upload(STORED_BEFORE)
 end
 
--- The message comes last, because a script that fails is not rolled back. A record without a message is found by
--- the next check of a follower. A message without a record would make the waiting replicas retry in vain.
-local waits = state[4] and state[4] ~= ''
-if waits and ARGV[7] == '' then
+-- The fence identifies the flight, because an owner could lead again. The stored record need not be compared, because
+-- each write of a record clears the owner.
+local holds_lease = leader == owner
+  or (leader and hedge_owner_of(last_fence, redis.call('HGET', state_key, HEDGE)) == owner)
+if not holds_lease or last_fence ~= fence or (primary_key and tonumber(fence) <= read_variant_epoch(primary_key)) then
+  return discard_upload(SUPERSEDED)
+end
+
+local has_followers = followers and followers ~= ''
+if has_followers and small_record == '' then
   return AWAITED
 end
-local now, total = server_time(), tonumber(ARGV[4])
--- The lifetime starts with the result. A server that hangs executes this much later.
-local age = math.max(0, math.floor((now - ARGV[3]) / 1000))
-if waits then
-  -- A follower that missed the message asks before the lease ends, or a little later.
-  total = math.max(total, age + math.max(0, math.ceil((redis.call('HGET', KEYS[2], 'd') - now) / 1000)) + 1000)
+
+local now = server_time()
+local total = tonumber(lifetime)
+-- The lifetime starts when the result was sent, because a server that hangs runs this script much later.
+local age = math.max(0, math.floor((now - sent_at) / 1000))
+if has_followers then
+  -- A follower that misses the notice polls before the lease ends, or a little later, and must still find the record.
+  local lease_left = math.max(0, math.ceil((redis.call('HGET', state_key, DEADLINE) - now) / 1000))
+  total = math.max(total, age + lease_left + 1000)
 end
+
 if total <= age then
-  -- No replica waits, and nothing is to be kept.
-  redis.call('UNLINK', KEYS[1], ready or KEYS[1])
-elseif ready and redis.call('EXISTS', ready) == 0 then
+  -- No replica waits, and the lifetime is already over.
+  redis.call('UNLINK', record_key, upload_key or record_key)
+elseif upload_key and redis.call('EXISTS', upload_key) == 0 then
   return UPLOAD_MISSING
 else
-  if ready then
-    redis.call('RENAME', ready, KEYS[1])
+  if upload_key then
+    redis.call('RENAME', upload_key, record_key)
   else
-    redis.call('SET', KEYS[1], ARGV[7], 'PX', digits(total - age))
+    redis.call('SET', record_key, small_record, 'PX', digits(total - age))
   end
-  if total > tonumber(ARGV[4]) then
-    redis.call('SETRANGE', KEYS[1], '12', struct.pack('>I8', total))
+  if total > tonumber(lifetime) then
+    local LIFETIME_OFFSET = '12'
+    redis.call('SETRANGE', record_key, LIFETIME_OFFSET, struct.pack('>I8', total))
   end
-  -- Last, because `PEXPIRE` may delete the key, which `SETRANGE` would create again without an expiry.
-  if ready then
-    redis.call('PEXPIRE', KEYS[1], digits(total - age))
+  -- This comes last, because `PEXPIRE` may delete the key, which `SETRANGE` would create again without an expiry.
+  if upload_key then
+    redis.call('PEXPIRE', record_key, digits(total - age))
   end
 end
-redis.call('HSET', KEYS[2], 'c', owner)
-redis.call('HDEL', KEYS[2], 'o', 'i', 'w', 's', 'u', 'n', 'k', 'p')
-if primary then
-  -- A record of a variant needs the floor as long as it lives.
-  keep(primary, now, now + total * 1000)
+
+-- The state needs no longer lifetime, because the failures are reset, and later fences are greater as they are times.
+redis.call('HSET', state_key, COMPLETED_BY, owner)
+redis.call('HDEL', state_key,
+  OWNER, LEADER_INBOX, FOLLOWERS, UNSHARED, UNCACHEABLE_UNTIL, FAILURES, DEAD_LEADERS, STREAM_HEAD)
+if primary_key then
+  -- The record of a variant needs the epoch as long as it lives.
+  extend_ttl(primary_key, now, now + total * 1000)
 end
--- The lifetime of the state is not extended: failures are reset, and later fences are greater because they are times.
--- A small record is published as it is: it contains its key and its fence.
-if waits then
-  tell(state[4], ARGV[6], ARGV[7] or encode_notice(1, ARGV[5], tonumber(fence)))
+
+-- The notice comes last, because a script that fails is not rolled back. A follower finds a record without a notice at
+-- its next poll, but a notice without a record would make it retry in vain.
+if has_followers then
+  -- A small record is published as it is, because it contains its key and its fence.
+  publish_to(followers, channel_prefix, small_record or encode_notice(NOTICE_LANDED, digest, tonumber(fence)))
 end
 return STORED

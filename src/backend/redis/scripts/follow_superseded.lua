@@ -1,29 +1,34 @@
 -- Returns the state of a superseded flight, and lets the caller wait for its result.
---
--- KEYS  state; for a variant also the state of its primary key
--- ARGV  fence, own inbox
--- Returns {0}                         no result will come
---         {1, owner}                  the result is in the upload of this owner
---         {2, time until the next sign of the leader (us)}
+
+local state_key, primary_key = KEYS[1], KEYS[2]
+
+local followed_fence = ARGV[1]
+local inbox = ARGV[2]
+
+-- A reply is a list of one of these codes and its value.
+local GONE = 0     -- no value. No result will come.
+local UPLOADED = 1 -- the owner whose upload has the result
+local RUNNING = 2  -- the time until the next sign of the leader is due (us)
 
 local now = server_time()
-local state = read_or_reset('HMGET', KEYS[1], 'o', 'f', 'w')
-if state[1] and tonumber(state[2]) <= family(KEYS[2]) then
+local leader, last_fence, followers = read_state(state_key, OWNER, FENCE, FOLLOWERS)
+if leader and tonumber(last_fence) <= read_variant_epoch(primary_key) then
   -- The invalidation of all variants did not touch this state.
-  supersede(KEYS[1], now, state[1], state[2], state[3])
+  supersede(state_key, now, leader, last_fence, followers)
 end
 
-local fields = redis.call('HGETALL', KEYS[1])
+local fields = redis.call('HGETALL', state_key)
 for index = 1, #fields, 2 do
-  local fence, deadline, has_result, waiting = string.match(fields[index + 1], SUPERSEDED)
-  if fence == ARGV[1] and tonumber(deadline) > now then
+  local field, value = fields[index], fields[index + 1]
+  local fence, deadline, has_result, inboxes = string.match(value, SUPERSEDED_PATTERN)
+  if fence == followed_fence and tonumber(deadline) > now then
     if has_result == '1' then
-      return { 1, string.sub(fields[index], 2) }
+      return { UPLOADED, string.sub(field, #SUPERSEDED_PREFIX + 1) }
     end
-    if not string.find(waiting, ARGV[2], 1, true) then
-      redis.call('HSET', KEYS[1], fields[index], fields[index + 1] .. ARGV[2] .. ' ')
+    if not string.find(inboxes, inbox, 1, true) then
+      redis.call('HSET', state_key, field, value .. inbox .. ' ')
     end
-    return { 2, math.floor(deadline - now) }
+    return { RUNNING, math.floor(deadline - now) }
   end
 end
-return { 0 }
+return { GONE }

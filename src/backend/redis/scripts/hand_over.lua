@@ -1,46 +1,57 @@
--- Reports that superseded work still runs, or sends its result to the replicas that followed it. An owner that still leads gives up
--- its lease: only its own replica knows that its result is outdated.
---
--- KEYS  state, upload with the result; for a variant also the state of its primary key
--- ARGV  owner; how long followers may wait (us), or empty if the result is uploaded; retention of the state (us); digest;
---       channel prefix; largest record within a message
--- Returns 1 if a replica waits, else 0
+-- Reports that superseded work still runs, or sends its result to the replicas that followed it. An owner that still
+-- leads gives up its lease, because only its own replica knows that its result is outdated.
 
-local owner, has_result = ARGV[1], ARGV[2] == ''
+local state_key, upload_key, primary_key = KEYS[1], KEYS[2], KEYS[3]
+
+local owner = ARGV[1]
+local wait = ARGV[2]                   -- how long followers may wait (us), or empty if the result is uploaded
+local retention = tonumber(ARGV[3])    -- of the state (us)
+local digest = ARGV[4]
+local channel_prefix = ARGV[5]
+local inline_limit = tonumber(ARGV[6]) -- the size of the largest record that is sent within a message
+
+local NOT_AWAITED, AWAITED = 0, 1
+
+local has_result = wait == ''
 local now = server_time()
-local state = read_or_reset('HMGET', KEYS[1], 'o', 'f', 'w', 'q')
+local leader, last_fence, followers, hedge = read_state(state_key, OWNER, FENCE, FOLLOWERS, HEDGE)
+local hedge_owner = leader and hedge_owner_of(last_fence, hedge)
+
 local was_current = false
-local hedger = state[1] and hedger_of(state[2], state[4])
-if state[1] == owner or hedger == owner and tonumber(state[2]) > family(KEYS[3]) then
-  supersede(KEYS[1], now, owner, state[2], state[3])
-  -- Flights below the floor were notified when the floor was raised.
-  was_current = tonumber(state[2]) > family(KEYS[3])
+if leader == owner or (hedge_owner == owner and tonumber(last_fence) > read_variant_epoch(primary_key)) then
+  supersede(state_key, now, owner, last_fence, followers)
+  -- Flights up to the epoch were notified when the epoch was raised.
+  was_current = tonumber(last_fence) > read_variant_epoch(primary_key)
   if was_current and not has_result then
-    tell(state[3], ARGV[5], encode_notice(hedger and hedger ~= state[1] and 4 or 2, ARGV[4], 0))
+    local runs_on_two_replicas = hedge_owner and hedge_owner ~= leader
+    local kind = runs_on_two_replicas and NOTICE_INVALIDATED or NOTICE_RETRY
+    publish_to(followers, channel_prefix, encode_notice(kind, digest))
   end
 end
 
-local fence, _, had_result, waiting = string.match(redis.call('HGET', KEYS[1], 'x' .. owner) or '', SUPERSEDED)
+local field = SUPERSEDED_PREFIX .. owner
+local fence, _, had_result, inboxes = string.match(redis.call('HGET', state_key, field) or '', SUPERSEDED_PATTERN)
 if had_result ~= '0' then
+  -- Either no replica follows this flight, or an earlier call has delivered the result, whose upload must then stay.
   if has_result and not had_result then
-    redis.call('UNLINK', KEYS[2])
+    redis.call('UNLINK', upload_key)
   end
-  return 0
+  return NOT_AWAITED
 end
 
--- The first write, for a full server. It changes nothing.
-redis.call('HDEL', KEYS[1], '')
-local deadline = now + (tonumber(ARGV[2]) or HANDED_OVER)
-redis.call('HSET', KEYS[1], 'x' .. owner, fence .. ' ' .. digits(deadline) .. (has_result and ' 1 ' or ' 0 ') .. waiting)
-keep(KEYS[1], now, deadline + tonumber(ARGV[3]))
+-- A full server accepts this first write, and then all others.
+redis.call('HDEL', state_key, NO_FIELD)
+local deadline = now + (tonumber(wait) or HANDED_OVER)
+redis.call('HSET', state_key, field, fence .. ' ' .. digits(deadline) .. (has_result and ' 1 ' or ' 0 ') .. inboxes)
+extend_ttl(state_key, now, deadline + retention)
+
 if has_result then
-  local limit = tonumber(ARGV[6])
-  local record = redis.call('GETRANGE', KEYS[2], 0, limit) or ''
-  local is_inline = #record > 0 and #record <= limit
+  local record = redis.call('GETRANGE', upload_key, 0, inline_limit) or ''
+  local is_inline = #record > 0 and #record <= inline_limit
   if was_current and not is_inline then
     -- Otherwise the followers would look for the result in the record of the key.
-    tell(waiting, ARGV[5], encode_notice(4, ARGV[4], 0))
+    publish_to(inboxes, channel_prefix, encode_notice(NOTICE_INVALIDATED, digest))
   end
-  tell(waiting, ARGV[5], is_inline and record or encode_notice(1, ARGV[4], tonumber(fence)))
+  publish_to(inboxes, channel_prefix, is_inline and record or encode_notice(NOTICE_LANDED, digest, tonumber(fence)))
 end
-return 1
+return AWAITED

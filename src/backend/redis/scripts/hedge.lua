@@ -1,30 +1,41 @@
--- Notes that a client has given up on a flight, or grants its only hedge.
---
--- KEYS  state; for a variant also the state of its primary key
--- ARGV  fence; for a hedge also its owner and the own inbox
--- Returns 0, or for a hedge that is granted {now (us), last writes or nothing}
+-- Marks a flight that a client has given up on, or grants its only hedge.
 
-local fence, owner, inbox = ARGV[1], ARGV[2], ARGV[3]
-local state = read_or_reset('HMGET', KEYS[1], 'o', 'f', 'q', 'i', 'w', 't')
-local floor, _, _, writes = family(KEYS[2])
-local hedger = hedger_of(state[2], state[3])
-if not state[1] or state[2] ~= fence or tonumber(fence) <= floor or hedger and hedger ~= owner then
-  return 0
+local state_key, primary_key = KEYS[1], KEYS[2]
+
+local fence = ARGV[1]
+-- These two are nil if the call only marks the flight.
+local owner = ARGV[2]
+local inbox = ARGV[3]
+
+-- The reply is {now (us), last writes if any} if a hedge is granted, and otherwise this code.
+local NO_HEDGE = 0
+
+local leader, last_fence, hedge, leader_inbox, followers, own_writes =
+  read_state(state_key, OWNER, FENCE, HEDGE, LEADER_INBOX, FOLLOWERS, LAST_WRITES)
+local epoch, _, _, primary_writes = read_variant_epoch(primary_key)
+local hedge_owner = hedge_owner_of(last_fence, hedge)
+
+local is_current = leader and last_fence == fence and tonumber(fence) > epoch
+local has_other_hedge = hedge_owner and hedge_owner ~= owner
+if not is_current or has_other_hedge then
+  return NO_HEDGE
 elseif not owner then
-  redis.call('HSET', KEYS[1], 'q', fence)
-  return 0
+  redis.call('HSET', state_key, HEDGE, fence)
+  return NO_HEDGE
 end
 
-redis.call('HSET', KEYS[1], 'q', fence .. ':' .. owner)
-if owner ~= state[1] then
-  -- Each of the two learns of the other's result as a follower does.
-  local waiting = state[5] or ''
-  for _, leader in ipairs({ inbox, state[4] or inbox }) do
-    waiting = string.find(waiting, leader, 1, true) and waiting or waiting .. leader .. ' '
+redis.call('HSET', state_key, HEDGE, fence .. ':' .. owner)
+if owner ~= leader then
+  -- The leader and the hedge both become followers, so that each learns of the other's result.
+  followers = followers or ''
+  for _, participant in ipairs({ inbox, leader_inbox or inbox }) do
+    if not string.find(followers, participant, 1, true) then
+      followers = followers .. participant .. ' '
+    end
   end
-  redis.call('HSET', KEYS[1], 'w', waiting)
-  if KEYS[2] then
-    note(KEYS[2], inbox)
+  redis.call('HSET', state_key, FOLLOWERS, followers)
+  if primary_key then
+    register_variant_inbox(primary_key, inbox)
   end
 end
-return { math.floor(server_time()), writes or state[6] or nil }
+return { math.floor(server_time()), primary_writes or own_writes or nil }

@@ -1,15 +1,24 @@
 -- Deletes records, and prevents their current flights from storing their results. The same applies to all variants.
 --
--- KEYS  for each key its record and state; for a variant also the state of its primary key
--- ARGV  channel prefix; scope; for each key its digest, 1 for a variant or else 0, an empty string or the fence of a write that is
---       replayed, so that only what is older is invalidated, and 1 if that write was an expiry or else 0
--- Returns a fence above those of everything that it has invalidated for the last key
+-- Returns a fence above those of everything that it has invalidated for the last key.
+
+local channel_prefix = ARGV[1]
+local scope = ARGV[2] -- see copies.lua
 
 local now = server_time()
-local fence, place = 0, 1
+local fence, key_index = 0, 1
 for index = 3, #ARGV, 4 do
-  local primary = ARGV[index + 1] == '1' and KEYS[place + 2] or nil
-  fence = invalidate(now, KEYS[place], KEYS[place + 1], primary, ARGV[index], tonumber(ARGV[index + 2]), ARGV[index + 3] == '1')
-  place = place + (primary and 3 or 2)
+  local is_variant = ARGV[index + 1] == '1'
+  local target = {
+    record_key = KEYS[key_index],
+    state_key = KEYS[key_index + 1],
+    primary_key = is_variant and KEYS[key_index + 2] or nil,
+    digest = ARGV[index],
+    replayed_fence = tonumber(ARGV[index + 2]), -- empty unless the write is replayed
+    is_expiry = ARGV[index + 3] == '1',
+  }
+  key_index = key_index + (is_variant and 3 or 2)
+
+  fence = invalidate(target, now, channel_prefix, scope)
 end
 return fence

@@ -1,49 +1,62 @@
--- Shared by the scripts that invalidate a key: inserted after copies.lua. Their first arguments are the channel prefix and the scope.
+-- Shared by the scripts that invalidate a key: inserted after copies.lua.
 
--- Removes the record `name` and those of its variants, and ends their flights. An expiry marks the record instead.
--- A replayed expiry has no time of its own on a server that has lost it, so it removes all that is not marked yet.
--- Returns the fence of the invalidation, and the header that the record had.
-local function invalidate(now, name, key, primary, digest, replayed, is_expiry)
-  local channel, scope = ARGV[1], ARGV[2]
-  local record = seen(name)
-  local state = read_or_reset('HMGET', key, 'f', 'i', 'w', 'v', 'g', 'j', 'o', 'y', 'h')
-  local fence = replayed or math.max(now, tonumber(state[1] or 0) + 1, (record and record.fence or 0) + 1)
-  local keeps = record and is_expiry and (not replayed or record.is_expired)
-  local removes = record and record.fence < fence and not keeps
-  if not record or removes then
-    redis.call('UNLINK', name)
+-- Removes a record and those of its variants, and ends their flights. Returns the fence of the invalidation, and the
+-- header that the record had. `target` has these entries:
+--   record_key, state_key, primary_key, digest
+--   replayed_fence  the fence of a write that is replayed, or nil. A replay invalidates only what is older.
+--   is_expiry       whether to mark the record as expired instead. A server that has lost an expiry has lost its time
+--                   too, so a replayed expiry removes every record that is not marked yet.
+local function invalidate(target, now, channel_prefix, scope)
+  local record_key, state_key = target.record_key, target.state_key
+  local replayed_fence, is_expiry = target.replayed_fence, target.is_expiry
+
+  local record = read_record_header(record_key)
+  local last_fence, leader_inbox, followers, epoch, variant_fence, variant_inboxes,
+    leader, expiry_epoch, removal_epoch = read_state(state_key,
+      FENCE, LEADER_INBOX, FOLLOWERS, VARIANT_EPOCH, VARIANT_FENCE, VARIANT_INBOXES,
+      OWNER, EXPIRY_EPOCH, REMOVAL_EPOCH)
+  local fence = replayed_fence or math.max(now, tonumber(last_fence or 0) + 1, (record and record.fence or 0) + 1)
+
+  local expires_record = record and is_expiry and (not replayed_fence or record.is_expired)
+  local removes_record = record and record.fence < fence and not expires_record
+  if not record or removes_record then
+    redis.call('UNLINK', record_key)
   else
-    -- The first write, for a full server. It changes nothing.
-    redis.call('HDEL', key, '')
+    -- A full server accepts this first write, and then all others.
+    redis.call('HDEL', state_key, NO_FIELD)
   end
-  if keeps then
-    redis.call('SETRANGE', name, '0', 'sfe')
-  end
-
-  local told
-  -- A flight that is newer than a replayed write has received the removed record with its lease, and would keep serving it stale.
-  if state[1] and (tonumber(state[1]) < fence or removes) then
-    supersede(key, now, state[7], state[1], state[3])
-    redis.call('HSET', key, 'f', digits(math.max(fence, tonumber(state[1]))))
-    -- Flights below the floor were notified when the floor was raised.
-    told = tonumber(state[1]) > family(primary) and participants(state[2], state[3])
+  if expires_record then
+    redis.call('SETRANGE', record_key, '0', 'sfe')
   end
 
-  local has_variants = state[4] and (not replayed or tonumber(state[4]) < replayed)
-  if has_variants and replayed then
+  -- Even a flight that is newer than a replayed write ends if the record is removed. It has received that record with
+  -- its lease, and would keep serving it stale.
+  local participants
+  if last_fence and (tonumber(last_fence) < fence or removes_record) then
+    supersede(state_key, now, leader, last_fence, followers)
+    redis.call('HSET', state_key, FENCE, digits(math.max(fence, tonumber(last_fence))))
+    -- Flights up to the epoch were notified when the epoch was raised.
+    if tonumber(last_fence) > read_variant_epoch(target.primary_key) then
+      participants = participant_inboxes(leader_inbox, followers)
+    end
+  end
+
+  local invalidates_variants = epoch and (not replayed_fence or tonumber(epoch) < replayed_fence)
+  if invalidates_variants and replayed_fence then
     -- Later variants are valid, so the inboxes of their flights stay.
-    redis.call('HSET', key, 'v', digits(replayed), 'g', digits(math.max(replayed, tonumber(state[5]))))
-  elseif has_variants then
-    raise(key, fence, state[5])
-  elseif replayed and not is_expiry and state[8] and tonumber(state[9]) < replayed then
-    -- A later expiry has raised the floor, and has kept the variants that the lost write had removed.
-    redis.call('HSET', key, 'h', digits(replayed))
+    local greatest_fence = math.max(replayed_fence, tonumber(variant_fence))
+    redis.call('HSET', state_key, VARIANT_EPOCH, digits(replayed_fence), VARIANT_FENCE, digits(greatest_fence))
+  elseif invalidates_variants then
+    raise_variant_epoch(state_key, fence, variant_fence)
+  elseif replayed_fence and not is_expiry and expiry_epoch and tonumber(removal_epoch) < replayed_fence then
+    -- A later expiry has raised the epoch, and has kept the variants that the lost write had removed.
+    redis.call('HSET', state_key, REMOVAL_EPOCH, digits(replayed_fence))
   end
 
-  drop_copies(name, channel, scope)
-  tell(told, channel, encode_notice(4, digest, 0))
-  if has_variants then
-    tell(state[6], channel, encode_notice(5, digest, 0))
+  drop_near_copies(record_key, channel_prefix, scope)
+  publish_to(participants, channel_prefix, encode_notice(NOTICE_INVALIDATED, target.digest))
+  if invalidates_variants then
+    publish_to(variant_inboxes, channel_prefix, encode_notice(NOTICE_VARIANTS_INVALIDATED, target.digest))
   end
   return math.floor(fence), record
 end

@@ -30,7 +30,7 @@ local function keep_earlier(marker, number)
   if not free then
     table.sort(spans, function(one, other) return one.last < other.last end)
     spans[#spans + 1] = { first = number, last = number }
-    local grown, removed = forget_pause(spans, server_time())
+    local grown, removed = merge_closest_spans(spans, server_time())
     redis.call('ZREMRANGEBYSCORE', KEYS[2], digits(grown.last), digits(grown.last))
     local _, last_entry = span_entries(marker, grown.slot)
     redis.call('ZADD', KEYS[2], digits(grown.last), last_entry)

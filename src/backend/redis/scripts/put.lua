@@ -1,53 +1,68 @@
 -- Invalidates a key, and stores a new record for it.
---
--- KEYS  record, state; for a large record also its upload; for a variant also the state of its primary key
--- ARGV  scope, retention of the state (us), total lifetime (ms), digest, channel prefix; for a small record also the record
--- Returns the fence, or 0 if the upload is missing
 
-local ready, primary = KEYS[3], KEYS[4]
-if ARGV[6] then
-  ready, primary = nil, KEYS[3]
+local scope = ARGV[1]               -- see copies.lua
+local retention = tonumber(ARGV[2]) -- of the state (us)
+local lifetime = ARGV[3]            -- of the record (ms)
+local digest = ARGV[4]
+local channel_prefix = ARGV[5]
+local small_record = ARGV[6]        -- nil if the record is large and was uploaded
+
+local record_key, state_key, upload_key, primary_key = KEYS[1], KEYS[2], KEYS[3], KEYS[4]
+if small_record then
+  upload_key, primary_key = nil, KEYS[3]
 end
-if ready and redis.call('EXISTS', ready) == 0 then
-  return 0
+
+-- The reply is the fence of the new record, or this code.
+local UPLOAD_MISSING = 0
+
+if upload_key and redis.call('EXISTS', upload_key) == 0 then
+  return UPLOAD_MISSING
 end
+
 local now = server_time()
-local floor, greatest = family(primary)
-local record = seen(KEYS[1])
-local state = read_or_reset('HMGET', KEYS[2], 'f', 'i', 'w', 'u', 'v', 'g', 'j', 'o')
-local fence = math.max(now, tonumber(state[1] or 0) + 1, (record and record.fence or 0) + 1, greatest + 1)
-local till = now + tonumber(ARGV[3]) * 1000
+local epoch, variant_fence = read_variant_epoch(primary_key)
+local record = read_record_header(record_key)
+-- If this key is a primary key, its state has the fields of its own variants.
+local last_fence, leader_inbox, followers, uncacheable_until, own_epoch, own_variant_fence, variant_inboxes, leader =
+  read_state(state_key,
+    FENCE, LEADER_INBOX, FOLLOWERS, UNCACHEABLE_UNTIL, VARIANT_EPOCH, VARIANT_FENCE, VARIANT_INBOXES, OWNER)
+local fence = math.max(now, tonumber(last_fence or 0) + 1, (record and record.fence or 0) + 1, variant_fence + 1)
+local expires_at = now + tonumber(lifetime) * 1000
 
--- The fence is chosen here, and written into the header of the record.
-if ready then
-  redis.call('RENAME', ready, KEYS[1])
+if upload_key then
+  redis.call('RENAME', upload_key, record_key)
 else
-  redis.call('SET', KEYS[1], ARGV[6], 'PX', ARGV[3])
+  redis.call('SET', record_key, small_record, 'PX', lifetime)
 end
-redis.call('SETRANGE', KEYS[1], 4, struct.pack('>I8', fence))
--- Last, because `PEXPIRE` may delete the key, which `SETRANGE` would create again without an expiry.
-if ready then
-  redis.call('PEXPIRE', KEYS[1], ARGV[3])
+-- The caller could not know the fence, so it is written into the header of the record here.
+local FENCE_OFFSET = 4
+redis.call('SETRANGE', record_key, FENCE_OFFSET, struct.pack('>I8', fence))
+-- This comes last, because `PEXPIRE` may delete the key, which `SETRANGE` would create again without an expiry.
+if upload_key then
+  redis.call('PEXPIRE', record_key, lifetime)
 end
-if primary then
-  rise(primary, floor, fence)
-  keep(primary, now, till)
+if primary_key then
+  store_variant_fence(primary_key, epoch, fence)
+  extend_ttl(primary_key, now, expires_at)
 end
 
-local told
-if state[1] then
-  supersede(KEYS[2], now, state[8], state[1], state[3])
-  redis.call('HSET', KEYS[2], 'f', digits(fence))
-  keep(KEYS[2], now, math.max(till, tonumber(state[4] or 0)) + tonumber(ARGV[2]))
-  -- Flights below the floor were notified when the floor was raised.
-  told = tonumber(state[1]) > floor and participants(state[2], state[3])
+local participants
+if last_fence then
+  supersede(state_key, now, leader, last_fence, followers)
+  redis.call('HSET', state_key, FENCE, digits(fence))
+  extend_ttl(state_key, now, math.max(expires_at, tonumber(uncacheable_until or 0)) + retention)
+  -- Flights up to the epoch were notified when the epoch was raised.
+  if tonumber(last_fence) > epoch then
+    participants = participant_inboxes(leader_inbox, followers)
+  end
 end
-if state[5] then
-  raise(KEYS[2], fence, state[6])
+if own_epoch then
+  raise_variant_epoch(state_key, fence, own_variant_fence)
 end
-drop_copies(KEYS[1], ARGV[5], ARGV[1])
-tell(told, ARGV[5], encode_notice(4, ARGV[4], 0))
-if state[7] then
-  tell(state[7], ARGV[5], encode_notice(5, ARGV[4], 0))
+
+drop_near_copies(record_key, channel_prefix, scope)
+publish_to(participants, channel_prefix, encode_notice(NOTICE_INVALIDATED, digest))
+if variant_inboxes then
+  publish_to(variant_inboxes, channel_prefix, encode_notice(NOTICE_VARIANTS_INVALIDATED, digest))
 end
 return fence

@@ -1,40 +1,50 @@
 -- Renews leases for their whole length. Also succeeds after the deadline, if no other replica leads.
 --
--- KEYS  for each flight its state; for a variant also the state of its primary key
--- ARGV  retention of the state (us); own inbox, or empty if it is not known; for each flight its owner, its lease (us), and 1 for a
---       variant or else 0
--- Returns for each flight 1 held, 0 lost
+-- The loop at the end reads the keys and the further arguments of each flight.
 
-local retention, inbox = tonumber(ARGV[1]), ARGV[2]
+local retention = tonumber(ARGV[1]) -- of the state (us)
+local inbox = ARGV[2]               -- empty if it is not known
+
+-- The reply is a list with one of these codes for each flight.
+local LOST, HELD = 0, 1
+
 local now = server_time()
 
-local function renew(key, primary, owner, lease)
-  local state = read_or_reset('HMGET', key, 'o', 'f', 'q')
-  if not state[1] or state[1] ~= owner and hedger_of(state[2], state[3]) ~= owner or tonumber(state[2]) <= family(primary) then
-    return 0
+local function renew(state_key, primary_key, owner, lease)
+  local leader, fence, hedge = read_state(state_key, OWNER, FENCE, HEDGE)
+  local holds_lease = leader and (leader == owner or hedge_owner_of(fence, hedge) == owner)
+  if not holds_lease or tonumber(fence) <= read_variant_epoch(primary_key) then
+    return LOST
   end
+
+  -- A full server accepts this first write, and then all others. A leader without a new inbox is still alive, but
+  -- messages to its old inbox would be lost.
+  redis.call('HDEL', state_key, LEADER_INBOX)
   local deadline = now + tonumber(lease)
-  -- The first write, for a full server. Without a new inbox the leader still lives, but messages to its old one are lost.
-  redis.call('HDEL', key, 'i')
   if inbox == '' then
-    redis.call('HSET', key, 'd', digits(deadline), 'l', lease)
+    redis.call('HSET', state_key, DEADLINE, digits(deadline), LEASE_LENGTH, lease)
   else
-    redis.call('HSET', key, 'd', digits(deadline), 'l', lease, 'i', inbox)
+    redis.call('HSET', state_key, DEADLINE, digits(deadline), LEASE_LENGTH, lease, LEADER_INBOX, inbox)
   end
-  keep(key, now, deadline + retention)
-  if primary then
+
+  extend_ttl(state_key, now, deadline + retention)
+  if primary_key then
     if inbox ~= '' then
-      note(primary, inbox)
+      register_variant_inbox(primary_key, inbox)
     end
-    keep(primary, now, deadline + retention)
+    extend_ttl(primary_key, now, deadline + retention)
   end
-  return 1
+  return HELD
 end
 
-local replies, place = {}, 1
+local replies, key_index = {}, 1
 for index = 3, #ARGV, 3 do
-  local primary = ARGV[index + 2] == '1' and KEYS[place + 1] or nil
-  replies[#replies + 1] = renew(KEYS[place], primary, ARGV[index], ARGV[index + 1])
-  place = place + (primary and 2 or 1)
+  local owner = ARGV[index]
+  local lease = ARGV[index + 1] -- us
+  local is_variant = ARGV[index + 2] == '1'
+  local state_key, primary_key = KEYS[key_index], is_variant and KEYS[key_index + 1] or nil
+  key_index = key_index + (is_variant and 2 or 1)
+
+  replies[#replies + 1] = renew(state_key, primary_key, owner, lease)
 end
 return replies

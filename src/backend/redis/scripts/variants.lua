@@ -1,33 +1,34 @@
 -- Shared by the scripts that change what the variants of a key have in common: inserted after flight.lua.
 
--- Records the new fence of a variant. If there was no floor, everything older stays invalidated.
-local function rise(primary, floor, fence)
-  if floor == math.huge then
-    redis.call('HSET', primary, 'v', digits(fence - 1))
+-- Stores the new fence of a variant. If there was no epoch, it starts just below, so older variants stay invalidated.
+local function store_variant_fence(primary_key, epoch, fence)
+  if epoch == math.huge then
+    redis.call('HSET', primary_key, VARIANT_EPOCH, digits(fence - 1))
   end
-  redis.call('HSET', primary, 'g', digits(fence))
+  redis.call('HSET', primary_key, VARIANT_FENCE, digits(fence))
 end
 
--- Records an inbox that is notified when all variants are invalidated. Keeps the last 256, each of 24 digits and a space.
-local function note(primary, inbox)
-  local noted = redis.call('HGET', primary, 'j') or ''
-  if not string.find(noted, inbox, 1, true) then
-    redis.call('HSET', primary, 'j', string.sub(noted .. inbox .. ' ', -256 * 25))
+-- Registers an inbox for the notice that all variants are invalidated. Keeps the last 256 inboxes, each of 24 digits
+-- and a space.
+local function register_variant_inbox(primary_key, inbox)
+  local inboxes = redis.call('HGET', primary_key, VARIANT_INBOXES) or ''
+  if not string.find(inboxes, inbox, 1, true) then
+    redis.call('HSET', primary_key, VARIANT_INBOXES, string.sub(inboxes .. inbox .. ' ', -256 * 25))
   end
 end
 
--- Invalidates all variants of a key, by raising the floor. Their records stay, because every operation checks the floor.
-local function raise(primary, fence, greatest)
-  local floor = digits(math.max(fence, tonumber(greatest)))
-  redis.call('HSET', primary, 'v', floor, 'g', floor)
-  redis.call('HDEL', primary, 'j', 'y')
+-- Invalidates all variants of a key. Their records can stay, because every operation checks the epoch.
+local function raise_variant_epoch(primary_key, fence, variant_fence)
+  local epoch = digits(math.max(fence, tonumber(variant_fence)))
+  redis.call('HSET', primary_key, VARIANT_EPOCH, epoch, VARIANT_FENCE, epoch)
+  redis.call('HDEL', primary_key, VARIANT_INBOXES, EXPIRY_EPOCH)
 end
 
--- Returns the inboxes of a flight that is invalidated. The leader is one of them, because its replica must not give the
--- result to later callers.
-local function participants(leader, waiting)
-  if leader and not string.find(waiting or '', leader, 1, true) then
-    return (waiting or '') .. leader
+-- Returns the inboxes to notify when a flight is invalidated. They include the leader's, because its replica must not
+-- give the result to later callers.
+local function participant_inboxes(leader_inbox, followers)
+  if leader_inbox and not string.find(followers or '', leader_inbox, 1, true) then
+    return (followers or '') .. leader_inbox
   end
-  return waiting
+  return followers
 end

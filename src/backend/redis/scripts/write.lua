@@ -1,80 +1,94 @@
 -- Applies a write to a primary key and its variants, and opens its window. The model is `protocol::writes`.
 --
--- To released replicas, every kind of write is an invalidation.
+-- To older releases, every kind of write is an invalidation.
 --
--- KEYS  record, state
--- ARGV  channel prefix; scope; digest; kind; window (us)
--- Returns the fence of the invalidation, or 0 if the write only continues a series
+-- Returns the fence of the invalidation, or 0 if the write only continues a series.
 
--- The places in the field t, which has 8 bytes for each time. The first four are the kinds of write.
-local EXPIRED, UNKNOWN, SERIES, EARLIER_SERIES = 3, 4, 5, 6
-local TIMES = '>I8I8I8I8I8I8'
+local record_key, state_key = KEYS[1], KEYS[2]
+
+local channel_prefix = ARGV[1]
+local scope = ARGV[2]            -- see copies.lua
+local digest = ARGV[3]
+local kind = tonumber(ARGV[4])
+local window = tonumber(ARGV[5]) -- us
+
+-- The positions in the field LAST_WRITES, which has 8 bytes for each time. The first four are the kinds of write. The
+-- others are the starts of the last two series of writes of unknown outcome.
+local REMOVED, ACCEPTED, EXPIRED, UNKNOWN, SERIES, EARLIER_SERIES = 1, 2, 3, 4, 5, 6
+local TIMES_FORMAT = '>I8I8I8I8I8I8'
 
 -- The same values as in the model.
-local GRACE, SPANS = 1000000, 8
+local GRACE, MAX_SPANS = 1000000, 8
 
-local key, kind = KEYS[2], tonumber(ARGV[4])
 local now = server_time()
-local floor, _, removed, packed = family(key)
-local times = packed and #packed == 48 and { struct.unpack(TIMES, packed) } or { 0, 0, 0, 0, 0, 0 }
+local epoch, _, removed_up_to, last_writes = read_variant_epoch(state_key)
+local has_times = last_writes and #last_writes == 48
+local times = has_times and { struct.unpack(TIMES_FORMAT, last_writes) } or { 0, 0, 0, 0, 0, 0 }
 
--- Adds the times of two writes to the spans of this kind, unless they are 0 or known.
-local function remember(earlier, latest)
-  local field, spans = 'e' .. ARGV[4], {}
-  local stored = redis.call('HGET', key, field) or ''
-  for at = 1, #stored - 15, 16 do
-    local first, last = struct.unpack('>I8I8', stored, at)
+-- Adds the times of two writes to the spans in a field. Skips a time that is 0, or that the spans already cover.
+local function add_to_spans(field, earlier, latest)
+  local spans = {}
+  local stored = redis.call('HGET', state_key, field) or ''
+  for position = 1, #stored - 15, 16 do
+    local first, last = struct.unpack('>I8I8', stored, position)
     spans[#spans + 1] = { first = first, last = last }
   end
 
   for _, time in ipairs({ earlier, latest }) do
-    if time > (spans[1] and spans[#spans].last or 0) then
+    if time > (#spans > 0 and spans[#spans].last or 0) then
       spans[#spans + 1] = { first = time, last = time }
     end
-    if #spans > SPANS then
-      forget_pause(spans, now)
+    if #spans > MAX_SPANS then
+      merge_closest_spans(spans, now)
     end
   end
 
   for index, span in ipairs(spans) do
     spans[index] = struct.pack('>I8I8', span.first, span.last)
   end
-  redis.call('HSET', key, field, table.concat(spans))
+  redis.call('HSET', state_key, field, table.concat(spans))
 end
 
-local fence, left = 0, 0
-if kind == UNKNOWN and now < times[UNKNOWN] + GRACE then
-  -- The first write, for a full server. It changes nothing.
-  redis.call('HDEL', key, '')
+local fence, record_left = 0, 0
+local continues_series = kind == UNKNOWN and now < times[UNKNOWN] + GRACE
+if continues_series then
+  -- A full server accepts this first write, and then all others.
+  redis.call('HDEL', state_key, NO_FIELD)
   times[kind] = math.max(now, times[kind])
 else
-  local keeps = kind >= EXPIRED
-  -- A released replica notes its write only in t.
-  local earlier = times[kind == UNKNOWN and SERIES or EXPIRED]
+  local is_expiry = kind == EXPIRED or kind == UNKNOWN
+  local target = { record_key = record_key, state_key = state_key, digest = digest, is_expiry = is_expiry }
   local record
-  fence, record = invalidate(now, KEYS[1], key, nil, ARGV[3], nil, keeps)
-  if record and record.is_expired and not packed then
+  fence, record = invalidate(target, now, channel_prefix, scope)
+
+  -- The spans may lack the previous write, because older releases store their writes only in LAST_WRITES.
+  local earlier = times[kind == UNKNOWN and SERIES or EXPIRED]
+  if record and record.is_expired and not last_writes then
     -- The state was evicted, so the record may have expired as soon as its work began.
     earlier = record.fence
   end
+
   times[kind] = fence
-  if floor < math.huge then
-    -- No record of a variant is above the new floor.
-    times[kind] = family(key)
-    if keeps then
-      redis.call('HSET', key, 'y', digits(times[kind]), 'h', digits(removed))
+  local has_variants = epoch < math.huge
+  if has_variants then
+    -- The new epoch serves as the time of the write, because no record of a variant has a greater fence.
+    times[kind] = read_variant_epoch(state_key)
+    if is_expiry then
+      redis.call('HSET', state_key, EXPIRY_EPOCH, digits(times[kind]), REMOVAL_EPOCH, digits(removed_up_to))
     end
   end
+
   if kind == UNKNOWN then
     times[SERIES], times[EARLIER_SERIES] = times[kind], times[SERIES]
   end
-  if keeps then
-    remember(earlier, times[kind])
-    left = record and record.left or 0
+  if is_expiry then
+    add_to_spans(kind == UNKNOWN and UNKNOWN_SPANS or EXPIRY_SPANS, earlier, times[kind])
+    record_left = record and record.left or 0
   end
 end
 
-redis.call('HSET', key, 't', struct.pack(TIMES, times[1], times[2], times[3], times[4], times[5], times[6]))
+redis.call('HSET', state_key, LAST_WRITES, struct.pack(TIMES_FORMAT,
+  times[REMOVED], times[ACCEPTED], times[EXPIRED], times[UNKNOWN], times[SERIES], times[EARLIER_SERIES]))
 -- An expired record needs the time of its expiry as long as it lives.
-keep(key, now, now + math.max(tonumber(ARGV[5]), left, 1000))
+extend_ttl(state_key, now, now + math.max(window, record_left, 1000))
 return fence
