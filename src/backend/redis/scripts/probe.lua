@@ -1,9 +1,9 @@
--- Makes a write without an effect, which a full server accepts. It is a script because invalidations are, and servers refuse other
--- things there.
+-- Makes a write without an effect, which a full server accepts. The probe is a script like an invalidation, because
+-- servers refuse other things in scripts than in plain commands.
 --
--- KEYS  a name that nothing uses
--- ARGV  1 to ask for the id of the server
--- Returns that id, or an empty string
+-- Returns the id of the server if the caller asks for it, or else an empty string.
 
-redis.call('PEXPIRE', KEYS[1], 1)
-return ARGV[1] == '1' and run_id() or ''
+local unused_key, wants_id = KEYS[1], ARGV[1] == '1'
+
+redis.call('PEXPIRE', unused_key, 1)
+return wants_id and run_id() or ''

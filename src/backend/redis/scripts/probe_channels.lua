@@ -1,7 +1,6 @@
--- Tries whether scripts can announce their changes to near caches.
+-- Tests whether scripts can announce their changes to near caches. Returns the error, or nothing.
 --
--- KEYS  a name that nothing uses, which gives the script a slot as an invalidation has
--- ARGV  channel prefix
--- Returns the error, or nothing
+-- The caller passes an unused key, which gives this script a slot as an invalidation has.
 
-return publish_error(ARGV[1])
+local channel_prefix = ARGV[1]
+return publish_error(channel_prefix)

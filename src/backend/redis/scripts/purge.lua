@@ -1,79 +1,101 @@
--- Purges results by tag, or all.
---
--- KEYS  as in purges.lua
--- ARGV  last purge that the caller knows; channel of all replicas; greatest number of tags; database; the tags, 8 bytes each. A tag
---       that is replayed is followed by the number of its purge (8 bytes), and skipped if the list still has that purge. A tag that
---       expires is followed by three of its markers: that of this write, that of the other kind of expiry, and that of a removal. They
---       also follow the number of a replayed removal
--- Returns the message that all replicas receive, or 0 if all tags were skipped
+-- Purges results by tag, or all of them. purges.lua binds the keys.
 
-local known = tonumber(ARGV[1])
-local list = read(known)
--- The first write, for a full server. It changes nothing.
-redis.call('ZREMRANGEBYSCORE', KEYS[2], '-inf', '(' .. HOLDS)
+local known_purge = tonumber(ARGV[1]) -- the last purge that the caller knows
+local channel = ARGV[2]               -- of all replicas
+local capacity = tonumber(ARGV[3])    -- the greatest number of tags
+local database = tonumber(ARGV[4])
 
--- Moves the number of a marker to its spans, before a new write takes the marker. No two entries may have the same number, because
--- copies read the list in pages.
-local function keep_earlier(marker, number)
-  local spans, free = {}, nil
-  for slot = 1, SPANS do
+-- Each further argument is a request for one tag. It has parts of 8 bytes, and its length tells its kind. A replay is
+-- skipped if the list still has its purge.
+local PLAIN = 8             -- the tag
+local EXPIRY = 32           -- the tag, and its markers for this write, for the other kind of expiry and for a removal
+local REPLAYED_REMOVAL = 40 -- the tag, the number of its purge, its markers for both kinds of expiry and for a removal
+-- Any other replay has only the tag and the number of its purge.
+
+-- The reply is the message that all replicas receive, or this code.
+local ALL_SKIPPED = 0
+
+local list = read_purge_list(known_purge)
+-- A full server accepts this first write, which changes nothing, and then all others.
+redis.call('ZREMRANGEBYSCORE', entries_key, '-inf', '(' .. HOLDS_SCORE)
+
+local function part_of(request, index)
+  return string.sub(request, 8 * index - 7, 8 * index)
+end
+
+-- Moves the number of a marker to its spans, before a new write takes the marker. No two entries may have the same
+-- number, because replicas use the numbers to page through the list.
+local function move_to_spans(marker, number)
+  local spans, free_slot = {}, nil
+  for slot = 1, MAX_SPANS do
     local first_entry, last_entry = span_entries(marker, slot)
     -- The watermark may have passed the first write.
-    local first, last = listed(first_entry), listed(last_entry)
+    local first, last = number_of(first_entry), number_of(last_entry)
     if first + last > 0 then
       spans[#spans + 1] = { slot = slot, first = first, last = math.max(first, last) }
     else
-      free = free or slot
+      free_slot = free_slot or slot
     end
   end
 
-  if not free then
+  if not free_slot then
     table.sort(spans, function(one, other) return one.last < other.last end)
     spans[#spans + 1] = { first = number, last = number }
     local grown, removed = merge_closest_spans(spans, server_time())
-    redis.call('ZREMRANGEBYSCORE', KEYS[2], digits(grown.last), digits(grown.last))
+    redis.call('ZREMRANGEBYSCORE', entries_key, digits(grown.last), digits(grown.last))
     local _, last_entry = span_entries(marker, grown.slot)
-    redis.call('ZADD', KEYS[2], digits(grown.last), last_entry)
-    free = removed.slot
+    redis.call('ZADD', entries_key, digits(grown.last), last_entry)
+    free_slot = removed.slot
   end
-  if free then
-    redis.call('ZADD', KEYS[2], digits(number), (span_entries(marker, free)))
+
+  if free_slot then
+    local first_entry = span_entries(marker, free_slot)
+    redis.call('ZADD', entries_key, digits(number), first_entry)
   end
 end
 
--- Returns the number of the last write that makes the replay of an entry needless. A later expiry does not replace a removal.
-local function last_write(tag, entry)
-  local number = listed(tag)
-  if #entry == 40 and (listed(string.sub(entry, 17, 24)) == number + 1 or listed(string.sub(entry, 25, 32)) == number + 1) then
-    number = listed(string.sub(entry, 33, 40))
+-- Returns whether the list lacks a write that is replayed, and has no later write that replaces it.
+local function is_lost(tag, request)
+  local number = number_of(tag)
+  if #request == REPLAYED_REMOVAL then
+    -- A later expiry does not replace a removal. The marker of a write has the number after that of its tag.
+    local marker, other_marker, removal_marker = part_of(request, 3), part_of(request, 4), part_of(request, 5)
+    local last_was_expiry = number_of(marker) == number + 1 or number_of(other_marker) == number + 1
+    if last_was_expiry then
+      number = number_of(removal_marker)
+    end
   end
-  return math.max(number, tag == EVERYTHING and list.everything or list.watermark)
+
+  local replayed_purge = struct.unpack('>I8', part_of(request, 2))
+  return math.max(number, tag == EVERYTHING and list.everything or list.watermark) < replayed_purge
 end
 
 local tags, is_repeated = {}, {}
 for index = 5, #ARGV do
-  local entry = ARGV[index]
-  local tag = string.sub(entry, 1, 8)
-  if #entry == 32 then
-    local marker = string.sub(entry, 9, 16)
-    local number = is_repeated[tag] and 0 or listed(tag)
-    local earlier = number > 0 and listed(marker) or 0
+  local request = ARGV[index]
+  local tag = part_of(request, 1)
+  if #request == EXPIRY then
+    local marker, other_marker, removal_marker = part_of(request, 2), part_of(request, 3), part_of(request, 4)
+    local number = is_repeated[tag] and 0 or number_of(tag)
+    local marker_number = number > 0 and number_of(marker) or 0
     is_repeated[tag] = true
-    -- The expiry takes the place of the tag's last write, which must still count. After a removal, no result needs earlier expiries.
-    if number > 0 and earlier ~= number + 1 and listed(string.sub(entry, 17, 24)) ~= number + 1 then
-      redis.call('ZADD', KEYS[2], digits(number), string.sub(entry, 25, 32))
-    elseif earlier > 0 then
-      keep_earlier(marker, earlier)
+
+    -- The expiry overwrites the number of the tag's last write, which must still count. If that write was a removal,
+    -- no result needs the earlier expiries.
+    local last_was_removal = number > 0 and marker_number ~= number + 1 and number_of(other_marker) ~= number + 1
+    if last_was_removal then
+      redis.call('ZADD', entries_key, digits(number), removal_marker)
+    elseif marker_number > 0 then
+      move_to_spans(marker, marker_number)
     end
     tags[#tags + 1] = tag
     tags[#tags + 1] = marker
-  elseif #entry == 8 then
-    tags[#tags + 1] = tag
-  elseif last_write(tag, entry) < struct.unpack('>I8', entry, 9) then
+  elseif #request == PLAIN or is_lost(tag, request) then
     tags[#tags + 1] = tag
   end
 end
+
 if #tags == 0 then
-  return 0
+  return ALL_SKIPPED
 end
-return purge(list, tags, known, ARGV[2], tonumber(ARGV[3]), tonumber(ARGV[4]))
+return purge_tags(list, tags, known_purge, channel, capacity, database)

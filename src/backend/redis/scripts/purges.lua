@@ -1,90 +1,106 @@
 -- Shared by the scripts for purges: inserted after info.lua.
 --
--- KEYS  head: a string with two numbers of 8 bytes, the floor and the last purge
---       purged tags: a sorted set. Each score is the number of the tag's last purge
---
--- A purge has a number of its own for each tag. Numbers are times in microseconds, or one more than the last number, so that they do
--- not restart.
---
--- Replicas of the first release purge everything from before the floor, so it covers both the last purge of everything and the
--- watermark. The summary tells the two apart: a member with the score 0 that contains them (8 bytes each), and the id of the server's
--- process. Each purge by such a replica removes the summary, and both are the floor then.
---
--- The holds are one member with the score -1: the last purge at which a released replica was seen, and pairs of an age and a deadline
--- (8 bytes each). See trim.lua. Each purge by a released replica removes this member too.
+-- A purge has a number of its own for each tag. Numbers are times in microseconds, or one more than the last number, so
+-- that they do not restart.
 
-local HOLDS = '-1'
+-- The head is a string with two numbers of 8 bytes: the legacy watermark, and the last purge. The entries are a sorted
+-- set of the purged tags, in which each score is the number of the tag's last purge.
+local head_key, entries_key = KEYS[1], KEYS[2]
+
+-- Replicas of the first release purge everything from before the legacy watermark, so it covers both the last purge of
+-- everything and the purge watermark. The summary is a member that contains these two (8 bytes each), and the id of the
+-- server's process. Each purge by the first release removes the summary, and both then equal the legacy watermark.
+local SUMMARY_SCORE = '0'
+
+-- The holds are one member: the last purge at which an older release was seen, and pairs of an age and a deadline
+-- (8 bytes each). See trim.lua. Each purge by an older release removes this member too.
+local HOLDS_SCORE = '-1'
 
 -- `Tag::EVERYTHING`.
 local EVERYTHING = '\157\60\81\167\232\75\38\241'
 
 -- Writes the head and the summary, and removes the tags up to the watermark.
-local function write(list)
-  redis.call('ZREMRANGEBYSCORE', KEYS[2], '0', digits(list.watermark))
-  redis.call('ZADD', KEYS[2], '0', struct.pack('>I8I8', list.everything, list.watermark) .. list.run)
-  redis.call('SET', KEYS[1], struct.pack('>I8I8', list.floor, list.last))
+local function write_purge_list(list)
+  redis.call('ZREMRANGEBYSCORE', entries_key, SUMMARY_SCORE, digits(list.watermark))
+  redis.call('ZADD', entries_key, SUMMARY_SCORE, struct.pack('>I8I8', list.everything, list.watermark) .. list.run_id)
+  redis.call('SET', head_key, struct.pack('>I8I8', list.legacy_watermark, list.last))
 end
 
--- Returns the list. If one of its keys was lost, a new one starts, and everything older is purged. `known` is the last purge that the
--- caller knows.
-local function read(known)
-  local head = read_or_reset('GET', KEYS[1])
+-- Returns the number of the entry at this rank, which counts from -1 for the newest, or nil if there is no such entry.
+local function number_at_rank(rank)
+  return tonumber(redis.call('ZRANGE', entries_key, rank, rank, 'WITHSCORES')[2])
+end
+
+-- Returns the list. If one of its keys was lost, a new list starts, and everything older is purged. `known_purge` is
+-- the last purge that the caller knows.
+local function read_purge_list(known_purge)
+  local head = read_or_reset('GET', head_key)
   if head and #head == 16 then
-    local floor, last = struct.unpack('>I8I8', head)
-    local newest = read_or_reset('ZRANGE', KEYS[2], -1, -1, 'WITHSCORES')
-    if floor == last or tonumber(newest[2]) == last then
-      local list = { floor = floor, last = last, everything = floor, watermark = floor, run = '' }
-      local summary = redis.call('ZRANGEBYSCORE', KEYS[2], '0', '0')[1]
+    local legacy, last = struct.unpack('>I8I8', head)
+    local newest_score = read_or_reset('ZRANGE', entries_key, -1, -1, 'WITHSCORES')[2]
+    local has_no_tags = legacy == last
+    if has_no_tags or tonumber(newest_score) == last then
+      local list = { legacy_watermark = legacy, last = last, everything = legacy, watermark = legacy, run_id = '' }
+      local summary = redis.call('ZRANGEBYSCORE', entries_key, SUMMARY_SCORE, SUMMARY_SCORE)[1]
       if summary and #summary >= 16 then
         list.everything, list.watermark = struct.unpack('>I8I8', summary)
-        list.run = string.sub(summary, 17)
+        list.run_id = string.sub(summary, 17)
       end
       return list
     end
-    known = math.max(known, last)
+    known_purge = math.max(known_purge, last)
   end
-  local number = math.max(server_time(), known) + 1
-  local list = { floor = number, last = number, everything = number, watermark = number, run = run_id() }
-  redis.call('UNLINK', KEYS[2])
-  redis.call('ZADD', KEYS[2], HOLDS, struct.pack('>I8', 0))
-  write(list)
+
+  local number = math.max(server_time(), known_purge) + 1
+  local list = { legacy_watermark = number, last = number, everything = number, watermark = number, run_id = run_id() }
+  redis.call('UNLINK', entries_key)
+  redis.call('ZADD', entries_key, HOLDS_SCORE, struct.pack('>I8', 0))
+  write_purge_list(list)
   return list
 end
 
--- Purges tags, keeps the newest `capacity` ones, and publishes the message, which it returns. Its format is documented in `message.rs`.
-local function purge(list, tags, known, channel, capacity, database)
+-- Raises the watermark to `number`, unless it is higher. The next write of the list removes the entries up to it.
+local function raise_watermark(list, number)
+  list.watermark = math.max(list.watermark, number)
+  list.legacy_watermark = math.max(list.legacy_watermark, list.watermark)
+end
+
+-- Purges tags, and keeps the newest `capacity` entries. Publishes and returns the message, whose format is documented
+-- in `message.rs`.
+local function purge_tags(list, tags, known_purge, channel, capacity, database)
+  local MESSAGE_LEGACY_PURGE, MESSAGE_PURGE = '\9', '\12'
+
   local previous, entries = list.last, {}
   -- The caller may know a purge that was lost in a failover.
-  list.last = math.max(server_time(), previous, known)
+  list.last = math.max(server_time(), previous, known_purge)
   for index, tag in ipairs(tags) do
     list.last = list.last + 1
     if tag == EVERYTHING then
-      -- The floor stays below the last purge, because a head with two equal numbers says that there are no tags.
-      list.floor, list.last = list.last, list.last + 1
+      -- The legacy watermark stays below the last purge, because a head with two equal numbers means that there are no
+      -- tags.
+      list.legacy_watermark, list.last = list.last, list.last + 1
       list.everything = list.last
     end
-    redis.call('ZADD', KEYS[2], digits(list.last), tag)
+    redis.call('ZADD', entries_key, digits(list.last), tag)
     entries[index] = tag .. struct.pack('>I8', list.last)
   end
 
-  -- The newest tag for which there is no room.
-  local forgotten = redis.call('ZRANGE', KEYS[2], -1 - capacity, -1 - capacity, 'WITHSCORES')
-  list.watermark = math.max(list.watermark, tonumber(forgotten[2]) or 0)
-  list.floor = math.max(list.floor, list.watermark)
-  write(list)
+  local newest_overflow = number_at_rank(-1 - capacity) or 0
+  raise_watermark(list, newest_overflow)
+  write_purge_list(list)
 
   entries = table.concat(entries)
-  local text = string.char(12) .. struct.pack('>I8I8', database, previous) .. entries
-  redis.call('PUBLISH', channel, text)
+  local message = MESSAGE_PURGE .. struct.pack('>I8I8', database, previous) .. entries
+  redis.call('PUBLISH', channel, message)
   if list.everything > previous then
     -- On a cluster, replicas listen for this on all other nodes (see subscription.rs).
-    redis.call('PUBLISH', channel .. ':everything', text)
+    redis.call('PUBLISH', channel .. ':everything', message)
   end
 
-  -- Replicas of the first release apply a purge from any database. Outside the usual one, they are only told that they have missed a
-  -- purge, and read the list of their own.
-  local released = database == 0 and struct.pack('>I8I8', previous, list.floor) .. entries
+  -- Replicas of the first release apply a purge from any database. So outside database 0, they are only told that they
+  -- have missed a purge, and then read the list of their own database.
+  local legacy_body = database == 0 and struct.pack('>I8I8', previous, list.legacy_watermark) .. entries
     or struct.pack('>I8I8I8I8', 2 ^ 52 - 1, 0, 0, 2 ^ 52)
-  redis.call('PUBLISH', channel, string.char(9) .. released)
-  return text
+  redis.call('PUBLISH', channel, MESSAGE_LEGACY_PURGE .. legacy_body)
+  return message
 end

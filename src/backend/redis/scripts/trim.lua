@@ -1,62 +1,69 @@
--- Notes for how long the caller's results need the entries of the list of purges, and removes the entries that no result needs.
---
--- KEYS  as in purges.lua
--- ARGV  1 last purge that the caller knows
---       2 channel of all replicas
---       3 channel of the replicas that run this script
---       4 number of entries that stay in any case
---       5 age (us) up to which entries stay in any case
---       6 age (us) up to which the caller needs them
---       7 time (us) for which it does, or 0
--- Returns the age (ms) at which entries are removed, or 0 if none will be
+-- Registers for how long the caller's results need the entries of the purge list, and removes the entries that no
+-- result needs. purges.lua binds the keys.
 
-local list = read(tonumber(ARGV[1]))
--- The first write, for a full server. It changes nothing.
-redis.call('ZREMRANGEBYSCORE', KEYS[2], '-inf', '(' .. HOLDS)
+local known_purge = tonumber(ARGV[1])  -- the last purge that the caller knows
+local channel = ARGV[2]                -- of all replicas
+local holds_channel = ARGV[3]          -- of the replicas that run this script
+local min_entries = tonumber(ARGV[4])  -- the number of entries that stay in any case
+local min_age = tonumber(ARGV[5])      -- the age up to which entries stay in any case (us)
+local own_age = tonumber(ARGV[6])      -- the age up to which the caller needs them (us)
+local own_duration = tonumber(ARGV[7]) -- for how long the caller needs them (us), or 0
 
--- A release has created the list or has purged if the holds are missing. It may have stored results with any lifetime up to now.
-local stored = redis.call('ZRANGEBYSCORE', KEYS[2], HOLDS, HOLDS)[1] or struct.pack('>I8', list.last)
-local released = struct.unpack('>I8', stored)
+-- The reply is the age at which entries are removed (ms), or this code if none will be.
+local NOTHING_TO_TRIM = 0
 
--- Releases subscribe only to the first channel. The caller subscribes to both, so a count of zero is not that of this server.
-local subscribers = redis.pcall('PUBSUB', 'NUMSUB', ARGV[2], ARGV[3])
-local is_counted = not subscribers.err and subscribers[4] > 0
-if not subscribers.err and subscribers[2] > subscribers[4] then
-  released = list.last
+local list = read_purge_list(known_purge)
+-- A full server accepts this first write, which changes nothing, and then all others.
+redis.call('ZREMRANGEBYSCORE', entries_key, '-inf', '(' .. HOLDS_SCORE)
+
+-- If the holds are missing, an older release has created the list or has purged. Up to now, it may have stored results
+-- with any lifetime.
+local stored = redis.call('ZRANGEBYSCORE', entries_key, HOLDS_SCORE, HOLDS_SCORE)[1] or struct.pack('>I8', list.last)
+local older_release_seen_at = struct.unpack('>I8', stored)
+
+-- Older releases subscribe only to the first channel. The caller subscribes to both, so a count of zero means that the
+-- subscriptions are on another server.
+local reply = redis.pcall('PUBSUB', 'NUMSUB', channel, holds_channel)
+local all_replicas, replicas_with_holds = reply[2], reply[4]
+local is_counted = not reply.err and replicas_with_holds > 0
+if not reply.err and all_replicas > replicas_with_holds then
+  older_release_seen_at = list.last
 end
 
-local now, holds, longest = server_time(), {}, tonumber(ARGV[5])
-local function hold(age, deadline)
+local now, holds, longest_age = server_time(), {}, min_age
+local function add_hold(age, deadline)
   if deadline > now then
     holds[#holds + 1] = struct.pack('>I8I8', age, deadline)
-    longest = math.max(longest, age)
+    longest_age = math.max(longest_age, age)
   end
 end
-local own_age, own_deadline = tonumber(ARGV[6]), now + tonumber(ARGV[7])
-for offset = 9, #stored - 15, 16 do
-  local age, deadline = struct.unpack('>I8I8', stored, offset)
+
+local own_deadline = now + own_duration
+for position = 9, #stored - 15, 16 do
+  local age, deadline = struct.unpack('>I8I8', stored, position)
   if age == own_age then
     own_deadline = math.max(own_deadline, deadline)
   else
-    hold(age, deadline)
+    add_hold(age, deadline)
   end
 end
-hold(own_age, own_deadline)
-redis.call('ZREMRANGEBYSCORE', KEYS[2], HOLDS, HOLDS)
-redis.call('ZADD', KEYS[2], HOLDS, struct.pack('>I8', released) .. table.concat(holds))
+add_hold(own_age, own_deadline)
+redis.call('ZREMRANGEBYSCORE', entries_key, HOLDS_SCORE, HOLDS_SCORE)
+redis.call('ZADD', entries_key, HOLDS_SCORE, struct.pack('>I8', older_release_seen_at) .. table.concat(holds))
 
--- Raising the watermark costs the releases nothing only after an overflow has taken it past all their results.
-local newest_surplus = tonumber(redis.call('ZRANGE', KEYS[2], -1 - ARGV[4], -1 - ARGV[4], 'WITHSCORES')[2]) or 0
-if not is_counted or list.watermark <= released or newest_surplus <= list.watermark then
-  return 0
+-- Raising the watermark would purge the results of older releases, unless an overflow has already purged them all.
+local newest_surplus = number_at_rank(-1 - min_entries) or 0
+if not is_counted or list.watermark <= older_release_seen_at or newest_surplus <= list.watermark then
+  return NOTHING_TO_TRIM
 end
 
--- The watermark is the number of an entry, and not the cutoff: a later result has that number if no purge has followed.
-local cutoff = math.min(newest_surplus, now - longest)
-local newest = redis.call('ZRANGE', KEYS[2], digits(cutoff), '(0', 'BYSCORE', 'REV', 'WITHSCORES', 'LIMIT', 0, 1)
-if newest[2] then
-  list.watermark = math.max(list.watermark, tonumber(newest[2]))
-  list.floor = math.max(list.floor, list.watermark)
-  write(list)
+-- The watermark becomes the number of an entry, and not the cutoff itself. A later result carries that number if no
+-- purge has followed, so a higher watermark would purge it.
+local cutoff = math.min(newest_surplus, now - longest_age)
+local newest_removable = redis.call('ZRANGE', entries_key, digits(cutoff), '(' .. SUMMARY_SCORE,
+  'BYSCORE', 'REV', 'WITHSCORES', 'LIMIT', 0, 1)[2]
+if newest_removable then
+  raise_watermark(list, tonumber(newest_removable))
+  write_purge_list(list)
 end
-return list.watermark < newest_surplus and math.ceil(longest / 1000) or 0
+return list.watermark < newest_surplus and math.ceil(longest_age / 1000) or NOTHING_TO_TRIM
