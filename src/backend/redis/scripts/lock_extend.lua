@@ -1,28 +1,33 @@
 -- Restarts the lease of a lock.
---
--- KEYS  lock, floor
--- ARGV  1 token
---       2 number of the request, or empty if another process takes over the token: all earlier requests are older then
---       3 length of the lease (ms)
---       4 time by which the floor outlives the lease (ms)
--- Returns {1, fence, number of the last request}  held
---         {2}                                     the lock is free
---         {3}                                     another token holds the lock
 
-local stored = redis.call('MGET', KEYS[1], KEYS[2])
-local lock, floor = read(stored[1]), floor_of(stored[2])
-if not lock or lock.token ~= ARGV[1] then
-  return { lock and 3 or 2 }
+local lock_key, min_fence_key = KEYS[1], KEYS[2]
+
+local token = ARGV[1]
+local request_seq = tonumber(ARGV[2]) -- the number of the request, or empty if another process takes over the token
+local lease = ARGV[3]                 -- ms
+local retention = ARGV[4]             -- the time by which the minimum fence outlives the lease (ms)
+
+-- A reply is a list of one of these codes and its values.
+local HELD = 1  -- fence, number of the last request
+local FREE = 2  -- no values
+local TAKEN = 3 -- no values. Another token holds the lock.
+
+local lock, min_fence = read_lock_and_min_fence(lock_key, min_fence_key)
+if not lock or lock.token ~= token then
+  return { lock and TAKEN or FREE }
 end
-local seq = tonumber(ARGV[2]) or lock.seq + TAKEOVER_SEQ_JUMP
-local left = ARGV[3]
+
+-- A takeover jumps ahead, so that all requests of the previous process count as older.
+local seq = request_seq or lock.seq + TAKEOVER_SEQ_JUMP
+local lease_left = lease
 if seq >= lock.seq then
   lock.seq = seq
-  overwrite(KEYS[1], SEQ, seq, left)
+  overwrite_number(lock_key, SEQ_OFFSET, seq, lease_left)
 else
-  left = redis.call('PTTL', KEYS[1])
+  lease_left = redis.call('PTTL', lock_key)
 end
-if floor and floor >= lock.fence then
-  raise_floor(KEYS[2], floor, lock.fence, left + ARGV[4])
+
+if min_fence and min_fence >= lock.fence then
+  raise_min_fence(min_fence_key, min_fence, lock.fence, lease_left + retention)
 end
-return { 1, math.floor(lock.fence), math.floor(lock.seq) }
+return { HELD, math.floor(lock.fence), math.floor(lock.seq) }
