@@ -1,6 +1,9 @@
 -- Returns a usable record, starts a flight, or joins the current one.
 
-local record_key, state_key, primary_key = KEYS[1], KEYS[2], KEYS[3]
+-- Every miss runs this script, and locals are faster to read than globals.
+local KEYS, ARGV = KEYS, ARGV
+
+local record_key, state_key, primary_key = KEYS[1], KEYS[2], KEYS[3] -- only a variant has the last
 
 local owner = ARGV[1]
 local inbox = ARGV[2]

@@ -1,5 +1,8 @@
 -- Stores the result of a flight, ends the flight, and notifies all waiting replicas.
 
+-- Every miss runs this script, and locals are faster to read than globals.
+local KEYS, ARGV = KEYS, ARGV
+
 local owner = ARGV[1]
 local fence = ARGV[2]
 local sent_at = ARGV[3]      -- when the replica sent this call (us)
@@ -20,8 +23,8 @@ local UPLOAD_MISSING = 2
 local STORED_BEFORE = 3
 local AWAITED = 4 -- a replica waits for the large record that was not uploaded
 
-local last_fence, leader, completed_by, followers =
-  unpack(redis.call('HMGET', state_key, FENCE, OWNER, COMPLETED_BY, FOLLOWERS))
+local state = redis.call('HMGET', state_key, FENCE, OWNER, COMPLETED_BY, FOLLOWERS)
+local last_fence, leader, completed_by, followers = state[1], state[2], state[3], state[4]
 
 -- Most results are small, belong to no variant, and have no follower on another replica. They are stored as the end of
 -- this script does, but before any function is defined.

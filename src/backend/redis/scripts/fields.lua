@@ -43,6 +43,3 @@ local SUMMARY = 'summary'      -- the totals of all replicas, and the replica th
 
 -- No hash has this field, so deleting it is a write without an effect. lib.lua explains why a full server needs one.
 local NO_FIELD = ''
-
--- Gives names to the values in a reply to `HMGET`. Servers with Lua 5.4 have this function in `table`.
-local unpack = table.unpack or unpack

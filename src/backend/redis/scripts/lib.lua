@@ -1,4 +1,4 @@
--- Shared functions. This file precedes every script, or is inserted at the line that a script marks for it.
+-- Shared functions. They precede a script's own file, or are inserted at the line that it marks for them.
 --
 -- Times are microseconds on the clock of the server. Lua numbers are exact up to the year 2255.
 --
@@ -11,6 +11,9 @@
 -- A full server refuses a command that may need memory only if the script has not written yet. So scripts that must
 -- work there, such as renewals and purges, begin with a write that needs no memory, even if it changes nothing. These
 -- scripts add little memory, or a bounded amount.
+
+-- Gives names to the values in a reply to `HMGET`. Servers with Lua 5.4 have this function in `table`.
+local unpack = table.unpack or unpack
 
 -- Returns the digits of a whole number. `tostring` uses scientific notation from fifteen digits.
 local function digits(number)
