@@ -6,7 +6,11 @@ use rand::{RngExt, SeedableRng, rngs::StdRng};
 use reqwest::{Client, Method, Response};
 use rustix::process::Signal;
 use tempfile::TempDir;
-use tokio::time::timeout;
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::TcpStream,
+    time::timeout,
+};
 
 use crate::support::{
     PATIENCE, Server,
@@ -127,6 +131,17 @@ fn guide_opens_with_the_settings_of_the_example() {
     assert!(example.contains(excerpt), "copy the settings from the example into docs/production.md");
 }
 
+/// Fails if the guide shows another shutdown than these tests run. It leaves out only the line that prints the address.
+#[test]
+fn deployment_guide_opens_with_the_shutdown_of_the_example() {
+    let first_block = include_str!("../../docs/deployment.md").split("```").nth(1).unwrap();
+    let (_, function) = first_block.split_once("\nasync fn serve(").expect("docs/deployment.md opens with `serve`");
+    let (_, body) = function.split_once('\n').unwrap();
+    let lines = include_str!("../../examples/production/main.rs").split_inclusive('\n');
+    let example: String = lines.filter(|line| !line.contains("println!")).collect();
+    assert!(body.contains("begin_shutdown") && example.contains(body), "copy the end of `main` into the guide");
+}
+
 /// Fails if a rule lacks a target, if the counter empties the cache, or if either router has the `Identity` of the other.
 #[tokio::test]
 async fn visitors_get_current_pages_mostly_from_the_cache() {
@@ -232,6 +247,34 @@ async fn sigterm_stops_the_program() {
 
     shop.replicas[0].signal(Signal::TERM);
     assert!(timeout(PATIENCE, shop.replicas[0].ended()).await.expect("it stops after SIGTERM").success());
+}
+
+/// Fails if `SIGTERM` cuts off a write, or if the other replica keeps the page that the write has changed.
+#[tokio::test]
+async fn write_that_spans_the_shutdown_is_answered_and_invalidates() {
+    example::build();
+    let redis = Server::start();
+    let mut shop = Shop::start(&redis.url()).await;
+    shop.until_cached("/products").await;
+
+    // The interim response shows that the handler is waiting for the body.
+    let address = shop.replicas[0].place.clone();
+    let mut client = TcpStream::connect(&address).await.unwrap();
+    let host = &shop.replicas[1].place;
+    let head = format!("PUT /products/1 HTTP/1.1\r\nhost: {host}\r\nexpect: 100-continue\r\ncontent-length: 5\r\n\r\n");
+    client.write_all(head.as_bytes()).await.unwrap();
+    let mut interim = [0; b"HTTP/1.1 100 Continue\r\n\r\n".len()];
+    timeout(PATIENCE, client.read_exact(&mut interim)).await.expect("the handler starts").unwrap();
+
+    shop.replicas[0].signal(Signal::TERM);
+    until(true, async || TcpStream::connect(&address).await.is_err()).await;
+    client.write_all(b"cocoa").await.unwrap();
+    let mut response = String::new();
+    timeout(PATIENCE, client.read_to_string(&mut response)).await.expect("the write ends").unwrap();
+    assert!(response.starts_with("HTTP/1.1 200"), "{response}");
+
+    assert!(timeout(PATIENCE, shop.replicas[0].ended()).await.expect("it stops after the write").success());
+    assert_eq!(shop.anonymous(1).get("/products").await.body, "1: cocoa\n2: coffee\n");
 }
 
 /// Fails if the program has no outage cache, or if a login, a write or a personal page needs Redis.
