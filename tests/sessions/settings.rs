@@ -1,25 +1,27 @@
 //! The settings file of the guide, as TOML.
 
-use tower_singleflight::{
-    Mode, SingleflightLayer,
-    settings::{BackendSettings, LayerSettings},
-};
+mod recipe;
 
-#[derive(Debug, serde::Deserialize)]
-struct Config {
-    backend: BackendSettings,
-    catalog: LayerSettings,
-}
+use tower_singleflight::Mode;
+
+use self::recipe::{Config, configured};
+
+const GUIDE: &str = include_str!("../../docs/configuration.md");
 
 fn file_of_the_guide() -> &'static str {
-    let (_, rest) = include_str!("../../docs/configuration.md").split_once("```toml\n").unwrap();
+    let (_, rest) = GUIDE.split_once("```toml\n").unwrap();
     rest.split_once("```").unwrap().0
+}
+
+#[test]
+fn guide_has_the_recipe() {
+    assert!(GUIDE.contains(include_str!("settings/recipe.rs")), "copy settings/recipe.rs into docs/configuration.md");
 }
 
 #[test]
 fn file_of_the_guide_is_read() {
     let config: Config = toml::from_str(file_of_the_guide()).unwrap();
-    let layer = SingleflightLayer::new(config.backend.connect_lazy().unwrap(), "catalog").settings(&config.catalog);
+    let (layer, _) = configured(&config).unwrap();
     assert_eq!(layer.handle().current_mode(), Mode::Shadow);
     assert!(format!("{layer:?}").contains("ttl: 90s"), "{layer:?}");
 }
