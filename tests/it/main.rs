@@ -15,6 +15,7 @@ mod group_slow;
 mod group_tags;
 mod group_writes;
 mod grpc;
+mod guides;
 mod harm;
 #[path = "../helpers/histories/mod.rs"]
 mod histories;

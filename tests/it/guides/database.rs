@@ -1,0 +1,18 @@
+use std::time::Duration;
+
+use tower_singleflight::{
+    ExecutionLimit, Group, SingleflightLayer,
+    backend::{BackendError, Redis},
+};
+
+pub fn protected(url: &str) -> Result<(SingleflightLayer, Group<String>), BackendError> {
+    // While Redis is down, each replica caches for up to 30 s, in 64 MiB.
+    let redis = Redis::builder("shop").outage_cache(Duration::from_secs(30), 64 << 20).connect_lazy(url)?;
+    // The layer and the group of all replicas together run at most 20 misses concurrently.
+    let postgres = ExecutionLimit::named("postgres", 20);
+
+    let ttl = Duration::from_secs(60);
+    let pages = SingleflightLayer::new(redis.clone(), "pages").ttl(ttl).max_executions(postgres.clone());
+    let users = Group::new(redis, "users").ttl(ttl).max_executions(postgres);
+    Ok((pages, users))
+}

@@ -1,0 +1,33 @@
+use axum::{
+    Router,
+    extract::Request,
+    http::{HeaderMap, StatusCode},
+    middleware::map_request,
+};
+use tower_singleflight::{Identity, SingleflightLayer};
+
+#[derive(Clone)]
+pub struct User(pub String);
+
+/// No handler may check a permission, and those of `public` must read nothing about the user.
+pub fn cached(
+    layer: SingleflightLayer,
+    public: Router,
+    personal: Router,
+    verify_token: fn(&HeaderMap) -> Option<User>,
+) -> Router {
+    let login = map_request(move |mut request: Request| async move {
+        let user = verify_token(request.headers()).ok_or(StatusCode::UNAUTHORIZED)?;
+        request.extensions_mut().insert(user);
+        Ok::<_, StatusCode>(request)
+    });
+    let for_everyone = Identity::unpartitioned().ignore_header("authorization");
+    let per_user = Identity::new()
+        .ignore_header("authorization") // tokens change, the user does not
+        .partition_by(|request| request.extensions.get().map(|User(name)| name.clone()));
+
+    let public = public.layer(layer.clone().identity(for_everyone));
+    // A tuple lists its layers from the outside in.
+    let personal = personal.route_layer((login, layer.identity(per_user).key(|key| key.part("login"))));
+    public.merge(personal)
+}
