@@ -98,7 +98,7 @@
 //! | `redis` 1 | the `Client` that `RedisBuilder::connect_with` and `connect_lazy_with` take | `redis` |
 //! | `metrics` 0.25 or 0.24, `tracing` 0.1 | no types, but your recorder or subscriber must use the same version | `metrics`, `metrics-0_24`, `tracing` |
 
-#![cfg_attr(docsrs, feature(doc_cfg))]
+#![cfg_attr(docsrs, feature(doc_cfg), doc(auto_cfg(hide(docsrs))))]
 #![cfg_attr(
     not(feature = "full"),
     allow(rustdoc::broken_intra_doc_links, reason = "the documentation links to items of optional features")
@@ -119,10 +119,15 @@ mod key;
 pub mod middleware;
 mod monitor;
 pub mod mutex;
-#[cfg(not(feature = "contract"))]
+#[cfg(not(any(docsrs, feature = "contract")))]
 #[allow(unreachable_pub, reason = "the tests of backends reach it with the feature `contract`")]
 mod protocol;
-#[cfg(feature = "contract")]
+#[cfg(all(not(docsrs), feature = "contract"))]
+#[doc(hidden)]
+#[allow(unreachable_pub, reason = "its models are private")]
+pub mod protocol;
+// Under the `cfg` above, docs.rs would claim that the types of this module need the feature `contract`.
+#[cfg(docsrs)]
 #[doc(hidden)]
 #[allow(unreachable_pub, reason = "some of its modules are private")]
 pub mod protocol;

@@ -25,6 +25,7 @@ mod at_hand;
 pub mod attempts;
 mod backoff;
 #[cfg(any(test, feature = "contract"))]
+#[cfg_attr(docsrs, doc(cfg(feature = "contract")))]
 #[allow(clippy::unwrap_used, reason = "these are tests")]
 pub mod contract;
 mod erased;

@@ -40,6 +40,7 @@ impl From<Memory> for LockReplica {
 }
 
 #[cfg(feature = "redis")]
+#[cfg_attr(docsrs, doc(cfg(feature = "redis")))]
 impl From<super::super::Redis> for LockReplica {
     fn from(redis: super::super::Redis) -> Self {
         Self(Arc::new(redis))

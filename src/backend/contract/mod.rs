@@ -41,6 +41,7 @@ pub use self::{
 ///
 /// The argument is an async closure that returns `([replica, replica], keep_alive)`.
 #[macro_export]
+#[cfg_attr(docsrs, doc(cfg(feature = "contract")))]
 macro_rules! backend_contract_tests {
     ($make:expr) => {
         $crate::backend_contract_tests! { @tests $make;

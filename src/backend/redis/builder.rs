@@ -400,6 +400,10 @@ impl RedisBuilder {
     /// On Linux, `SSL_CERT_FILE` can point to other default CAs. The certificate of a server that a cluster or Sentinel
     /// announces must match its IP address, its `cluster-announce-hostname`, or a host name in your address.
     #[cfg(any(feature = "tls-rustls-no-provider", feature = "tls-native"))]
+    #[cfg_attr(
+        docsrs,
+        doc(cfg(any(feature = "tls-rustls", feature = "tls-rustls-no-provider", feature = "tls-native")))
+    )]
     pub fn ca_certificate(mut self, pem: impl Into<Vec<u8>>) -> Self {
         self.certificates.root_cert = Some(pem.into());
         self
@@ -407,6 +411,10 @@ impl RedisBuilder {
 
     /// Sets the PEM client certificate and private key for mutual TLS. They have no effect unless the address uses TLS.
     #[cfg(any(feature = "tls-rustls-no-provider", feature = "tls-native"))]
+    #[cfg_attr(
+        docsrs,
+        doc(cfg(any(feature = "tls-rustls", feature = "tls-rustls-no-provider", feature = "tls-native")))
+    )]
     pub fn client_certificate(mut self, certificate: impl Into<Vec<u8>>, key: impl Into<Vec<u8>>) -> Self {
         let client_cert = certificate.into();
         let client_key = key.into();
