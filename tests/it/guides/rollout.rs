@@ -11,5 +11,5 @@ pub fn roll_out(routes: Router, layer: SingleflightLayer, mut flag: watch::Recei
             handle.set_mode(*flag.borrow_and_update());
         }
     });
-    routes.layer(layer)
+    routes.layer(layer) // `routes` has its own timeouts, because one outside the layer ends no write
 }
