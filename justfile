@@ -20,7 +20,7 @@ lint:
 
 # Builds the documentation as docs.rs does.
 docs *args:
-    RUSTDOCFLAGS="-D warnings" cargo doc --no-deps --all-features {{ args }}
+    RUSTDOC="$PWD/.ci/rustdoc-unstable" RUSTDOCFLAGS="-D warnings --cfg docsrs" cargo doc --no-deps --all-features {{ args }}
 
 # Runs the benchmarks.
 bench *args:
