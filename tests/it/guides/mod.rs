@@ -134,21 +134,23 @@ async fn unconfirmed_payment_waits_for_an_operator() {
     assert_eq!((&*text(replay).await, calls.count()), ("payment 1", 1));
 }
 
-/// Fails if the layer shares responses before the flag says so, or after the kill switch.
+/// Fails if the layer or its clone shares responses before the flag says so, or after the kill switch.
 #[tokio::test(start_paused = true)]
 async fn flag_switches_the_layer_on_and_off() {
     let (flag, watched) = watch::channel(Mode::Shadow);
-    let app = rollout::roll_out(Router::new().route("/", on_get(async || "page")), layer().ttl(secs(60)), watched);
-    let is_cached = async || {
-        send(&app, get("/")).await;
-        is_hit(&send(&app, get("/")).await)
+    let layer = rollout::roll_out(layer().ttl(secs(60)), watched);
+    let page = || on_get(async || "page");
+    let app = Router::new().route("/news", page().layer(layer.clone().ttl(secs(5)))).route("/", page().layer(layer));
+    let is_cached = async |uri| {
+        send(&app, get(uri)).await;
+        is_hit(&send(&app, get(uri)).await)
     };
-    assert!(!is_cached().await);
+    assert_eq!([is_cached("/").await, is_cached("/news").await], [false; 2]);
 
     for mode in [Mode::On, Mode::Off] {
         flag.send(mode).unwrap();
         yield_now().await;
-        assert_eq!(is_cached().await, mode == Mode::On);
+        assert_eq!([is_cached("/").await, is_cached("/news").await], [mode == Mode::On; 2]);
     }
 }
 

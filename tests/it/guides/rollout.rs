@@ -1,9 +1,9 @@
-use axum::Router;
 use tokio::sync::watch;
 use tower_singleflight::{Mode, SingleflightLayer};
 
 /// `flag` follows a feature flag that all replicas watch. Start with `Mode::Shadow`; `Mode::Off` is the kill switch.
-pub fn roll_out(routes: Router, layer: SingleflightLayer, mut flag: watch::Receiver<Mode>) -> Router {
+/// The flag switches the returned layer and its clones, so make all clones and handles from that.
+pub fn roll_out(layer: SingleflightLayer, mut flag: watch::Receiver<Mode>) -> SingleflightLayer {
     let layer = layer.mode(*flag.borrow_and_update());
     let handle = layer.handle(); // after `mode`, which gives the layer its own switch
     tokio::spawn(async move {
@@ -11,5 +11,5 @@ pub fn roll_out(routes: Router, layer: SingleflightLayer, mut flag: watch::Recei
             handle.set_mode(*flag.borrow_and_update());
         }
     });
-    routes.layer(layer) // `routes` has its own timeouts, because one outside the layer ends no write
+    layer // put your timeouts inside it, because one outside ends no write
 }
