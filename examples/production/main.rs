@@ -39,7 +39,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     axum::serve(listener, app).with_graceful_shutdown(stop).await?;
 
     let job = job.await;
-    redis.drain(Duration::from_secs(10)).await;
+    redis.drain(Duration::from_secs(10)).await; // with a second backend, `tokio::join!` both drains
     Ok(job?)
 }
 
