@@ -4,15 +4,16 @@ use axum::{BoxError, Router, error_handling::HandleErrorLayer, http::StatusCode,
 use tower::util::MapResultLayer;
 use tower_singleflight::{IdempotencyLayer, backend::Backend, idempotency::IdempotencyHandle};
 
-/// Your login middleware, outside this layer, adds it to each request.
+/// Replace this with the type that your login middleware, outside this layer, adds to each request.
 #[derive(Clone)]
 pub struct User(pub String);
 
-/// A handler that fails before its commit returns `Extension(RolledBack)`, so that a retry runs it again.
+/// Add `Extension(RolledBack)` to each failure or timeout before the commit, so that a retry runs the handler again.
 #[derive(Clone)]
 pub struct RolledBack;
 
-/// Returns the protected routes, and the handle that resolves unknown outcomes.
+/// Returns the protected routes, and the handle that resolves unknown outcomes. Keep reads out of `payments`, because
+/// their 5xx would become an empty 500 too.
 pub fn idempotent(payments: Router, redis: impl Backend) -> (Router, IdempotencyHandle) {
     let layer = IdempotencyLayer::new(redis, "payments", |head| head.extensions.get().map(|User(id)| id.clone()))
         .require_key(true)

@@ -6,6 +6,7 @@ use axum::{
 };
 use tower_singleflight::{Identity, SingleflightLayer};
 
+/// Replace this with your own type for a signed-in user.
 #[derive(Clone)]
 pub struct User(pub String);
 

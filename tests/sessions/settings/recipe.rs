@@ -11,7 +11,7 @@ pub struct Config {
     catalog: LayerSettings,
 }
 
-/// Also returns the backend, which you `drain` at shutdown.
+/// Also returns the backend, which has `begin_shutdown` and `drain` as `Redis` does.
 pub fn configured(config: &Config) -> Result<(SingleflightLayer, MemoryOrRedis), BackendError> {
     let backend = config.backend.connect_lazy()?;
     Ok((SingleflightLayer::new(backend.clone(), "catalog").settings(&config.catalog), backend))
