@@ -1,8 +1,14 @@
-use std::convert::Infallible;
-
-use axum::{BoxError, Router, error_handling::HandleErrorLayer, http::StatusCode, response::Response};
-use tower::util::MapResultLayer;
-use tower_singleflight::{IdempotencyLayer, backend::Backend, idempotency::IdempotencyHandle};
+use axum::{
+    BoxError, Router, body::Body, error_handling::HandleErrorLayer, extract::Request, http::StatusCode,
+    response::Response, routing::Route,
+};
+use tower::{ServiceExt, layer::layer_fn, service_fn};
+use tower_singleflight::{
+    IdempotencyLayer,
+    backend::Backend,
+    idempotency::{IdempotencyHandle, IdempotencyKey},
+    middleware::RequestBody,
+};
 
 /// Replace this with the type that your login middleware, outside this layer, adds to each request.
 #[derive(Clone)]
@@ -12,8 +18,7 @@ pub struct User(pub String);
 #[derive(Clone)]
 pub struct RolledBack;
 
-/// Returns the protected routes, and the handle that resolves unknown outcomes. Keep reads out of `payments`, because
-/// their 5xx would become an empty 500 too.
+/// Returns the protected routes, and the handle that resolves unknown outcomes.
 pub fn idempotent(payments: Router, redis: impl Backend) -> (Router, IdempotencyHandle) {
     let layer = IdempotencyLayer::new(redis, "payments", |head| head.extensions.get().map(|User(id)| id.clone()))
         .require_key(true)
@@ -24,15 +29,17 @@ pub fn idempotent(payments: Router, redis: impl Backend) -> (Router, Idempotency
         });
     let handle = layer.handle();
 
-    // A tuple lists its layers from the outside in.
     let answer_error = HandleErrorLayer::new(async |_: BoxError| StatusCode::INTERNAL_SERVER_ERROR);
-    (payments.route_layer((answer_error, layer, MapResultLayer::new(fail_if_unconfirmed))), handle)
+    let confirm = layer_fn(|route: Route| service_fn(move |request| fail_if_unconfirmed(route.clone(), request)));
+    // A tuple lists its layers from the outside in.
+    (payments.route_layer((answer_error, layer, confirm)), handle)
 }
 
 /// Any other 5xx may have committed. It would be replayed, whereas an `Err` leaves the outcome for you to resolve.
-fn fail_if_unconfirmed(result: Result<Response, Infallible>) -> Result<Response, BoxError> {
-    let response = result?;
-    if response.status().is_server_error() && response.extensions().get::<RolledBack>().is_none() {
+async fn fail_if_unconfirmed(route: Route, request: Request<RequestBody<Body>>) -> Result<Response, BoxError> {
+    let has_key = request.extensions().get::<IdempotencyKey>().is_some();
+    let response = route.oneshot(request).await?;
+    if has_key && response.status().is_server_error() && response.extensions().get::<RolledBack>().is_none() {
         return Err("the commit was not confirmed".into());
     }
     Ok(response)

@@ -134,6 +134,22 @@ async fn unconfirmed_payment_waits_for_an_operator() {
     assert_eq!((&*text(replay).await, calls.count()), ("payment 1", 1));
 }
 
+/// Fails if the recipe changes the error of a request that has no key, and thus no outcome to resolve.
+#[tokio::test(start_paused = true)]
+async fn error_without_a_key_reaches_its_client_unchanged() {
+    let unavailable = async || (StatusCode::SERVICE_UNAVAILABLE, [("retry-after", "3")], "maintenance");
+    let (app, _) = idempotent(Router::new().route("/payments", on_get(unavailable).delete(unavailable)), Memory::new());
+
+    // The layer ignores the key of a read.
+    for request in
+        [get("/payments"), get_with("/payments", "idempotency-key", "7"), request("DELETE", "/payments", &[], ())]
+    {
+        let response = send(&app, request).await;
+        assert_eq!((response.status(), header(&response, "retry-after")), (StatusCode::SERVICE_UNAVAILABLE, Some("3")));
+        assert_eq!(text(response).await, "maintenance");
+    }
+}
+
 /// Fails if the layer or its clone shares responses before the flag says so, or after the kill switch.
 #[tokio::test(start_paused = true)]
 async fn flag_switches_the_layer_on_and_off() {
