@@ -25,6 +25,14 @@ fn on(route: &str) -> Route {
     Route::Path(route.to_owned())
 }
 
+fn of_visitor(path: &str) -> Request {
+    get(on("/reports/{id}"), Credentials::Default, path)
+}
+
+pub fn of_staff(path: &str) -> Request {
+    get(on("/reports/{id}"), Credentials::IgnoredHeader, path)
+}
+
 fn cookies(names: &[&str]) -> Credentials {
     Credentials::IgnoredCookies(names.iter().map(|&name| name.to_owned()).collect())
 }
@@ -105,11 +113,11 @@ impl MixedFleet<'_> {
         }
     }
 
-    /// Fails if `b` does not find the note that names the audience whose refusals on `a` have made a key uncacheable, or takes its own
-    /// audience for another one.
-    pub async fn refusals_are_noted_for_the_other(&self) {
+    /// Makes a key uncacheable through the refusals of visitors on `a`, and waits for the note that names their audience.
+    pub async fn refuse_twice(&self, path: &str) {
         let Self { a, b, .. } = self;
-        let visitor = get(on("/reports/{id}"), Credentials::Default, REPORT);
+        let visitor = of_visitor(path);
+        let before = a.executions().await;
         let refused = || {
             let page = Page { status: 403, ..page(&[], "please sign in") };
             a.ask::<Served<Page>>(Command::Request { request: visitor.clone(), page })
@@ -119,7 +127,7 @@ impl MixedFleet<'_> {
         // is refused and writes the note.
         a.execute(Command::Hold(true)).await;
         let leader = refused();
-        self.until_leading(1).await;
+        self.until_leading(before + 1).await;
         let follower = Command::ImpatientRequest { request: visitor.clone(), page: page(&[], "") };
         let follower = b.ask::<Option<Served<Page>>>(follower);
         until(true, async || self.has_follower().await).await;
@@ -131,14 +139,20 @@ impl MixedFleet<'_> {
         refused().await;
         a.execute(Command::Drain).await;
         until(true, async || fresh_times(&self.servers[0]).await.contains(&NOTE_TTL)).await;
+    }
+
+    /// Fails if `b` does not find the note that names the audience whose refusals on `a` have made a key uncacheable, or takes its own
+    /// audience for another one.
+    pub async fn refusals_are_noted_for_the_other(&self) {
+        let Self { a, b, .. } = self;
+        self.refuse_twice(REPORT).await;
 
         // One request at a time tries an uncacheable key again, and only the others ask for the note.
         a.execute(Command::Hold(true)).await;
-        let _trial = refused();
+        let _trial = a.ask::<Served<Page>>(Command::Request { request: of_visitor(REPORT), page: page(&[], "") });
         self.until_leading(3).await;
 
-        assert_serves(b, &visitor, ("bypassed: uncacheable", "new")).await;
-        let staff = get(on("/reports/{id}"), Credentials::IgnoredHeader, REPORT);
-        assert_serves(b, &staff, ("led", "new")).await;
+        assert_serves(b, &of_visitor(REPORT), ("bypassed: uncacheable", "new")).await;
+        assert_serves(b, &of_staff(REPORT), ("led", "new")).await;
     }
 }

@@ -82,6 +82,10 @@ pub enum Command {
     // Since 14b3a443.
     /// Calls the group, as a caller that leaves at `GiveUp`. -> `Ended`
     Call(Call),
+
+    // Since cd9abcca.
+    /// Commits a write to these keys of the group. -> `()`
+    WriteMany(Vec<Key>),
 }
 
 /// The layers of a replica. Each derives its keys, or stores its responses, in another way.

@@ -6,17 +6,19 @@ use std::{
     io::{Seek, Write},
     path::Path,
     process::Command as Program,
+    slice::from_ref,
 };
 
 use support::Server;
 
 use crate::{
     commands::{Command, Held},
+    fleet::MixedFleet,
     journal, nesting,
     observe::until,
     process::{Replica, Version},
     release::{Release, Releases},
-    samples,
+    samples, unfinished,
 };
 
 /// Stands for the id of the server's process, which the list of purges contains. Replicas take another id for a restart from a snapshot,
@@ -60,6 +62,11 @@ async fn record(release: Release) -> String {
     let _waiter = replica.ask::<Held>(Command::Lock { token: "waiter".into() });
     until(true, async || crate::fleet::is_queued(&server, "waiter").await).await;
 
+    // This comes last, because its notes expire within seconds.
+    let fleet = MixedFleet::start([Version::Release(release); 2], from_ref(&server), &server.url(), &[]).await;
+    if release.includes("cd9abcca") {
+        fleet.leave_work_unfinished().await;
+    }
     dump(&server).await
 }
 
@@ -76,6 +83,9 @@ async fn assert_open(commands: &Path, release: Release) {
     }
     if release.includes("017574d6") {
         nesting::assert_note_opens(&checkout).await;
+    }
+    if release.includes("cd9abcca") {
+        unfinished::assert_open(&checkout).await;
     }
 
     // A pool under another name would give a limit twice its permits during a deploy.

@@ -221,6 +221,24 @@ fn group_writes() -> Vec<Sample> {
     }]
 }
 
+/// Returns the samples for `Group::write_many`, and for the `writes` of a gRPC layer.
+fn wide_writes() -> Vec<Sample> {
+    let file = json!({ "ttl": "1day", "methods": ["/shop.Stock/Count"], "writes": ["/shop.Stock/Add"] });
+    let layer = &Layer::GrpcFromFile(file.to_string());
+    let add = Command::Request { request: grpc_call(layer, "/shop.Stock/Add"), page: grpc_reply("") };
+    vec![
+        Sample {
+            writes: vec![Command::WriteMany(vec![Key::Number(730), Key::Number(731)])],
+            results: vec![
+                (Read::Value(730, &[]), Removed),
+                (Read::Value(731, &[]), Removed),
+                (Read::Value(732, &[]), Kept),
+            ],
+        },
+        Sample { writes: vec![add], results: vec![(Read::Reply(grpc_call(layer, "/shop.Stock/Count")), Removed)] },
+    ]
+}
+
 /// Returns samples for the section `invalidation` of settings files, whose meaning `Debug` does not show.
 fn from_files() -> Vec<Sample> {
     let file = |section| json!({ "ttl": "1day", "stale_while_revalidate": "1day", "invalidation": section });
@@ -289,6 +307,15 @@ pub async fn write_since_14b3a443(replica: &Replica) {
 /// Fails if a value returns that `Group::write` has removed, or if the window of that write is lost.
 pub async fn assert_open_since_14b3a443(replica: &Replica) {
     assert_effects(&group_writes(), replica).await;
+}
+
+pub async fn write_wide(replica: &Replica) {
+    apply(&wide_writes(), replica, replica).await;
+}
+
+/// Fails if a result returns that `Group::write_many` or a method in `writes` has removed.
+pub async fn assert_wide_open(replica: &Replica) {
+    assert_effects(&wide_writes(), replica).await;
 }
 
 /// Stores one response in the window of a write, and one outside any window.

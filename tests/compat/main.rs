@@ -28,3 +28,4 @@ mod samples;
 mod settings;
 mod shadow;
 mod streams;
+mod unfinished;

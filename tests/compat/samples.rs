@@ -198,6 +198,10 @@ const AFTER_PURGE_TAG: Key = Key::Number(104);
 pub async fn write(replica: &Replica, release: Release) {
     replica.run(&BEFORE_PURGE_ALL, &value("old", &["kept"])).await;
     replica.execute(Command::PurgeAll).await;
+    // These come first, because they invalidate all replies of a layer that later samples use.
+    if release.includes("cd9abcca") {
+        invalidation::write_wide(replica).await;
+    }
 
     for (request, page) in pages_of(release) {
         let served = replica.request(&request, &page).await;
@@ -295,6 +299,9 @@ pub async fn assert_open(replica: &Replica, release: Release) {
         groups::assert_open(replica).await;
         invalidation::assert_open_since_14b3a443(replica).await;
         shadow::assert_json_opens(replica).await;
+    }
+    if release.includes("cd9abcca") {
+        invalidation::assert_wide_open(replica).await;
     }
 }
 

@@ -24,7 +24,7 @@ pub const PACKET: u8 = 14;
 const CLOSE: u8 = 1;
 const BROKEN: u8 = 4;
 
-fn stream(path: &str) -> Stream {
+pub fn stream(path: &str) -> Stream {
     Stream {
         uri: get(path, &[]).uri,
         headers: lines(&[("content-type", "video/mp4"), ("etag", "\"film\"")]),

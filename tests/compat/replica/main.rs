@@ -15,6 +15,8 @@ mod since_0440891;
 mod since_14b3a443;
 #[cfg(not(feature = "before-a989087"))]
 mod since_a989087;
+#[cfg(not(feature = "before-cd9abcca"))]
+mod since_cd9abcca;
 
 use std::{
     any::Any,

@@ -22,6 +22,9 @@ impl Replica {
                 result = Box::pin(self.call(call)) => reply(result.map_or(Ended::Failed, Ended::Returned)),
                 () = self.work.give_up.notified() => reply(Ended::Left),
             },
+            #[cfg(not(feature = "before-cd9abcca"))]
+            other => self.execute_since_cd9abcca(other).await?,
+            #[cfg(feature = "before-cd9abcca")]
             other => return Err(format!("this release has no {other:?}").into()),
         })
     }
