@@ -106,8 +106,7 @@ impl Fleet {
         if !is_expected(&lock(&self.state)) {
             return;
         }
-        let Some(report) = Report::decode(report).filter(|report| report.database.is_none_or(|of| of == database))
-        else {
+        let Some(report) = Report::decode(report).filter(|report| report.database == database) else {
             return;
         };
         let mut state = lock(&self.state);

@@ -108,7 +108,7 @@ impl Process {
         };
         #[cfg(feature = "redis")]
         if let Some((_, database, backend)) = self.backend.get() {
-            report.database = Some(*database);
+            report.database = *database;
             (report.connections, report.breakers) = backend.status();
         }
         for flights in living(&self.flights) {

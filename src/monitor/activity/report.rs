@@ -97,9 +97,8 @@ pub(crate) struct Report {
     pub(crate) id: String,
     pub(crate) name: String,
     pub(crate) pid: u32,
-    /// Replicas in all databases of a server receive a question. The first release does not name its own.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) database: Option<i64>,
+    /// Replicas in all databases of a server receive a question.
+    pub(crate) database: i64,
     /// The time of the report, in milliseconds since 1970.
     pub(crate) at_ms: u64,
     pub(crate) uptime_s: u64,

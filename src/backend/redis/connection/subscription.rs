@@ -230,13 +230,12 @@ async fn receive(stream: &mut PubSubStream, via: Via, local: &Local, near: Optio
             }
             Some(Message::Arrived(port, arrival)) => local.ports.deliver(port, arrival),
             Some(Message::Purged(update)) => purges.receive(&update, via, watches),
-            Some(Message::PurgedSomewhere(number)) if number > purges.last() => purges.set_outdated(),
             Some(Message::Changed(primary)) => local.near.iter().for_each(|near| near.changed(primary)),
             Some(Message::Proof(kind, sent)) => {
                 near.iter().for_each(|near| near.proved(kind, sent, !purges.is_outdated(purges.gaps())));
             }
             Some(Message::LockGranted(key, grant)) => lock_watches.notify(key, &LockMessage::Granted(grant)),
-            Some(Message::PurgedSomewhere(_)) | None => {}
+            None => {}
         }
     }
 }

@@ -9,12 +9,11 @@
 //! ```
 //!
 //! A purge has another format: the kind, the database and the purge before it (8 bytes each), and the purged tags, each with the number of
-//! its purge (8 bytes each). Replicas of the first release use an older kind, with the purge before it and the floor in place of the first
-//! two numbers. It names no database, so it is only a reason to read the list.
+//! its purge (8 bytes each).
 //!
 //! Two messages are for near caches. After a change, the kind is followed by the digest of the primary key in hexadecimal digits, and by the
-//! database in digits, which the first release leaves out. A replica sends the other one to itself: the kind, and microseconds on its own
-//! clock (8 bytes). One more byte marks a proof that hits have requested.
+//! database in digits. A replica sends the other one to itself: the kind, and microseconds on its own clock (8 bytes).
+//! One more byte marks a proof that hits have requested.
 //!
 //! Three messages are for streams. In an offer, the kind is followed by the head as a record. In the others, it is followed by a port (8 bytes),
 //! and then by a packet, or by the number of a parcel (8 bytes).
@@ -38,16 +37,13 @@ use crate::{
     },
 };
 
-/// The kind of a purge in the format of the first release.
-const RELEASED_PURGE: u8 = 9;
-
 /// The kind of a change, for near caches.
 const CHANGED: u8 = 10;
 
 /// The kind of a message that a replica sends to itself.
 const PROOF: u8 = 11;
 
-/// The kind of a purge.
+/// The kind of a purge. Version 0.1 also publishes each purge with the kind 9, so that number must stay unused.
 const PURGE: u8 = 12;
 
 /// The kind of an offer. `offer.lua` contains it too.
@@ -74,8 +70,6 @@ pub(crate) enum Message {
     Arrived(u64, Arrival),
     /// Results were purged.
     Purged(PurgeUpdate),
-    /// There is a purge with this number, possibly in another database.
-    PurgedSomewhere(PurgeNumber),
     /// A record of this primary key or of its variants was changed.
     Changed(Digest),
     /// This replica has sent this to itself, at this time on its clock.
@@ -111,16 +105,10 @@ pub(crate) fn parse(message: Bytes, database: i64) -> Option<Message> {
         return purge_of(&message, database).map(Message::Purged);
     }
 
-    if kind == RELEASED_PURGE {
-        // It ends with its last purge, or with the floor. The greatest number only makes the first release read the list.
-        let last = u64::from_be_bytes(*rest.last_chunk()?);
-        return (last < record::MAX_FENCE).then_some(Message::PurgedSomewhere(PurgeNumber(last)));
-    }
-
     if kind == CHANGED {
         let (digits, of_database) = str::from_utf8(rest).ok()?.split_at_checked(32)?;
         let digest = Digest(u128::from_str_radix(digits, 16).ok()?.to_be_bytes());
-        return (of_database.is_empty() || of_database.parse() == Ok(database)).then_some(Message::Changed(digest));
+        return (of_database.parse() == Ok(database)).then_some(Message::Changed(digest));
     }
 
     if kind == PROOF {
@@ -135,7 +123,6 @@ pub(crate) fn parse(message: Bytes, database: i64) -> Option<Message> {
     let number = u64::from_be_bytes(*number);
     let notice = match kind {
         1 => Notice::Landed(Fence(number), None),
-        // The first release ignores the number, and begins again.
         2 if number == 1 => Notice::ERROR,
         2 => Notice::Retry,
         3 => Notice::Uncacheable(Duration::from_micros(number)),
@@ -263,10 +250,9 @@ mod tests {
     #[test]
     fn parse_reads_messages_for_near_caches() {
         let digest = key("a").digest();
-        let Some(Message::Changed(of)) = parse([&[CHANGED][..], digest.to_string().as_bytes()].concat().into()) else {
-            panic!("expected a change");
-        };
-        assert_eq!(of, digest);
+        let change = |database: &str| parse([&[CHANGED][..], format!("{digest}{database}").as_bytes()].concat().into());
+        assert!(matches!(change("1"), Some(Message::Changed(of)) if of == digest));
+        assert!(change("0").is_none() && change("").is_none());
 
         let sent = Instant::from_micros(9);
         for kind in [ProofKind::Periodic, ProofKind::Requested] {
@@ -282,8 +268,7 @@ mod tests {
         let Some(Message::Purged(update)) = purge(PURGE, [1, 5, 77, 6]) else { panic!("expected a purge") };
         assert_eq!(update, PurgeUpdate::of_tags(PurgeNumber(5), vec![(Tag(77), PurgeNumber(6))]));
         assert!(purge(PURGE, [0, 5, 77, 6]).is_none());
-        assert!(matches!(purge(RELEASED_PURGE, [5, 3, 77, 6]), Some(Message::PurgedSomewhere(PurgeNumber(6)))));
-        assert!(purge(RELEASED_PURGE, [record::MAX_FENCE - 1, 0, 0, record::MAX_FENCE]).is_none());
+        assert!(purge(9, [1, 5, 77, 6]).is_none());
     }
 
     proptest! {

@@ -68,7 +68,7 @@ end
 -- Purges tags, and keeps the newest `capacity` entries. Publishes and returns the message, whose format is documented
 -- in `message.rs`.
 local function purge_tags(list, tags, known_purge, channel, capacity, database)
-  local MESSAGE_LEGACY_PURGE, MESSAGE_PURGE = '\9', '\12'
+  local MESSAGE_PURGE = '\12'
 
   local previous, entries = list.last, {}
   -- The caller may know a purge that was lost in a failover.
@@ -89,18 +89,11 @@ local function purge_tags(list, tags, known_purge, channel, capacity, database)
   raise_watermark(list, newest_overflow)
   write_purge_list(list)
 
-  entries = table.concat(entries)
-  local message = MESSAGE_PURGE .. struct.pack('>I8I8', database, previous) .. entries
+  local message = MESSAGE_PURGE .. struct.pack('>I8I8', database, previous) .. table.concat(entries)
   redis.call('PUBLISH', channel, message)
   if list.everything > previous then
     -- On a cluster, replicas listen for this on all other nodes (see subscription.rs).
     redis.call('PUBLISH', channel .. ':everything', message)
   end
-
-  -- Replicas of the first release apply a purge from any database. So outside database 0, they are only told that they
-  -- have missed a purge, and then read the list of their own database.
-  local legacy_body = database == 0 and struct.pack('>I8I8', previous, list.legacy_watermark) .. entries
-    or struct.pack('>I8I8I8I8', 2 ^ 52 - 1, 0, 0, 2 ^ 52)
-  redis.call('PUBLISH', channel, MESSAGE_LEGACY_PURGE .. legacy_body)
   return message
 end
