@@ -110,13 +110,12 @@ async fn running_work_holds_the_list() {
     assert!(late.get("report").await.unwrap().is_some());
 }
 
-/// Fails if the list is trimmed although a release may have stored results, or never again once an overflow has passed those.
+/// Fails if the list is trimmed although results may lack their holds, or never again once an overflow has passed those.
 #[tokio::test(start_paused = true)]
-async fn list_of_a_release_is_trimmed_only_after_an_overflow() {
+async fn list_without_holds_is_trimmed_only_after_an_overflow() {
     let server = Server::start();
     let group = replica(&server, SECOND).await;
     group.purge_tag("first").await.unwrap();
-    // What each purge of a release does.
     server.call(&["ZREMRANGEBYSCORE", &list(), "-inf", "(0"]);
     purge_many(&group).await;
     sleep(2 * MINUTE).await;

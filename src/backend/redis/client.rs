@@ -209,7 +209,7 @@ impl Client {
         if record.tags.last_purge == PurgeNumber::default() {
             record.tags.last_purge = self.local.purges.last();
         }
-        // Also without tags, because the first release purges every record that is older than the watermark.
+        // Also without tags, because a rule that is added later gives the record tags when it is read.
         self.retention.hold(record.cost.saturating_add(record.lifetimes.total()));
     }
 }

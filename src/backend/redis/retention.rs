@@ -103,8 +103,6 @@ impl Retention {
         let keys = local.names.purges().each_ref().map(String::as_str);
         let args = [
             local.purges.last().0.to_string(),
-            local.names.all_inboxes(),
-            local.names.holders(),
             MIN_ENTRIES.to_string(),
             micros(MIN_AGE),
             micros(age),

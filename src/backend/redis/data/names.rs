@@ -170,7 +170,8 @@ impl Names {
         format!("{}all:everything", self.channel)
     }
 
-    /// Returns the channel of all replicas that leave holds in the list of purges. It has no messages, and only counts them.
+    /// Returns a channel without messages. Version 0.1 counts its subscribers, and takes a missing one for a replica that leaves no
+    /// holds. It would record that in the list of purges, and a rolling deploy would then stop the trimming until the list overflows.
     pub(crate) fn holders(&self) -> String {
         format!("{}holds", self.channel)
     }

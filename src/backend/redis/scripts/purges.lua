@@ -3,17 +3,17 @@
 -- A purge has a number of its own for each tag. Numbers are times in microseconds, or one more than the last number, so
 -- that they do not restart.
 
--- The head is a string with two numbers of 8 bytes: the legacy watermark, and the last purge. The entries are a sorted
--- set of the purged tags, in which each score is the number of the tag's last purge.
+-- The head is a string with two numbers of 8 bytes: a watermark, and the last purge. The list never expires, and any
+-- other length counts as its loss. The entries are a sorted set of the purged tags, in which each score is the number
+-- of the tag's last purge.
 local head_key, entries_key = KEYS[1], KEYS[2]
 
--- Replicas of the first release purge everything from before the legacy watermark, so it covers both the last purge of
--- everything and the purge watermark. The summary is a member that contains these two (8 bytes each), and the id of the
--- server's process. Each purge by the first release removes the summary, and both then equal the legacy watermark.
+-- The summary is a member with the last purge of everything and the purge watermark (8 bytes each), and the id of the
+-- server's process. The head's watermark covers both numbers, so it stands in for them if a stored list has no summary.
 local SUMMARY_SCORE = '0'
 
--- The holds are one member: the last purge at which an older release was seen, and pairs of an age and a deadline
--- (8 bytes each). See trim.lua. Each purge by an older release removes this member too.
+-- The holds are one member: the last purge up to which results may lack a hold, and pairs of an age and a deadline
+-- (8 bytes each). See trim.lua.
 local HOLDS_SCORE = '-1'
 
 -- `Tag::EVERYTHING`.
@@ -23,7 +23,7 @@ local EVERYTHING = '\157\60\81\167\232\75\38\241'
 local function write_purge_list(list)
   redis.call('ZREMRANGEBYSCORE', entries_key, SUMMARY_SCORE, digits(list.watermark))
   redis.call('ZADD', entries_key, SUMMARY_SCORE, struct.pack('>I8I8', list.everything, list.watermark) .. list.run_id)
-  redis.call('SET', head_key, struct.pack('>I8I8', list.legacy_watermark, list.last))
+  redis.call('SET', head_key, struct.pack('>I8I8', list.head_watermark, list.last))
 end
 
 -- Returns the number of the entry at this rank, which counts from -1 for the newest, or nil if there is no such entry.
@@ -36,11 +36,11 @@ end
 local function read_purge_list(known_purge)
   local head = read_or_reset('GET', head_key)
   if head and #head == 16 then
-    local legacy, last = struct.unpack('>I8I8', head)
+    local floor, last = struct.unpack('>I8I8', head)
     local newest_score = read_or_reset('ZRANGE', entries_key, -1, -1, 'WITHSCORES')[2]
-    local has_no_tags = legacy == last
+    local has_no_tags = floor == last
     if has_no_tags or tonumber(newest_score) == last then
-      local list = { legacy_watermark = legacy, last = last, everything = legacy, watermark = legacy, run_id = '' }
+      local list = { head_watermark = floor, last = last, everything = floor, watermark = floor, run_id = '' }
       local summary = redis.call('ZRANGEBYSCORE', entries_key, SUMMARY_SCORE, SUMMARY_SCORE)[1]
       if summary and #summary >= 16 then
         list.everything, list.watermark = struct.unpack('>I8I8', summary)
@@ -52,7 +52,7 @@ local function read_purge_list(known_purge)
   end
 
   local number = math.max(server_time(), known_purge) + 1
-  local list = { legacy_watermark = number, last = number, everything = number, watermark = number, run_id = run_id() }
+  local list = { head_watermark = number, last = number, everything = number, watermark = number, run_id = run_id() }
   redis.call('UNLINK', entries_key)
   redis.call('ZADD', entries_key, HOLDS_SCORE, struct.pack('>I8', 0))
   write_purge_list(list)
@@ -62,7 +62,7 @@ end
 -- Raises the watermark to `number`, unless it is higher. The next write of the list removes the entries up to it.
 local function raise_watermark(list, number)
   list.watermark = math.max(list.watermark, number)
-  list.legacy_watermark = math.max(list.legacy_watermark, list.watermark)
+  list.head_watermark = math.max(list.head_watermark, list.watermark)
 end
 
 -- Purges tags, and keeps the newest `capacity` entries. Publishes and returns the message, whose format is documented
@@ -76,9 +76,8 @@ local function purge_tags(list, tags, known_purge, channel, capacity, database)
   for index, tag in ipairs(tags) do
     list.last = list.last + 1
     if tag == EVERYTHING then
-      -- The legacy watermark stays below the last purge, because a head with two equal numbers means that there are no
-      -- tags.
-      list.legacy_watermark, list.last = list.last, list.last + 1
+      -- The head's watermark stays below the last purge, because two equal numbers mean that there are no tags.
+      list.head_watermark, list.last = list.last, list.last + 1
       list.everything = list.last
     end
     redis.call('ZADD', entries_key, digits(list.last), tag)

@@ -2,12 +2,10 @@
 -- result needs. purges.lua binds the keys.
 
 local known_purge = tonumber(ARGV[1])  -- the last purge that the caller knows
-local channel = ARGV[2]                -- of all replicas
-local holds_channel = ARGV[3]          -- of the replicas that run this script
-local min_entries = tonumber(ARGV[4])  -- the number of entries that stay in any case
-local min_age = tonumber(ARGV[5])      -- the age up to which entries stay in any case (us)
-local own_age = tonumber(ARGV[6])      -- the age up to which the caller needs them (us)
-local own_duration = tonumber(ARGV[7]) -- for how long the caller needs them (us), or 0
+local min_entries = tonumber(ARGV[2])  -- the number of entries that stay in any case
+local min_age = tonumber(ARGV[3])      -- the age up to which entries stay in any case (us)
+local own_age = tonumber(ARGV[4])      -- the age up to which the caller needs them (us)
+local own_duration = tonumber(ARGV[5]) -- for how long the caller needs them (us), or 0
 
 -- The reply is the age at which entries are removed (ms), or this code if none will be.
 local NOTHING_TO_TRIM = 0
@@ -16,19 +14,9 @@ local list = read_purge_list(known_purge)
 -- A full server accepts this first write, which changes nothing, and then all others.
 redis.call('ZREMRANGEBYSCORE', entries_key, '-inf', '(' .. HOLDS_SCORE)
 
--- If the holds are missing, an older release has created the list or has purged. Up to now, it may have stored results
--- with any lifetime.
+-- If the holds are missing, the results up to now may have any lifetime.
 local stored = redis.call('ZRANGEBYSCORE', entries_key, HOLDS_SCORE, HOLDS_SCORE)[1] or struct.pack('>I8', list.last)
-local older_release_seen_at = struct.unpack('>I8', stored)
-
--- Older releases subscribe only to the first channel. The caller subscribes to both, so a count of zero means that the
--- subscriptions are on another server.
-local reply = redis.pcall('PUBSUB', 'NUMSUB', channel, holds_channel)
-local all_replicas, replicas_with_holds = reply[2], reply[4]
-local is_counted = not reply.err and replicas_with_holds > 0
-if not reply.err and all_replicas > replicas_with_holds then
-  older_release_seen_at = list.last
-end
+local unheld_until = struct.unpack('>I8', stored)
 
 local now, holds, longest_age = server_time(), {}, min_age
 local function add_hold(age, deadline)
@@ -49,11 +37,11 @@ for position = 9, #stored - 15, 16 do
 end
 add_hold(own_age, own_deadline)
 redis.call('ZREMRANGEBYSCORE', entries_key, HOLDS_SCORE, HOLDS_SCORE)
-redis.call('ZADD', entries_key, HOLDS_SCORE, struct.pack('>I8', older_release_seen_at) .. table.concat(holds))
+redis.call('ZADD', entries_key, HOLDS_SCORE, struct.pack('>I8', unheld_until) .. table.concat(holds))
 
--- Raising the watermark would purge the results of older releases, unless an overflow has already purged them all.
+-- Raising the watermark would purge the results that have no hold, unless an overflow has already purged them all.
 local newest_surplus = number_at_rank(-1 - min_entries) or 0
-if not is_counted or list.watermark <= older_release_seen_at or newest_surplus <= list.watermark then
+if list.watermark <= unheld_until or newest_surplus <= list.watermark then
   return NOTHING_TO_TRIM
 end
 
