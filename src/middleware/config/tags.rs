@@ -217,7 +217,7 @@ pub(crate) fn collection_tag(key: &Key, path: &str) -> Option<Tag> {
     parent_tags(key, &format!("{}/", path.trim_end_matches('/'))).last()
 }
 
-/// Returns the tag of this name for the layer of a key, on all hosts. The records of releases up to `a989087` lack it.
+/// Returns the tag of this name for the layer of a key, on all hosts.
 pub(crate) fn tag_of_layer(key: &Key, name: &[u8]) -> Tag {
     // In the tag of a host, a length follows the layer, and never begins with this byte.
     Tag::new([layer_of(key), &[0xff], name].concat())

@@ -156,9 +156,9 @@ impl CallKeys {
     }
 }
 
-/// Returns the start of the keys of calls that have the same layer as the key of a URI, and the same host if it has one.
-pub(crate) fn site_of_calls(uri: &Key) -> Key {
-    uri.parts().skip(1).take(2).fold(Key::builder(DOMAIN), KeyBuilder::part).finish()
+/// Returns the start of the keys of all calls through a layer.
+pub(crate) fn root_of_calls(layer: &str) -> Key {
+    Key::builder(DOMAIN).part(layer).finish()
 }
 
 /// Returns the encodings that the client accepts, sorted. All clients accept `identity`.

@@ -31,7 +31,7 @@ use crate::{
         context::Context,
         diagnostics::Obstacle,
         request::{
-            grpc_key::site_of_calls,
+            grpc_key::root_of_calls,
             methods::possible_methods,
             target::{is_from_client, original, set_uri, to_origin_form},
         },
@@ -182,16 +182,9 @@ impl Target {
         let mut tags = self.tags_of_rules(named);
         let Some(named) = named else { return tags };
 
-        let config = &self.context.config;
-        let layer = site_of_calls(&config.keys.root());
-        // The replies of releases up to a989087 lack the tags of their layer, so only those of their host reach them.
-        let mut hosts = WrittenKeys::new();
-        config.family.add_keys(&self.head, &mut hosts);
-
-        for name in self.context.engine.process_state().tag_case.names(named.iter()) {
-            tags.push(tag_of_layer(&layer, &name));
-            tags.extend(hosts.iter().map(|(key, _)| tag_of_host(&site_of_calls(key), &name)));
-        }
+        let layer = root_of_calls(&self.context.config.keys.layer);
+        let names = self.context.engine.process_state().tag_case.names(named.iter());
+        tags.extend(names.iter().map(|name| tag_of_layer(&layer, name)));
         tags
     }
 
