@@ -68,20 +68,11 @@ pub(super) fn note_unshared(context: &Context, key: &Key, is_refusal: bool) {
 }
 
 /// Leaves `key`, which is `base` or a variant of it, if the refusals of another audience keep it from being shared. Returns whether it has.
-pub(super) async fn escape_refusals(
-    context: &Context,
-    base: &Key,
-    key: &Key,
-    waited: Duration,
-    suspects_outer_layer: bool,
-) -> bool {
+pub(super) async fn escape_refusals(context: &Context, base: &Key, key: &Key, waited: Duration) -> bool {
     let place = Place::of(key, base, context.access(key));
-    let next = place.next(context.depth() > 0);
-
-    let escapes =
-        suspects_outer_layer && next == Place::Depth || place != Place::Own && has_foreign_refusals(context, key).await;
+    let escapes = place != Place::Own && has_foreign_refusals(context, key).await;
     if escapes {
-        context.position().places.move_on(base, next, waited);
+        context.position().places.move_on(base, place.next(context.depth() > 0), waited);
     }
     escapes
 }

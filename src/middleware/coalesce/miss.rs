@@ -221,21 +221,12 @@ impl<'a> Miss<'a> {
         Box::pin(self.bypass(BypassReason::Variants)).await
     }
 
-    /// Leaves an uncacheable key if the refusals of another audience may be the cause. Returns whether it has done so.
-    async fn escapes_refusals(&mut self, key: &Key) -> bool {
-        // An outer layer of 017574d6 leaves no note about its refusals. A request that has waited no longer than the backend may
-        // take can afford another flight on suspicion.
-        let waited = self.started.elapsed();
-        let suspects_outer_layer = self.warm_up.is_none() && waited < self.context.engine.budget();
-        escape_refusals(self.context, &self.key, key, waited, suspects_outer_layer).await
-    }
-
     /// Lets later requests leave a key whose failures may be the 404s of another audience. While those go on, nothing is stored under it.
     fn escape_failures(&self, key: Key) {
         let context = Arc::clone(self.context);
         let base = self.key.clone();
         let waited = self.started.elapsed();
-        tokio::spawn(async move { escape_refusals(&context, &base, &key, waited, false).await });
+        tokio::spawn(async move { escape_refusals(&context, &base, &key, waited).await });
     }
 
     /// Reads the variant that the request selects, if that should be a hit. Otherwise returns its key for the flight.
@@ -473,7 +464,9 @@ impl<'a> Miss<'a> {
             Detour::Validate(stored) if context.config.cache.stores_no_cache() => {
                 return ControlFlow::Break(self.validate(stored).await);
             }
-            Detour::Uncacheable(key) if self.escapes_refusals(&key).await => return ControlFlow::Continue(StartOver),
+            Detour::Uncacheable(key) if escape_refusals(context, &self.key, &key, self.started.elapsed()).await => {
+                return ControlFlow::Continue(StartOver);
+            }
             Detour::Validate(_) | Detour::Uncacheable(_) => BypassReason::Uncacheable,
             Detour::Bypass(reason) => reason,
         };
