@@ -19,7 +19,7 @@ use crate::{
         config::Config,
         context::Context,
         inner::{InnerRequest, InnerResult},
-        response::stored::{STORING, StoredResponse},
+        response::stored::StoredResponse,
     },
     semantics::{
         date,
@@ -41,12 +41,6 @@ impl StoredValue<StoredResponse> {
         }
 
         let declared = self.value.freshness();
-        // The records of the releases do not say that they are provisional.
-        let usable = declared.fresh_for().saturating_add(declared.stale_for());
-        if self.value.is_from_release() && self.fresh.saturating_add(self.stale).saturating_add(STORING) < usable {
-            self.tags.set_provisional();
-        }
-
         let mut freshness = declared.clone().shortened_to(self.fresh, self.stale);
         let validity = validity(&self);
         freshness.stale_if_error = match usage {

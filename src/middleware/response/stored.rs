@@ -9,12 +9,11 @@
 //!
 //! # Compatibility
 //!
-//! This format is released, and a response of another `VERSION` is a cache miss for a replica. So old and new replicas share
-//! responses only while it stays the same. New data belongs in an optional field of the backend's record.
+//! A response of another `VERSION` is a cache miss, so the replicas of a rolling deploy share responses only while this format
+//! stays the same. New data belongs in an optional field of the backend's record.
 //!
 //! The [`Access`] is the exception, because custom backends and the heads of streams must carry it too. It is written as two more targeted
-//! headers, `sf-access-..` and `sf-depth-N`. Releases that do not know one of these look for a header with that name in the response, and
-//! find none. The depth must come last, because 017574d6 looks for it nowhere else.
+//! headers at the end of their list: `sf-access-..`, and then `sf-depth-N`.
 
 use std::{sync::Arc, time::Duration};
 
@@ -45,9 +44,6 @@ const VERSION: u8 = 4;
 /// The start of the name that stands for [`Head::depth`].
 const DEPTH: &str = "sf-depth-";
 
-/// A record is this much shorter than its response without any write, because storing it takes time.
-pub(crate) const STORING: Duration = Duration::from_millis(10);
-
 /// A cached or shared response. Cloning is cheap.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct StoredResponse {
@@ -64,9 +60,9 @@ struct Head {
     selection: Option<Selection>,
     headers: HeaderMap,
     trailers: Option<HeaderMap>,
-    /// The depth of the layer that made the response. Releases up to a989087 store none.
+    /// The depth of the layer that made the response.
     depth: Option<usize>,
-    /// The rest of its access. Releases up to 017574d6 store none.
+    /// The rest of its access.
     mark: Option<Mark>,
     /// Not encoded, because the backend's record contains them.
     tags: Vec<Tag>,
@@ -113,17 +109,14 @@ impl StoredResponse {
     }
 
     /// Returns whether a request with this access may use the response. Any other one may have skipped the middleware that protects it.
+    ///
+    /// A response that does not record its access belongs to nobody. It still decodes, because the index of a key's ranges has none.
     pub(crate) fn belongs_to(&self, access: Access<'_>) -> bool {
-        !self.has_other_depth(access.depth) && self.head.mark.as_ref().is_none_or(|mark| mark.admits(access))
+        self.head.depth == Some(access.depth) && self.head.mark.as_ref().is_some_and(|mark| mark.admits(access))
     }
 
     pub(crate) fn has_other_depth(&self, depth: usize) -> bool {
         self.head.depth.is_some_and(|own| own != depth)
-    }
-
-    /// Returns whether a release up to a989087 has stored the response.
-    pub(crate) fn is_from_release(&self) -> bool {
-        self.head.depth.is_none()
     }
 
     pub(crate) fn directives(&self) -> ResponseDirectives {
@@ -159,9 +152,7 @@ impl StoredResponse {
 
     /// Shortens the lifetime of the response to that of its record, if a write has touched the record.
     pub(crate) fn set_fresh_time(&mut self, FreshTime { length, is_provisional }: FreshTime) {
-        // The records of the releases have no mark. One without any lifetime is only for waiting requests.
-        let is_shortened = || !length.is_zero() && length.saturating_add(STORING) < self.freshness().fresh_for();
-        if is_provisional || self.is_from_release() && is_shortened() {
+        if is_provisional {
             let Head { freshness, is_provisional, .. } = Arc::make_mut(&mut self.head);
             freshness.lifetime = freshness.lifetime.min(freshness.age.saturating_add(length));
             *is_provisional = true;
@@ -353,7 +344,7 @@ impl ResponseCodec {
             excluded_headers: Vec::new(),
         };
         let mut trailers = head.trailers.map(header_map).transpose()?;
-        // Releases up to 017574d6 store the tokens in trailers.
+        // The build that stored the response may have known fewer names of tokens.
         if let Some(trailers) = trailers.as_mut().filter(|trailers| trailers.keys().any(is_token)) {
             *trailers = freshness.shared_headers(trailers);
         }
@@ -414,7 +405,7 @@ fn lines(headers: &HeaderMap) -> Lines<'_> {
 fn header_map(lines: Lines<'_>) -> Result<HeaderMap, CodecError> {
     // Without a capacity, and with `try_append`: the input may contain more lines than a map can hold.
     let mut headers = HeaderMap::new();
-    // Replicas of version 0.1.0 store most request ids and rate limits.
+    // The build that stored the lines may have known fewer names of request ids and rate limits.
     for (name, line) in lines.into_iter().filter(|(name, _)| !describes_request(name)) {
         headers.try_append(HeaderName::try_from(name)?, HeaderValue::from_bytes(line)?)?;
     }

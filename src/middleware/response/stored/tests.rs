@@ -226,7 +226,7 @@ fn cookie_in_the_trailers_is_removed() {
     assert!(stored.head.trailers.as_ref().unwrap().is_empty());
 }
 
-/// Fails if a token is served because the release that stored it did not know its name, or did not look at trailers.
+/// Fails if a token is served because the build that stored it did not know its name, or did not look at trailers.
 #[test]
 fn token_in_an_old_record_is_withheld() {
     let token = vec![("sw-context-token".into(), b"cart".to_vec())];
@@ -250,7 +250,22 @@ fn response_with_many_headers_is_stored() {
     );
 }
 
-/// Fails if the depth is not the last targeted header, because 017574d6 would then serve the response at any depth.
+/// Fails if a response that does not record its whole access is served, or if it no longer decodes.
+#[test]
+fn response_without_a_mark_or_a_depth_belongs_to_nobody() {
+    let access = Access { depth: 0, route: 0, ignored: &IgnoredCredentials::default() };
+    for (has_depth, has_mark) in [(true, true), (true, false), (false, true), (false, false)] {
+        let mut response = stored(200, 1, &Vec::new(), None, b"page");
+        let head = Arc::make_mut(&mut response.head);
+        head.depth = has_depth.then_some(access.depth);
+        head.mark = has_mark.then(|| access.mark());
+
+        let decoded = ResponseCodec.decode(ResponseCodec.encode(&response).unwrap()).unwrap();
+        assert_eq!(decoded.belongs_to(access), has_depth && has_mark, "{decoded:?}");
+    }
+}
+
+/// Fails if the depth is not the last targeted header, where the other replicas of a rolling deploy look for it.
 #[test]
 fn depth_is_encoded_after_the_mark() {
     let access = Access { depth: 1, route: 0xab, ignored: &IgnoredCredentials::default() };
