@@ -71,12 +71,6 @@ guide!(comparison, "../docs/comparison.md");
 guide!(stability, "../docs/stability.md");
 guide!(coming_from, "../docs/coming-from.md");
 
-/// This guide has been split into [`observability`] and [`deployment`].
-pub mod operations {}
-
-/// This guide has been replaced by [`guarantees`].
-pub mod failure_modes {}
-
 #[cfg(all(doctest, feature = "redis"))]
 #[doc = include_str!("../README.md")]
 mod readme {}

@@ -55,7 +55,7 @@ pub struct ProcessState {
     modules: Arc<Mutex<HashMap<TypeId, Arc<dyn Any + Send + Sync>>>>,
 }
 
-// The released type is unwind safe. All that changes is behind a lock or atomic.
+// Public types that contain this one are unwind safe. All that changes is behind a lock or atomic.
 impl UnwindSafe for ProcessState {}
 impl RefUnwindSafe for ProcessState {}
 

@@ -1,6 +1,6 @@
 //! Tags whose case does not matter, as in Cloudflare's `Cache-Tag`.
 //!
-//! A result has such a tag twice: as it was written, which the releases purge, and in a *caseless* form that no other tag has. So all
+//! A result has such a tag twice: as it was written, which a process without this setting purges, and in a *caseless* form that no other tag has. So all
 //! other tags stay exact.
 
 use std::sync::atomic::{AtomicBool, Ordering};

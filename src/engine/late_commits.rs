@@ -29,8 +29,8 @@ use crate::{
 /// A schedule ends with the first invalidation that is this long after the last failure.
 const LATEST_COMMIT: Duration = Duration::from_secs(60);
 
-/// The shortest pause between two invalidations of a key. Within [`GRACE`], the second would only continue a series, and would miss a
-/// value that a release without windows has stored for its whole TTL.
+/// The shortest pause between two invalidations of a key. Within [`GRACE`], the second would only continue a series, and would not
+/// expire the value that was stored in between.
 const MIN_PAUSE: Duration = GRACE.saturating_add(Duration::from_millis(100));
 
 /// The greatest number of schedules of a backend handle.

@@ -37,7 +37,7 @@ pub(crate) struct Unanswered;
 #[derive(Clone)]
 pub(crate) struct Notes {
     pub(crate) backend: AnyBackend,
-    /// The domain of the keys, which released replicas use too.
+    /// The domain of the keys, which all replicas must agree on.
     pub(crate) topic: &'static str,
     pub(crate) layer: Arc<str>,
 }

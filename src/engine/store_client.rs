@@ -129,7 +129,7 @@ pub(super) fn decode<T: 'static>(codec: &dyn Codec<T>, found: &Found) -> Option<
 
 /// Returns whether a record may be the only evidence that a job has run.
 ///
-/// The first release does not tag the results of jobs, so the caller of a job must assume that any result of work is a job's. A value
+/// The stored result of a job may lack its tag, so the caller of a job must assume that any result of work is a job's. A value
 /// from `put` is recognized by its cost of zero.
 fn is_job_result(has_job_caller: bool, found: &Found) -> bool {
     found.tags.is_job() || has_job_caller && !found.cost.is_zero()

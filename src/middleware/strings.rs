@@ -27,7 +27,7 @@ mod tests {
         list.into_iter().map(|text| text.as_ref().to_owned()).collect()
     }
 
-    /// Does not compile if an argument that the release accepts needs an annotation.
+    /// Does not compile if one of these arguments needs an annotation.
     #[test]
     fn borrowed_owned_and_inferred_lists_are_accepted() {
         let owned = vec!["a".to_owned(), "b".to_owned()];

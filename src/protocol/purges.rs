@@ -10,7 +10,7 @@
 //! A copy that is far behind *skips* to the end of the list, and fetches older purges only for a result with tags that is older.
 //!
 //! The number of a purge is also its time, from which the [window](super::writes) of its tag counts. A write that is more than a removal is
-//! two entries in a row: its tag, and a *marker* for its kind. Released replicas ignore the marker, and so take an expiry for a removal.
+//! two entries in a row: its tag, and a *marker* for its kind.
 //! The store has each entry once, so it moves the numbers of a tag's earlier expiries to a few entries for [spans](History).
 
 use std::{cell::LazyCell, collections::BTreeSet};
@@ -39,7 +39,7 @@ impl Tag {
     /// Marks the result of a strict job among its tags. Its number is arbitrary, and stored.
     pub(crate) const JOB: Self = Self(0x4be0_c79a_15d2_83e7);
 
-    /// Marks a result whose lifetimes a write has shortened. Redis stores it as a field of the record, which the releases skip.
+    /// Marks a result whose lifetimes a write has shortened. Redis stores it as an optional field of the record.
     pub(crate) const PROVISIONAL: Self = Self(0x6a09_e667_f3bc_c908);
 
     /// Returns whether this describes a result, and cannot be purged.

@@ -465,8 +465,8 @@ impl Slot {
     /// Notes that the flight with this fence offers its result as a stream, and that `served` replicas read it. Returns whether it is
     /// still the current flight, and the replicas that follow it.
     ///
-    /// A stream is a success, so it ends a series of failures. The key remains suspect while a replica waits in vain: one of the
-    /// first release cannot read streams, and must be released after the next result that it cannot receive.
+    /// A stream is a success, so it ends a series of failures. The key remains suspect while a replica waits in vain: one that
+    /// does not read the stream must be released after the next result that it cannot receive.
     pub fn offer(&mut self, now: Instant, fence: Fence, served: usize) -> (bool, Vec<Inbox>) {
         self.expire(now);
         let Some(state) = &mut self.state else { return (false, Vec::new()) };
@@ -540,7 +540,7 @@ impl State {
     }
 
     /// Takes the lease from the leader, and returns its inbox. Its followers wait briefly for a sign that it will send them its result,
-    /// which a replica of the first release never does.
+    /// because the leader may be dead.
     fn supersede(&mut self, now: Instant) -> Option<Inbox> {
         let Leader { owner, inbox, .. } = self.leader.take()?;
         // The store never learns of this flight's success, so frequent writes would keep old failures alive.

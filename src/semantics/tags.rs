@@ -29,7 +29,7 @@ pub(crate) fn groups(headers: &HeaderMap, name: &str) -> Result<Vec<String>, Inv
         return literal.ok_or(InvalidGroups);
     }
 
-    // Released replicas take the brackets for a part of the tags. With both readings, a response is only purged more often.
+    // The brackets may be a part of the tags. With both readings, a response is only purged more often.
     let items: Vec<_> = lines.iter().map(|line| without_brackets(line).unwrap_or_else(|| line.to_vec())).collect();
     let readings = literal.into_iter().chain(parse_groups(&items.join(&b", "[..])));
     let mut groups = readings.reduce(|one, other| [one, other].concat()).ok_or(InvalidGroups)?;

@@ -28,9 +28,9 @@ enum Mutation {
     LossClosesWindows,
     /// A purge also concerns work that started after it.
     PurgesLaterWork,
-    /// The watermark purges results without tags, as in the first release.
+    /// The watermark purges results without tags.
     WatermarkPurgesEverything,
-    /// A purge of everything concerns strict jobs, as in the first release.
+    /// A purge of everything concerns strict jobs.
     PurgesJobs,
     /// A purge of everything forgets the purged tags, although a job can have them.
     EverythingForgetsTags,

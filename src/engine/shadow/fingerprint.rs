@@ -45,7 +45,7 @@ pub(crate) struct Fingerprint {
     /// Encoded after the rest, where replicas that do not know it ignore it.
     #[serde(skip)]
     pub(crate) unchanged_refill: Option<Duration>,
-    /// For JSON, `digest` and `result` without the order of members. Encoded last, because released replicas compare the exact bytes.
+    /// For JSON, `digest` and `result` without the order of members. Encoded last, because a stored fingerprint may lack it.
     #[serde(skip)]
     pub(crate) unordered: Option<(u64, Hashes)>,
 }

@@ -234,7 +234,7 @@ impl Shadow {
         let has_joined = matches!(source, Source::JoinedHere | Source::JoinedElsewhere);
         let is_concurrent = self.overlaps.differs_from_concurrent(execution) || has_joined;
         trial.route.comparison(trial.started);
-        // The fingerprint of a released replica has only the digest of the exact bytes.
+        // A stored fingerprint may have only the digest of the exact bytes.
         let own = (digest != shared_digest).then(|| trial.request.fingerprint(&end.output));
         let Some(own) = own.filter(|own| own.digest != shared.digest) else {
             self.versions.replace(execution);

@@ -1,7 +1,7 @@
 //! Shares a body with the waiting requests of all replicas while it is produced.
 //!
 //! Requests can join as long as the flight lasts. After the recording for the cache has ended, the flight ends as soon as somebody waits
-//! who does not take the stream: a strict caller, a request that came after a purge, or a replica of the first release. Those who read the
+//! who does not take the stream: a strict caller, a request that came after a purge, or a replica that declines the offer. Those who read the
 //! body by then do not depend on the flight.
 //!
 //! A request joins only a body that is fresh, moving, and expected to finish. So the flight also ends with the lifetime that the response
@@ -159,7 +159,7 @@ pub(super) struct SharedBody {
 pub(super) enum Reach {
     /// It was not offered, or cannot get to other replicas.
     Limited,
-    /// Another replica has not taken the offer. It is of the first release, or all its clients have left.
+    /// Another replica has not taken the offer. All its clients may have left.
     AllButAReplica,
     All,
 }

@@ -20,7 +20,7 @@ use super::{
     target::original,
 };
 use crate::{
-    key::{Key, KeyBuilder},
+    key::Key,
     middleware::outcome::BypassReason,
     semantics::{
         grpc::{message::is_grpc, response::ShareableCodes},

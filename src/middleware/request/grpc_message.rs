@@ -16,7 +16,7 @@ pub(crate) struct MessageKey {
     derive: Arc<Derive>,
 }
 
-/// The public marker `Grpc` contains this type, and was released as unwind safe. The marker gives no access to the closure.
+/// The public marker `Grpc` contains this type, and is unwind safe. The marker gives no access to the closure.
 impl RefUnwindSafe for MessageKey {}
 
 impl MessageKey {

@@ -21,7 +21,7 @@ use crate::{
     semantics::headers::header_name,
 };
 
-/// The version of the key's layout. Replicas with different layouts share nothing, so it must stay as it was released.
+/// The version of the key's layout. Replicas with different layouts share nothing, so it must not change.
 const DOMAIN: &str = "http request 4";
 
 /// The number of parts that precede the path in a key.

@@ -328,7 +328,7 @@ fn short_hash(key: &Key) -> u64 {
 mod tests {
     use super::*;
 
-    /// Fails if released replicas, which cut the text of the digest, would not recognize the header.
+    /// Fails if the header changes, so that the other replicas of a rolling deploy would not recognize it.
     #[test]
     fn header_contains_first_digits_of_digest() {
         for part in 0..=u8::MAX {

@@ -24,7 +24,7 @@ pub(crate) const NOTE_INTERVAL: Duration = Duration::from_secs(10);
 pub(crate) enum Place {
     /// The key itself.
     Common,
-    /// A variant for all layers at one depth, which 017574d6 uses too.
+    /// A variant for all layers at one depth.
     Depth,
     /// A variant that no other audience uses.
     Own,

@@ -37,7 +37,7 @@ pub(super) struct Mark {
 }
 
 impl Mark {
-    /// Releases up to 017574d6 parse this text as a header name, and may store it again in lower case.
+    /// The text is a valid header name, because it is stored among those.
     pub(super) fn encode(&self) -> String {
         let ignored = String::from_utf8_lossy(&self.ignored.0);
         let mut text = String::with_capacity(32 + ignored.len());
@@ -99,7 +99,7 @@ mod tests {
 
     use super::*;
 
-    /// Fails if the stored text changes, or if a release would reject or alter it.
+    /// Fails if the stored text changes.
     #[test]
     fn mark_is_a_header_name_in_lower_case() {
         let ignored = IgnoredCredentials::new(Some(0xab), ["_ga_*", "A.b[%]"]);

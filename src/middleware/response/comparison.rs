@@ -8,7 +8,7 @@ use crate::{engine::Hashes, semantics::headers::must_not_copy};
 /// The headers that are usually computed from the bytes of the body.
 const CHECKSUMS: [&str; 5] = ["content-digest", "content-md5", "digest", "etag", "repr-digest"];
 
-/// A response, as shadow mode and `verify` compare it. Released replicas read its hashes, so they must not change.
+/// A response, as shadow mode and `verify` compare it. Other replicas read its hashes, so they must not change.
 pub(crate) struct Comparable<'a> {
     pub(crate) status: StatusCode,
     pub(crate) headers: &'a HeaderMap,

@@ -30,7 +30,7 @@ pub(crate) enum Header {
     End { length: u64 },
     /// The rest of the body will not come.
     Broken,
-    /// The body comes more slowly than its handler could deliver it. A replica of `0440891` ignores this.
+    /// The body comes more slowly than its handler could deliver it.
     HeldUp,
 }
 

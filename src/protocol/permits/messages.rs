@@ -5,10 +5,10 @@ use core::time::Duration;
 /// The distance between the ranks of two priorities, in microseconds: more than anybody waits.
 pub(super) const DAY: u64 = 24 * 3600 * 1_000_000;
 
-/// A replica that has given up the order of arrival reports its waiters as this much older. Released replicas keep no other part of a report.
+/// A replica that has given up the order of arrival reports its waiters as this much older. The pool stores nothing but ranks.
 pub(super) const OUT_OF_ORDER: u64 = DAY / 4;
 
-/// The last rank of a report that omits waiters is this plus their number. To released replicas, it is a waiter of the lowest priority.
+/// The last rank of a report that omits waiters is this plus their number. It sorts after every real rank.
 pub(super) const FURTHER: u64 = 4 * DAY;
 
 /// The times for which a report counts.

@@ -238,7 +238,7 @@ async fn replica_that_takes_no_offer_does_not_prolong_the_lifetime() {
     assert_eq!(outcome(&send(&fleet[0], get(URI)).await), Outcome::Led);
 }
 
-/// Such a replica is still listed as waiting, like one of the first release, which cannot read a stream.
+/// Such a replica is still listed as waiting, although it does not read the stream.
 ///
 /// Fails if that makes the key uncacheable, so that the requests of the next flight each run the handler.
 #[tokio::test(start_paused = true)]

@@ -50,7 +50,7 @@ async fn request_ids_and_rate_limits_reach_only_the_leader() {
     }
 }
 
-/// Replicas of version 0.1.0 store these headers. Fails if a hit has them, or if such a record is a miss.
+/// A build that does not know such a header stores it. Fails if a hit has them, or if such a record is a miss.
 #[tokio::test(start_paused = true)]
 async fn request_ids_in_a_stored_record_are_dropped() {
     let key = Key::builder("http request 4").part("test").part("a.test").part("/report").finish();

@@ -146,7 +146,7 @@ async fn purge_ignores_the_case_of_cache_tag_only() {
         let by_handle = async |_| layer(&memory.replica()).handle().purge_tag("ITEM-a").await.unwrap();
         assert_eq!(page.is_gone_after(layer(&memory), by_handle).await, expected);
 
-        // A process without the setting, such as a release, purges the exact spelling. The lower case works there too.
+        // A process without the setting purges the exact spelling. The lower case works there too.
         for name in [headers[0].1, "item-a"] {
             let memory = Memory::new();
             let by_job = async |_| Group::<u8>::new(memory.replica(), "job").purge_tag(name).await.unwrap();

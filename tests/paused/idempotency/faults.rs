@@ -77,7 +77,7 @@ async fn full_redis_refuses_new_keys_and_finishes_started_ones() {
     handler.send(&layer, payment("b")).await.assert_problem(503, "store-unavailable");
 }
 
-/// A replica of 0440891 releases a key and marks it again without touching the field with the second fingerprint.
+/// A stored entry may still have the second fingerprint of a request whose key was released.
 #[tokio::test(start_paused = true)]
 async fn multipart_fingerprint_of_an_earlier_request_matches_nothing() {
     let server = Server::start();

@@ -54,7 +54,7 @@ async fn result_is_kept_if_it_cannot_be_decoded() {
     assert_eq!(new.run_strict("key", seven).await.unwrap(), 7);
 }
 
-/// The first release stores the result of a job without a tag, as `run` does.
+/// The stored result of a job may lack its tag, like one of `run`.
 ///
 /// Fails if a follower runs the job again after a notice that it cannot decode.
 #[tokio::test(start_paused = true)]

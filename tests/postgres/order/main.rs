@@ -81,7 +81,7 @@ async fn slow_commits_leave_no_page_outdated() {
 
 /// Fails if the two stresses above cannot tell a wrong order from the right one.
 #[tokio::test]
-async fn order_of_14b3a443_loses_payments_and_leaves_pages_outdated() {
+async fn transaction_outside_loses_payments_and_leaves_pages_outdated() {
     let shop = Shop::start("released").await;
     assert_eq!((leave_and_retry(&shop, INSERTS).await.len(), shop.rows().await.len()), (4, 0));
     assert_eq!(read_during_commits(&Shop::start("released").await).await.len(), 2);

@@ -51,7 +51,7 @@ struct Flags {
 #[derive(Clone, ValueEnum)]
 enum Order {
     Guide,
-    /// As the manual of 14b3a443 had it: the transaction and the only timeout are outside both layers.
+    /// The wrong order: the transaction and the only timeout are outside both layers.
     Released,
     /// The same without the layers.
     NoLayer,

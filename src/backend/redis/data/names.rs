@@ -246,7 +246,7 @@ mod tests {
         let lock = LockKey { name: "lock:{a b}".into(), key, min_replicas: 0, timeout: Duration::ZERO };
         assert_eq!(names.lock(&lock), ["sf2:shop:lock:{a b}", "sf2:shop:lock:{a b}:f"]);
         let lock = LockKey { name: "lock:{}a}".into(), ..lock };
-        assert_eq!(names.lock(&lock)[0], "sf2:shop:lock:{}a}", "released replicas use this name on a single server");
+        assert_eq!(names.lock(&lock)[0], "sf2:shop:lock:{}a}", "a lock must keep its name on a single server");
         assert_eq!(names.purges(), &["sf2:shop:{shop}:p", "sf2:shop:{shop}:q"]);
     }
 

@@ -45,7 +45,7 @@
 //!
 //! - Add data that older readers can ignore as an optional field.
 //! - Add data that changes the meaning of the key or the payload, such as another compression, as a required field.
-//! - Keep the version and the first 56 bytes, because released replicas read no others. `read_record_header` in `flight.lua`
+//! - Keep the version and the first 56 bytes, because any other header is a miss for the rest of the fleet. `read_record_header` in `flight.lua`
 //!   reads them as well.
 //! - Never use a number again.
 
@@ -63,7 +63,7 @@ use crate::{
 /// The first bytes of every record, in all versions.
 pub(crate) const MAGIC: &[u8] = b"sfr";
 
-/// Replaces them in a record that a write has expired. Released replicas cannot read it, so to them it is removed.
+/// Replaces them in a record that a write has expired. A reader must then look up when that happened.
 const EXPIRED: &[u8] = b"sfe";
 
 const VERSION: u8 = 1;

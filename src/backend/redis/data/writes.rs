@@ -38,7 +38,7 @@ fn history_in(fields: &[Value]) -> History {
             history.note(kind, first, last);
         }
     }
-    // Released replicas write no spans, but only the last expiry and the starts of the last two series.
+    // A stored state may have no spans, but only the last expiry and the starts of the last two series.
     if let [_, _, expired, _, series, earlier] = last[..] {
         for (kind, at) in [(WriteKind::Expired, expired), (WriteKind::Unknown, earlier), (WriteKind::Unknown, series)] {
             history.note(kind, at, at);

@@ -27,8 +27,8 @@ local stored_hash, stored_response, stored_owner, deadline, fence, is_rerun, fol
 fence, followers, withdrawn = tonumber(fence or 0), followers or '', withdrawn or ''
 local now = server_time()
 
--- A retry that differs only in its multipart boundary is the same request. Release 0440891 replaces REQUEST_HASH and
--- leaves MULTIPART_HASH, which then matches nothing, because it begins with the old hash.
+-- A retry that differs only in its multipart boundary is the same request. MULTIPART_HASH begins with the hash of its
+-- own request, so one that an earlier request has left in the entry matches nothing.
 if stored_hash and stored_multipart == stored_hash .. multipart_hash then
   request_hash = stored_hash
 end

@@ -14,7 +14,7 @@ local function read_record_header(key)
   -- Only the header is read, because Redis hashes every byte that enters Lua. Kvrocks returns nil for a missing key.
   local header = read_or_reset('GETRANGE', key, '0', '35') or ''
   local magic = string.sub(header, 1, 4)
-  -- An expired record has its own first bytes, so that older releases treat it as missing.
+  -- An expired record has its own first bytes, which tell a reader to look up the time of its expiry.
   local is_expired = magic == 'sfe\1'
   if #header < 36 or (magic ~= 'sfr\1' and not is_expired) then
     return nil
@@ -65,7 +65,7 @@ local function read_variant_epoch(primary_key)
 end
 
 -- Returns the owner of the hedge of the flight with this fence, given the field HEDGE. The fence must match, because
--- older releases leave the field of an earlier flight in place.
+-- the field of an earlier flight stays in place.
 local function hedge_owner_of(fence, hedge)
   return fence and hedge and string.match(hedge, '^' .. fence .. ':(%x+)$')
 end

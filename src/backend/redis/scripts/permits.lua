@@ -19,8 +19,8 @@ local leases = string.sub(report, 33, 48)
 local MEMBER_FORMAT = '>I8I8I8I8'
 
 -- The summary lets most reports read only their own field. It has the two leases, the six totals below, and the
--- priority, arrival, permits and name of the replica that is first in the queue. The scripts of older releases delete
--- the summary, so it never hides their changes.
+-- priority, arrival, permits and name of the replica that is first in the queue. A script that changes the pool must
+-- update or delete the summary.
 local SUMMARY_FORMAT = '>c16I8I8I8I8I8I8I8I8I8'
 
 -- The distance between the ranks of two priorities (us). The same value as in the model.

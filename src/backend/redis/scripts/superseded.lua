@@ -10,8 +10,8 @@ local HANDED_OVER = 5000000
 -- its fence, the time at which the followers give up (us), 1 if it has a result or else 0, and the followers' inboxes.
 local SUPERSEDED_PATTERN = '^(%d+) (%d+) (%d) (.*)$'
 
--- Takes the lease from the leader. Its followers wait briefly for a sign that it will send them its result, which a
--- replica of the first release never does.
+-- Takes the lease from the leader. Its followers wait briefly for a sign that it will send them its result, because
+-- the leader may be dead.
 local function supersede(state_key, now, owner, fence, followers)
   -- The server never learns of this flight's success, so frequent writes would keep old failures alive.
   redis.call('HDEL', state_key, OWNER, LEADER_INBOX, FOLLOWERS, owner and FAILURES or NO_FIELD)

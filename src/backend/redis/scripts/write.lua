@@ -1,7 +1,5 @@
 -- Applies a write to a primary key and its variants, and opens its window. The model is `protocol::writes`.
 --
--- To older releases, every kind of write is an invalidation.
---
 -- Returns the fence of the invalidation, or 0 if the write only continues a series.
 
 local record_key, state_key = KEYS[1], KEYS[2]
@@ -61,7 +59,7 @@ else
   local record
   fence, record = invalidate(target, now, channel_prefix, scope)
 
-  -- The spans may lack the previous write, because older releases store their writes only in LAST_WRITES.
+  -- The spans may lack the previous write, because a stored state may have it only in LAST_WRITES.
   local earlier = times[kind == UNKNOWN and SERIES or EXPIRED]
   if record and record.is_expired and not last_writes then
     -- The state was evicted, so the record may have expired as soon as its work began.

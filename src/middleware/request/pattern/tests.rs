@@ -27,7 +27,7 @@ fn patterns_agree_with_matchit() {
 
         for path in paths.iter().map(|segments| format!("/{}", segments.join("/"))) {
             let expected = router.at(&path).ok().map(|found| found.params.iter().collect::<Vec<_>>());
-            // matchit accepts an empty value before a slash. The keys of the releases depend on refusing it.
+            // matchit accepts an empty value before a slash. Stored keys depend on refusing it.
             let expected = expected.filter(|parameters| parameters.iter().all(|(_, value)| !value.is_empty()));
             matches.set(matches.get() + usize::from(expected.is_some()));
 

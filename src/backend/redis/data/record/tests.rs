@@ -76,7 +76,7 @@ fn decode_does_not_copy_the_payload() {
 /// A payload that is worth compressing.
 const TEXT: &[u8] = &[b'x'; 10_000];
 
-/// Fails if an older replica could take the compressed payload for the result.
+/// Fails if a reader that skips the field could take the compressed payload for the result.
 #[test]
 fn compressed_record_has_a_required_field() {
     let bytes = encode(&key(b"a"), Fence(7), &record(TEXT));
