@@ -17,7 +17,7 @@ use crate::support::{
     cluster::Cluster,
     locks::{ask as alone, back, waiting},
     patient,
-    server::{documented_acl, released_acl},
+    server::{documented_acl, acl_without_info},
 };
 
 /// Creates a user, and returns its URL.
@@ -86,7 +86,7 @@ async fn assert_nothing_denied(server: &Server) {
 
 #[tokio::test]
 async fn documented_rights_suffice() {
-    for rights in [documented_acl("shop"), released_acl()] {
+    for rights in [documented_acl("shop"), acl_without_info()] {
         let server = Server::start();
         assert!(rights.len() > 20, "{rights:?}");
         let url = limited(&server, &rights).await;

@@ -9,7 +9,7 @@ use crate::support::{
     cluster::Cluster,
     fleet::{Job, answers, call, group, group_key},
     forge, patient,
-    server::released_acl,
+    server::acl_without_info,
     until,
 };
 
@@ -21,7 +21,7 @@ const LIST: &str = "{shop}";
 async fn start(primaries: usize, replicas: usize) -> Cluster {
     let cluster = Cluster::start(primaries, replicas).await;
     assert_eq!(cluster.owner(LIST).await, 0);
-    let acl = released_acl();
+    let acl = acl_without_info();
     let acl: Vec<_> = acl.iter().map(String::as_str).chain(["+cluster|slots", "+asking"]).collect();
     for server in &cluster.servers {
         let () = server.run(&acl).await;

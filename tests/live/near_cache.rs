@@ -11,7 +11,7 @@ use crate::support::{
     fleet::{APP, until},
     log::Log,
     patient,
-    server::released_acl,
+    server::acl_without_info,
 };
 
 async fn replica(url: &str) -> Group<String> {
@@ -68,7 +68,7 @@ async fn until_near_hit(servers: &[Server], group: &Group<String>, value: &str) 
 #[tokio::test]
 async fn copies_need_the_permission_to_publish_and_no_free_memory() {
     let server = Server::start();
-    let () = server.run(&released_acl().iter().map(String::as_str).collect::<Vec<_>>()).await;
+    let () = server.run(&acl_without_info().iter().map(String::as_str).collect::<Vec<_>>()).await;
     let connect = async |url: &str| {
         let redis = patient("shop").near_cache(1 << 20).connect(url).await.unwrap();
         Group::<String>::new(redis, "near").ttl(LONG)

@@ -31,7 +31,7 @@ use crate::support::{
     log::Log,
     patient,
     sentinel::Sentinels,
-    server::released_acl,
+    server::acl_without_info,
 };
 
 /// Much longer than a write and a read, so that a writer that does not wait is caught.
@@ -118,7 +118,7 @@ async fn misses(writer: &Replica, reader: &Replica, proxy: &Proxy, write: Write)
 #[tokio::test]
 async fn read_on_another_replica_sees_each_write_that_has_returned() {
     let server = Server::start();
-    let () = server.run(&released_acl().iter().map(String::as_str).collect::<Vec<_>>()).await;
+    let () = server.run(&acl_without_info().iter().map(String::as_str).collect::<Vec<_>>()).await;
     let proxy = Proxy::start(server.port()).await;
     let url = |port| format!("redis://shop:password@127.0.0.1:{port}/");
     let file = json!({

@@ -16,7 +16,7 @@ use crate::support::{
     LONG, Server,
     fleet::{APP, group},
     patient,
-    server::released_acl,
+    server::acl_without_info,
     until,
 };
 
@@ -135,12 +135,12 @@ async fn permit_passes_over_a_disconnected_replica() {
     assert_eq!(living.report(&key, 1, &report(3, 0, 0, &[2 * DAY])).await.unwrap().grant.granted, 1);
 }
 
-/// Fails if the released permissions do not suffice, with or without `PUBSUB NUMSUB`.
+/// Fails if the required permissions do not suffice, with or without `PUBSUB NUMSUB`.
 #[tokio::test]
 async fn replicas_share_the_permits_with_the_documented_acl() {
     for numsub in ["+pubsub|numsub", "-pubsub"] {
         let server = Server::start_with(&[]);
-        let acl = released_acl().into_iter().map(|word| word.replace("sf2:shop:", "sf2:live:"));
+        let acl = acl_without_info().into_iter().map(|word| word.replace("sf2:shop:", "sf2:live:"));
         let acl: Vec<_> = acl.chain([numsub.to_owned()]).collect();
         let () = server.run(&acl.iter().map(String::as_str).collect::<Vec<_>>()).await;
         let url = format!("redis://shop:password@127.0.0.1:{}/", server.port());

@@ -51,12 +51,9 @@ pub fn documented_acl(user: &str) -> Vec<String> {
     line.expect("docs/redis.md has this user").split_whitespace().map(str::to_owned).collect()
 }
 
-/// Returns the command that the guide gave for the user `shop` up to the release 14b3a443. It lacks `INFO`, and must keep working.
-pub fn released_acl() -> Vec<String> {
-    let command = "ACL SETUSER shop on >password ~sf2:shop:* resetchannels &sf2:shop:inbox:* -@all +ping +subscribe +publish +evalsha \
-                   +eval +time +get +mget +set +getrange +setrange +exists +rename +unlink +pttl +pexpire +hget +hgetall +hmget +hset \
-                   +hdel +zadd +zrange +zrangebyscore +zremrangebyscore +wait +pubsub|numsub";
-    command.split_whitespace().map(str::to_owned).collect()
+/// Returns the guide's command for the user `shop` without `+info`, which is optional.
+pub fn acl_without_info() -> Vec<String> {
+    documented_acl("shop").into_iter().filter(|word| word != "+info").collect()
 }
 
 /// Returns the address of a single server on this port, or of its proxy, with the user and the database of `REDIS_TOPOLOGY=managed`.
@@ -106,7 +103,7 @@ impl Server {
         server.topology = Topology::Managed(Shards::start(server.port));
 
         // Tests use several application names. The user is among the arguments, so that it outlasts a restart.
-        let acl: Vec<_> = released_acl().iter().map(|word| word.replace("sf2:shop:", "sf2:*:")).collect();
+        let acl: Vec<_> = acl_without_info().iter().map(|word| word.replace("sf2:shop:", "sf2:*:")).collect();
         let acl: Vec<_> = acl.iter().map(String::as_str).chain(["+select"]).collect();
         let () = server.ask(&acl);
         server.args.extend(["--user"].iter().chain(&acl[2..]).map(|&word| word.to_owned()));

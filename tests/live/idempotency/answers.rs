@@ -11,7 +11,7 @@ use fakes::job::{Job, answers};
 use tower::ServiceExt;
 use tower_singleflight::{IdempotencyLayer, backend::Redis, idempotency::KeyState};
 
-use crate::support::{LONG, Proxy, Server, fleet::APP, patient, server::released_acl};
+use crate::support::{LONG, Proxy, Server, fleet::APP, patient, server::acl_without_info};
 
 fn layer(redis: Redis) -> IdempotencyLayer {
     IdempotencyLayer::new(redis, "payments", |head| head.headers.get("x-user").cloned())
@@ -82,7 +82,7 @@ async fn full_server_stores_the_response_of_a_started_key_only() {
 #[tokio::test]
 async fn first_request_costs_two_round_trips_and_a_replay_one_with_the_documented_acl() {
     let server = Server::start_with(&[]);
-    let acl = released_acl();
+    let acl = acl_without_info();
     server.run::<()>(&acl.iter().map(String::as_str).collect::<Vec<_>>()).await;
     let proxy = Proxy::start(server.port()).await;
     let url = proxy.url().replace("//", "//shop:password@");
