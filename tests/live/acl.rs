@@ -17,7 +17,7 @@ use crate::support::{
     cluster::Cluster,
     locks::{ask as alone, back, waiting},
     patient,
-    server::{documented_acl, acl_without_info},
+    server::{acl_without_info, documented_acl},
 };
 
 /// Creates a user, and returns its URL.

@@ -101,13 +101,8 @@ impl Retention {
     async fn trim(&self, age: Duration, time: Duration) -> Result<Option<Duration>, Failure> {
         let local = &self.purges.local;
         let keys = local.names.purges().each_ref().map(String::as_str);
-        let args = [
-            local.purges.last().0.to_string(),
-            MIN_ENTRIES.to_string(),
-            micros(MIN_AGE),
-            micros(age),
-            micros(time),
-        ];
+        let args =
+            [local.purges.last().0.to_string(), MIN_ENTRIES.to_string(), micros(MIN_AGE), micros(age), micros(time)];
         let args = args.each_ref().map(String::as_bytes);
 
         // With its source, so that it takes one round trip even in a process that is about to exit.

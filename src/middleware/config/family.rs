@@ -12,15 +12,11 @@ use std::{
     time::Duration,
 };
 
-use http::{Method, request::Parts};
+use http::request::Parts;
 
-use super::{
-    invalidation::Invalidation,
-    rules::Rules,
-    survey::{Correction, Survey},
-};
+use super::{invalidation::Invalidation, rules::Rules, survey::Survey};
 use crate::{
-    backend::{ProcessState, Tag},
+    backend::ProcessState,
     key::Key,
     middleware::{
         request::{grpc_key::MethodPattern, key::Keys, paths::Paths},
@@ -117,21 +113,6 @@ impl Family {
     /// Returns the ways in which the layers could see a request for a path.
     pub(super) fn paths_of<'a>(&self, path: &'a str) -> Vec<Paths<'a>> {
         lock(&self.shared.survey).paths_of(path)
-    }
-
-    /// Returns the tags of the targets of a write, or `None` if no rule matches it. A suspect target also purges the route that it resembles.
-    pub(super) fn target_tags(
-        &self,
-        layer: &str,
-        rules: &Rules,
-        method: &Method,
-        paths: Paths<'_>,
-        report: &dyn Fn(&Correction),
-    ) -> Option<Vec<Tag>> {
-        let mut tags = rules.of_write(layer, method, paths)?;
-        let corrections = lock(&self.shared.survey).corrections(layer, method, paths);
-        tags.extend(corrections.iter().inspect(|correction| report(correction)).map(|correction| correction.tag));
-        Some(tags)
     }
 
     /// Returns the rules of all layers together, if there are any.

@@ -96,13 +96,12 @@ impl Invalidation {
     ///   parameter another name.
     /// - A write with `X-HTTP-Method-Override`, `X-HTTP-Method`, `X-Method-Override` or `?_method=` has the rules of both methods, and
     ///   `everything` applies unless both have a rule. The layer cannot see `_method` in a form's body, so omit the method for such a route.
-    /// - For a pattern in another syntax, such as `/products*`, the layer warns and also applies its likely meaning, which never cancels
-    ///   `everything`. `/products/:id`, `/products/<id>` and `/products/*` are refused.
+    /// - The log names a target that has matched no read, at a write after 100 reads that were no hits, or a minute after the first.
     ///
     /// # Panics
     ///
-    /// If a pattern is malformed or the method is not one that writes; parse a [`Rule`] to get an error instead. Also if called on
-    /// [`none`](Self::none).
+    /// If a pattern is malformed or has the syntax of another router, such as `/products*`, `/products/:id` or `/products/[id]`, or if the
+    /// method is not one that writes. Parse a [`Rule`] to get an error instead. Also if called on [`none`](Self::none).
     pub fn route(self, write: &str, reads: impl Strings) -> Self {
         match Rule::of_routes(write, reads) {
             Ok(rule) => self.rule(rule),

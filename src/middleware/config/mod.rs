@@ -17,10 +17,7 @@ use http::{HeaderMap, StatusCode, request};
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
-use self::{
-    family::Family, invalidation::Invalidation, scope::Scope, survey::Correction, tags::TagConfig,
-    verify::VerifiedShare,
-};
+use self::{family::Family, invalidation::Invalidation, scope::Scope, tags::TagConfig, verify::VerifiedShare};
 use super::{
     limits::Limits,
     request::{
@@ -138,19 +135,14 @@ impl Config {
     ///
     /// `everything` covers only writes that pass this layer, and a rule on another clone does not lift it. Tags that the handler names do.
     /// The `writes` of a gRPC layer name their methods, so they count on any clone, like rules.
-    pub(super) fn tags_of_write(
-        &self,
-        head: &request::Parts,
-        has_named_tags: bool,
-        report: &dyn Fn(&Correction),
-    ) -> Option<Vec<Tag>> {
+    pub(super) fn tags_of_write(&self, head: &request::Parts, has_named_tags: bool) -> Option<Vec<Tag>> {
         let layer = &self.keys.layer;
         let is_listed_write = self.is_listed_write(head);
         let rules = self.family.rules()?;
         if let Some(mut survey) = self.family.survey(&rules) {
             survey.note_request(&rules, head);
         }
-        let of_method = |method| self.family.target_tags(layer, &rules, &method, Paths::of(head), report);
+        let of_method = |method| rules.of_write(layer, &method, Paths::of(head));
         let mut tags =
             possible_methods(head).into_iter().filter_map(of_method).reduce(|all, more| [all, more].concat());
 
@@ -176,13 +168,13 @@ impl Config {
     }
 
     /// Like [`tags_of_write`](Self::tags_of_write), for a write that has passed neither a router nor a particular clone.
-    pub(super) fn tags_of_job(&self, head: &request::Parts, report: &dyn Fn(&Correction)) -> Option<Vec<Tag>> {
+    pub(super) fn tags_of_job(&self, head: &request::Parts) -> Option<Vec<Tag>> {
         let layer = &self.keys.layer;
-        let mut tags = self.tags_of_write(head, false, report);
+        let mut tags = self.tags_of_write(head, false);
 
         let rules = self.family.rules()?;
         let nested = self.family.paths_of(head.uri.path()).into_iter().filter(|paths| paths.seen != paths.sent);
-        let of_paths = |paths| self.family.target_tags(layer, &rules, &head.method, paths, report);
+        let of_paths = |paths| rules.of_write(layer, &head.method, paths);
         for of_nested in nested.filter_map(of_paths) {
             tags.get_or_insert_default().extend(of_nested);
         }

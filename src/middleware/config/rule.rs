@@ -37,23 +37,12 @@ impl Rule {
             Some((method, write)) => (Some(write_method(method)?), write.trim_start()),
             None => (None, write),
         };
-        let pattern = |text: &str| {
-            RulePattern::of_route(text).ok_or_else(|| {
-                InvalidRule(format!(
-                    "{text:?} is not a route such as \"/users/{{id}}\" or \"/files/{{*path}}\", without a host or a query"
-                ))
-            })
-        };
-        Self::new(method, write, reads, pattern)
+        Self::new(method, write, reads, RulePattern::of_route)
     }
 
     /// Returns a rule between gRPC methods.
     pub(crate) fn of_methods(write: &str, reads: impl IntoIterator<Item: AsRef<str>>) -> Result<Self, InvalidRule> {
-        let pattern = |text: &str| {
-            RulePattern::of_method(text)
-                .ok_or_else(|| InvalidRule(format!("{text:?} is not a method such as \"/hello.Greeter/Say*\"")))
-        };
-        Self::new(Some(Method::POST), write, reads, pattern)
+        Self::new(Some(Method::POST), write, reads, RulePattern::of_method)
     }
 
     /// Parses `METHOD=METHOD,METHOD`, for gRPC.
@@ -71,10 +60,6 @@ impl Rule {
     /// Returns the write and the targets.
     pub(crate) fn patterns(&self) -> impl Iterator<Item = &RulePattern> {
         [&self.write].into_iter().chain(&self.reads)
-    }
-
-    pub(crate) fn has_axum_syntax(&self) -> bool {
-        self.patterns().all(|pattern| !pattern.is_foreign)
     }
 
     /// Returns whether the rule applies to the writes of a route such as `PUT /items/{id}`.
@@ -96,8 +81,9 @@ impl Rule {
         method: Option<Method>,
         write: &str,
         reads: impl IntoIterator<Item: AsRef<str>>,
-        pattern: impl Fn(&str) -> Result<RulePattern, InvalidRule>,
+        parse: fn(&str) -> Result<RulePattern, &'static str>,
     ) -> Result<Self, InvalidRule> {
+        let pattern = |text: &str| parse(text).map_err(|problem| InvalidRule(format!("{text:?} {problem}")));
         let write = pattern(write)?;
         let reads = reads.into_iter().map(|read| pattern(read.as_ref())).collect::<Result<_, _>>()?;
         Ok(Self { method, write, reads })

@@ -1,47 +1,53 @@
-//! A pattern as it is written in a rule, and what else its author may have meant.
-//!
-//! `/products*` and `/products/[id]` are valid literal paths, so programs with them must keep starting. Such a pattern gets further
-//! readings beside the literal one. A wrong reading only purges too much.
+//! A pattern as it is written in a rule.
 
 use std::collections::HashSet;
 
 use crate::middleware::request::route_pattern::{Parameters, RoutePattern};
 
-/// The marks of globs, regular expressions and format strings.
-const WILDCARDS: [&str; 12] = ["*", ".*", ".+", "...", "[", "(.", "([", "(\\", "\\", "<", "%s", "%v"];
+/// The marks of globs, regular expressions, format strings and the parameters of other routers, outside of braces.
+const WILDCARDS: [&str; 10] = ["*", ".+", "...", "[", "(.", "\\", "<", "|", "%s", "%v"];
 
 /// The write or a target of a rule.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct RulePattern {
     pub(crate) written: RoutePattern,
-    /// It seems to have the syntax of another tool.
-    pub(crate) is_foreign: bool,
-    pub(crate) guesses: Vec<RoutePattern>,
+    /// The pattern without its trailing slash, if it has one.
+    trimmed: Option<RoutePattern>,
 }
 
 impl RulePattern {
-    /// Returns `None` if the route is malformed, or could never match what its author meant.
-    pub(super) fn of_route(route: &str) -> Option<Self> {
-        // `/:id`, `/<id>` and `/*rest` are parameters in other routers, and in axum before 0.8.
-        let is_refused = ["/:", "/*", "/<", "?", "#"].iter().any(|mark| route.contains(mark));
-        let written = RoutePattern::of_route(route).filter(|_| !is_refused && !route.contains(char::is_whitespace))?;
-        if written.names().collect::<HashSet<_>>().len() < written.names().count() {
-            return None;
+    /// Returns what is wrong with the route, as the rest of a sentence about it, unless it has axum's syntax.
+    pub(super) fn of_route(route: &str) -> Result<Self, &'static str> {
+        // `/products*` is a valid literal path, so a rule with it would silently invalidate nothing.
+        let is_list = route.contains(";/") || route.contains(",/");
+        if is_list || route.split('/').any(is_foreign) {
+            return Err(
+                "does not have axum's syntax: list each route separately, with `{id}` for a segment and `{*rest}` for \
+                        the rest of the path, or percent-encode the characters that are literal",
+            );
         }
 
-        let list = route.replace(";/", " /").replace(",/", " /").replace("|/", " /");
-        let mut guesses: Vec<_> = list.split(' ').filter_map(translate).collect();
-        let is_foreign = guesses.iter().any(|guess| guess.shape() != written.shape());
-        guesses.retain(|guess| *guess != written);
-        Some(Self { written, is_foreign, guesses })
+        let is_path = !route.contains(|letter: char| matches!(letter, '?' | '#') || letter.is_whitespace());
+        let has_distinct_names =
+            |pattern: &RoutePattern| pattern.names().collect::<HashSet<_>>().len() == pattern.names().count();
+        match RoutePattern::of_route(route) {
+            Some(written) if is_path && has_distinct_names(&written) => {
+                let trimmed =
+                    route.strip_suffix('/').and_then(|route| RoutePattern::of_route(route.trim_end_matches('/')));
+                Ok(Self { written, trimmed })
+            }
+            _ => Err("is not a route such as \"/users/{id}\" or \"/files/{*path}\", without a host or a query"),
+        }
     }
 
-    pub(super) fn of_method(method: &str) -> Option<Self> {
-        Some(Self { written: RoutePattern::of_method(method)?, is_foreign: false, guesses: Vec::new() })
+    pub(super) fn of_method(method: &str) -> Result<Self, &'static str> {
+        let written = RoutePattern::of_method(method).ok_or("is not a method such as \"/hello.Greeter/Say*\"")?;
+        Ok(Self { written, trimmed: None })
     }
 
+    /// Returns the pattern with and without its trailing slash.
     pub(super) fn readings(&self) -> impl Iterator<Item = &RoutePattern> {
-        [&self.written].into_iter().chain(&self.guesses)
+        [&self.written].into_iter().chain(&self.trimmed)
     }
 
     /// Returns the parameters of the first reading that covers a normalized path.
@@ -50,41 +56,19 @@ impl RulePattern {
     }
 }
 
-/// Returns a pattern without a trailing slash for all paths that `route` could mean. It matches anything from the first wildcard on.
-fn translate(route: &str) -> Option<RoutePattern> {
-    let mut translated = String::new();
-    for segment in route.strip_prefix('/')?.trim_end_matches('/').split('/') {
-        // The optional catch-all of Next.js also matches its parent.
-        if !segment.starts_with("[[") || translated.is_empty() {
-            translated.push('/');
-        }
-
-        if let Some(name) = foreign_parameter(segment) {
-            translated.extend(["{", name, "}"]);
-        } else if let Some(start) = wildcard_start(segment) {
-            return RoutePattern::of_route(&(translated + &segment[..start])).map(RoutePattern::into_prefix);
-        } else {
-            translated.push_str(segment);
-        }
-    }
-    RoutePattern::of_route(&translated)
-}
-
-fn foreign_parameter(segment: &str) -> Option<&str> {
-    let name = |(open, close)| segment.strip_prefix(open)?.strip_suffix(close);
-    let is_name =
-        |name: &&str| !name.is_empty() && name.chars().all(|letter| letter.is_alphanumeric() || letter == '_');
-    [("[", "]"), ("${", "}"), ("{{", "}}")].into_iter().filter_map(name).find(is_name)
-}
-
-fn wildcard_start(segment: &str) -> Option<usize> {
+/// Returns whether a segment has a wildcard or a parameter that axum does not know.
+fn is_foreign(segment: &str) -> bool {
     let (literal, parameter) = segment.split_once('{').unwrap_or((segment, ""));
-    if matches!(literal, "+" | "%" | "%d") || literal.contains('|') {
-        return Some(0);
-    }
+    let is_name = |name: &str| name.chars().all(|letter| letter.is_alphanumeric() || letter == '_');
+    let is_placeholder = |(open, close): (&str, &str)| {
+        segment.strip_prefix(open).and_then(|rest| rest.strip_suffix(close)).is_some_and(is_name)
+    };
 
-    // Other routers write a catch-all as `{+path}`, `{path...}`, `{path:path}` or `{path:.+}`.
-    let is_catch_all = parameter.starts_with('+') || ["..", ":path", ".+"].iter().any(|mark| parameter.contains(mark));
-    let wildcard = WILDCARDS.iter().filter_map(|mark| literal.find(mark)).min();
-    wildcard.or(is_catch_all.then_some(literal.len()))
+    literal.starts_with(':')
+        || matches!(literal, "+" | "%" | "%d")
+        || WILDCARDS.iter().any(|mark| literal.contains(mark))
+        || [("${", "}"), ("{{", "}}")].into_iter().any(is_placeholder)
+        // Other routers write a catch-all as `{+path}`, `{path...}`, `{path:path}` or `{path:.+}`.
+        || parameter.starts_with('+')
+        || ["..", ":path", ".+"].iter().any(|mark| parameter.contains(mark))
 }

@@ -52,12 +52,10 @@ struct Target {
 impl Rules {
     pub(crate) fn add(&mut self, rule: Rule) {
         for read in rule.reads.iter().flat_map(RulePattern::readings) {
-            for write in rule.write.readings() {
-                let bound = read.names().filter(|name| write.names().any(|supplied| supplied == *name));
-                let target = Target { pattern: read.clone(), bound: bound.map(str::to_owned).collect() };
-                if !self.targets.contains(&target) {
-                    self.targets.push(target);
-                }
+            let bound = read.names().filter(|name| rule.write.written.names().any(|supplied| supplied == *name));
+            let target = Target { pattern: read.clone(), bound: bound.map(str::to_owned).collect() };
+            if !self.targets.contains(&target) {
+                self.targets.push(target);
             }
         }
         self.rules.push(rule);
@@ -221,7 +219,7 @@ pub(crate) fn tag_route(layer: &str, head: &Parts, key: Key) -> Key {
     key.with_tags(tags.into())
 }
 
-pub(super) fn target_tag(layer: &str, prefix: &[u8], pattern: &RoutePattern, parameters: &[(&str, &[u8])]) -> Tag {
+fn target_tag(layer: &str, prefix: &[u8], pattern: &RoutePattern, parameters: &[(&str, &[u8])]) -> Tag {
     tag(layer, &pattern.fill(prefix, parameters))
 }
 

@@ -29,9 +29,8 @@ use super::{
     config::{
         Config,
         family::{Family, WrittenKeys},
-        survey::Correction,
     },
-    diagnostics::{Diagnostics, DiagnosticsState, Obstacle, Setup},
+    diagnostics::{Diagnostics, DiagnosticsState, Obstacle},
     request::{identity::ignored::ignored_credentials, places::Place, position::Position, route_name::route_name},
     response::{
         access::Access,
@@ -134,7 +133,6 @@ impl Context {
         }
         context.position = new_position(&context.config, 0);
         context.deeper = OnceLock::new();
-        context.diagnostics().on_setup(Setup::Changed);
     }
 
     /// Returns the context for a request that has passed `depth` layers with the same keys.
@@ -172,7 +170,7 @@ impl Context {
         Diagnostics::new(&self.diagnostics, &self.config, &self.position)
     }
 
-    /// Shows the rules a request that is neither a hit nor a write, so that a misspelt target still purges the route that was meant.
+    /// Shows the rules a request that is neither a hit nor a write.
     pub(crate) fn survey_read(&self, head: &Parts) {
         let Config { family, semantics: ResponseSemantics::Http, .. } = &self.config else { return };
         let Some(rules) = family.rules() else { return };
@@ -180,16 +178,7 @@ impl Context {
         self.position.note_route(head);
         if let Some(mut survey) = family.survey(&rules) {
             survey.note_request(&rules, head);
-            // Beside matched routes, the other paths are mostly the mistakes of clients.
-            if !self.position.is_stray(head) {
-                survey.compare_read(&rules, head);
-            }
         }
-    }
-
-    /// Returns the function that reports the misspelt targets of a write.
-    pub(crate) fn reporting_corrections(&self, write: &Parts) -> impl Fn(&Correction) {
-        move |correction| self.diagnostics().on_obstacle(write, Obstacle::Target(correction))
     }
 
     /// Adds the key that each layer of the family derives for the URI of a `GET`.

@@ -11,7 +11,6 @@ use crate::{
     key::Key,
     middleware::{
         body::tap::Tapped,
-        config::survey::Correction,
         outcome::BypassReason,
         request::{
             body_key::BodyKey,
@@ -22,7 +21,6 @@ use crate::{
 
 /// A step in the construction of a layer.
 pub(crate) enum Setup<'a> {
-    Changed,
     /// A setting names a gRPC method.
     Method(Role, &'a MethodPattern),
     /// The layer wraps a service, so its settings are final.
@@ -99,8 +97,6 @@ pub(crate) enum Obstacle<'a> {
     Compressed(&'a MethodPattern),
     /// The `key` closure of another clone has given no key for a write.
     KeyClosure,
-    /// The target of a rule resembles another route, which is purged too.
-    Target(&'a Correction),
     /// The tags of a write cannot be read, so it has purged everything.
     UnreadablePurge,
     CannotPurge,

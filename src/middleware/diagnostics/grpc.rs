@@ -2,20 +2,16 @@
 //!
 //! A write can be rare, so the absence of calls proves nothing about a rule. Such a warning needs a similar call, or settings that contradict each other.
 
-use std::{
-    sync::{
-        Mutex, OnceLock,
-        atomic::{AtomicBool, AtomicU32, Ordering},
-    },
-    time::Duration,
+use std::sync::{
+    Mutex,
+    atomic::{AtomicBool, Ordering},
 };
 
 use http::request::Parts;
-use tokio::time::Instant;
 
 use super::{
     events::Role,
-    inspection::{InspectedLayer, Inspections},
+    inspection::{InspectedLayer, Inspections, Traffic},
 };
 use crate::{
     bounded::Table,
@@ -34,17 +30,11 @@ const MAX_PATH: usize = 200;
 /// The number of inspected paths at which all are forgotten. Clients can invent paths.
 const MAX_PATHS: usize = 1024;
 
-/// An unused method is reported after this many calls of unlisted ones, or after [`PATIENCE`], unless a call shows a typo earlier.
-const CALLS: u32 = 100;
-
-const PATIENCE: Duration = Duration::from_secs(60);
-
 /// The calls of methods that a layer does not list.
 #[derive(Default)]
 pub(super) struct UnlistedCalls {
     inspections: Inspections,
-    count: AtomicU32,
-    first: OnceLock<Instant>,
+    traffic: Traffic,
 }
 
 impl UnlistedCalls {
@@ -54,8 +44,8 @@ impl UnlistedCalls {
         if methods.iter().all(MethodPattern::has_matched) || !self.inspections.is_due() || path.len() > MAX_PATH {
             return;
         }
-        let count = self.count.fetch_add(1, Ordering::Relaxed).saturating_add(1);
-        let is_overdue = count >= CALLS || self.first.get_or_init(Instant::now).elapsed() >= PATIENCE;
+        self.traffic.count();
+        let is_overdue = self.traffic.is_enough();
 
         for method in methods.iter().filter(|method| !method.has_matched()) {
             let likeness = likeness(method, path).name;

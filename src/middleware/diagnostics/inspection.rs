@@ -3,10 +3,13 @@
 use std::{
     fmt,
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicU64, Ordering},
     },
+    time::Duration,
 };
+
+use tokio::time::Instant;
 
 use crate::{
     bounded::Throttle,
@@ -55,6 +58,29 @@ impl Inspections {
         }
         let count = self.0.fetch_add(1, Ordering::Relaxed);
         count < FIRST || count.is_multiple_of(STRIDE)
+    }
+}
+
+/// The requests beside which a name in the settings has matched none. Right after the start, that is true of every name.
+#[derive(Default)]
+pub(super) struct Traffic {
+    count: AtomicU64,
+    first: OnceLock<Instant>,
+}
+
+impl Traffic {
+    const REQUESTS: u64 = 100;
+    const PATIENCE: Duration = Duration::from_secs(60);
+
+    pub(super) fn count(&self) {
+        self.count.fetch_add(1, Ordering::Relaxed);
+        self.first.get_or_init(Instant::now);
+    }
+
+    /// Returns whether there were enough requests, or for long enough, to report a name that has had none.
+    pub(super) fn is_enough(&self) -> bool {
+        self.count.load(Ordering::Relaxed) >= Self::REQUESTS
+            || self.first.get().is_some_and(|first| first.elapsed() >= Self::PATIENCE)
     }
 }
 

@@ -90,6 +90,7 @@ impl<'a> Diagnostics<'a> {
         if let Purpose::Lead | Purpose::Bypass(_) = purpose {
             settings::inspect_inner_layer(layer, head);
             if self.is_http() {
+                state.named.reads.count();
                 rules::inspect_read(layer, head);
             }
         }
@@ -168,6 +169,7 @@ impl<'a> Diagnostics<'a> {
             }
             rules::inspect_write(layer, head, has_header);
         }
+        rules::inspect_targets(layer, head, &named.reads);
         tags::inspect_tags(layer, &response.headers, CACHE_GROUP_INVALIDATION, "PurgeTags");
     }
 
@@ -192,7 +194,6 @@ impl<'a> Diagnostics<'a> {
     /// Before any request: the application builds the layer.
     pub(crate) fn on_setup(self, setup: Setup<'_>) {
         match setup {
-            Setup::Changed => rules::inspect_patterns(self.layer),
             Setup::Method(role, method) => self.state.named.method_names.add(role, method),
             Setup::Done => settings::inspect(self.layer),
         }

@@ -4,7 +4,7 @@ use http::request::Parts;
 
 use super::{events::Obstacle, inspection::InspectedLayer, state::DiagnosticsState, writes::name_of};
 use crate::{
-    middleware::{config::survey::Correction, request::route_name::route_name},
+    middleware::request::route_name::route_name,
     monitor::{SLOW_DETACHED_WRITE, log_due},
 };
 
@@ -35,11 +35,6 @@ pub(super) fn name(state: &DiagnosticsState, layer: InspectedLayer<'_>, head: &P
              put each clone on the writes of its route too, and let closures return `key.bypass()` instead of panicking",
             route(),
             if cfg!(panic = "unwind") { "has panicked for it" } else { "is not called with `panic = \"abort\"`" }
-        ),
-        Obstacle::Target(Correction { target, meant, .. }) => log_due!(
-            WARN ONCE, layer.warnings, "target", target;
-            "the target {target:?} in a rule of the layer {layer:?} has matched no request so far, while the similar {meant:?} \
-             is read and may stay outdated: correct the target, or list both"
         ),
         Obstacle::UnreadablePurge => log_due!(
             WARN ONCE, layer.warnings, "unreadable purge", route();

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use http::{Method, request::Parts};
 
-use super::inspection::InspectedLayer;
+use super::inspection::{InspectedLayer, Traffic};
 use crate::{
     engine::Mode,
     middleware::{
@@ -16,25 +16,31 @@ use crate::{
             nesting::{UnlessTakenOver, passed_layers},
             position::Position,
             route_name::{route_name, whole_route},
-            route_pattern::RoutePattern,
         },
     },
     monitor::log_due,
     semantics::grpc::message::is_grpc,
 };
 
-/// Warns of the patterns in the syntax of another router.
-pub(super) fn inspect_patterns(layer: InspectedLayer<'_>) {
-    let rules = layer.config.invalidation.rules.all();
-    for pattern in rules.iter().flat_map(Rule::patterns).filter(|pattern| pattern.is_foreign) {
-        let written = pattern.written.text();
-        let guesses: Vec<_> = pattern.guesses.iter().map(RoutePattern::text).collect();
-        log_due!(
-            WARN ONCE, layer.warnings, "foreign", written;
-            "the pattern \"{written}\" in a rule of the layer {layer:?} does not have axum's syntax, so the layer guesses that it \
-             means {guesses:?}, where `*` is any text: list each route separately, with `{{id}}` for a segment and `{{*rest}}` \
-             for the rest of the path, or percent-encode the characters that are literal"
-        );
+/// Names the targets of a write's rules that have matched no request. A page can be rarely read, so this is no warning.
+pub(super) fn inspect_targets(layer: InspectedLayer<'_>, head: &Parts, reads: &Traffic) {
+    let family = &layer.config.family;
+    let Some(rules) = family.rules() else { return };
+    if !reads.is_enough() {
+        return;
+    }
+
+    let is_unmatched = |target: &&_| family.survey(&rules).is_some_and(|survey| survey.is_unmatched(target));
+    for rule in rules.matching(head) {
+        for target in rule.reads.iter().filter(is_unmatched) {
+            let [write, target] = [&rule.write, target].map(|pattern| pattern.written.text());
+            log_due!(
+                INFO ONCE, layer.warnings, "target", target;
+                "the target {target:?} of the rule for {write:?} in the layer {layer:?} has matched no read on this replica so \
+                 far, which is normal if its pages are rarely read; otherwise, compare it with the whole route, including the \
+                 prefix of `nest`"
+            );
+        }
     }
 }
 

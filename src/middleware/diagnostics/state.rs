@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{advice::Advisor, causes::Causes, grpc::MethodNames, savings::Savings};
+use super::{advice::Advisor, causes::Causes, grpc::MethodNames, inspection::Traffic, savings::Savings};
 #[cfg(feature = "admin")]
 use crate::monitor::{Report, ReportPart};
 use crate::{backend::AnyBackend, bounded::Throttle, engine::Notes};
@@ -18,6 +18,8 @@ pub(crate) struct DiagnosticsState {
 pub(super) struct NamedState {
     pub(super) warnings: Arc<Throttle>,
     pub(super) method_names: MethodNames,
+    /// The HTTP reads that were no hits.
+    pub(super) reads: Traffic,
     pub(super) savings: Arc<Savings>,
     pub(super) advisor: Arc<Advisor>,
 }
@@ -29,6 +31,7 @@ impl DiagnosticsState {
             let state = Arc::new(NamedState {
                 warnings: Arc::default(),
                 method_names: MethodNames::default(),
+                reads: Traffic::default(),
                 savings: Arc::new(Savings::new(notes.clone())),
                 advisor: Arc::new(Advisor::new(notes)),
             });

@@ -144,7 +144,7 @@ impl Handle {
         head.method = method;
         head.uri = uri_of(path)?;
 
-        let Some(tags) = self.0.config.tags_of_job(&head, &self.0.reporting_corrections(&head)) else {
+        let Some(tags) = self.0.config.tags_of_job(&head) else {
             let message =
                 format!("no rule of this layer matches {} {path}: add one, or set {}", head.method, self.catch_all());
             return Err(BackendError::new(ErrorKind::Config, message));

@@ -29,14 +29,11 @@ impl RoutePattern {
     /// Returns `None` if `method` is not like `/package.Service/Method` or `/package.Service/Get*`.
     pub(crate) fn of_method(method: &str) -> Option<Self> {
         let MethodPattern { path, is_prefix, .. } = MethodPattern::new(method)?;
-        let pattern = Self { pieces: vec![Piece::Literal(normalized(&path).into_owned())], text: path };
-        Some(if is_prefix { pattern.into_prefix() } else { pattern })
-    }
-
-    /// Returns the pattern for all paths that start like this one.
-    pub(crate) fn into_prefix(mut self) -> Self {
-        self.pieces.push(Piece::Suffix);
-        Self { text: format!("{}*", self.text).into(), ..self }
+        let literal = Piece::Literal(normalized(&path).into_owned());
+        Some(Self {
+            text: if is_prefix { format!("{path}*").into() } else { path },
+            pieces: [literal].into_iter().chain(is_prefix.then_some(Piece::Suffix)).collect(),
+        })
     }
 
     pub(crate) fn text(&self) -> &str {

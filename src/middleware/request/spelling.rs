@@ -1,4 +1,4 @@
-//! Compares the spelling of a gRPC method or a route in a setting with the path of a request that it does not match.
+//! Compares the spelling of a gRPC method in a setting with the path of a call that it does not match.
 
 use super::grpc_key::MethodPattern;
 
@@ -36,35 +36,6 @@ pub(crate) fn likeness(pattern: &MethodPattern, path: &str) -> MethodLikeness {
     let method = prefixes.fold(compare(written.method, called.method), Likeness::min);
 
     MethodLikeness { package, name: compare(written.service, called.service).max(method) }
-}
-
-/// Returns `pattern` with the spelling of `path`, if they differ only by typos. `route` is the route that has matched the path.
-pub(crate) fn respelt_route(pattern: &str, path: &str, route: Option<&str>) -> Option<String> {
-    let [pattern, path, route] = [pattern, path, route.unwrap_or_default()]
-        .map(|text| text.split('/').filter(|segment| !segment.is_empty()).collect::<Vec<_>>());
-    // Inside a nested router, the path lacks the first segments of its route.
-    let route = &route[route.len().saturating_sub(path.len())..];
-
-    let mut respelt = String::new();
-    for (index, &written) in pattern.iter().enumerate() {
-        let requested = *path.get(index)?;
-        let meant = match route.get(index).filter(|declared| declared.contains('{')) {
-            _ if written == requested || written.contains('{') => written,
-            // `$id` means `{id}`. Any other literal is one value of the parameter.
-            Some(parameter) if compare(written, parameter) == Likeness::Same => parameter,
-            None if is_typo(written, requested) => requested,
-            _ => return None,
-        };
-        respelt.extend(["/", meant]);
-    }
-    Some(respelt)
-}
-
-/// Versions, ids and language codes differ by one character on purpose.
-fn is_typo(written: &str, requested: &str) -> bool {
-    let is_word = |segment: &str| segment.len() > 2 && !segment.contains(char::is_numeric);
-    let limit = if is_word(written) && is_word(requested) { Likeness::Sibling } else { Likeness::Same };
-    written.is_ascii() && compare(written, requested) <= limit
 }
 
 struct Path<'a> {

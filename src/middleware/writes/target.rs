@@ -173,7 +173,7 @@ impl Target {
     fn tags_of_rules(&self, named: Option<&PurgeTags>) -> Vec<Tag> {
         let Self { context, head, .. } = self;
         context.position().note_route(head);
-        context.config.tags_of_write(head, named.is_some(), &context.reporting_corrections(head)).unwrap_or_default()
+        context.config.tags_of_write(head, named.is_some()).unwrap_or_default()
     }
 
     /// Returns the tags of the rules, and those that the reply to a gRPC call has named.

@@ -1,4 +1,4 @@
-//! Rules that do not say what their author meant. They cost hits or a warning, and leave no outdated response in silence.
+//! Rules that do not say what their author meant. They are refused, or cost hits or a line in the log, and leave no outdated response in silence.
 
 use axum::{
     Router,
@@ -6,8 +6,9 @@ use axum::{
 };
 use http::Method;
 use support::log::Log;
+use tokio::time::sleep;
 use tower::Layer;
-use tower_singleflight::{BodyKey, Invalidation, SingleflightLayer, backend::Memory};
+use tower_singleflight::{BodyKey, Invalidation, SingleflightLayer, backend::Memory, middleware::Rule};
 
 use super::support::{get, is_hit, request, secs, send};
 
@@ -120,32 +121,40 @@ async fn rule_cancels_everything_behind_a_service() {
     log.assert(&[]);
 }
 
-/// Fails if a pattern of another router purges nothing, or goes unnoticed.
-#[tokio::test(start_paused = true)]
-async fn foreign_pattern_works_and_is_named() {
-    let log = Log::install();
-    for (target, expected) in [
-        ("/books*", &PAGES[..3]),
-        ("/books/[id]", &PAGES[1..2]),
-        ("/books/${id}", &PAGES[1..2]),
-        ("/books/[...all]", &PAGES[1..3]),
-        ("/books/[[...all]]", &PAGES[..3]),
-        ("/books/.*", &PAGES[1..3]),
-        (r"/books/(\d+)", &PAGES[1..3]),
-        ("/books/%s", &PAGES[1..3]),
-        ("/{all...}", &PAGES),
-        ("/books;/books/{id}", &PAGES[..2]),
-    ] {
-        let app = library().layer(layer(Invalidation::new().route("/books/{id}", [target])));
-        assert_eq!(lost_by_put(&app, "", "/books/1").await, expected, "{target}");
-        log.assert(&[&[target, "syntax"]]);
+/// Fails if a pattern of another router is taken for a literal path, so that its rule silently invalidates nothing.
+#[test]
+fn pattern_of_another_router_is_refused() {
+    let wildcards =
+        ["/books*", "/books/*", "/books/.*", "/books/.+", "/books/+", "/books/...", r"/books/(\d+)", "/a|b"];
+    let parameters = ["/books/:id", "/books/<id>", "/books/[id]", "/books/${id}", "/books/{{id}}", "/books/%s", "/%d"];
+    let catch_alls = ["/books/[...all]", "/books/[[...all]]", "/{all...}", "/{+all}", "/{all:path}", "/{all:.+}"];
+    for pattern in [&wildcards[..], &parameters, &catch_alls, &["/books;/about"]].concat() {
+        for rule in [format!("/loans={pattern}"), format!("PUT {pattern}=/books")] {
+            let error = rule.parse::<Rule>().expect_err(&rule).to_string();
+            assert!(error.starts_with(&format!("{pattern:?} does not have axum's syntax")), "{error}");
+        }
     }
+}
 
-    // A guess is no reason to cancel `everything`.
-    for (invalidation, expected) in [(Invalidation::new(), &PAGES[1..2]), (everything(), &PAGES)] {
-        let app = Router::new().fallback(page()).layer(layer(invalidation.route("/books/[id]", ["/books/{id}"])));
-        assert_eq!(lost_by_put(&app, "", "/books/1").await, expected);
-        log.assert(&[&["/books/[id]", "syntax"]]);
+#[test]
+#[should_panic(expected = "\"/books,/about\" does not have axum's syntax")]
+fn list_in_one_target_is_refused() {
+    let _ = Invalidation::new().route("/loans", ["/books,/about"]);
+}
+
+/// Fails if the remedy in that error does not work, or if a path is refused merely because it is unusual.
+#[tokio::test(start_paused = true)]
+async fn unusual_literal_target_is_invalidated() {
+    let encoded = [("/books%2A", "/books*"), ("/%5Bid%5D", "/[id]"), ("/%3Aid", "/:id")];
+    let plain =
+        ["/$metadata", "/c++", "/a;v", "/a,b", "/v1/books:search", "/Books(1)", "/a..b"].map(|path| (path, path));
+    for (target, path) in encoded.into_iter().chain(plain) {
+        let app = Router::new().fallback(page()).layer(layer(Invalidation::new().route("/loans", [target])));
+        send(&app, get(path)).await;
+        assert!(is_hit(&send(&app, get(path)).await), "{path}");
+
+        call(&app, "PUT", "/loans").await;
+        assert!(!is_hit(&send(&app, get(path)).await), "{path}");
     }
 }
 
@@ -156,39 +165,43 @@ async fn pattern_matches_without_its_trailing_slash() {
     assert_eq!(lost_by_put(&app, "", "/books/1").await, PAGES[..2]);
 }
 
-/// Fails if a typo leaves the route outdated that `everything` had covered.
+/// Fails if a target that no read matches stays unnamed, is named before the others could match, or purges a route that it resembles.
 #[tokio::test(start_paused = true)]
-async fn misspelt_target_is_named_and_its_route_purged() {
+async fn target_without_a_read_is_named_once() {
     let log = Log::install();
-    for (target, meant, expected) in [
-        ("/v1/book", "\"/v1/books\"", &PAGES[..1]),
-        ("/V1/Books", "\"/v1/books\"", &PAGES[..1]),
-        ("/books", "\"/v1/books\"", &PAGES[..1]),
-        ("/v1/boosk/{id}", "\"/v1/books/{id}\"", &PAGES[1..2]),
-        ("/v1/books/$id", "\"/v1/books/{id}\"", &PAGES[1..2]),
-        ("/v1/book/{any}", "\"/v1/books/{any}\"", &PAGES[1..3]),
-    ] {
-        let app = Router::new().nest("/v1", library()).layer(layer(everything().route("/v1/books/{id}", [target])));
-        assert_eq!(lost_by_put(&app, "/v1", "/books/1").await, expected, "{target}");
-        log.assert(&[&[target, meant]]);
-    }
+    for target in ["/v1/book", "/V1/Books", "/books", "/v1/boosk/{id}", "/v1/shelves"] {
+        for has_many_reads in [false, true] {
+            let rules = everything().route("/v1/books/{id}", [target, "/v1/about"]).route("/v1/loans", ["/v1/loans"]);
+            let app = Router::new().nest("/v1", library()).layer(layer(rules));
+            assert_eq!(lost_by_put(&app, "/v1", "/books/1").await, ["/about"], "{target}");
+            log.assert(&[]);
 
-    let proxy = Router::new().fallback(page()).layer(layer(everything().route("/books/{id}", ["/book/{id}"])));
-    assert_eq!(lost_by_put(&proxy, "", "/books/1").await, PAGES[1..2]);
-    log.assert(&[&["/book/{id}", "/books/{id}"]]);
+            if has_many_reads {
+                for id in 0..100 {
+                    call(&app, "GET", &format!("/v1/books/{id}")).await;
+                }
+            } else {
+                sleep(secs(60)).await;
+            }
+            assert_eq!(lost_by_put(&app, "/v1", "/books/1").await, ["/about"], "{target}");
+            log.assert(&[&["INFO", &format!("the target {target:?} of the rule for \"/v1/books/{{id}}\""), "no read"]]);
+        }
+    }
 }
 
-/// Fails if a target counts as a mistake merely because it is unusual, is rarely read, or has a similar neighbour.
+/// Fails if a target is named although a read has matched it, if only one that bypasses, or although the process serves no reads.
 #[tokio::test(start_paused = true)]
-async fn correct_targets_are_not_named() {
+async fn target_with_a_read_is_not_named() {
     let log = Log::install();
-    let targets = ["/books", "/book", "/abouts", "/about2", "/books/3", "/feed/", "/$metadata", "/c++", "/a;v", "/%2A"];
-    let app = library().route("/abouts", page()).route("/old/books/{id}", page());
-    let app = app.layer(layer(everything().route("/books/{id}", targets)));
-    send(&app, request("GET", "/abouts", &[("cache-control", "no-store")], "")).await;
+    let rules = || everything().route("/books/{id}", ["/books/", "/books/{id}", "/loans"]);
+    let [app, writer] = [(); 2].map(|()| library().route("/loans", page()).layer(layer(rules())));
+    send(&app, request("GET", "/loans", &[("cache-control", "no-store")], "")).await;
 
-    assert_eq!(lost_by_put(&app, "", "/old/books/1").await, PAGES);
-    assert_eq!(lost_by_put(&app, "", "/books/1").await, ["/books"]);
+    for _ in 0..2 {
+        assert_eq!(lost_by_put(&app, "", "/books/1").await, PAGES[..2]);
+        call(&writer, "PUT", "/books/1").await;
+        sleep(secs(60)).await;
+    }
     log.assert(&[]);
 }
 

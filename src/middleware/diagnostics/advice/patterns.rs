@@ -42,7 +42,7 @@ pub(super) fn has_same_id(write: &str, read: &str) -> bool {
 /// Returns the call of `Invalidation::route` for a write, unless it would not parse, or would take other writes out of `everything()`.
 pub(super) fn rule(write: &WriteRoute, targets: &[Target<'_>], timeline: &Timeline) -> Option<String> {
     let (written, reads) = patterns(&write.name, targets);
-    let rule = Rule::of_routes(&written, &reads).ok().filter(Rule::has_axum_syntax)?;
+    let rule = Rule::of_routes(&written, &reads).ok()?;
 
     let is_catch_all = rule.write.written.is_catch_all() || reads.iter().any(|read| read.starts_with("/{*"));
     // Without a router, `/items/{id}` also matches `/items/import`.
