@@ -228,12 +228,6 @@ impl Limits {
         self
     }
 
-    /// The former name of [`max_waiters`](Self::max_waiters).
-    #[deprecated(since = "0.1.1", note = "use `max_waiters`")]
-    pub fn max_waiting(self, requests: usize) -> Self {
-        self.max_waiters(requests)
-    }
-
     /// Sets a fixed limit on the requests that keep running after all their clients have disconnected. Any more are cancelled.
     ///
     /// Without this setting, the limit adapts to the load: up to 256 such requests continue, but when another cache miss starts,

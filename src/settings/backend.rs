@@ -33,7 +33,6 @@ pub struct BackendSettings {
     connect_timeout: Setting<Limit>,
     budget: Setting<Limit>,
     command_timeout: Setting<Limit>,
-    #[serde(alias = "body_timeout")]
     transfer_timeout: Setting<Limit>,
     state_retention: Setting<Limit>,
     breaker_pause: Setting<Limit>,

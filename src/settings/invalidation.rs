@@ -12,7 +12,6 @@ use crate::middleware::{GrpcSingleflightLayer, Invalidation, Rule};
 #[serde(default, deny_unknown_fields)]
 pub(super) struct InvalidationSettings {
     everything: Setting<bool>,
-    #[serde(alias = "expire")]
     expiring: Setting<bool>,
     /// A rule contains commas.
     rules: Setting<List<RouteRule, ';'>>,
@@ -21,7 +20,6 @@ pub(super) struct InvalidationSettings {
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(super) struct GrpcInvalidationSettings {
-    #[serde(alias = "expire")]
     expiring: Setting<bool>,
     rules: Setting<List<MethodRule, ';'>>,
 }

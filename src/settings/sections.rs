@@ -58,7 +58,6 @@ pub(super) struct LimitSettings {
     max_spooled: Setting<Capacity>,
     spool_dir: Option<PathBuf>,
     join_window: Setting<Time>,
-    #[serde(alias = "max_waiting")]
     max_waiters: Setting<MaxCount>,
     max_detached: Setting<Count>,
     overload: Setting<OverloadSetting>,

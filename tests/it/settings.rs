@@ -21,6 +21,11 @@ fn read<T: DeserializeOwned>(file: Value) -> T {
     serde_json::from_value(file).unwrap()
 }
 
+#[track_caller]
+fn error<T: DeserializeOwned + std::fmt::Debug>(file: Value) -> String {
+    serde_json::from_str::<T>(&file.to_string()).unwrap_err().to_string()
+}
+
 /// Returns a file with one field, such as `key.host`.
 fn file_with(field: &str, value: Value) -> Value {
     field.rsplit('.').fold(value, |value, name| json!({ name: value }))
@@ -294,9 +299,6 @@ async fn switch_without_effect_is_named_once() {
 /// Fails if a mistake is ignored, or panics later when it is applied.
 #[test]
 fn mistakes_are_errors_with_a_remedy() {
-    fn error<T: DeserializeOwned + std::fmt::Debug>(file: Value) -> String {
-        serde_json::from_value::<T>(file).unwrap_err().to_string()
-    }
     let [http, grpc, group, backend] =
         [error::<LayerSettings>, error::<GrpcSettings>, error::<GroupSettings>, error::<BackendSettings>];
     let memory = |name: &str, value: Value| json!({ "address": "memory://", "application": "shop", name: value });
@@ -322,6 +324,20 @@ fn mistakes_are_errors_with_a_remedy() {
         (backend(memory("inline_limit", json!(0))), "nonzero"),
     ] {
         assert!(error.contains(expected), "{error}");
+    }
+}
+
+/// Fails if a name that is close to that of a field is accepted, or if its error does not offer the field.
+#[test]
+fn unknown_field_lists_the_known_ones() {
+    for (error, field, known) in [
+        (error::<BackendSettings> as fn(Value) -> String, "body_timeout", "`transfer_timeout`"),
+        (error::<LayerSettings>, "limits.max_waiting", "`max_waiters`"),
+        (error::<LayerSettings>, "invalidation.expire", "`expiring`"),
+        (error::<GrpcSettings>, "invalidation.expire", "`expiring`"),
+    ] {
+        let error = error(file_with(field, json!(1)));
+        assert!(error.starts_with("unknown field") && error.contains(known), "{error}");
     }
 }
 

@@ -193,12 +193,6 @@ impl RedisBuilder {
         self
     }
 
-    /// The former name of [`transfer_timeout`](Self::transfer_timeout).
-    #[deprecated(since = "0.1.1", note = "use `transfer_timeout`")]
-    pub fn body_timeout(self, timeout: Duration) -> Self {
-        self.transfer_timeout(timeout)
-    }
-
     /// Sets how long Redis keeps the state of a key after its lease and its stored result have expired. Default: 60 s.
     ///
     /// # Panics

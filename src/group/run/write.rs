@@ -251,16 +251,6 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
         Ok(())
     }
 
-    /// The former spelling of [`expiring`](Self::expiring) with [`invalidate`](Self::invalidate).
-    ///
-    /// # Cancel safety
-    ///
-    /// If the future is dropped, the soft purge continues.
-    #[deprecated(since = "0.1.1", note = "use `expiring().invalidate(key)`")]
-    pub async fn expire(&self, key: impl GroupKey) -> Result<(), BackendError> {
-        self.expiring().invalidate(key).await
-    }
-
     /// Caches a value for `key` on all replicas. The result of work already in flight is neither cached nor shared with later
     /// callers.
     ///
@@ -387,16 +377,6 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     /// If the future is dropped, the purge continues.
     pub async fn purge_tags(&self, tags: impl IntoIterator<Item: AsRef<str>>) -> Result<(), BackendError> {
         self.engine.purge(self.engine.process_state().tag_case.purge(tags), self.config.write_kind).await
-    }
-
-    /// The former spelling of [`expiring`](Self::expiring) with [`purge_tags`](Self::purge_tags).
-    ///
-    /// # Cancel safety
-    ///
-    /// If the future is dropped, the soft purge continues.
-    #[deprecated(since = "0.1.1", note = "use `expiring().purge_tags(tags)`")]
-    pub async fn expire_tags(&self, tags: impl IntoIterator<Item: AsRef<str>>) -> Result<(), BackendError> {
-        self.expiring().purge_tags(tags).await
     }
 
     /// Purges all values and responses of the application, on all replicas and in all groups and layers. Locks are kept, and so

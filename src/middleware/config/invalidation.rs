@@ -130,12 +130,6 @@ impl Invalidation {
         Self { expires: true, ..self }
     }
 
-    /// The former name of [`expiring`](Self::expiring).
-    #[deprecated(since = "0.1.1", note = "use `expiring`")]
-    pub fn expire(self) -> Self {
-        self.expiring()
-    }
-
     /// Applies a settings file, which must not cause a panic.
     pub(crate) fn with_settings(mut self, everything: Option<bool>, mut rules: impl Iterator<Item = Rule>) -> Self {
         if self.is_enabled {

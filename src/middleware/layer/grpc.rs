@@ -188,12 +188,6 @@ impl GrpcSingleflightLayer {
         }
     }
 
-    /// The former name of [`rule`](Self::rule).
-    #[deprecated(since = "0.1.1", note = "use `rule`")]
-    pub fn invalidate(self, write: &str, reads: impl Strings) -> Self {
-        self.rule(write, reads)
-    }
-
     pub(crate) fn parsed_rule(self, rule: Rule) -> Self {
         let (write, reads) = rule.methods();
         write.iter().for_each(|write| self.declare(Role::Write, write));
@@ -287,12 +281,6 @@ impl GrpcSingleflightLayer {
     #[doc(alias = "soft purge")]
     pub fn expiring(self) -> Self {
         self.set_expiring(true)
-    }
-
-    /// The former name of [`expiring`](Self::expiring).
-    #[deprecated(since = "0.1.1", note = "use `expiring`")]
-    pub fn expire_on_write(self, expire: bool) -> Self {
-        self.set_expiring(expire)
     }
 
     pub(crate) fn set_expiring(self, expire: bool) -> Self {

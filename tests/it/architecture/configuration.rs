@@ -1,6 +1,6 @@
 //! Keeps `docs/configuration.md` complete.
 //!
-//! A setting is a `pub fn` that is neither hidden nor deprecated, takes `self` by value and returns its own type. The page has a heading with the name
+//! A setting is a `pub fn` that is not hidden, takes `self` by value and returns its own type. The page has a heading with the name
 //! of each such type in backticks, and below it a table whose first column names the settings.
 
 use std::{collections::BTreeSet, fs};
@@ -42,8 +42,6 @@ fn settings_are_recognized_by_their_signature() {
             pub fn generic<F: Fn(u8) -> u8>(self, map: F) -> Builder<F> where F: Send {}
             #[doc(hidden)]
             pub fn hidden(self) -> Self {}
-            #[deprecated]
-            pub fn former(self) -> Self {}
             pub(crate) fn internal(self) -> Self {}
             pub fn new() -> Self {}
             pub fn copy(&self) -> Self {}
@@ -95,7 +93,7 @@ fn setting(builder: &str, head: &[TokenTree]) -> Option<String> {
     let [_, name, parameters, _arrow, returned, ..] = signature else { return None };
 
     let is_public = before.iter().rfind(|word| *word != "const").is_some_and(|word| word == "pub");
-    let is_hidden = before.iter().any(|word| word == "[doc(hidden)]" || word.starts_with("[deprecated"));
+    let is_hidden = before.iter().any(|word| word == "[doc(hidden)]");
     let takes_self = ["(self", "(mutself"].iter().any(|start| parameters.starts_with(start));
     (is_public && !is_hidden && takes_self && (returned == "Self" || returned == builder)).then(|| name.clone())
 }

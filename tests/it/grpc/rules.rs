@@ -87,10 +87,9 @@ async fn failed_call_expires_its_targets_and_settle_repeats_them() {
     }
 }
 
-/// Fails if a spelling of the soft purge removes the reply, or leaves it fresh.
+/// Fails if a soft purge removes the reply, or leaves it fresh.
 #[tokio::test(start_paused = true)]
-#[expect(deprecated, reason = "the former name must keep its meaning")]
-async fn soft_purge_serves_the_stale_reply_under_each_name() {
+async fn soft_purge_serves_the_stale_reply_from_code_or_file() {
     let layer = || {
         GrpcSingleflightLayer::new(Memory::new(), "shop")
             .methods(["/shop.Prices/Get"])
@@ -98,14 +97,12 @@ async fn soft_purge_serves_the_stale_reply_under_each_name() {
             .ttl(secs(600))
             .stale_while_revalidate(secs(600))
     };
-    let file = |field| serde_json::from_str(&format!(r#"{{ "invalidation": {{ "{field}": true }} }}"#)).unwrap();
+    let file = |is_on| serde_json::from_str(&format!(r#"{{ "invalidation": {{ "expiring": {is_on} }} }}"#)).unwrap();
 
     for (name, layer, is_soft) in [
         ("expiring", layer().expiring(), true),
-        ("expire_on_write", layer().expire_on_write(true), true),
-        ("turned off again", layer().expiring().expire_on_write(false), false),
-        ("the field", layer().settings(&file("expiring")), true),
-        ("the former field", layer().settings(&file("expire")), true),
+        ("the field", layer().settings(&file(true)), true),
+        ("turned off again", layer().expiring().settings(&file(false)), false),
     ] {
         let server = server(&layer, &Calls::default(), |_, _, call| ok(&call.to_string()));
         let read = async || received(send(&server, call("Get", "7")).await).await.1;
