@@ -4,8 +4,13 @@ use http::{
     HeaderMap, Uri,
     uri::{Authority, PathAndQuery},
 };
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 
 use crate::middleware::{PageAddress, decoded, host_of};
+
+/// The ASCII characters that a browser encodes in a query, and in a path.
+const ENCODED_IN_QUERY: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'<').add(b'>');
+const ENCODED_IN_PATH: &AsciiSet = &ENCODED_IN_QUERY.add(b'`').add(b'{').add(b'}').add(b'^');
 
 /// Returns the value of a parameter, which is empty if it has none.
 pub(super) fn parameter(query: &str, name: &str) -> Option<String> {
@@ -29,17 +34,8 @@ pub(super) fn page_address(action: &str, uri: &Uri, headers: &HeaderMap) -> Resu
 /// Returns a path and query as a browser sends them after they were typed.
 fn encoded(typed: &str) -> String {
     let typed = typed.split('#').next().unwrap_or_default();
-    let mut encoded = String::with_capacity(typed.len());
-    for byte in typed.bytes() {
-        let is_in_path = !encoded.contains('?');
-        match byte {
-            b'"' | b'<' | b'>' => encoded += &format!("%{byte:02X}"),
-            b'`' | b'{' | b'}' | b'^' if is_in_path => encoded += &format!("%{byte:02X}"),
-            b'!'..=b'~' => encoded.push(char::from(byte)),
-            _ => encoded += &format!("%{byte:02X}"),
-        }
-    }
-    encoded
+    let (path, query) = typed.split_at(typed.find('?').unwrap_or(typed.len()));
+    utf8_percent_encode(path, ENCODED_IN_PATH).chain(utf8_percent_encode(query, ENCODED_IN_QUERY)).collect()
 }
 
 #[cfg(test)]
@@ -60,6 +56,7 @@ mod tests {
             ("lookup=%2Fa%3Fb%3D1%2526c&host=", "/a?b=1%26c"),
             ("host=a.test&lookup=/stra%C3%9Fe%20%7B1%7D%23top", "/stra%C3%9Fe%20%7B1%7D"),
             ("lookup=%2F%3Cimg%20src%3Dx%3E", "/%3Cimg%20src=x%3E"),
+            ("lookup=/%5E%25zz%2B%3F%7B%5E%7D%22+", "/%5E%zz+?{^}%22%20"),
         ] {
             assert_eq!(address(&format!("/page?{query}"), Some("a.test")), Ok(("a.test".into(), path.into())));
         }

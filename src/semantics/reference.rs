@@ -1,12 +1,14 @@
 //! URI references, as in `Location` (RFC 9110 §10.2.2).
 
 use http::Uri;
+use percent_encoding::{AsciiSet, CONTROLS, percent_encode};
+
+/// A client encodes these, and all bytes outside ASCII, before it requests a URI.
+const ENCODED_BY_CLIENTS: &AsciiSet = &CONTROLS.add(b' ');
 
 /// Resolves a reference against the URI of its request (RFC 3986 §5.2). The result has a host only if the reference names one.
 pub(crate) fn resolve(base: &Uri, reference: &[u8]) -> Option<Uri> {
-    // A client encodes spaces and other letters before it requests the URI.
-    let encoded = |&byte: &u8| if byte.is_ascii_graphic() { char::from(byte).into() } else { format!("%{byte:02X}") };
-    let reference: String = reference.trim_ascii().iter().map(encoded).collect();
+    let reference = percent_encode(reference.trim_ascii(), ENCODED_BY_CLIENTS).to_string();
     let reference = reference.split_once('#').map_or(&*reference, |(before, _)| before);
     let (path, query) = reference.split_at(reference.find('?').unwrap_or(reference.len()));
 
@@ -74,5 +76,12 @@ mod tests {
             assert_eq!(resolve(&base, reference.as_bytes()).unwrap().to_string(), expected, "{reference}");
         }
         assert_eq!(resolve(&base, b"g:7"), None);
+    }
+
+    /// Fails if an escape is encoded again, or written in lower case. A write would then invalidate another key than clients request.
+    #[test]
+    fn reference_is_encoded_as_by_a_client() {
+        let resolved = resolve(&Uri::from_static("/"), b" /a b\xc3\x9f\x7f%2f%zz+%?c d ").unwrap();
+        assert_eq!(resolved, "/a%20b%C3%9F%7F%2f%zz+%?c%20d");
     }
 }

@@ -3,6 +3,7 @@
 use std::cmp::Ordering;
 
 use http::{HeaderMap, HeaderName, HeaderValue};
+use percent_encoding::percent_decode;
 
 /// The groups of a response (RFC 9875 §2).
 pub(crate) const CACHE_GROUPS: &str = "cache-groups";
@@ -98,7 +99,7 @@ fn parse_groups(list: &[u8]) -> Option<Vec<String>> {
             [b';', rest @ ..] => skip_parameter(rest, follows_string)?,
             [b'%', b'"', rest @ ..] => {
                 let (encoded, rest) = quoted(rest, b'"')?;
-                groups.push(text(&percent_decoded(&encoded)?));
+                groups.push(text(&display_string(encoded)?));
                 rest
             }
             [quote @ (b'"' | b'\''), rest @ ..] => {
@@ -170,16 +171,17 @@ fn skip_parameter(rest: &[u8], follows_string: bool) -> Option<&[u8]> {
     }
 }
 
-/// Decodes the content of a Display String (RFC 9651 §3.3.8).
-fn percent_decoded(encoded: &[u8]) -> Option<Vec<u8>> {
-    let mut pieces = encoded.split(|byte| *byte == b'%');
-    let mut decoded = pieces.next()?.to_vec();
-    for piece in pieces {
-        let (digits, rest) = piece.split_at_checked(2)?;
-        decoded.push(u8::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok()?);
-        decoded.extend(rest);
+/// Decodes the content of a Display String (RFC 9651 §3.3.8), or returns `None` if an escape is malformed.
+fn display_string(mut encoded: Vec<u8>) -> Option<Vec<u8>> {
+    for escape in encoded.split_mut(|byte| *byte == b'%').skip(1) {
+        match escape {
+            // Stored responses carry the tag in which `%+a` is `%0a`, and a purge must reach them.
+            [sign @ b'+', low, ..] if low.is_ascii_hexdigit() => *sign = b'0',
+            [high, low, ..] if high.is_ascii_hexdigit() && low.is_ascii_hexdigit() => {}
+            _ => return None,
+        }
     }
-    Some(decoded)
+    Some(percent_decode(&encoded).collect())
 }
 
 /// Decodes UTF-8, or else Latin-1, in which Node.js and Python send headers. A tag then equals the `str` that a handle purges.
@@ -271,6 +273,15 @@ mod tests {
     #[test]
     fn groups_are_invalid_if_their_ends_are_unclear() {
         for line in [r#""a"#, r#"a", "b""#, r#""the "best" one""#, r#""caf\ud83d""#, r#"%"%e""#] {
+            assert_eq!(read(line.as_bytes()), Err(InvalidGroups), "{line}");
+        }
+    }
+
+    /// Fails if a tag changes, so that a purge misses the stored responses that carry it.
+    #[test]
+    fn display_string_needs_complete_escapes() {
+        assert_eq!(read(br#"%"a+%2F%2f%25zz%+a""#).unwrap(), ["a+//%zz\n"]);
+        for line in [r#"%"%zz""#, r#"%"%""#, r#"%"%2""#, r#"%"%%41""#, r#"%"%-1""#] {
             assert_eq!(read(line.as_bytes()), Err(InvalidGroups), "{line}");
         }
     }

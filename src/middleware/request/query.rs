@@ -1,5 +1,9 @@
 //! The parameters of a query.
 
+use std::iter::once;
+
+use percent_encoding::percent_decode;
+
 /// The parameters of a query, and which of them are part of the key.
 #[derive(Clone, Debug)]
 pub(super) struct SelectedQuery<'a>(Vec<Parameter<'a>>);
@@ -68,21 +72,24 @@ fn is_named(pair: &str, pattern: &str) -> bool {
 }
 
 /// Decodes `application/x-www-form-urlencoded`. Bytes that are not a valid escape stand for themselves.
-pub(crate) fn decoded(mut bytes: &[u8]) -> impl Iterator<Item = u8> {
-    let digit = |byte: u8| char::from(byte).to_digit(16).map(|digit| digit as u8);
-    std::iter::from_fn(move || {
-        let (&first, rest) = bytes.split_first()?;
-        bytes = rest;
-        match (first, rest) {
-            (b'+', _) => Some(b' '),
-            (b'%', &[high, low, ref rest @ ..]) => match (digit(high), digit(low)) {
-                (Some(high), Some(low)) => {
-                    bytes = rest;
-                    Some(high << 4 | low)
-                }
-                _ => Some(b'%'),
-            },
-            _ => Some(first),
+pub(crate) fn decoded(bytes: &[u8]) -> impl Iterator<Item = u8> {
+    // A plus is a space, but `%2B` is a plus. Splitting first tells them apart without an allocation.
+    let mut words = bytes.split(|byte| *byte == b'+').map(percent_decode);
+    let first = words.next().into_iter().flatten();
+    first.chain(words.flat_map(|word| once(b' ').chain(word)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Fails if a name is decoded differently, which would change keys and tags.
+    #[test]
+    fn malformed_escape_stands_for_itself() {
+        for (encoded, expected) in
+            [("%zz", "%zz"), ("%", "%"), ("%2", "%2"), ("+a++%2B+", " a  + "), ("%2F%2f", "//"), ("%%41%+1", "%A% 1")]
+        {
+            assert_eq!(decoded(encoded.as_bytes()).collect::<Vec<_>>(), expected.as_bytes(), "{encoded}");
         }
-    })
+    }
 }

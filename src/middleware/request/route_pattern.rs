@@ -2,10 +2,11 @@
 
 use std::borrow::Cow;
 
+use percent_encoding::percent_decode_str;
+
 use super::{
     grpc_key::MethodPattern,
     pattern::{Piece, is_match, is_valid, pieces},
-    query::decoded,
 };
 
 /// A route in axum's syntax, or a prefix of paths.
@@ -120,9 +121,17 @@ pub(crate) fn normalized(path: &str) -> Cow<'_, [u8]> {
     if !path.contains('%') {
         return path.as_bytes().into();
     }
-    // In a path, a plus is no space.
-    let path = path.replace('+', "%2B");
-    let segment =
-        |text: &str| decoded(text.as_bytes()).map(|byte| if byte == b'/' { ENCODED_SLASH } else { byte }).collect();
+    let segment = |text| percent_decode_str(text).map(|byte| if byte == b'/' { ENCODED_SLASH } else { byte }).collect();
     path.split('/').map(segment).collect::<Vec<Vec<u8>>>().join(&b'/').into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Fails if a path is decoded differently, which would change the tags of rules.
+    #[test]
+    fn normalized_path_keeps_plus_and_malformed_escapes() {
+        assert_eq!(*normalized("/%zz/%/%2/a+%2B%20/b%2Fc%2f"), *b"/%zz/%/%2/a++ /b\xffc\xff");
+    }
 }

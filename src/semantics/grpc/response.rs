@@ -1,6 +1,7 @@
 //! Responses to unary gRPC calls, and the ones that other callers may receive.
 
 use http::{HeaderMap, HeaderValue, StatusCode};
+use percent_encoding::percent_decode;
 
 use super::message::{is_grpc, is_single_message};
 use crate::semantics::headers::{parse_digits, single_line};
@@ -107,7 +108,7 @@ pub(crate) fn may_have_committed(fields: &HeaderMap) -> bool {
     match single_line(fields, "grpc-status").map(HeaderValue::as_bytes) {
         Some(b"1") => true,
         Some(b"8" | b"11") => single_line(fields, "grpc-message").is_some_and(|message| {
-            let message = String::from_utf8_lossy(message.as_bytes()).replace("%20", " ");
+            let message = percent_decode(message.as_bytes()).decode_utf8_lossy();
             TOO_LARGE.iter().any(|words| message.contains(words))
         }),
         _ => is_server_failure(fields),
