@@ -1,15 +1,14 @@
-//! Redis users with the ACL permissions that the releases documented.
+//! Redis users with the ACL permissions that the release documents.
 
 use support::Server;
 
 use crate::{
     fleet::{MixedFleet, patient_cluster},
     process::Version::{self, Checkout},
-    release::{Release, Releases},
+    release,
 };
 
 /// The permissions in a guide on Redis.
-#[derive(PartialEq, Eq)]
 struct Permissions {
     on_a_server: String,
     also_on_a_cluster: String,
@@ -17,8 +16,8 @@ struct Permissions {
 }
 
 impl Permissions {
-    fn of(release: Release) -> Self {
-        Self::in_guide(&release.read("docs/redis.md"))
+    fn released() -> Self {
+        Self::in_guide(&release::read("docs/redis.md"))
     }
 
     fn in_guide(guide: &str) -> Self {
@@ -37,21 +36,15 @@ fn with_user(url: &str) -> String {
     url.replace("://", "://shop:password@")
 }
 
-/// Runs the scenarios with a release beside the checkout, and with the checkout in both roles.
-async fn assert_everything_works(release: Release, servers: &[Server], url: &str) {
-    // Two replicas of the checkout need only one run for the same permissions.
-    let first = Release::all().oldest_and_newest().find(|other| Permissions::of(*other) == Permissions::of(release));
-    let alone = (first == Some(release)).then_some([Checkout, Checkout]);
-
-    for versions in Version::pairs(release).into_iter().chain(alone) {
+/// Runs the scenarios with the release beside the checkout, and with the checkout in both roles.
+async fn assert_everything_works(servers: &[Server], url: &str) {
+    for versions in Version::PAIRS.into_iter().chain([[Checkout, Checkout]]) {
         let fleet = MixedFleet::start(versions, servers, &with_user(url), &[]).await;
         fleet.burst_runs_once().await;
         fleet.lock_has_one_holder().await;
-        if fleet.release.includes("0440891") {
-            fleet.stream_reaches_the_other().await;
-            fleet.permits_are_shared().await;
-            fleet.duplicate_waits_for_the_first_attempt().await;
-        }
+        fleet.stream_reaches_the_other().await;
+        fleet.permits_are_shared().await;
+        fleet.duplicate_waits_for_the_first_attempt().await;
         fleet.stored_results_are_hits().await;
         fleet.write_during_a_flight_prevents_its_storing().await;
         fleet.writes_reach_the_other().await;
@@ -69,70 +62,51 @@ async fn assert_everything_works(release: Release, servers: &[Server], url: &str
 fn documented_permissions_are_among_the_released_ones() {
     let lines = |acl: Permissions| [acl.on_a_server, acl.also_on_a_cluster, acl.on_a_sentinel];
     let documented = lines(Permissions::in_guide(include_str!("../../docs/redis.md")));
-    for release in Release::all() {
-        for (line, released) in documented.iter().zip(lines(Permissions::of(release))) {
-            let is_needed = |word: &&str| *word != "+info";
-            let added: Vec<_> = line
-                .split(' ')
-                .filter(is_needed)
-                .filter(|word| !released.split(' ').any(|other| other == *word))
-                .collect();
-            assert!(
-                added.is_empty(),
-                "users of {release} lack {added:?}: work without it, and list it below the line as optional"
-            );
-        }
+    for (line, released) in documented.iter().zip(lines(Permissions::released())) {
+        let added: Vec<_> = line.split(' ').filter(|word| !released.split(' ').any(|other| other == *word)).collect();
+        assert!(
+            added.is_empty(),
+            "users of the release lack {added:?}: work without it, and list it below the line as optional"
+        );
     }
 }
 
 #[tokio::test]
 async fn released_permissions_suffice() {
-    for release in Release::all().oldest_and_newest() {
-        let servers = [Server::start_with(&[])];
-        create_user(&servers[0], &[&Permissions::of(release).on_a_server]).await;
-        assert_everything_works(release, &servers, &servers[0].url()).await;
-    }
+    let servers = [Server::start_with(&[])];
+    create_user(&servers[0], &[&Permissions::released().on_a_server]).await;
+    assert_everything_works(&servers, &servers[0].url()).await;
 }
 
 #[tokio::test]
 async fn released_permissions_suffice_on_a_cluster() {
-    for release in Release::all().oldest_and_newest() {
-        let permissions = Permissions::of(release);
-        let cluster = patient_cluster().await;
-        for server in &cluster.servers {
-            create_user(server, &[&permissions.on_a_server, &permissions.also_on_a_cluster]).await;
-        }
-        assert_everything_works(release, &cluster.servers, &cluster.url()).await;
+    let permissions = Permissions::released();
+    let cluster = patient_cluster().await;
+    for server in &cluster.servers {
+        create_user(server, &[&permissions.on_a_server, &permissions.also_on_a_cluster]).await;
     }
+    assert_everything_works(&cluster.servers, &cluster.url()).await;
 }
 
 #[tokio::test]
 async fn released_permissions_suffice_behind_a_sentinel() {
-    for release in Release::all().oldest_and_newest() {
-        let permissions = Permissions::of(release);
-        let servers = [Server::start_with(&[])];
-        create_user(&servers[0], &[&permissions.on_a_server]).await;
-        let sentinel = Server::start_with(&["--sentinel"]);
-        let () =
-            sentinel.run(&["SENTINEL", "MONITOR", "primary", "127.0.0.1", &servers[0].port().to_string(), "1"]).await;
-        create_user(&sentinel, &[&permissions.on_a_sentinel]).await;
-        let () = sentinel.run(&["ACL", "SETUSER", "default", "off"]).await;
+    let permissions = Permissions::released();
+    let servers = [Server::start_with(&[])];
+    create_user(&servers[0], &[&permissions.on_a_server]).await;
+    let sentinel = Server::start_with(&["--sentinel"]);
+    let () = sentinel.run(&["SENTINEL", "MONITOR", "primary", "127.0.0.1", &servers[0].port().to_string(), "1"]).await;
+    create_user(&sentinel, &[&permissions.on_a_sentinel]).await;
+    let () = sentinel.run(&["ACL", "SETUSER", "default", "off"]).await;
 
-        let url = format!("redis-sentinel://127.0.0.1:{}/primary", sentinel.port());
-        assert_everything_works(release, &servers, &url).await;
-    }
+    let url = format!("redis-sentinel://127.0.0.1:{}/primary", sentinel.port());
+    assert_everything_works(&servers, &url).await;
 }
 
 #[tokio::test]
 async fn released_permissions_suffice_in_another_database() {
-    for release in Release::all().oldest_and_newest() {
-        let servers = [Server::start_with(&[])];
-        create_user(&servers[0], &[&Permissions::of(release).on_a_server, "+select"]).await;
-        let url = with_user(&format!("{}3", servers[0].url()));
+    let servers = [Server::start_with(&[])];
+    create_user(&servers[0], &[&Permissions::released().on_a_server, "+select"]).await;
+    let url = with_user(&format!("{}3", servers[0].url()));
 
-        MixedFleet::start([Version::Release(release), Checkout], &servers, &url, &[])
-            .await
-            .stored_results_are_hits()
-            .await;
-    }
+    MixedFleet::start([Version::Release, Checkout], &servers, &url, &[]).await.stored_results_are_hits().await;
 }

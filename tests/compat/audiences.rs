@@ -67,7 +67,7 @@ pub async fn write(replica: &Replica) {
     }
 }
 
-/// Fails if the mark of an access or the name of its variant changes, or if a response reaches other audiences than in its release.
+/// Fails if the mark of an access or the name of its variant changes, or if a response reaches other audiences than when it was stored.
 pub async fn assert_open(replica: &Replica) {
     let admitted = [
         (get(on("/reports/{number}"), Credentials::IgnoredHeader, REPORT), "for staff"),
@@ -139,20 +139,5 @@ impl MixedFleet<'_> {
         refused().await;
         a.execute(Command::Drain).await;
         until(true, async || fresh_times(&self.servers[0]).await.contains(&NOTE_TTL)).await;
-    }
-
-    /// Fails if `b` does not find the note that names the audience whose refusals on `a` have made a key uncacheable, or takes its own
-    /// audience for another one.
-    pub async fn refusals_are_noted_for_the_other(&self) {
-        let Self { a, b, .. } = self;
-        self.refuse_twice(REPORT).await;
-
-        // One request at a time tries an uncacheable key again, and only the others ask for the note.
-        a.execute(Command::Hold(true)).await;
-        let _trial = a.ask::<Served<Page>>(Command::Request { request: of_visitor(REPORT), page: page(&[], "") });
-        self.until_leading(3).await;
-
-        assert_serves(b, &of_visitor(REPORT), ("bypassed: uncacheable", "new")).await;
-        assert_serves(b, &of_staff(REPORT), ("led", "new")).await;
     }
 }

@@ -42,8 +42,6 @@ pub enum Command {
     Drain,
     /// All metrics, in the format of Prometheus. -> `String`
     Metrics,
-
-    // Since 0440891.
     /// Sends a `GET` through [`Layer::Plain`], whose handler produces its body in parts. -> `Served<Download>`
     Stream(Stream),
     /// Lets each handler of a `Stream` produce this many parts. -> `()`
@@ -54,8 +52,6 @@ pub enum Command {
     Resolve { scope: String, key: String, body: Option<String> },
     /// Reads a settings file in JSON. -> `Option<String>`, the error
     Parse(Settings, String),
-
-    // Since a989087.
     /// Applies the rules of [`Layer::Rules`] for a write. -> `()`
     ApplyRules { method: String, path: String },
     /// Invalidates a path of [`Layer::Rules`]. -> `()`
@@ -70,20 +66,14 @@ pub enum Command {
     InvalidateSettling(Key),
     /// The write routes that the live page names beside a mismatch of [`Layer::Journal`]. -> `Option<Vec<String>>`
     WritesBeforeMismatch,
-
-    // Since 017574d6.
     /// Like `Request`, from a client that leaves at `GiveUp`. -> `Option<Served<Page>>`, which is `None` if it has left
     ImpatientRequest { request: Request, page: Page },
     /// -> `()`
     GiveUp,
     /// -> `()`
     PurgeTags(Vec<String>),
-
-    // Since 14b3a443.
     /// Calls the group, as a caller that leaves at `GiveUp`. -> `Ended`
     Call(Call),
-
-    // Since cd9abcca.
     /// Commits a write to these keys of the group. -> `()`
     WriteMany(Vec<Key>),
 }
@@ -114,8 +104,6 @@ pub enum Layer {
     Graphql,
     /// Has the metadata `x-theme` in its key.
     Grpc,
-
-    // Since 0440891.
     /// An `IdempotencyLayer` with the scope `x-account`, also nested below `/nested`. It stores neither a 400 nor more than 20 000 bytes.
     Idempotent,
     /// `Plain` in shadow mode. It ignores the cookie `_ga`.
@@ -129,8 +117,6 @@ pub enum Layer {
     GrpcFromFile(String),
     /// `Grpc`, with the settings in this JSON too.
     GrpcWith(String),
-
-    // Since a989087.
     /// `Plain` with `everything()` and rules between routes, also nested below `/nested`.
     Rules,
     /// Has the rule `/shop.Prices/Set*=/shop.Prices/Get*,/shop.Cart/Total`.
@@ -141,8 +127,6 @@ pub enum Layer {
     Settling,
     /// Is in shadow mode, and keeps its findings for the live page.
     Journal,
-
-    // Since 017574d6.
     /// On `/staff/{page}`: a layer, middleware that answers "please sign in" without `Authorization`, and a clone that ignores that header.
     Guarded,
     /// `Guarded` with `limit_bypassed`, and with the two permits of the limit `postgres`.
@@ -155,14 +139,10 @@ pub enum Layer {
     Outgoing,
     /// Wraps a client, and has a `message_key`.
     GrpcOutgoing,
-
-    // Since 14b3a443.
     /// Ignores the first segment of `/{_version}/avatars/{id}`, and remembers for a day that a key is uncacheable.
     Audience(Audience),
     /// Caches for between half a day and a day.
     Jittered,
-    /// The same for all methods of `shop.Catalog`.
-    GrpcJittered,
 }
 
 /// One of several programs whose layers have the same name.
@@ -226,8 +206,6 @@ pub enum Settings {
     Group,
     Grpc,
     Layer,
-
-    // Since a989087.
     Idempotency,
 }
 
@@ -281,20 +259,14 @@ pub enum Key {
     Version2(u64),
     /// A number, in the group with a stale window.
     Stale(u64),
-
-    // Since 0440891.
     /// A number, in shadow mode.
     Shadow(u64),
     /// A number, in a shadow mode that observes half of all keys.
     Sampled(u64),
     /// A number, with two permits of the limit with this name or of the group's own.
     Limited(Option<String>, u64),
-
-    // Since 14b3a443.
     /// A key with an `Option` and a `bool`.
     Optional(Option<(u64, bool)>),
-    /// A number, in the group with `hedge`.
-    Hedged(u64),
     /// A number, in a group that caches for between half a day and a day.
     Jittered(u64),
     /// A number, in a group whose values expire after a millisecond, and then replace errors for a day.

@@ -1,4 +1,4 @@
-//! The data that the releases have left in Redis, as committed fixtures.
+//! The data that this crate has left in Redis, as committed fixtures.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,12 +13,12 @@ use support::Server;
 
 use crate::{
     commands::{Command, Held},
+    fixture::Fixture,
     fleet::MixedFleet,
     journal, nesting,
     observe::until,
     process::{Replica, Version},
-    release::{Release, Releases},
-    samples, unfinished,
+    release, samples, unfinished,
 };
 
 /// Stands for the id of the server's process, which the list of purges contains. Replicas take another id for a restart from a snapshot,
@@ -29,32 +29,26 @@ const RUN_ID: &str = "<run_id>";
 /// a rule, a window, an expiry, the journal, a depth, a provisional mark, the note of an inner layer or an audience changes its name or
 /// its format.
 #[tokio::test]
-async fn fixtures_of_each_release_open_whole() {
-    for release in Release::all() {
-        assert_open(&release.fixture("redis"), release).await;
+async fn each_fixture_opens_whole() {
+    for fixture in Fixture::ALL {
+        assert_open(&fixture.file("redis"), fixture).await;
     }
 }
 
-/// Fails if the fixtures can no longer be made again. `tests/compat/run record` copies one of these recordings.
+/// Fails if the fixture of the release can no longer be made again. `tests/compat/run record` copies this recording.
 #[tokio::test]
-async fn new_recording_of_a_release_opens_whole() {
-    for release in Release::all().newest() {
-        let recording = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("{release}.redis"));
-        fs::write(&recording, record(release).await).unwrap();
-        assert_open(&recording, release).await;
-    }
+async fn new_recording_of_the_release_opens_whole() {
+    let recording = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("{}.redis", release::commit()));
+    fs::write(&recording, record().await).unwrap();
+    assert_open(&recording, Fixture::Release).await;
 }
 
-async fn record(release: Release) -> String {
+async fn record() -> String {
     let server = Server::start_with(&[]);
-    let replica = Replica::start(Version::Release(release), &server.url(), &[]).await;
-    samples::write(&replica, release).await;
-    if release.includes("a989087") {
-        journal::write(&replica, &server).await;
-    }
-    if release.includes("017574d6") {
-        nesting::write_note(&replica, &server).await;
-    }
+    let replica = Replica::start(Version::Release, &server.url(), &[]).await;
+    samples::write(&replica).await;
+    journal::write(&replica, &server).await;
+    nesting::write_note(&replica, &server).await;
 
     assert!(replica.ask::<bool>(Command::TryPrefixedLock).await);
     // A lock with a holder, and a caller in its queue.
@@ -63,28 +57,26 @@ async fn record(release: Release) -> String {
     until(true, async || crate::fleet::is_queued(&server, "waiter").await).await;
 
     // This comes last, because its notes expire within seconds.
-    let fleet = MixedFleet::start([Version::Release(release); 2], from_ref(&server), &server.url(), &[]).await;
-    if release.includes("cd9abcca") {
-        fleet.leave_work_unfinished().await;
-    }
+    let fleet = MixedFleet::start([Version::Release; 2], from_ref(&server), &server.url(), &[]).await;
+    fleet.leave_work_unfinished().await;
     dump(&server).await
 }
 
-async fn assert_open(commands: &Path, release: Release) {
+async fn assert_open(commands: &Path, fixture: Fixture) {
     println!("loading {}", commands.display());
     let server = Server::start_with(&[]);
-    let commands = fs::read_to_string(commands).expect("`tests/compat/run record COMMIT` makes the fixture");
+    let commands = fs::read_to_string(commands).expect("`tests/compat/run record` makes the fixture");
     load(&server, &commands).await;
     let checkout = Replica::start(Version::Checkout, &server.url(), &[]).await;
 
-    samples::assert_open(&checkout, release).await;
-    if release.includes("a989087") {
+    samples::assert_open(&checkout, fixture).await;
+    if fixture >= Fixture::Rules {
         journal::assert_open(&checkout, &server).await;
     }
-    if release.includes("017574d6") {
+    if fixture.has_marked_pages() {
         nesting::assert_note_opens(&checkout).await;
     }
-    if release.includes("cd9abcca") {
+    if fixture >= Fixture::Release {
         unfinished::assert_open(&checkout).await;
     }
 
@@ -95,7 +87,7 @@ async fn assert_open(commands: &Path, release: Release) {
 
     assert!(!checkout.ask::<bool>(Command::TryPrefixedLock).await, "the lock with a prefix has a second holder");
     let try_lock = async || checkout.ask::<Option<Held>>(Command::TryLock { token: "next".into() }).await;
-    assert_eq!(try_lock().await, None, "the lock of the release has a second holder");
+    assert_eq!(try_lock().await, None, "the recorded lock has a second holder");
     let holder = checkout.ask::<Option<Held>>(Command::Holder).await.expect("the lock is held");
     assert_eq!(holder.metadata.as_deref(), Some("holder"));
     checkout.execute(Command::Unlock { token: "holder".into() }).await;
@@ -125,7 +117,7 @@ async fn dump(server: &Server) -> String {
                 ("ZADD", members.iter().map(|(member, score)| format!("{score} {}", quoted(member))).collect())
             }
             "none" => continue,
-            other => panic!("{key} is a {other}, which no release writes"),
+            other => panic!("{key} is a {other}, which this crate never writes"),
         };
         commands += &format!("{command} {key} {}\n", arguments.join(" "));
         if left >= 0 {

@@ -1,4 +1,4 @@
-//! The examples, with every flag and every route that they had in a release.
+//! The examples, with every flag and every route that they had in the release.
 
 use std::{collections::BTreeSet, fs, path::Path, process::Stdio};
 
@@ -16,7 +16,7 @@ use tokio::{
     process::Command,
 };
 
-use crate::release::{ROOT, Release};
+use crate::release::{self, ROOT};
 
 /// A method, a path, a request body, and the status of the response.
 type Route<'a> = (&'a str, &'a str, &'a str, u16);
@@ -40,33 +40,31 @@ async fn assert_fields(address: &str, path: &str, fields: &[&str]) {
     assert!(fields.iter().all(|field| object.get(field).is_some()), "{path} must have {fields:?}: {object}");
 }
 
-/// Fails if an example, one of its flags or one of its routes is removed or renamed. The sources of the releases name them all. The
+/// Fails if an example, one of its flags or one of its routes is removed or renamed. The sources of the release name them all. The
 /// tests below add values, methods and responses.
 #[tokio::test]
 async fn released_flags_and_routes_exist() {
-    for release in Release::all() {
-        let examples = fs::read_dir(release.root().join("examples")).unwrap().map(|entry| entry.unwrap().path());
-        let mut count = 0;
-        for released in examples.filter(|directory| directory.join("main.rs").exists()) {
-            let name = released.file_name().unwrap().to_str().unwrap();
-            let released = source(&released);
-            let current = source(&Path::new(ROOT).join("examples").join(name));
-            let removed: Vec<_> = routes(&released).difference(&routes(&current)).copied().collect();
-            assert!(removed.is_empty(), "{name} of {release} has the routes {removed:?}");
+    let examples = fs::read_dir(release::root().join("examples")).unwrap().map(|entry| entry.unwrap().path());
+    let mut count = 0;
+    for released in examples.filter(|directory| directory.join("main.rs").exists()) {
+        let name = released.file_name().unwrap().to_str().unwrap();
+        let released = source(&released);
+        let current = source(&Path::new(ROOT).join("examples").join(name));
+        let removed: Vec<_> = routes(&released).difference(&routes(&current)).copied().collect();
+        assert!(removed.is_empty(), "{name} of the release has the routes {removed:?}");
 
-            let flags = declared_flags(&released);
-            count += flags.len();
-            if flags.is_empty() {
-                continue;
-            }
-            // These are not built with the others, because they need sqlx. The tier `postgres` runs them.
-            let needs_sqlx = matches!(name, "blog" | "payments");
-            let accepted = if needs_sqlx { declared_flags(&current) } else { flags_in_help(name).await };
-            let removed: Vec<_> = flags.difference(&accepted).collect();
-            assert!(removed.is_empty(), "{name} of {release} has the flags {removed:?}");
+        let flags = declared_flags(&released);
+        count += flags.len();
+        if flags.is_empty() {
+            continue;
         }
-        assert!(count > 60, "only {count} flags are found in {release}, so this test proves too little");
+        // These are not built with the others, because they need sqlx. The tier `postgres` runs them.
+        let needs_sqlx = matches!(name, "blog" | "payments");
+        let accepted = if needs_sqlx { declared_flags(&current) } else { flags_in_help(name).await };
+        let removed: Vec<_> = flags.difference(&accepted).collect();
+        assert!(removed.is_empty(), "{name} of the release has the flags {removed:?}");
     }
+    assert!(count > 60, "only {count} flags are found in the release, so this test proves too little");
 }
 
 /// Returns the code of the example in a directory.

@@ -1,4 +1,4 @@
-//! A rolling deploy: a replica of a release and one of the checkout on one Redis. Each scenario runs with both in each role.
+//! A rolling deploy: a replica of the release and one of the checkout on one Redis. Each scenario runs with both in each role.
 
 use std::{
     collections::BTreeSet,
@@ -10,9 +10,9 @@ use support::{Server, cluster::Cluster};
 
 use crate::{
     commands::{Command, Held, Key, Layer, Page, Served, Value},
+    fixture::Fixture,
     observe::until,
     process::{Replica, Version},
-    release::{Release, Releases},
     samples::{self, assert_whole, get, noise, page, request, value},
 };
 
@@ -21,140 +21,64 @@ pub struct MixedFleet<'a> {
     pub servers: &'a [Server],
     pub a: Replica,
     pub b: Replica,
-    /// The newest release whose features both have.
-    pub release: Release,
     database: u8,
 }
 
-/// Defines two tests for each scenario, which run it with these releases: `a` is the release in one of them, and the checkout in the
-/// other.
+/// Defines two tests for each scenario: `a` is the release in one of them, and the checkout in the other.
 macro_rules! in_both_roles {
-    ($($scenario:ident $flags:tt for $releases:expr;)*) => {
+    ($($scenario:ident $flags:tt;)*) => {
         $(mod $scenario {
-            in_both_roles!(@ $scenario $flags $releases; release_first 0);
-            in_both_roles!(@ $scenario $flags $releases; checkout_first 1);
+            in_both_roles!(@ $scenario $flags; release_first 0);
+            in_both_roles!(@ $scenario $flags; checkout_first 1);
         })*
     };
-    (@ $scenario:ident $flags:tt $releases:expr; $test:ident $order:literal) => {
+    (@ $scenario:ident $flags:tt; $test:ident $order:literal) => {
         #[tokio::test]
         async fn $test() {
             use super::*;
 
-            for release in $releases {
-                let servers = [Server::start_with(&[])];
-                let fleet = MixedFleet::start(Version::pairs(release)[$order], &servers, &servers[0].url(), &$flags).await;
-                fleet.$scenario().await;
-            }
+            let servers = [Server::start_with(&[])];
+            MixedFleet::start(Version::PAIRS[$order], &servers, &servers[0].url(), &$flags).await.$scenario().await;
         }
     };
 }
 
+// A scenario belongs here if its failure would cost a wrong or outdated result, a repeated effect, or the limit of a database.
 in_both_roles! {
-    burst_runs_once [] for Release::all().oldest_and_newest();
-    follower_replaces_a_leader_without_a_result [] for Release::all().oldest_and_newest();
-    // Each release is the oldest one for some of the samples.
-    stored_results_are_hits [] for Release::all();
-    writes_reach_the_other [] for Release::all().oldest_and_newest();
-    write_during_a_flight_prevents_its_storing [] for Release::all().oldest_and_newest();
-    purge_all_reaches_results_without_tags [] for Release::all().oldest_and_newest();
-    writes_reach_the_near_cache ["--near-cache"] for Release::all().oldest_and_newest();
-    lock_has_one_holder [] for Release::all().oldest_and_newest();
-    nested_layers_share_hits_and_writes [] for Release::all().oldest_and_newest();
+    burst_runs_once [];
+    follower_replaces_a_leader_without_a_result [];
+    stored_results_are_hits [];
+    audiences_stay_apart [];
+    nested_layers_share_hits_and_writes [];
+    value_for_errors_is_a_miss_for_the_other [];
+    stream_reaches_the_other [];
+    broken_stream_resumes_on_the_other [];
 
-    large_body_runs_on_each_version [] for Release::before("0440891").oldest_and_newest();
+    writes_reach_the_other [];
+    writes_reach_the_near_cache ["--near-cache"];
+    write_during_a_flight_prevents_its_storing [];
+    purge_all_reaches_results_without_tags [];
+    rules_reach_the_other [];
+    windows_reach_the_other [];
+    expiries_reach_the_other [];
+    failed_write_expires_the_pages_of_the_other [];
+    grpc_write_reaches_the_replies_of_the_other [];
+    group_write_reaches_the_other [];
+    late_commit_reaches_the_other [];
 
-    stream_reaches_the_other [] for Release::since("0440891").oldest_and_newest();
-    broken_stream_resumes_on_the_other [] for Release::since("0440891").oldest_and_newest();
-    permits_are_shared [] for Release::since("0440891").oldest_and_newest();
-    // Each release has another script, which must update or delete the summary of the pool.
-    limit_holds_after_each_has_used_it [] for Release::since("0440891");
-    duplicate_waits_for_the_first_attempt [] for Release::since("0440891").oldest_and_newest();
-    attempt_of_a_dead_replica_is_not_repeated [] for Release::since("0440891").oldest_and_newest();
-    write_with_a_large_response_is_not_repeated [] for Release::since("0440891").oldest_and_newest();
-    invalidation_removes_the_fingerprint [] for Release::since("0440891").oldest_and_newest();
-    multipart_retry_is_replayed [] for Release::since("0440891").oldest_and_newest();
-
-    rules_reach_the_other [] for Release::since("a989087").oldest_and_newest();
-    windows_reach_the_other [] for Release::since("a989087").oldest_and_newest();
-    expiries_reach_the_other [] for Release::since("a989087").oldest_and_newest();
-    failed_write_expires_the_pages_of_the_other [] for Release::since("a989087").oldest_and_newest();
-    mismatch_names_the_writes_of_the_other [] for Release::since("a989087").oldest_and_newest();
-
-    hedge_outruns_the_other [] for Release::since("017574d6").oldest_and_newest();
-    leader_outruns_the_hedge_of_the_other [] for Release::since("017574d6").oldest_and_newest();
-    long_queue_is_reported_to_the_other [] for Release::since("017574d6").oldest_and_newest();
-    inner_layer_is_noted_for_the_other [] for Release::since("017574d6").oldest_and_newest();
-    audit_notes_reach_the_other [] for Release::since("017574d6").oldest_and_newest();
-
-    audiences_stay_apart [] for Release::since("14b3a443").oldest_and_newest();
-    refusals_are_noted_for_the_other [] for Release::since("14b3a443").oldest_and_newest();
-    summary_of_the_pool_is_shared [] for Release::since("14b3a443").oldest_and_newest();
-    jittered_results_are_hits [] for Release::since("14b3a443").oldest_and_newest();
-    failure_leaves_the_expired_value_to_the_other [] for Release::since("14b3a443").oldest_and_newest();
-    group_hedge_outruns_the_other [] for Release::since("14b3a443").oldest_and_newest();
-    group_leader_outruns_the_hedge_of_the_other [] for Release::since("14b3a443").oldest_and_newest();
+    lock_has_one_holder [];
+    permits_are_shared [];
+    limit_holds_after_each_has_used_it [];
+    duplicate_waits_for_the_first_attempt [];
+    attempt_of_a_dead_replica_is_not_repeated [];
+    write_with_a_large_response_is_not_repeated [];
+    multipart_retry_is_replayed [];
 }
 
-/// Each release has stored other tags with its replies.
-#[tokio::test]
-async fn grpc_write_reaches_the_replies_of_each_release() {
-    for release in Release::all() {
-        let servers = [Server::start_with(&[])];
-        let fleet = MixedFleet::start(Version::pairs(release)[1], &servers, &servers[0].url(), &[]).await;
-        fleet.grpc_write_reaches_the_replies_of_the_other().await;
-    }
-}
-
-/// Defines a test for each scenario in which only `a` needs the release with this commit.
-macro_rules! with_newer_a {
-    ($($scenario:ident since $commit:literal;)*) => {
-        $(#[tokio::test]
-        async fn $scenario() {
-            let earlier = Release::before($commit).oldest_and_newest().map(|release| Version::pairs(release)[1]);
-            for versions in earlier.chain(Release::since($commit).oldest_and_newest().flat_map(Version::pairs)) {
-                let servers = [Server::start_with(&[])];
-                MixedFleet::start(versions, &servers, &servers[0].url(), &[]).await.$scenario().await;
-            }
-        })*
-    };
-}
-
-with_newer_a! {
-    borrowed_work_shares_its_flight since "14b3a443";
-    value_for_errors_is_a_miss_for_the_other since "14b3a443";
-    group_write_reaches_the_other since "14b3a443";
-    late_commit_reaches_the_other since "14b3a443";
-    group_hedge_outruns_a_plain_run since "14b3a443";
-}
-
-/// Fails if a release without expiries ignores one, or if an expiry brings back a page that such a release has removed.
-#[tokio::test]
-async fn expiry_is_a_removal_to_an_earlier_release() {
-    for release in Release::before("a989087").oldest_and_newest() {
-        let servers = [Server::start_with(&[])];
-        let fleet = MixedFleet::start(Version::pairs(release)[1], &servers, &servers[0].url(), &[]).await;
-        let put = |path, status| Command::Request {
-            request: request(Layer::Plain, "PUT", path, &[], ""),
-            page: Page { status, ..page(&[], "") },
-        };
-        for (cached, path) in [(Cached::Page("/page"), "/page"), (Cached::Variants("/variants"), "/variants")] {
-            fleet.cache(&cached).await;
-            fleet.a.ask::<serde_json::Value>(put(path, 500)).await;
-            assert_eq!(cached.read(&fleet.b, "new").await, "new", "{path}");
-        }
-        for (cached, path) in [(Cached::Page("/removed"), "/removed"), (Cached::Variants("/all"), "/all")] {
-            fleet.cache(&cached).await;
-            fleet.a.ask::<serde_json::Value>(put(path, 500)).await;
-            fleet.b.ask::<serde_json::Value>(put(path, 200)).await;
-            assert_eq!(cached.read(&fleet.a, "new").await, "new", "{path}");
-        }
-    }
-}
-
-/// Fails if the versions do not work together in a database other than 0, where their messages differ.
+/// Fails if the versions do not work together in a database other than 0, which their messages name.
 #[tokio::test]
 async fn fleet_works_in_another_database() {
-    for versions in Release::all().oldest_and_newest().flat_map(Version::pairs) {
+    for versions in Version::PAIRS {
         let servers = [Server::start_with(&[])];
         let url = format!("{}1", servers[0].url());
         MixedFleet::start(versions, &servers, &url, &["--near-cache"]).await.writes_reach_the_near_cache().await;
@@ -169,7 +93,7 @@ async fn fleet_works_in_another_database() {
 /// Fails if a purge by one version in the database 1 removes what the other version has stored in the database 0.
 #[tokio::test]
 async fn purges_stay_in_their_database() {
-    for [production, staging] in Release::all().oldest_and_newest().flat_map(Version::pairs) {
+    for [production, staging] in Version::PAIRS {
         let servers = [Server::start_with(&[])];
         let fleet = MixedFleet::start([production; 2], &servers, &servers[0].url(), &["--near-cache"]).await;
         let staging = Replica::start(staging, &format!("{}1", servers[0].url()), &[]).await;
@@ -190,15 +114,12 @@ async fn purges_stay_in_their_database() {
 /// carry their changes to each other's near caches.
 #[tokio::test]
 async fn versions_share_the_channels_of_each_node() {
-    for release in Release::since("14b3a443").oldest_and_newest() {
-        let cluster = patient_cluster().await;
-        let versions = Version::pairs(release)[0];
-        let _fleet = MixedFleet::start(versions, &cluster.servers, &cluster.url(), &["--near-cache"]).await;
+    let cluster = patient_cluster().await;
+    let _fleet = MixedFleet::start(Version::PAIRS[0], &cluster.servers, &cluster.url(), &["--near-cache"]).await;
 
-        for node in &cluster.servers {
-            for channels in ["sf2:shop:inbox:near*", "sf2:shop:inbox:all*"] {
-                until(BTreeSet::from([2]), async || subscribers(node, channels).await).await;
-            }
+    for node in &cluster.servers {
+        for channels in ["sf2:shop:inbox:near*", "sf2:shop:inbox:all*"] {
+            until(BTreeSet::from([2]), async || subscribers(node, channels).await).await;
         }
     }
 }
@@ -223,18 +144,8 @@ pub async fn patient_cluster() -> Cluster {
 
 impl<'a> MixedFleet<'a> {
     pub async fn start([a, b]: [Version; 2], servers: &'a [Server], url: &str, flags: &[&str]) -> Self {
-        let release = match (a, b) {
-            (Version::Release(release), _) | (_, Version::Release(release)) => release,
-            _ => Release::all().last().expect("there is a release"),
-        };
         let database = url.rsplit('/').next().and_then(|path| path.parse().ok()).unwrap_or(0);
-        Self {
-            servers,
-            database,
-            a: Replica::start(a, url, flags).await,
-            b: Replica::start(b, url, flags).await,
-            release,
-        }
+        Self { servers, database, a: Replica::start(a, url, flags).await, b: Replica::start(b, url, flags).await }
     }
 
     /// Fails if `b` does not wait for a flight of `a`, or cannot read its result: in the notice, after it, or from an upload.
@@ -256,23 +167,6 @@ impl<'a> MixedFleet<'a> {
         assert!(self.burst::<Served<Value>>(run, 10).await.iter().all(|served| served.content.text == "once"));
         let job = Command::RunStrict { key: Key::Text("job".into()), value: value("once", &[]) };
         assert!(self.burst::<Value>(job, 10).await.iter().all(|value| value.text == "once"));
-    }
-
-    /// The first release neither offers nor reads streams. Fails if `b` keeps waiting for a body that it cannot receive.
-    pub async fn large_body_runs_on_each_version(&self) {
-        let Self { a, b, .. } = self;
-        let pages = ["a", "b"].map(|letter| page(&[], &letter.repeat(1_200_000)));
-        let request = |page: &Page| Command::Request { request: get("/large", &[]), page: page.clone() };
-
-        a.execute(Command::Hold(true)).await;
-        let leader = a.ask::<Served<Page>>(request(&pages[0]));
-        self.until_leading(1).await;
-        let follower = b.ask::<Served<Page>>(request(&pages[1]));
-        until(true, async || self.has_follower().await).await;
-        a.execute(Command::Hold(false)).await;
-
-        assert_whole(leader.await.content, &pages[0]);
-        assert_whole(follower.await.content, &pages[1]);
     }
 
     /// Sends a command this many times to each replica while `a` leads, and returns the replies of `b`. Fails unless one of all runs.
@@ -345,7 +239,7 @@ impl<'a> MixedFleet<'a> {
         self.of_the_flight("w").await.is_some_and(|inboxes| !inboxes.is_empty())
     }
 
-    /// Returns a field in the state of the running flight. Released replicas read the same fields, so their names are fixed.
+    /// Returns a field in the state of the running flight. All replicas read the same fields, so their names are fixed.
     pub async fn of_the_flight(&self, field: &str) -> Option<Vec<u8>> {
         // One script, because this is polled while a hundred other keys may have a state.
         const FIND: &str = "if ARGV[2] ~= '0' then redis.call('SELECT', ARGV[2]) end
@@ -361,8 +255,8 @@ impl<'a> MixedFleet<'a> {
     }
 
     pub async fn stored_results_are_hits(&self) {
-        samples::write(&self.a, self.release).await;
-        samples::assert_open(&self.b, self.release).await;
+        samples::write(&self.a).await;
+        samples::assert_open(&self.b, Fixture::Release).await;
     }
 
     /// Fails if `b` returns a result that it has stored and read after `a` has changed it.

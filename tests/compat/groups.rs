@@ -1,4 +1,4 @@
-//! The calls and settings of a group that 14b3a443 has added. In most scenarios only `a` uses them, so `b` can be any release.
+//! The borrowed work, the writes and the values for errors of a group.
 
 use crate::{
     commands::{Call, Command, Ended, Key, Method, Served, Value},
@@ -13,12 +13,12 @@ pub fn call(method: Method, key: Key, text: Option<&str>) -> Command {
     Command::Call(Call { method, key, result: text.map(|text| value(text, &[])) })
 }
 
-pub fn returned(text: &str) -> Ended {
+fn returned(text: &str) -> Ended {
     Ended::Returned(value(text, &[]))
 }
 
-/// Returns the text of a number on any release. If the work runs, it returns `text`.
-pub async fn read(replica: &Replica, number: u64, text: &str) -> String {
+/// Returns the text of a number. If the work runs, it returns `text`.
+async fn read(replica: &Replica, number: u64, text: &str) -> String {
     replica.run(&Key::Number(number), &value(text, &[])).await.content.text
 }
 
@@ -51,36 +51,6 @@ async fn keep_for_errors(replica: &Replica, number: u64) {
 }
 
 impl MixedFleet<'_> {
-    /// Fails if `b` runs its own work beside borrowed work, or the reverse, or keeps waiting for a leader that has left.
-    pub async fn borrowed_work_shares_its_flight(&self) {
-        let Self { a, b, .. } = self;
-        let borrowed = |number| a.ask::<Ended>(call(Method::RunBorrowed, Key::Number(number), Some("of a")));
-        let plain =
-            |number| b.ask::<Served<Value>>(Command::Run { key: Key::Number(number), value: value("of b", &[]) });
-
-        b.execute(Command::Hold(true)).await;
-        let leader = plain(0);
-        self.until_led_by(b, 1).await;
-        let follower = borrowed(0);
-        until(true, async || self.has_follower().await).await;
-        b.execute(Command::Hold(false)).await;
-        assert_eq!(follower.await, Ended::Returned(leader.await.content));
-        b.execute(Command::Drain).await;
-
-        let ends = [(1, Command::Hold(false), returned("of a"), "of a"), (2, Command::GiveUp, Ended::Left, "of b")];
-        for (number, end, of_leader, of_follower) in ends {
-            a.execute(Command::Hold(true)).await;
-            let leader = borrowed(number);
-            self.until_leading(number).await;
-            let follower = plain(number);
-            until(true, async || self.has_follower().await).await;
-
-            a.execute(end).await;
-            assert_eq!((leader.await, &*follower.await.content.text), (of_leader, of_follower));
-            a.execute(Command::Drain).await;
-        }
-    }
-
     /// Fails if `b` serves a value that `a` only keeps for errors, or if its invalidation spares such a value.
     pub async fn value_for_errors_is_a_miss_for_the_other(&self) {
         let Self { a, b, .. } = self;
@@ -90,24 +60,6 @@ impl MixedFleet<'_> {
         keep_for_errors(a, 2).await;
         b.execute(Command::Invalidate(Key::Number(2))).await;
         assert_eq!(a.ask::<Ended>(call(Method::Run, Key::ForErrors(2), None)).await, Ended::Failed);
-    }
-
-    /// Fails if a follower on `b` waits for its own work, instead of receiving the expired value, when the work of `a` fails.
-    pub async fn failure_leaves_the_expired_value_to_the_other(&self) {
-        let Self { a, b, .. } = self;
-        keep_for_errors(a, 1).await;
-        let before = a.executions().await;
-
-        for replica in [a, b] {
-            replica.execute(Command::Hold(true)).await;
-        }
-        let leader = a.ask::<Ended>(call(Method::Run, Key::ForErrors(1), None));
-        self.until_leading(before + 1).await;
-        let follower = b.ask::<Ended>(call(Method::Run, Key::ForErrors(1), Some("of b")));
-        until(true, async || self.has_follower().await).await;
-        a.execute(Command::Hold(false)).await;
-
-        assert_eq!([leader.await, follower.await], [returned("kept"), returned("kept")]);
     }
 
     /// Fails if `b` returns a value, or stores the result of running work, after a `write` of `a` has committed.

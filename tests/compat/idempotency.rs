@@ -95,13 +95,13 @@ pub async fn assert_open(replica: &Replica) {
 }
 
 /// Leaves a key with a multipart fingerprint, and a key whose response was too large.
-pub async fn write_since_a989087(replica: &Replica) {
+pub async fn write_uploads(replica: &Replica) {
     send_upload(replica).await;
     replica.request(&payment("not stored"), &page(&[], &"x".repeat(30_000))).await;
 }
 
 /// Fails if the hash without the boundary, its field, or the substitute for a large response change.
-pub async fn assert_open_since_a989087(replica: &Replica) {
+pub async fn assert_uploads_open(replica: &Replica) {
     assert_upload_is_replayed(replica, "second").await;
     let retry = replica.request(&payment("not stored"), &page(&[], "a second effect")).await;
     assert_problem(&retry.content, 500, "response-too-large");
@@ -119,12 +119,11 @@ async fn assert_upload_is_replayed(replica: &Replica, boundary: &str) {
 }
 
 impl MixedFleet<'_> {
-    /// Fails if `b` does not recognize a multipart request that `a` has executed. Before a989087, a retry must keep its boundary.
+    /// Fails if `b` does not recognize a multipart request that `a` has executed.
     pub async fn multipart_retry_is_replayed(&self) {
         send_upload(&self.a).await;
-        assert_upload_is_replayed(&self.b, "first").await;
-        if self.release.includes("a989087") {
-            assert_upload_is_replayed(&self.b, "second").await;
+        for boundary in ["first", "second"] {
+            assert_upload_is_replayed(&self.b, boundary).await;
         }
     }
 
@@ -191,7 +190,7 @@ impl MixedFleet<'_> {
         assert_eq!(b.executions().await, 0);
     }
 
-    /// Returns the entry that has an owner, with its server. Released replicas read the same fields, so their names are fixed.
+    /// Returns the entry that has an owner, with its server. All replicas read the same fields, so their names are fixed.
     async fn running_attempt(&self) -> (&Server, String) {
         for server in self.servers {
             for entry in server.run::<Vec<String>>(&["KEYS", "sf2:shop:*}:i"]).await {

@@ -7,6 +7,7 @@ use serde_json::json;
 use self::Effect::{Expired, Fallback, Kept, Removed, Settling};
 use crate::{
     commands::{Command, Key, Layer, Method, Page, Request, Served, Value},
+    fixture::Fixture,
     fleet::MixedFleet,
     groups::call,
     observe::until,
@@ -243,9 +244,9 @@ fn wide_writes() -> Vec<Sample> {
 fn from_files() -> Vec<Sample> {
     let file = |section| json!({ "ttl": "1day", "stale_while_revalidate": "1day", "invalidation": section });
     let everything = &Layer::FromFile(file(json!({ "everything": true })).to_string());
-    let rules = json!({ "expire": true, "rules": "PUT /items/{id}=/lists,/lists/{id};/login=" });
+    let rules = json!({ "expiring": true, "rules": "PUT /items/{id}=/lists,/lists/{id};/login=" });
     let rules = &Layer::FromFile(file(rules).to_string());
-    let mut grpc = file(json!({ "expire": true, "rules": ["/shop.Prices/Set*=/shop.Prices/Get*,/shop.Cart/Total"] }));
+    let mut grpc = file(json!({ "expiring": true, "rules": ["/shop.Prices/Set*=/shop.Prices/Get*,/shop.Cart/Total"] }));
     grpc["methods"] = json!("/shop.Prices/Get*, /shop.Cart/*");
 
     vec![
@@ -296,16 +297,21 @@ pub async fn write(replica: &Replica) {
 }
 
 /// Fails if the hash of a rule's tag, a marker in the list of purges, the mark of an expired record or the times of writes change.
-pub async fn assert_open(replica: &Replica) {
-    assert_effects(&all(), replica).await;
+pub async fn assert_open(replica: &Replica, fixture: Fixture) {
+    for (read, effect) in results(&all()) {
+        let is_value = matches!(read, Read::Value(..) | Read::SettlingValue(_));
+        // The window of a write still counts for a page that is a miss anyway.
+        let is_unchanged = is_value || fixture.has_marked_pages() || matches!(effect, Settling);
+        read.assert_shows(if is_unchanged { *effect } else { Removed }, replica).await;
+    }
 }
 
-pub async fn write_since_14b3a443(replica: &Replica) {
+pub async fn write_by_group(replica: &Replica) {
     apply(&group_writes(), replica, replica).await;
 }
 
 /// Fails if a value returns that `Group::write` has removed, or if the window of that write is lost.
-pub async fn assert_open_since_14b3a443(replica: &Replica) {
+pub async fn assert_group_writes_open(replica: &Replica) {
     assert_effects(&group_writes(), replica).await;
 }
 
@@ -351,7 +357,7 @@ impl MixedFleet<'_> {
         without_rules.assert_shows(Removed, &self.b).await;
     }
 
-    /// Fails if `writes` or the `PurgeTags` of a call on the checkout, which is `a`, miss a reply that the release `b` has stored.
+    /// Fails if `writes` or the `PurgeTags` of a call on `a` miss a reply that `b` has stored.
     pub async fn grpc_write_reaches_the_replies_of_the_other(&self) {
         let with_writes = Layer::GrpcWith(json!({ "writes": ["/shop.Catalog/Edit"] }).to_string());
         let find = |layer: &Layer, host: &str, tag: &str| {
@@ -366,10 +372,8 @@ impl MixedFleet<'_> {
             self.a.request(&grpc_call(&with_writes, "/shop.Catalog/Edit"), &reply).await
         };
 
-        // Earlier releases tag a reply only for its own host.
-        let on_other_hosts = if self.release.includes("017574d6") { Removed } else { Kept };
         let replies =
-            [("shop.example", "tea", Removed), ("shop.internal", "tea", on_other_hosts), ("shop.example", "jam", Kept)];
+            [("shop.example", "tea", Removed), ("shop.internal", "tea", Removed), ("shop.example", "jam", Kept)];
         for (host, tag, _) in replies {
             let mut reply = grpc_reply("old");
             reply.headers.extend(lines(&[("cache-groups", &format!("\"{tag}\""))]));

@@ -4,7 +4,6 @@ use support::Server;
 
 use crate::{
     commands::{Command, Layer},
-    fleet::MixedFleet,
     observe::until,
     process::Replica,
     samples::{page, request},
@@ -55,11 +54,4 @@ async fn record_with(server: &Server, text: &str) -> Option<String> {
         if string.find(redis.call('GET', name), ARGV[1], 1, true) then return name end
     end";
     server.run(&["EVAL", FIND, "0", text]).await
-}
-
-impl MixedFleet<'_> {
-    pub async fn mismatch_names_the_writes_of_the_other(&self) {
-        write(&self.a, &self.servers[0]).await;
-        assert_open(&self.b, &self.servers[0]).await;
-    }
 }

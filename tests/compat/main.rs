@@ -1,21 +1,18 @@
 //! The promises of `docs/stability.md` that only running code can show. `api/` checks the others, and `./test compat` runs both.
 //!
-//! What these tests expect is what the releases did. If one fails, change the crate, and not the test.
-
-#![allow(deprecated, reason = "what has been deprecated since a release must still work")]
+//! What these tests expect is what the release does. If one fails, change the crate, or list the break in `breaks.rs`.
 
 mod acl;
 mod audiences;
-mod audit;
+mod breaks;
 mod commands;
 mod data;
 mod examples;
+mod fixture;
 mod fleet;
 mod groups;
-mod hedges;
 mod idempotency;
 mod invalidation;
-mod jitter;
 mod journal;
 mod metrics;
 mod nesting;
@@ -29,3 +26,4 @@ mod settings;
 mod shadow;
 mod streams;
 mod unfinished;
+mod upgrade;

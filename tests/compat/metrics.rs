@@ -1,4 +1,4 @@
-//! The metrics as Prometheus reads them: a service that has met each event must export the series of each release.
+//! The metrics as Prometheus reads them: a service that has met each event must export the series of the release.
 
 use std::{collections::BTreeSet, convert::Infallible, fs, future::pending, sync::Arc, time::Duration};
 
@@ -20,8 +20,9 @@ use tower_singleflight::{
 };
 
 use crate::{
+    fixture::Fixture,
     observe::{PATIENCE, until},
-    release::Release,
+    release,
 };
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -33,33 +34,36 @@ fn released_series_are_exported() {
     let runtime =
         |is_paused| tokio::runtime::Builder::new_current_thread().enable_all().start_paused(is_paused).build().unwrap();
     runtime(true).block_on(serve_requests());
-    runtime(true).block_on(use_additions_of_0440891());
+    runtime(true).block_on(use_modes_and_limits());
     runtime(true).block_on(verify_a_hit());
     runtime(false).block_on(use_redis(&metrics));
 
     let exported = metrics.render();
-    for release in Release::all() {
-        // One series per line: its type, its name, and its labels. `*` stands for any value. A release that adds none has no file.
-        let series = fs::read_to_string(release.fixture("metrics")).unwrap_or_default();
-        let missing: Vec<_> = series.lines().filter(|series| !is_exported(&exported, series)).collect();
-        assert!(missing.is_empty(), "these series of {release} are missing:\n{}\n\n{exported}", missing.join("\n"));
+    let listed = listed_series();
+    let missing: Vec<_> = listed.lines().filter(|series| !is_exported(&exported, series)).collect();
+    assert!(missing.is_empty(), "these series are missing:\n{}\n\n{exported}", missing.join("\n"));
+}
+
+/// Fails if the release has a metric that the fixtures, and therefore the test above, leave out.
+#[test]
+fn fixtures_list_each_released_metric() {
+    let listed = listed_series();
+    let source = release::read("src/monitor/metrics.rs");
+    let names: Vec<_> = source.split('"').filter(|text| text.starts_with("singleflight_")).collect();
+    assert!(names.len() > 20, "the release declares its metrics in another place");
+
+    for name in names {
+        assert!(
+            listed.split_whitespace().any(|word| word == name),
+            "add {name} to {:?}",
+            Fixture::Release.file("metrics")
+        );
     }
 }
 
-/// Fails if a release has a metric that the fixtures, and therefore the test above, leave out.
-#[test]
-fn fixtures_list_each_released_metric() {
-    let mut listed = String::new();
-    for release in Release::all() {
-        listed += &fs::read_to_string(release.fixture("metrics")).unwrap_or_default();
-        let source = release.read("src/monitor/metrics.rs");
-        let names: Vec<_> = source.split('"').filter(|text| text.starts_with("singleflight_")).collect();
-        assert!(names.len() > 20, "{release} declares its metrics in another place");
-
-        for name in names {
-            assert!(listed.split_whitespace().any(|word| word == name), "add {name} to fixtures/{release}.metrics");
-        }
-    }
+/// Returns one series per line: its type, its name, and its labels. `*` stands for any value. A fixture that adds none has no file.
+fn listed_series() -> String {
+    Fixture::ALL.map(|fixture| fs::read_to_string(fixture.file("metrics")).unwrap_or_default()).concat()
 }
 
 /// The label `reason` has these texts, with underscores. The test above provokes only some of them.
@@ -186,7 +190,7 @@ async fn serve_requests() {
     }
 
     let limited =
-        app(layer(&memory).limits(Limits::new().max_waiting(1).overload(Overload::Refuse { retry_after: SECOND })));
+        app(layer(&memory).limits(Limits::new().max_waiters(1).overload(Overload::Refuse { retry_after: SECOND })));
     JoinSet::from_iter([(); 3].map(|()| get(&limited, "/refused"))).join_all().await;
 
     // Its client leaves, and the execution is cancelled later.
@@ -195,7 +199,7 @@ async fn serve_requests() {
 }
 
 /// Provokes the events of the modes, of limits, of codecs, of large bodies and of idempotency keys.
-async fn use_additions_of_0440891() {
+async fn use_modes_and_limits() {
     let memory = Memory::new();
     let group = |name| Group::<String>::new(memory.clone(), name).ttl(LONG);
     let run = |group: &Group<String>, key: u32| {
@@ -276,7 +280,7 @@ async fn use_redis(metrics: &PrometheusHandle) {
     let mut server = Server::start_with(&[]);
     let settings = json!({
         "address": server.url(), "application": "shop", "connect_timeout": "1h", "budget": "1h", "command_timeout": "1h",
-        "body_timeout": "1h", "near_cache": 1 << 20, "outage_cache": { "ttl": "1h", "bytes": 1 << 20 },
+        "transfer_timeout": "1h", "near_cache": 1 << 20, "outage_cache": { "ttl": "1h", "bytes": 1 << 20 },
     });
     let redis = serde_json::from_value::<BackendSettings>(settings).unwrap().connect().await.unwrap();
     let group: Group<String> = Group::new(redis.clone(), "values").ttl(LONG);

@@ -33,8 +33,6 @@ pub async fn write_depths(replica: &Replica) {
 }
 
 /// Fails if the outer layer serves a protected page, if the inner one serves the login page, or if the separate key changes.
-///
-/// On a release, this also fails if new records have anything after their depth, which that release would then overlook.
 pub async fn assert_depths_open(replica: &Replica) {
     let served = replica.request(&of_visitor("/staff/report"), &page(&[], "not cached")).await;
     assert_eq!(served.content.body, "please sign in");
@@ -42,6 +40,15 @@ pub async fn assert_depths_open(replica: &Replica) {
 
     for path in ["/staff/report", "/staff/home"] {
         assert_eq!(hit(replica, &of_staff(Layer::Guarded, path)).await.body, "for staff", "{path}");
+    }
+}
+
+/// Fails if a page that records only its depth is served.
+pub async fn assert_depths_miss(replica: &Replica) {
+    for path in ["/staff/report", "/staff/home"] {
+        let served = replica.request(&of_staff(Layer::Guarded, path), &page(&[], "new")).await;
+        assert_eq!(served.content.body, "new", "{path}");
+        assert_eq!(replica.request(&of_visitor(path), &page(&[], "new")).await.content.body, "please sign in");
     }
 }
 
@@ -72,15 +79,10 @@ pub async fn assert_note_opens(replica: &Replica) {
 }
 
 impl MixedFleet<'_> {
-    pub async fn inner_layer_is_noted_for_the_other(&self) {
-        write_note(&self.a, &self.servers[0]).await;
-        assert_note_opens(&self.b).await;
-    }
-
     /// Fails if a response that `a` has stored is a miss on `b`, has other headers there, or outlasts a write through either replica.
     pub async fn nested_layers_share_hits_and_writes(&self) {
         let Self { a, b, .. } = self;
-        // Until its outer layer has met the keyed clone, a release bypasses a stored response once, even one of its own version.
+        // Until its outer layer has met the keyed clone, a replica bypasses a stored response once.
         for (replica, theme) in [(a, "only a"), (b, "only b")] {
             replica.request(&request(Layer::Stacked, "GET", "/keyed", &[("x-theme", theme)], ""), &page(&[], "")).await;
         }

@@ -17,22 +17,12 @@ const HOUR: u64 = 3600 * 1_000_000;
 /// The rank of a client that has just arrived. It falls while the client waits.
 const NEW_CLIENT: u64 = 48 * HOUR;
 
-/// The same on a replica that no longer serves in the order of arrival.
-const NEW_CLIENT_OUT_OF_ORDER: u64 = 42 * HOUR;
-
-/// The last rank of a report that omits waiters is this plus their number.
-const FURTHER: u64 = 96 * HOUR;
-
-/// The microseconds after its last report for which a replica keeps its permits, and its place in the pool.
-const LEASES: [u64; 2] = [600_000, 15_000_000];
-
-/// A replica in a pool. Released replicas read and write the fields of all members, so their layout is fixed.
+/// A replica in a pool. All replicas read and write the fields of all members, so their layout is fixed.
 #[derive(Debug)]
 struct Member {
     /// The name of its channel, and its port.
     name: String,
     report: u64,
-    reported_at: u64,
     granted: u64,
     held: u64,
     ranks: Vec<u64>,
@@ -40,10 +30,10 @@ struct Member {
 
 impl Member {
     fn parse((name, field): (String, Vec<u8>)) -> Self {
-        let [report, reported_at, granted, held, ref ranks @ ..] = numbers(&field)[..] else {
-            panic!("released replicas cannot read {field:?}")
+        let [report, _reported_at, granted, held, ref ranks @ ..] = numbers(&field)[..] else {
+            panic!("the release cannot read {field:?}")
         };
-        Self { name, report, reported_at, granted, held, ranks: ranks.into() }
+        Self { name, report, granted, held, ranks: ranks.into() }
     }
 }
 
@@ -123,78 +113,6 @@ impl MixedFleet<'_> {
         }
     }
 
-    /// Fails unless `a` writes the summary that `b` relies on, and that summary stays true while both report.
-    pub async fn summary_of_the_pool_is_shared(&self) {
-        let Self { a, b, .. } = self;
-        let run = |number| Command::Run { key: Key::Limited(Some("shared".into()), number), value: value("", &[]) };
-        for replica in [a, b] {
-            replica.execute(Command::Hold(true)).await;
-        }
-
-        let mut calls = Vec::from([0, 1, 2, 3, 4].map(|number| a.ask::<Served<Value>>(run(number))));
-        self.until_summarized([1, 2, 3]).await;
-        calls.push(b.ask(run(5)));
-        self.until_summarized([2, 2, 4]).await;
-
-        for replica in [a, b] {
-            replica.execute(Command::Hold(false)).await;
-        }
-        for call in calls {
-            assert_eq!(call.await.outcome, "led");
-        }
-    }
-
-    /// Waits until the pool has the summary that 14b3a443 writes for these numbers of replicas, permits and waiters.
-    async fn until_summarized(&self, totals: [u64; 3]) {
-        until(Ok(()), async || {
-            let (members, summary) = self.pools_with_summaries().await.pop().ok_or("no pool".to_owned())?;
-            let summary = summary.unwrap_or_default();
-            if is_summary(&summary, totals, &members) {
-                Ok(())
-            } else {
-                Err(format!("{:?} of {members:?}", numbers(&summary)))
-            }
-        })
-        .await;
-    }
-
-    /// Fails if the ranks change by which `b` reports an overload and the length of its queue, or if `a` grants no permits for them.
-    pub async fn long_queue_is_reported_to_the_other(&self) {
-        let Self { a, b, .. } = self;
-        let run = |number| Command::Run { key: Key::Limited(Some("shared".into()), number), value: value("", &[]) };
-        let ranks =
-            async || self.pools().await.into_iter().flatten().flat_map(|member| member.ranks).collect::<Vec<_>>();
-        for replica in [a, b] {
-            replica.execute(Command::Hold(true)).await;
-        }
-        let mut calls = Vec::from([0, 1].map(|number| a.ask::<Served<Value>>(run(number))));
-        until(2, async || a.executions().await).await;
-
-        // A queue that keeps growing gives up the order of arrival.
-        let out_of_order = NEW_CLIENT_OUT_OF_ORDER - HOUR..=NEW_CLIENT_OUT_OF_ORDER;
-        until(true, async || {
-            calls.push(b.ask(run(calls.len() as u64)));
-            ranks().await.first().is_some_and(|rank| out_of_order.contains(rank))
-        })
-        .await;
-
-        // A report lists as many waiters as the limit has permits.
-        until(true, async || {
-            let waiters = calls.len() as u64 - 2 - b.executions().await;
-            matches!(ranks().await[..], [_, _, last] if last == FURTHER + waiters - 2)
-        })
-        .await;
-
-        // The reports that return the permits run the script of `a`, which reads those ranks.
-        a.execute(Command::Hold(false)).await;
-        until(2, async || b.executions().await).await;
-        b.execute(Command::Hold(false)).await;
-        for call in calls {
-            assert_eq!(call.await.outcome, "led");
-        }
-        assert_eq!(b.counts(["singleflight_permit_overruns_total"]).await, [0]);
-    }
-
     /// Waits until a pool has a member with permits, and one with a waiter and at least this many reports. Fails unless `b` stays at
     /// these executions.
     async fn until_queued(&self, reports: u64, executions: u64) -> [Member; 2] {
@@ -213,33 +131,14 @@ impl MixedFleet<'_> {
     }
 
     async fn pools(&self) -> Vec<Vec<Member>> {
-        self.pools_with_summaries().await.into_iter().map(|(members, _)| members).collect()
-    }
-
-    async fn pools_with_summaries(&self) -> Vec<(Vec<Member>, Option<Vec<u8>>)> {
         let mut pools = Vec::new();
         for server in self.servers {
             for pool in server.run::<Vec<String>>(&["KEYS", "sf2:shop:*}:e"]).await {
                 let mut fields: BTreeMap<String, Vec<u8>> = server.run(&["HGETALL", &pool]).await;
-                let summary = fields.remove("summary");
-                pools.push((fields.into_iter().map(Member::parse).collect(), summary));
+                fields.remove("summary");
+                pools.push(fields.into_iter().map(Member::parse).collect());
             }
         }
         pools
     }
-}
-
-/// Returns whether this is the summary of a pool with these totals, whose members serve their clients in the order of arrival.
-fn is_summary(summary: &[u8], totals: [u64; 3], members: &[Member]) -> bool {
-    let arrivals = members.iter().filter_map(|member| Some((member.reported_at + member.ranks.first()?, member)));
-    let Some((arrival, first)) = arrivals.min_by_key(|(arrival, _)| *arrival) else { return false };
-    let Some(&valid_until) = numbers(summary).get(7) else { return false };
-    let valid_from = members.iter().map(|member| member.reported_at).max().unwrap_or_default();
-    let ends_before_each_lease = members.iter().all(|member| valid_until <= member.reported_at + LEASES[0]);
-
-    let out_of_order = 0;
-    let priority = 1;
-    let expected = [&LEASES[..], &totals, &[out_of_order, valid_from, valid_until, priority, arrival, first.held]];
-    let expected = expected.concat().into_iter().flat_map(u64::to_be_bytes).chain(first.name.bytes());
-    valid_from < valid_until && ends_before_each_lease && summary.iter().copied().eq(expected)
 }

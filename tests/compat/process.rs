@@ -1,4 +1,4 @@
-//! The program in `replica/` as a process, built with a release or with the checkout.
+//! The program in `replica/` as a process, built with the release or with the checkout.
 
 use std::process::Stdio;
 
@@ -13,20 +13,18 @@ use tower_singleflight::backend::Redis;
 use crate::{
     commands::{Command, Key, Page, Request, Served, Value},
     observe::PATIENCE,
-    release::Release,
+    release,
 };
 
 #[derive(Clone, Copy, Debug)]
 pub enum Version {
-    Release(Release),
+    Release,
     Checkout,
 }
 
 impl Version {
-    /// Returns a release and the checkout, in both orders.
-    pub fn pairs(release: Release) -> [[Self; 2]; 2] {
-        [[Self::Release(release), Self::Checkout], [Self::Checkout, Self::Release(release)]]
-    }
+    /// The release and the checkout, in both orders.
+    pub const PAIRS: [[Self; 2]; 2] = [[Self::Release, Self::Checkout], [Self::Checkout, Self::Release]];
 }
 
 /// Returns a handle of the checkout in the process of the test.
@@ -44,10 +42,10 @@ pub struct Replica {
 impl Replica {
     pub async fn start(version: Version, redis: &str, flags: &[&str]) -> Self {
         let program = match version {
-            Version::Release(release) => release.replica(),
+            Version::Release => release::replica(),
             Version::Checkout => example::build().join("compat-replica"),
         };
-        // A test covers several releases, and this tells in which one it has failed.
+        // A test can cover both orders, and this tells in which one it has failed.
         println!("starting {version:?}");
         let process = Example::start_program(&program, &[&[redis], flags].concat(), Stdio::inherit()).await;
         Self { version, process, client: reqwest::Client::new() }

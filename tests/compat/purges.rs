@@ -1,18 +1,17 @@
-//! What replicas do to the list of purges since 017574d6: they trim it, hold its entries, and purge tags on all hosts.
+//! What replicas do to the list of purges: they trim it, hold its entries, and purge tags on all hosts.
 
 use std::time::Duration;
 
 use axum::{Router, body::Body, extract::Request, routing::post};
 use support::Server;
 use tower::ServiceExt;
-use tower_singleflight::{Group, Invalidation, PurgeTags, SingleflightLayer, backend::Redis};
+use tower_singleflight::{Invalidation, PurgeTags, SingleflightLayer};
 
 use crate::{
-    commands::{Command, Key, Value},
+    commands::{Command, Key},
     fleet::MixedFleet,
     observe::{numbers, until},
     process::{Replica, Version, checkout_handle},
-    release::{Release, Releases},
     samples::{get, page, value},
 };
 
@@ -24,73 +23,11 @@ fn orders(count: usize) -> Vec<String> {
     (0..count).map(|order| format!("order:{order}")).collect()
 }
 
-/// Stores nothing, so it leaves no hold.
-async fn purge(redis: &Redis, count: usize) {
-    let group = Group::<Value>::new(redis.clone(), "values");
-    group.purge_tags(orders(count)).await.unwrap();
-}
-
 async fn entries(server: &Server) -> usize {
     server.run(&["ZCOUNT", "sf2:shop:{shop}:q", "(0", "+inf"]).await
 }
 
-/// How the checkout can know of a release.
-#[derive(Clone, Copy, Debug, PartialEq)]
-enum Trace {
-    IsConnected,
-    HasCreatedTheList,
-    HasPurged,
-}
-
-/// Fails if a trim costs the results of a release that leaves no holds, or if a release cannot use a trimmed list.
-#[tokio::test]
-async fn trim_spares_the_results_of_a_release() {
-    let job = |text| Command::RunStrict { key: Key::Number(1), value: value(text, &["reports"]) };
-    let mut cases = Vec::new();
-    for release in Release::before("017574d6").oldest_and_newest() {
-        for trace in [Trace::IsConnected, Trace::HasCreatedTheList, Trace::HasPurged] {
-            let server = Server::start_with(&[]);
-            let redis = checkout_handle(&server).await;
-            if trace != Trace::HasCreatedTheList {
-                purge(&redis, 1).await;
-            }
-
-            let replica = Replica::start(Version::Release(release), &server.url(), &[]).await;
-            replica.ask::<Value>(job("first")).await;
-            if trace == Trace::HasPurged {
-                replica.execute(Command::PurgeTag("order:0".into())).await;
-            }
-            let replica = (trace == Trace::IsConnected).then_some(replica);
-            until(1 + usize::from(replica.is_some()), async || server.inboxes().await.len()).await;
-
-            purge(&redis, PURGES).await;
-            cases.push((release, trace, server, redis, replica));
-        }
-    }
-
-    // This list is younger than the others, so its trim shows that theirs would have been due.
-    let trimmed = [Server::start_with(&[])];
-    let redis = checkout_handle(&trimmed[0]).await;
-    purge(&redis, PURGES).await;
-    until(KEPT, async || entries(&trimmed[0]).await).await;
-
-    for (release, trace, server, ..) in &cases {
-        assert_eq!(entries(server).await, PURGES, "{release:?} {trace:?}");
-        let replica = Replica::start(Version::Release(*release), &server.url(), &[]).await;
-        assert_eq!(replica.ask::<Value>(job("second")).await.text, "first", "{release:?} {trace:?}");
-    }
-
-    for (index, release) in Release::all().oldest_and_newest().enumerate() {
-        let fleet = MixedFleet::start(Version::pairs(release)[0], &trimmed, &trimmed[0].url(), &[]).await;
-        let key = Key::Number(index as u64);
-        fleet.a.run(&key, &value("old", &["order:1"])).await;
-        assert_eq!(fleet.b.run(&key, &value("new", &[])).await.content.text, "old", "{release:?}");
-        fleet.b.execute(Command::PurgeTag("order:1".into())).await;
-        assert_eq!(fleet.a.run(&key, &value("new", &[])).await.content.text, "new", "{release:?}");
-    }
-}
-
-/// Fails if one version trims entries that the other holds, or takes the other for a release without holds and never trims.
+/// Fails if one version trims entries that the other holds, or takes the other for a replica without holds and never trims.
 #[tokio::test]
 async fn trim_respects_the_holds_of_the_other() {
     let key = Key::Number(1);
@@ -117,9 +54,7 @@ async fn trim_respects_the_holds_of_the_other() {
         assert_eq!(held_seconds(&held).await, [1 << 17, 1 << 18], "{holder:?}");
     };
 
-    for [one, other] in Release::since("017574d6").oldest_and_newest().map(Version::pairs) {
-        tokio::join!(check(one), check(other));
-    }
+    tokio::join!(check(Version::PAIRS[0]), check(Version::PAIRS[1]));
 }
 
 /// Returns the age of each hold, which is a lifetime rounded up to a power of two.
@@ -131,25 +66,23 @@ async fn held_seconds(server: &Server) -> Vec<u64> {
     holds.as_chunks().0.iter().map(|[age, _deadline]| age / 1_000_000).collect()
 }
 
-/// Fails if `PurgeTags` misses a page of a release on its own host, or if a release serves a newer page after a purge from another host.
+/// Fails if `PurgeTags` misses a page of the release on its own host, or if the release serves a newer page after a purge from another host.
 #[tokio::test]
-async fn purge_tags_reach_the_pages_of_a_release() {
+async fn purge_tags_reach_the_pages_of_the_release() {
     let tagged = |text| page(&[("cache-groups", "\"stock\"")], text);
-    for release in Release::all().oldest_and_newest() {
-        let servers = [Server::start_with(&[])];
-        let fleet = MixedFleet::start(Version::pairs(release)[0], &servers, &servers[0].url(), &[]).await;
-        let layer = SingleflightLayer::new(checkout_handle(&servers[0]).await, "plain").ttl(Duration::from_secs(3600));
-        let layer = layer.invalidation(Invalidation::new().everything());
-        let editor = Router::new().route("/edit", post(async || PurgeTags::new(["stock"]))).layer(layer);
+    let servers = [Server::start_with(&[])];
+    let fleet = MixedFleet::start(Version::PAIRS[0], &servers, &servers[0].url(), &[]).await;
+    let layer = SingleflightLayer::new(checkout_handle(&servers[0]).await, "plain").ttl(Duration::from_secs(3600));
+    let layer = layer.invalidation(Invalidation::new().everything());
+    let editor = Router::new().route("/edit", post(async || PurgeTags::new(["stock"]))).layer(layer);
 
-        for (stores, host) in [(&fleet.a, "shop.example"), (&fleet.b, "admin.shop.example")] {
-            let read = get(&format!("/from/{host}"), &[]);
-            stores.request(&read, &tagged("old")).await;
-            assert_eq!(fleet.a.request(&read, &tagged("new")).await.content.body, "old", "{release:?} {host}");
+    for (stores, host) in [(&fleet.a, "shop.example"), (&fleet.b, "admin.shop.example")] {
+        let read = get(&format!("/from/{host}"), &[]);
+        stores.request(&read, &tagged("old")).await;
+        assert_eq!(fleet.a.request(&read, &tagged("new")).await.content.body, "old", "{host}");
 
-            let edit = Request::post(format!("http://{host}/edit")).body(Body::empty()).unwrap();
-            editor.clone().oneshot(edit).await.unwrap();
-            assert_eq!(fleet.a.request(&read, &tagged("new")).await.content.body, "new", "{release:?} {host}");
-        }
+        let edit = Request::post(format!("http://{host}/edit")).body(Body::empty()).unwrap();
+        editor.clone().oneshot(edit).await.unwrap();
+        assert_eq!(fleet.a.request(&read, &tagged("new")).await.content.body, "new", "{host}");
     }
 }

@@ -1,6 +1,6 @@
 //! One sample of each kind of key, record and response, which one replica writes and another one must open whole.
 //!
-//! The fixtures contain these samples, so a sample cannot change once it is recorded. A new one is for the releases from some commit on.
+//! The fixtures contain these samples, so a sample cannot change once it is recorded. A new one is for the next [`Fixture`].
 
 use std::{fmt::Write, sync::LazyLock};
 
@@ -9,11 +9,11 @@ use sha2::{Digest, Sha256};
 use crate::{
     audiences,
     commands::{Command, Key, Layer, Lines, Page, Request, Served, Value},
+    fixture::Fixture,
     groups, idempotency, invalidation, nesting,
     observe::until,
     permits,
     process::Replica,
-    release::Release,
     settings, shadow,
 };
 
@@ -126,16 +126,16 @@ fn pages() -> Vec<(Request, Page)> {
     ]
 }
 
-/// Returns the cached responses that a release has.
-fn pages_of(release: Release) -> Vec<(Request, Page)> {
+/// Returns the cached responses that a fixture has.
+fn pages_of(fixture: Fixture) -> Vec<(Request, Page)> {
     let mut pages = pages();
-    if release.includes("0440891") {
+    if fixture >= Fixture::Idempotency {
         let feed = |headers| request(Layer::SharingStreams, "GET", "/feed", headers, "");
         pages.push((feed(&[("accept", "text/event-stream")]), page(&[], "for a client that accepts events")));
         pages.push((feed(&[("last-event-id", "7")]), page(&[], "after an event")));
         pages.extend(settings::pages());
     }
-    if release.includes("017574d6") {
+    if fixture >= Fixture::Depths {
         let upstream = |uri: &str| Request { uri: uri.into(), ..request(Layer::Outgoing, "GET", "", &[], "") };
         let call =
             request(Layer::GrpcOutgoing, "POST", "/shop.Catalog/Find", &[GRPC, ("te", "trailers")], "\0\0\0\0\x03ask");
@@ -146,7 +146,7 @@ fn pages_of(release: Release) -> Vec<(Request, Page)> {
             (get("/fragment", &[("hx-request", "true"), ("hx-target", "cart")]), page(&[], "for htmx")),
         ]);
     }
-    if release.includes("14b3a443") {
+    if fixture >= Fixture::Audiences {
         pages.extend([
             (get("/fragment", &[("accept", "text/vnd.turbo-stream.html, text/html")]), page(&[], "for Turbo")),
             (get("/fragment", &[("accept", "text/x-component")]), page(&[], "for React")),
@@ -156,8 +156,8 @@ fn pages_of(release: Release) -> Vec<(Request, Page)> {
     pages
 }
 
-/// Returns the keys that a release has, with the values that their work returns.
-fn values_of(release: Release) -> Vec<(Key, Value)> {
+/// Returns the keys that a fixture has, with the values that their work returns.
+fn values_of(fixture: Fixture) -> Vec<(Key, Value)> {
     let mut values = vec![
         (Key::Number(7), value("by number", &[])),
         (Key::Negative(-7), value("by a signed number", &[])),
@@ -166,7 +166,7 @@ fn values_of(release: Release) -> Vec<(Key, Value)> {
         (Key::Pair("tenant".into(), 7), value("by tuple", &[])),
         (Key::Number(8), value(&rows(1000), &[])),
     ];
-    if release.includes("14b3a443") {
+    if fixture >= Fixture::Audiences {
         values.extend([
             (Key::Optional(None), value("by none", &[])),
             (Key::Optional(Some((7, true))), value("by true", &[])),
@@ -194,23 +194,21 @@ const BEFORE_PURGE_ALL: Key = Key::Number(102);
 const BEFORE_PURGE_TAG: Key = Key::Number(103);
 const AFTER_PURGE_TAG: Key = Key::Number(104);
 
-/// Stores all samples that `release` has. Some of them are then purged or invalidated in a way that leaves their records in Redis.
-pub async fn write(replica: &Replica, release: Release) {
+/// Stores all samples. Some of them are then purged or invalidated in a way that leaves their records in Redis.
+pub async fn write(replica: &Replica) {
     replica.run(&BEFORE_PURGE_ALL, &value("old", &["kept"])).await;
     replica.execute(Command::PurgeAll).await;
     // These come first, because they invalidate all replies of a layer that later samples use.
-    if release.includes("cd9abcca") {
-        invalidation::write_wide(replica).await;
-    }
+    invalidation::write_wide(replica).await;
 
-    for (request, page) in pages_of(release) {
+    for (request, page) in pages_of(Fixture::Release) {
         let served = replica.request(&request, &page).await;
         assert_eq!(served.outcome, "led", "{request:?}");
     }
     for (request, cache_control, _) in aged() {
         replica.request(&request, &page(&[("cache-control", cache_control), ("age", "1000")], "aged")).await;
     }
-    for (key, value) in values_of(release) {
+    for (key, value) in values_of(Fixture::Release) {
         assert_eq!(replica.run(&key, &value).await.outcome, "led", "{key:?}");
     }
     replica.execute(Command::Put { key: PUT, value: value("put", &[]) }).await;
@@ -227,47 +225,33 @@ pub async fn write(replica: &Replica, release: Release) {
     }
     replica.execute(Command::InvalidateUri(get("/invalidated", &[]).uri)).await;
 
-    if release.includes("0440891") {
-        idempotency::write(replica).await;
-        shadow::write(replica).await;
-        permits::use_each_limit(replica, 200).await;
-    }
-    if release.includes("a989087") {
-        idempotency::write_since_a989087(replica).await;
-        invalidation::write(replica).await;
-    }
-    if release.includes("017574d6") {
-        nesting::write_depths(replica).await;
-        invalidation::write_provisional(replica).await;
-    }
-    if release.includes("14b3a443") {
-        audiences::write(replica).await;
-        groups::write(replica).await;
-        invalidation::write_since_14b3a443(replica).await;
-        shadow::write_json(replica).await;
-    }
+    idempotency::write(replica).await;
+    shadow::write(replica).await;
+    permits::use_each_limit(replica, 200).await;
+    idempotency::write_uploads(replica).await;
+    invalidation::write(replica).await;
+    nesting::write_depths(replica).await;
+    invalidation::write_provisional(replica).await;
+    audiences::write(replica).await;
+    groups::write(replica).await;
+    invalidation::write_by_group(replica).await;
+    shadow::write_json(replica).await;
 }
 
-/// Fails unless all that [`write`] has stored is a complete hit, and all that it has removed is a miss.
-pub async fn assert_open(replica: &Replica, release: Release) {
+/// Fails unless all that [`write`] has stored is a complete hit, and all that it has removed is a miss. So are the pages
+/// of a fixture that does not mark them.
+pub async fn assert_open(replica: &Replica, fixture: Fixture) {
     let new_page = page(&[("vary", "accept-language")], "new");
     let new_value = value("new", &[]);
 
-    for (request, page) in pages_of(release) {
-        let served = replica.request(&request, &new_page).await;
-        assert_eq!(served.outcome, "hit", "{request:?}");
-        assert_whole(served.content, &page);
-    }
-    let failure = Page { status: 503, ..new_page.clone() };
-    for (request, _, outcome) in aged() {
-        until(outcome.to_owned(), async || replica.request(&request, &failure).await.outcome).await;
-        let Page { headers, body, .. } = replica.request(&request, &failure).await.content;
-        let age = headers.iter().find(|(name, _)| name == "age").map(|(_, age)| age.parse().unwrap());
-        assert!(body == "aged" && age.is_some_and(|age: u32| (1000..2000).contains(&age)), "{headers:?} {body}");
+    if fixture.has_marked_pages() {
+        assert_pages_hit(replica, fixture).await;
+    } else {
+        assert_pages_miss(replica, fixture).await;
     }
 
     let others = [(PUT, value("put", &[])), (AFTER_PURGE_TAG, value("after the purge", &["purged"]))];
-    for (key, content) in values_of(release).into_iter().chain(others) {
+    for (key, content) in values_of(fixture).into_iter().chain(others) {
         assert_eq!(replica.run(&key, &new_value).await, Served { outcome: "hit".into(), content }, "{key:?}");
     }
     let job: Value = replica.ask(Command::RunStrict { key: JOB, value: new_value.clone() }).await;
@@ -281,27 +265,60 @@ pub async fn assert_open(replica: &Replica, release: Release) {
         assert_eq!(replica.request(&request, &new_page).await.content.body, "new", "{request:?} was removed");
     }
 
-    if release.includes("0440891") {
+    if fixture >= Fixture::Idempotency {
         idempotency::assert_open(replica).await;
         shadow::assert_open(replica).await;
         permits::use_each_limit(replica, 300).await;
     }
-    if release.includes("a989087") {
-        idempotency::assert_open_since_a989087(replica).await;
-        invalidation::assert_open(replica).await;
+    if fixture >= Fixture::Rules {
+        idempotency::assert_uploads_open(replica).await;
+        invalidation::assert_open(replica, fixture).await;
     }
-    if release.includes("017574d6") {
+    if fixture == Fixture::Depths {
+        nesting::assert_depths_miss(replica).await;
+    }
+    if fixture >= Fixture::Audiences {
         nesting::assert_depths_open(replica).await;
         invalidation::assert_provisional_opens(replica).await;
-    }
-    if release.includes("14b3a443") {
         audiences::assert_open(replica).await;
         groups::assert_open(replica).await;
-        invalidation::assert_open_since_14b3a443(replica).await;
+        invalidation::assert_group_writes_open(replica).await;
         shadow::assert_json_opens(replica).await;
     }
-    if release.includes("cd9abcca") {
+    if fixture >= Fixture::Release {
         invalidation::assert_wide_open(replica).await;
+    }
+}
+
+async fn assert_pages_hit(replica: &Replica, fixture: Fixture) {
+    let new_page = page(&[], "new");
+    for (request, page) in pages_of(fixture) {
+        let served = replica.request(&request, &new_page).await;
+        assert_eq!(served.outcome, "hit", "{request:?}");
+        assert_whole(served.content, &page);
+    }
+    let failure = Page { status: 503, ..new_page.clone() };
+    for (request, _, outcome) in aged() {
+        until(outcome.to_owned(), async || replica.request(&request, &failure).await.outcome).await;
+        let Page { headers, body, .. } = replica.request(&request, &failure).await.content;
+        let age = headers.iter().find(|(name, _)| name == "age").map(|(_, age)| age.parse().unwrap());
+        assert!(body == "aged" && age.is_some_and(|age: u32| (1000..2000).contains(&age)), "{headers:?} {body}");
+    }
+}
+
+/// Fails if a page without its access is served, even in place of an error, or if it keeps a new response from being cached.
+async fn assert_pages_miss(replica: &Replica, fixture: Fixture) {
+    for (request, page) in pages_of(fixture) {
+        let before = replica.executions().await;
+        for outcome in ["led", "hit"] {
+            let served = replica.request(&request, &page).await;
+            assert_eq!((&*served.outcome, replica.executions().await), (outcome, before + 1), "{request:?}");
+            assert_whole(served.content, &page);
+        }
+    }
+    for (request, ..) in aged() {
+        let served = replica.request(&request, &Page { status: 503, ..page(&[], "an error") }).await;
+        assert_eq!(served.content.body, "an error", "{request:?}");
     }
 }
 

@@ -1,6 +1,6 @@
-//! Settings files that were written for a release. They must still be accepted, and mean the same.
+//! Settings files that were written for the release. They must still be accepted, and mean the same.
 
-use std::{fmt::Debug, time::Duration};
+use std::{collections::BTreeSet, fmt::Debug, time::Duration};
 
 use axum::{Router, body::Body, http::StatusCode};
 use serde::de::DeserializeOwned;
@@ -15,13 +15,13 @@ use tower_singleflight::{
 };
 
 use crate::{
+    breaks::FIELDS,
     commands::{Command, Layer, Page, Request, Settings},
     process::{Replica, Version},
-    release::Release,
     samples::{GRPC, lines, page, request},
 };
 
-/// A settings file, and what the checkout makes of it and of the builder methods for which it stood in its release.
+/// A settings file, and what the checkout makes of it and of the builder methods for which it stands in the release.
 struct Sample {
     kind: Settings,
     file: Value,
@@ -29,26 +29,26 @@ struct Sample {
     by_methods: String,
 }
 
-/// Fails if a field is removed or renamed. The releases tell their fields themselves, so this needs no sample.
+/// Fails if a field is removed or renamed. The release tells its fields itself, so this needs no sample.
 #[tokio::test]
 async fn released_fields_are_accepted() {
     let server = Server::start_with(&[]);
     let checkout = Replica::start(Version::Checkout, &server.url(), &[]).await;
-    for release in Release::since("0440891") {
-        let replica = Replica::start(Version::Release(release), &server.url(), &[]).await;
-        let idempotency = release.includes("a989087").then_some(Settings::Idempotency);
-        for kind in [Settings::Backend, Settings::Group, Settings::Grpc, Settings::Layer].into_iter().chain(idempotency)
-        {
-            let mut paths = fields(&replica, kind, &[]).await;
-            assert!(paths.len() > 5, "the error of {release} no longer lists the fields of {kind:?}");
-            assert!(is_unknown(&checkout, kind, &["invented".into()]).await, "no error names an unknown field");
+    let release = Replica::start(Version::Release, &server.url(), &[]).await;
+    let mut removed = BTreeSet::new();
+    for kind in [Settings::Backend, Settings::Group, Settings::Grpc, Settings::Idempotency, Settings::Layer] {
+        let mut paths = fields(&release, kind, &[]).await;
+        assert!(paths.len() > 5, "the error of the release does not list the fields of {kind:?}");
+        assert!(is_unknown(&checkout, kind, &["invented".into()]).await, "no error names an unknown field");
 
-            while let Some(path) = paths.pop() {
-                assert!(!is_unknown(&checkout, kind, &path).await, "{kind:?} of {release} has the field {path:?}");
-                paths.extend(fields(&replica, kind, &path).await);
+        while let Some(path) = paths.pop() {
+            if is_unknown(&checkout, kind, &path).await {
+                removed.insert(format!("{kind:?}: {}", path.join(".")));
             }
+            paths.extend(fields(&release, kind, &path).await);
         }
     }
+    assert_eq!(removed, FIELDS.iter().map(|field| field.what.to_owned()).collect(), "the removed fields");
 }
 
 /// Returns the paths of the fields in a section, which the error for an unknown one lists.
@@ -68,7 +68,7 @@ fn with_field(path: &[String]) -> Value {
     path.iter().rev().fold(Value::Null, |inner, field| json!({ field: inner }))
 }
 
-async fn error(replica: &Replica, kind: Settings, file: &Value) -> Option<String> {
+pub async fn error(replica: &Replica, kind: Settings, file: &Value) -> Option<String> {
     replica.ask(Command::Parse(kind, file.to_string())).await
 }
 
@@ -76,22 +76,11 @@ async fn error(replica: &Replica, kind: Settings, file: &Value) -> Option<String
 #[tokio::test]
 async fn released_files_keep_their_meaning() {
     let server = Server::start_with(&[]);
-    let samples: Vec<_> = [layers(), grpc_layers(), groups(), backends(&server.url())].into_iter().flatten().collect();
-    let samples = [
-        ("0440891", samples),
-        ("a989087", additions_of_a989087()),
-        ("017574d6", additions_of_017574d6(&server.url())),
-        ("14b3a443", additions_of_14b3a443()),
-    ];
+    let release = Replica::start(Version::Release, &server.url(), &[]).await;
+    let samples = [layers(), grpc_layers(), groups(), backends(&server.url()), notations(), checks(), jitters()];
 
-    for release in Release::since("0440891") {
-        let replica = Replica::start(Version::Release(release), &server.url(), &[]).await;
-        let known = samples.iter().filter(|(since, _)| release.includes(since));
-        for Sample { kind, file, .. } in known.flat_map(|(_, samples)| samples) {
-            assert_eq!(error(&replica, *kind, file).await, None, "{release} refuses {file}");
-        }
-    }
-    for Sample { file, by_file, by_methods, .. } in samples.into_iter().flat_map(|(_, samples)| samples) {
+    for Sample { kind, file, by_file, by_methods } in samples.into_iter().flatten() {
+        assert_eq!(error(&release, kind, &file).await, None, "the release refuses {file}");
         assert_eq!(by_file, by_methods, "{file}");
     }
 }
@@ -147,12 +136,12 @@ fn identity() -> (Value, Identity) {
 fn limits() -> (Value, Limits) {
     let file = json!({
         "wait_timeout": "2s", "max_work": "3s", "lease_ttl": "4s", "uncacheable_ttl": "5s", "body_timeout": "6s", "max_body": 7,
-        "max_buffered": 8, "max_spooled": 9, "spool_dir": "spool", "join_window": "10s", "max_waiting": 11, "max_detached": 12,
+        "max_buffered": 8, "max_spooled": 9, "spool_dir": "spool", "join_window": "10s", "max_waiters": 11, "max_detached": 12,
         "overload": { "refuse": { "retry_after": "13s" } },
     });
     let limits = Limits::new().wait_timeout(secs(2)).max_work(secs(3)).lease_ttl(secs(4)).uncacheable_ttl(secs(5));
     let limits = limits.body_timeout(secs(6)).max_body(7).max_buffered(8).max_spooled(9).spool_dir("spool");
-    let limits = limits.join_window(secs(10)).max_waiting(11).max_detached(12);
+    let limits = limits.join_window(secs(10)).max_waiters(11).max_detached(12);
     (file, limits.overload(Overload::Refuse { retry_after: secs(13) }))
 }
 
@@ -262,11 +251,11 @@ fn backends(url: &str) -> Vec<Sample> {
     let connect = |settings: &BackendSettings| settings.connect_lazy().unwrap();
     let sample = |file, by_methods| sample(Settings::Backend, file, connect, by_methods);
     let file = json!({
-        "address": url, "application": "blog", "connect_timeout": "11s", "budget": "12s", "command_timeout": "13s", "body_timeout": "14s",
+        "address": url, "application": "blog", "connect_timeout": "11s", "budget": "12s", "command_timeout": "13s", "transfer_timeout": "14s",
         "state_retention": "15s", "breaker_pause": "16s", "inline_limit": 17, "near_cache": 0, "outage_cache": { "ttl": "0s", "bytes": 0 },
     });
     let redis = Redis::builder("blog").connect_timeout(secs(11)).budget(secs(12)).command_timeout(secs(13));
-    let redis = redis.body_timeout(secs(14)).state_retention(secs(15)).breaker_pause(secs(16)).inline_limit(17);
+    let redis = redis.transfer_timeout(secs(14)).state_retention(secs(15)).breaker_pause(secs(16)).inline_limit(17);
     vec![
         sample(file, redis.connect_lazy(url).unwrap().into()),
         sample(json!({ "address": url, "application": "shop" }), MemoryOrRedis::connect_lazy(url, "shop").unwrap()),
@@ -274,8 +263,8 @@ fn backends(url: &str) -> Vec<Sample> {
     ]
 }
 
-/// Returns the fields and the notations that a989087 has added. `invalidation.rs` has the samples for the section `invalidation`.
-fn additions_of_a989087() -> Vec<Sample> {
+/// Returns samples for `settle`, for idempotency keys, and for each notation. `invalidation.rs` has the samples for the section `invalidation`.
+fn notations() -> Vec<Sample> {
     let layer = || SingleflightLayer::new(Memory::new(), "pages").ttl(secs(77));
     let grpc = || GrpcSingleflightLayer::new(Memory::new(), "grpc");
     let group = || Group::<u8>::new(Memory::new(), "values");
@@ -313,8 +302,8 @@ fn additions_of_a989087() -> Vec<Sample> {
     ]
 }
 
-/// Returns the fields that 017574d6 has added, or has given a second name.
-fn additions_of_017574d6(url: &str) -> Vec<Sample> {
+/// Returns samples for `verify` and `limit_bypassed`.
+fn checks() -> Vec<Sample> {
     let file = json!({
         "verify": 0.25, "max_executions": 3, "limit_bypassed": true, "limits": { "max_waiters": 11 }, "invalidation": { "expiring": true },
     });
@@ -340,17 +329,11 @@ fn additions_of_017574d6(url: &str) -> Vec<Sample> {
             |settings| grpc().settings(settings),
             grpc().verify(0.25).max_executions(3).limit_bypassed(true).limits(limits()).expiring(),
         ),
-        sample(
-            Settings::Backend,
-            json!({ "address": url, "application": "shop", "transfer_timeout": "14s" }),
-            |settings: &BackendSettings| settings.connect_lazy().unwrap(),
-            Redis::builder("shop").transfer_timeout(secs(14)).connect_lazy(url).unwrap().into(),
-        ),
     ]
 }
 
-/// Returns the fields that 14b3a443 has added.
-fn additions_of_14b3a443() -> Vec<Sample> {
+/// Returns samples for `ttl_jitter`, and for the errors and hedges of a group.
+fn jitters() -> Vec<Sample> {
     let jitter = || json!({ "ttl_jitter": 0.25 });
     let layer = || SingleflightLayer::new(Memory::new(), "pages");
     let grpc = || GrpcSingleflightLayer::new(Memory::new(), "grpc");
@@ -368,7 +351,7 @@ fn additions_of_14b3a443() -> Vec<Sample> {
     ]
 }
 
-/// Returns responses of layers whose keys come from a file. `Debug` does not show such settings, but a response that a release has stored
+/// Returns responses of layers whose keys come from a file. `Debug` does not show such settings, but a response in a fixture
 /// is only a hit while each of them means the same.
 pub fn pages() -> Vec<(Request, Page)> {
     let get = |file: Value, path, headers| request(Layer::FromFile(file.to_string()), "GET", path, headers, "");

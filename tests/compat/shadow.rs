@@ -1,22 +1,14 @@
 //! The fingerprints of shadow mode. If the versions computed them differently, each deploy would report responses as wrongly shared.
 
-use std::collections::BTreeMap;
-
-use support::Server;
 use tower_singleflight::group::GroupKey;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::{
     commands::{Command, Key, Layer, Page},
-    fleet::MixedFleet,
     observe::until,
-    process::{Replica, Version},
-    release::Release,
+    process::Replica,
     samples::{get, lines, page, request, value},
 };
-
-/// The first bytes of a fingerprint.
-const MAGIC: &[u8] = b"\xfeshadow 1";
 
 /// What shadow mode has found for a call.
 #[derive(Debug, PartialEq, Eq)]
@@ -53,7 +45,7 @@ fn calls(text: &str) -> Vec<Command> {
     calls
 }
 
-/// Returns whether the releases observe a key with `shadow_sample(0.5)`. All replicas must choose the same keys.
+/// Returns whether shadow mode observes a key with `shadow_sample(0.5)`. All replicas must choose the same keys.
 fn is_sampled(number: u64) -> bool {
     let key = number.add_to(tower_singleflight::Key::builder("group").part("values").part(1_u32.to_be_bytes()));
     xxh3_64(key.finish().canonical()) < u64::MAX / 2
@@ -112,47 +104,4 @@ pub async fn write_json(replica: &Replica) {
 pub async fn assert_json_opens(replica: &Replica) {
     assert_eq!(observe(replica, &json_call(r#"{"b":[2,{"d":"4","c":3}],"a":1}"#)).await, Finding::Equal);
     assert_eq!(observe(replica, &json_call(r#"{"b":[{"d":"4","c":3},2],"a":1}"#)).await, Finding::Different);
-}
-
-/// Fails if the hashes of the single headers and cookies change. Only the log shows them, where it names the cause of a mismatch.
-#[tokio::test]
-async fn fingerprints_have_the_released_bytes() {
-    let current = stored_by(Version::Checkout).await;
-    for release in Release::since("0440891") {
-        let released = stored_by(Version::Release(release)).await;
-        assert_eq!(released.len(), calls("").len(), "each call leaves a fingerprint");
-        for (name, fingerprint) in released {
-            // A release ignores what follows the fields that it knows.
-            let own = current.get(&name).map_or(&[][..], Vec::as_slice);
-            assert!(own.starts_with(&fingerprint), "{name}:\n{}\n{}", fingerprint.escape_ascii(), own.escape_ascii());
-        }
-    }
-}
-
-/// Returns the fingerprints that a version stores, by the names of their records.
-async fn stored_by(version: Version) -> BTreeMap<String, Vec<u8>> {
-    let server = Server::start_with(&[]);
-    write(&Replica::start(version, &server.url(), &[]).await).await;
-
-    let mut fingerprints = BTreeMap::new();
-    for name in server.run::<Vec<String>>(&["KEYS", "*:r"]).await {
-        let record: Vec<u8> = server.run(&["GET", &name]).await;
-        let start = record.windows(MAGIC.len()).position(|bytes| bytes == MAGIC).unwrap_or(0);
-        fingerprints.insert(name, record[start..].to_vec());
-    }
-    fingerprints
-}
-
-impl MixedFleet<'_> {
-    /// Fails if a write on `a`, which is on, leaves the fingerprints of `b`, so that the new result counts as a mismatch.
-    pub async fn invalidation_removes_the_fingerprint(&self) {
-        let Self { a, b, .. } = self;
-        let [first, second] = ["first", "second"].map(calls);
-        let writes = [(0, Command::InvalidateUri(get("/shadow/body", &[]).uri)), (5, Command::PurgeTag("kept".into()))];
-        for (call, write) in writes {
-            observe(b, &first[call]).await;
-            a.execute(write).await;
-            assert_eq!(observe(b, &second[call]).await, Finding::NoFingerprint, "{:?}", second[call]);
-        }
-    }
 }

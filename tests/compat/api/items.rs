@@ -15,7 +15,12 @@ use serde_json::Value;
 const UNSTABLE: [&str; 2] = ["Freeze", "UnsafeUnpin"];
 
 /// The types in each item, by the path under which users reach it. An implemented trait is an item too: `Type as Trait`.
-pub struct Items(BTreeMap<String, Value>);
+pub struct Items(BTreeMap<String, Item>);
+
+struct Item {
+    id: Value,
+    types: Value,
+}
 
 impl Items {
     pub fn read(file: &Path) -> Self {
@@ -32,18 +37,29 @@ impl Items {
         Self(items)
     }
 
+    /// Makes the items at these paths private in a file, so that no comparison expects them.
+    pub fn withdraw(file: &Path, paths: &[String]) {
+        let items = Self::read(file);
+        let mut api: Value = serde_json::from_slice(&fs::read(file).unwrap()).unwrap();
+        for item in paths.iter().filter_map(|path| items.0.get(path)) {
+            api["index"][item.id.to_string()]["visibility"] = "crate".into();
+        }
+        fs::write(file, api.to_string()).unwrap();
+    }
+
     pub fn missing_in(&self, current: &Self) -> BTreeSet<&str> {
         self.0.keys().filter(|path| !current.0.contains_key(*path)).map(String::as_str).collect()
     }
 
     pub fn changed_in(&self, current: &Self) -> BTreeSet<&str> {
-        let changed = self.0.iter().filter(|(path, old)| current.0.get(*path).is_some_and(|new| !fits(old, new)));
+        let changed =
+            self.0.iter().filter(|(path, old)| current.0.get(*path).is_some_and(|new| !fits(&old.types, &new.types)));
         changed.map(|(path, _)| path.as_str()).collect()
     }
 }
 
 /// Adds an item, and all that it contains.
-fn collect(api: &Value, id: &Value, path: &str, items: &mut BTreeMap<String, Value>) {
+fn collect(api: &Value, id: &Value, path: &str, items: &mut BTreeMap<String, Item>) {
     let item = &api["index"][id.to_string()];
     let Some((kind, inner)) = item["inner"].as_object().and_then(|inner| inner.iter().next()) else { return };
     if !is_public(item) {
@@ -59,16 +75,17 @@ fn collect(api: &Value, id: &Value, path: &str, items: &mut BTreeMap<String, Val
         "constant" | "assoc_const" | "static" | "type_alias" => inner["type"].clone(),
         _ => Value::Null,
     };
-    items.insert(path.to_owned(), types);
+    items.insert(path.to_owned(), Item { id: id.clone(), types });
 
     let mut methods = Vec::new();
     for block in list(&inner["impls"]).map(|id| &api["index"][id.to_string()]).filter(|block| is_public(block)) {
+        let id = block["id"].clone();
         let block = &block["inner"]["impl"];
         match block["trait"]["path"].as_str().map(last_segment) {
             None => methods.push(&block["items"]),
             Some(name)
                 if UNSTABLE.contains(&name) || block["is_negative"] == true || !block["blanket_impl"].is_null() => {}
-            Some(name) => drop(items.insert(format!("{path} as {name}"), Value::Null)),
+            Some(name) => drop(items.insert(format!("{path} as {name}"), Item { id, types: Value::Null })),
         }
     }
 

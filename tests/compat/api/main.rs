@@ -1,5 +1,8 @@
-//! The public API and the features of each release, compared with those of the checkout. Nothing here depends on a clock.
+//! The public API and the features of the release, compared with those of the checkout. Nothing here depends on a clock.
 
+#[path = "../breaks.rs"]
+#[allow(dead_code, reason = "the tests of behaviour use the rest")]
+mod breaks;
 mod items;
 mod package;
 #[path = "../release.rs"]
@@ -11,34 +14,34 @@ use std::{path::Path, process::Command};
 use self::{
     items::Items,
     package::{Features, Package},
-    release::{Release, Releases},
 };
 
-/// Fails if `cargo-semver-checks` finds a break, if a type changes, or if an item moves behind a feature.
+/// Fails if `cargo-semver-checks` finds a break, if a type changes, or if an item moves behind a feature, unless `breaks.rs` lists
+/// that item. Also fails if it lists one that has not changed.
 #[test]
 fn public_api_is_kept() {
-    let document = |package: Package| {
-        let files = Features::EACH.map(|features| package.document(features));
-        let items = files.each_ref().map(|file| Items::read(file));
-        let [with_all_features, ..] = files;
-        (with_all_features, items)
-    };
-    let (current_file, current) = document(Package::checkout());
+    let [released_files, current_files] = [Package::release(), Package::checkout()]
+        .map(|package| Features::EACH.map(|features| package.document(features)));
+    let current = current_files.each_ref().map(|file| Items::read(file));
 
-    let mut breaks = Vec::new();
-    for release in Release::all().newest() {
-        let (released_file, released) = document(Package::of(release));
-        breaks.extend(semver_checks(&released_file, &current_file).map(|report| format!("{release}: {report}")));
+    let allowed: Vec<_> = breaks::ITEMS.iter().map(|item| format!("crate::{}", item.what)).collect();
+    let whole = Items::read(&released_files[0]);
+    let broken = &whole.missing_in(&current[0]) | &whole.changed_in(&current[0]);
+    let unchanged: Vec<_> = allowed.iter().filter(|path| !broken.contains(path.as_str())).collect();
+    assert!(unchanged.is_empty(), "breaks.rs lists items that are not broken: {unchanged:?}");
 
-        // `cargo-semver-checks` has judged these, and knows which removals are harmless.
-        let removed = released[0].missing_in(&current[0]);
-        for ((features, released), current) in Features::EACH.iter().zip(&released).zip(&current) {
-            let report = |path: &&str, finding| format!("{release}, {features:?} features: {path} {finding}");
-            breaks.extend(released.missing_in(current).difference(&removed).map(|path| report(path, "is missing")));
-            breaks.extend(released.changed_in(current).iter().map(|path| report(path, "has another type")));
-        }
+    released_files.iter().for_each(|file| Items::withdraw(file, &allowed));
+    let released = released_files.each_ref().map(|file| Items::read(file));
+    let mut breaks = Vec::from_iter(semver_checks(&released_files[0], &current_files[0]));
+
+    // `cargo-semver-checks` has judged these, and knows which removals are harmless.
+    let removed = released[0].missing_in(&current[0]);
+    for ((features, released), current) in Features::EACH.iter().zip(&released).zip(&current) {
+        let report = |path: &&str, finding| format!("{features:?} features: {path} {finding}");
+        breaks.extend(released.missing_in(current).difference(&removed).map(|path| report(path, "is missing")));
+        breaks.extend(released.changed_in(current).iter().map(|path| report(path, "has another type")));
     }
-    assert!(breaks.is_empty(), "programs of a release would break:\n{}", breaks.join("\n"));
+    assert!(breaks.is_empty(), "programs of the release would break:\n{}", breaks.join("\n"));
 }
 
 /// Returns the report of `cargo-semver-checks`, if it finds a break.
@@ -57,37 +60,19 @@ fn semver_checks(released: &Path, current: &Path) -> Option<String> {
 #[test]
 fn features_enable_what_they_did() {
     let checkout = Package::checkout();
-    for release in Release::all() {
-        let package = Package::of(release);
-        for feature in package.public_features() {
-            let enabled = checkout.enabled_by([feature]);
-            let mut lost = package.enabled_by([feature]);
-            lost.retain(|other| package.public_features().any(|public| public == *other) && !enabled.contains(other));
-            assert!(lost.is_empty(), "the feature `{feature}` no longer enables {lost:?}, as it did in {release}");
-        }
+    let package = Package::release();
+    for feature in package.public_features() {
+        let enabled = checkout.enabled_by([feature]);
+        let mut lost = package.enabled_by([feature]);
+        lost.retain(|other| package.public_features().any(|public| public == *other) && !enabled.contains(other));
+        assert!(lost.is_empty(), "the feature `{feature}` no longer enables {lost:?}, as it did in the release");
     }
 }
 
-/// Fails if Cargo would not take the checkout for a dependency on the version of a release.
+/// Fails if `cargo update` would give users of the release a version that breaks their programs.
 #[test]
-fn version_is_compatible() {
-    let checkout = Package::checkout();
-    for release in Release::all() {
-        let version = Package::of(release).version().to_owned();
-        assert_eq!(
-            package::series(checkout.version()),
-            package::series(&version),
-            "{release} has the version {version}"
-        );
-    }
-}
-
-#[test]
-fn guide_and_changelog_name_each_release() {
-    for release in Release::all() {
-        let commit = release.to_string();
-        assert!(include_str!("../../../docs/stability.md").contains(&commit), "add {release} to docs/stability.md");
-        let mut headings = include_str!("../../../CHANGELOG.md").lines().filter(|line| line.starts_with("## "));
-        assert!(headings.any(|heading| heading.contains(&commit)), "add a section for {release} to CHANGELOG.md");
-    }
+fn version_announces_the_breaks() {
+    let [released, current] = [Package::release(), Package::checkout()];
+    let is_same_series = package::series(released.version()) == package::series(current.version());
+    assert_eq!(is_same_series, breaks::all().next().is_none(), "{} after {}", current.version(), released.version());
 }

@@ -1,4 +1,4 @@
-//! The crate in the checkout or in a release: its manifest, and its API as rustdoc's JSON.
+//! The crate in the checkout or in the release: its manifest, and its API as rustdoc's JSON.
 
 use std::{
     collections::BTreeSet,
@@ -9,7 +9,7 @@ use std::{
 
 use serde_json::Value;
 
-use crate::release::{self, ROOT, Release};
+use crate::release::{self, ROOT};
 
 /// The flags with which `cargo-semver-checks` itself runs rustdoc, except that for private items.
 const JSON: &str = "-Z unstable-options --document-hidden-items --output-format=json --cap-lints=allow";
@@ -26,8 +26,7 @@ impl Features {
 }
 
 pub struct Package {
-    /// `None` for the checkout.
-    release: Option<Release>,
+    is_release: bool,
     root: PathBuf,
     /// Its entry in `cargo metadata`.
     manifest: Value,
@@ -35,20 +34,20 @@ pub struct Package {
 
 impl Package {
     pub fn checkout() -> Self {
-        Self::read(None, ROOT.into())
+        Self::read(false, ROOT.into())
     }
 
-    pub fn of(release: Release) -> Self {
-        Self::read(Some(release), release.root())
+    pub fn release() -> Self {
+        Self::read(true, release::root())
     }
 
-    fn read(release: Option<Release>, root: PathBuf) -> Self {
+    fn read(is_release: bool, root: PathBuf) -> Self {
         let mut metadata = Command::new(env!("CARGO"));
         metadata.args(["metadata", "--no-deps", "--format-version=1", "--manifest-path"]).arg(root.join("Cargo.toml"));
         let metadata: Value = serde_json::from_slice(&succeed(&mut metadata)).unwrap();
 
         let manifest = list(&metadata["packages"]).find(|package| package["name"] == "tower-singleflight");
-        Self { release, root, manifest: manifest.expect("the package keeps its name").clone() }
+        Self { is_release, root, manifest: manifest.expect("the package keeps its name").clone() }
     }
 
     pub fn version(&self) -> &str {
@@ -79,7 +78,7 @@ impl Package {
     ///
     /// It calls rustdoc with the dependencies that are built for the tests. `cargo doc` would compile them again for each set of features.
     pub fn document(&self, features: Features) -> PathBuf {
-        let name = self.release.map_or("checkout".to_owned(), |release| release.to_string());
+        let name = if self.is_release { "release" } else { "checkout" };
         let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("api/{name}-{features:?}"));
         let enabled = match features {
             Features::All => self.enabled_by(self.public_features()),
@@ -106,7 +105,7 @@ impl Package {
     fn libraries(&self) -> Vec<(String, PathBuf)> {
         static CHECKOUT: LazyLock<String> =
             LazyLock::new(|| release::build("build-checkout").expect("the checkout cannot be built"));
-        let messages = if self.release.is_some() { release::artifacts() } else { &CHECKOUT };
+        let messages = if self.is_release { release::artifacts() } else { &CHECKOUT };
         let messages = messages.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
         let artifacts: Vec<_> = messages.filter(|message| message["reason"] == "compiler-artifact").collect();
 

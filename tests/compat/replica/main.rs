@@ -1,22 +1,12 @@
 //! A replica with layers, a group and a lock on Redis, which executes the [`Command`]s that it receives as `POST /`.
 //!
-//! `compat-replica --listen ADDRESS REDIS_URL [--near-cache]`. This file must build with the first release. What needs a later
-//! one is in a module that is named after it.
-
-#![allow(deprecated, reason = "a release has no replacement for what has been deprecated since")]
+//! `compat-replica --listen ADDRESS REDIS_URL [--near-cache]`. It must build with the release and with the checkout.
 
 #[path = "../commands.rs"]
 mod commands;
-#[cfg(not(feature = "before-017574d6"))]
-mod since_017574d6;
-#[cfg(not(feature = "before-0440891"))]
-mod since_0440891;
-#[cfg(not(feature = "before-14b3a443"))]
-mod since_14b3a443;
-#[cfg(not(feature = "before-a989087"))]
-mod since_a989087;
-#[cfg(not(feature = "before-cd9abcca"))]
-mod since_cd9abcca;
+mod groups;
+mod layers;
+mod streams;
 
 use std::{
     any::Any,
@@ -35,28 +25,39 @@ use axum::{
     extract::State,
     http::{self, HeaderMap, HeaderName, HeaderValue, StatusCode},
     response::{IntoResponse, Response},
-    routing::{any, get, post},
+    routing::post,
 };
 use http_body_util::BodyExt;
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
-use serde::Serialize;
+use serde::{Serialize, de::DeserializeOwned};
 use tokio::{
     net::TcpListener,
     sync::{Notify, watch},
 };
 use tower::ServiceExt;
 use tower_singleflight::{
-    BodyKey, Group, GrpcSingleflightLayer, HttpCaching, Identity, KeyBuilder, Limits, LockError, Mutex, MutexGuard,
-    Outcome, SingleflightLayer, backend::Redis, group::GroupKey,
+    ExecutionLimit, LockError, Mutex, MutexGuard, Outcome, PurgeTags, RecentWrite,
+    admin::LivePage,
+    backend::Redis,
+    settings::{BackendSettings, GroupSettings, GrpcSettings, IdempotencySettings, LayerSettings},
 };
 
-use self::commands::{Command, Held, Key, Layer, Lines, Page, Request, Served, Value};
+use self::commands::{Command, Ended, Held, Lines, Page, Request, Served, Settings};
 
 /// The TTL of results, and the length of leases, so that no replica takes over from one that is only slow.
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
 /// Every time limit, so that a slow machine does not make a replica continue without Redis.
 const PATIENCE: Duration = Duration::from_secs(100);
+
+/// Redis stores the absolute time of a write, so a shorter window would close while its fixture is still in use.
+const SETTLE: Duration = DAY.saturating_mul(50 * 365);
+
+/// The share by which a TTL can be shorter.
+const JITTER: f64 = 0.5;
+
+/// The number of permits of each limit.
+const PERMITS: usize = 2;
 
 struct Replica {
     redis: Redis,
@@ -90,7 +91,7 @@ async fn main() -> Result<(), BoxError> {
         .connect_timeout(PATIENCE)
         .budget(PATIENCE)
         .command_timeout(PATIENCE)
-        .body_timeout(PATIENCE)
+        .transfer_timeout(PATIENCE)
         .near_cache(if flags == ["--near-cache"] { 16 << 20 } else { 0 })
         .connect(url)
         .await?;
@@ -150,10 +151,62 @@ impl Replica {
                 reply(())
             }
             Command::Metrics => reply(self.metrics.render()),
-            #[cfg(not(feature = "before-0440891"))]
-            other => self.execute_since_0440891(other).await?,
-            #[cfg(feature = "before-0440891")]
-            other => return Err(format!("this release has no {other:?}").into()),
+            Command::Stream(stream) => reply(self.stream(stream).await?),
+            Command::AllowParts(parts) => {
+                self.work.allowed_parts.send_replace(parts);
+                reply(())
+            }
+            Command::Received => reply(self.work.received.load(Ordering::Relaxed)),
+            Command::Resolve { scope, key, body } => {
+                let keys = self.idempotency().handle();
+                let previous = match body {
+                    Some(body) => keys.resolve(scope, &key, http::Response::new(body)).await?,
+                    None => keys.release(scope, &key).await?,
+                };
+                reply(format!("{previous:?}"))
+            }
+            Command::Parse(Settings::Backend, file) => reply(error::<BackendSettings>(&file)),
+            Command::Parse(Settings::Group, file) => reply(error::<GroupSettings>(&file)),
+            Command::Parse(Settings::Grpc, file) => reply(error::<GrpcSettings>(&file)),
+            Command::Parse(Settings::Layer, file) => reply(error::<LayerSettings>(&file)),
+            Command::Parse(Settings::Idempotency, file) => reply(error::<IdempotencySettings>(&file)),
+            Command::ApplyRules { method, path } => {
+                reply(self.layer_with_rules().handle().apply_rules(method.parse()?, &path).await?)
+            }
+            Command::InvalidatePath(path) => reply(self.layer_with_rules().handle().invalidate_path(&path).await?),
+            Command::Expire(key) => reply(self.group_of(&key).expiring().invalidate(&key).await?),
+            Command::ExpireTag(tag) => reply(self.group().expiring().purge_tags([tag]).await?),
+            Command::RunSettling { key, mut value } => {
+                let work = async move || {
+                    mark_window(&mut value.text, RecentWrite::current());
+                    Ok::<_, Infallible>(value)
+                };
+                let shared = self.settling_group().run_with_source(&key, work).await?;
+                reply(Served { outcome: Outcome::from(shared.source).to_string(), content: shared.value })
+            }
+            Command::InvalidateSettling(key) => reply(self.settling_group().invalidate(&key).await?),
+            Command::WritesBeforeMismatch => {
+                let page = LivePage::new(self.redis.clone()).oneshot(http::Request::get("/?data").body(())?).await?;
+                let data: serde_json::Value = serde_json::from_slice(&page.collect().await?.to_bytes())?;
+                let mut routes = data["shadow"].as_array().into_iter().flatten();
+                let writes =
+                    routes.find_map(|route| route["writes"].as_object().filter(|_| route["layer"] == "journal"));
+                reply(writes.map(|writes| writes.keys().collect::<Vec<_>>()))
+            }
+            Command::ImpatientRequest { request, page } => tokio::select! {
+                served = self.request(request, page) => reply(Some(served?)),
+                () = self.work.give_up.notified() => reply(None::<()>),
+            },
+            Command::GiveUp => {
+                self.work.give_up.notify_one();
+                reply(())
+            }
+            Command::PurgeTags(tags) => reply(self.group().purge_tags(tags).await?),
+            Command::Call(call) => tokio::select! {
+                result = Box::pin(self.call(call)) => reply(result.map_or(Ended::Failed, Ended::Returned)),
+                () = self.work.give_up.notified() => reply(Ended::Left),
+            },
+            Command::WriteMany(keys) => reply(self.group().write_many(&keys, async { Ok::<_, Infallible>(()) }).await?),
         })
     }
 
@@ -172,77 +225,10 @@ impl Replica {
         })
     }
 
-    fn service(&self, layer: Layer) -> Result<Router, BoxError> {
-        let app = Router::new().fallback(handle).with_state(Arc::clone(&self.work));
-        Ok(match layer {
-            Layer::Plain => app.layer(self.layer("plain")),
-            Layer::Uncached => app.layer(self.layer("uncached").ttl(Duration::ZERO)),
-            Layer::Keyed => app.layer(
-                self.layer("keyed")
-                    .key(|key| key.header("x-theme").ignore_query(["utm_*"]).sort_query().part("v7"))
-                    .identity(Identity::new().partition_by(|request| request.headers.get("authorization").cloned())),
-            ),
-            Layer::Ignoring => app.layer(self.layer("ignoring").key(|key| {
-                let key = key.ignore_host().ignore_forwarded(["x-forwarded-proto"]);
-                key.path_pattern("/users/{id}/avatar/{_version}").only_query(["size"])
-            })),
-            Layer::Nested => {
-                let page = Router::new().route("/page", get(handle)).with_state(Arc::clone(&self.work));
-                Router::new().nest("/nested", page.layer(self.layer("nested").key(|key| key.host())))
-            }
-            Layer::Stacked => self.stacked.get_or_init(|| self.stacked_layers()).clone(),
-            Layer::FirstWord => {
-                let first_word = BodyKey::by(|_, body| body.split(|byte| *byte == b' ').next().map(<[u8]>::to_vec));
-                app.layer(self.layer("first word").body_key(first_word))
-            }
-            Layer::HttpCaching => {
-                let caching = HttpCaching::new().targeted_headers(["cdn-cache-control"]);
-                app.layer(self.layer("rfc").http_caching(caching.cache_ranges(true).normalize_headers(true)))
-            }
-            Layer::Digest => app.layer(self.layer("digest").body_key(BodyKey::digest())),
-            Layer::Json => app.layer(self.layer("json").body_key(BodyKey::json(["/q"]))),
-            Layer::Graphql => app.layer(self.layer("graphql").body_key(BodyKey::graphql())),
-            Layer::Grpc => app.layer(self.grpc_layer()),
-            #[cfg(not(feature = "before-0440891"))]
-            other => self.service_since_0440891(other, app)?,
-            #[cfg(feature = "before-0440891")]
-            other => return Err(format!("this release has no {other:?}").into()),
-        })
-    }
-
-    fn stacked_layers(&self) -> Router {
-        let layer = self.layer("stacked");
-        Router::new()
-            .route("/outer", any(handle))
-            .route("/ttl", any(handle).layer(layer.clone().ttl(DAY / 2)))
-            .route("/keyed", any(handle).layer(layer.clone().key(|key| key.header("x-theme"))))
-            .layer(layer)
-            .with_state(Arc::clone(&self.work))
-    }
-
-    fn layer(&self, name: &str) -> SingleflightLayer {
-        SingleflightLayer::new(self.redis.clone(), name).ttl(DAY).limits(limits())
-    }
-
-    fn grpc_layer(&self) -> GrpcSingleflightLayer {
-        let layer = GrpcSingleflightLayer::new(self.redis.clone(), "grpc");
-        layer.methods(["/shop.Catalog/Find"]).metadata(["x-theme"]).ttl(DAY).limits(limits())
-    }
-
-    fn group(&self) -> Group<Value> {
-        let group = Group::new(self.redis.clone(), "values").ttl(DAY).lease_ttl(DAY).max_work(DAY);
-        group.tags(|value: &Value| value.tags.clone())
-    }
-
-    fn group_of(&self, key: &Key) -> Group<Value> {
-        match key {
-            Key::Version2(_) => self.group().version(2),
-            Key::Stale(_) => self.group().stale_while_revalidate(DAY),
-            #[cfg(not(feature = "before-0440891"))]
-            _ => self.group_since_0440891(key),
-            #[cfg(feature = "before-0440891")]
-            _ => self.group(),
-        }
+    /// Keeps a clone, because dropping the last layer or group leaves the pool of its limit, and discards the findings of shadow mode.
+    fn retain<T: Clone + Send + 'static>(&self, value: T) -> T {
+        self.retained.lock().expect("nothing panics with this lock").push(Box::new(value.clone()));
+        value
     }
 
     fn mutex(&self) -> Mutex {
@@ -262,24 +248,6 @@ impl Work {
     }
 }
 
-impl GroupKey for Key {
-    fn add_to(&self, key: KeyBuilder) -> KeyBuilder {
-        match self {
-            Self::Number(number) | Self::Version2(number) | Self::Stale(number) => number.add_to(key),
-            Self::Shadow(number) | Self::Sampled(number) | Self::Limited(_, number) => number.add_to(key),
-            Self::Hedged(number) | Self::Jittered(number) => number.add_to(key),
-            Self::ForErrors(number) | Self::Settling(number) => number.add_to(key),
-            Self::Negative(number) => number.add_to(key),
-            Self::Text(text) => text.add_to(key),
-            Self::Pair(text, number) => (text, number).add_to(key),
-            #[cfg(not(feature = "before-14b3a443"))]
-            Self::Optional(optional) => since_14b3a443::add_optional(key, *optional),
-            #[cfg(feature = "before-14b3a443")]
-            Self::Optional(_) => panic!("this release has no {self:?}"),
-        }
-    }
-}
-
 async fn handle(State(work): State<Arc<Work>>, Extension(page): Extension<Page>) -> Response {
     let page = work.run(page).await;
 
@@ -293,16 +261,22 @@ async fn handle(State(work): State<Arc<Work>>, Extension(page): Extension<Page>)
     }
     let status = StatusCode::from_u16(page.status).expect("the test sends a valid status");
     let headers = header_map(page.headers);
-    #[cfg(not(feature = "before-a989087"))]
-    let body = (
-        headers.get("x-purge-tag").and_then(|tag| Some(tower_singleflight::PurgeTags::new([tag.to_str().ok()?]))),
-        body,
-    );
+    let body = (headers.get("x-purge-tag").and_then(|tag| Some(PurgeTags::new([tag.to_str().ok()?]))), body);
     (status, headers, body).into_response()
 }
 
-fn limits() -> Limits {
-    Limits::new().lease_ttl(DAY).max_work(DAY).body_timeout(DAY)
+fn limit(name: Option<String>) -> ExecutionLimit {
+    name.map_or(PERMITS.into(), |name| ExecutionLimit::named(name, PERMITS))
+}
+
+fn error<T: DeserializeOwned>(file: &str) -> Option<String> {
+    serde_json::from_str::<T>(file).err().map(|error| error.to_string())
+}
+
+fn mark_window(text: &mut String, written: Option<RecentWrite>) {
+    if written.is_some() {
+        text.push_str(" in a window");
+    }
 }
 
 fn outcome(head: &http::response::Parts) -> String {

@@ -1,0 +1,45 @@
+//! What the checkout may break in a program that follows the documentation of the release. Each break needs a step in the changelog.
+
+/// Something that works with the release, and not with the checkout.
+pub struct Break {
+    pub what: &'static str,
+    /// The words that one step of the changelog's upgrade section contains.
+    pub step: &'static [&'static str],
+}
+
+const fn allow(what: &'static str, step: &'static [&'static str]) -> Break {
+    Break { what, step }
+}
+
+/// The public items that are removed or changed, each by one of its paths.
+pub const ITEMS: &[Break] = &[
+    allow("Limits::max_waiting", &["`Limits::max_waiting`", "`max_waiters`"]),
+    allow("backend::redis::RedisBuilder::body_timeout", &["`RedisBuilder::body_timeout`", "`transfer_timeout`"]),
+    allow("GrpcSingleflightLayer::invalidate", &["`GrpcSingleflightLayer::invalidate`", "`rule`"]),
+    allow(
+        "GrpcSingleflightLayer::expire_on_write",
+        &["`GrpcSingleflightLayer::expire_on_write(true)`", "`expiring()`"],
+    ),
+    allow("Invalidation::expire", &["`Invalidation::expire`", "`expiring`"]),
+    allow("Group::expire", &["`Group::expire(key)`", "`expiring().invalidate(key)`"]),
+    allow("Group::expire_tags", &["`Group::expire_tags(tags)`", "`expiring().purge_tags(tags)`"]),
+    allow("docs::operations", &["`docs::operations`", "`docs::observability`"]),
+    allow("docs::failure_modes", &["`docs::failure_modes`", "`docs::guarantees`"]),
+];
+
+/// The fields of settings that are removed.
+pub const FIELDS: &[Break] = &[
+    allow("Backend: body_timeout", &["`body_timeout` of a backend", "`transfer_timeout`"]),
+    allow("Grpc: invalidation.expire", &["`invalidation.expire`", "`invalidation.expiring`"]),
+    allow("Grpc: limits.max_waiting", &["`limits.max_waiting`", "`limits.max_waiters`"]),
+    allow("Layer: invalidation.expire", &["`invalidation.expire`", "`invalidation.expiring`"]),
+    allow("Layer: limits.max_waiting", &["`limits.max_waiting`", "`limits.max_waiters`"]),
+];
+
+/// One settings file of a layer for each kind of value that is refused.
+pub const FILES: &[Break] =
+    &[allow(r#"{ "invalidation": { "rules": "/orders=/products*" } }"#, &["`/products*`", "`/products/{*rest}`"])];
+
+pub fn all() -> impl Iterator<Item = &'static Break> {
+    [ITEMS, FIELDS, FILES].into_iter().flatten()
+}
