@@ -10,7 +10,7 @@ use std::{
 use serde_json::{Value, json};
 
 use crate::monitor::{
-    Advice, Cause, Counts, Demand, Flight, Limit, Prediction, Report, STEP, SlowExecution, Subject, Verified,
+    Cause, Counts, Demand, Flight, Limit, Prediction, Report, STEP, SlowExecution, Subject, Verified,
 };
 
 /// The duration of the history.
@@ -48,8 +48,6 @@ pub(super) fn overview(application: &str, own: Report, others: Vec<(Duration, Re
         "shadow": predictions(&reports),
         "verified": verified(&reports),
         "waste": reports.iter().rev().flat_map(|report| report.waste.clone()).collect::<BTreeMap<_, _>>(),
-        "rules": advice(&reports, |advice| &advice.rules),
-        "rule_notes": advice(&reports, |advice| &advice.notes),
     })
 }
 
@@ -177,14 +175,6 @@ fn causes<'a>(causes: impl Iterator<Item = &'a Cause>) -> Vec<Value> {
     sums.sort_by_key(|(_, (count, _))| Reverse(*count));
     let cause = |((layer, reason, header), (count, path))| json!({ "layer": layer, "reason": reason, "header": header, "path": path, "count": count });
     sums.into_iter().take(MAX_ROWS).map(cause).collect()
-}
-
-/// Returns a part of the advice for each layer, from the replica with the most evidence. Each replica knows the writes and routes of all.
-fn advice(reports: &[Report], part: fn(&Advice) -> &[String]) -> BTreeMap<&str, &[String]> {
-    let mut all: Vec<_> = reports.iter().flat_map(|report| &report.advice).collect();
-    // A replica without reads has only open questions, which must not hide the `everything()` of another one.
-    all.sort_by_key(|advice| (advice.comparisons, advice.rules.len()));
-    all.into_iter().map(|advice| (&*advice.layer, part(advice))).collect()
 }
 
 /// Returns what shadow mode has found for each route, on all replicas together.

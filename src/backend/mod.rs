@@ -97,7 +97,7 @@ pub use self::{
 pub(crate) use crate::protocol::{
     near::BOUND as MAX_NEAR_CACHE_LAG,
     validity::{Provenance, Stamp, Subject, Use, Validity, Windows, WriteNumber},
-    writes::{DEFAULT_WINDOW, Write, WriteKind},
+    writes::{Write, WriteKind},
 };
 pub use crate::{
     monitor::TraceId,

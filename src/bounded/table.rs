@@ -34,14 +34,6 @@ impl<K: Ord, V, const LIMIT: usize> Table<K, V, LIMIT> {
         }
         self.rows.insert(key, value)
     }
-
-    pub(crate) fn retain(&mut self, keep: impl FnMut(&K, &mut V) -> bool) {
-        self.rows.retain(keep);
-    }
-
-    pub(crate) fn values_mut(&mut self) -> impl Iterator<Item = &mut V> {
-        self.rows.values_mut()
-    }
 }
 
 impl<V> RouteTable<V> {

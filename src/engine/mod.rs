@@ -77,7 +77,7 @@ pub(crate) use self::{
     local_flight::WaiterHandle,
     mode::ModeSwitch,
     nesting::{LedKeys, filling_cache, limit_own_ttl},
-    notes::{Notes, Unanswered},
+    notes::Notes,
     operations::Engine,
     options::{MIN_LEASE_TTL, Options},
     permitted::{

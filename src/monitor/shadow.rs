@@ -221,7 +221,7 @@ impl ShadowRoute {
 
     /// Counts the write routes that have preceded a mismatch.
     pub(crate) fn changed_after(&self, writes: &[String]) {
-        // Writes beyond the journal's limit have no route. The live page of a release would make a catch-all rule of them.
+        // Writes beyond the journal's limit have no route.
         let writes: Vec<_> = writes.iter().map(String::as_str).filter(|write| !write.starts_with('/')).collect();
         count_names(&mut self.findings().writes, &writes);
     }

@@ -49,9 +49,7 @@ async fn warning(
 
         let mut lines = log.take();
         assert!(!lines.concat().contains("s3cret"));
-        lines.retain(|line| {
-            line.contains("WARN") && !line.contains("suggests adding") && !line.contains("matches no route")
-        });
+        lines.retain(|line| line.contains("WARN") && !line.contains("matches no route"));
         assert!(lines.len() <= 1, "{mode}: {lines:#?}");
         assert_eq!(page_data(&memory).await["waste"]["shop"].is_string(), !lines.is_empty());
         warnings.push(lines.pop());

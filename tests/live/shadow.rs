@@ -129,9 +129,9 @@ async fn page_shows_the_findings_of_all_replicas() {
     );
 }
 
-/// Fails if Redis does not carry the writes of one replica to another, or if the page does not show the advice.
+/// Fails if Redis does not carry the writes of one replica to another, or if the page does not name them.
 #[tokio::test]
-async fn page_shows_the_advice_for_a_write_on_another_replica() {
+async fn page_names_a_write_on_another_replica() {
     let server = Server::start();
     let version = Arc::new(AtomicUsize::new(0));
     let replica = async || {
@@ -152,14 +152,14 @@ async fn page_shows_the_advice_for_a_write_on_another_replica() {
     read().await;
     until(true, async || records(&server).await.contains("x-plan")).await;
     let write = async || writer.clone().oneshot(Request::put("/items/7").body(Body::empty()).unwrap()).await.unwrap();
-    // A replica repeats its writes to the others only for a few seconds.
+    // A write is noted in the background, so the first mismatch may not find it.
     until(true, async || {
         version.fetch_add(1, Ordering::Relaxed);
         write().await;
         read().await;
         let data =
             reader.clone().oneshot(Request::get("/singleflight?data").body(Body::empty()).unwrap()).await.unwrap();
-        String::from_utf8_lossy(&data.into_body().collect().await.unwrap().to_bytes()).contains(".everything()")
+        String::from_utf8_lossy(&data.into_body().collect().await.unwrap().to_bytes()).contains("PUT /items/{id}")
     })
     .await;
 
@@ -168,9 +168,9 @@ async fn page_shows_the_advice_for_a_write_on_another_replica() {
     tokio::spawn(axum::serve(listener, writer).into_future());
     let browser = Browser::start().await;
     browser.goto(&page).await;
-    browser.wait_until("document.querySelector('#shadow pre:not([hidden])')").await;
-    let code = browser.execute("return document.querySelector('#shadow pre').textContent").await;
-    assert_eq!(code.as_str().unwrap().lines().nth(1), Some(".everything()"), "{code}");
+    browser
+        .wait_until("document.querySelector('#shadow:not([hidden]) tbody')?.textContent.includes('PUT /items/{id} (')")
+        .await;
 }
 
 #[tokio::test]

@@ -29,7 +29,6 @@ mod permits;
 mod reconnecting;
 mod rig;
 mod round_trips;
-mod shadow_notes;
 mod strict;
 mod trimming;
 mod undelivered;

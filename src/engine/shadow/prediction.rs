@@ -145,7 +145,7 @@ impl Shadow {
         }
 
         trial.route.request(trial.started);
-        end.inspect(|end| trial.request.conclude(&end.output, prediction.forecast(), [trial.started, end.at]));
+        end.inspect(|end| trial.request.conclude(&end.output, prediction.forecast()));
         match (prediction, end) {
             (Prediction::Received { key, shared, source }, Some(end)) => {
                 let Some((execution, window)) = self.compare(trial, end, &key, &shared, source) else { return };
@@ -158,10 +158,7 @@ impl Shadow {
                 } else {
                     return;
                 };
-                if !writes.is_empty() {
-                    trial.route.changed_after(&writes);
-                    trial.request.missed_write();
-                }
+                trial.route.changed_after(&writes);
             }
             (Prediction::Uncacheable, end) => {
                 // The cause lies in the results, and this result may show it.

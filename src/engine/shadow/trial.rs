@@ -47,18 +47,15 @@ pub(crate) trait Observed: Send + Sync + 'static {
     /// Returns who would receive a result.
     fn sharing(&self, output: &Self::Output) -> Sharing;
 
-    /// Receives the prediction for the request, with the start and the end of its own work.
-    fn conclude(&self, output: &Self::Output, forecast: Forecast, times: [Instant; 2]) {
-        let _ = (output, forecast, times);
+    /// Receives the prediction for the request.
+    fn conclude(&self, output: &Self::Output, forecast: Forecast) {
+        let _ = (output, forecast);
     }
 
     /// Returns whether the request is a gRPC call, whose mismatches have other remedies.
     fn is_grpc(&self) -> bool {
         false
     }
-
-    /// Learns that the request would have received a result from before a write.
-    fn missed_write(&self) {}
 
     /// Returns whether an inner layer has handled the request, which then counts there.
     fn is_delegated(&self) -> bool {

@@ -17,7 +17,7 @@ use crate::{
     middleware::{
         body::tap::{Content, Tap, Tapped},
         context::Context,
-        diagnostics::{CallResult, Observation, Obstacle, ShadowResult},
+        diagnostics::{CallResult, Observation, ShadowResult},
         outcome::BypassReason,
         request::{conditions::RequestConditions, identity::cookies::name_for_log, nesting::OuterFlight},
         response::{
@@ -300,32 +300,18 @@ impl Observed for Shadowed {
         self.sharing_by_body(own, freshness, tags)
     }
 
-    fn conclude(&self, output: &Output, forecast: Forecast, times: [Instant; 2]) {
-        let is_wanted = self.seen.is_sampled() || self.context.config.takes_advice();
-        let Some(own) = output.as_ref().filter(|_| is_wanted) else { return };
+    fn conclude(&self, output: &Output, forecast: Forecast) {
+        let Some(own) = output.as_ref().filter(|_| self.seen.is_sampled()) else { return };
         let lifetime = match self.sharing(output) {
             Sharing::Stored { fresh, stale, .. } => Some(fresh.saturating_add(stale)),
             _ => None,
         };
-        let result = ShadowResult {
-            request: &self.head,
-            response: &own.head,
-            body: &own.body,
-            key: self.key(),
-            forecast,
-            lifetime,
-            digest: self.digest(output),
-            times,
-        };
+        let result = ShadowResult { response: &own.head, body: &own.body, key: self.key(), forecast, lifetime };
         self.context.diagnostics().on_execution(&self.seen, CallResult::Predicted(result));
     }
 
     fn is_grpc(&self) -> bool {
         self.context.config.is_grpc()
-    }
-
-    fn missed_write(&self) {
-        self.context.diagnostics().on_obstacle(&self.head, Obstacle::MissedWrite);
     }
 
     fn is_delegated(&self) -> bool {

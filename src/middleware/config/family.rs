@@ -56,8 +56,6 @@ struct Member {
     collections: bool,
     /// The gRPC methods that it shares.
     methods: Vec<MethodPattern>,
-    /// It caches responses for each user, through `partition_by` or with a credential in its key.
-    is_partitioned: AtomicBool,
 }
 
 impl Family {
@@ -73,7 +71,6 @@ impl Family {
         methods: &[MethodPattern],
         settle: Duration,
         invalidation: &Invalidation,
-        is_partitioned: bool,
     ) {
         let own = self.own.as_deref();
         let collections = invalidation.collections;
@@ -81,19 +78,12 @@ impl Family {
             own.is_some_and(|own| Arc::ptr_eq(&own.rules, &invalidation.rules) && own.collections == collections);
         let has_same_keys =
             own.is_some_and(|own| own.keys.is_same(keys) && own.methods == methods && own.settle == settle);
-        if has_same_rules && has_same_keys && self.is_partitioned() == is_partitioned {
+        if has_same_rules && has_same_keys {
             return;
         }
 
         let rules = Arc::clone(&invalidation.rules);
-        let member = Member {
-            keys: keys.clone(),
-            settle,
-            rules,
-            collections,
-            methods: methods.to_vec(),
-            is_partitioned: is_partitioned.into(),
-        };
+        let member = Member { keys: keys.clone(), settle, rules, collections, methods: methods.to_vec() };
         let member = Arc::downgrade(self.own.insert(Arc::new(member)));
 
         let mut members = lock(&self.shared.members);
@@ -130,23 +120,6 @@ impl Family {
 
     pub(crate) fn has_collections(&self) -> bool {
         self.shared.has_collections.load(Ordering::Relaxed)
-    }
-
-    /// Returns whether this layer caches responses for each user.
-    pub(crate) fn is_partitioned(&self) -> bool {
-        self.own.as_ref().is_some_and(|own| own.is_partitioned.load(Ordering::Relaxed))
-    }
-
-    /// Notes that this layer has derived a key from a credential, which only a request can reveal about a `key` closure.
-    pub(crate) fn note_partition(&self) {
-        self.own.as_ref().inspect(|own| own.is_partitioned.store(true, Ordering::Relaxed));
-    }
-
-    pub(crate) fn has_partitioned_member(&self) -> bool {
-        lock(&self.shared.members)
-            .iter()
-            .filter_map(Weak::upgrade)
-            .any(|member| member.is_partitioned.load(Ordering::Relaxed))
     }
 
     /// Adds the key that each layer derives for the URI of a `GET`, beginning with this layer's. Returns `false` if the closure of

@@ -20,13 +20,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use self::{family::Family, invalidation::Invalidation, scope::Scope, tags::TagConfig, verify::VerifiedShare};
 use super::{
     limits::Limits,
-    request::{
-        grpc_key::MethodPattern,
-        identity::{Identity, Partitioning},
-        key::Keys,
-        methods::possible_methods,
-        paths::Paths,
-    },
+    request::{grpc_key::MethodPattern, identity::Identity, key::Keys, methods::possible_methods, paths::Paths},
     response::{
         cache_status::CacheStatus, caching::CacheConfig, comparison::Comparable, semantics::ResponseSemantics,
         stored::StoredResponse,
@@ -113,11 +107,6 @@ impl Config {
         matches!(self.semantics, ResponseSemantics::Grpc(_))
     }
 
-    /// Returns whether the rules that shadow mode suggests concern the responses of this layer.
-    pub(super) fn takes_advice(&self) -> bool {
-        matches!(self.semantics, ResponseSemantics::Http) && self.cache.is_caching()
-    }
-
     /// Returns whether reads that bypass need a permit.
     pub(super) fn limits_bypassed(&self) -> bool {
         self.limit_bypassed && self.limiter.is_some()
@@ -193,8 +182,7 @@ impl Config {
 
     /// Must follow each change of the settings.
     pub(super) fn update_family(&mut self) {
-        let is_partitioned = self.takes_advice() && self.identity.partitioning() == Partitioning::Set;
-        self.family.update(&self.keys, &self.methods, self.limits.options.settle, &self.invalidation, is_partitioned);
+        self.family.update(&self.keys, &self.methods, self.limits.options.settle, &self.invalidation);
     }
 
     /// Copies the head of a request, if the tags of its response depend on it.

@@ -62,12 +62,6 @@ impl Rule {
         [&self.write].into_iter().chain(&self.reads)
     }
 
-    /// Returns whether the rule applies to the writes of a route such as `PUT /items/{id}`.
-    pub(crate) fn is_for(&self, write: &str) -> bool {
-        let write = write.split_once(' ').and_then(|(method, route)| Some((method.parse().ok()?, route)));
-        write.is_some_and(|(method, route)| self.covers(&method, route.as_bytes()).is_some())
-    }
-
     pub(super) fn has_method(&self, method: &Method) -> bool {
         self.method.as_ref().is_none_or(|own| own == method)
     }

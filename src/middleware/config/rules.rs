@@ -156,12 +156,6 @@ impl Rules {
         possible_methods(head).iter().all(|method| self.rules.iter().any(|rule| names(rule, method)))
     }
 
-    /// Returns whether a rule for a route such as `PUT /items/{id}` invalidates pages of the route `read`.
-    pub(crate) fn has_target(&self, write: &str, read: &str) -> bool {
-        let mut targets = self.rules.iter().filter(|rule| rule.is_for(write)).flat_map(|rule| &rule.reads);
-        targets.any(|target| target.covers(read.as_bytes()).is_some())
-    }
-
     /// Returns the rules whose targets a write purges.
     pub(crate) fn matching(&self, head: &Parts) -> impl Iterator<Item = &Rule> {
         let paths = Paths::of(head);

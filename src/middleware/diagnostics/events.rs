@@ -2,8 +2,7 @@
 
 use std::{any::type_name, time::Duration};
 
-use http::{Extensions, request, response};
-use tokio::time::Instant;
+use http::{Extensions, response};
 
 use crate::{
     backend::Tag,
@@ -49,10 +48,8 @@ pub(crate) enum Purpose {
     /// In shadow mode, with the reason that it would have in the mode "on".
     Bypass(BypassReason),
     Write,
-    /// It would be coalesced in the mode "on". This follows its `Bypass`, with the head that a leader would send.
-    Shadow {
-        is_sampled: bool,
-    },
+    /// It would be coalesced in the mode "on", and shadow mode observes it. This follows its `Bypass`, with the head that a leader would send.
+    Shadow,
 }
 
 /// What has become of a call of the inner service.
@@ -70,17 +67,12 @@ pub(crate) enum CallResult<'a> {
 
 /// What the mode "on" would have done with an execution in shadow mode.
 pub(crate) struct ShadowResult<'a> {
-    pub(crate) request: &'a request::Parts,
     pub(crate) response: &'a response::Parts,
     pub(crate) body: &'a Tapped,
     pub(crate) key: Key,
     pub(crate) forecast: Forecast,
     /// `None` if the response would not be stored.
     pub(crate) lifetime: Option<Duration>,
-    /// `None` unless the response is complete.
-    pub(crate) digest: Option<u64>,
-    /// The start and the end of the execution.
-    pub(crate) times: [Instant; 2],
 }
 
 /// Something that has kept the layer from its work, and that the request path notices anyway.
@@ -100,8 +92,6 @@ pub(crate) enum Obstacle<'a> {
     /// The tags of a write cannot be read, so it has purged everything.
     UnreadablePurge,
     CannotPurge,
-    /// In shadow mode, a response would have been outdated after a write.
-    MissedWrite,
     /// A write still runs long after its client has left.
     SlowDetachedWrite,
 }

@@ -1,9 +1,8 @@
-//! All warnings and advice of a layer: why it has so few hits, which settings cannot work, and which rules its writes need.
+//! All warnings of a layer: why it has so few hits, and which settings cannot work.
 //!
 //! The rest of the crate reports events to [`Diagnostics`], and knows nothing else of this folder. No event returns a decision about a
 //! response or the cache, so the request path can be read without it.
 
-mod advice;
 mod causes;
 mod events;
 mod grpc;
@@ -116,12 +115,9 @@ impl<'a> Diagnostics<'a> {
                 }
                 Observation::default()
             }
-            Purpose::Shadow { is_sampled } => {
-                state.named.advisor.add_request(layer.config, head, is_sampled);
-                if is_sampled {
-                    self.inspect_coalesced(head);
-                }
-                self.on_request(head, is_sampled)
+            Purpose::Shadow => {
+                self.inspect_coalesced(head);
+                self.on_request(head, true)
             }
         }
     }
@@ -135,21 +131,16 @@ impl<'a> Diagnostics<'a> {
 
     /// The call of the inner service has come to a result.
     pub(crate) fn on_execution(self, seen: &Observation, execution: CallResult<'_>) {
-        let advisor = &self.state.named.advisor;
         let config = self.layer.config;
         match (execution, &seen.route) {
             (CallResult::Answered(response), Some(route)) => tags::inspect_ignored_purge(self.layer, route, response),
             (CallResult::Stored { key, lifetime, tags }, Some(route)) => {
                 tags.inspect(|(own, used)| tags::inspect_used_tags(self.layer, route, used, own));
                 seen.probe.as_ref().inspect(|probe| probe.stored(key, lifetime));
-                if advisor.is_running() && config.takes_advice() {
-                    advisor.add_cached_route(&route.name());
-                }
             }
             (CallResult::Answered(_) | CallResult::Stored { .. }, None) => {}
             (CallResult::Predicted(result), _) => {
                 seen.probe.as_ref().inspect(|probe| probe.predicted(config, &result));
-                advisor.add_execution(config, &result);
             }
         }
     }
@@ -161,7 +152,9 @@ impl<'a> Diagnostics<'a> {
         writes::count_write(&named.savings, layer.config, head, tags);
         let Some((response, shadow)) = http else { return };
 
-        shadow.inspect(|shadow| writes::note_write(&named.advisor, shadow, layer.config, head, response));
+        if let Some(shadow) = shadow {
+            shadow.note_write(writes::name_of(layer.config, head));
+        }
         if response.extensions.get::<PurgeTags>().is_none() {
             let has_header = response.headers.contains_key(CACHE_GROUP_INVALIDATION);
             if !has_header {

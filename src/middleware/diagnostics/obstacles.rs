@@ -47,7 +47,6 @@ pub(super) fn name(state: &DiagnosticsState, layer: InspectedLayer<'_>, head: &P
             "the backend of the layer {layer:?} cannot purge, so the responses that its rules and tags name stay old until they \
              expire: implement `Backend::purge`, or use `Redis` or `Memory`"
         ),
-        Obstacle::MissedWrite => state.named.advisor.note_missed_write(),
         Obstacle::SlowDetachedWrite => log_due!(
             WARN EACH_INCIDENT, layer.warnings, "slow detached write", route();
             "the write {:?} in the layer {layer:?} still runs {SLOW_DETACHED_WRITE:?} after its client left or timed out, and keeps \

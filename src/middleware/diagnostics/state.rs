@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{advice::Advisor, causes::Causes, grpc::MethodNames, inspection::Traffic, savings::Savings};
+use super::{causes::Causes, grpc::MethodNames, inspection::Traffic, savings::Savings};
 #[cfg(feature = "admin")]
 use crate::monitor::{Report, ReportPart};
 use crate::{backend::AnyBackend, bounded::Throttle, engine::Notes};
@@ -21,7 +21,6 @@ pub(super) struct NamedState {
     /// The HTTP reads that were no hits.
     pub(super) reads: Traffic,
     pub(super) savings: Arc<Savings>,
-    pub(super) advisor: Arc<Advisor>,
 }
 
 impl DiagnosticsState {
@@ -32,8 +31,7 @@ impl DiagnosticsState {
                 warnings: Arc::default(),
                 method_names: MethodNames::default(),
                 reads: Traffic::default(),
-                savings: Arc::new(Savings::new(notes.clone())),
-                advisor: Arc::new(Advisor::new(notes)),
+                savings: Arc::new(Savings::new(notes)),
             });
             #[cfg(feature = "admin")]
             backend.process_state().process.add_part(&state);
@@ -47,6 +45,5 @@ impl DiagnosticsState {
 impl ReportPart for NamedState {
     fn add_to(&self, report: &mut Report) {
         report.waste.extend(self.savings.waste());
-        self.advisor.add_to(report);
     }
 }

@@ -95,7 +95,7 @@ fn pattern_of(path: &str) -> String {
     let mut pattern = String::with_capacity(32);
     for (index, segment) in path.strip_prefix('/').unwrap_or(path).splitn(MAX_SEGMENTS + 1, '/').enumerate() {
         pattern.push('/');
-        // A wildcard in a suggested rule would not match a mere trailing slash.
+        // Users copy these names into rules, where a wildcard would not match a mere trailing slash.
         if index == MAX_SEGMENTS && !segment.is_empty() {
             pattern.push('*');
             break;

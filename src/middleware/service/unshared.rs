@@ -212,12 +212,11 @@ impl<'a> OffOrShadow<'a> {
         flight: OuterFlight,
     ) -> Option<Reporter<Shadowed>> {
         let config = &self.context.config;
-        let is_sampled = config.rollout.sample.contains(|| key.primary().canonical());
-        let seen = self.context.diagnostics().on_call(&mut head, Purpose::Shadow { is_sampled });
-        if !is_sampled {
+        if !config.rollout.sample.contains(|| key.primary().canonical()) {
             return None;
         }
 
+        let seen = self.context.diagnostics().on_call(&mut head, Purpose::Shadow);
         let route = self.route(shadow, &head);
         let request = Shadowed::new(Arc::clone(self.context), key, head, conditions, seen, flight);
         shadow.observe(request, route, &config.limits.options)

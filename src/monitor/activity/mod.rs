@@ -14,9 +14,7 @@ pub(super) use self::{
 };
 pub(crate) use self::{
     paths::Target,
-    report::{
-        Advice, Cause, Counts, Demand, Flight, Limit, Prediction, Report, ReportPart, SlowExecution, Subject, Verified,
-    },
+    report::{Cause, Counts, Demand, Flight, Limit, Prediction, Report, ReportPart, SlowExecution, Subject, Verified},
 };
 
 /// The duration of one step in the history.

@@ -119,18 +119,6 @@ pub(crate) struct Report {
     pub(crate) verified: Vec<Verified>,
     /// Layers that save little, each with the cause.
     pub(crate) waste: Vec<(String, String)>,
-    pub(crate) advice: Vec<Advice>,
-}
-
-/// What shadow mode suggests for a layer.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub(crate) struct Advice {
-    pub(crate) layer: String,
-    /// Calls of the methods of `Invalidation`.
-    pub(crate) rules: Vec<String>,
-    pub(crate) notes: Vec<String>,
-    pub(crate) comparisons: u64,
 }
 
 /// What `verify` has found for a route.
@@ -346,16 +334,8 @@ impl Report {
         self.shadow.iter_mut().for_each(Prediction::shorten);
 
         top(&mut self.waste, MAX_TOP, |_| ());
-        top(&mut self.advice, MAX_TOP, |_| ());
 
-        // These are cut only where the report would become too long for other replicas. A write without a rule is safe.
-        let mut length = 0;
-        for texts in self.advice.iter_mut().flat_map(|advice| [&mut advice.notes, &mut advice.rules]) {
-            texts.retain(|text| {
-                length += text.len() + size_of::<String>();
-                length <= MAX_LENGTH / 8
-            });
-        }
+        // These are cut only where the report would become too long for other replicas.
         let mut length = 0;
         for prediction in &mut self.shadow {
             prediction.writes.retain(|write, _| {

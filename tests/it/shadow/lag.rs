@@ -62,10 +62,11 @@ impl Site {
         self.read_for(10).await;
     }
 
-    /// Returns whether the log has named `settle`, and whether it has named a rule.
-    fn remedies(&self) -> (bool, bool) {
-        let lines = self.log.take().concat();
-        (lines.contains("set `settle`"), lines.contains(".everything()"))
+    /// Returns whether the log has named `settle`, and whether the live page names a write that has left the page outdated.
+    async fn remedies(&self) -> (bool, bool) {
+        // First, because the live page takes a second in which nothing is read.
+        let names_settle = self.log.take().concat().contains("set `settle`");
+        (names_settle, findings(&self.memory).await.iter().any(|row| row["writes"].is_object()))
     }
 
     async fn mismatches(&self) -> u64 {
@@ -73,13 +74,13 @@ impl Site {
     }
 }
 
-/// Fails if a lag goes unnamed, or if the log asks for a rule although the write has invalidated the page.
+/// Fails if a lag goes unnamed, or if a write is blamed although it has invalidated the page.
 #[tokio::test(start_paused = true)]
 async fn lag_names_settle_after_each_kind_of_invalidation() {
     for uri in ["/page", "/ruled", "/tagged"] {
         let site = Site::new(|layer| layer);
         site.write_with_lag("PUT", uri, millis(300)).await;
-        assert_eq!((site.remedies(), site.mismatches().await), ((true, false), 97), "{uri}");
+        assert_eq!((site.remedies().await, site.mismatches().await), ((true, false), 97), "{uri}");
     }
 }
 
@@ -94,7 +95,7 @@ async fn lag_names_settle_after_a_single_read_of_the_own_write() {
         read(&site.replicas[0], get("/page")).await;
         sleep(secs(2)).await;
     }
-    assert_eq!(site.remedies(), (true, false));
+    assert_eq!(site.remedies().await, (true, false));
 }
 
 /// Fails if the prediction ignores a window, or if the log asks for one that is already open.
@@ -104,7 +105,7 @@ async fn window_that_covers_the_lag_ends_the_mismatches() {
     for (method, uri, window) in writes {
         let site = Site::new(|layer| layer.settle(secs(window)));
         site.write_with_lag(method, uri, millis(1000)).await;
-        assert_eq!(site.remedies(), (false, false), "{method} {uri}");
+        assert_eq!(site.remedies().await, (false, false), "{method} {uri}");
         // At most the reads between the lag, and twice the lag plus 300 ms.
         assert!(site.mismatches().await <= 13, "{method} {uri}");
     }
@@ -114,7 +115,7 @@ async fn window_that_covers_the_lag_ends_the_mismatches() {
 async fn window_that_is_too_short_is_named() {
     let site = Site::new(|layer| layer.settle(secs(1)));
     site.write_with_lag("PUT", "/page", secs(4)).await;
-    assert_eq!(site.remedies(), (true, false));
+    assert_eq!(site.remedies().await, (true, false));
 }
 
 /// Fails if `settle` is named for a write that has not invalidated the page, even just after one that has.
@@ -124,7 +125,7 @@ async fn missing_rule_does_not_name_settle() {
     site.read_for(1).await;
     site.write("PUT", "/page").await;
     site.write_with_lag("PUT", "/other", Duration::ZERO).await;
-    assert_eq!(site.remedies(), (false, true));
+    assert_eq!(site.remedies().await, (false, true));
 }
 
 /// Fails if a change by a job counts as a lag: after an expiry, long after an invalidation, or after a write that showed immediately.
@@ -142,7 +143,7 @@ async fn change_by_a_job_does_not_name_settle() {
         site.read_for(seconds).await;
         site.database.write(Duration::ZERO);
         site.read_for(3).await;
-        assert_eq!((site.remedies(), site.mismatches().await), ((false, false), 30), "after {seconds} s");
+        assert_eq!((site.remedies().await, site.mismatches().await), ((false, false), 30), "after {seconds} s");
     }
 }
 
@@ -157,7 +158,7 @@ async fn page_that_keeps_changing_does_not_name_settle() {
         site.read_for(1).await;
         site.write("PUT", "/page").await;
         site.read_for(5).await;
-        assert!(!site.remedies().0, "every {period} ms");
+        assert!(!site.remedies().await.0, "every {period} ms");
     }
 }
 

@@ -1,12 +1,9 @@
 //! The modes "off" and "shadow".
 
-mod advice;
 mod group;
-mod job_board;
 mod lag;
 mod mismatches;
 mod nested;
-mod partitions;
 mod prediction;
 mod rules;
 mod untouched;

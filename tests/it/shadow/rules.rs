@@ -15,12 +15,11 @@ use axum::{
     routing::any,
 };
 use serde_json::{Value, json};
-use support::log::Log;
 use tokio::time::sleep;
 use tower::Layer;
 use tower_singleflight::{Invalidation, Mode, backend::Memory};
 
-use super::{advice::paste, finding, findings, page_data, read, shadow};
+use super::{finding, findings, read, shadow};
 use crate::http::support::{get, millis, request, secs, send};
 
 /// The versions of the articles and of the profiles.
@@ -115,21 +114,22 @@ async fn mismatch_names_the_writes_of_another_replica() {
     assert_eq!(writes_before(&blog, "/api/profiles/{id}").await, json!({ "PUT /api/users/{id}": 2 }));
 }
 
-/// Fails if the advice in the log or on the live page leaves a mismatch.
+/// Fails if outdated responses are not counted, or if rules for the routes and writes that the live page names leave a mismatch.
 #[tokio::test(start_paused = true)]
-async fn pasted_advice_ends_the_mismatches() {
-    let log = Log::install();
+async fn rules_for_the_named_writes_end_the_mismatches() {
     for sees_routes in [true, false] {
-        log.take();
         let blog = Blog::new(&Invalidation::new(), sees_routes);
         assert_eq!(blog.run().await, [12, 20]);
 
-        sleep(secs(10)).await;
-        let logged: String = log.take().into_iter().filter(|line| line.contains("suggests adding")).collect();
-        let shown = page_data(&blog.memory).await["rules"]["shop"].to_string();
-        for rules in [logged, shown] {
-            assert_eq!(Blog::new(&paste(Invalidation::new(), &rules), sees_routes).run().await[0], 0, "{rules}");
+        let mut rules = Invalidation::new();
+        for row in findings(&blog.memory).await {
+            for write in row["writes"].as_object().into_iter().flat_map(|writes| writes.keys()) {
+                // A guessed route ends in `*` after three segments, and each write changes the pages of all ids.
+                let target = row["route"].as_str().unwrap().replace("{id}", "{any}");
+                rules = rules.route(&write.replace("/*", "/{*rest}"), [target.as_str()]);
+            }
         }
+        assert_eq!(Blog::new(&rules, sees_routes).run().await[0], 0, "{rules:?}");
     }
 }
 

@@ -74,8 +74,7 @@ fn by_writes(samples: &[Sample], writes: &WriteCounts) -> Option<Cause> {
         Reach::Everything => (
             "empty the cache through `everything()`",
             "give each frequent write a rule with `Invalidation::route` that lists the routes which it changes, or none if it only \
-             counts or searches; a logout changes every route that is cached per user; shadow mode suggests such rules, and \
-             `verify` checks them",
+             counts or searches; a logout changes every route that is cached per user; `verify` checks such rules",
         ),
         Reach::Targets | Reach::OwnUri => (
             "invalidate responses before they are read again",
