@@ -1,6 +1,6 @@
 //! `verify`: runs the handler for a request that has hit, and compares the two responses.
 //!
-//! A check runs outside any flight, so its result can be neither stored nor joined. `docs/internals/audit.md` explains the design.
+//! A check runs outside any flight, so its result can be neither stored nor joined. `docs/internals/verify.md` explains the design.
 
 mod check;
 mod execution;
