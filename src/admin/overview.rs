@@ -47,7 +47,6 @@ pub(super) fn overview(application: &str, own: Report, others: Vec<(Duration, Re
         "not_cached": causes(reports.iter().flat_map(|report| &report.not_cached)),
         "shadow": predictions(&reports),
         "verified": verified(&reports),
-        "waste": reports.iter().rev().flat_map(|report| report.waste.clone()).collect::<BTreeMap<_, _>>(),
     })
 }
 

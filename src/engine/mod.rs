@@ -27,7 +27,6 @@ mod limiter;
 mod local_flight;
 mod mode;
 mod nesting;
-#[expect(clippy::disallowed_methods, reason = "relates the age of a note to this clock")]
 mod notes;
 #[expect(clippy::disallowed_methods, reason = "measures how long a caller has waited")]
 mod operations;
@@ -77,7 +76,6 @@ pub(crate) use self::{
     local_flight::WaiterHandle,
     mode::ModeSwitch,
     nesting::{LedKeys, filling_cache, limit_own_ttl},
-    notes::Notes,
     operations::Engine,
     options::{MIN_LEASE_TTL, Options},
     permitted::{

@@ -6,8 +6,7 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use serde::{Serialize, de::DeserializeOwned};
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
 use crate::{
     backend::{AnyBackend, BackendError, Found, Lifetimes, Record, Tags},
@@ -31,15 +30,15 @@ pub(super) async fn store_note(
 
 /// The store has not answered.
 #[derive(Debug)]
-pub(crate) struct Unanswered;
+pub(super) struct Unanswered;
 
 /// The notes of a layer on one topic, by name.
 #[derive(Clone)]
-pub(crate) struct Notes {
-    pub(crate) backend: AnyBackend,
+pub(super) struct Notes {
+    pub(super) backend: AnyBackend,
     /// The domain of the keys, which all replicas must agree on.
-    pub(crate) topic: &'static str,
-    pub(crate) layer: Arc<str>,
+    pub(super) topic: &'static str,
+    pub(super) layer: Arc<str>,
 }
 
 impl Notes {
@@ -54,17 +53,5 @@ impl Notes {
 
     pub(super) async fn get_record(&self, name: &str) -> Result<Option<Found>, Unanswered> {
         timeout(TIMEOUT, self.backend.get(&self.key(name))).await.ok().and_then(Result::ok).ok_or(Unanswered)
-    }
-
-    pub(crate) async fn put(&self, name: &str, note: &impl Serialize, ttl: Duration) -> Result<(), Unanswered> {
-        self.put_bytes(name, postcard::to_stdvec(note).expect("texts and numbers can be encoded").into(), ttl).await
-    }
-
-    /// Returns a note, and the time at which it was sent.
-    pub(crate) async fn get<T: DeserializeOwned>(&self, name: &str) -> Result<Option<(T, Instant)>, Unanswered> {
-        // The note and this read have taken about equally long to reach the store.
-        let asked = Instant::now();
-        let found = self.get_record(name).await?;
-        Ok(found.and_then(|found| Some((postcard::from_bytes(&found.payload).ok()?, asked.checked_sub(found.age)?))))
     }
 }

@@ -25,14 +25,6 @@ pub(crate) enum Tapped {
     Broken,
 }
 
-impl Tapped {
-    /// The hash ignores the order of JSON members.
-    pub(crate) fn hash_and_trailers(&self) -> Option<(u64, Option<&HeaderMap>)> {
-        let Self::Complete { hash, unordered, trailers, .. } = self else { return None };
-        Some((unordered.unwrap_or(*hash), trailers.as_ref()))
-    }
-}
-
 /// A copy of the content, for decisions that need it.
 pub(crate) struct Content {
     pub(crate) data: BytesMut,

@@ -210,10 +210,9 @@ impl Leader<'_> {
         }
         if let WorkResult::Value { value, fresh, stale, .. } = &result
             && !fresh.saturating_add(*stale).is_zero()
+            && is_new
         {
-            let tags = is_new.then(|| (value.tags(), &used));
-            let lifetime = fresh.saturating_add(*stale);
-            diagnostics.on_execution(&seen, CallResult::Stored { key: self.key, lifetime, tags });
+            diagnostics.on_execution(&seen, CallResult::Stored { tags: value.tags(), used: &used });
         }
         result
     }

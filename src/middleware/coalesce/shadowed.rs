@@ -17,8 +17,8 @@ use crate::{
     middleware::{
         body::tap::{Content, Tap, Tapped},
         context::Context,
-        diagnostics::{CallResult, Observation, ShadowResult},
-        outcome::BypassReason,
+        diagnostics::{CallResult, Observation},
+        outcome::{BypassReason, Outcome},
         request::{conditions::RequestConditions, identity::cookies::name_for_log, nesting::OuterFlight},
         response::{
             body_check::Verdict,
@@ -301,13 +301,16 @@ impl Observed for Shadowed {
     }
 
     fn conclude(&self, output: &Output, forecast: Forecast) {
-        let Some(own) = output.as_ref().filter(|_| self.seen.is_sampled()) else { return };
-        let lifetime = match self.sharing(output) {
-            Sharing::Stored { fresh, stale, .. } => Some(fresh.saturating_add(stale)),
-            _ => None,
+        let Some(own) = output else { return };
+        let outcome = match forecast {
+            Forecast::Shared => Outcome::Hit { age: Duration::ZERO },
+            Forecast::Executed => Outcome::Led,
+            Forecast::Alone(text) if text == BypassReason::Directive.text() => {
+                Outcome::Bypassed(BypassReason::Directive)
+            }
+            Forecast::Alone(_) => return,
         };
-        let result = ShadowResult { response: &own.head, body: &own.body, key: self.key(), forecast, lifetime };
-        self.context.diagnostics().on_execution(&self.seen, CallResult::Predicted(result));
+        self.context.diagnostics().on_execution(&self.seen, CallResult::Predicted(outcome, &own.head));
     }
 
     fn is_grpc(&self) -> bool {

@@ -10,7 +10,7 @@ use http::{
 
 use super::{
     grpc::UnlistedCalls,
-    inspection::{InspectedLayer, Inspections, NO_PERMISSION_CHECK, PARTITION_CALLS},
+    inspection::{InspectedLayer, Inspections, MAX_NAME, NO_PERMISSION_CHECK, PARTITION_CALLS},
 };
 use crate::{
     bounded::{Table, Throttle},
@@ -36,10 +36,7 @@ use crate::{
     sync::lock,
 };
 
-/// The maximum length of a name in the log.
-const MAX_NAME: usize = 100;
-
-/// One request cannot show whether a bypass is a mistake. The audit of savings warns if it is.
+/// One request cannot show whether a bypass is a mistake. `savings` warns if it is.
 const PERSONAL: &str = "that is right for personal routes, and `Identity` declares the public ones, or shares per verified user with \
                         `partition_by`";
 

@@ -1,16 +1,14 @@
 //! What the request path tells [`Diagnostics`](super::Diagnostics).
 
-use std::{any::type_name, time::Duration};
+use std::any::type_name;
 
 use http::{Extensions, response};
 
 use crate::{
     backend::Tag,
-    engine::{Forecast, UsedTags},
-    key::Key,
+    engine::UsedTags,
     middleware::{
-        body::tap::Tapped,
-        outcome::BypassReason,
+        outcome::{BypassReason, Outcome},
         request::{
             body_key::BodyKey,
             grpc_key::{CallKeys, MethodPattern},
@@ -56,23 +54,10 @@ pub(crate) enum Purpose {
 pub(crate) enum CallResult<'a> {
     /// The head of its response has arrived, with these extensions.
     Answered(&'a Extensions),
-    /// Its result is stored. A new response has its own `tags`, and those of the values that its handler has used.
-    Stored {
-        key: &'a Key,
-        lifetime: Duration,
-        tags: Option<(&'a [Tag], &'a UsedTags)>,
-    },
-    Predicted(ShadowResult<'a>),
-}
-
-/// What the mode "on" would have done with an execution in shadow mode.
-pub(crate) struct ShadowResult<'a> {
-    pub(crate) response: &'a response::Parts,
-    pub(crate) body: &'a Tapped,
-    pub(crate) key: Key,
-    pub(crate) forecast: Forecast,
-    /// `None` if the response would not be stored.
-    pub(crate) lifetime: Option<Duration>,
+    /// Its new response is stored with its own `tags`. `used` has the tags of the values that its handler has used.
+    Stored { tags: &'a [Tag], used: &'a UsedTags },
+    /// Shadow mode has found how the request with this response would be answered in the mode "on".
+    Predicted(Outcome, &'a response::Parts),
 }
 
 /// Something that has kept the layer from its work, and that the request path notices anyway.

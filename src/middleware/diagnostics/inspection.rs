@@ -9,11 +9,16 @@ use std::{
     time::Duration,
 };
 
+use http::request::Parts;
 use tokio::time::Instant;
 
 use crate::{
     bounded::Throttle,
-    middleware::{config::Config, request::position::Position},
+    middleware::{
+        config::Config,
+        outcome::BypassReason,
+        request::{position::Position, route_name::route_name},
+    },
     monitor::is_logged,
 };
 
@@ -22,6 +27,14 @@ const FIRST: u64 = 256;
 
 /// After those, one in so many is inspected. A prime, so that it meets each request of a recurring pattern.
 const STRIDE: u64 = 61;
+
+/// The maximum length of a name in the log.
+pub(super) const MAX_NAME: usize = 100;
+
+/// Clients can invent methods of any length.
+const MAX_METHOD: usize = 24;
+
+pub(super) const KEY_GUIDE: &str = "docs/keys.md#customizing-the-key";
 
 /// Ends each message that suggests ignoring a part of a request. Equal responses prove nothing, because each client may have passed a check.
 pub(super) const NO_PERMISSION_CHECK: &str = "a hit skips the handler, so the handler must check no permission; otherwise, keep its check and \
@@ -53,11 +66,17 @@ pub(super) struct Inspections(AtomicU64);
 impl Inspections {
     /// Counts a request, and returns whether to inspect it.
     pub(super) fn is_due(&self) -> bool {
+        self.weight().is_some()
+    }
+
+    /// Counts a request. If it is to be inspected, returns the number of requests that it stands for.
+    #[inline]
+    pub(super) fn weight(&self) -> Option<u64> {
         if !is_logged() {
-            return false;
+            return None;
         }
         let count = self.0.fetch_add(1, Ordering::Relaxed);
-        count < FIRST || count.is_multiple_of(STRIDE)
+        if count < FIRST { Some(1) } else { count.is_multiple_of(STRIDE).then_some(STRIDE) }
     }
 }
 
@@ -84,8 +103,16 @@ impl Traffic {
     }
 }
 
-/// Returns whether a warning can reach anybody, in the log or on the live page.
-#[inline]
-pub(super) fn has_reader() -> bool {
-    cfg!(feature = "admin") || is_logged()
+/// Returns the guide that explains a bypass. The log offers no setting, because it cannot know whether the handler checks a permission.
+pub(super) fn bypass_guide(config: &Config, reason: BypassReason) -> &'static str {
+    match reason {
+        BypassReason::Identity if config.is_grpc() => "docs/grpc-and-clients.md#grpc-servers",
+        BypassReason::Identity => "docs/keys.md#signed-in-users",
+        _ => "docs/security.md#headers-that-skip-the-cache",
+    }
+}
+
+/// Returns the method and the route of a write.
+pub(super) fn write_name(config: &Config, write: &Parts) -> String {
+    format!("{:.MAX_METHOD$} {}", write.method.as_str(), route_name(write, config.semantics).0)
 }

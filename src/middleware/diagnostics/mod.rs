@@ -13,32 +13,31 @@ mod savings;
 mod settings;
 mod state;
 mod tags;
-mod writes;
 
 use std::sync::Arc;
 
 use http::{HeaderMap, StatusCode, request::Parts, response};
 
 pub(crate) use self::{
-    events::{CallResult, Obstacle, Purpose, Role, Setup, ShadowResult},
+    events::{CallResult, Obstacle, Purpose, Role, Setup},
     state::DiagnosticsState,
 };
-use self::{inspection::InspectedLayer, savings::Probe, writes::Audited};
+use self::{
+    inspection::{InspectedLayer, write_name},
+    savings::SampledRead,
+};
 use super::{
-    body::tap::Tap,
     config::{Config, tag_extensions::PurgeTags},
     outcome::{BypassReason, Outcome},
     request::{conditions::RequestConditions, position::Position, route_name::KeptRoute},
     response::semantics::ResponseSemantics,
 };
-use crate::{backend::Tag, engine::Shadow, semantics::tags::CACHE_GROUP_INVALIDATION};
-
-type HttpWrite<'a> = (&'a response::Parts, Option<&'a Arc<Shadow>>);
+use crate::{engine::Shadow, semantics::tags::CACHE_GROUP_INVALIDATION};
 
 /// What is kept of one request between its events. Unless the request is sampled, it allocates nothing.
 #[derive(Default)]
 pub(crate) struct Observation {
-    probe: Option<Probe>,
+    sample: Option<Box<SampledRead>>,
     /// `None` if the layer has nothing to say about the `PurgeTags` of the inner service's response.
     route: Option<KeptRoute>,
     /// Set for a request that bypasses, or would in the mode "on".
@@ -47,7 +46,12 @@ pub(crate) struct Observation {
 
 impl Observation {
     pub(crate) fn is_sampled(&self) -> bool {
-        self.probe.is_some()
+        self.sample.is_some()
+    }
+
+    /// Adds the observation of the request's call of the inner service.
+    pub(crate) fn with_call(self, call: Self) -> Self {
+        Self { sample: self.sample, ..call }
     }
 }
 
@@ -68,11 +72,11 @@ impl<'a> Diagnostics<'a> {
         matches!(self.layer.config.semantics, ResponseSemantics::Http)
     }
 
-    /// A request has arrived. If it is a read, it may be sampled, and then carries its probe to [`on_call`](Self::on_call).
+    /// A request has arrived. If it is a read, it may be sampled.
     #[inline]
     pub(crate) fn on_request(self, head: &mut Parts, is_read: bool) -> Observation {
-        let probe = if is_read { Probe::draw(&self.state.named.savings, self.layer.config, head) } else { None };
-        Observation { probe, ..Observation::default() }
+        let sample = if is_read { self.state.named.savings.sample(self.layer.config, head) } else { None };
+        Observation { sample, ..Observation::default() }
     }
 
     /// A request receives the response of another one.
@@ -98,17 +102,15 @@ impl<'a> Diagnostics<'a> {
         match purpose {
             Purpose::Lead => {
                 self.inspect_coalesced(head);
-                Observation { probe: Probe::take(layer.config, head), route: route(head), bypass: None }
+                Observation { sample: None, route: route(head), bypass: None }
             }
             Purpose::Bypass(reason) => {
-                let probe = Probe::take(layer.config, head);
                 if self.is_http() {
                     state.causes.inspect_bypass(layer, head, reason);
                 }
-                Observation { probe, route: tags::route_of_bypass(layer, head), bypass: Some(reason) }
+                Observation { sample: None, route: tags::route_of_bypass(layer, head), bypass: Some(reason) }
             }
             Purpose::Write => {
-                Audited::attach(head);
                 match self.is_http() {
                     true => rules::inspect_grpc_call(layer, head),
                     false => state.named.method_names.inspect(layer, head),
@@ -131,29 +133,23 @@ impl<'a> Diagnostics<'a> {
 
     /// The call of the inner service has come to a result.
     pub(crate) fn on_execution(self, seen: &Observation, execution: CallResult<'_>) {
-        let config = self.layer.config;
         match (execution, &seen.route) {
             (CallResult::Answered(response), Some(route)) => tags::inspect_ignored_purge(self.layer, route, response),
-            (CallResult::Stored { key, lifetime, tags }, Some(route)) => {
-                tags.inspect(|(own, used)| tags::inspect_used_tags(self.layer, route, used, own));
-                seen.probe.as_ref().inspect(|probe| probe.stored(key, lifetime));
-            }
+            (CallResult::Stored { tags, used }, Some(route)) => tags::inspect_used_tags(self.layer, route, used, tags),
             (CallResult::Answered(_) | CallResult::Stored { .. }, None) => {}
-            (CallResult::Predicted(result), _) => {
-                seen.probe.as_ref().inspect(|probe| probe.predicted(config, &result));
+            (CallResult::Predicted(outcome, response), _) => {
+                if let Some(sample) = &seen.sample {
+                    self.state.named.savings.count(self.layer, sample, outcome, response);
+                }
             }
         }
     }
 
-    /// A write has succeeded, and is about to purge `tags`, or everything. An HTTP write has its response, and perhaps a shadow mode
-    /// that needs to know of it.
-    pub(crate) fn on_write(self, head: &Parts, tags: Option<&[Tag]>, http: Option<HttpWrite<'_>>) {
-        let Self { state: DiagnosticsState { named, .. }, layer } = self;
-        writes::count_write(&named.savings, layer.config, head, tags);
-        let Some((response, shadow)) = http else { return };
-
+    /// An HTTP write has succeeded. A shadow mode may need to know of it.
+    pub(crate) fn on_write(self, head: &Parts, response: &response::Parts, shadow: Option<&Arc<Shadow>>) {
+        let layer = self.layer;
         if let Some(shadow) = shadow {
-            shadow.note_write(writes::name_of(layer.config, head));
+            shadow.note_write(write_name(layer.config, head));
         }
         if response.extensions.get::<PurgeTags>().is_none() {
             let has_header = response.headers.contains_key(CACHE_GROUP_INVALIDATION);
@@ -167,16 +163,16 @@ impl<'a> Diagnostics<'a> {
     }
 
     /// The client is about to receive a response. A local hit and a plain bypass are too cheap to pay for a check of their tags.
-    ///
-    /// Returns a tap if it needs a fingerprint of the body.
     #[inline]
-    pub(crate) fn on_response(self, seen: Observation, head: &response::Parts, is_cheap: bool) -> Option<Box<Tap>> {
+    pub(crate) fn on_response(self, seen: &Observation, head: &response::Parts, is_cheap: bool) {
         if !is_cheap {
             tags::inspect_page_tags(self.layer, &head.headers);
         }
-        let probe = seen.probe?;
-        let outcome = seen.bypass.map(Outcome::Bypassed).or_else(|| head.extensions.get().copied())?;
-        probe.tap(self.layer.config, outcome, head)
+        if let Some(sample) = &seen.sample
+            && let Some(outcome) = seen.bypass.map(Outcome::Bypassed).or_else(|| head.extensions.get().copied())
+        {
+            self.state.named.savings.count(self.layer, sample, outcome, head);
+        }
     }
 
     /// At any time: the layer could not do all its work for a request.

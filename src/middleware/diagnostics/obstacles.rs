@@ -2,7 +2,11 @@
 
 use http::request::Parts;
 
-use super::{events::Obstacle, inspection::InspectedLayer, state::DiagnosticsState, writes::name_of};
+use super::{
+    events::Obstacle,
+    inspection::{InspectedLayer, write_name},
+    state::DiagnosticsState,
+};
 use crate::{
     middleware::request::route_name::route_name,
     monitor::{SLOW_DETACHED_WRITE, log_due},
@@ -52,7 +56,7 @@ pub(super) fn name(state: &DiagnosticsState, layer: InspectedLayer<'_>, head: &P
             "the write {:?} in the layer {layer:?} still runs {SLOW_DETACHED_WRITE:?} after its client left or timed out, and keeps \
              what it holds, such as a database connection; in every mode, up to `max_detached` writes continue for a minute, and \
              a timeout outside the layer does not end them: put a timeout inside the layer, around the work before the commit",
-            name_of(layer.config, head)
+            write_name(layer.config, head)
         ),
     }
 }

@@ -11,12 +11,7 @@ use crate::{
     engine::{Mode, Read},
     key::Key,
     middleware::{
-        body::{
-            frames::AnyBody,
-            reply_body::{Reply, ReplyBody},
-            request_body::RequestBody,
-            response_body::ResponseBody,
-        },
+        body::{reply_body::Reply, request_body::RequestBody},
         coalesce::{
             bypass::{call_alone, call_with_permit},
             hit::{expects_remote_hit, hit_key, local_hit, remote_hit},
@@ -57,7 +52,7 @@ pub(super) fn dispatch<S: InnerService<B, R>, B: Send + 'static, R: InnerBody>(
         }
         if let Some(mut response) = local_hit(context, &key, conditions, &head) {
             if seen.is_sampled() {
-                response = observed(context, seen, response, true);
+                response = observed(context, &seen, response, true);
             }
             let monitored = finish_hit(context, &head, &mut response);
             return ResponseFuture::answered(response, monitored);
@@ -71,7 +66,7 @@ pub(super) fn dispatch<S: InnerService<B, R>, B: Send + 'static, R: InnerBody>(
     match (route, remote_key) {
         (Route::Bypass(reason), _) => {
             context.survey_read(&head);
-            let bypass = Bypass::new(context, &mut head, reason);
+            let bypass = Bypass::new(context, &mut head, reason, seen);
             ResponseFuture::bypassed(inner, head, body, bypass)
         }
         (Route::Coalesce(base, conditions), Some(key)) => {
@@ -218,7 +213,7 @@ pub(super) fn finish_request(
     seen: Observation,
     result: ReplyResult,
 ) -> ReplyResult {
-    let mut result = result.map(|response| observed(context, seen, response, false));
+    let mut result = result.map(|response| observed(context, &seen, response, false));
     match &mut result {
         Ok(response) => finish_response(context, &mut monitored, response),
         Err(_) => monitored.set(|| Outcome::Led.into()),
@@ -238,12 +233,9 @@ fn finish_response(context: &Context, monitored: &mut MonitoredRequest, response
     monitored.set(|| response.extensions().get().copied().unwrap_or(Outcome::Led).into());
 }
 
-/// Reports a response, and taps its body if the diagnostics ask for a fingerprint.
-fn observed(context: &Context, seen: Observation, response: Reply, is_local_hit: bool) -> Reply {
+/// Reports a response to the diagnostics.
+fn observed(context: &Context, seen: &Observation, response: Reply, is_local_hit: bool) -> Reply {
     let (head, body) = response.into_parts();
-    let body = match context.diagnostics().on_response(seen, &head, is_local_hit) {
-        Some(tap) if !body.is_end_stream() => ReplyBody::untouched(AnyBody::new(ResponseBody::tapped(body, tap))),
-        _ => body,
-    };
+    context.diagnostics().on_response(seen, &head, is_local_hit);
     Reply::from_parts(head, body)
 }

@@ -1,7 +1,7 @@
 //! The future of a layer's response.
 
 use std::{
-    fmt, mem,
+    fmt,
     pin::Pin,
     sync::Arc,
     task::{Context as TaskContext, Poll, ready},
@@ -74,9 +74,14 @@ pub(super) struct Bypass {
 
 impl Bypass {
     /// Counts a request that bypasses in the mode "on".
-    pub(super) fn new(context: &Arc<Context>, head: &mut request::Parts, reason: BypassReason) -> Self {
+    pub(super) fn new(
+        context: &Arc<Context>,
+        head: &mut request::Parts,
+        reason: BypassReason,
+        seen: Observation,
+    ) -> Self {
         let mut monitored = context.monitor.request(|| original(head).path());
-        let (execution, seen) = count_alone(context, head, reason, &mut monitored);
+        let (execution, call) = count_alone(context, head, reason, &mut monitored);
         Self {
             reason,
             context: Arc::clone(context),
@@ -84,7 +89,7 @@ impl Bypass {
             monitored: Some((monitored, execution)),
             reporter: None,
             predicted: None,
-            seen,
+            seen: seen.with_call(call),
         }
     }
 
@@ -100,8 +105,8 @@ impl Bypass {
     fn finish(&mut self, head: &mut response::Parts, is_body_empty: bool) -> Option<Box<Tap>> {
         let diagnostics = self.context.diagnostics();
         diagnostics.on_execution(&self.seen, CallResult::Answered(&head.extensions));
-        let tap = diagnostics.on_response(mem::take(&mut self.seen), head, self.reporter.is_none());
-        let tap = tap.or_else(|| Shadowed::tap(self.reporter.take()?, head, is_body_empty));
+        diagnostics.on_response(&self.seen, head, self.reporter.is_none());
+        let tap = self.reporter.take().and_then(|reporter| Shadowed::tap(reporter, head, is_body_empty));
 
         let config = self.changes_headers.then_some(&self.context.config);
         if let Some(config) = config {

@@ -186,8 +186,9 @@ impl<'a> OffOrShadow<'a> {
 
             // The sample of keys must not shift the mix of requests towards bypasses.
             let is_counted = predicted.is_some() && route.is_read() && !matches!(route, Route::NotCached);
-            self.context.diagnostics().on_request(head, is_counted);
-            seen = self.context.diagnostics().on_call(head, Purpose::Bypass(reason_when_on.unwrap_or(reason)));
+            let diagnostics = self.context.diagnostics();
+            let arrival = diagnostics.on_request(head, is_counted);
+            seen = arrival.with_call(diagnostics.on_call(head, Purpose::Bypass(reason_when_on.unwrap_or(reason))));
         }
         mark_bypass(&mut head.extensions, self.context.position(), &execution);
 

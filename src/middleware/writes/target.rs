@@ -70,7 +70,7 @@ impl Target {
         let tags = self.tags(status, &response.headers, response.extensions.get());
 
         let shadow = self.context.config.rollout.shadow_for_write(&self.context.engine);
-        self.context.diagnostics().on_write(&self.head, tags.as_deref(), Some((response, shadow)));
+        self.context.diagnostics().on_write(&self.head, response, shadow);
         let is_acknowledged = self.apply(kind, self.keys(status, &response.headers), tags).await;
         self.owes_wait.store(is_acknowledged, Ordering::Relaxed);
     }
@@ -143,7 +143,6 @@ impl Target {
     /// Purges what the rules name for this request, whatever its status is, and the tags of a gRPC reply.
     pub(super) async fn purge_by_rules(&self) {
         let tags = self.tags_of_call();
-        self.context.diagnostics().on_write(&self.head, Some(&tags), None);
         let is_acknowledged = !tags.is_empty() && self.purge(tags, self.kind_of_success()).await;
         self.owes_wait.store(is_acknowledged, Ordering::Relaxed);
     }

@@ -117,8 +117,6 @@ pub(crate) struct Report {
     pub(crate) shadow: Vec<Prediction>,
     pub(crate) limits: Vec<Limit>,
     pub(crate) verified: Vec<Verified>,
-    /// Layers that save little, each with the cause.
-    pub(crate) waste: Vec<(String, String)>,
 }
 
 /// What `verify` has found for a route.
@@ -332,8 +330,6 @@ impl Report {
         top(&mut self.verified, MAX_ROUTES, Verified::rank);
         top(&mut self.shadow, MAX_ROUTES, Prediction::rank);
         self.shadow.iter_mut().for_each(Prediction::shorten);
-
-        top(&mut self.waste, MAX_TOP, |_| ());
 
         // These are cut only where the report would become too long for other replicas.
         let mut length = 0;

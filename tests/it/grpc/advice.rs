@@ -1,19 +1,12 @@
 //! The log gives a gRPC layer only advice that it can follow.
 
-use axum::{
-    Router,
-    body::Body,
-    response::{IntoResponse, Response},
-};
+use axum::{Router, body::Body, response::Response};
 use bytes::Bytes;
 use http::{HeaderMap, Request};
 use support::log::Log;
 use tokio::time::sleep;
 use tower::{Layer, ServiceExt, service_fn, util::BoxCloneSyncService};
-use tower_singleflight::{
-    CacheTags, GrpcSingleflightLayer, Identity, Limits, Mode, PurgeTags, SingleflightLayer, admin::LivePage,
-    backend::Memory,
-};
+use tower_singleflight::{GrpcSingleflightLayer, Identity, Mode, SingleflightLayer, admin::LivePage, backend::Memory};
 
 use super::support::{message, millis, ok, received, request, send, server, spawn, status};
 use crate::http::support::{self as http_support, Calls, get, is_hit, join_all, secs};
@@ -91,7 +84,10 @@ async fn credentials_get_the_safe_recipe() {
     }
 
     run(layer(), |_, _, _| ok(""), |number| as_user(GET, number)).await;
-    assert_advice(&log, &["WARN", "saves only 0 %", recipe]);
+    assert_advice(
+        &log,
+        &["WARN", "saves little", "the header \"authorization\"", "docs/grpc-and-clients.md#grpc-servers"],
+    );
 
     let per_user = layer().identity(ignoring().partition_by(|_| Some("ada")));
     drop(server(&per_user.identity(ignoring()), &Calls::default(), |_, _, _| ok("")));
@@ -124,34 +120,6 @@ async fn clone_that_shares_an_inherited_method_is_named() {
             );
         }
     }
-}
-
-/// Fails if the audit of savings names a setting of HTTP.
-#[tokio::test(start_paused = true)]
-async fn low_savings_get_remedies_for_calls() {
-    let log = Log::install();
-    // A read and a write each take a second, so that every write invalidates a stored reply.
-    let alternate = async |answer: Answer| {
-        let app = server(&layer(), &Calls::default(), answer);
-        for method in [GET, SET].repeat(80) {
-            received(send(&app, call(method, &[])).await).await;
-        }
-    };
-
-    alternate(|_, _, _| ok("")).await;
-    assert_advice(&log, &["WARN", "through `writes`", SET, "`PurgeTags`"]);
-
-    alternate(|_, _, call| match call % 2 {
-        1 => (CacheTags::new(["7"]), ok("")).into_response(),
-        _ => (PurgeTags::new(["7"]), ok("")).into_response(),
-    })
-    .await;
-    assert_advice(&log, &["WARN", SET, "set `expiring`"]);
-
-    let small = layer().limits(Limits::new().max_body(8));
-    let unique = |number: usize| call(GET, &[("x-number", &number.to_string())]);
-    run(small.metadata(["x-number"]), |_, _, _| ok("a reply that is too large"), unique).await;
-    assert_advice(&log, &["WARN", "`Limits::max_body`"]);
 }
 
 /// Fails if shadow mode or `verify` names a setting of HTTP, for any kind of difference.

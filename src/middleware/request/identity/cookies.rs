@@ -3,7 +3,7 @@
 /// The cookies of common analytics scripts. Some of them append `_` or `.` and an id.
 const ANALYTICS: [&str; 9] = ["_ga", "_gat", "_gid", "_gcl", "_fbp", "_fbc", "_pk", "_clck", "_clsk"];
 
-pub(crate) fn is_analytics(name: &str) -> bool {
+fn is_analytics(name: &str) -> bool {
     let mut suffixes = ANALYTICS.iter().filter_map(|known| name.strip_prefix(known));
     suffixes.any(|suffix| suffix.is_empty() || suffix.starts_with(['_', '.']))
 }

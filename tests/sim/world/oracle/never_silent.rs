@@ -46,14 +46,12 @@ enum Cause {
     DiskFails,
     LacksRules,
     LimitWillNotHold,
-    EmptiedCache,
     UniqueKeys,
-    NotStored,
     Private,
 }
 
 /// The words by which a warning names its cause. Any other warning is false.
-const PHRASES: [(&str, Cause); 26] = [
+const PHRASES: [(&str, Cause); 24] = [
     ("has restarted from a snapshot", Cause::Restart),
     ("replicas do not share responses", Cause::NoRedis),
     ("redis does not hand out the permits", Cause::NoRedis),
@@ -76,10 +74,8 @@ const PHRASES: [(&str, Cause); 26] = [
     ("temporary file", Cause::DiskFails),
     ("a write invalidates only its own URI", Cause::LacksRules),
     ("will not hold under overload", Cause::LimitWillNotHold),
-    ("because writes empty the cache", Cause::EmptiedCache),
-    ("has a new key through the query parameter \"q\"", Cause::UniqueKeys),
-    ("have no lifetime or are too large", Cause::NotStored),
-    ("\"/account\" forbid storing with `Cache-Control: private`", Cause::Private),
+    ("missed with a new value in the query parameter \"q\"", Cause::UniqueKeys),
+    ("got a response whose header \"cache-control\" forbids sharing", Cause::Private),
 ];
 
 /// A warning that is due within a span, from one process or from any.
@@ -219,16 +215,8 @@ fn exists(evidence: &Evidence<'_>, cause: Cause, process: usize, at: Ms) -> bool
         Cause::NoRoom => {
             evidence.lacks_room(lately) || scenario.has(NoDisk) && scenario.during(SlowReaders, at).is_some()
         }
-        Cause::EmptiedCache => {
-            scenario.has(Everything) && evidence.writes.len() >= 3 && saves_little(evidence, process, at)
-        }
         Cause::UniqueKeys => {
             requests.any(|it| matches!(it.page, Page::Search(_)) && it.start < at)
-                && saves_little(evidence, process, at)
-        }
-        Cause::NotStored => {
-            let is_born_stale = |age| executions.any(|it| it.start < at && length(&it.working()) >= age);
-            (scenario.has(Downloads) || scenario.max_age.is_some_and(is_born_stale))
                 && saves_little(evidence, process, at)
         }
         Cause::Private => scenario.has(PrivatePages) && saves_little(evidence, process, at),
