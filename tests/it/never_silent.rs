@@ -1,4 +1,4 @@
-//! Each cause that keeps a layer from saving work has one line in the log, whose remedy works.
+//! Each cause that keeps a layer from saving work has one line in the log, with a guide or a remedy that works.
 
 use axum::{Router, extract::Request};
 use support::log::Log;
@@ -10,6 +10,7 @@ use tower_singleflight::{
 use crate::{
     grpc::support as grpc,
     http::support::{URI, get_with, is_hit, layer, outcome, request, secs, send, text},
+    savings::assert_names_a_guide,
 };
 
 /// Returns a router that answers with the cookies that it has received.
@@ -41,8 +42,8 @@ async fn header_of_a_mesh_is_named_once() {
         for mode in [Mode::On, Mode::Shadow] {
             assert!(!shares(&cached(layer().mode(mode)), name, |number| format!("s3cret{number}")).await);
             let [line] = <[String; 1]>::try_from(log.take()).unwrap();
-            assert!(line.contains(name) && line.contains("`Identity`") && !line.contains("ignore"), "{line}");
-            assert!(line.contains("INFO") && !line.contains("s3cret"), "{line}");
+            assert_names_a_guide(&line);
+            assert!(line.contains(name) && line.contains("INFO") && !line.contains("s3cret"), "{line}");
         }
 
         let mended = cached(layer().identity(Identity::new().ignore_header(name)));
@@ -66,26 +67,28 @@ async fn each_cookie_is_named_once() {
     assert!(line.contains("is malformed") && !line.contains("s3cret"), "{line}");
 }
 
-/// Fails if the log advises against a header that is in the key, or advises what is already set.
+/// Fails if the log names a header that is in the key, or advises what is already set.
 #[tokio::test(start_paused = true)]
 async fn only_the_cause_is_named() {
     let log = Log::install();
     let by_tenant = cached(layer().key(|key| key.header("x-tenant")));
     send(&by_tenant, request("GET", URI, &[("x-tenant", "a"), ("authorization", "b")], "")).await;
-    log.assert(&[&["INFO", "\"authorization\"", "partition_by"]]);
+    log.assert(&[&["INFO", "\"authorization\""]]);
 
     let identity = Identity::new().ignore_header("authorization").partition_by(|_| None::<String>);
     send(&cached(layer().identity(identity)), get_with(URI, "authorization", "b")).await;
     log.assert(&[&["WARN", "and no partition"]]);
 }
 
-/// Fails if following the log would let a cache hit skip a permission check.
+/// Fails if the log offers a setting, which would let a cache hit skip a permission check.
 #[tokio::test(start_paused = true)]
-async fn advice_about_a_credential_names_its_condition() {
+async fn line_about_a_credential_names_only_the_guide() {
     let log = Log::install();
     for name in ["authorization", "cookie", "x-api-key"] {
         send(&cached(layer()), get_with(URI, name, "sid=1")).await;
-        log.assert(&[&["must check no permission", "`Group`"]]);
+        let [line] = <[String; 1]>::try_from(log.take()).unwrap();
+        assert_names_a_guide(&line);
+        assert!(line.contains("keys.md"), "{line}");
     }
 }
 
@@ -102,7 +105,7 @@ async fn invented_names_are_bounded() {
     for _ in 0..100 {
         send(&app, get_with(URI, "l5d-client-id", "web")).await;
     }
-    log.assert(&[&["l5d-client-id"]]);
+    log.assert(&[&["l5d-client-id"], &["INFO", "saves little"]]);
 }
 
 /// Fails if the messages about invented cookies use up the limit of another kind.
@@ -126,7 +129,7 @@ async fn header_that_splits_the_key_is_named_once() {
     for name in ["correlation_id", "x-forwarded-server"] {
         for mode in [Mode::On, Mode::Shadow] {
             assert!(!shares(&cached(layer().mode(mode)), name, |number| number.to_string()).await);
-            log.assert(&[&["INFO", name, "`RequestKey`"]]);
+            log.assert(&[&["INFO", name, "part of the key", "keys.md"]]);
         }
 
         // Without a TTL, each request is a miss, and is inspected.

@@ -1,4 +1,4 @@
-//! Names the headers, cookies and bodies that keep requests from sharing the right response, each with the setting that mends it.
+//! Names the headers, cookies and bodies that keep requests from sharing the right response, each with its remedy or its guide.
 
 use std::sync::{Arc, Mutex, OnceLock};
 
@@ -10,7 +10,7 @@ use http::{
 
 use super::{
     grpc::UnlistedCalls,
-    inspection::{InspectedLayer, Inspections, MAX_NAME, NO_PERMISSION_CHECK, PARTITION_CALLS},
+    inspection::{HEADER_GUIDE, InspectedLayer, Inspections, KEY_GUIDE, MAX_NAME, identity_guide},
 };
 use crate::{
     bounded::{Table, Throttle},
@@ -35,10 +35,6 @@ use crate::{
     },
     sync::lock,
 };
-
-/// One request cannot show whether a bypass is a mistake. `savings` warns if it is.
-const PERSONAL: &str = "that is right for personal routes, and `Identity` declares the public ones, or shares per verified user with \
-                        `partition_by`";
 
 #[derive(Default)]
 pub(super) struct Causes {
@@ -66,9 +62,10 @@ impl Causes {
             let warnings = Arc::clone(layer.warnings);
             let keys = layer.config.keys.clone();
             let identity = layer.config.identity.clone();
+            let guide = identity_guide(layer.config);
             let copy = head.clone();
             UnlessTakenOver::defer(&mut head.extensions, move || {
-                name_all(&warnings, &keys, &identity, &copy, &[], PERSONAL);
+                name_all(&warnings, &keys, &identity, &copy, &[], guide);
             });
         }
     }
@@ -83,8 +80,8 @@ impl Causes {
                 "gRPC-Web calls bypass the layer {layer:?}: put `GrpcWebLayer` outside it, so that it receives them as gRPC"
             );
         } else if self.is_due(reason) {
-            let remedy = format!("to share them, {PARTITION_CALLS}");
-            name_all(layer.warnings, &layer.config.keys, &layer.config.identity, head, &calls.metadata, &remedy);
+            let guide = identity_guide(layer.config);
+            name_all(layer.warnings, &layer.config.keys, &layer.config.identity, head, &calls.metadata, guide);
         }
     }
 
@@ -114,7 +111,7 @@ impl Causes {
                 log_due!(
                     INFO ONCE, layer.warnings, "key", name;
                     "requests for one URI do not share a response in the layer {layer:?}, because their header {name:?} differs and \
-                     is part of the `RequestKey` by default"
+                     is part of the key by default; see the guide {KEY_GUIDE}"
                 );
             }
         }
@@ -154,15 +151,10 @@ impl Causes {
     }
 }
 
-/// Names each header and cookie because of which a request bypasses. `remedy` is for those that may identify a user.
-fn name_all(
-    warnings: &Throttle,
-    keys: &Keys,
-    identity: &Identity,
-    head: &Parts,
-    metadata: &[HeaderName],
-    remedy: &str,
-) {
+/// Names each header and cookie because of which a request bypasses. `guide` is for those that may identify a user.
+///
+/// One request cannot show whether its bypass is a mistake, so these lines are no warnings.
+fn name_all(warnings: &Throttle, keys: &Keys, identity: &Identity, head: &Parts, metadata: &[HeaderName], guide: &str) {
     let layer = &keys.layer;
     let in_key = keys.added_headers(head);
     let has_partition = identity.partition(head).is_some();
@@ -176,15 +168,15 @@ fn name_all(
                  `Identity::partition_by`, and put the middleware that finds the user outside the layer"
             ),
             BypassReason::Identity if *name == COOKIE => {
-                identity.unignored_cookies(line).for_each(|cookie| name_cookie(warnings, layer, cookie, remedy));
+                identity.unignored_cookies(line).for_each(|cookie| name_cookie(warnings, layer, cookie, guide));
             }
-            BypassReason::Identity | BypassReason::Override => name_header(warnings, layer, name, reason, remedy),
+            BypassReason::Identity | BypassReason::Override => name_header(warnings, layer, name, reason, guide),
             _ => {}
         }
     }
 }
 
-fn name_cookie(warnings: &Throttle, layer: &str, name: Option<&str>, remedy: &str) {
+fn name_cookie(warnings: &Throttle, layer: &str, name: Option<&str>, guide: &str) {
     let name = name.filter(|name| name.len() <= MAX_NAME);
     let cause = match name {
         Some(name) => format!("cookie {name:?} may identify a user"),
@@ -192,22 +184,20 @@ fn name_cookie(warnings: &Throttle, layer: &str, name: Option<&str>, remedy: &st
     };
     log_due!(
         INFO ONCE, warnings, "cookie", name;
-        "requests bypass the layer {layer:?}, because their {cause}: {remedy}; {NO_PERMISSION_CHECK}"
+        "requests bypass the layer {layer:?}, because their {cause}; see the guide {guide}"
     );
 }
 
-fn name_header(warnings: &Throttle, layer: &str, name: &HeaderName, reason: BypassReason, remedy: &str) {
+fn name_header(warnings: &Throttle, layer: &str, name: &HeaderName, reason: BypassReason, guide: &str) {
     if name.as_str().len() > MAX_NAME {
         return;
     }
-    let (effect, remedy) = match reason {
-        BypassReason::Override => {
-            ("replace the method or the URI", "`Identity` declares headers that no handler reads")
-        }
-        _ => ("identify a user", remedy),
+    let (effect, guide) = match reason {
+        BypassReason::Override => ("replace the method or the URI", HEADER_GUIDE),
+        _ => ("identify a user", guide),
     };
     log_due!(
         INFO ONCE, warnings, "header", name;
-        "requests bypass the layer {layer:?}, because their header {name:?} may {effect}: {remedy}; {NO_PERMISSION_CHECK}"
+        "requests bypass the layer {layer:?}, because their header {name:?} may {effect}; see the guide {guide}"
     );
 }

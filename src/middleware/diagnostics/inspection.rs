@@ -16,7 +16,6 @@ use crate::{
     bounded::Throttle,
     middleware::{
         config::Config,
-        outcome::BypassReason,
         request::{position::Position, route_name::route_name},
     },
     monitor::is_logged,
@@ -34,16 +33,8 @@ pub(super) const MAX_NAME: usize = 100;
 /// Clients can invent methods of any length.
 const MAX_METHOD: usize = 24;
 
+pub(super) const HEADER_GUIDE: &str = "docs/security.md#headers-that-skip-the-cache";
 pub(super) const KEY_GUIDE: &str = "docs/keys.md#customizing-the-key";
-
-/// Ends each message that suggests ignoring a part of a request. Equal responses prove nothing, because each client may have passed a check.
-pub(super) const NO_PERMISSION_CHECK: &str = "a hit skips the handler, so the handler must check no permission; otherwise, keep its check and \
-                                              share the work behind it with a `Group`";
-
-/// How a gRPC layer shares calls with credentials. A clone for the public methods would keep the personal ones, and leak their replies.
-pub(super) const PARTITION_CALLS: &str = "authenticate outside the layer, and give this one layer an `Identity` that ignores the \
-                                          credential, and whose `partition_by` returns a constant for the public methods and the \
-                                          verified user for all others";
 
 /// A layer at one depth. In a message, `{layer:?}` is its name in quotes.
 #[derive(Clone, Copy)]
@@ -103,13 +94,9 @@ impl Traffic {
     }
 }
 
-/// Returns the guide that explains a bypass. The log offers no setting, because it cannot know whether the handler checks a permission.
-pub(super) fn bypass_guide(config: &Config, reason: BypassReason) -> &'static str {
-    match reason {
-        BypassReason::Identity if config.is_grpc() => "docs/grpc-and-clients.md#grpc-servers",
-        BypassReason::Identity => "docs/keys.md#signed-in-users",
-        _ => "docs/security.md#headers-that-skip-the-cache",
-    }
+/// Returns the guide to requests with credentials. The log offers no setting for them, because it cannot see a permission check.
+pub(super) fn identity_guide(config: &Config) -> &'static str {
+    if config.is_grpc() { "docs/grpc-and-clients.md#grpc-servers" } else { "docs/keys.md#signed-in-users" }
 }
 
 /// Returns the method and the route of a write.

@@ -158,7 +158,7 @@ impl<'a> Diagnostics<'a> {
             }
             rules::inspect_write(layer, head, has_header);
         }
-        rules::inspect_targets(layer, head, &named.reads);
+        rules::inspect_targets(layer, head, &self.state.named.reads);
         tags::inspect_tags(layer, &response.headers, CACHE_GROUP_INVALIDATION, "PurgeTags");
     }
 

@@ -6,7 +6,7 @@ use http::{Method, StatusCode, header::COOKIE, request, response};
 use tokio::time::Instant;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use super::inspection::{InspectedLayer, Inspections, KEY_GUIDE, MAX_NAME, bypass_guide};
+use super::inspection::{HEADER_GUIDE, InspectedLayer, Inspections, KEY_GUIDE, MAX_NAME, identity_guide};
 use crate::{
     bounded::Table,
     middleware::{
@@ -201,11 +201,9 @@ impl SampledRead {
     }
 
     fn causes_of_bypass(&self, config: &Config, reason: BypassReason) -> Vec<LostHit> {
-        let cause = |input: &str| LostHit {
-            text: format!("bypassed it with {input}"),
-            guide: bypass_guide(config, reason),
-            may_be_personal: reason == BypassReason::Identity,
-        };
+        let may_be_personal = reason == BypassReason::Identity;
+        let guide = if may_be_personal { identity_guide(config) } else { HEADER_GUIDE };
+        let cause = |input: &str| LostHit { text: format!("bypassed it with {input}"), guide, may_be_personal };
         if reason == BypassReason::Directive {
             return vec![cause(&describe("header", Some("cache-control")))];
         }

@@ -4,7 +4,7 @@ use std::ptr;
 
 use http::request::Parts;
 
-use super::inspection::{InspectedLayer, PARTITION_CALLS};
+use super::inspection::{InspectedLayer, identity_guide};
 use crate::{
     middleware::request::{
         identity::Partitioning,
@@ -87,8 +87,9 @@ pub(super) fn inspect_inner_layer(layer: InspectedLayer<'_>, head: &Parts) {
         log_due!(
             WARN ONCE, layer.warnings, "inherited method", &method;
             "a clone of the layer {layer:?} shares {method:?} among users whom its original keeps apart, because it has kept that method \
-             from the original, so they may receive each other's replies: remove the clone, {PARTITION_CALLS}; if the method is \
-             public, you can instead list it on the clone too"
+             from the original, so they may receive each other's replies: remove the clone, or list the method on it too if it \
+             is public; see the guide {}",
+            identity_guide(layer.config)
         );
     }
 }

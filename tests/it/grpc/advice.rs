@@ -9,7 +9,10 @@ use tower::{Layer, ServiceExt, service_fn, util::BoxCloneSyncService};
 use tower_singleflight::{GrpcSingleflightLayer, Identity, Mode, SingleflightLayer, admin::LivePage, backend::Memory};
 
 use super::support::{message, millis, ok, received, request, send, server, spawn, status};
-use crate::http::support::{self as http_support, Calls, get, is_hit, join_all, secs};
+use crate::{
+    http::support::{self as http_support, Calls, get, is_hit, join_all, secs},
+    savings::assert_names_a_guide,
+};
 
 const GET: &str = "/shop.Prices/Get";
 const SET: &str = "/shop.Prices/Set";
@@ -73,21 +76,19 @@ async fn run(layer: GrpcSingleflightLayer, answer: Answer, traffic: impl Fn(usiz
     join_all(calls).await;
 }
 
-/// Fails if the advice about credentials is a clone, which would keep the personal methods.
+/// Fails if credentials lead to the guide for HTTP, whose clone would keep the personal methods.
 #[tokio::test(start_paused = true)]
-async fn credentials_get_the_safe_recipe() {
+async fn credentials_get_the_guide_for_calls() {
     let log = Log::install();
-    let recipe = "`partition_by` returns a constant for the public methods";
+    let guide = "docs/grpc-and-clients.md#grpc-servers";
+    assert_names_a_guide(&format!("see the guide {guide}"));
     for credential in [("authorization", "Bearer ada"), ("cookie", "sid=1")] {
         received(send(&server(&layer(), &Calls::default(), |_, _, _| ok("")), call(GET, &[credential])).await).await;
-        assert_advice(&log, &["INFO", recipe]);
+        assert_advice(&log, &["INFO", guide]);
     }
 
     run(layer(), |_, _, _| ok(""), |number| as_user(GET, number)).await;
-    assert_advice(
-        &log,
-        &["WARN", "saves little", "the header \"authorization\"", "docs/grpc-and-clients.md#grpc-servers"],
-    );
+    assert_advice(&log, &["WARN", "saves little", "the header \"authorization\"", guide]);
 
     let per_user = layer().identity(ignoring().partition_by(|_| Some("ada")));
     drop(server(&per_user.identity(ignoring()), &Calls::default(), |_, _, _| ok("")));

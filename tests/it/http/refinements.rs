@@ -390,7 +390,7 @@ async fn write_that_misses_the_everything_of_other_clones_is_named() {
     assert!(line.contains("everything()") && line.contains("/list"), "{line}");
 }
 
-/// Fails if the outer layer advises to ignore a credential although the inner one shares the request. That advice would expose other routes.
+/// Fails if the outer layer names a credential although the inner one shares the request. Ignoring it there would expose other routes.
 #[tokio::test(start_paused = true)]
 async fn bypass_of_an_outer_layer_is_not_logged() {
     let log = Log::install();

@@ -55,7 +55,7 @@ async fn request_counts_once_under_two_layers() {
     }
 }
 
-/// Fails if the outer layer advises ignoring a credential whose requests the inner layer would share.
+/// Fails if the outer layer names a credential whose requests the inner layer would share.
 #[tokio::test(start_paused = true)]
 async fn outer_layer_gives_no_advice_about_a_request_that_it_leaves() {
     let log = Log::install();
