@@ -118,6 +118,16 @@ async fn query_parameter_that_splits_the_key_is_named() {
 async fn header_that_splits_the_key_is_named() {
     let traffic = |number| get_with("/pages/1", "correlation_id", &format!("s3cret{number}"));
     assert_lines(|layer| layer, traffic, &[&["WARN", "a new value in the header \"correlation_id\""]]).await;
+
+    // A credential in the key is what a personal route needs, so beside a few hits it is no warning.
+    for (name, level) in [("x-device", "WARN"), ("authorization", "INFO")] {
+        let traffic = |number: usize| match number % 15 {
+            0 => get("/pages/1"),
+            _ => get_with("/pages/1", name, &format!("s3cret{number}")),
+        };
+        let cause = format!("a new value in the header {name:?}");
+        assert_lines(|layer| layer.key(move |key| key.header(name)), traffic, &[&[level, &cause]]).await;
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -57,8 +57,8 @@ pub(super) struct SampledRead {
     path: u64,
     /// The headers and cookies that can make it bypass.
     bypassing: Inputs<Option<BypassReason>>,
-    /// The query parameters and headers in its key, each with a hash of its value.
-    keyed: Inputs<u64>,
+    /// The query parameters and headers in its key, each with a hash of its value, and whether it is a credential.
+    keyed: Inputs<(u64, bool)>,
 }
 
 /// Estimated numbers of reads.
@@ -134,14 +134,14 @@ impl Savings {
 
         let mut known = lock(&self.known);
         let mut causes = Vec::new();
-        for (input, value) in read.keyed.iter() {
+        for (input, &(value, may_be_personal)) in read.keyed.iter() {
             // The first request for a path misses with any value, as do all requests of a crawler.
             let place = xxh3_64_with_seed(input.as_bytes(), read.path);
             let is_known_place = known.replace(place, ()).is_some();
             let is_new_value = known.replace(place ^ value, ()).is_none();
             if is_known_place && is_new_value {
                 let text = format!("missed with a new value in {input}, which is part of the key");
-                causes.push(LostHit { text, guide: KEY_GUIDE, may_be_personal: false });
+                causes.push(LostHit { text, guide: KEY_GUIDE, may_be_personal });
             }
         }
         causes
@@ -167,10 +167,14 @@ impl SampledRead {
             for pair in key.query.split('&').filter(|pair| !pair.is_empty()) {
                 // Text without `=` may be a value.
                 let name = pair.split_once('=').map(|(name, _)| name);
-                read.add_keyed(describe("query parameter", name), xxh3_64(pair.as_bytes()));
+                read.add_keyed(describe("query parameter", name), xxh3_64(pair.as_bytes()), false);
             }
             for (name, hash) in &key.forwarded {
-                read.add_keyed(describe("header", Some(name.as_str())), *hash);
+                read.add_keyed(describe("header", Some(name.as_str())), *hash, false);
+            }
+            for (name, line) in head.headers.iter().filter(|(name, _)| key.added.contains(name)) {
+                let is_credential = lines().any(|(other, ..)| other == name);
+                read.add_keyed(describe("header", Some(name.as_str())), xxh3_64(line.as_bytes()), is_credential);
             }
         }
 
@@ -188,9 +192,9 @@ impl SampledRead {
         read
     }
 
-    fn add_keyed(&mut self, input: String, hash: u64) {
-        if let Some(value) = self.keyed.row(input) {
-            *value = value.rotate_left(1) ^ hash;
+    fn add_keyed(&mut self, input: String, hash: u64, is_credential: bool) {
+        if let Some(row) = self.keyed.row(input) {
+            *row = (row.0.rotate_left(1) ^ hash, is_credential);
         }
     }
 
